@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, ConnectError, Status, Streaming};
 use tower::service_fn;
 
-use super::connect::{ENCRYPTED, connect};
+use super::connect::{ENCRYPTED, connect, insists_on_encryption};
 use super::pb::answer::Outcome;
 use super::pb::gate_client::GateClient;
 use super::pb::peer_client::PeerClient;
@@ -280,8 +280,8 @@ impl PeerClients {
 pub async fn join(address: &str, credentials: Credentials, request: JoinRequest) -> Result<JoinResponse, JoinError> {
     let JoinRequest { id: node, address: own, zone } = request;
     let request = pb::JoinRequest { node, address: own, zone };
-    let reply = gate(address, credentials)?.join(request).await;
-    let pb::JoinReply { cluster, nodes } = reply.map_err(|status| failed(address, reason(&status)))?.into_inner();
+    let reply = gate(address, &credentials)?.join(request).await;
+    let pb::JoinReply { cluster, nodes } = from_gate(address, &credentials, reply).await?;
     Ok(JoinResponse { cluster, nodes: nodes.into_iter().collect() })
 }
 
@@ -312,8 +312,8 @@ pub async fn member_at(address: &str, credentials: Credentials) -> Option<(u64, 
 }
 
 async fn who(address: &str, credentials: Credentials, own: Option<String>) -> Result<pb::WhoReply, JoinError> {
-    let reply = gate(address, credentials)?.who(pb::WhoRequest { address: own }).await;
-    Ok(reply.map_err(|status| failed(address, reason(&status)))?.into_inner())
+    let reply = gate(address, &credentials)?.who(pb::WhoRequest { address: own }).await;
+    from_gate(address, &credentials, reply).await
 }
 
 /// Asks the node at `address` whether its cluster has all data of the node at `own` elsewhere. Returns that node's id.
@@ -324,27 +324,43 @@ pub async fn check_replaceable(
     own: &str,
     gives_up: bool,
 ) -> Result<u64, NotReplaceableError> {
-    let failed = |why: String| NotReplaceableError { address: address.to_owned(), why };
-    let refused = |status: Status| failed(reason(&status));
-    let mut gate = gate(address, credentials).map_err(|error| failed(error.why))?;
+    let refused = |error: JoinError| NotReplaceableError { address: error.address, why: error.why };
     let given_up = match gives_up {
         // Its own record of the id may be damaged.
-        true => gate.who(pb::WhoRequest { address: Some(own.to_owned()) }).await.map_err(refused)?.into_inner().node,
+        true => who(address, credentials.clone(), Some(own.to_owned())).await.map_err(refused)?.node,
         false => None,
     };
-    let reply = gate.spare(pb::SpareRequest { address: own.to_owned(), given_up }).await;
-    Ok(reply.map_err(refused)?.into_inner().node)
+    let request = pb::SpareRequest { address: own.to_owned(), given_up };
+    let reply = gate(address, &credentials).map_err(refused)?.spare(request).await;
+    Ok(from_gate(address, &credentials, reply).await.map_err(refused)?.node)
 }
 
 fn gate(
     address: &str,
-    credentials: Credentials,
+    credentials: &Credentials,
 ) -> Result<GateClient<InterceptedService<Channel, CredentialsInterceptor>>, JoinError> {
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(|error| failed(address, &error))?;
     let tls = credentials.tls.clone();
     let connector = service_fn(move |uri| connect(uri, tls.clone()));
     let channel = endpoint.timeout(JOIN_MAX).connect_with_connector_lazy(connector);
-    Ok(GateClient::with_interceptor(channel, CredentialsInterceptor(credentials)))
+    Ok(GateClient::with_interceptor(channel, CredentialsInterceptor(credentials.clone())))
+}
+
+/// The reply of the node at `address`, or why there is none.
+async fn from_gate<T>(
+    address: &str,
+    credentials: &Credentials,
+    reply: Result<tonic::Response<T>, Status>,
+) -> Result<T, JoinError> {
+    let status = match reply {
+        Ok(reply) => return Ok(reply.into_inner()),
+        Err(status) => status,
+    };
+    let is_broken_off = status.source().is_some() && !is_undelivered(&status);
+    match is_broken_off && credentials.tls.is_none() && insists_on_encryption(address).await {
+        true => Err(failed(address, ENCRYPTED)),
+        false => Err(failed(address, reason(&status))),
+    }
 }
 
 /// What the other node says, or why it cannot be reached.

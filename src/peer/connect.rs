@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::Uri;
@@ -21,6 +22,10 @@ use crate::tls::{
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// Timeout of the handshake after it, which the other process has to answer: about as long as for a ping.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(3);
+
+/// What a connection without encryption begins with, and the first byte of what TLS answers to that.
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const ALERT_RECORD: u8 = 0x15;
 
 /// Why nodes do not reach each other if only one of them encrypts.
 const NOT_ENCRYPTED: &str = "that node does not encrypt: `cluster.p2p.enable_tls` has to be the same on all nodes";
@@ -76,6 +81,17 @@ pub(super) async fn connect(uri: Uri, tls: Option<PeerTls>) -> Result<TokioIo<Tc
         Err(error) if is_not_encrypted(&error) => Err(NOT_ENCRYPTED.into()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Whether the node at `address` insists on encryption. The failure of a call does not tell reliably: the connection may be reset
+/// before the node's alert is read.
+pub(super) async fn insists_on_encryption(address: &str) -> bool {
+    let first_byte = async {
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(HTTP2_PREFACE).await?;
+        stream.read_u8().await
+    };
+    matches!(timeout(HANDSHAKE_MAX, first_byte).await, Ok(Ok(ALERT_RECORD)))
 }
 
 impl Connected for Accepted {

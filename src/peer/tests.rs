@@ -514,8 +514,11 @@ async fn nodes_reach_each_other_while_their_cluster_changes_to_encryption() {
     }
     assert_eq!(reaches(&new, &new).await, Ok(()));
     for (from, to, says) in [(&old, &new, "that node encrypts"), (&new, &old, "that node does not encrypt")] {
-        let why = reaches(from, to).await.unwrap_err();
-        assert!(why.contains(says) && why.contains("cluster.p2p.enable_tls"), "{why}");
+        // How the connection breaks differs from time to time.
+        for _ in 0..20 {
+            let why = reaches(from, to).await.unwrap_err();
+            assert!(why.contains(says) && why.contains("cluster.p2p.enable_tls"), "{why}");
+        }
     }
 }
 
