@@ -78,7 +78,10 @@ impl ControlPlane {
             let running = table.running.get(&shard).cloned();
             async move {
                 let is_there = match running {
-                    Some(running) => running.group.read_barrier().await.is_ok() && running.group.is_active_voter(),
+                    Some(running) => {
+                        let group = &running.group;
+                        group.in_turn(group.read_barrier()).await.is_ok() && group.is_active_voter()
+                    }
                     None => false,
                 };
                 (shard, is_there)

@@ -145,7 +145,10 @@ impl LeaderTasks {
             let known = led_before.get(&shard.id).filter(|(before, _)| *before == term);
             let since = known.map_or(now, |(_, since)| *since);
             led.insert(shard.id, (term, since));
-            jobs.push((Job::Shard(shard.id), Box::pin(self.step_shard_group(Arc::clone(shard), now - since))));
+            let shard = Arc::clone(shard);
+            let job = Job::Shard(shard.id);
+            let step = async move { shard.group.in_turn(self.step_shard_group(&shard, now - since)).await };
+            jobs.push((job, Box::pin(step)));
         }
         self.unsettled.lock().retain(|id| led.contains_key(id));
         *led_before = led;
@@ -184,7 +187,7 @@ impl LeaderTasks {
         Job::MetaGroup
     }
 
-    async fn step_shard_group(&self, shard: Arc<RunningShard>, led_for: Duration) -> Job {
+    async fn step_shard_group(&self, shard: &RunningShard, led_for: Duration) -> Job {
         let state = self.meta.state();
         let wanted = shard_members(state.layout().replicas(shard.id), self.id, led_for, |id| self.must_not_lead(id));
         if wanted.is_empty() {

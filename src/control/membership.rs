@@ -291,7 +291,7 @@ impl Membership {
             Ok(Err(error)) => tracing::warn!(%error, "cannot announce that this node stops"),
             Err(_) => tracing::warn!("cannot announce that this node stops: the `meta` group did not answer in time"),
         }
-        let hand_overs = led().map(|group| async move {
+        let hand_over = async |group: &Group| {
             let (seen, state) = (group_view(group, self.id), self.meta.state());
             let others = seen.voters.iter().filter(|id| **id != self.id);
             // Prefers nodes that are not stopping, too.
@@ -303,7 +303,8 @@ impl Membership {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             }
-        });
+        };
+        let hand_overs = led().map(|group| group.in_turn(hand_over(group)));
         if tokio::time::timeout(HAND_OVER_MAX, join_all(hand_overs)).await.is_err() {
             tracing::warn!("not all leaderships were handed over in time: some shards wait for an election");
         }

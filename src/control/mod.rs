@@ -110,7 +110,9 @@ const GROUP_SETTINGS: raft::Settings = raft::Settings {
     log_kept_bytes: 64 << 20,
     archive_log_bytes: 0,
     start_timeout: Duration::from_secs(600),
-    sleeps_after: Duration::from_secs(5),
+    lingers_for: Duration::from_secs(5),
+    // About 3 % of a core.
+    lingering_max: 32,
 };
 /// Log that a node keeps for an archive that takes nothing: enough for an hour of 600 KiB/s.
 const ARCHIVE_LOG_BYTES: u64 = 2 << 30;

@@ -20,11 +20,13 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, RwLock, Semaphore, mpsc};
 
 use super::applier::{Applier, Progress};
 use super::client::{self, GroupHandle};
+use super::contacts::Contacts;
 use super::encoding::{Command, CommittedLeaderId, NodeId, Snapshot, Types, Vote};
 use super::flusher::Flusher;
 use super::heartbeats::Heartbeats;
 use super::operations::{CommandRequest, CommandResponse, InFlight, Lookup, OperationIds};
-use super::quiescence::{Contacts, Sleep};
+use super::pacing::Pacing;
+use super::quiescence::Sleep;
 use super::runtime::{self, Instant};
 #[cfg(test)]
 use super::simulation::{self, Mutant};
@@ -61,6 +63,7 @@ pub struct Group {
     /// Notified once `is_alone` is false.
     pub(super) has_others: Arc<Notify>,
     pub(super) sleep: Arc<Sleep>,
+    pub(super) pacing: Arc<Pacing>,
     pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) contacts: Weak<Contacts>,
     /// The leader has not confirmed yet that this node has a vote: the membership in its own log may be outdated.
@@ -194,6 +197,8 @@ impl Group {
         if simulation::has(Mutant::ProposesEarly) {
             return Ok(self.status().term);
         }
+        // Whoever asks needs a leader, and does not wait for this group's turn.
+        self.wake_unless_asleep();
         self.check_leads()?;
         if let Some(term) = settled_term(&self.raft.metrics().borrow_watched()) {
             return Ok(term);
@@ -577,6 +582,7 @@ impl GroupHandle for Group {
     }
 
     async fn wait_for_leader(&self, asked: Option<NodeId>) {
+        self.wake_unless_asleep();
         let is_news =
             |metrics: &RaftMetrics<Types>| known_leader(metrics).is_some_and(|leader| Some(leader.id) != asked);
         // After the timeout the same leader is asked again.

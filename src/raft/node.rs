@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::applier::{Applier, Progress};
+use super::contacts::Contacts;
 use super::encoding::{LogId, NodeId, Types};
 use super::failover::replace_ended_leaders;
 use super::flusher::Flusher;
@@ -20,9 +21,10 @@ use super::group::Group;
 use super::heartbeats::Heartbeats;
 use super::log_store::{LogStore, io_error, last_log_id};
 use super::operations::OperationIds;
+use super::pacing::{Pacing, rest_when_idle};
 use super::peers::Peers;
 use super::purge::trigger_snapshots;
-use super::quiescence::Contacts;
+use super::quiescence::Sleep;
 use super::remote::{LeaderHint, MemberList, RemoteGroup};
 use super::removed_replica::RemovedReplicaVote;
 use super::requests::AnswerError;
@@ -74,7 +76,9 @@ pub struct Settings {
     /// How long a group may take to recover when it starts.
     pub start_timeout: Duration,
     /// A group of several nodes sleeps when nobody has needed it for this long.
-    pub sleeps_after: Duration,
+    pub lingers_for: Duration,
+    /// Groups that wait for so long at the same time. The others sleep as soon as they are idle.
+    pub lingering_max: usize,
 }
 
 /// Why a group could not be started.
@@ -121,6 +125,7 @@ pub struct Node {
     exports: Arc<Semaphore>,
     ids: Arc<OperationIds>,
     pub(super) contacts: Arc<Contacts>,
+    pacing: Arc<Pacing>,
     state: Mutex<State>,
 }
 
@@ -186,7 +191,8 @@ impl Node {
         let ids = Arc::new(OperationIds::new());
         let exports = Arc::new(Semaphore::new(EXPORTS_MAX));
         let contacts = Contacts::new(Arc::clone(&transport));
-        Node { logs, settings, transport, scratch, exports, ids, contacts, state: Mutex::default() }
+        let pacing = Arc::new(Pacing::new(&settings));
+        Node { logs, settings, transport, scratch, exports, ids, contacts, pacing, state: Mutex::default() }
     }
 
     /// Opens the group of `shard`, or creates it with this node as the lone voter. Returns a lone voter once it leads
@@ -261,10 +267,11 @@ impl Node {
             }
             self.drop_conflicting_tail(shard, applied).map_err(|error| failed(error.to_string()))?;
         }
-        let heartbeats = Arc::new(Heartbeats::default());
+        let (heartbeats, sleep) = (Arc::new(Heartbeats::default()), Arc::new(Sleep::default()));
         let peers = Peers {
             shard,
             heartbeats: Arc::clone(&heartbeats),
+            sleep: Arc::clone(&sleep),
             transport: self.transport.clone(),
             machine: machine.clone(),
             progress: progress.clone(),
@@ -297,7 +304,8 @@ impl Node {
             transport: self.transport.clone(),
             is_alone: is_alone.clone(),
             has_others: Arc::default(),
-            sleep: Arc::default(),
+            sleep,
+            pacing: Arc::clone(&self.pacing),
             heartbeats,
             contacts: Arc::downgrade(&self.contacts),
             is_joining: Arc::new(AtomicBool::new(is_joining)),
@@ -315,7 +323,7 @@ impl Node {
         };
         let mut tasks = vec![
             runtime::spawn(trigger_snapshots(group.clone(), self.settings)),
-            runtime::spawn(replace_ended_leaders(group.clone(), self.settings.sleeps_after)),
+            runtime::spawn(supervise(group.clone())),
         ];
         if is_joining {
             let removed = removed.and_then(|removed| removed.last);
@@ -509,6 +517,13 @@ impl Running {
         while self.released.recv().await.is_some() {}
         self.group.stopped.close();
     }
+}
+
+/// Watches the leader and the timers of a group, once it has several members. Runs until it is aborted.
+async fn supervise(group: Group) {
+    group.has_others.notified().await;
+    // Boxed: lone voters need no memory for it.
+    Box::pin(futures::future::join(replace_ended_leaders(&group), rest_when_idle(&group))).await;
 }
 
 fn members(founders: Vec<Peer>) -> BTreeMap<NodeId, BasicNode> {

@@ -21,6 +21,7 @@ use super::applier::{Progress, SnapshotData};
 use super::encoding::{self, LogId, NodeId, Snapshot, SnapshotMeta, Types, Vote};
 use super::group::NoRoom;
 use super::heartbeats::Heartbeats;
+use super::quiescence::{Sleep, State};
 use super::runtime::{self, Instant};
 use super::transport::{Message, MessageKind, Peer, SnapshotFiles, Transport, TransportError};
 use super::wire::{self, Answer};
@@ -35,10 +36,15 @@ const SLOWNESS_MAX: u32 = 64;
 /// How long the size of an exported snapshot is taken for that of the next one: points may be deleted meanwhile.
 const SNAPSHOT_SIZE_TTL: Duration = Duration::from_secs(3_600);
 
+/// How often a group that sleeps tries to send entries to an absent member. It wakes when the member's node is back, but one of an
+/// earlier version does not say so.
+const RETRY_ASLEEP: Duration = Duration::from_secs(60);
+
 /// Creates the links to the other replicas of a group.
 pub(super) struct Peers {
     pub(super) shard: ShardId,
     pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) sleep: Arc<Sleep>,
     pub(super) transport: Arc<dyn Transport>,
     pub(super) machine: Arc<dyn StateMachine>,
     pub(super) progress: Arc<Progress>,
@@ -56,6 +62,7 @@ pub(super) struct Peers {
 pub(super) struct Link {
     shard: ShardId,
     heartbeats: Arc<Heartbeats>,
+    sleep: Arc<Sleep>,
     to: Peer,
     /// Carries heartbeats only.
     is_heartbeat: bool,
@@ -86,6 +93,7 @@ impl Peers {
         Link {
             shard: self.shard,
             heartbeats: Arc::clone(&self.heartbeats),
+            sleep: Arc::clone(&self.sleep),
             to: Peer { id: target, address: node.addr.clone() },
             is_heartbeat,
             acknowledged: None,
@@ -146,6 +154,10 @@ impl Link {
         &mut self,
         rpc: &AppendEntriesRequest<Types>,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        if self.has_failed {
+            // openraft tries again several times a second, also while its timers stand still.
+            let _ = runtime::timeout(RETRY_ASLEEP, self.sleep.until(|state| state == State::Awake)).await;
+        }
         if self.has_failed && !rpc.entries.is_empty() {
             // First without them: a replica may refuse entries for minutes, while it starts or its disk is full, and openraft sends up
             // to 4 MiB again several times a second, for each group.
@@ -443,6 +455,7 @@ mod tests {
         Peers {
             shard: SHARD,
             heartbeats: Arc::default(),
+            sleep: Arc::default(),
             transport,
             machine: Arc::new(TestMachine::default()),
             progress: Arc::new(Progress::new(1, 1)),

@@ -1,27 +1,22 @@
 //! Groups in which nothing happens fall asleep: they have no timers, and their members send each other nothing.
 //!
-//! A leader that was not asked for anything for a while, and whose members all have its log, asks them to sleep. If all of them
-//! agree, it sleeps, too. From then on the nodes of sleeping followers ask those of their leaders whether they are still there: one
-//! question for all groups.
+//! A leader that was not asked for anything for a while ([`super::pacing`]), and whose members all have its log, asks them to sleep.
+//! If all of them agree, it sleeps, too. From then on the contact between their nodes stands for its heartbeats ([`super::contacts`]).
 //!
 //! Sleeping is a matter of speed only. Votes and logs decide what is committed, as ever, so whoever wakes too often, or while others
-//! sleep, does no harm. When in doubt, a replica wakes:
-//! - by any message to its group, but for questions for a vote that are answered below;
-//! - when the node of its leader refuses the connection, is another process by now, or is silent for as long as a leader may be;
-//! - when a sleeping leader there has ended by itself.
+//! sleep, does no harm. A replica wakes by any message to its group, but for questions for a vote that are answered below, and when
+//! its leader is lost.
 //!
 //! A leader that wakes sends heartbeats and waits for a majority: openraft takes no writes from a leader whose lease is over.
 //!
-//! A member that has not answered for long is not waited for. Otherwise a lost node would keep all of its groups awake elsewhere. Its
-//! node is asked now and then, and the groups that sleep without it wake when it answers.
+//! A minority that does not answer is not waited for. Otherwise a lost node would keep all of its groups awake elsewhere.
 //!
 //! A replica that has just started, or cannot reach its leader, asks for votes while the others sleep, and their leases are long over.
 //! So a sleeping member refuses as one with a lease does, and its leader wakes: the others need no election.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -35,47 +30,70 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::client;
+use super::contacts::{Contacts, Presence};
 use super::encoding::{LogId, NodeId, Types, Vote};
-use super::failover::stand_for_election;
 use super::group::Group;
 use super::runtime::{self, Instant};
-use super::transport::{Message, MessageKind, Peer, Transport, TransportError};
+use super::transport::{MessageKind, Peer};
 use super::wire;
-use crate::model::ShardId;
-use crate::timing::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL, LEADER_SILENCE_MAX};
+use crate::timing::{ELECTION_TIMEOUT_MAX, LEADER_SILENCE_MAX};
 
 /// How long the members may take to agree.
 const AGREEMENT_MAX: Duration = Duration::from_millis(500);
 /// A member that has not answered for so long is absent.
-const ABSENT_AFTER: Duration = Duration::from_secs(10);
-/// How often its node is asked whether it is back.
-const RETURN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+const ABSENT_AFTER: Duration = LEADER_SILENCE_MAX.saturating_mul(2);
 
-/// Whether a replica sleeps, and when it was last needed.
+/// Whether the timers of a replica run, and if not, why.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Awake,
+    /// Its group has agreed on that.
+    Asleep,
+    /// It has no contact to a majority, and waits for its turn to look for one ([`Group::in_turn`]).
+    Queued,
+}
+
+/// Whether a replica sleeps, and when it was last needed. The locks are held briefly, and one at a time.
 pub(super) struct Sleep {
-    is_asleep: AtomicBool,
-    /// Held briefly.
+    state: Mutex<State>,
+    /// Notified when the state changes.
+    changed: Notify,
     used_at: Mutex<Instant>,
-    /// Notified when it wakes.
-    woken: Notify,
-    /// When it last woke to lead. Held briefly.
+    /// When it last woke to lead.
     woken_at: Mutex<Option<Instant>>,
 }
 
 impl Default for Sleep {
     fn default() -> Sleep {
         let (used_at, woken_at) = (Mutex::new(Instant::now()), Mutex::default());
-        Sleep { is_asleep: AtomicBool::new(false), used_at, woken: Notify::new(), woken_at }
+        Sleep { state: Mutex::new(State::Awake), changed: Notify::new(), used_at, woken_at }
     }
 }
 
 impl Sleep {
-    pub(super) fn is_asleep(&self) -> bool {
-        self.is_asleep.load(Ordering::Acquire)
+    pub(super) fn state(&self) -> State {
+        *self.state.lock()
     }
 
-    fn note_use(&self) {
-        *self.used_at.lock() = Instant::now();
+    pub(super) fn is_asleep(&self) -> bool {
+        self.state() == State::Asleep
+    }
+
+    pub(super) fn unused_for(&self) -> Duration {
+        self.used_at.lock().elapsed()
+    }
+
+    /// Waits for a state.
+    pub(super) async fn until(&self, is_wanted: impl Fn(State) -> bool) {
+        loop {
+            let mut changed = pin!(self.changed.notified());
+            // Registered before it looks, so that it misses nothing.
+            changed.as_mut().enable();
+            if is_wanted(self.state()) {
+                return;
+            }
+            changed.await;
+        }
     }
 }
 
@@ -86,182 +104,6 @@ pub(super) struct SleepRequest {
     /// The end of the log, all of which is committed.
     last: Option<LogId>,
     presence: Presence,
-}
-
-/// The answer to [`MessageKind::Contact`]. An unchanged one means that the leaders which slept there still do, or are awake.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Presence {
-    /// A random number of the process.
-    process: u64,
-    /// How many sleeping leaders have ended without handing over.
-    ended: u64,
-}
-
-/// The sleeping followers of the leaders on one node.
-struct Followers {
-    /// What the node said when they fell asleep.
-    presence: Presence,
-    groups: BTreeMap<ShardId, Group>,
-}
-
-/// The contact to the other nodes, which stands for that of all sleeping groups. Groups refer to it weakly, as it holds some of them.
-pub(super) struct Contacts {
-    process: u64,
-    ended: AtomicU64,
-    transport: Arc<dyn Transport>,
-    /// When the other nodes last asked or answered. Held briefly.
-    heard: Mutex<BTreeMap<NodeId, Instant>>,
-    /// By the node of their leader. Each entry has a task that asks the node. Held briefly.
-    followers: Mutex<BTreeMap<NodeId, Followers>>,
-    /// The leaders here that sleep without a member, by its node. Each entry has a task that asks the node. Held briefly.
-    absent: Mutex<BTreeMap<NodeId, BTreeMap<ShardId, Group>>>,
-}
-
-impl Contacts {
-    pub(super) fn new(transport: Arc<dyn Transport>) -> Arc<Contacts> {
-        let (heard, followers, absent) = (Mutex::default(), Mutex::default(), Mutex::default());
-        Arc::new(Contacts { process: runtime::random(), ended: AtomicU64::new(0), transport, heard, followers, absent })
-    }
-
-    fn presence(&self) -> Presence {
-        Presence { process: self.process, ended: self.ended.load(Ordering::Acquire) }
-    }
-
-    /// How long ago another node was heard. `None`: never.
-    fn silence(&self, node: NodeId) -> Option<Duration> {
-        self.heard.lock().get(&node).map(|at| at.elapsed())
-    }
-
-    /// The same of several nodes, but for those that were never heard.
-    pub(super) fn silences(&self, nodes: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, Duration> {
-        nodes.filter_map(|id| Some((id, self.silence(id)?))).collect()
-    }
-
-    fn note(&self, node: NodeId) {
-        self.heard.lock().insert(node, Instant::now());
-    }
-
-    /// Answers [`MessageKind::Contact`].
-    pub(super) fn answer(&self, body: &[u8]) -> std::io::Result<Vec<u8>> {
-        self.note(wire::decode(body)?);
-        wire::encode(&self.presence())
-    }
-
-    /// The replica of a group here ends, though the group goes on.
-    pub(super) fn note_ended(&self, group: &Group) {
-        if group.sleep.is_asleep() && group.status().is_leader {
-            self.ended.fetch_add(1, Ordering::AcqRel);
-        }
-    }
-
-    /// A follower sleeps from here on.
-    fn add(self: &Arc<Contacts>, leader: Peer, presence: Presence, group: &Group) {
-        self.note(leader.id);
-        let mut followers = self.followers.lock();
-        let known = followers.insert(leader.id, Followers { presence, groups: BTreeMap::new() });
-        if known.is_none() {
-            drop(runtime::spawn(follow(Arc::downgrade(self), leader.clone(), group.node_id)));
-        }
-        if let (Some(known), Some(now)) = (known, followers.get_mut(&leader.id)) {
-            match known.presence == presence {
-                true => now.groups = known.groups,
-                false => wake_all(known.groups, leader.id),
-            }
-        }
-        if let Some(now) = followers.get_mut(&leader.id) {
-            now.groups.insert(group.shard, group.clone());
-        }
-    }
-
-    /// A replica is awake, or has ended.
-    pub(super) fn remove(&self, shard: ShardId) {
-        self.followers.lock().values_mut().for_each(|followers| _ = followers.groups.remove(&shard));
-        self.absent.lock().values_mut().for_each(|groups| _ = groups.remove(&shard));
-    }
-
-    /// A leader sleeps without this member from here on.
-    fn await_member(self: &Arc<Contacts>, member: &Peer, group: &Group) {
-        let mut absent = self.absent.lock();
-        if !absent.contains_key(&member.id) {
-            drop(runtime::spawn(wait_for_return(Arc::downgrade(self), member.clone(), group.node_id)));
-        }
-        absent.entry(member.id).or_default().insert(group.shard, group.clone());
-    }
-
-    /// Wakes the followers if this answer says that their leader is lost. False: none of them sleeps.
-    fn is_followed(&self, leader: NodeId, answer: Result<Presence, bool>) -> bool {
-        let mut all = self.followers.lock();
-        let Some(followers) = all.get(&leader) else { return false };
-        let is_lost = match answer {
-            Ok(presence) => presence != followers.presence,
-            Err(is_refused) => is_refused || self.silence(leader) >= Some(ELECTION_TIMEOUT_MAX),
-        };
-        if !is_lost && !followers.groups.is_empty() {
-            return true;
-        }
-        let groups = all.remove(&leader).map(|followers| followers.groups).unwrap_or_default();
-        self.heard.lock().remove(&leader);
-        if !groups.is_empty() {
-            tracing::debug!(node = leader, groups = groups.len(), "lost the contact to the leader of sleeping groups");
-        }
-        wake_all(groups, leader);
-        false
-    }
-
-    /// `Err`: whether the node has refused to answer. Then its process has ended, or is starting.
-    async fn ask(&self, leader: &Peer, own: NodeId) -> Result<Presence, bool> {
-        let body = wire::encode(&own).map_err(|_| false)?;
-        // It concerns no group.
-        let message = Message { shard: ShardId(0), kind: MessageKind::Contact, body };
-        let answer = self.transport.ask(leader, message, LEADER_SILENCE_MAX).await;
-        let answer = answer.map_err(|error| matches!(error, TransportError::Unreachable { .. }))?;
-        self.note(leader.id);
-        wire::decode(&answer).map_err(|_| false)
-    }
-}
-
-/// Asks the node of a leader whether it is still there, for as long as any group sleeps that follows it.
-async fn follow(contacts: Weak<Contacts>, leader: Peer, own: NodeId) {
-    while let Some(contacts) = contacts.upgrade() {
-        let answer = contacts.ask(&leader, own).await;
-        if !contacts.is_followed(leader.id, answer) {
-            return;
-        }
-        drop(contacts);
-        runtime::sleep(HEARTBEAT_INTERVAL).await;
-    }
-}
-
-/// Asks an absent node whether it is back, for as long as any group sleeps without it, and then wakes these.
-async fn wait_for_return(contacts: Weak<Contacts>, member: Peer, own: NodeId) {
-    loop {
-        runtime::sleep(RETURN_CHECK_INTERVAL).await;
-        let Some(contacts) = contacts.upgrade() else { return };
-        let is_back = contacts.ask(&member, own).await.is_ok();
-        let groups = {
-            let mut absent = contacts.absent.lock();
-            match is_back || absent.get(&member.id).is_none_or(BTreeMap::is_empty) {
-                true => absent.remove(&member.id).unwrap_or_default(),
-                false => continue,
-            }
-        };
-        for group in groups.into_values() {
-            drop(runtime::spawn(async move { group.wake_to_lead().await }));
-        }
-        return;
-    }
-}
-
-/// Wakes followers whose leader is lost, once they have stood for election or somebody else has.
-fn wake_all(groups: BTreeMap<ShardId, Group>, leader: NodeId) {
-    for group in groups.into_values() {
-        drop(runtime::spawn(async move {
-            if let Some((_, term)) = group.followed_leader().filter(|(known, _)| known.id == leader) {
-                stand_for_election(&group, leader, term).await;
-            }
-            group.wake();
-        }));
-    }
 }
 
 impl Group {
@@ -275,17 +117,34 @@ impl Group {
         self.contacts.upgrade().map(|contacts| work(&contacts)).unwrap_or_default()
     }
 
-    /// A call needs the group. Returns whether it slept until now.
-    pub(super) fn wake(&self) -> bool {
-        self.sleep.note_use();
-        if !self.sleep.is_asleep.swap(false, Ordering::AcqRel) {
-            return false;
+    /// Starts or stops the timers. Returns the state before.
+    pub(super) fn set_state(&self, new: State) -> State {
+        let mut state = self.sleep.state.lock();
+        let old = std::mem::replace(&mut *state, new);
+        if old != new {
+            self.raft.runtime_config().tick(new == State::Awake);
+            drop(state);
+            self.sleep.changed.notify_waiters();
         }
-        self.with_contacts(|contacts| contacts.remove(self.shard));
-        self.heartbeats.restart();
-        self.raft.runtime_config().tick(true);
-        self.sleep.woken.notify_waiters();
-        true
+        old
+    }
+
+    /// A call or a message needs the group. Returns whether its timers stood still until now.
+    pub(super) fn wake(&self) -> bool {
+        *self.sleep.used_at.lock() = Instant::now();
+        let old = self.set_state(State::Awake);
+        if old == State::Asleep {
+            self.with_contacts(|contacts| contacts.remove(self.shard));
+            self.heartbeats.restart();
+        }
+        old != State::Awake
+    }
+
+    /// As [`Group::wake`], for a replica that may lack a leader. One that sleeps has one.
+    pub(super) fn wake_unless_asleep(&self) {
+        if !self.sleep.is_asleep() {
+            self.wake();
+        }
     }
 
     /// As [`Group::wake`], and waits until a majority has heard a leader that wakes.
@@ -357,77 +216,54 @@ impl Group {
             }
         };
         let Some(contacts) = self.contacts.upgrade() else { return false };
+        self.set_state(State::Asleep);
         contacts.add(leader, request.presence, self);
-        self.raft.runtime_config().tick(false);
-        self.sleep.is_asleep.store(true, Ordering::Release);
         true
     }
 
-    /// Lets the group sleep if nobody needed it for `after`, and waits until this replica is awake.
-    pub(super) async fn rest(&self, after: Duration) {
-        if let Some((request, others, absent)) = self.can_sleep(after) {
-            self.ask_to_sleep(&request, &others, &absent).await;
-        }
-        loop {
-            let woken = self.sleep.woken.notified();
-            let mut woken = pin!(woken);
-            // Registered before it looks, so that it misses nothing.
-            woken.as_mut().enable();
-            if !self.sleep.is_asleep() {
-                return;
-            }
-            woken.await;
-        }
-    }
-
-    /// Whether this node leads the group, its members answer and have the whole log, but for a minority that has not answered for
-    /// long, and nobody has needed it for a while. Also returns those that answer, and the others.
-    fn can_sleep(&self, after: Duration) -> Option<(SleepRequest, Vec<Peer>, Vec<Peer>)> {
-        let unused_for = self.sleep.used_at.lock().elapsed();
-        if self.sleep.is_asleep() || unused_for < after {
-            return None;
-        }
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let (last, members) = (metrics.last_applied, metrics.membership_config.membership());
-        let has_all = |id: &NodeId| metrics.replication.as_ref().is_some_and(|all| all.get(id) == Some(&last));
-        let silence = |id: &NodeId| {
-            let answered = metrics.heartbeat.as_ref().and_then(|all| all.get(id)).and_then(Option::as_ref);
-            answered.map_or(unused_for, |at| at.elapsed())
-        };
-        let others = members.nodes().filter(|(id, _)| **id != self.node_id);
-        let (absent, there): (Vec<_>, Vec<_>) = others.partition(|(id, _)| silence(id) >= ABSENT_AFTER);
-        let (voters, absent_voters) = (
-            members.voter_ids().count(),
-            members.voter_ids().filter(|id| absent.iter().any(|(other, _)| *other == id)),
-        );
-        let is_settled = metrics.running_state.is_ok()
-            && metrics.state.is_leader()
-            && metrics.last_log_index == last.map(|last| last.index)
-            && members.get_joint_config().len() == 1
-            && 2 * absent_voters.count() < voters
-            && there.iter().all(|(id, _)| has_all(id) && silence(id) < LEADER_SILENCE_MAX * 2);
-        let presence = self.contacts.upgrade()?.presence();
-        let peers = |nodes: Vec<(&NodeId, &BasicNode)>| {
-            nodes.into_iter().map(|(id, node)| Peer { id: *id, address: node.addr.clone() }).collect()
-        };
-        is_settled.then(|| (SleepRequest { vote: metrics.vote, last, presence }, peers(there), peers(absent)))
-    }
-
-    async fn ask_to_sleep(&self, request: &SleepRequest, others: &[Peer], absent: &[Peer]) {
-        let Ok(body) = wire::encode(request) else { return };
+    /// Lets the group sleep if this node leads it and it has nothing to do. Returns whether its members agreed, if they were asked.
+    pub(super) async fn try_to_sleep(&self) -> Option<bool> {
         let began = *self.sleep.used_at.lock();
+        let contacts = self.contacts.upgrade()?;
+        let (request, there, absent) = self.can_sleep(contacts.presence())?;
+        let body = wire::encode(&request).ok()?;
         // First, so that no heartbeat of its own wakes the others.
-        self.raft.runtime_config().tick(false);
-        self.sleep.is_asleep.store(true, Ordering::Release);
+        self.set_state(State::Asleep);
         let asked =
-            others.iter().map(|peer| client::ask::<bool>(self, peer, MessageKind::Sleep, body.clone(), AGREEMENT_MAX));
+            there.iter().map(|peer| client::ask::<bool>(self, peer, MessageKind::Sleep, body.clone(), AGREEMENT_MAX));
         let answers = join_all(asked).await;
         if answers.into_iter().any(|answer| !matches!(answer, Ok(true))) || *self.sleep.used_at.lock() != began {
             // The heartbeats go on, and wake those that sleep already.
             self.wake();
-        } else if let Some(contacts) = self.contacts.upgrade() {
-            absent.iter().for_each(|member| contacts.await_member(member, self));
+            return Some(false);
         }
+        absent.iter().for_each(|member| contacts.await_member(member, self));
+        Some(true)
+    }
+
+    /// Whether this node leads the group, and its members have the whole log, but for a minority that does not answer. Also returns
+    /// those that answer, and the others.
+    fn can_sleep(&self, presence: Presence) -> Option<(SleepRequest, Vec<Peer>, Vec<Peer>)> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let (last, members) = (metrics.last_applied, metrics.membership_config.membership());
+        let has_all = |id: &NodeId| metrics.replication.as_ref().is_some_and(|all| all.get(id) == Some(&last));
+        let answers = |id: &NodeId| {
+            let answered = metrics.heartbeat.as_ref().and_then(|all| all.get(id)).and_then(Option::as_ref);
+            answered.is_some_and(|at| at.elapsed() < ABSENT_AFTER)
+        };
+        let others = members.nodes().filter(|(id, _)| **id != self.node_id);
+        let (there, absent): (Vec<_>, Vec<_>) = others.partition(|(id, _)| answers(id));
+        let absent_voters = members.voter_ids().filter(|id| absent.iter().any(|(other, _)| *other == id));
+        let is_settled = metrics.running_state.is_ok()
+            && metrics.state.is_leader()
+            && metrics.last_log_index == last.map(|last| last.index)
+            && members.get_joint_config().len() == 1
+            && 2 * absent_voters.count() < members.voter_ids().count()
+            && there.iter().all(|(id, _)| has_all(id));
+        let peers = |nodes: Vec<(&NodeId, &BasicNode)>| {
+            nodes.into_iter().map(|(id, node)| Peer { id: *id, address: node.addr.clone() }).collect()
+        };
+        is_settled.then(|| (SleepRequest { vote: metrics.vote, last, presence }, peers(there), peers(absent)))
     }
 }

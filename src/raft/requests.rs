@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use super::applier::SnapshotData;
 use super::encoding::{Snapshot, SnapshotMeta, Types, Vote, decode_position};
 use super::node::Node;
+use super::quiescence::State;
 use super::removed_replica::RemovedReplicaVote;
 use super::transport::{Message, MessageKind};
 use super::wire::{self, Answer, Change};
@@ -85,16 +86,22 @@ impl Node {
                     MessageKind::PreVote => group.refuse_asleep(request.vote.leader_id.voted_for),
                     _ => None,
                 };
-                if refusal.is_none() {
+                // Its own pre-vote would get in the way of a candidate that it agrees to.
+                let may_wait = kind == MessageKind::PreVote && group.sleep.state() == State::Queued;
+                if refusal.is_none() && !may_wait {
                     group.wake();
                 }
-                wire::encode(&match newer {
+                let response = match newer {
                     // As the removed replica would have answered.
                     Some(last) => VoteResponse::new(Vote::new(0, group.node_id), Some(last), false),
                     None if let Some(refusal) = refusal => refusal,
                     None if kind == MessageKind::Vote => running(shard, raft.vote(request).await)?,
                     None => running(shard, raft.pre_vote(request).await)?,
-                })
+                };
+                if may_wait && !response.vote_granted {
+                    group.wake();
+                }
+                wire::encode(&response)
             }
             MessageKind::TransferLeader => {
                 group.wake();

@@ -35,7 +35,8 @@ pub(crate) fn settings() -> Settings {
         log_kept_bytes: 0,
         archive_log_bytes: 0,
         start_timeout: Duration::from_secs(20),
-        sleeps_after: Duration::from_secs(5),
+        lingers_for: Duration::from_secs(5),
+        lingering_max: 32,
     }
 }
 

@@ -99,6 +99,12 @@ pub(super) fn in_simulated_time<T: 'static>(test: impl Future<Output = T> + 'sta
     executor::run(0, is_verbose(), test).result.unwrap()
 }
 
+/// The parent of the nodes' folders: in memory if possible.
+pub(super) fn temp_folder() -> std::path::PathBuf {
+    let memory = std::path::Path::new("/dev/shm");
+    if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
+}
+
 /// A single seed is logged event by event.
 fn is_verbose() -> bool {
     variable("QUIVER_SIMULATION_SEED").is_some()

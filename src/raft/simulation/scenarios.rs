@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::Mutant;
 use super::checks::Counts;
 use super::executor::{ENVIRONMENT, current};
 use super::machine::NUMBER_BYTES;
 use super::world::{Crash, NodeId, World};
+use super::{Mutant, temp_folder};
 use crate::raft::tests::settings;
 use crate::raft::{Change, Group, ProposeError, Settings, runtime};
 
@@ -85,12 +85,6 @@ pub(super) const FAULTS: [&str; 15] = [
     "replaced",
 ];
 
-/// The parent of the nodes' folders: in memory if possible.
-fn temp_folder() -> std::path::PathBuf {
-    let memory = std::path::Path::new("/dev/shm");
-    if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }
-}
-
 fn up_to(max_ms: u64) -> Duration {
     current().up_to(Duration::from_millis(max_ms))
 }
@@ -129,7 +123,9 @@ pub(super) async fn random_faults(
         log_kept_bytes: current().draw(|random| random.u64(500..4_000)),
         // So small that a few concurrent commands fill the queue.
         queue_bytes_max: 300,
-        sleeps_after: Duration::from_millis(choose(&[300, 1_000]).unwrap()),
+        lingers_for: Duration::from_millis(choose(&[300, 1_000]).unwrap()),
+        // Or as one of thousands of groups.
+        lingering_max: choose(&[0, 1]).unwrap(),
         ..settings()
     };
     let world = World::new(settings, mutant, founders);
