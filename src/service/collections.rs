@@ -36,6 +36,7 @@ impl Service {
             let Some(collection) = created.filter(|collection| collection.created_index == created_index) else {
                 return Ok(());
             };
+            self.warn_of_too_few_nodes(collection.config.replication_factor);
             self.control.reconcile_all_nodes().await?;
             let Err(NotRunning::Failed(error)) = self.control.shard_routes(&collection) else { return Ok(()) };
             // A collection whose shards cannot be opened would fail every call.
@@ -57,8 +58,9 @@ impl Service {
     ) -> Result<(), Error> {
         let _call = self.control.gate.enter()?;
         with_deadline(deadline, "updating a collection", async {
-            let changes_limits = diff.strict_mode.is_some();
+            let (changes_limits, replication_factor) = (diff.strict_mode.is_some(), diff.replication_factor);
             self.control.change_meta(&MetaCommand::UpdateCollection { name: name.to_owned(), diff }).await?;
+            self.warn_of_too_few_nodes(replication_factor.unwrap_or(1));
             if changes_limits && let Ok(collection) = self.collection(name) {
                 self.running.rate_limits.forget(collection.created_index);
             }

@@ -65,7 +65,9 @@ impl Service {
                 self.wait_for_field(&route, shard, &path, &kind).await?;
             }
             self.wait_for_remote_fields(&route, &path, &kind).await?;
-            self.warn_of_empty_index(&route, &path, &kind).await
+            // The index is there, even if nothing can be said of it now.
+            let _ = self.warn_of_empty_index(&route, &path, &kind).await;
+            Ok(())
         };
         acknowledge(operation_id, "building a field index", building, options).await
     }
@@ -83,13 +85,9 @@ impl Service {
             return Ok(());
         }
         let some = route.local().next().map(|running| running.shard().field_names()).transpose()?.unwrap_or_default();
-        let known = match some.is_empty() {
-            true => "they have no payload".to_owned(),
-            false => {
-                format!("they have {}", some.into_iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", "))
-            }
-        };
-        self.warn(format!("no point has a value at `{path}` that an index of type {} takes; {known}", kind.name()));
+        let names: Vec<String> = some.into_iter().map(|name| format!("`{name}`")).collect();
+        let known = if names.is_empty() { String::new() } else { format!("; they have {}", names.join(", ")) };
+        self.warn(format!("no point has a value at `{path}` that an index of type {} takes{known}", kind.name()));
         Ok(())
     }
 

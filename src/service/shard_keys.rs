@@ -54,7 +54,9 @@ impl Service {
             replication_factor,
             placement,
         };
-        self.change_shard_keys(what, command, deadline).await
+        self.change_shard_keys(what, command, deadline).await?;
+        self.warn_of_too_few_nodes(replication_factor.unwrap_or(1));
+        Ok(())
     }
 
     /// Deletes a key with all points of its shards; their data is gone when this returns.

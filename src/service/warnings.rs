@@ -9,11 +9,14 @@ use parking_lot::Mutex;
 use super::collections::now;
 use super::seen::{called_collection, note_warning};
 use super::{Error, Service};
+use crate::cluster::NodeState;
 use crate::model::Path;
 use crate::model::datetime::Timestamp;
 
 /// Different warnings that a node counts; further ones are in the answers only.
 const COUNTED_MAX: usize = 256;
+/// Longer ones are cut: they quote callers, and clients take only some KiB of headers.
+const TEXT_BYTES_MAX: usize = 400;
 
 /// A warning that requests got.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,7 +37,10 @@ pub(super) struct Warnings(Mutex<BTreeMap<String, Warning>>);
 
 impl Service {
     /// Warns the caller of the current call, and counts the warning. The text must have no secrets, and few variants.
-    pub fn warn(&self, text: String) {
+    pub fn warn(&self, mut text: String) {
+        if text.len() > TEXT_BYTES_MAX {
+            text = format!("{}...", &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
+        }
         let collection = called_collection();
         let mut warnings = self.running.warnings.0.lock();
         let is_full = warnings.len() >= COUNTED_MAX;
@@ -47,7 +53,19 @@ impl Service {
         note_warning(text);
     }
 
-    /// The counted warnings, and how many points on this node have a text in the place of a datetime.
+    /// Warns if shards cannot have so many replicas. It is no error, as nodes may join later.
+    pub(super) fn warn_of_too_few_nodes(&self, replication_factor: u32) {
+        let state = self.control.meta.state();
+        let count = state.layout().nodes().values().filter(|node| node.site.state != NodeState::Lost).count();
+        if replication_factor as usize > count {
+            self.warn(format!(
+                "`replication_factor` is {replication_factor}, but a node has one replica of a shard at most, and the number of \
+                 nodes is {count}: add nodes, and the others are made"
+            ));
+        }
+    }
+
+    /// The counted warnings, and how many points of the open shards on this node have a text in the place of a datetime.
     pub fn warnings(&self) -> Result<Vec<Warning>, Error> {
         let _call = self.control.gate.enter()?;
         let mut warnings: Vec<Warning> = self.running.warnings.0.lock().values().cloned().collect();

@@ -1,7 +1,11 @@
 """docs/protocol.md, "Warnings"."""
 
+import json
+
 import pytest
 from qdrant_client import grpc as pb
+from quiver_server import Server
+from wire import ApiError, Rest
 
 POINTS = [{"id": 1, "vector": [1.0], "payload": {"city": "Porto"}}, {"id": 2, "vector": [2.0]}]
 
@@ -36,8 +40,56 @@ def test_a_field_that_is_not_known_is_named_with_the_one_that_is_meant(rest, nam
     assert len(counted) == 1 and counted[0] >= 1
 
 
+def test_unknown_fields_are_refused_if_the_settings_say_so():
+    with Server(settings={"SERVICE__REFUSE_UNKNOWN_FIELDS": "true"}) as server:
+        rest = Rest(server)
+        rest.create("c", {"vectors": {"size": 1, "distance": "Dot"}})
+        with pytest.raises(ApiError, match="400: .*`points\\[\\].payloads`: is `payload` meant"):
+            rest.upsert("c", {"points": [{"id": 1, "vector": [1.0], "payloads": {}}]})
+        with pytest.raises(ApiError) as caught:
+            rest.upsert("c", {"points": [{"id": 1, "vector": {"image": "a.png", "model": "m"}}]})
+        assert "there is no field" not in caught.value.text
+        assert rest.count("c", {}) == 0
+
+
 def test_a_right_request_has_no_warning(rest, name):
     assert warnings(rest, "POST", f"/collections/{name}/points/query", {"query": [1], "with_vectors": True}, timeout=3) == []
+
+
+def test_a_warning_is_short_whatever_it_quotes(rest, name):
+    status, headers, _ = rest.send("POST", f"/collections/{name}/points/count", {"é" * 100_000: 1})
+    assert status == 200 and 0 < len(headers["quiver-warning"]) < 1000
+
+
+def test_a_list_that_fits_an_object_is_taken_with_a_warning(rest, name):
+    near = {"must": [{"key": "at", "geo_radius": {"center": [13.4, 52.5], "radius": 1000}}]}
+    (warning,) = warnings(rest, "POST", f"/collections/{name}/points/count", {"filter": near})
+    assert "center` is a list" in warning and "in their order" in warning
+
+
+@pytest.mark.parametrize(
+    "method, path, body, named",
+    [
+        ("PUT", "/points", POINTS, '{"points": [...]}'),
+        ("POST", "/points/count", {"filter": {"must": [{"key": "city", "match": "Porto"}]}}, '{"value": "Porto"}'),
+    ],
+)
+def test_a_body_of_the_wrong_shape_is_refused_with_the_right_one(rest, name, method, path, body, named):
+    status, _, raw = rest.send(method, f"/collections/{name}{path}", body)
+    assert status == 400 and named in json.loads(raw)["status"]["error"]
+
+
+def test_more_replicas_than_nodes_are_told(rest, name, fresh_name):
+    settings = {"vectors": {"size": 1, "distance": "Dot"}, "sharding_method": "custom"}
+    keyed = fresh_name()
+    for method, path, body in [
+        ("PUT", keyed, lambda count: settings | {"replication_factor": count}),
+        ("PUT", f"{keyed}/shards", lambda count: {"shard_key": "a", "replication_factor": count}),
+        ("PATCH", name, lambda count: {"params": {"replication_factor": count}}),
+    ]:
+        (warning,) = warnings(rest, method, f"/collections/{path}", body(3))
+        assert "`replication_factor` is 3" in warning and "add nodes" in warning
+    assert warnings(rest, "PATCH", f"/collections/{name}", {"params": {"replication_factor": 1}}) == []
 
 
 def index(rest, name, field, kind):

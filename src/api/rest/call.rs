@@ -285,10 +285,10 @@ where
         let is_large = bytes.len() > PARSE_INLINE_BYTES_MAX;
         let parse = move || {
             let (body, unknown) = (parse(&bytes), operation.unknown_fields(&bytes));
-            // Its elements would be taken for the fields of the object, in their order.
+            // The parser takes the elements of a list for the fields of an object, and so complains of something else.
             match unknown.iter().find(|one| matches!(one.kind, Kind::List { .. })) {
-                Some(list) => Err(format_error(list)),
-                None => Ok((body?, unknown)),
+                Some(list) if body.is_err() => Err(format_error(list)),
+                _ => Ok((body?, unknown)),
             }
         };
         let (body, unknown) = if is_large {
@@ -322,7 +322,12 @@ impl<P> Call<P> {
         if let Some(first) = unknown.first().filter(|_| self.rest.settings.refuses_unknown_fields) {
             return Err(ApiError::malformed(format_args!("Format error: {first}")));
         }
-        unknown.iter().for_each(|field| self.service.warn(format!("{field} It was ignored.")));
+        for field in unknown {
+            self.service.warn(match field.kind {
+                Kind::List { .. } => format!("{field}. Its elements were taken for the fields, in their order."),
+                Kind::Field | Kind::Parameter => format!("{field} It was ignored."),
+            });
+        }
         Ok(())
     }
 }

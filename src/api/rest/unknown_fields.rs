@@ -16,6 +16,8 @@ use super::openapi;
 
 /// More of them in one body are not told.
 const TOLD_MAX: usize = 5;
+/// Longer names are cut, in characters. No known one is as long.
+const NAME_MAX: usize = 64;
 /// What nests deeper is not looked at. The parser refuses it, too.
 const DEPTH_MAX: usize = 128;
 /// The similarity from which a known name is taken for the one that is meant, from 0 to 1.
@@ -181,7 +183,7 @@ impl<'a> ShapeReader<'a> {
 pub(super) fn find(method: &Method, path: &str, body: &[u8]) -> Vec<UnknownField> {
     let Some(shape) = SHAPES.of_bodies.get(&(method.clone(), path)) else { return Vec::new() };
     let mut found = Vec::new();
-    Text { bytes: body, at: 0, depth: 0 }.check(*shape, "", &mut found);
+    Text::new(body).check(*shape, &mut found);
     found
 }
 
@@ -192,7 +194,7 @@ pub(super) fn find_parameters(uri: &Uri) -> Vec<UnknownField> {
     let unknown = names.filter(|name| !name.is_empty() && !KNOWN.iter().any(|known| known == name));
     let told =
         |name: &str| UnknownField { path: name.to_owned(), meant: nearest(name, KNOWN.iter()), kind: Kind::Parameter };
-    unknown.take(TOLD_MAX).map(told).collect()
+    unknown.take(TOLD_MAX).map(cut).map(told).collect()
 }
 
 /// JSON that is being read.
@@ -201,9 +203,14 @@ struct Text<'a> {
     at: usize,
     /// Of the value that is being looked at.
     depth: usize,
+    path: String,
 }
 
 impl<'a> Text<'a> {
+    fn new(bytes: &'a [u8]) -> Text<'a> {
+        Text { bytes, at: 0, depth: 0, path: String::new() }
+    }
+
     /// The next byte that is no space; 0 at the end.
     fn peek(&mut self) -> u8 {
         while self.bytes.get(self.at).is_some_and(u8::is_ascii_whitespace) {
@@ -273,8 +280,8 @@ impl<'a> Text<'a> {
         self.at = self.bytes.len();
     }
 
-    /// Looks at the next value, which is at `path` of the body.
-    fn check(&mut self, shape: usize, path: &str, found: &mut Vec<UnknownField>) {
+    /// Looks at the next value.
+    fn check(&mut self, shape: usize, found: &mut Vec<UnknownField>) {
         let shape = &SHAPES.all[shape];
         let first = self.peek();
         if !shape.is_checked || found.len() >= TOLD_MAX || self.depth >= DEPTH_MAX {
@@ -282,20 +289,22 @@ impl<'a> Text<'a> {
         }
         self.depth += 1;
         match (first, shape.items) {
-            (b'{', _) => self.check_object(shape, path, found),
+            (b'{', _) => self.check_object(shape, found),
             (b'[', Some(items)) if SHAPES.all[items].is_checked => {
-                let path = format!("{path}[]");
+                let outer = self.path.len();
+                self.path.push_str("[]");
                 self.at += 1;
                 while !self.take(b']') && self.at < self.bytes.len() {
-                    self.check(items, &path, found);
+                    self.check(items, found);
                     self.take(b',');
                 }
+                self.path.truncate(outer);
             }
             (b'[', None) if !shape.fields.is_empty() => {
                 let is_list = |shape: &usize| SHAPES.all[*shape].items.is_some();
                 let field = LISTS.into_iter().find(|name| shape.fields.get(*name).is_some_and(is_list));
                 let kind = Kind::List { field: field.map(str::to_owned) };
-                found.push(UnknownField { path: path.to_owned(), meant: None, kind });
+                note(found, UnknownField { path: self.path.clone(), meant: None, kind });
                 self.skip();
             }
             _ => self.skip(),
@@ -303,39 +312,50 @@ impl<'a> Text<'a> {
         self.depth -= 1;
     }
 
-    fn check_object(&mut self, shape: &Shape, path: &str, found: &mut Vec<UnknownField>) {
-        let (mut unknown, mut required) = (Vec::new(), shape.required.len());
+    fn check_object(&mut self, shape: &Shape, found: &mut Vec<UnknownField>) {
+        // What is unknown unless the names turn out to be the user's.
+        let mut unknown = Vec::new();
+        let (mut required, outer) = (shape.required.len(), self.path.len());
         self.at += 1;
         while !self.take(b'}') && self.at < self.bytes.len() {
             // It may have escapes.
             let name: String = serde_json::from_slice(self.string()).unwrap_or_default();
             self.take(b':');
             required -= usize::from(shape.required.contains(&name)).min(required);
-            let inner = || if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+            self.path.extend([if outer == 0 { "" } else { "." }, cut(&name)]);
             match (shape.fields.get(&name), shape.named) {
-                // Unless the name may be the user's: then the value may be something else.
-                (Some(value), None) if SHAPES.all[*value].is_checked => self.check(*value, &inner(), found),
-                (Some(_), _) => self.skip(),
+                (Some(value), None) => self.check(*value, found),
+                (Some(value), Some(_)) => self.check(*value, &mut unknown),
                 (None, named) => {
-                    let meant = nearest(&name, shape.fields.keys());
-                    unknown.push(UnknownField { path: inner(), meant, kind: Kind::Field });
+                    if found.len().max(unknown.len()) < TOLD_MAX {
+                        let meant = nearest(cut(&name), shape.fields.keys());
+                        unknown.push(UnknownField { path: self.path.clone(), meant, kind: Kind::Field });
+                    }
                     match named {
-                        Some(value) => self.check(value, &inner(), found),
+                        Some(value) => self.check(value, found),
                         None => self.skip(),
                     }
                 }
             }
+            self.path.truncate(outer);
             self.take(b',');
         }
-        // Else they are names that the user has chosen.
         if shape.named.is_none() || (required == 0 && !shape.required.is_empty()) {
-            for field in unknown {
-                if found.len() < TOLD_MAX && !found.contains(&field) {
-                    found.push(field);
-                }
-            }
+            unknown.into_iter().for_each(|field| note(found, field));
         }
     }
+}
+
+/// Adds a field, unless it or enough others are there.
+fn note(found: &mut Vec<UnknownField>, field: UnknownField) {
+    if found.len() < TOLD_MAX && !found.contains(&field) {
+        found.push(field);
+    }
+}
+
+/// The beginning of a name.
+fn cut(name: &str) -> &str {
+    name.char_indices().nth(NAME_MAX).map_or(name, |(end, _)| &name[..end])
 }
 
 /// The known name that is most like a given one.
@@ -386,6 +406,12 @@ mod tests {
                 json!({ "vectors": { "a": { "size": 4, "distance": "Dot", "on_dsk": true } } }),
                 "vectors.a.on_dsk -> on_disk",
             ),
+            (
+                Method::PUT,
+                "/collections/{name}",
+                json!({ "vectors": { "size": 4, "distance": "Dot", "hnsw_config": { "ef_constrct": 9 } } }),
+                "vectors.hnsw_config.ef_constrct -> ef_construct",
+            ),
             (Method::POST, query, json!({ "query": [0.1, 2], "filters": {} }), "filters -> filter"),
             (
                 Method::POST,
@@ -432,6 +458,15 @@ mod tests {
     }
 
     #[test]
+    fn little_is_kept_of_many_unknown_fields_with_long_names() {
+        let (long, many) = ("é".repeat(100_000), (0..20_000).map(|at| format!("\"{at}\": 1")).collect::<Vec<_>>());
+        let body = format!("{{\"points\": [{{\"vector\": {{\"{long}\": {{{}}}}}}}]}}", many.join(","));
+        let found = find(&Method::PUT, "/collections/{name}/points", body.as_bytes());
+        let want = (0..TOLD_MAX).map(|at| format!("points[].vector.{}.{at}", "é".repeat(NAME_MAX)));
+        assert_eq!(found.into_iter().map(|one| one.path).collect::<Vec<_>>(), want.collect::<Vec<_>>());
+    }
+
+    #[test]
     fn misspelt_parameters_are_found() {
         let told =
             |uri: &str| find_parameters(&uri.parse().unwrap()).iter().map(ToString::to_string).collect::<Vec<_>>();
@@ -456,6 +491,7 @@ mod tests {
                 "/collections/{name}",
                 json!({ "vectors": { "vector": { "size": 4, "distance": "Dot" } }, "metadata": { "a": { "b": 1 } } }),
             ),
+            (Method::PUT, points, json!({ "points": [{ "id": 1, "vector": { "image": "a.png", "model": "m" } }] })),
             (
                 Method::POST,
                 "/collections/{name}/points/search",
@@ -489,7 +525,7 @@ mod tests {
         fn a_value_is_skipped_to_its_end(value in json_value(), is_pretty: bool) {
             let text = if is_pretty { format!("{value:#}") } else { value.to_string() };
             let followed = format!("{text} , 1");
-            let mut reader = Text { bytes: followed.as_bytes(), at: 0, depth: 0 };
+            let mut reader = Text::new(followed.as_bytes());
             reader.skip();
             prop_assert_eq!(reader.at, text.len(), "{}", text);
         }

@@ -53,7 +53,8 @@ struct InferenceShape;
 
 schema!(InferenceShape, "Document", schemas => object_with(
     [
-        ("text", schemas.subschema_for::<String>()),
+        // What is refused as unsupported is no unknown field.
+        ("text", json_schema!({ "type": "string", "x-aliases": ["image", "object"] })),
         ("model", json_schema!({ "type": "string", "pattern": "^([Qq][Dd][Rr][Aa][Nn][Tt]/)?[Bb][Mm]25$" })),
     ],
     [("options", nullable(schemas.subschema_for::<inference::OptionsBody>()))],
