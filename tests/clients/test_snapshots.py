@@ -115,6 +115,10 @@ def test_snapshot_of_a_collection(snapshot_server, snapshot_client, filled, stor
     location = f"file://{folder(snapshot_server)}/{filled}/{made.name}" if storage == "local" else f"s3://{BUCKET}/{filled}/{made.name}"
     assert snapshot_client.recover_snapshot(filled, location, checksum=made.checksum, priority=models.SnapshotPriority.SNAPSHOT)
     check_complete(snapshot_client, filled)
+    # By paths that begin in the snapshots folder, or in the server's working directory.
+    relative = [f"{filled}/{made.name}", f"./snapshots/{filled}/{made.name}", f"file://./snapshots/{filled}/{made.name}"]
+    for location in relative:
+        assert snapshot_client.recover_snapshot(filled, location), location
     snapshot_client.delete(filled, [0, 1])
     url = f"{snapshot_server.url}/collections/{filled}/snapshots/{made.name}"
     assert snapshot_client.recover_snapshot(filled, url, checksum=made.checksum)

@@ -304,7 +304,12 @@ impl SnapshotStore {
         match &self.place {
             Backend::Local => {
                 let root = fs::canonicalize(&self.root).map_err(|_| outside())?;
-                let path = self.own_path(local_path(location)?.ok_or_else(outside)?);
+                // A relative path may begin in the working directory, also behind `file://`.
+                let as_it_is = fs::canonicalize(location.strip_prefix("file://").unwrap_or(location));
+                let path = match as_it_is.ok().filter(|path| path.starts_with(&root)) {
+                    Some(path) => path,
+                    None => self.own_path(local_path(location)?.ok_or_else(outside)?),
+                };
                 // A missing file is judged by its nearest existing folder, so that the answer does not reveal which files exist
                 // outside of the snapshots folder.
                 let found = path.ancestors().find_map(|part| Some((part == path, fs::canonicalize(part).ok()?)));
@@ -332,9 +337,10 @@ impl SnapshotStore {
         }
     }
 
-    /// `path`, in the snapshots folder if it is relative or in [`FOLDER_OF_QDRANT`].
+    /// `path`, in the snapshots folder if it is in [`FOLDER_OF_QDRANT`], or relative and does not begin with the folder.
     fn own_path(&self, path: PathBuf) -> PathBuf {
-        self.root.join(path.strip_prefix(FOLDER_OF_QDRANT).unwrap_or(&path))
+        let inside = path.strip_prefix(&self.root).or_else(|_| path.strip_prefix(FOLDER_OF_QDRANT));
+        self.root.join(inside.unwrap_or(&path))
     }
 
     /// The folder or bucket, for errors.
