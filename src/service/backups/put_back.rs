@@ -12,7 +12,7 @@ use crate::cluster::Collection;
 use crate::model::collection::{ShardKey, ShardKeySelector};
 use crate::model::query::ScrollRequest;
 use crate::model::write::UpsertMode;
-use crate::model::{Condition, Filter, PayloadSelector, Point, PointId, PointOp, VectorSelector};
+use crate::model::{Condition, Filter, PayloadSelector, Point, PointId, PointOp, VectorName, VectorSelector};
 use crate::service::checks::{by_shard, name_for_log};
 use crate::service::read::{LINEARIZABLE, Scroll};
 use crate::service::route::CollectionRoute;
@@ -32,6 +32,10 @@ impl Service {
             let why = format!("{} had other vectors then: restore it under another `name` (--as)", now.name);
             return Err(Error::BackupMissing { why });
         }
+        // A vector that was dropped since stays dropped, though there is another one of its name.
+        let is_same_collection = then.created_index == now.created_index;
+        let mut dropped: Vec<VectorName> = now.config.dropped_vectors.keys().cloned().collect();
+        dropped.retain(|name| is_same_collection && then.config.stored_name(name) != now.config.stored_name(name));
         let service = self.clone();
         blocking(move || {
             let (mut key, mut count, total) = (None, 0, moment.size(&then)?);
@@ -41,7 +45,9 @@ impl Service {
                     Item::Collection(_) => {}
                     Item::Shard(at) => key = then.shards.get(at).and_then(|shard| then.place(*shard)?.key),
                     Item::Points(command) => {
-                        let points = decode_plain_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
+                        let mut points =
+                            decode_plain_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
+                        points.iter_mut().for_each(|point| point.vectors.retain(|name, _| !dropped.contains(name)));
                         count += moment.runtime.block_on(service.put_block_back(&now, key.clone(), points))?;
                         service.backups()?.note_put_back(count);
                     }
@@ -62,10 +68,16 @@ impl Service {
     ) -> Result<u64, Error> {
         self.control.gate.check()?;
         let selector = &key.map(|key| ShardKeySelector::Keys(vec![key]));
-        // By now there may be another one of the name.
-        let same = |route: CollectionRoute| match route.collection.created_index == collection.created_index {
-            true => Ok(route),
-            false => Err(Error::CollectionNotFound { name: collection.name.clone() }),
+        let same = |route: CollectionRoute| {
+            // By now there may be another one of the name.
+            if route.collection.created_index != collection.created_index {
+                return Err(Error::CollectionNotFound { name: collection.name.clone() });
+            }
+            if route.collection.config.dropped_vectors != collection.config.dropped_vectors {
+                let why = format!("a vector of {} was dropped meanwhile; repeat the call", collection.name);
+                return Err(Error::Unavailable { why });
+            }
+            Ok(route)
         };
         let same = &same;
         let ids = Condition::HasId(points.iter().map(|point| point.id).collect());

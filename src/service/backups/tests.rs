@@ -9,11 +9,13 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::*;
-use crate::model::collection::{AliasAction, CollectionConfig, ShardKey, ShardKeySelector, ShardingMethod};
+use crate::model::collection::{
+    AliasAction, CollectionConfig, NewVector, ShardKey, ShardKeySelector, ShardingMethod, VectorParams,
+};
 use crate::model::datetime::Timestamp;
 use crate::model::query::ScrollRequest;
 use crate::model::{
-    Condition, Filter, Metric, PayloadSelector, Point, PointId, PointOp, PointSelector, Record, VectorSelector,
+    Condition, Filter, Metric, PayloadSelector, Point, PointId, PointOp, PointSelector, Record, Vector, VectorSelector,
 };
 use crate::service::cluster_tests::{Member, cluster_settings, shut_down, until_replicated};
 use crate::service::collections::now;
@@ -155,6 +157,25 @@ async fn points_that_are_missing_are_put_back_and_no_others_change() {
     service.create_collection(name_of("c"), config(1, &[("", 3, Metric::Dot)]), None).await.unwrap();
     let refused = done(service.restore(complete())).await;
     assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("other vectors")), "{refused:?}");
+    service.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_vector_that_was_dropped_is_not_put_back() {
+    let (folder, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let service = Service::open(archived_in(folder.path(), archive.path())).await.unwrap();
+    let vectors = config(1, &[("", 2, Metric::Dot), ("v", 2, Metric::Dot)]);
+    service.create_collection(name_of("c"), vectors, None).await.unwrap();
+    let mut both = point(1, &[1.0, 2.0]);
+    both.vectors.insert("v".to_owned(), Vector::Dense(vec![3.0, 4.0]));
+    service.write("c", upsert(vec![both]), WAIT).await.unwrap();
+    let (at, _) = moment(&service).await;
+    service.write("c", PointOp::Delete { select: by_ids(&[1]) }, WAIT).await.unwrap();
+    service.delete_vector("c", "v".to_owned(), WAIT).await.unwrap();
+    let again = NewVector::Dense(VectorParams::new(2, Metric::Dot));
+    service.create_vector("c", "v".to_owned(), again, WAIT).await.unwrap();
+    done(service.restore(Restore { existing: Existing::Completed, ..to(Some(at), "c") })).await.unwrap();
+    assert_eq!(contents(&service, "c").await[0].vectors, Some(point(1, &[1.0, 2.0]).vectors));
     service.shutdown().await.unwrap();
 }
 
