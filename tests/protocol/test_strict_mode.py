@@ -839,6 +839,13 @@ def test_cost_of_queries(wire, costs, case):
     costs(wire, cost, lambda name: wire.query(name, body))
 
 
+def test_many_points_are_not_looked_up_for_a_caller_beyond_its_rate(wire, strict):
+    name = strict({"read_rate_limit": 20}, {}, fresh=True)
+    # A look-up would say that there are no such points.
+    with pytest.raises(ApiError, match="larger than rate limiter capacity"):
+        wire.query(name, {"query": {"recommend": {"positive": list(range(1000, 1030))}}})
+
+
 def test_a_batch_of_queries_costs_the_sum(wire, costs):
     costs(wire, 6, lambda name: wire.query_batch(name, [{"query": NEAR}, {"query": NEAR} | THREE, {"query": NEAR}]))
     searches = {"searches": [{"vector": NEAR, "limit": 1}, {"vector": NEAR, "limit": 1} | THREE]}

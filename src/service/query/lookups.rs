@@ -42,6 +42,9 @@ struct Wanted {
     excluded: BTreeSet<PointId>,
 }
 
+/// Points that are looked up for a caller that may be beyond its rate: what a query costs is known only with their vectors.
+const UNPAID_LOOKUPS_MAX: u64 = 16;
+
 /// The places by what requests name them.
 type Named<'a> = HashMap<(Option<&'a LookupFrom>, &'a str), usize>;
 
@@ -73,6 +76,9 @@ impl Service {
             match place.route.collection.created_index == route.collection.created_index {
                 true => own_count += count,
                 false => self.take_for_read(&place.route, || count)?,
+            }
+            if own_count > UNPAID_LOOKUPS_MAX {
+                self.check_for_read(route, own_count)?;
             }
             let with_vectors = VectorSelector::Names(vec![place.name.clone()]);
             let ids = std::mem::take(&mut place.ids).into_iter().collect();

@@ -172,6 +172,15 @@ impl Service {
         self.running.rate_limits.take(&buckets, cost()).map_err(Error::RateExceeded)
     }
 
+    /// Refuses a read that costs at least so much, before any work is done for it. Takes nothing.
+    pub(super) fn check_for_read(&self, route: &CollectionRoute, cost: u64) -> Result<(), Error> {
+        let buckets = route.buckets(false);
+        if buckets.is_empty() || ADMITTED.try_with(|()| ()).is_ok() {
+            return Ok(());
+        }
+        self.running.rate_limits.check(&buckets, cost).map_err(Error::RateExceeded)
+    }
+
     /// Checks a batch of writes.
     pub(super) async fn admit_writes(
         &self,
