@@ -19,15 +19,42 @@ const OF_SCRIPTS: [&str; 11] = [
     "URL",
 ];
 
+/// Those of OpenTelemetry that have an effect here, after `OTEL_`. It has many others, which other programs may be meant to read.
+const OF_TRACES: [&str; 17] = [
+    "BSP_MAX_EXPORT_BATCH_SIZE",
+    "BSP_MAX_QUEUE_SIZE",
+    "BSP_SCHEDULE_DELAY",
+    "EXPORTER_OTLP_ENDPOINT",
+    "EXPORTER_OTLP_HEADERS",
+    "EXPORTER_OTLP_PROTOCOL",
+    "EXPORTER_OTLP_TIMEOUT",
+    "EXPORTER_OTLP_TRACES_ENDPOINT",
+    "EXPORTER_OTLP_TRACES_HEADERS",
+    "EXPORTER_OTLP_TRACES_PROTOCOL",
+    "EXPORTER_OTLP_TRACES_TIMEOUT",
+    "RESOURCE_ATTRIBUTES",
+    "SDK_DISABLED",
+    "SERVICE_NAME",
+    "TRACES_EXPORTER",
+    "TRACES_SAMPLER",
+    "TRACES_SAMPLER_ARG",
+];
+
 /// How variables go on after the name of a Service, for which Kubernetes sets all of these, and more of the last two.
 const OF_SERVICE: [&str; 3] = ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT"];
 
-/// The variables without an effect whose names begin as if they were settings of this server or of Qdrant; and what to use instead,
-/// if that is known. There may be a key in one, which would protect nothing.
+/// The variables without an effect whose names begin as if they were settings of this server or of Qdrant, or are one letter off
+/// one of OpenTelemetry; and what to use instead, if that is known. There may be a key in one, which would protect nothing.
 pub(super) fn misnamed(variables: &BTreeSet<String>) -> Vec<(&str, Option<String>)> {
     let known = |name: &str| name.starts_with("QUIVER__") || is_of_service(name, variables);
     let meant = variables.iter().filter(|name| !known(name)).filter_map(|name| {
         let upper = name.to_uppercase();
+        if let Some(rest) = upper.strip_prefix("OTEL_") {
+            let meant = OF_TRACES.iter().find(|known| strsim::osa_distance(rest, known) <= 1)?;
+            return Some(format!("OTEL_{meant}"))
+                .filter(|meant| meant != name)
+                .map(|meant| (name.as_str(), Some(meant)));
+        }
         let rest = upper.strip_prefix("QUIVER_").filter(|rest| !OF_SCRIPTS.contains(rest));
         let rest = rest.or_else(|| upper.strip_prefix("QDRANT_"))?;
         Some((name.as_str(), nearest(rest).map(|setting| variable(&setting))))
@@ -65,6 +92,14 @@ mod tests {
         check("QUIVER_SERVICE_HTTP_PROT", "QUIVER_SERVICE_HTTP_PROT>QUIVER__SERVICE__HTTP_PORT");
         check("QUIVER_STORAGE__PATH", "QUIVER_STORAGE__PATH>QUIVER__STORAGE__STORAGE_PATH");
         check("QDRANT__TELEMETRY_DISABLED QUIVER_PORT", "QDRANT__TELEMETRY_DISABLED QUIVER_PORT");
+    }
+
+    #[test]
+    fn misspelt_variables_of_traces_are_found() {
+        check("OTEL_EXPORTER_OTLP_ENDPOINT OTEL_EXPORTER_OTLP_LOGS_ENDPOINT OTEL_BLRP_SCHEDULE_DELAY", "");
+        for name in ["OTEL_EXPORTER_OTLP_ENDPONT", "OTEL_EXPORTER_OLTP_ENDPOINT", "otel_exporter_otlp_endpoint"] {
+            check(name, &format!("{name}>OTEL_EXPORTER_OTLP_ENDPOINT"));
+        }
     }
 
     #[test]
