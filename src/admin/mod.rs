@@ -223,7 +223,9 @@ fn enabled(client: &Client) -> Result<Enabled, Failure> {
 
 /// As [`enabled`]; nodes that do not answer now are shown as such, though they may have died only a moment ago.
 fn enabled_now(client: &Client) -> Result<Enabled, Failure> {
-    let (mut cluster, silent) = (enabled(client)?, client.silent_nodes()?);
+    let mut cluster = enabled(client)?;
+    // What the cluster has noted is worth showing, also when the node cannot ask the others.
+    let silent = client.silent_nodes().unwrap_or_default();
     for (_, peer) in cluster.peers.iter_mut().filter(|(id, _)| silent.contains(*id)) {
         match peer.state.as_str() {
             "up" => peer.state = "no answer".to_owned(),
