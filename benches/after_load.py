@@ -3,8 +3,8 @@
 
     python3 benches/after_load.py --server "$(scripts/build)" [--before OTHER] [--points 115000] [--numbers 256]
 
-The points are random, in clusters. Searches begin as soon as every vector is in the graph. With `--before` a server of another
-version is measured after the first in each round.
+The points are random, in clusters, or those of `--base FILE.npy`, whose last ones are the queries. Searches begin as soon as every
+vector is in the graph. With `--before` a server of another version is measured after the first in each round.
 """
 
 import argparse
@@ -25,6 +25,7 @@ from quiver_server import Server  # noqa: E402
 #: Of threads whose names end in numbers, and those that are shown.
 TICKS_PER_S = os.sysconf("SC_CLK_TCK")
 SHOWN_MIN = 0.02
+QUERIES = 200
 
 
 def clusters(count, numbers, rng):
@@ -47,7 +48,7 @@ def measure(binary, folder, arguments):
     """Queries per second in each second, and the threads' processor time."""
     rows = []
     with Server(binary) as server:
-        server.run_bench("load", "--base", folder / "base.npy", "--metric", "cosine")
+        server.run_bench("load", "--base", folder / "base.npy", "--metric", arguments.metric)
         before = cpu_seconds(server.process.pid)
         how = ["--in-flight", "8", "--threads", "1", "--seconds", "1", "--warm-up", "0"]
         files = ["--query", folder / "query.npy", "--truth", folder / "truth.npy"]
@@ -63,6 +64,8 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--server", type=pathlib.Path, required=True)
     parser.add_argument("--before", type=pathlib.Path)
+    parser.add_argument("--base", type=pathlib.Path)
+    parser.add_argument("--metric", default="cosine")
     parser.add_argument("--points", type=int, default=115_000)
     parser.add_argument("--numbers", type=int, default=256)
     parser.add_argument("--seconds", type=int, default=30)
@@ -70,10 +73,11 @@ def main():
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         folder, rng = pathlib.Path(folder), np.random.default_rng(1)
-        np.save(folder / "base.npy", clusters(arguments.points, arguments.numbers, rng))
-        np.save(folder / "query.npy", clusters(200, arguments.numbers, np.random.default_rng(1)))
+        vectors = np.load(arguments.base) if arguments.base else clusters(arguments.points + QUERIES, arguments.numbers, rng)
+        np.save(folder / "base.npy", vectors[:-QUERIES])
+        np.save(folder / "query.npy", vectors[-QUERIES:])
         # Recall is not measured here.
-        np.save(folder / "truth.npy", np.zeros((200, 10), dtype=np.int32))
+        np.save(folder / "truth.npy", np.zeros((QUERIES, 10), dtype=np.int32))
         for _ in range(arguments.rounds):
             for binary in filter(None, (arguments.server, arguments.before)):
                 rows = measure(binary, folder, arguments)
