@@ -11,6 +11,7 @@ pub mod tokens;
 pub mod auth;
 pub mod checks;
 pub mod connections;
+mod counts;
 pub mod offload;
 pub mod grpc;
 pub mod inference;

@@ -10,6 +10,7 @@ use super::{strict, times};
 use crate::model::collection::VectorConflict;
 use crate::model::query::InvalidLevel;
 use crate::service::{self, CallTrace, Forbidden, Gap, Overload, note_invalid};
+use crate::shard::BUCKETS_MAX;
 
 /// The title that both transports report. Clients compare it.
 pub const TITLE: &str = "qdrant - vector search engine";
@@ -307,6 +308,14 @@ impl From<service::Error> for ApiError {
             E::NoRangeIndex { key } => ApiError::wrong_input(format_args!(
                 "No range index for `order_by` key: `{key}`. Please create one to use `order_by`. \
                  Integer (with `range`), float and datetime indexes have ranges"
+            )),
+            E::NoStatsIndex { key } => ApiError::wrong_input(format_args!(
+                "No range index for `stats` key: `{key}`. Please create one to get its statistics. \
+                 Integer (with `range`), float and datetime indexes have ranges"
+            )),
+            E::IntervalTooSmall { min, max } => ApiError::wrong_input(format_args!(
+                "the values go from {min:?} to {max:?}, and a histogram has at most {BUCKETS_MAX} buckets: take a larger \
+                 `interval`, or leave out values by a `filter`"
             )),
             E::NoFacetIndex { key } => ApiError::wrong_input(format_args!(
                 "No appropriate index for faceting: `{key}`. Please create one to facet on this field. \

@@ -79,6 +79,7 @@ pub(crate) enum ReadKind {
     TenantSizes,
     Versions,
     Manifest,
+    ValueStats,
 }
 
 /// The members of a group, as one of them knows it.

@@ -16,11 +16,12 @@ use crate::model::collection::{
 };
 use crate::model::field_index::{FieldIndexKind, FieldIndexSchema, IntegerParams, PlacementParams};
 use crate::model::filter::{FieldCondition, Predicate, Range};
-use crate::model::query::{FacetHit, FacetRequest, ScrollRequest};
+use crate::model::query::{FacetHit, FacetRequest, OrderValue, ScrollRequest};
 use crate::model::{
     Condition, Filter, Metric, Path, PayloadSelector, Point, PointId, PointOp, PointSelector, Vector, VectorSelector,
 };
 use crate::raft::{Group, StateMachine};
+use crate::shard::Interval;
 use crate::storage::{DbSettings, LogDb};
 
 pub(super) struct Member {
@@ -190,7 +191,7 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut made).await.is_err(), "one replica has not built it");
     let ask = |member: &Member, key: &Path| {
         let (service, request) = (member.service.clone(), FacetRequest { key: key.clone(), filter: None, limit: 9 });
-        async move { service.facet("c", request, READ).await }
+        async move { service.facet("c", request, false, READ).await.map(|(hits, _)| hits) }
     };
     let counts = |hits: Vec<FacetHit>| hits.iter().map(|hit| hit.count).collect::<Vec<_>>();
     assert_eq!(counts(ask(&members[0], &key).await.unwrap()), [10, 10, 10]);
@@ -208,6 +209,27 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
     }
     assert_eq!(counts(waiting.await.unwrap().unwrap()), [10, 10, 10]);
     assert_eq!(made.await.unwrap().unwrap().status, WriteStatus::Completed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn statistics_are_of_the_shards_on_all_nodes() {
+    let members = three().await;
+    let service = &members[0].service;
+    service.create_collection(name_of("c"), config(3, &[("", 2, Metric::Dot)]), None).await.unwrap();
+    let numbered = |id: u64| Point { payload: payload(json!({"n": id % 10})), ..point(id, &[1.0, 2.0]) };
+    service.write("c", upsert((0..60).map(numbered).collect()), WAIT).await.unwrap();
+    let (key, kind): (Path, _) = ("n".parse().unwrap(), FieldIndexKind::Integer(IntegerParams::default()));
+    let schema = FieldIndexSchema { kind, is_object: false, placement: PlacementParams::default() };
+    service.create_field_index("c", key.clone(), schema, WAIT).await.unwrap();
+    let stats = Some(StatsRequest { key: key.clone(), interval: Interval::new(8.0) });
+    let request = CountRequest { filter: None, distinct: Some(key), stats };
+    let histogram = Some(vec![Bucket { from: 0.0, to: 8.0, count: 48 }, Bucket { from: 8.0, to: 16.0, count: 12 }]);
+    let range = Some((OrderValue::Integer(0), OrderValue::Integer(9)));
+    let want = Counted { count: 10, stats: Some(FieldStats { count: 60, range, mean: Some(4.5), histogram }) };
+    for member in &members {
+        assert_eq!(member.service.count_values("c", request.clone(), READ).await.unwrap(), want);
+    }
+    shut_down(&members).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -70,6 +70,12 @@ pub enum Error {
     /// Ordering needs a range index.
     #[error("field {key} has no range index")]
     NoRangeIndex { key: Path },
+    /// So do statistics.
+    #[error("field {key} has no range index for statistics")]
+    NoStatsIndex { key: Path },
+    /// A histogram of values from `min` to `max` would have too many buckets, or too narrow ones.
+    #[error("the interval is too small for values from {min} to {max}")]
+    IntervalTooSmall { min: f64, max: f64 },
     /// Facets need an index by value.
     #[error("field {key} has no index for facets")]
     NoFacetIndex { key: Path },

@@ -161,24 +161,38 @@ impl Service {
         Ok(wanted.as_ref() == Some(kind))
     }
 
-    /// The most frequent values of a field, with their numbers of points.
+    /// The most frequent values of a field, with their numbers of points. `with_total`: and how many values there are in all.
     pub async fn facet(
         &self,
         scope: impl Into<Scope>,
         request: FacetRequest,
+        with_total: bool,
         options: ReadOptions,
-    ) -> Result<Vec<FacetHit>, Error> {
+    ) -> Result<(Vec<FacetHit>, Option<u64>), Error> {
         let (scope, request) = (&scope.into(), &request);
         self.read(&scope.collection, options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
             let route = self.barrier(route, options).await?;
-            // A value that is rare in every shard may be frequent in total, so several shards return all values.
-            let values_max = if route.shards.len() == 1 { request.limit } else { usize::MAX };
-            let FacetRequest { key, filter, limit } = request.clone();
-            self.gather_one(&route, Facets { asked: Arc::new(Facet { key, filter, values_max }), limit }, options).await
+            let limit = if with_total { usize::MAX } else { request.limit };
+            let mut hits = self.facet_of(&route, FacetRequest { limit, ..request.clone() }, options).await?;
+            let total = with_total.then_some(hits.len() as u64);
+            hits.truncate(request.limit);
+            Ok((hits, total))
         })
         .await
+    }
+
+    /// The hits of [`Service::facet`], of these shards.
+    pub(super) async fn facet_of(
+        &self,
+        route: &CollectionRoute,
+        FacetRequest { key, filter, limit }: FacetRequest,
+        options: ReadOptions,
+    ) -> Result<Vec<FacetHit>, Error> {
+        // A value that is rare in every shard may be frequent in total, so several shards return all values.
+        let values_max = if route.shards.len() == 1 { limit } else { usize::MAX };
+        self.gather_one(route, Facets { asked: Arc::new(Facet { key, filter, values_max }), limit }, options).await
     }
 }
 

@@ -58,7 +58,7 @@ impl Fixture {
     }
 
     async fn facet(&self, request: FacetRequest) -> Result<Vec<(FacetValue, u64)>, Error> {
-        let hits = self.service.facet("c", request, READ).await?;
+        let (hits, _) = self.service.facet("c", request, false, READ).await?;
         Ok(hits.into_iter().map(|hit| (hit.value, hit.count)).collect())
     }
 }

@@ -24,6 +24,7 @@ mod access;
 mod backups;
 mod checks;
 mod collections;
+mod counts;
 mod dispatch;
 mod error;
 mod error_conversions;
@@ -65,6 +66,7 @@ pub use backups::{
     BackupTask, BegunTask, Existing, Gap, OwnArchive, Restore,
 };
 pub use collections::SHARDS_PER_COLLECTION_MAX;
+pub use counts::{Bucket, CountRequest, Counted, FieldStats, HitsAndTotal, StatsRequest};
 pub use error::Error;
 pub use explain::{CallPlan, Outline, PartPlan, ShardAnswer, Stage};
 pub use figures::{CollectionStats, LocalStats};

@@ -18,6 +18,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::backups::VersionsRead;
+use super::counts::ValueStatsRead;
 use super::error_conversions::from_read;
 use super::explain::{PartPlan, STAGES_MAX};
 use super::fan_out::{Get, MadePart, ShardRead, make_part};
@@ -272,6 +273,7 @@ impl Service {
             ReadKind::TenantSizes => self.run_reads_as::<TenantSizesRead>(shard, body, until).await,
             ReadKind::Versions => self.run_reads_as::<VersionsRead>(shard, body, until).await,
             ReadKind::Manifest => self.run_reads_as::<ManifestRead>(shard, body, until).await,
+            ReadKind::ValueStats => self.run_reads_as::<ValueStatsRead>(shard, body, until).await,
         }
     }
 

@@ -39,6 +39,11 @@ impl Scope {
         self.selectors.get(place).and_then(Option::as_ref)
     }
 
+    /// The target of the request at `place` of the batch alone.
+    pub(super) fn of_request(&self, place: usize) -> Scope {
+        Scope::keyed(&self.collection, self.selector(place).cloned())
+    }
+
     /// Groups the positions of `count` requests by their shard keys, in the order of their first requests.
     pub(super) fn by_selector(&self, count: usize) -> Vec<(Option<&ShardKeySelector>, Vec<usize>)> {
         let mut groups: Vec<(Option<&ShardKeySelector>, Vec<usize>)> = Vec::new();

@@ -302,7 +302,7 @@ impl Shard {
 
     /// Runs `read` on the field indexes with the slots that match and are in `among`; `None`: all slots. If the indexes
     /// suffice for the filter, `read` sees the state that it was evaluated on.
-    fn with_selected<T>(
+    pub(super) fn with_selected<T>(
         &self,
         filter: Option<&Filter>,
         among: Option<&[PointId]>,

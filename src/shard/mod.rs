@@ -16,7 +16,7 @@
 //!
 //! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `dropped`, `resharding`;
 //! - reads: `plan` (which slots pass a filter), `read`, `score`, `visit`, `replaced`;
-//! - field indexes: `field_set`, `fields`, `bounds`;
+//! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`;
 //! - the whole shard: `checkpoint` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`.
 //!
 //! What it deliberately does not do: know Raft, collections, routing or the wire, and normalise or check vectors
@@ -47,6 +47,7 @@ mod score;
 mod state_entry;
 mod summary;
 mod update;
+mod value_stats;
 mod visit;
 
 use std::cell::Cell;
@@ -94,6 +95,7 @@ pub use replica::Replica;
 pub use resharding::{CopyBatch, CopyCommand, Fence, Refused};
 pub use score::{Among, Inspected, Rank, Scoring, similarity};
 pub use summary::ShardSummary;
+pub use value_stats::{BUCKETS_MAX, Interval, ValueStats, as_float};
 
 /// The settings of a shard.
 #[derive(Clone, Debug, PartialEq)]

@@ -297,7 +297,7 @@ async fn a_collection_is_created_changed_and_deleted() {
     let wire = pb::ListCollectionAliasesRequest { collection_name: c() };
     assert_eq!(node.collections.list_collection_aliases(wire).await.unwrap().into_inner().aliases, want);
     let wire = pb::CountPoints { collection_name: "b".to_owned(), ..Default::default() };
-    assert_eq!(node.points.count(wire).await.unwrap().into_inner().result, Some(pb::CountResult { count: 4 }));
+    assert_eq!(node.points.count(wire).await.unwrap().into_inner().result.unwrap().count, 4);
     let delete = pb::DeleteAlias { alias_name: "b".to_owned() };
     node.collections.update_aliases(change(Action::DeleteAlias(delete))).await.unwrap();
     assert!(node.collections.list_aliases(pb::ListAliasesRequest {}).await.unwrap().into_inner().aliases.is_empty());
@@ -338,8 +338,54 @@ async fn points_are_written_and_read_back() {
     for (filter, want) in [(None, 4), (Some(pb::Filter::default()), 4), (Some(tagged("t2")), 1), (Some(tagged("x")), 0)]
     {
         let wire = pb::CountPoints { collection_name: c(), filter, exact: Some(true), ..Default::default() };
-        assert_eq!(node.points.count(wire).await.unwrap().into_inner().result, Some(pb::CountResult { count: want }));
+        assert_eq!(node.points.count(wire).await.unwrap().into_inner().result.unwrap().count, want);
     }
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_are_counted_by_fields_that_only_this_server_has() {
+    let mut node = Node::start().await;
+    node.create(pb::Distance::Dot).await;
+    node.fill().await;
+    for (field, kind) in [("n", pb::FieldType::Integer), ("tags", pb::FieldType::Keyword)] {
+        let (field_name, field_type) = (field.to_owned(), Some(kind as i32));
+        let wire =
+            pb::CreateFieldIndexCollection { collection_name: c(), field_name, field_type, ..Default::default() };
+        node.points.create_field_index(wire).await.unwrap();
+    }
+    let count = |interval: f64| pb::CountPoints {
+        collection_name: c(),
+        distinct: Some("tags".to_owned()),
+        stats: Some(pb::StatsRequest { key: "n".to_owned(), interval: Some(interval) }),
+        ..Default::default()
+    };
+    let integer = |value| Some(pb::OrderValue { variant: Some(pb::order_value::Variant::Int(value)) });
+    let histogram = [(0.0, 3.0), (3.0, 6.0)].map(|(from, to)| pb::HistogramBucket { from, to, count: 2 }).to_vec();
+    let stats = Some(pb::FieldStats { count: 4, min: integer(1), max: integer(4), mean: Some(2.5), histogram });
+    let counted = node.points.count(count(3.0)).await.unwrap().into_inner().result;
+    assert_eq!(counted, Some(pb::CountResult { count: 5, stats }));
+    assert_eq!(node.points.count(count(f64::NAN)).await.unwrap_err().code(), Code::InvalidArgument);
+
+    let (key, with_total) = ("tags".to_owned(), Some(true));
+    let wire = pb::FacetCounts { collection_name: c(), key, limit: Some(2), with_total, ..Default::default() };
+    let facet = node.points.facet(wire).await.unwrap().into_inner();
+    assert_eq!((facet.hits.len(), facet.total), (2, Some(5)));
+
+    let query = |tag: &str, with_total| pb::QueryPoints {
+        collection_name: c(),
+        query: near(&[1.0, 0.0]),
+        filter: Some(tagged(tag)),
+        limit: Some(1),
+        with_total,
+        ..Default::default()
+    };
+    let found = node.points.query(query("all", with_total)).await.unwrap().into_inner();
+    assert_eq!((found.result.len(), found.total), (1, Some(4)));
+    let query_points = vec![query("all", None), query("t2", with_total)];
+    let wire = pb::QueryBatchPoints { collection_name: c(), query_points, ..Default::default() };
+    let found = node.points.query_batch(wire).await.unwrap().into_inner().result;
+    assert_eq!(found.iter().map(|one| one.total).collect::<Vec<_>>(), [None, Some(1)]);
     node.stop().await;
 }
 

@@ -6,15 +6,16 @@ use tonic::{Request, Response, Status};
 use super::call::{Call, Calls, Times};
 use super::config::{self, CreateVector};
 use super::fields::{self, CreateIndex, DeleteIndex, wire_from_facet_hit};
-use super::levels::{wire_from_groups, wire_from_matrix_offsets, wire_from_matrix_pairs};
+use super::levels::{wire_from_groups, wire_from_matrix_offsets, wire_from_matrix_pairs, wire_from_order_value};
 use super::pb::{self, points_server::Points};
 use super::point::{wire_from_hit, wire_from_id, wire_from_record};
 use super::query::{self, Get};
 use super::status::{checked, converted, failed};
 use super::write::{self, Write, wire_from_ack, write_options};
 use crate::api::checks::{Checked, ValidationErrors};
+use crate::api::counts;
 use crate::model::{PointOp, ScoredPoint};
-use crate::service::Service;
+use crate::service::{Bucket, FieldStats, Service};
 
 /// The `Points` service.
 pub(super) struct PointsRpc {
@@ -113,18 +114,22 @@ impl Points for PointsRpc {
         }))
     }
 
-    async fn count(&self, request: Request<pb::CountPoints>) -> Answer<pb::CountResponse> {
+    async fn count(&self, mut request: Request<pb::CountPoints>) -> Answer<pb::CountResponse> {
+        if request.get_ref().distinct.is_none() {
+            request.get_mut().distinct = counts::distinct_in(request.metadata().as_ref());
+        }
         let (call, service, read, usage) = self.begin(request, |wire| &wire.collection_name, query::count).await?;
-        let count = service.count(read.scope, read.request, read.options).await.map_err(failed)?;
-        let result = Some(pb::CountResult { count });
+        let counted = service.count_values(read.scope, read.request, read.options).await.map_err(failed)?;
+        let result = Some(pb::CountResult { count: counted.count, stats: counted.stats.map(wire_from_stats) });
         Ok(Response::new(pb::CountResponse { result, time: call.elapsed_s(), usage }))
     }
 
     async fn facet(&self, request: Request<pb::FacetCounts>) -> Answer<pb::FacetResponse> {
+        let with_total = request.get_ref().with_total();
         let (call, service, read, usage) = self.begin(request, |wire| &wire.collection_name, query::facet).await?;
-        let hits = service.facet(read.scope, read.request, read.options).await.map_err(failed)?;
+        let (hits, total) = service.facet(read.scope, read.request, with_total, read.options).await.map_err(failed)?;
         let hits = hits.into_iter().map(wire_from_facet_hit).collect();
-        Ok(Response::new(pb::FacetResponse { hits, time: call.elapsed_s(), usage }))
+        Ok(Response::new(pb::FacetResponse { hits, total, time: call.elapsed_s(), usage }))
     }
 
     async fn create_field_index(
@@ -176,17 +181,21 @@ impl Points for PointsRpc {
     }
 
     async fn query(&self, request: Request<pb::QueryPoints>) -> Answer<pb::QueryResponse> {
+        let with_total = [request.get_ref().with_total()];
         let (call, service, read, usage) = self.begin(request, |wire| &wire.collection_name, query::query).await?;
-        let hits = service.query(read.scope, read.request, read.options).await.map_err(failed)?;
+        let found = service.query_with_totals(read.scope, vec![read.request], &with_total, read.options);
+        let (hits, total) = found.await.map_err(failed)?.pop().unwrap_or_default();
         let result = wire_from_hits(hits);
-        Ok(Response::new(pb::QueryResponse { result, time: call.elapsed_s(), usage }))
+        Ok(Response::new(pb::QueryResponse { result, total, time: call.elapsed_s(), usage }))
     }
 
     async fn query_batch(&self, request: Request<pb::QueryBatchPoints>) -> Answer<pb::QueryBatchResponse> {
+        let with_totals: Vec<bool> = request.get_ref().query_points.iter().map(pb::QueryPoints::with_total).collect();
         let (call, service, read, usage) =
             self.begin(request, |wire| &wire.collection_name, query::query_batch).await?;
-        let lists = service.query_batch(read.scope, read.request, read.options).await.map_err(failed)?;
-        let result = wire_from_lists(lists);
+        let found = service.query_with_totals(read.scope, read.request, &with_totals, read.options);
+        let batch_result = |(hits, total)| pb::BatchResult { result: wire_from_hits(hits), total };
+        let result = found.await.map_err(failed)?.into_iter().map(batch_result).collect();
         Ok(Response::new(pb::QueryBatchResponse { result, time: call.elapsed_s(), usage }))
     }
 
@@ -287,5 +296,11 @@ fn wire_from_hits(hits: Vec<ScoredPoint>) -> Vec<pb::ScoredPoint> {
 }
 
 fn wire_from_lists(lists: Vec<Vec<ScoredPoint>>) -> Vec<pb::BatchResult> {
-    lists.into_iter().map(|hits| pb::BatchResult { result: wire_from_hits(hits) }).collect()
+    lists.into_iter().map(|hits| pb::BatchResult { result: wire_from_hits(hits), total: None }).collect()
+}
+
+fn wire_from_stats(FieldStats { count, range, mean, histogram }: FieldStats) -> pb::FieldStats {
+    let (min, max) = range.map(|(min, max)| (wire_from_order_value(min), wire_from_order_value(max))).unzip();
+    let bucket = |Bucket { from, to, count }| pb::HistogramBucket { from, to, count };
+    pb::FieldStats { count, min, max, mean, histogram: histogram.into_iter().flatten().map(bucket).collect() }
 }

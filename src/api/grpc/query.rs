@@ -9,13 +9,13 @@ use super::point::{
 };
 use super::shard_key::keys_from_wire;
 use crate::api::checks::{self, At, Checked, ValidationErrors, each};
-use crate::api::field_index;
 use crate::api::levels::LIMIT_DEFAULT;
 use crate::api::status::ApiError;
+use crate::api::{counts, field_index};
 use crate::model::collection::ShardKeySelector;
 use crate::model::query::{FacetRequest, GroupsRequest, MatrixRequest, ScrollRequest};
-use crate::model::{Filter, PayloadSelector, PointId, QueryRequest, VectorSelector};
-use crate::service::{ReadOptions, Scope};
+use crate::model::{PayloadSelector, PointId, QueryRequest, VectorSelector};
+use crate::service::{CountRequest, ReadOptions, Scope};
 
 /// A read with its options.
 #[derive(Debug)]
@@ -156,10 +156,13 @@ pub(super) fn count(
     errors: &mut ValidationErrors,
     mut wire: pb::CountPoints,
     times: Times,
-) -> Checked<Read<Option<Filter>>> {
+) -> Checked<Read<CountRequest>> {
     let keys = keys_from_wire(errors, At::Root, wire.shard_key_selector.take());
     let filter = filter_of_read(errors, At::Root.field("filter"), wire.filter);
-    read_parts!(wire, times).read(errors, keys, filter)
+    let distinct = wire.distinct.map(|key| checks::path(errors, &key)).transpose();
+    let stats = wire.stats.map(|stats| counts::stats(errors, At::Root.field("stats"), &stats.key, stats.interval));
+    let request = filter.and_then(|filter| Ok(CountRequest { filter, distinct: distinct?, stats: stats.transpose()? }));
+    read_parts!(wire, times).read(errors, keys, request)
 }
 
 /// `exact` is ignored: counts are always exact.
@@ -201,12 +204,12 @@ mod tests {
     use crate::api::grpc::call::times;
     use crate::api::grpc::pb::{point_id::PointIdOptions, query::Variant, vector_input};
     use crate::api::grpc::status::run;
-    use crate::model::Vector;
     use crate::model::formula::{Expression, Formula, Variable};
     use crate::model::query::{
         ContextPair, Direction, Fusion, LookupFrom, Mmr, OrderBy, QueryLevel, Ranking, RecommendStrategy,
         RelevanceFeedback, SearchOptions, Target,
     };
+    use crate::model::{Filter, Vector};
     use crate::service::Consistency;
 
     fn read(wire: pb::QueryPoints) -> Result<QueryRequest, String> {

@@ -21,9 +21,9 @@ use super::envelope::{Envelope, Usage, answer_with_plan};
 use super::schemas::{any_of, schema};
 use super::unknown_fields::{self, Kind, UnknownField};
 use crate::api::checks::{self, At, Checked, ValidationErrors};
-use crate::api::offload;
 use crate::api::plan::{self, PlanOut};
 use crate::api::status::ApiError;
+use crate::api::{counts, offload};
 use crate::memory::RequestMemory;
 use crate::service::{Consistency, Error, Overload, ReadOptions, Service, WriteOptions, plan_so_far};
 use crate::task;
@@ -96,6 +96,9 @@ pub(super) struct Params {
     _priority: Option<Priority>,
     /// The SHA-256 of the uploaded file, in hexadecimal digits.
     pub checksum: Option<String>,
+    /// From a header.
+    #[serde(skip)]
+    pub distinct: Option<String>,
 }
 
 /// Accepted, without effect: the recovered data replace all replicas.
@@ -229,6 +232,7 @@ impl<P: DeserializeOwned + Send> Head<P> {
         let Query(mut params) = Query::<Params>::try_from_uri(&parts.uri)
             .map_err(|rejection| malformed_in("query parameters", rejection.body_text()))?;
         params.explain = params.explain.or(Some(plan::is_wanted(&parts.headers)));
+        params.distinct = counts::distinct_in(&parts.headers);
         let unknown_params = unknown_fields::find_parameters(&parts.uri);
         Ok(Head { started, service, path, params, unknown_params })
     }

@@ -439,6 +439,8 @@ pub(super) struct Facet {
     #[serde(rename = "exact")]
     _exact: Option<bool>,
     shard_key: Option<Keys>,
+    /// Whether the answer has the number of all values, too.
+    with_total: Option<bool>,
 }
 
 impl Facet {
@@ -457,6 +459,9 @@ impl Facet {
 #[schemars(rename = "FacetResponse")]
 pub(super) struct FacetOut {
     hits: Vec<FacetHitOut>,
+    /// With `with_total`: the number of distinct values, of which `hits` has the most frequent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total: Option<u64>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -478,8 +483,9 @@ enum FacetValueOut {
 pub(super) async fn facet(BodyCall { call, mut body }: BodyCall<String, Facet>) -> Envelope<FacetOut> {
     let options = call.read_options()?;
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
+    let with_total = body.with_total == Some(true);
     let (request, _) = call.converted(|errors| body.convert(errors)).await?;
-    let hits = call.service.facet(scope, request, options).await?;
+    let (hits, total) = call.service.facet(scope, request, with_total, options).await?;
     let hits = hits.into_iter().map(|FacetHit { value, count }| {
         let value = match value {
             FacetValue::Bool(value) => FacetValueOut::Bool(value),
@@ -488,7 +494,7 @@ pub(super) async fn facet(BodyCall { call, mut body }: BodyCall<String, Facet>) 
         };
         FacetHitOut { value, count }
     });
-    call.answer(FacetOut { hits: hits.collect() })
+    call.answer(FacetOut { hits: hits.collect(), total })
 }
 
 #[cfg(test)]

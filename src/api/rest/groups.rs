@@ -81,6 +81,7 @@ impl From<Recommend> for QueryBody {
             with_payload: body.with_payload,
             with_vector: body.with_vector,
             shard_key: body.shard_key,
+            with_total: None,
         }
     }
 }
@@ -126,6 +127,7 @@ impl From<Discover> for QueryBody {
             with_payload: body.with_payload,
             with_vector: body.with_vector,
             shard_key: body.shard_key,
+            with_total: None,
         }
     }
 }
@@ -239,6 +241,7 @@ impl GroupsBody for QueryGroups {
             with_payload: self.with_payload,
             with_vector: self.with_vector,
             shard_key: self.shard_key,
+            with_total: None,
         };
         (body, grouping)
     }

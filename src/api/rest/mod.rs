@@ -11,6 +11,7 @@ mod call;
 mod cluster;
 mod collections;
 mod config;
+mod counts;
 mod cross_origin;
 mod envelope;
 mod exposition;

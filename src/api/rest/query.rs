@@ -491,6 +491,8 @@ pub(super) struct QueryBody {
     #[schemars(extend("x-aliases" = ["with_vectors"]))]
     pub(super) with_vector: Option<WithVector>,
     pub(super) shard_key: Option<Keys>,
+    /// Whether the answer has the number of points that pass `filter`, too.
+    pub(super) with_total: Option<bool>,
 }
 
 impl QueryBody {

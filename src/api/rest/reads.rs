@@ -1,4 +1,4 @@
-//! Points by id, scroll, count, queries, and the old search (docs/protocol.md, "Reads").
+//! Points by id, scroll, queries, and the old search (docs/protocol.md, "Reads").
 
 use std::fmt;
 
@@ -22,8 +22,8 @@ use crate::api::levels::LIMIT_DEFAULT;
 use crate::api::status::ApiError;
 use crate::model::collection::ShardKeySelector;
 use crate::model::query::ScrollRequest;
-use crate::model::{Filter, PayloadSelector, PointId, ScoredPoint, VectorSelector};
-use crate::service::Scope;
+use crate::model::{PayloadSelector, PointId, ScoredPoint, VectorSelector};
+use crate::service::{HitsAndTotal, Scope};
 
 /// Converts a body to the model.
 pub(super) fn from_body<T>(convert: impl FnOnce(&mut ValidationErrors) -> Checked<T>) -> Result<T, ApiError> {
@@ -115,36 +115,6 @@ pub(super) async fn scroll(BodyCall { call, mut body }: BodyCall<String, Scroll>
     call.answer(Page { points, next_page_offset: page.next_offset.map(IdOut) })
 }
 
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "CountRequest")]
-pub(super) struct Count {
-    filter: Option<FilterBody>,
-    /// Accepted, without effect: counts are always exact.
-    #[serde(rename = "exact")]
-    _exact: Option<bool>,
-    shard_key: Option<Keys>,
-}
-
-impl Count {
-    pub(super) fn convert(self, errors: &mut ValidationErrors) -> Checked<Option<Filter>> {
-        let root = At::Root;
-        filter::filter(errors, root.field("count_request").field("filter"), self.filter)
-    }
-}
-
-#[derive(Serialize, JsonSchema)]
-pub(super) struct CountResult {
-    count: u64,
-}
-
-pub(super) async fn count(BodyCall { call, mut body }: BodyCall<String, Count>) -> Envelope<CountResult> {
-    let options = call.read_options()?;
-    let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
-    let (filter, _) = call.converted(|errors| body.convert(errors)).await?;
-    let count = call.service.count(scope, filter, options).await?;
-    call.answer(CountResult { count })
-}
-
 /// A request of the old search. `limit` is required.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "SearchRequest")]
@@ -229,6 +199,7 @@ impl From<Search> for QueryBody {
             with_vector: search.with_vector,
             lookup_from: None,
             shard_key: search.shard_key,
+            with_total: None,
         }
     }
 }
@@ -245,6 +216,15 @@ pub(super) struct Searches<B> {
 #[schemars(rename = "QueryResponse")]
 pub(super) struct Hits {
     points: Vec<ScoredPointOut>,
+    /// With `with_total`: the number of points that pass the query's `filter`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    total: Option<u64>,
+}
+
+impl From<HitsAndTotal> for Hits {
+    fn from((points, total): HitsAndTotal) -> Hits {
+        Hits { points: hits(points), total }
+    }
 }
 
 fn hits(points: Vec<ScoredPoint>) -> Vec<ScoredPointOut> {
@@ -253,8 +233,8 @@ fn hits(points: Vec<ScoredPoint>) -> Vec<ScoredPointOut> {
 
 pub(super) async fn query(BodyCall { call, mut body }: BodyCall<String, QueryBody>) -> Envelope<Hits> {
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
-    let (points, usage) = run(&call, scope, body, "internal").await?;
-    call.answer_with_usage(Hits { points: hits(points) }, &usage)
+    let (found, usage) = run(&call, scope, body, "internal").await?;
+    call.answer_with_usage(Hits::from(found), &usage)
 }
 
 pub(super) async fn query_batch(
@@ -262,15 +242,14 @@ pub(super) async fn query_batch(
 ) -> Envelope<Vec<Hits>> {
     let scope = Scope::each(&call.path, keys_of(&mut body.searches));
     let (results, usage) = run_batch(&call, scope, body.searches, "internal").await?;
-    let results = results.into_iter().map(|points| Hits { points: hits(points) }).collect();
-    call.answer_with_usage(results, &usage)
+    call.answer_with_usage(results.into_iter().map(Hits::from).collect(), &usage)
 }
 
 /// The handler of the old search, recommend and discover, whose result is a bare list.
 pub(super) async fn old<B: OldBody>(BodyCall { call, body }: BodyCall<String, B>) -> Envelope<Vec<ScoredPointOut>> {
     let mut body: QueryBody = body.into();
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take())).with_ids_once();
-    let (points, usage) = run(&call, scope, body, B::PLACE).await?;
+    let ((points, _), usage) = run(&call, scope, body, B::PLACE).await?;
     call.answer_with_usage(hits(points), &usage)
 }
 
@@ -281,7 +260,7 @@ pub(super) async fn old_batch<B: OldBody>(
     let mut searches: Vec<QueryBody> = body.searches.into_iter().map(Into::into).collect();
     let scope = Scope::each(&call.path, keys_of(&mut searches)).with_ids_once();
     let (results, usage) = run_batch(&call, scope, searches, B::PLACE).await?;
-    call.answer_with_usage(results.into_iter().map(hits).collect(), &usage)
+    call.answer_with_usage(results.into_iter().map(|(points, _)| hits(points)).collect(), &usage)
 }
 
 /// The hits, with the usage of models.
@@ -292,15 +271,11 @@ fn keys_of(searches: &mut [QueryBody]) -> Vec<Option<ShardKeySelector>> {
     searches.iter_mut().map(|body| shard_keys(body.shard_key.take())).collect()
 }
 
-async fn run(
-    call: &Call<String>,
-    scope: Scope,
-    body: QueryBody,
-    place: &'static str,
-) -> HitsAndUsage<Vec<ScoredPoint>> {
-    let options = call.read_options()?;
+async fn run(call: &Call<String>, scope: Scope, body: QueryBody, place: &'static str) -> HitsAndUsage<HitsAndTotal> {
+    let (options, with_total) = (call.read_options()?, body.with_total == Some(true));
     let (request, usage) = call.converted(move |errors| body.convert(errors, At::Root.field(place))).await?;
-    Ok((call.service.query(scope, request, options).await?, usage))
+    let mut found = call.service.query_with_totals(scope, vec![request], &[with_total], options).await?;
+    Ok((found.pop().unwrap_or_default(), usage))
 }
 
 async fn run_batch(
@@ -308,15 +283,16 @@ async fn run_batch(
     scope: Scope,
     bodies: Vec<QueryBody>,
     place: &'static str,
-) -> HitsAndUsage<Vec<Vec<ScoredPoint>>> {
+) -> HitsAndUsage<Vec<HitsAndTotal>> {
     let options = call.read_options()?;
+    let with_totals: Vec<bool> = bodies.iter().map(|body| body.with_total == Some(true)).collect();
     let convert = move |errors: &mut ValidationErrors| {
         let root = At::Root;
         let at = root.field("searches");
         checks::each(bodies, |i, body| body.convert(errors, at.item(i).field(place)))
     };
     let (requests, usage) = call.converted(convert).await?;
-    Ok((call.service.query_batch(scope, requests, options).await?, usage))
+    Ok((call.service.query_with_totals(scope, requests, &with_totals, options).await?, usage))
 }
 
 #[cfg(test)]

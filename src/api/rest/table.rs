@@ -6,7 +6,7 @@ use schemars::SchemaGenerator;
 
 use super::operation::{Answers, Operation, Plain};
 use super::{
-    backups, cluster, collections, fields, groups, metrics, openapi, partial_snapshots, points, process, reads,
+    backups, cluster, collections, counts, fields, groups, metrics, openapi, partial_snapshots, points, process, reads,
     reports, snapshots, telemetry,
 };
 use crate::service::Need::{
@@ -284,9 +284,16 @@ fn point_operations() -> Vec<Operation> {
         Operation::new(ReadPoints, POST, SCROLL, "scroll_points", "A page of points", reads::scroll)
             .grpc("/qdrant.Points/Scroll")
             .query(READ),
-        Operation::new(ReadPoints, POST, COUNT, "count_points", "Number of points", reads::count)
-            .grpc("/qdrant.Points/Count")
-            .query(READ),
+        Operation::new(
+            ReadPoints,
+            POST,
+            COUNT,
+            "count_points",
+            "Number of points or of values, and statistics",
+            counts::count,
+        )
+        .grpc("/qdrant.Points/Count")
+        .query(READ),
         Operation::new(
             ReadPoints,
             POST,
