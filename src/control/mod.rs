@@ -113,6 +113,7 @@ const GROUP_SETTINGS: raft::Settings = raft::Settings {
     lingers_for: Duration::from_secs(5),
     // About 3 % of a core.
     lingering_max: 32,
+    turns_max: 32,
 };
 /// Log that a node keeps for an archive that takes nothing: enough for an hour of 600 KiB/s.
 const ARCHIVE_LOG_BYTES: u64 = 2 << 30;

@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use openraft::Instant as _;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -69,7 +68,7 @@ impl Contacts {
 
     /// How long ago another node was heard. `None`: never.
     pub(super) fn silence(&self, node: NodeId) -> Option<Duration> {
-        self.heard.lock().get(&node).map(|at| at.elapsed())
+        self.heard.lock().get(&node).map(|at| Instant::now() - *at)
     }
 
     /// The same of several nodes, but for those that were never heard.

@@ -79,6 +79,8 @@ pub struct Settings {
     pub lingers_for: Duration,
     /// Groups that wait for so long at the same time. The others sleep as soon as they are idle.
     pub lingering_max: usize,
+    /// Groups that work at the same time without a call that needs them: [`Group::in_turn`].
+    pub turns_max: usize,
 }
 
 /// Why a group could not be started.

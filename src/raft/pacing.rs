@@ -23,8 +23,6 @@ use crate::timing::{ELECTION_TIMEOUT_MAX, LEADER_SILENCE_MAX};
 
 /// A group that does not linger is idle after this time: its members have applied its last entry by then.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
-/// Turns at the same time.
-const TURNS_MAX: usize = 32;
 /// The longest turn, as of a group that has no majority: several times as long as an election takes.
 const TURN_MAX: Duration = Duration::from_millis(500);
 
@@ -39,7 +37,7 @@ pub(super) struct Pacing {
 
 impl Pacing {
     pub(super) fn new(settings: &Settings) -> Pacing {
-        let (lingering, turns) = (Semaphore::new(settings.lingering_max), Arc::new(Semaphore::new(TURNS_MAX)));
+        let (lingering, turns) = (Semaphore::new(settings.lingering_max), Arc::new(Semaphore::new(settings.turns_max)));
         Pacing { lingers_for: settings.lingers_for, lingering, turns }
     }
 

@@ -17,8 +17,9 @@ use crate::raft::tests::{MessagesOnly, TestMachine, open_logs, settings};
 use crate::raft::{Message, Node, Peer, PendingAnswer, TransportError, simulation};
 use crate::storage::LogDb;
 
-const GROUPS: usize = 450;
-const LINGERING_MAX: usize = 4;
+const GROUPS: usize = 60;
+const LINGERING_MAX: usize = 1;
+const TURNS_MAX: usize = 4;
 /// The turns of three nodes, and the groups that linger on them.
 const AWAKE_MAX: usize = 3 * (TURNS_MAX + LINGERING_MAX);
 const LATENCY: Duration = Duration::from_millis(2);
@@ -91,7 +92,7 @@ impl Cluster {
 
     fn connect(&self, host: usize) -> Arc<Node> {
         let Host { id, logs, .. } = &self.hosts[host];
-        let settings = Settings { lingering_max: LINGERING_MAX, ..settings() };
+        let settings = Settings { lingering_max: LINGERING_MAX, turns_max: TURNS_MAX, ..settings() };
         let node = Arc::new(Node::connected(Arc::clone(logs), settings, Arc::new(Port(self.network.clone(), *id))));
         self.network.running.lock().insert(*id, Arc::clone(&node));
         node
@@ -164,17 +165,15 @@ impl Cluster {
         (self.network.sent.load(Ordering::Relaxed) - before) / 5
     }
 
-    /// Writes to every group through this node, by four callers. Returns the most replicas that were awake on a node.
+    /// Writes to one group after the other through this node. Returns the most replicas that were awake on a node.
     async fn write_to_all(&self, host: usize) -> usize {
-        let callers = self.hosts[host].groups.chunks(GROUPS / 4).map(|groups| async move {
-            let mut awake = 0;
-            for group in groups {
-                group.propose(vec![1]).await.unwrap();
-                awake = awake.max(self.awake());
-            }
-            awake
-        });
-        join_all(callers).await.into_iter().max().unwrap()
+        let mut awake = 0;
+        for group in &self.hosts[host].groups {
+            group.propose(vec![1]).await.unwrap();
+            runtime::sleep(Duration::from_millis(10)).await;
+            awake = awake.max(self.awake());
+        }
+        awake
     }
 }
 
@@ -218,7 +217,7 @@ fn groups_without_a_majority_take_turns_but_one_that_is_needed_goes_first() {
         let began = Instant::now();
         let queued =
             |number: &usize| cluster.hosts.iter().all(|host| host.groups[*number].sleep.state() == State::Queued);
-        let waiting = (0..GROUPS).filter(queued).step_by(50);
+        let waiting = (0..GROUPS).filter(queued).step_by(10);
         let outcomes = join_all(waiting.map(|number| cluster.hosts[1].groups[number].propose(vec![1]))).await;
         assert!(outcomes.len() >= 3 && outcomes.iter().all(Result::is_ok), "{outcomes:?}");
         assert!(began.elapsed() < 2 * ELECTION_TIMEOUT_MAX, "{:?}", began.elapsed());

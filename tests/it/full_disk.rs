@@ -99,6 +99,7 @@ fn settings() -> Settings {
         start_timeout: Duration::from_secs(20),
         lingers_for: Duration::from_secs(5),
         lingering_max: 32,
+        turns_max: 32,
     }
 }
 
