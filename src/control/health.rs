@@ -78,10 +78,7 @@ impl ControlPlane {
             let running = table.running.get(&shard).cloned();
             async move {
                 let is_there = match running {
-                    Some(running) => {
-                        let group = &running.group;
-                        group.in_turn(group.read_barrier()).await.is_ok() && group.is_active_voter()
-                    }
+                    Some(running) => has_caught_up(&running.group).await,
                     None => false,
                 };
                 (shard, is_there)
@@ -115,6 +112,12 @@ impl ControlPlane {
             gpu.publish();
         }
     }
+}
+
+/// Whether a replica has a vote, and all that its group has committed. Wakes no group: there may be thousands.
+async fn has_caught_up(group: &Group) -> bool {
+    // A replica falls asleep only with the whole log.
+    has_quorum(group) && (group.is_resting() || group.read_barrier().await.is_ok()) && group.is_active_voter()
 }
 
 /// Whether this node had contact to a quorum of the group a moment ago.

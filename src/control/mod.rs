@@ -111,8 +111,8 @@ const GROUP_SETTINGS: raft::Settings = raft::Settings {
     archive_log_bytes: 0,
     start_timeout: Duration::from_secs(600),
     lingers_for: Duration::from_secs(5),
-    // About 3 % of a core.
-    lingering_max: 32,
+    // Under 2 % of a core.
+    lingering_max: 16,
     turns_max: 32,
 };
 /// Log that a node keeps for an archive that takes nothing: enough for an hour of 600 KiB/s.

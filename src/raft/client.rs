@@ -175,7 +175,7 @@ pub(super) async fn ask_read_index(group: &impl GroupHandle, peer: &Peer) -> Res
 /// Whether `leader` leads no more: it says so, or its process has ended. Silence proves nothing, as it may be busy.
 pub(super) async fn has_stopped_leading(group: &impl GroupHandle, leader: &Peer) -> bool {
     let index: Result<u64, ProposeError> =
-        ask(group, leader, MessageKind::ReadIndex, Vec::new(), LEADER_CHECK_TIMEOUT).await;
+        ask(group, leader, MessageKind::ReadIndex, wire::LEADER_CHECK.to_vec(), LEADER_CHECK_TIMEOUT).await;
     matches!(index, Err(ProposeError::NoLeader { .. } | ProposeError::Unavailable { .. }))
 }
 

@@ -23,8 +23,11 @@ use crate::timing::{ELECTION_TIMEOUT_MAX, LEADER_SILENCE_MAX};
 
 /// A group that does not linger is idle after this time: its members have applied its last entry by then.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
-/// The longest turn, as of a group that has no majority: several times as long as an election takes.
-const TURN_MAX: Duration = Duration::from_millis(500);
+/// How long a replica looks for a majority in its turn: several times as long as an election takes. If that fails, the turn is not
+/// passed on for as long again, as the nodes may be too busy.
+const ATTEMPT_MAX: Duration = Duration::from_millis(500);
+/// The longest turn: calls may keep the group awake.
+const TURN_MAX: Duration = Duration::from_secs(5);
 
 /// The limits that all groups of a node share.
 pub(super) struct Pacing {
@@ -61,7 +64,11 @@ impl Group {
             let _turn = turn;
             // Nothing is sent: the sender is dropped with the work.
             let _ = worked.await;
-            sleep.until(|state| state != State::Awake).await;
+            // A group that lingers counts as such.
+            sleep.until(|state| state != State::Awake || sleep.is_lingering()).await;
+            if sleep.state() == State::Queued {
+                runtime::sleep(ATTEMPT_MAX).await;
+            }
         })));
         work.await
     }
@@ -72,6 +79,7 @@ pub(super) async fn rest_when_idle(group: &Group) {
     loop {
         group.sleep.until(|state| state == State::Awake).await;
         stay_awake_while_used(group).await;
+        group.sleep.set_lingering(false);
     }
 }
 
@@ -80,7 +88,9 @@ async fn stay_awake_while_used(group: &Group) {
     let (pacing, sleep) = (&group.pacing, &group.sleep);
     let (mut lingering, mut idle_after) = (None, IDLE_AFTER);
     loop {
-        lingering = lingering.or_else(|| pacing.lingering.try_acquire().ok());
+        if lingering.is_none() {
+            lingering = pacing.lingering.try_acquire().inspect(|_| sleep.set_lingering(true)).ok();
+        }
         let after = if lingering.is_some() { pacing.lingers_for } else { idle_after };
         let left = after.checked_sub(sleep.unused_for()).filter(|left| !left.is_zero());
         let pause = left.unwrap_or(after.min(LEADER_SILENCE_MAX));
@@ -90,16 +100,17 @@ async fn stay_awake_while_used(group: &Group) {
         if sleep.unused_for() < after {
             continue;
         }
-        let has_majority = || group.last_quorum_contact().is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
+        let is_unused = sleep.unused_for() >= ATTEMPT_MAX;
         match group.try_to_sleep().await {
             Some(true) => return,
             // Members of earlier versions never agree.
             Some(false) => idle_after = (2 * idle_after).min(pacing.lingers_for),
-            None if lingering.is_none() && sleep.unused_for() >= TURN_MAX && !has_majority() => {
-                group.set_state(State::Queued);
-                return group.in_turn(async { group.wake_unless_asleep() }).await;
-            }
             None => {}
+        }
+        let has_majority = group.last_quorum_contact().is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
+        if is_unused && !has_majority && lingering.is_none() {
+            group.set_state(State::Queued);
+            return group.in_turn(async { group.wake_unless_asleep() }).await;
         }
     }
 }

@@ -192,7 +192,7 @@ fn few_groups_are_awake_while_a_node_is_lost_and_comes_back() {
 
         cluster.start(&[0]).await;
         // Its replicas begin awake.
-        runtime::sleep(2 * TURN_MAX).await;
+        runtime::sleep(2 * ATTEMPT_MAX).await;
         let has_all = |cluster: &Cluster| cluster.hosts[0].machines.iter().all(|one| one.commands().len() == 1);
         let (took, awake) = cluster.wait_until(|cluster| has_all(cluster) && cluster.sleeps()).await;
         assert!(took < Duration::from_secs(10) && awake <= AWAKE_MAX, "catching up: {took:?}, {awake} awake");
@@ -209,7 +209,7 @@ fn groups_without_a_majority_take_turns_but_one_that_is_needed_goes_first() {
         }
         cluster.network.cut_off.lock().extend(cluster.hosts.iter().map(|host| host.id));
         cluster.start(&[0, 1, 2]).await;
-        runtime::sleep(2 * TURN_MAX).await;
+        runtime::sleep(2 * ATTEMPT_MAX).await;
         let awake = cluster.watch(Duration::from_secs(3)).await;
         assert!(awake <= AWAKE_MAX, "cut off: {awake} awake");
 

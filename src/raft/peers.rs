@@ -319,6 +319,10 @@ impl RaftNetworkV2<Types> for Link {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         let answer = if self.is_heartbeat {
+            if self.sleep.is_asleep() {
+                // It was due before, and would wake the other replica.
+                return Err(unreachable("the group sleeps").into());
+            }
             if !self.heartbeats.are_allowed() {
                 return Err(unreachable("no heartbeats are sent, as no majority has answered any").into());
             }

@@ -16,13 +16,12 @@
 
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
-use openraft::impls::BasicNode;
 use openraft::metrics::RaftMetrics;
 use openraft::raft::VoteResponse;
 use parking_lot::Mutex;
@@ -32,16 +31,16 @@ use tokio::sync::Notify;
 use super::client;
 use super::contacts::{Contacts, Presence};
 use super::encoding::{LogId, NodeId, Types, Vote};
-use super::group::Group;
+use super::group::{Group, GroupMembers};
 use super::runtime::{self, Instant};
 use super::transport::{MessageKind, Peer};
 use super::wire;
 use crate::timing::{ELECTION_TIMEOUT_MAX, LEADER_SILENCE_MAX};
 
 /// How long the members may take to agree.
-const AGREEMENT_MAX: Duration = Duration::from_millis(500);
-/// A member that has not answered for so long is absent.
-const ABSENT_AFTER: Duration = LEADER_SILENCE_MAX.saturating_mul(2);
+const AGREEMENT_MAX: Duration = ELECTION_TIMEOUT_MAX;
+/// A member that has not answered for so long may be absent.
+const ANSWERED_WITHIN: Duration = LEADER_SILENCE_MAX.saturating_mul(2);
 
 /// Whether the timers of a replica run, and if not, why.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,9 +55,12 @@ pub(super) enum State {
 /// Whether a replica sleeps, and when it was last needed. The locks are held briefly, and one at a time.
 pub(super) struct Sleep {
     state: Mutex<State>,
-    /// Notified when the state changes.
+    is_lingering: AtomicBool,
+    /// Notified when one of these two changes.
     changed: Notify,
     used_at: Mutex<Instant>,
+    /// How often it has agreed to sleep.
+    agreements: AtomicU64,
     /// When it last woke to lead.
     woken_at: Mutex<Option<Instant>>,
 }
@@ -66,7 +68,8 @@ pub(super) struct Sleep {
 impl Default for Sleep {
     fn default() -> Sleep {
         let (used_at, woken_at) = (Mutex::new(Instant::now()), Mutex::default());
-        Sleep { state: Mutex::new(State::Awake), changed: Notify::new(), used_at, woken_at }
+        let (state, is_lingering) = (Mutex::new(State::Awake), AtomicBool::new(false));
+        Sleep { state, is_lingering, changed: Notify::new(), used_at, agreements: AtomicU64::new(0), woken_at }
     }
 }
 
@@ -77,6 +80,15 @@ impl Sleep {
 
     pub(super) fn is_asleep(&self) -> bool {
         self.state() == State::Asleep
+    }
+
+    pub(super) fn is_lingering(&self) -> bool {
+        self.is_lingering.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_lingering(&self, is_lingering: bool) {
+        self.is_lingering.store(is_lingering, Ordering::Release);
+        self.changed.notify_waiters();
     }
 
     pub(super) fn unused_for(&self) -> Duration {
@@ -140,6 +152,17 @@ impl Group {
         old != State::Awake
     }
 
+    /// Handles a message of the leader, and wakes then: its lease is renewed by now, or it would stand for election. But not if a later
+    /// request to sleep has overtaken the message.
+    pub(super) async fn wake_after<T>(&self, handling: impl Future<Output = T>) -> T {
+        let agreements = self.sleep.agreements.load(Ordering::Acquire);
+        let handled = handling.await;
+        if self.sleep.agreements.load(Ordering::Acquire) == agreements {
+            self.wake();
+        }
+        handled
+    }
+
     /// As [`Group::wake`], for a replica that may lack a leader. One that sleeps has one.
     pub(super) fn wake_unless_asleep(&self) {
         if !self.sleep.is_asleep() {
@@ -162,6 +185,13 @@ impl Group {
             };
             // Without an answer, this node leads no more, as the call will find.
             let _ = self.raft.wait(Some(LEADER_SILENCE_MAX)).metrics(is_heard, "contact to a majority").await;
+        }
+    }
+
+    /// A follower misses the heartbeats of this leader. One that waits for its turn is silent on purpose, and goes on waiting.
+    pub(super) async fn resume_heartbeats(&self) {
+        if self.sleep.is_asleep() {
+            self.wake_to_lead().await;
         }
     }
 
@@ -216,6 +246,7 @@ impl Group {
             }
         };
         let Some(contacts) = self.contacts.upgrade() else { return false };
+        self.sleep.agreements.fetch_add(1, Ordering::AcqRel);
         self.set_state(State::Asleep);
         contacts.add(leader, request.presence, self);
         true
@@ -225,45 +256,56 @@ impl Group {
     pub(super) async fn try_to_sleep(&self) -> Option<bool> {
         let began = *self.sleep.used_at.lock();
         let contacts = self.contacts.upgrade()?;
-        let (request, there, absent) = self.can_sleep(contacts.presence())?;
+        let (request, answering) = self.can_sleep(contacts.presence())?;
         let body = wire::encode(&request).ok()?;
+        let GroupMembers { voters, learners, .. } = self.members();
+        let is_minority = |absent: &[&Peer]| {
+            2 * absent.iter().filter(|member| voters.contains_key(&member.id)).count() < voters.len()
+        };
+        // A node that is too busy answers all heartbeats too late. Sleep is what ends that, so it is asked all the same.
+        let is_heard = |member: &&Peer| contacts.silence(member.id).is_some_and(|ago| ago < ELECTION_TIMEOUT_MAX);
+        let others = voters.values().chain(learners.values()).filter(|member| member.id != self.node_id);
+        let (there, mut absent): (Vec<_>, Vec<_>) =
+            others.partition(|member| answering.contains(&member.id) || is_heard(member));
+        if !is_minority(&absent) {
+            return None;
+        }
         // First, so that no heartbeat of its own wakes the others.
         self.set_state(State::Asleep);
         let asked =
             there.iter().map(|peer| client::ask::<bool>(self, peer, MessageKind::Sleep, body.clone(), AGREEMENT_MAX));
-        let answers = join_all(asked).await;
-        if answers.into_iter().any(|answer| !matches!(answer, Ok(true))) || *self.sleep.used_at.lock() != began {
+        let mut all_agree = true;
+        for (answer, member) in join_all(asked).await.into_iter().zip(there) {
+            match answer {
+                Ok(agrees) => all_agree &= agrees,
+                // As members of earlier versions do.
+                Err(_) if answering.contains(&member.id) => all_agree = false,
+                Err(_) => absent.push(member),
+            }
+        }
+        if !all_agree || !is_minority(&absent) || *self.sleep.used_at.lock() != began {
             // The heartbeats go on, and wake those that sleep already.
             self.wake();
             return Some(false);
         }
-        absent.iter().for_each(|member| contacts.await_member(member, self));
+        absent.into_iter().for_each(|member| contacts.await_member(member, self));
         Some(true)
     }
 
-    /// Whether this node leads the group, and its members have the whole log, but for a minority that does not answer. Also returns
-    /// those that answer, and the others.
-    fn can_sleep(&self, presence: Presence) -> Option<(SleepRequest, Vec<Peer>, Vec<Peer>)> {
+    /// Whether this node leads the group, and the members that answer it have the whole log. Returns these, too.
+    fn can_sleep(&self, presence: Presence) -> Option<(SleepRequest, BTreeSet<NodeId>)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let (last, members) = (metrics.last_applied, metrics.membership_config.membership());
+        let last = metrics.last_applied;
         let has_all = |id: &NodeId| metrics.replication.as_ref().is_some_and(|all| all.get(id) == Some(&last));
-        let answers = |id: &NodeId| {
-            let answered = metrics.heartbeat.as_ref().and_then(|all| all.get(id)).and_then(Option::as_ref);
-            answered.is_some_and(|at| at.elapsed() < ABSENT_AFTER)
-        };
-        let others = members.nodes().filter(|(id, _)| **id != self.node_id);
-        let (there, absent): (Vec<_>, Vec<_>) = others.partition(|(id, _)| answers(id));
-        let absent_voters = members.voter_ids().filter(|id| absent.iter().any(|(other, _)| *other == id));
+        let answered = metrics.heartbeat.iter().flatten().filter(|(id, _)| **id != self.node_id);
+        let answered = answered.filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < ANSWERED_WITHIN));
+        let answering: BTreeSet<NodeId> = answered.map(|(id, _)| *id).collect();
         let is_settled = metrics.running_state.is_ok()
             && metrics.state.is_leader()
             && metrics.last_log_index == last.map(|last| last.index)
-            && members.get_joint_config().len() == 1
-            && 2 * absent_voters.count() < members.voter_ids().count()
-            && there.iter().all(|(id, _)| has_all(id));
-        let peers = |nodes: Vec<(&NodeId, &BasicNode)>| {
-            nodes.into_iter().map(|(id, node)| Peer { id: *id, address: node.addr.clone() }).collect()
-        };
-        is_settled.then(|| (SleepRequest { vote: metrics.vote, last, presence }, peers(there), peers(absent)))
+            && metrics.membership_config.membership().get_joint_config().len() == 1
+            && answering.iter().all(has_all);
+        is_settled.then(|| (SleepRequest { vote: metrics.vote, last, presence }, answering))
     }
 }

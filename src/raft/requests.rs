@@ -65,10 +65,7 @@ impl Node {
                 // It may be large.
                 drop(body);
                 let (term, committed) = (append.vote.leader_id.term, append.leader_commit);
-                let response = raft.append_entries(append).await;
-                // Its lease is renewed by now. Before, it would stand for election.
-                group.wake();
-                let response = running(shard, response)?;
+                let response = running(shard, group.wake_after(raft.append_entries(append)).await)?;
                 if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
                     group.note_leader_contact();
                     if group.is_joining.load(Ordering::Acquire) {
@@ -112,6 +109,10 @@ impl Node {
             MessageKind::Propose => wire::encode_command_response(
                 group.propose_once(wire::decode_command_request(body)?, || group.machine.is_behind()).await,
             ),
+            MessageKind::ReadIndex if body == wire::LEADER_CHECK && group.status().is_leader => {
+                group.resume_heartbeats().await;
+                wire::encode(&Answer::<u64>::Ok(0))
+            }
             MessageKind::ReadIndex => wire::encode(&group.read_index().await.map_err(wire::RemoteError::from)),
             MessageKind::Change => {
                 let change = wire::decode::<Change>(&body)?;

@@ -17,6 +17,10 @@ use super::{Peer, Position, ProposeError};
 use crate::model::ShardId;
 use crate::storage::{LogRecord, StorageError};
 
+/// The body of a question for the read index whose sender only wants to know whether there is one. Others have no body, and earlier
+/// versions do not look at it.
+pub(super) const LEADER_CHECK: &[u8] = b"check";
+
 /// The only supported format version.
 const FORMAT: u8 = 2;
 /// Encoded size of a vote.
