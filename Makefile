@@ -2,7 +2,7 @@
 # (~/.cache/quiver, or $QUIVER_CACHE), so a second clone is warm.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help setup build package demo stop clean-demo test lint fmt oracle frameworks schemathesis crash cluster-test chart install-test fuzz bench bench-query gpu-bench
+.PHONY: help setup build package demo stop clean-demo test tests lint fmt oracle frameworks schemathesis crash cluster-test chart install-test fuzz bench bench-query gpu-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -30,6 +30,9 @@ clean-demo: ## Stop the demo's server and delete its data folder
 test: ## Run everything that gates a change
 	@scripts/setup build package python node network gpu
 	@scripts/test
+
+# Otherwise make would say that there is nothing to do for the folder.
+tests: test
 
 lint: ## Check formatting, lints and doc comments, change nothing
 	@scripts/setup build

@@ -398,6 +398,10 @@ impl Client {
             let message = serde_json::from_slice::<ErrorBody>(&body).map(|error| error.status.error);
             let raw = || format!("{status}: {}", String::from_utf8_lossy(&body));
             let message = message.unwrap_or_else(|_| raw());
+            if status == StatusCode::UNAUTHORIZED {
+                let advice = "give the server's key by `--api-key`, or in QUIVER__SERVICE__API_KEY";
+                return Err(Failure::Refused(format!("{message}; {advice}")));
+            }
             let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
             return Err(if may_pass { Failure::Unavailable(message) } else { Failure::Refused(message) });
         }

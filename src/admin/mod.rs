@@ -103,7 +103,7 @@ enum Command {
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The node is unreachable, or did not answer in time.
-    #[error("{url} does not answer: {why}; `--url` has to be the REST address of a node, with https if that encrypts")]
+    #[error("{url} does not answer: {why}; {}", next_step(why))]
     Unreachable {
         /// The node's URL.
         url: String,
@@ -138,6 +138,14 @@ pub enum Failure {
     /// Writing to stdout failed.
     #[error("cannot write: {0}")]
     Output(#[from] std::io::Error),
+}
+
+/// What helps if a node does not answer for this reason.
+fn next_step(why: &str) -> &'static str {
+    match why.contains("UnknownIssuer") {
+        true => "name the authority of its certificate by `--ca-cert FILE`",
+        false => "`--url` has to be the REST address of a node, with https if that encrypts, and only then",
+    }
 }
 
 impl Failure {

@@ -17,7 +17,7 @@ pub const TITLE: &str = "qdrant - vector search engine";
 /// Header of a read's response: `shard=index,...`, the last applied log entry of each shard that was read.
 pub(super) const APPLIED_INDEX_HEADER: &str = "quiver-applied-index";
 /// The response header with a warning: the request did something that its caller probably does not mean. There may be several.
-const WARNING_HEADER: &str = "quiver-warning";
+pub(super) const WARNING_HEADER: &str = "quiver-warning";
 
 /// Adds the warnings of a call to the headers of its response.
 pub(super) fn add_warnings(headers: &mut HeaderMap, seen: &CallTrace) {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
 use super::key_set::CurrentKeys;
+use super::limiter::Limiter;
 use crate::model::Path;
 use crate::model::collection::StrictModeConfig;
 use crate::service::{CollectionMode, CollectionRights, Identity, RequiredPoint, Rights, Tenant, note_caller};
@@ -29,7 +30,10 @@ type Reason = &'static str;
 
 const UNKNOWN: Reason = "it is neither a key of this server nor a well-formed token";
 const UNSIGNED: Reason = "no known key has signed the token";
-const UNCLEAR: Reason = "a claim of the token is not understood";
+const UNCLEAR: Reason = "a claim of the token is not understood: `access` is \"m\", \"r\" or a list of rights, and `exp` and \
+                         `nbf` are numbers (docs/access.md)";
+/// Seconds since 1970 in the year 5138, and milliseconds in 1973.
+const MILLISECONDS_FROM: f64 = 1e11;
 
 /// Limits of strict mode that a tenant can have of its own.
 const TENANT_LIMITS: [&str; 5] = [
@@ -214,7 +218,12 @@ impl Tokens {
     }
 
     fn verified(&self, text: &str) -> Result<Arc<Token>, Reason> {
+        static LOGGED: Limiter = Limiter::new(1, Duration::from_secs(60));
         let token = Arc::new(self.verify(text)?);
+        if token.ends.is_finite() && token.ends >= MILLISECONDS_FROM && LOGGED.allows() {
+            let subject = token.subject.as_deref();
+            tracing::warn!(subject, "a token does not expire for millennia: `exp` is in seconds, not in milliseconds");
+        }
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
             verified.clear();

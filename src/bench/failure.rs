@@ -189,7 +189,11 @@ fn chain(error: &dyn Error) -> String {
 
 impl From<tonic::Status> for CallError {
     fn from(status: tonic::Status) -> CallError {
-        let message = status.source().map_or_else(|| status.message().to_owned(), chain);
+        let mut message = status.source().map_or_else(|| status.message().to_owned(), chain);
+        if message.starts_with("grpc-status header missing") {
+            message
+                .push_str(": `--url` has to be the address for gRPC, by default port 6334; or take `--transport rest`");
+        }
         CallError::Refused { code: format!("{:?}", status.code()), message }
     }
 }

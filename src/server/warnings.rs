@@ -56,6 +56,14 @@ pub(super) fn warn_of_ignored(config: &Config) {
             tracing::warn!(setting, "this setting has no effect without {needed}");
         }
     }
+    let is_for_clients = |uri: &str| {
+        let port = uri.trim_end_matches('/').rsplit(':').next().and_then(|port| port.parse().ok());
+        port != Some(config.cluster.p2p.port)
+            && [config.service.http_port, config.service.grpc_port].map(Some).contains(&port)
+    };
+    if let Some(uri) = config.cluster.uri.as_deref().filter(|uri| is_for_clients(uri)) {
+        tracing::warn!(uri, "`cluster.uri` has a port for clients: other nodes need `cluster.p2p.port`");
+    }
     let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
     for (variable, meant) in misnamed(&names) {
         let meant = meant.map_or_else(
@@ -67,8 +75,8 @@ pub(super) fn warn_of_ignored(config: &Config) {
 }
 
 /// Settings that need another one, whether they are there without it, and what they need.
-fn unused(config: &Config) -> [(&'static str, bool, &'static str); 7] {
-    let Config { audit, service, storage, backups, cluster, tls, .. } = config;
+fn unused(config: &Config) -> [(&'static str, bool, &'static str); 8] {
+    let Config { audit, service, storage, backups, cluster, tls, gpu, .. } = config;
     let (p2p, snapshots) = (&cluster.p2p, &storage.snapshots_config);
     let has_audit_settings = *audit != Audit { enabled: audit.enabled, ..Audit::default() };
     let has_no_backups = backups.path.is_none() && backups.s3_config.bucket().is_none();
@@ -87,6 +95,11 @@ fn unused(config: &Config) -> [(&'static str, bool, &'static str); 7] {
             "tls.cert",
             tls.cert.is_some() && !service.enable_tls && !cluster.has_tls(),
             "`service.enable_tls` or, in a cluster, `cluster.p2p.enable_tls`",
+        ),
+        (
+            "gpu",
+            !gpu.indexing && !gpu.search && (!gpu.device_filter.is_empty() || gpu.devices.is_some()),
+            "`gpu.indexing` or `gpu.search`",
         ),
         ("cluster.p2p.enable_tls", p2p.enable_tls && !cluster.enabled, "`cluster.enabled`"),
         ("cluster.p2p.allow_plain", p2p.allow_plain && !p2p.enable_tls, "`cluster.p2p.enable_tls`"),

@@ -19,7 +19,7 @@ use crate::cluster::MetaCommand;
 use crate::control::{ReadKind, RunningShard};
 use crate::index::Stop;
 use crate::memory::{AnswerRefusal, RequestMemory};
-use crate::model::field_index::{FieldIndexKind, FieldIndexSchema};
+use crate::model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
 use crate::model::query::{FacetHit, FacetRequest, FacetValue};
 use crate::model::{Filter, Path};
 use crate::shard::{ReadError, Shard};
@@ -59,6 +59,11 @@ impl Service {
                 "the {} index of `{path}` replaces one of type {replaced}: a field has one index",
                 kind.name()
             ));
+        }
+        if let FieldIndexKind::Text(TextParams { min_token_len: Some(min), max_token_len: Some(max), .. }) = &kind
+            && min > max
+        {
+            self.warn(format!("the index of `{path}` takes no word: `min_token_len` is above `max_token_len`"));
         }
         let building = async {
             for shard in route.local() {

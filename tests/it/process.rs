@@ -379,6 +379,7 @@ fn settings_without_an_effect_are_logged() {
     let folder = tempfile::tempdir().unwrap();
     let settings = [
         ("GPU__GROUPS_COUNT", "1"),
+        ("GPU__DEVICE_FILTER", "nvidia"),
         ("BACKUPS__S3_CONFIG__REGION", "eu-central-1"),
         ("LOG_LEVEL", "verbose"),
         ("TLS__CERT", "a"),
@@ -389,7 +390,7 @@ fn settings_without_an_effect_are_logged() {
     let server = Server::spawn(command);
     let warnings = || server.seen.iter().filter(|event| event["level"] == "WARN");
     let named: Vec<&str> = warnings().filter_map(|event| event["setting"].as_str()).collect();
-    assert_eq!(named, ["gpu.groups_count", "backups", "backups.s3_config", "tls.cert"]);
+    assert_eq!(named, ["gpu.groups_count", "backups", "backups.s3_config", "tls.cert", "gpu"]);
     let misnamed = warnings().find(|event| event["variable"] == "QUIVER_SERVICE_API_KEY").unwrap();
     assert!(misnamed["message"].as_str().unwrap().contains("QUIVER__SERVICE__API_KEY"), "{misnamed}");
     assert!(warnings().any(|event| event["log_level"] == "verbose"), "{:?}", server.seen);

@@ -289,10 +289,9 @@ where
         let is_large = bytes.len() > PARSE_INLINE_BYTES_MAX;
         let parse = move || {
             let (body, unknown) = (parse(&bytes), operation.unknown_fields(&bytes));
-            // The parser takes the elements of a list for the fields of an object, and so complains of something else.
-            match unknown.iter().find(|one| matches!(one.kind, Kind::List { .. })) {
-                Some(list) if body.is_err() => Err(format_error(list)),
-                _ => Ok((body?, unknown)),
+            match body {
+                Ok(body) => Ok((body, unknown)),
+                Err(error) => Err(operation.explained(error, &unknown)),
             }
         };
         let (body, unknown) = if is_large {
@@ -317,6 +316,22 @@ impl Asked {
     fn unknown_fields(&self, body: &[u8]) -> Vec<UnknownField> {
         let body = body.strip_prefix(BYTE_ORDER_MARK).unwrap_or(body);
         self.route.as_ref().map(|route| unknown_fields::find(&self.method, route.as_str(), body)).unwrap_or_default()
+    }
+
+    /// The parser's error, with what may be its cause.
+    fn explained(&self, error: ApiError, unknown: &[UnknownField]) -> ApiError {
+        // The parser takes the elements of a list for the fields of an object, and so complains of something else.
+        if let Some(list) = unknown.iter().find(|one| matches!(one.kind, Kind::List { .. })) {
+            return format_error(list);
+        }
+        let Some(field) = unknown.first().filter(|_| error.text.contains("missing field")) else { return error };
+        let route = self.route.as_ref().map_or("", MatchedPath::as_str);
+        match unknown_fields::method_with(&self.method, route, field) {
+            Some(method) => {
+                ApiError::malformed(format_args!("{}; is {method} meant, which takes `{}`?", error.text, field.path))
+            }
+            None => ApiError::malformed(format_args!("{}; {field}", error.text)),
+        }
     }
 }
 
@@ -382,10 +397,14 @@ pub(super) fn parse<B: DeserializeOwned>(bytes: &[u8]) -> Result<B, ApiError> {
 
 /// The error of a parser without the names of our types, which say nothing to a caller.
 fn without_type_names(error: &str) -> String {
-    const STRUCT: &str = "expected struct ";
-    let Some((before, named)) = error.split_once(STRUCT) else { return error.to_owned() };
+    if let Some((before, after)) = error.split_once("unit variant, expected newtype variant") {
+        return format!("{before}a text, expected an object with a member of that name{after}");
+    }
+    let expected = [("expected struct ", "an object"), ("expected internally tagged enum ", "an object with a `type`")];
+    let found = expected.iter().find_map(|(ours, plain)| Some((error.split_once(ours)?, plain)));
+    let Some(((before, named), plain)) = found else { return error.to_owned() };
     let after = named.trim_start_matches(|one: char| one.is_alphanumeric() || one == '_');
-    format!("{before}expected an object{after}")
+    format!("{before}expected {plain}{after}")
 }
 
 /// The whole body, at most `bytes_max` bytes, within `timeout`.

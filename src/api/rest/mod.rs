@@ -48,6 +48,7 @@ use std::time::{Duration, SystemTime};
 
 use axum::Router;
 use axum::http::StatusCode;
+use axum::response::IntoResponse;
 use tokio::sync::Semaphore;
 
 use self::layers::Needs;
@@ -55,6 +56,7 @@ use self::operation::Operation;
 use self::table::operations;
 use super::auth::Keys;
 use super::responses::Responses;
+use super::status::WARNING_HEADER;
 use crate::memory::Memory;
 use crate::service::{Need, Service};
 
@@ -120,9 +122,10 @@ pub(super) fn operation_ids() -> impl Iterator<Item = (String, &'static str)> {
     })
 }
 
-/// Paths and methods that the protocol does not have are answered without an envelope.
-async fn not_found() -> StatusCode {
-    StatusCode::NOT_FOUND
+/// Paths and methods that the protocol does not have are answered without a body, as it says. So the advice is in a header.
+async fn not_found() -> impl IntoResponse {
+    let advice = "there is no such path, or it has other methods: GET /openapi.json lists them";
+    (StatusCode::NOT_FOUND, [(WARNING_HEADER, advice)])
 }
 
 /// The routes of `operations`.

@@ -203,7 +203,9 @@ impl<'de> Deserialize<'de> for Query {
                     .map(|id| Query::Nearest(VectorOrId::Id(id)))
             }
             fn visit_str<E: Error>(self, text: &str) -> Result<Query, E> {
-                let id = Id::deserialize(serde::de::value::StrDeserializer::new(text))?;
+                let id = Id::deserialize(serde::de::value::StrDeserializer::<E>::new(text));
+                let id =
+                    id.map_err(|error| E::custom(format_args!("{error}; to search for a text, send its vector")))?;
                 Ok(Query::Nearest(VectorOrId::Id(id)))
             }
             fn visit_seq<A: SeqAccess<'de>>(self, seq: A) -> Result<Query, A::Error> {

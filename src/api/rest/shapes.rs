@@ -31,8 +31,9 @@ impl<'de> Deserialize<'de> for Id {
             }
             fn visit_str<E: Error>(self, text: &str) -> Result<Id, E> {
                 PointId::from_uuid_text(text).map(Id).map_err(|_| {
+                    let advice = if text.parse::<u64>().is_ok() { ", and a number has no quotes" } else { "" };
                     E::custom(format_args!(
-                        "value {text} is not a valid point ID, valid values are either an unsigned integer or a UUID"
+                        "value {text} is not a valid point ID, valid values are either an unsigned integer or a UUID{advice}"
                     ))
                 })
             }

@@ -218,7 +218,9 @@ pub(super) async fn receive<P>(
 ) -> Result<SnapshotSource, ApiError> {
     let format_error = |what: String| ApiError::malformed(format_args!("Format error in multipart body: {what}"));
     let malformed = |error: MultipartError| format_error(error.body_text());
-    let mut form = form.map_err(|rejection| format_error(rejection.body_text()))?;
+    let mut form = form.map_err(|rejection| {
+        format_error(format!("{}; send a form, as curl does with -F snapshot=@FILE", rejection.body_text()))
+    })?;
     let idle_max = call.rest.settings.request_timeout;
     let stalled = |_| ApiError::timeout("the snapshot did not arrive in time");
     loop {

@@ -32,7 +32,7 @@ pub(super) const ALIASES: &str = "x-aliases";
 pub(super) struct UnknownField {
     /// Where it is, such as `points[].payloads`.
     pub path: String,
-    /// The known one that has nearly its name.
+    /// The known one that has nearly its name, or has it one level below.
     pub meant: Option<String>,
     pub kind: Kind,
 }
@@ -63,6 +63,7 @@ impl fmt::Display for UnknownField {
         }
         match &self.meant {
             Some(meant) => write!(f, ": is `{meant}` meant?"),
+            None if PARAMETERS.contains(&self.path) => f.write_str(": it is a parameter of the URL."),
             None => f.write_str("."),
         }
     }
@@ -85,11 +86,21 @@ struct Shape {
     is_checked: bool,
 }
 
+impl Shape {
+    /// The path of a field with this name in one of this object's, if only one has it.
+    fn below(&self, name: &str) -> Option<String> {
+        let mut having = self.fields.iter().filter(|(_, value)| SHAPES.all[**value].fields.contains_key(name));
+        having.next().filter(|_| having.next().is_none()).map(|(outer, _)| format!("{outer}.{name}"))
+    }
+}
+
 /// The shapes of all request bodies.
 pub(super) struct Shapes {
     all: Vec<Shape>,
     of_bodies: HashMap<(Method, &'static str), usize>,
 }
+
+static PARAMETERS: LazyLock<Vec<String>> = LazyLock::new(openapi::parameter_names);
 
 static SHAPES: LazyLock<Shapes> = LazyLock::new(|| {
     let (bodies, definitions) = openapi::request_bodies();
@@ -187,13 +198,24 @@ pub(super) fn find(method: &Method, path: &str, body: &[u8]) -> Vec<UnknownField
     found
 }
 
+/// Another method of this route whose body has the field.
+pub(super) fn method_with(method: &Method, path: &str, field: &UnknownField) -> Option<Method> {
+    let has_field = |other: &Method| {
+        let shape = SHAPES.of_bodies.get(&(other.clone(), path));
+        other != method && shape.is_some_and(|shape| SHAPES.all[*shape].fields.contains_key(&field.path))
+    };
+    [Method::PUT, Method::POST, Method::PATCH].into_iter().find(has_field)
+}
+
 /// Finds the parameters of a URL that no operation knows.
 pub(super) fn find_parameters(uri: &Uri) -> Vec<UnknownField> {
-    static KNOWN: LazyLock<Vec<String>> = LazyLock::new(openapi::parameter_names);
     let names = uri.query().into_iter().flat_map(|query| query.split('&')).filter_map(|one| one.split('=').next());
-    let unknown = names.filter(|name| !name.is_empty() && !KNOWN.iter().any(|known| known == name));
-    let told =
-        |name: &str| UnknownField { path: name.to_owned(), meant: nearest(name, KNOWN.iter()), kind: Kind::Parameter };
+    let unknown = names.filter(|name| !name.is_empty() && !PARAMETERS.iter().any(|known| known == name));
+    let told = |name: &str| UnknownField {
+        path: name.to_owned(),
+        meant: nearest(name, PARAMETERS.iter()),
+        kind: Kind::Parameter,
+    };
     unknown.take(TOLD_MAX).map(cut).map(told).collect()
 }
 
@@ -328,7 +350,7 @@ impl<'a> Text<'a> {
                 (Some(value), Some(_)) => self.check(*value, &mut unknown),
                 (None, named) => {
                     if found.len().max(unknown.len()) < TOLD_MAX {
-                        let meant = nearest(cut(&name), shape.fields.keys());
+                        let meant = shape.below(&name).or_else(|| nearest(cut(&name), shape.fields.keys()));
                         unknown.push(UnknownField { path: self.path.clone(), meant, kind: Kind::Field });
                     }
                     match named {
@@ -431,6 +453,7 @@ mod tests {
                 json!({ "field_name": "a", "field_schema": { "type": "text", "tokeniser": "word" } }),
                 "field_schema.tokeniser -> tokenizer",
             ),
+            (Method::POST, query, json!({ "query": 1, "hnsw_ef": 64 }), "hnsw_ef -> params.hnsw_ef"),
             (Method::POST, query, json!({ "query": 1, "zzz": {} }), "zzz -> "),
         ] {
             assert_eq!(told(method, path, body), [want]);

@@ -16,7 +16,7 @@ pub struct Flags {
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Address to listen on [default: 127.0.0.1]
-    #[arg(long)]
+    #[arg(long, value_parser = ip_address)]
     pub host: Option<IpAddr>,
     /// REST port, 0 for a free one [default: 6333]
     #[arg(long, value_name = "PORT")]
@@ -108,4 +108,8 @@ pub(super) fn flag_values(flags: &Flags) -> Vec<(String, Value)> {
     .into_iter()
     .filter_map(|(key, value)| Some((key.to_string(), value?)))
     .collect()
+}
+
+fn ip_address(text: &str) -> Result<IpAddr, &'static str> {
+    text.parse().map_err(|_| "expected an IP address, such as 127.0.0.1 for this machine alone, or 0.0.0.0 for all")
 }

@@ -283,7 +283,9 @@ impl Service {
         read: ReadItems,
     ) -> Result<(), Error> {
         let Contents::Node { aliases } = found.contents else {
-            return Err(mismatch("it is of a collection or a shard, not of a node"));
+            return Err(mismatch(
+                "it is of a collection or a shard, not of a node; a collection's is recovered by --snapshot FILE:NAME",
+            ));
         };
         let check_names_free = || {
             for (header, _) in &found.collections {
