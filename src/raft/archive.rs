@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::batch::BatchSize;
 use super::encoding::{self, Command};
-use super::group::{Group, settled_term};
+use super::group::{Group, majority_silence, settled_term};
 use super::{Committed, Position, StateMachine};
 use crate::model::datetime::Timestamp;
 use crate::storage::{LogRecord, StorageError};
@@ -105,7 +105,7 @@ impl Group {
     pub fn last_sure_lead(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        settled_term(&metrics).and_then(|_| self.majority_silence(&metrics))
+        settled_term(&metrics).and_then(|_| majority_silence(&metrics))
     }
 
     /// About how many bytes of entries the archive lacks. 0 if there is none.

@@ -15,6 +15,7 @@ use super::encoding::{Types, Vote, log_id};
 use super::tests::{SHARD, TestMachine, crash_image, db_settings, settings};
 use super::*;
 use crate::storage::LogDb;
+use crate::timing::ELECTION_TIMEOUT_MAX;
 
 /// Delivers messages between the nodes of one test, with partitions.
 #[derive(Default)]
@@ -459,6 +460,22 @@ async fn leadership_is_transferred_and_members_are_removed() {
     leader.group.read_barrier().await.unwrap();
     assert_eq!(leader.machine.commands(), [command(0), command(1), command(2)]);
     shut_down(vec![leader]).await;
+}
+
+/// Without heartbeats the leader would not find out that the learner is there, and never give it a vote.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lone_voter_sends_heartbeats_to_its_learner_after_a_restart() {
+    let network = Arc::new(TestNetwork::default());
+    let (voter, learner) =
+        (Member::start(&network, settings(), true).await, Member::start(&network, settings(), false).await);
+    voter.group.change(Change::AddLearner(learner.peer())).await.unwrap();
+    let voter = voter.crash(&network, settings()).await;
+    // By then a leader without a majority pauses its heartbeats.
+    tokio::time::sleep(2 * ELECTION_TIMEOUT_MAX).await;
+    assert!(voter.group.heartbeats.are_allowed());
+    let is_heard = || voter.group.members().heard.get(&learner.id).is_some_and(|ago| *ago < ELECTION_TIMEOUT_MAX);
+    wait_until("the learner is heard", is_heard).await;
+    shut_down(vec![voter, learner]).await;
 }
 
 /// Two voters that both know it, with commands 0 to 9. The first one leads.

@@ -57,7 +57,7 @@ pub struct Group {
     pub(super) flusher: Arc<Flusher>,
     pub(super) progress: Arc<Progress>,
     pub(super) transport: Arc<dyn Transport>,
-    /// This node is the only voter, so no other can lead, and the group needs no timers. Cleared before a membership change, which
+    /// This node is the only member, so no other can lead, and the group needs no timers. Cleared before a membership change, which
     /// only it can make.
     pub(super) is_alone: Arc<AtomicBool>,
     /// Notified once `is_alone` is false.
@@ -400,17 +400,8 @@ impl Group {
         let metrics = metrics.borrow_watched();
         match metrics.state.is_leader() {
             _ if self.sleep.is_asleep() => self.contact_asleep(&metrics),
-            true => self.majority_silence(&metrics),
+            true => majority_silence(&metrics),
             false => self.leader_silence(),
-        }
-    }
-
-    /// How long ago this leader was last in contact with a majority. `None`: never.
-    pub(super) fn majority_silence(&self, metrics: &RaftMetrics<Types>) -> Option<Duration> {
-        // openraft records acknowledgements of other nodes only.
-        match metrics.membership_config.membership().voter_ids().eq([self.node_id]) {
-            true => Some(Duration::ZERO),
-            false => metrics.last_quorum_acked.map(|at| at.elapsed()),
         }
     }
 
@@ -478,7 +469,7 @@ impl Group {
         response.map(|response| response.vote)
     }
 
-    /// Whether this node is the group's only voter.
+    /// Whether this node is the group's only member.
     pub fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Acquire)
     }
@@ -604,6 +595,15 @@ async fn answer<T>(stopped: &Semaphore, request: impl Future<Output = T>) -> Opt
 pub(super) fn settled_term(metrics: &RaftMetrics<Types>) -> Option<u64> {
     let applied_term = metrics.last_applied.map(|applied| applied.leader_id.term);
     metrics.state.is_leader().then_some(metrics.current_term).filter(|term| Some(*term) == applied_term)
+}
+
+/// How long ago a leader was last in contact with a majority. `None`: never.
+pub(super) fn majority_silence(metrics: &RaftMetrics<Types>) -> Option<Duration> {
+    // openraft records acknowledgements of other nodes only.
+    match metrics.membership_config.membership().voter_ids().eq([metrics.id]) {
+        true => Some(Duration::ZERO),
+        false => metrics.last_quorum_acked.map(|at| at.elapsed()),
+    }
 }
 
 /// The leader, if its address is known: a follower may not have received the membership that lists it yet.

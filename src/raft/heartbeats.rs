@@ -6,13 +6,13 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::RaftMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
 
 use super::encoding::Types;
+use super::group::majority_silence;
 use super::runtime::Instant;
 use crate::timing::{ELECTION_TIMEOUT_MAX, QUORUM_LOSS_PROBE_INTERVAL};
 
@@ -40,14 +40,14 @@ impl Heartbeats {
         let Some(metrics) = self.metrics.get() else { return true };
         let (term, acknowledged) = {
             let metrics = metrics.borrow_watched();
-            (metrics.current_term, metrics.last_quorum_acked.map(|at| at.elapsed()))
+            (metrics.current_term, majority_silence(&metrics))
         };
         let mut began = self.began.lock();
         let (_, since) = *match &mut *began {
             Some(known) if known.0 == term => known,
             other => other.insert((term, Instant::now())),
         };
-        is_allowed(acknowledged.unwrap_or(Duration::MAX).min(since.elapsed()))
+        is_allowed(acknowledged.unwrap_or(Duration::MAX).min(Instant::now() - since))
     }
 }
 

@@ -333,12 +333,12 @@ impl Node {
         }
         let running = Running { group: group.clone(), machine, tasks, released };
         match initialize(&raft, node_id, start, is_joining, self.settings.start_timeout).await {
-            Ok(true) => {
+            Ok(true) if group.members().learners.is_empty() => {
                 // It has nobody to send heartbeats to, or to miss them from.
                 raft.runtime_config().tick(false);
                 is_alone.store(true, Ordering::Release);
             }
-            Ok(false) => group.has_others.notify_one(),
+            Ok(_) => group.has_others.notify_one(),
             Err(what) => {
                 running.stop().await;
                 return Err(failed(what));

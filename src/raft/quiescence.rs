@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 use super::client;
 use super::contacts::{Contacts, Presence};
 use super::encoding::{LogId, NodeId, Types, Vote};
-use super::group::{Group, GroupMembers};
+use super::group::{Group, GroupMembers, majority_silence};
 use super::runtime::{self, Instant};
 use super::transport::{MessageKind, Peer};
 use super::wire;
@@ -181,7 +181,7 @@ impl Group {
         let is_waking = self.sleep.woken_at.lock().is_some_and(|at| at.elapsed() < LEADER_SILENCE_MAX);
         if is_waking {
             let is_heard = |metrics: &RaftMetrics<Types>| {
-                !metrics.state.is_leader() || self.majority_silence(metrics).is_some_and(|it| it < ELECTION_TIMEOUT_MAX)
+                !metrics.state.is_leader() || majority_silence(metrics).is_some_and(|it| it < ELECTION_TIMEOUT_MAX)
             };
             // Without an answer, this node leads no more, as the call will find.
             let _ = self.raft.wait(Some(LEADER_SILENCE_MAX)).metrics(is_heard, "contact to a majority").await;
