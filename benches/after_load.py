@@ -44,17 +44,23 @@ def cpu_seconds(pid):
     return seconds
 
 
+def machine_seconds() -> collections.Counter[str]:
+    """Of all cores: unused, and taken away by the host of a virtual machine."""
+    ticks = [int(field) for field in pathlib.Path("/proc/stat").read_text().split()[1:9]]
+    return collections.Counter({"(idle)": (ticks[3] + ticks[4]) / TICKS_PER_S, "(steal)": ticks[7] / TICKS_PER_S})
+
+
 def measure(binary, folder, arguments):
     """Queries per second in each second, and the threads' processor time."""
     rows = []
     with Server(binary) as server:
         server.run_bench("load", "--base", folder / "base.npy", "--metric", arguments.metric)
-        before = cpu_seconds(server.process.pid)
+        before = cpu_seconds(server.process.pid) + machine_seconds()
         how = ["--in-flight", "8", "--threads", "1", "--seconds", "1", "--warm-up", "0"]
         files = ["--query", folder / "query.npy", "--truth", folder / "truth.npy"]
         for _ in range(arguments.seconds):
             (cell,) = server.run_bench("search", *files, *how)["cells"]
-            after = cpu_seconds(server.process.pid)
+            after = cpu_seconds(server.process.pid) + machine_seconds()
             rows.append((cell["pace"]["queries_per_s"], after - before))
             before = after
     return rows
