@@ -31,7 +31,6 @@ CONTESTANTS = [
     Contestant("quiver", "quiver", "this index: f32, codes of 8 bits"),
     Contestant("quiver-uint8", "quiver", "this index: bytes", lambda data: data.is_bytes, ("--datatype=uint8",)),
     Contestant("quiver-4bits", "quiver", "this index: f32, codes of 4 bits", wide, ("--bits=4",)),
-    Contestant("quiver-avx2", "quiver", "this index: f32, codes of 8 bits, pinned to AVX2", flags=("--simd=avx2",)),
     Contestant("hnswlib", "hnswlib", "HNSW, f32"),
     Contestant("faiss", "faiss", "`IndexHNSWFlat`, f32"),
     Contestant("faiss-sq8", "faiss", "`IndexHNSWSQ`, 8 bits, with `IndexRefine` unless the data are bytes", wide),
@@ -56,7 +55,7 @@ class Refused(Exception):
 class Running:
     """A contestant's process, with its index built."""
 
-    def __init__(self, contestant, data, threads, binaries):
+    def __init__(self, contestant, data, threads, binaries, environment):
         self.contestant = contestant
         self.log = tempfile.TemporaryFile("w+")
         self.process = subprocess.Popen(
@@ -66,7 +65,7 @@ class Running:
             stderr=self.log,
             text=True,
             # Threads that wait for the next loop to share must not spin beside another contestant's search.
-            env={**os.environ, "OMP_WAIT_POLICY": "PASSIVE", "OPENBLAS_NUM_THREADS": "1"},
+            env={**os.environ, **environment, "OMP_WAIT_POLICY": "PASSIVE", "OPENBLAS_NUM_THREADS": "1"},
         )
         try:
             self.built = self.answer()

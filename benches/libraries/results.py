@@ -201,6 +201,7 @@ def machine_table(raw):
     machine = raw["machine"]
     rows = [
         ["processor", f"{machine['cpu']}, {machine['cores']} cores; {', '.join(machine['simd'])}"],
+        ["instructions in use", raw["parameters"].get("simd") or "all"],
         ["memory", f"{machine['memory_gib']} GiB"],
         ["system", f"{machine['system']}, Python {machine['python']}"],
         ["date", raw["date"]],

@@ -24,6 +24,7 @@ import subprocess
 
 import data
 import results
+import simd
 from contestants import CONTESTANTS, Refused, Running
 from worker import EF_CONSTRUCTION, K, M, Svs
 
@@ -43,10 +44,10 @@ def machine():
     cpu = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
     memory_kb = int(re.search(r"MemTotal:\s*(\d+)", pathlib.Path("/proc/meminfo").read_text())[1])
     flags = re.search(r"flags\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
-    simd = [flag for flag in ["avx2", "avx512f", "avx512_vnni", "amx_tile"] if flags and flag in flags[1].split()]
+    sets = [flag for flag in ["avx2", "avx512f", "avx512_vnni", "amx_tile"] if flags and flag in flags[1].split()]
     return {
         "cpu": cpu[1].strip() if cpu else platform.machine(),
-        "simd": simd,
+        "simd": sets,
         "cores": os.cpu_count(),
         "memory_gib": round(memory_kb / 2**20, 1),
         "system": f"{platform.system()} {platform.release()}",
@@ -76,13 +77,13 @@ def measure(running, ef):
     return statistics.median(seconds), rows
 
 
-def build(contestants, case, threads, binaries, record):
+def build(contestants, case, threads, binaries, environment, record):
     """The contestants that built an index. Each one's figures go into `record`, also those of who refused."""
     ready = []
     for contestant in contestants:
         one = record[contestant.name] = {"library": contestant.library, "about": contestant.about, "sweep": {}}
         try:
-            running = Running(contestant, case, threads, binaries)
+            running = Running(contestant, case, threads, binaries, environment)
             # The first pass over the index is nobody's measurement; it may bring pages in that belong to its memory.
             running.ask(WARM_UP_EF)
         except Refused as refusal:
@@ -95,12 +96,12 @@ def build(contestants, case, threads, binaries, record):
     return ready
 
 
-def compete(case, contestants, arguments, binaries):
+def compete(case, contestants, arguments, binaries, environment):
     """All figures of one data set."""
     print(f"{case.name}: {case.points} points of {case.dim} dimensions", flush=True)
     truth = [set(rows) for rows in case.neighbors()[:, :K].tolist()]
     record = {}
-    ready = build(contestants, case, os.cpu_count(), binaries, record)
+    ready = build(contestants, case, os.cpu_count(), binaries, environment, record)
     ended = set()
     try:
         for number in range(arguments.rounds):
@@ -142,6 +143,7 @@ def parse():
     parser.add_argument("--only", default="", help=f"beside Quiver only these, of {', '.join(names)}")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--points", type=int, help="only so many points of each data set, for a quick look")
+    parser.add_argument("--simd", choices=simd.LEVELS, help="all contestants see no later instructions than these")
     parser.add_argument("--report", type=pathlib.Path, nargs="+", help="measure nothing, write the report of these results")
     parser.add_argument("--output", type=pathlib.Path, help="where RESULTS.md and plots/ go; benches/ if the run is whole")
     arguments = parser.parse_args()
@@ -163,13 +165,14 @@ def run(arguments, folder):
         and (not arguments.only or {one.name, one.library} & (arguments.only | {"quiver"}))
     ]
     parameters = {"m": M, "ef_construction": EF_CONSTRUCTION, "k": K, "alpha": Svs.ALPHA, "ef_min": EFS[0]}
-    parameters |= {"threads": os.cpu_count(), "rounds": arguments.rounds}
+    parameters |= {"threads": os.cpu_count(), "rounds": arguments.rounds, "simd": arguments.simd}
     raw = {"date": datetime.date.today().isoformat(), "machine": machine(), "versions": versions(), "parameters": parameters}
     raw["data"] = {}
     folder.mkdir(parents=True)
+    environment = simd.environment(arguments.simd, folder)
     for key in arguments.data:
         case = data.prepare(key, arguments.points, arguments.cache / "data")
-        raw["data"][case.name] = compete(case, [one for one in wanted if one.fits(case)], arguments, binaries)
+        raw["data"][case.name] = compete(case, [one for one in wanted if one.fits(case)], arguments, binaries, environment)
         (folder / "results.json").write_text(json.dumps(raw, indent=1) + "\n")
     print(f"raw results: {folder / 'results.json'}")
     return raw
@@ -183,7 +186,7 @@ def main():
         return
     folder = arguments.cache / "bench-libraries" / f"{datetime.datetime.now():%Y%m%dT%H%M%S}"
     raw = run(arguments, folder)
-    is_whole = not arguments.points and not arguments.only and set(arguments.data) == set(data.SOURCES)
+    is_whole = not (arguments.points or arguments.only or arguments.simd) and set(arguments.data) == set(data.SOURCES)
     results.write(raw, arguments.output or (ROOT / "benches" if is_whole else folder))
 
 
