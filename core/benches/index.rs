@@ -189,7 +189,10 @@ impl Built {
             ("random", 0.001),
             ("random", 0.01),
             ("two of 20 %", 0.04),
+            ("random", 0.06),
             ("random", 0.1),
+            ("two of 20 and 50 %", 0.1),
+            ("random", 0.15),
             ("random", 0.5),
             ("random", 0.99),
         ] {
@@ -200,7 +203,7 @@ impl Built {
             } else {
                 // As with two keywords that correlate with the vectors, one of them weakly.
                 let side = by_distance.len() / 5;
-                let is_kept = |slot: &&Slot| hash(u64::from(slot.0)) < 0.2;
+                let is_kept = |slot: &&Slot| hash(u64::from(slot.0)) < kept * 5.0;
                 by_distance[..side].iter().filter(is_kept).for_each(|slot| _ = filter.set(*slot));
             }
             let (truth, _) = self.search(ef, true, Some(&filter))?;

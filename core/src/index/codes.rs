@@ -216,6 +216,11 @@ impl Codes {
         &self.any_row(pin, slot)[..self.dim]
     }
 
+    /// Asks the processor to fetch the first `bytes` of a slot's code.
+    pub(super) fn prefetch(&self, slot: Slot, bytes: usize) {
+        self.rows.prefetch(slot.0, bytes);
+    }
+
     /// Estimated distances from a query to `slots`; `out` has the same length.
     #[inline]
     pub(super) fn estimate(&self, _pin: &Pin<'_>, query: CodeQuery<'_>, slots: &[Slot], out: &mut [f32]) {

@@ -118,9 +118,12 @@ impl DenseRows {
         const PART: usize = 256;
         let (mut of_query, mut of_rows) = ([0.0; PART], [[0.0; PART]; ROWS]);
         for (slots, out) in slots.chunks(ROWS).zip(out.chunks_mut(ROWS)) {
-            if let Vectors::Halves(vectors) = &self.vectors {
-                slots.iter().for_each(|slot| vectors.prefetch(slot.0, PART.min(self.dim) * size_of::<f16>()));
-            }
+            let ahead = self.dim.min(2 * PART);
+            slots.iter().for_each(|slot| match (&self.vectors, &self.codes) {
+                (Vectors::Halves(vectors), _) => vectors.prefetch(slot.0, ahead * size_of::<f16>()),
+                (Vectors::Codes, Some(codes)) => codes.prefetch(*slot, ahead),
+                _ => {}
+            });
             out.fill(0.0);
             for from in (0..self.dim).step_by(PART) {
                 let len = PART.min(self.dim - from);

@@ -13,7 +13,7 @@ use super::search::Cost;
 use super::slots::Pin;
 use super::stop::Stop;
 use super::vector_index::VectorIndex;
-use super::walk::{Limits, Walk};
+use super::walk::Walk;
 use crate::model::Slot;
 
 /// Candidates that are compared exactly to check the estimated distances of all.
@@ -150,7 +150,7 @@ impl<R: Rows> VectorIndex<R> {
                 scratch.visited.insert(start.slot());
                 let is_candidate = |other: Slot| other != slot && self.live.contains(other);
                 scratch.pool.offer(Candidate::new(start.distance(), start.slot(), is_candidate(start.slot())));
-                let ended = walk.walk_level(scratch, (level, Limits::NONE), is_candidate, &mut cost);
+                let ended = walk.walk_level(scratch, level, is_candidate, &mut cost);
                 debug_assert!(ended.is_ok(), "nothing raises this stop flag");
                 if let Some(nearest) = scratch.pool.sorted().first() {
                     start = *nearest;

@@ -13,7 +13,7 @@
 //!
 //! - numbers of points, and what is stored by them: `slots`, `arena`, `slot_values`, `bitmap`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
-//! - the graph over them: `vector_index`, `graph`, `insert`, `walk`, `search`, `ranking`, `repair`;
+//! - the graph over them: `vector_index`, `graph`, `insert`, `walk`, `filtered_walk`, `search`, `ranking`, `repair`;
 //! - sparse vectors: `sparse`, `postings`, `sparse_search`;
 //! - files of all these: `file`, `checkpoint`, `sparse_checkpoint`;
 //! - what a shard sees of all these: `column`;
@@ -66,6 +66,7 @@ mod validate;
 mod vector_index;
 mod visited;
 mod walk;
+mod filtered_walk;
 
 pub use bitmap::Bitmap;
 pub use checkpoint::Restoring;
@@ -90,7 +91,7 @@ pub use validate::BrokenIndex;
 pub use vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Tuning, VectorIndex};
 
 #[cfg(test)]
-mod members_tests;
+mod filtered_walk_tests;
 #[cfg(test)]
 mod multi_tests;
 #[cfg(test)]

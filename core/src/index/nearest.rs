@@ -138,6 +138,8 @@ pub(super) struct Pool {
     taken: usize,
     /// No candidate before this rank can be taken.
     take_from: usize,
+    /// See [`Pool::reopen_to`].
+    reopened_to: Option<usize>,
 }
 
 impl Pool {
@@ -151,8 +153,23 @@ impl Pool {
     /// Begins a stage that reaches so many eligible candidates, with those that were taken before.
     pub(super) fn reach(&mut self, count: usize) {
         self.reach = count.saturating_sub(self.taken).min(self.ef);
-        self.unsure_from = if self.reach < self.ef { self.reach } else { usize::MAX };
+        self.reset_unsure();
         self.take_from = 0;
+    }
+
+    /// As if all candidates were eligible.
+    #[inline]
+    fn reset_unsure(&mut self) {
+        self.unsure_from = if self.reach < self.ef { self.reach } else { usize::MAX };
+    }
+
+    /// Lets the candidates be expanded again that are before this rank, and beyond that of the last call.
+    pub(super) fn reopen_to(&mut self, rank: usize) {
+        let from = self.reopened_to.replace(rank).unwrap_or(rank);
+        if from < rank && from < self.sorted.len() {
+            self.sorted.iter_mut().take(rank).skip(from).for_each(|candidate| candidate.0 &= !EXPANDED);
+            self.cursor = self.cursor.min(from);
+        }
     }
 
     /// Replaces the contents by these candidates, which are sorted and eligible.
@@ -212,6 +229,7 @@ impl Pool {
             end = at;
         }
         self.cursor = self.cursor.min(end);
+        self.reset_unsure();
     }
 
     /// Drops the candidates beyond the `ef`-th eligible one.
@@ -252,8 +270,10 @@ impl Pool {
         Some(slot)
     }
 
-    fn is_next_in_reach(&self) -> bool {
-        self.sorted[..self.cursor].iter().filter(|candidate| candidate.is_eligible()).count() < self.reach
+    fn is_next_in_reach(&mut self) -> bool {
+        let passed = self.sorted[..self.cursor].iter().filter(|candidate| candidate.is_eligible()).count();
+        self.unsure_from = self.cursor + self.reach.saturating_sub(passed);
+        passed < self.reach
     }
 
     /// The nearest eligible candidate within reach that was not taken.
@@ -338,6 +358,40 @@ mod tests {
             }
             let got: Vec<u32> = nearest.finish().iter().map(|candidate| candidate.slot().0).collect();
             assert_eq!(got, (0..500).take(k).collect::<Vec<u32>>());
+        }
+    }
+
+    /// Slots 0 to 9 at these distances, of which the even ones are eligible.
+    fn alternating() -> Pool {
+        let mut pool = Pool::default();
+        pool.start(8);
+        (0..10).for_each(|slot| pool.offer(Candidate::new(slot as f32, Slot(slot), slot % 2 == 0)));
+        pool
+    }
+
+    fn expanded(pool: &mut Pool) -> Vec<u32> {
+        std::iter::from_fn(|| pool.expand()).map(|slot| slot.0).collect()
+    }
+
+    #[test]
+    fn a_stage_ends_with_its_reach_also_when_nearer_candidates_come() {
+        let mut pool = alternating();
+        pool.reach(4);
+        assert_eq!([(); 5].map(|()| pool.expand().unwrap().0), [0, 1, 2, 3, 4]);
+        pool.offer(Candidate::new(4.5, Slot(20), true));
+        assert_eq!(expanded(&mut pool), [20]);
+        pool.reach(5);
+        assert_eq!(expanded(&mut pool), [5, 6]);
+    }
+
+    #[test]
+    fn candidates_are_reopened_once() {
+        let mut pool = alternating();
+        pool.reopen_to(3);
+        assert_eq!(expanded(&mut pool).len(), 10);
+        for (rank, want) in [(3, vec![]), (6, vec![3, 4, 5]), (usize::MAX, vec![6, 7, 8, 9])] {
+            pool.reopen_to(rank);
+            assert_eq!(expanded(&mut pool), want);
         }
     }
 

@@ -26,8 +26,8 @@ fn more_results_go_on_with_fewer() {
     let estimated = QuantizationParams { rescores: false, ..QuantizationParams::default() };
     let oversampled = QuantizationParams { oversampling: 3.0, ..QuantizationParams::default() };
     for (seed, metric) in (0..).zip(METRICS) {
-        // Without codes, with codes, and with codes that are walked by halves. Few links, so that much is missed.
-        for dim in [6, 24, 120] {
+        // Without codes, with codes, and with codes that are walked by halves: short ones, or long. Few links, so that much is missed.
+        for dim in [6, 24, if metric == Metric::Euclid { 260 } else { 120 }] {
             let mut fixture = Fixture::new(metric, dim, 3);
             fixture.data = Clusters::new(seed, dim, metric);
             let slots = fixture.put_many(1_500);

@@ -3,7 +3,7 @@
 //! Few vectors are scanned ([`super::Tuning`]), which finds the true nearest: lower bounds of the distances, from
 //! codes, exclude most vectors, and the rest is compared.
 //!
-//! Filters do not make recall collapse: their members are counted first, and few are scanned. A walk that has scored
+//! The members of a filter are counted first, and few are scanned. A walk that has scored
 //! more slots than the filter has members, or that finds too few results, is followed by a scan of the members. So a
 //! filtered search costs at most about twice a scan.
 
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::bitmap::{BLOCK_WORDS, Bitmap, Block, push_slots};
 use super::codes::{CodeBuffer, rounding};
 use super::estimates::{CodesMislead, Errors};
+use super::filtered_walk::{Ended, Members};
 use super::graph::Graph;
 use super::nearest::{Candidate, Nearest};
 use super::ranking::Ring;
@@ -21,7 +22,7 @@ use super::slots::Pin;
 use super::steps::{Reason, Steps, Strategy};
 use super::stop::{Stop, Stopped};
 use super::vector_index::VectorIndex;
-use super::walk::{Ended, Limits, Walk};
+use super::walk::Walk;
 use crate::model::Slot;
 
 /// The parameters of a search.
@@ -105,6 +106,15 @@ const SCORED_SHARE: f64 = 0.75;
 const PLAIN_SHARE: f64 = 0.08;
 /// From this share on it always does.
 const ALWAYS_PLAIN_SHARE: f64 = 0.25;
+/// Codes of more bytes are long: to score one costs more than to tell the members in a row of links.
+const SHORT_BYTES_MAX: usize = 128;
+/// With long codes, a walk passes through all slots from this share on.
+const LONG_PLAIN_SHARE: f64 = 0.03;
+/// Some of the long codes are scanned hardly faster than they are walked: both wait for memory.
+const LONG_SCANNED_PER_WALKED: f64 = 2.0;
+/// Such a walk scores all neighbors of `ef` candidates, and of this share of the others. (Fashion-mnist, a tenth: recall 0.991 with none of them,
+/// 0.998 with all, for 435 and 1,069 distances.)
+const NEAR_SHARE: f64 = 0.125;
 /// A walk through all slots keeps fewer members than a search without a filter keeps candidates beyond its results:
 /// multiplied by the share of members to this power. (GloVe 50, a tenth: recall 0.991 at 0.65, 0.989 at 0.7;
 /// fashion-mnist 0.997.)
@@ -404,31 +414,56 @@ impl<'a, R: Rows> Search<'a, R> {
         Ok(())
     }
 
+    /// Candidates of a walk through all slots, members and others.
+    fn passed(&self, ring: Ring, eligible: usize) -> f64 {
+        self.kept(Strategy::Plain, ring, eligible) as f64 / self.share(eligible)
+    }
+
+    /// How many of them have all their neighbors scored, and not only the members. `None`: all of them, as that costs hardly more than
+    /// to tell which are members.
+    fn near(&self, ring: Ring, eligible: usize) -> Option<f64> {
+        let ef = self.ef(ring) as f64;
+        let pays = self.params.filter.is_some() && R::IS_SYMMETRIC && self.index.rows.walked_bytes() > SHORT_BYTES_MAX;
+        pays.then(|| ef + (self.passed(ring, eligible) - ef).max(0.0) * NEAR_SHARE)
+    }
+
     /// How many slots a strategy scores up to the end of a ring. A walk scores a share of `ef * m`, and more of them the fewer are
     /// eligible. A walk among members scores as many, or all neighbors of `ef` slots if members are few.
     fn expected(&self, plan: Strategy, ring: Ring, eligible: usize) -> f64 {
-        let links = self.ef(ring) as f64 * self.index.params.m as f64;
+        let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
         match plan {
             Strategy::Scan => eligible as f64,
-            Strategy::Members => 2.0 * links,
-            _ => SCORED_SHARE * links * self.share(eligible).powf(PLAIN_POWER - 1.0),
+            Strategy::Members => 2.0 * ef * m,
+            _ => {
+                let all = || ef * self.share(eligible).powf(PLAIN_POWER - 1.0);
+                SCORED_SHARE * m * self.near(ring, eligible).unwrap_or_else(all)
+            }
         }
     }
 
-    /// The cheapest strategy. A scan reads slots in the order of memory; for a walk each is a cache miss. A walk among members has
-    /// to look for them in the rows of other slots, too.
+    /// The cheapest strategy. A scan reads slots in the order of memory; for a walk each is a cache miss. Walks that score only
+    /// members have to look for them in rows of links, too.
     fn plan(&self, ring: Ring, eligible: usize, may_be_plain: bool) -> (Strategy, Reason) {
         if self.index.is_scanned(eligible) {
             return (Strategy::Scan, Reason::Few);
         }
         let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
-        let share = self.share(eligible);
+        let (share, per_row) = (self.share(eligible), self.index.rows.scanned_per_row_of_links());
         let expected = |plan| self.expected(plan, ring, eligible);
         let scan = expected(Strategy::Scan);
         let scored = SCORED_SHARE * ef * m * R::SCANNED_PER_WALKED;
-        let plain = expected(Strategy::Plain) * R::SCANNED_PER_WALKED;
-        let rows = ef * self.index.rows.scanned_per_row_of_links() / share;
-        let is_plain = may_be_plain && share >= PLAIN_SHARE && (share >= ALWAYS_PLAIN_SHARE || plain <= scored + rows);
+        let rows = ef * per_row / share;
+        let (plain, is_plain) = match self.near(ring, eligible) {
+            Some(near) => {
+                let rows = (self.passed(ring, eligible) - near).max(0.0) * per_row;
+                (expected(Strategy::Plain) * LONG_SCANNED_PER_WALKED + rows, share >= LONG_PLAIN_SHARE)
+            }
+            None => {
+                let plain = expected(Strategy::Plain) * R::SCANNED_PER_WALKED;
+                (plain, share >= PLAIN_SHARE && (share >= ALWAYS_PLAIN_SHARE || plain <= scored + rows))
+            }
+        };
+        let is_plain = may_be_plain && is_plain;
         let walked = if is_plain { plain } else { expected(Strategy::Members) * R::SCANNED_PER_WALKED + rows };
         let cheapest = if scan <= walked.min(self.index.indexed_len() as f64) {
             Strategy::Scan
@@ -475,20 +510,18 @@ impl<'a, R: Rows> Search<'a, R> {
         (eligible, distance_max): (usize, u64),
         cost: &mut Cost,
     ) -> Result<Ended, Stopped> {
-        let share = self.share(eligible);
-        match (plan, self.params.filter) {
+        let members = self.params.filter.map(|filter| Members { filter, share: self.share(eligible), distance_max });
+        let ended = |()| Ended::Nearest;
+        match (plan, members) {
             // The pool is full.
             (Strategy::Scan, _) => Ok(Ended::Nearest),
-            (Strategy::Members, Some(filter)) => {
-                walk.walk_members(scratch, filter, (self.ef(ring), share, distance_max), cost)
+            (Strategy::Members, Some(members)) => walk.walk_members(scratch, members, self.ef(ring), cost),
+            (_, Some(members)) => {
+                let near = self.near(ring, eligible).map_or(usize::MAX, |near| near as usize);
+                walk.walk_filtered(scratch, members, near, cost)
             }
-            (_, Some(_)) => {
-                // Where members are rarer than on average, a walk through all slots would take long.
-                let limits = Limits { distance_max, share_min: share / 4.0 };
-                walk.walk_level(scratch, (0, limits), |slot| self.is_eligible(slot), cost)
-            }
-            (_, None) if self.index.repair_len() == 0 => walk.walk_level(scratch, (0, Limits::NONE), |_| true, cost),
-            (_, None) => walk.walk_level(scratch, (0, Limits::NONE), |slot| self.index.live.contains(slot), cost),
+            (_, None) if self.index.repair_len() == 0 => walk.walk_level(scratch, 0, |_| true, cost).map(ended),
+            (_, None) => walk.walk_level(scratch, 0, |slot| self.index.live.contains(slot), cost).map(ended),
         }
     }
 

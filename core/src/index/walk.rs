@@ -6,9 +6,6 @@
 //! Per expanded slot: collect the neighbors that were not seen yet, score them in one batch so that the cache misses
 //! overlap, offer them to the pool. Searches and insertions share this code.
 
-use std::sync::atomic::Ordering;
-
-use super::bitmap::Bitmap;
 use super::graph::Graph;
 use super::nearest::Candidate;
 use super::rows::Rows;
@@ -20,7 +17,7 @@ use super::vector_index::VectorIndex;
 use crate::model::Slot;
 
 /// Rows of links that are prefetched: those of the next hop.
-const ROWS_AHEAD: usize = 2;
+pub(super) const ROWS_AHEAD: usize = 2;
 
 /// One query in one graph.
 pub(super) struct Walk<'a, R: Rows> {
@@ -29,30 +26,6 @@ pub(super) struct Walk<'a, R: Rows> {
     pub(super) pin: &'a Pin<'a>,
     pub(super) query: R::Query<'a>,
     pub(super) stop: &'a Stop,
-}
-
-/// How a walk on one level ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ended {
-    /// Nothing nearer can be reached.
-    Nearest,
-    /// More distances than allowed were computed.
-    OverLimit,
-    /// Fewer candidates than expected are eligible.
-    TooSparse,
-}
-
-/// Limits that end a walk on one level.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Limits {
-    /// About how high the cost's number of distances may become.
-    pub(super) distance_max: u64,
-    /// Smallest share of eligible candidates.
-    pub(super) share_min: f64,
-}
-
-impl Limits {
-    pub(super) const NONE: Limits = Limits { distance_max: u64::MAX, share_min: 0.0 };
 }
 
 impl<R: Rows> Walk<'_, R> {
@@ -85,127 +58,60 @@ impl<R: Rows> Walk<'_, R> {
     pub(super) fn walk_level(
         &self,
         scratch: &mut Scratch,
-        (level, limits): (usize, Limits),
+        level: usize,
         is_eligible: impl Fn(Slot) -> bool,
         cost: &mut Cost,
-    ) -> Result<Ended, Stopped> {
-        /// Slots that are expanded between two looks at the share of eligible candidates, and before it is meaningful.
-        const SETTLED: u64 = 32;
-        let mut settled = cost.visited + SETTLED;
+    ) -> Result<(), Stopped> {
         while let Some(slot) = scratch.pool.expand() {
             self.stop.poll()?;
-            cost.visited += 1;
-            let Scratch { visited, pool, distances, .. } = &mut *scratch;
-            let before = visited.len();
-            // Two slots at once, so that their cache misses overlap: at equal recall a fifth more queries per second if a code is
-            // one cache line (GloVe 50), a twentieth if it is thirteen.
-            let other = pool.expand().inspect(|other| self.graph.prefetch(*other));
-            visited.insert_row(self.graph.row(slot, level));
-            if let Some(other) = other {
-                cost.visited += 1;
-                visited.insert_row(self.graph.row(other, level));
-            }
-            let fresh = visited.since(before);
-            pool.upcoming(ROWS_AHEAD).for_each(|slot| self.graph.prefetch(slot));
-            self.index.score(self.pin, self.query, fresh, distances);
-            cost.distances += fresh.len() as u64;
-            pool.offer_all(fresh, distances, &is_eligible);
-            if cost.distances > limits.distance_max {
-                return Ok(Ended::OverLimit);
-            }
-            if limits.share_min > 0.0 && cost.visited > settled {
-                settled = cost.visited + SETTLED;
-                if pool.eligible_share() < limits.share_min {
-                    return Ok(Ended::TooSparse);
-                }
-            }
+            self.hop(scratch, (slot, level), &is_eligible, cost);
         }
-        Ok(Ended::Nearest)
+        Ok(())
     }
 
-    /// Offers every `step`-th member of `filter`, as a walk seldom leads from one cluster of members to another.
-    pub(super) fn seed(&self, scratch: &mut Scratch, filter: &Bitmap, step: usize, cost: &mut Cost) {
-        let (index, Scratch { visited, fresh, .. }) = (self.index, &mut *scratch);
-        fresh.clear();
-        filter.sample(step, fresh);
-        fresh.retain(|slot| {
-            let is_linked = index.live.contains(*slot) && index.encoded.contains(*slot) && !index.tail.contains(*slot);
-            is_linked && visited.insert(*slot)
-        });
-        self.score(scratch, cost);
-        scratch.pool.offer_all(&scratch.fresh, &scratch.distances, |_| true);
-    }
-
-    /// As [`Walk::walk_level`] on level 0, but only members of a filter are scored, which are a small `share` of all
-    /// slots. Neighbors that are not members are bridges: their own neighbors are visited, too, until there are enough
-    /// members (the blind two-hop step of NaviX, arXiv 2506.23397, and ACORN-1, arXiv 2403.04871).
-    ///
-    /// Candidates beyond the `ef` nearest are expanded without bridges. Where members lie in clusters, their neighbors
-    /// are members anyway; elsewhere this costs little.
-    pub(super) fn walk_members(
+    /// Expands `slot`, and the next candidate with it, so that their cache misses overlap: at equal recall a fifth more queries per
+    /// second if a code is one cache line (GloVe 50), a twentieth if it is thirteen.
+    #[inline(always)]
+    pub(super) fn hop(
         &self,
         scratch: &mut Scratch,
-        filter: &Bitmap,
-        (ef, share, distance_max): (usize, f64, u64),
+        (slot, level): (Slot, usize),
+        is_eligible: impl Fn(Slot) -> bool,
         cost: &mut Cost,
-    ) -> Result<Ended, Stopped> {
-        let is_member = filter.test();
-        let enough = self.graph.degree_max(0);
-        // Rows to prefetch: each has this share of members.
-        let bridges_ahead = (1.0 / share.max(0.01)).ceil() as usize + 1;
-        while let (rank, Some(slot)) = (scratch.pool.next_rank(), scratch.pool.expand()) {
-            self.stop.poll()?;
+    ) {
+        let Scratch { visited, pool, .. } = &mut *scratch;
+        let before = visited.len();
+        let other = pool.expand().inspect(|other| self.graph.prefetch(*other));
+        cost.visited += 1;
+        visited.insert_row(self.graph.row(slot, level));
+        if let Some(other) = other {
             cost.visited += 1;
-            let Scratch { visited, pool, distances, members, bridges, .. } = &mut *scratch;
-            let before = visited.len();
-            let mut take = |members: &[Slot]| {
-                visited.insert_all(members);
-                visited.len() - before
-            };
-            self.neighbors_if(slot, is_member, members);
-            // The start of the walk is one more.
-            self.neighbors_if(slot, |neighbor| rank <= ef && !is_member(neighbor), bridges);
-            let mut taken = take(members);
-            bridges.iter().take(bridges_ahead).for_each(|bridge| self.graph.prefetch(*bridge));
-            for (i, bridge) in bridges.iter().enumerate() {
-                if taken >= enough {
-                    break;
-                }
-                if let Some(ahead) = bridges.get(i + bridges_ahead) {
-                    self.graph.prefetch(*ahead);
-                }
-                self.neighbors_if(*bridge, is_member, members);
-                taken = take(members);
-            }
-            pool.upcoming(ROWS_AHEAD).for_each(|slot| self.graph.prefetch(slot));
-            let fresh = visited.since(before);
-            self.index.score(self.pin, self.query, fresh, distances);
-            cost.distances += fresh.len() as u64;
-            pool.offer_all(fresh, distances, |slot| self.index.live.contains(slot));
-            if cost.distances > distance_max {
-                return Ok(Ended::OverLimit);
-            }
+            visited.insert_row(self.graph.row(other, level));
         }
-        Ok(Ended::Nearest)
+        self.offer_visited(scratch, (before, ROWS_AHEAD), is_eligible, cost);
     }
 
-    /// Fills `out` with some neighbors of a slot on level 0. Without a branch on which: that cannot be predicted.
-    #[inline]
-    fn neighbors_if(&self, slot: Slot, is_taken: impl Fn(Slot) -> bool, out: &mut Vec<Slot>) {
-        let row = self.graph.row(slot, 0);
-        out.resize(row.len(), Slot(0));
-        let (slots, mut count) = (out.as_mut_slice(), 0);
-        for cell in row {
-            let cell = cell.load(Ordering::Acquire);
-            let neighbor = Slot(cell.saturating_sub(1));
-            slots[count] = neighbor;
-            count += usize::from((cell != 0) & is_taken(neighbor));
-        }
-        out.truncate(count);
+    /// Scores the slots that were visited after the first `before`, and offers them to the pool. Meanwhile the rows of the next
+    /// `rows_ahead` candidates are fetched.
+    #[inline(always)]
+    pub(super) fn offer_visited(
+        &self,
+        scratch: &mut Scratch,
+        (before, rows_ahead): (usize, usize),
+        is_eligible: impl Fn(Slot) -> bool,
+        cost: &mut Cost,
+    ) {
+        let Scratch { visited, pool, distances, .. } = scratch;
+        let fresh = visited.since(before);
+        pool.upcoming(rows_ahead).for_each(|slot| self.graph.prefetch(slot));
+        self.index.score(self.pin, self.query, fresh, distances);
+        cost.distances += fresh.len() as u64;
+        pool.offer_all(fresh, distances, is_eligible);
     }
 
+    /// Scores `scratch.fresh`.
     #[inline]
-    fn score(&self, scratch: &mut Scratch, cost: &mut Cost) {
+    pub(super) fn score(&self, scratch: &mut Scratch, cost: &mut Cost) {
         self.index.score(self.pin, self.query, &scratch.fresh, &mut scratch.distances);
         cost.distances += scratch.fresh.len() as u64;
     }

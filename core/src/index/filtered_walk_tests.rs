@@ -1,15 +1,47 @@
-//! Walks among the members of a filter that lie in separate clusters, far from most queries.
+//! Walks to the members of a filter: through all slots, and among members that lie in separate clusters, far from most queries.
 
 use std::collections::HashSet;
 
+use super::filtered_walk::Members;
 use super::nearest::Candidate;
-use super::tests::{Fixture, approximate};
+use super::tests::{Fixture, Numbers, approximate};
 use super::walk::Walk;
 use super::*;
 use crate::model::{Metric, Slot};
 
 const K: usize = 8;
 const QUERY_COUNT: usize = 200;
+
+/// Long, but with few directions, as embeddings are.
+fn long_vector(numbers: &mut Numbers) -> Vec<f32> {
+    (0..10).map(|_| numbers.unit()).collect::<Vec<f32>>().repeat(28)
+}
+
+#[test]
+fn with_long_codes_a_filter_costs_few_distances_and_little_recall() {
+    const EF: usize = 32;
+    let (mut fixture, mut numbers) = (Fixture::new(Metric::Euclid, 280, 8), Numbers(3));
+    (0..16_000).for_each(|_| _ = fixture.put_vector(&long_vector(&mut numbers)));
+    while fixture.index.work(&mut fixture.scratch, 100) > 0 {}
+    for (one_in, k) in [(2.0, 10), (8.0, 10), (5.0, 40)] {
+        let filter = fixture.some_slots(one_in);
+        let (mut found, mut filtered, mut unfiltered) = (0, 0, 0);
+        for _ in 0..50 {
+            let query = long_vector(&mut numbers);
+            let params = SearchParams { filter: Some(&filter), ..approximate(k, EF) };
+            let SlotHits { hits, cost } = fixture.search(&query, &params);
+            assert_eq!(cost.steps.iter().next(), Some((Strategy::Plain, Reason::Cheapest)), "one in {one_in}");
+            assert_eq!(hits[..5], fixture.search(&query, &SearchParams { k: 5, ..params }).hits, "one ranking");
+            let truth = fixture.flat(k, &query, |slot| filter.contains(slot));
+            found += hits.iter().filter(|hit| truth.iter().any(|near| near.0 == hit.0)).count();
+            filtered += cost.distances;
+            unfiltered += fixture.search(&query, &approximate(k, EF)).cost.distances;
+        }
+        let (recall, ratio) = (found as f64 / (50 * k) as f64, filtered as f64 / unfiltered as f64);
+        println!("one in {one_in}, k {k}: recall {recall}, {ratio} times the distances");
+        assert!(recall >= 0.98 && ratio <= 1.6, "one in {one_in}, k {k}: recall {recall}, {ratio} times the distances");
+    }
+}
 
 /// 64 separate clusters, and a filter that keeps every fifth of them.
 fn fixture() -> (Fixture, Bitmap) {
@@ -75,7 +107,7 @@ fn walk(
     let member_count = filter.count();
     let share = member_count as f64 / index.live_len() as f64;
     walk.seed(scratch, filter, member_count.div_ceil(seed_count), &mut cost);
-    walk.walk_members(scratch, filter, (ef, share, u64::MAX), &mut cost).unwrap();
+    walk.walk_members(scratch, Members { filter, share, distance_max: u64::MAX }, ef, &mut cost).unwrap();
     let members = scratch.pool.sorted().iter().filter(|candidate| candidate.is_eligible());
     (members.take(K).map(|candidate| candidate.slot()).collect(), cost.distances)
 }
