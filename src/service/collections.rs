@@ -177,7 +177,7 @@ impl Service {
                 _ => self.collection_now(name).await?,
             };
             if collection.config.expiry.is_some() {
-                self.control.prepare_read_time().await;
+                Box::pin(self.control.prepare_read_time()).await;
             }
             match self.control.shard_routes(&collection) {
                 Ok(shards) => {
@@ -191,7 +191,7 @@ impl Service {
                 }
                 Err(NotRunning::Failed(error)) => return Err(error.into()),
                 Err(NotRunning::Closed) => {
-                    self.control.open_closed(&collection).await?;
+                    Box::pin(self.control.open_closed(&collection)).await?;
                     continue;
                 }
                 Err(NotRunning::NotStarted) if is_reconciled => {
@@ -199,7 +199,7 @@ impl Service {
                 }
                 Err(NotRunning::NotStarted) => {}
             }
-            self.control.reconcile().await?;
+            Box::pin(self.control.reconcile()).await?;
             is_reconciled = true;
         }
     }
@@ -211,7 +211,7 @@ impl Service {
         match self.collection(name) {
             known @ (Ok(_) | Err(Error::SeveralCollections { .. })) if is_current => known,
             _ => {
-                self.control.sync_meta().await?;
+                Box::pin(self.control.sync_meta()).await?;
                 self.collection(name)
             }
         }

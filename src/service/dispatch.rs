@@ -351,7 +351,7 @@ impl Service {
                     if began.elapsed() >= MOVED_RETRY_MAX {
                         return Err(error);
                     }
-                    let latest = async { Ok(self.control.latest_state().await?) };
+                    let latest = Box::pin(async { Ok(self.control.latest_state().await?) });
                     let now = with_deadline(options.deadline, "looking for the shards", latest).await?;
                     let Some(now) = now else { return Err(error) };
                     // The route may have been older than the state: the group of a shard that has left this node fails at
@@ -445,7 +445,7 @@ impl Service {
         if fenced.is_empty() {
             return Ok(());
         }
-        self.control.sync_meta().await?;
+        Box::pin(self.control.sync_meta()).await?;
         let state = self.control.meta.state();
         let is_current = |shard: &ShardId| state.collection_of(*shard).is_some_and(|one| one.shards.contains(shard));
         match fenced.iter().find(|shard| !is_current(shard)) {

@@ -573,7 +573,7 @@ impl Service {
             let mut known = Vec::new().into_iter();
             if reads.len() > 1 {
                 let asked: Vec<Arc<R::PerShard>> = reads.iter().flat_map(|read| R::per_shard(read, 1)).collect();
-                known = self.parts_of_gpu(&running.shard(), &asked, options.deadline).await?.into_iter();
+                known = Box::pin(self.parts_of_gpu(&running.shard(), &asked, options.deadline)).await?.into_iter();
             }
             let (shard_number, node) = (route.collection_of(running.id).shard_number(running.id), self.control.node_id);
             let jobs = reads.iter().enumerate().map(|(number, read)| {

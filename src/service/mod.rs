@@ -5,6 +5,7 @@
 //!   proposed: an acknowledged write cannot fail later.
 //! - Reads that cost CPU run on the search pool, index work on index threads, never on the async workers.
 //! - No lock is held across an await.
+//! - What most reads skip is awaited in a box: a future has the size of its largest branch, and is copied for each call.
 //! - What a caller may do is checked where collections are looked up, and where reads and writes go to the shards, not
 //!   by the single operations (`access`, `tenant`).
 //!

@@ -105,7 +105,7 @@ pub(super) fn encode_vector(vector: &Vector) -> Vec<u8> {
     match number_type {
         NUMBERS_U8 => out.extend(values.iter().map(|value| *value as u8)),
         NUMBERS_F16 => values.iter().for_each(|value| out.extend_from_slice(&f16::from_f32(*value).to_le_bytes())),
-        _ => values.iter().for_each(|value| out.extend_from_slice(&value.to_le_bytes())),
+        _ => out.extend(values.iter().flat_map(|value| value.to_le_bytes())),
     }
     out
 }

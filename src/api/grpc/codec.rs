@@ -4,13 +4,23 @@
 use std::marker::PhantomData;
 
 use prost::Message;
+use prost::bytes::Buf;
 use tonic::Status;
-use tonic::codec::{DecodeBuf, Decoder};
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
 
 use super::limited_body::count_decompressed;
 use super::status::grpc_status;
 use crate::api::status::ApiError;
+
+/// What the two buffers of a call begin with, instead of 8 KiB: up to here the allocator has memory ready for each thread. They
+/// grow to a larger message at once.
+const BUFFER_BYTES: usize = 1_000;
+
+/// The second number is tonic's own, and concerns streams only.
+fn buffer_settings() -> BufferSettings {
+    BufferSettings::new(BUFFER_BYTES, 32 << 10)
+}
 
 /// Encodes `T` and decodes `U`. The generated code refers to it (`build.rs`).
 #[derive(Debug)]
@@ -37,7 +47,7 @@ where
     type Decoder = StrictDecoder<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::default()
+        ProstEncoder::new(buffer_settings())
     }
 
     fn decoder(&mut self) -> Self::Decoder {
@@ -50,9 +60,15 @@ impl<U: Message + Default> Decoder for StrictDecoder<U> {
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        count_decompressed(prost::bytes::Buf::remaining(bytes))?;
-        U::decode(bytes)
+        count_decompressed(bytes.remaining())?;
+        // From a slice, each number of a vector is read without a call.
+        let message = bytes.copy_to_bytes(bytes.remaining());
+        U::decode(&message[..])
             .map(Some)
             .map_err(|error| grpc_status(ApiError::malformed(format_args!("Format error in protobuf body: {error}"))))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        buffer_settings()
     }
 }

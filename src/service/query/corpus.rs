@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures::future::try_join;
 use serde::{Deserialize, Serialize};
 
 use super::resolve::{Core, Resolved};
@@ -45,8 +46,11 @@ impl Service {
                 }
             }
         }
-        let (weights, stats) =
-            futures::try_join!(self.gather(route, sparse_reads, options), self.gather(route, text_reads, options))?;
+        if sparse.is_empty() && texts.is_empty() {
+            return Ok(());
+        }
+        let counts = try_join(self.gather(route, sparse_reads, options), self.gather(route, text_reads, options));
+        let (weights, stats) = Box::pin(counts).await?;
         for (level, weights) in sparse.into_iter().zip(weights) {
             for_each_sparse(&mut level.ranking, &mut |vector| *vector = weighted(vector, &weights));
         }

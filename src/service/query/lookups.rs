@@ -83,7 +83,7 @@ impl Service {
             let with_vectors = VectorSelector::Names(vec![place.name.clone()]);
             let ids = std::mem::take(&mut place.ids).into_iter().collect();
             let read = RecordsRead { ids, with_payload: PayloadSelector::None, with_vectors };
-            let records = self.gather_one(&place.route, read, options).await?;
+            let records = Box::pin(self.gather_one(&place.route, read, options)).await?;
             // Of several collections the first counts that has the id.
             place.found = records.into_iter().rev().map(|record| (record.id.clone(), record)).collect();
         }
@@ -114,7 +114,7 @@ impl Service {
             let number = match known {
                 Some(number) => number,
                 None => {
-                    let route = self.lookup_place(route, from, options).await?;
+                    let route = Box::pin(self.lookup_place(route, from, options)).await?;
                     places.push(Place { route, name: name.to_owned(), ids: BTreeSet::new(), found: HashMap::new() });
                     named.insert((from, name), places.len() - 1);
                     places.len() - 1

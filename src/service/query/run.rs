@@ -36,7 +36,7 @@ pub(super) async fn run_parts<T>(
     }
     // Each is a call of its own: otherwise all but the first would go before newer calls.
     let running: Vec<_> = parts.into_iter().map(as_one_call).collect();
-    futures::stream::iter(running).buffered(at_once).try_collect().await
+    Box::pin(futures::stream::iter(running).buffered(at_once).try_collect()).await
 }
 
 type Running<'a> = Pin<Box<dyn Future<Output = Result<Vec<ScoredHit>, Error>> + Send + 'a>>;
@@ -62,7 +62,7 @@ impl Service {
             return self.gather(route, reads.collect(), options).await;
         }
         let running = plans.into_iter().map(|plan| self.run_plan(route, plan, options));
-        run_parts(running.collect(), at_once).await
+        Box::pin(run_parts(running.collect(), at_once)).await
     }
 
     async fn run_plan(
