@@ -38,7 +38,6 @@ fn with_long_codes_a_filter_costs_few_distances_and_little_recall() {
             unfiltered += fixture.search(&query, &approximate(k, EF)).cost.distances;
         }
         let (recall, ratio) = (found as f64 / (50 * k) as f64, filtered as f64 / unfiltered as f64);
-        println!("one in {one_in}, k {k}: recall {recall}, {ratio} times the distances");
         assert!(recall >= 0.98 && ratio <= 1.6, "one in {one_in}, k {k}: recall {recall}, {ratio} times the distances");
     }
 }

@@ -110,8 +110,8 @@ const ALWAYS_PLAIN_SHARE: f64 = 0.25;
 const SHORT_BYTES_MAX: usize = 128;
 /// With long codes, a walk passes through all slots from this share on.
 const LONG_PLAIN_SHARE: f64 = 0.03;
-/// Some of the long codes are scanned hardly faster than they are walked: both wait for memory.
-const LONG_SCANNED_PER_WALKED: f64 = 2.0;
+/// [`Rows::SCANNED_PER_WALKED`] for long codes of a filter's members, which wait for memory in a scan, too.
+const LONG_SCANNED_PER_WALKED: f64 = 3.0;
 /// Such a walk scores all neighbors of `ef` candidates, and of this share of the others. (Fashion-mnist, a tenth: recall 0.991 with none of them,
 /// 0.998 with all, for 435 and 1,069 distances.)
 const NEAR_SHARE: f64 = 0.125;

@@ -244,3 +244,14 @@ fn check(got: &[(u64, f32)], want: &[(u64, f32)]) {
 fn microseconds(text: &str) -> OrderValue {
     OrderValue::Integer(Timestamp::parse(text).unwrap().0)
 }
+
+/// They are copied for each call, and have the size of their largest branch, unless that is boxed.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_futures_of_a_query_are_small() {
+    let fixture = Fixture::new(1, Vec::new()).await;
+    let (service, scope) = (&fixture.service, "c".into());
+    let route = service.route_for_read("c", READ).await.unwrap();
+    let call = size_of_val(&service.query_batch("c", Vec::new(), READ));
+    let attempt = size_of_val(&service.query_once(route, &scope, Vec::new(), READ));
+    assert!(call <= 5_000 && attempt <= 8_000, "{call} and {attempt} bytes");
+}
