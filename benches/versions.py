@@ -18,7 +18,7 @@ from typing import Any
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
 
-from quiver_server import Server  # noqa: E402
+from quiver_server import Server
 
 Figures = dict[str, float]
 
