@@ -138,8 +138,8 @@ storage:
     # for it: docs/vectors.md. 0 means as it comes.
     recall_target: 0
     # The instructions that distances are computed with: avx512_vnni, avx512, avx_vnni, avx2, neon or scalar. Without this, the
-    # first of them that the processor has; the log names it. For measurements, and to rule out a fault. On processors with
-    # AVX-512 and without VNNI, searches of small collections take a tenth less time with avx2, and loading a tenth more.
+    # first of them that the processor has; the log names it. For measurements, and to rule out a fault. With AVX-512 and
+    # without VNNI, avx2 may be faster for small collections: docs/measurements.md.
     #simd: avx2
 
 # Where all writes are copied to, and backups are made, so that a collection can be restored as it was at any moment:
