@@ -3,12 +3,16 @@
 use std::sync::atomic::Ordering;
 
 use super::bitmap::{Bitmap, slots_of_word};
+use super::plan::ALWAYS_PLAIN_SHARE;
 use super::rows::Rows;
 use super::scratch::Scratch;
 use super::search::Cost;
 use super::stop::Stopped;
 use super::walk::{ROWS_AHEAD, Walk};
 use crate::model::Slot;
+
+/// Members are rare where there are fewer than this share of what the whole has.
+const RARE: f64 = 0.25;
 
 /// A filter, and what a walk may spend on it.
 #[derive(Clone, Copy)]
@@ -45,7 +49,8 @@ impl<R: Rows> Walk<'_, R> {
         const SETTLED: u64 = 32;
         let is_member = filter.test();
         // Long codes are not to be scored in vain: the first look comes once a dozen members should have been seen.
-        let first = if near < usize::MAX && share < 0.25 { (share.recip() as u64).clamp(8, SETTLED) } else { SETTLED };
+        let is_early = near < usize::MAX && share < ALWAYS_PLAIN_SHARE;
+        let first = if is_early { (share.recip() as u64).clamp(8, SETTLED) } else { SETTLED };
         let (mut settled, mut is_beyond_near) = (cost.visited + first, false);
         scratch.pool.reopen_to(near);
         while let (rank, Some(slot)) = (scratch.pool.next_rank(), scratch.pool.expand()) {
@@ -53,10 +58,10 @@ impl<R: Rows> Walk<'_, R> {
             // From then on the pool gets members only, and tells nothing of their share.
             if !is_beyond_near && (cost.visited > settled || rank >= near) {
                 let to_expected = scratch.pool.eligible_share() / share;
-                if to_expected < 0.25 {
+                if to_expected < RARE {
                     return Ok(Ended::TooSparse);
                 }
-                if to_expected < 0.5 && rank >= near {
+                if to_expected < 2.0 * RARE && rank >= near {
                     near = usize::MAX;
                     scratch.pool.reopen_to(near);
                 }
@@ -100,6 +105,17 @@ impl<R: Rows> Walk<'_, R> {
         });
         self.score(scratch, cost);
         scratch.pool.offer_all(&scratch.fresh, &scratch.distances, |_| true);
+    }
+
+    /// Whether members are rare within two links of the next candidate. A walk among members cannot tell: it keeps no others.
+    pub(super) fn are_members_rare(&self, scratch: &Scratch, Members { filter, share, .. }: Members<'_>) -> bool {
+        let near = || scratch.pool.upcoming(1).flat_map(|slot| self.graph.neighbors(slot, 0));
+        near().for_each(|slot| self.graph.prefetch(slot));
+        let (is_member, mut count, mut members) = (filter.test(), 0_u32, 0_u32);
+        for slot in near().flat_map(|slot| self.graph.neighbors(slot, 0)) {
+            (count, members) = (count + 1, members + u32::from(is_member(slot)));
+        }
+        f64::from(members) < f64::from(count) * share * RARE
     }
 
     /// As [`Walk::walk_level`], but only members are scored. Neighbors that are not members are bridges: their own neighbors are

@@ -77,14 +77,48 @@ fn members_in_separate_clusters_are_found_with_few_candidates() {
         let SlotHits { hits, cost } =
             fixture.search(&query, &SearchParams { filter: Some(&filter), ..approximate(K, K) });
         // Near some queries there are enough members for a walk through all slots.
-        if cost.steps.iter().last() == Some((Strategy::Members, Reason::RareMembers)) {
+        if cost.steps.iter().any(|(_, reason)| reason == Reason::RareMembers) {
             let found: HashSet<Slot> = hits.iter().map(|hit| hit.0).collect();
             recalls.push(recall(&fixture, &filter, &query, &found));
         }
     }
-    assert!(recalls.len() >= QUERY_COUNT / 4, "{} of {QUERY_COUNT} searches walked among members", recalls.len());
+    assert!(recalls.len() >= QUERY_COUNT / 4, "members were rare near {} of {QUERY_COUNT} queries", recalls.len());
     let mean = recalls.iter().sum::<f64>() / recalls.len() as f64;
-    assert!(mean >= 0.78, "recall {mean:.3} in {} searches", recalls.len());
+    assert!(mean >= 0.97, "recall {mean:.3} in {} searches", recalls.len());
+}
+
+/// So many points that walks are chosen, with filters that keep one side of a cube.
+#[test]
+fn members_that_lie_far_from_the_query_are_found() {
+    const COUNT: usize = 60_000;
+    let (mut fixture, mut numbers) = (Fixture::new(Metric::Euclid, 12, 6), Numbers(5));
+    let mut vector = || (0..12).map(|_| numbers.unit()).collect::<Vec<f32>>();
+    let vectors: Vec<Vec<f32>> = (0..COUNT).map(|_| vector()).collect();
+    let slots: Vec<Slot> = vectors.iter().map(|vector| fixture.put_vector(vector)).collect();
+    while fixture.index.work(&mut fixture.scratch, 100) > 0 {}
+    for (share, first, then) in [(0.3, Strategy::Plain, Strategy::Members), (0.075, Strategy::Members, Strategy::Scan)]
+    {
+        let mut side = Bitmap::new(COUNT);
+        let is_kept = |slot: &&Slot| vectors[slot.index()][0] > 1.0 - 2.0 * share;
+        slots.iter().filter(is_kept).for_each(|slot| _ = side.set(*slot));
+        let anywhere = fixture.some_slots(f64::from(share).recip());
+        let [far, near] = [&side, &anywhere].map(|filter| {
+            let (mut found, mut rare) = (0.0, 0);
+            for _ in 0..QUERY_COUNT {
+                let query = [&[-1.0], &vector()[1..]].concat();
+                let params = SearchParams { filter: Some(filter), ..approximate(30, 12) };
+                let SlotHits { hits, cost } = fixture.search(&query, &SearchParams { k: K, ..params });
+                assert_eq!(hits, fixture.search(&query, &params).hits[..K], "one ranking");
+                let steps: Vec<_> = cost.steps.iter().collect();
+                assert_eq!(steps[0], (first, Reason::Cheapest));
+                rare += usize::from(steps[1..] == [(then, Reason::RareMembers)]);
+                found += recall(&fixture, filter, &query, &hits.iter().map(|hit| hit.0).collect());
+            }
+            (found / QUERY_COUNT as f64, rare)
+        });
+        assert!(far.0 >= 0.95 && far.1 >= QUERY_COUNT * 9 / 10, "{share} on the other side: recall, and rare {far:?}");
+        assert!(near.1 <= QUERY_COUNT / 10, "{share} anywhere: taken for rare {} times", near.1);
+    }
 }
 
 /// The slots that a walk among members finds, and the distances it computes.

@@ -45,6 +45,7 @@ mod multi_rows;
 mod nearest;
 mod originals;
 pub mod payload;
+mod plan;
 mod postings;
 mod ranking;
 mod recall;

@@ -1,4 +1,4 @@
-//! Searching: the walk through the graph, the exact scan, and the choice between them.
+//! Searching: the walk through the graph or the exact scan, as [`super::plan`] chooses.
 //!
 //! Few vectors are scanned ([`super::Tuning`]), which finds the true nearest: lower bounds of the distances, from
 //! codes, exclude most vectors, and the rest is compared.
@@ -15,6 +15,7 @@ use super::estimates::{CodesMislead, Errors};
 use super::filtered_walk::{Ended, Members};
 use super::graph::Graph;
 use super::nearest::{Candidate, Nearest};
+use super::plan::Planner;
 use super::ranking::Ring;
 use super::rows::Rows;
 use super::scratch::Scratch;
@@ -100,30 +101,6 @@ impl Cost {
     }
 }
 
-/// A walk without a filter scores this share of `ef * m` slots.
-const SCORED_SHARE: f64 = 0.75;
-/// From this share of members on, a walk may pass through all slots.
-const PLAIN_SHARE: f64 = 0.08;
-/// From this share on it always does.
-const ALWAYS_PLAIN_SHARE: f64 = 0.25;
-/// Codes of more bytes are long: to score one costs more than to tell the members in a row of links.
-const SHORT_BYTES_MAX: usize = 128;
-/// With long codes, a walk passes through all slots from this share on.
-const LONG_PLAIN_SHARE: f64 = 0.03;
-/// [`Rows::SCANNED_PER_WALKED`] for long codes of a filter's members, which wait for memory in a scan, too.
-const LONG_SCANNED_PER_WALKED: f64 = 3.0;
-/// Such a walk scores all neighbors of `ef` candidates, and of this share of the others. (Fashion-mnist, a tenth: recall 0.991 with none of them,
-/// 0.998 with all, for 435 and 1,069 distances.)
-const NEAR_SHARE: f64 = 0.125;
-/// A walk through all slots keeps fewer members than a search without a filter keeps candidates beyond its results:
-/// multiplied by the share of members to this power. (GloVe 50, a tenth: recall 0.991 at 0.65, 0.989 at 0.7;
-/// fashion-mnist 0.997.)
-const PLAIN_POWER: f64 = 0.65;
-/// A walk among members keeps at least this many candidates beyond its results. With fewer, the members of one cluster
-/// drive out those of all others before these are expanded.
-const SPARE_MIN: usize = 16;
-/// Members that a walk among members begins with, beside what is near the query.
-const SEED_COUNT: usize = 32;
 /// Slots scored between two checks of the stop flag.
 const SCAN_BATCH: usize = 1024;
 
@@ -165,7 +142,10 @@ impl<R: Rows> VectorIndex<R> {
         let mut buffer = std::mem::take(&mut scratch.query);
         let last_ring = Ring::of(params.k.min(self.live.count()));
         let query = self.rows.query(query, &mut buffer);
-        let mut search = Search { index: self, pin, query, params: *params, stop, last_ring };
+        let live = self.live.count();
+        let eligible = params.filter.map_or(live, |filter| filter.count().min(live));
+        let mut search =
+            Search { index: self, pin, query, params: *params, stop, last_ring, eligible, are_members_far: false };
         let mut before = Cost::default();
         let found = loop {
             let mut cost = Cost::default();
@@ -193,6 +173,10 @@ struct Search<'a, R: Rows> {
     stop: &'a Stop,
     /// The last one that is ranked. The pool has room for no more.
     last_ring: Ring,
+    /// How many slots passed the filter at the start.
+    eligible: usize,
+    /// A walk has seen that members are rare near the query.
+    are_members_far: bool,
 }
 
 /// The vectors that were compared with the query since their codes were near to it.
@@ -213,6 +197,8 @@ enum Outcome {
     NeedsScan,
     /// Only a search that compares vectors can answer.
     NeedsVectors,
+    /// Members of the filter are rare near the query, so the strategy has to be chosen again.
+    MembersAreFar,
 }
 
 /// Which slots a scan covers.
@@ -226,18 +212,16 @@ enum Range {
 impl<'a, R: Rows> Search<'a, R> {
     /// Adds to the ranking until it has `k` hits.
     fn run(&self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Outcome, Stopped> {
-        let live = self.index.live.count();
-        let eligible = self.params.filter.map_or(live, |filter| filter.count().min(live));
         let outcome = match &self.index.graph {
             Some(graph) if !self.params.exact => {
                 let mut buffer = std::mem::take(&mut scratch.code);
-                let outcome = self.approximate(graph, scratch, &mut buffer, eligible, cost);
+                let outcome = self.approximate(graph, scratch, &mut buffer, cost);
                 scratch.code = buffer;
                 outcome?
             }
             _ => {
                 let reason = if self.params.exact { Reason::Exact } else { Reason::NoGraph };
-                self.add_step((Strategy::Scan, reason), self.last_ring, eligible, cost);
+                self.add_step((Strategy::Scan, reason), self.last_ring, cost);
                 Outcome::NeedsScan
             }
         };
@@ -251,6 +235,7 @@ impl<'a, R: Rows> Search<'a, R> {
                 cost.steps.repeat(&by_vectors.steps);
                 return outcome;
             }
+            Outcome::MembersAreFar => return Search { are_members_far: true, ..*self }.run(scratch, cost),
             Outcome::NeedsScan => {
                 scratch.ranking.restart();
                 scratch.nearest.start(self.params.k);
@@ -269,17 +254,17 @@ impl<'a, R: Rows> Search<'a, R> {
         graph: &'a Graph,
         scratch: &mut Scratch,
         buffer: &mut CodeBuffer,
-        eligible: usize,
         cost: &mut Cost,
     ) -> Result<Outcome, Stopped> {
         /// Fewer bytes of vectors in memory are compared directly: that costs less than encoding the query and
         /// rescoring.
         const UNCODED_BYTES_MAX: usize = 256 << 10;
+        let (planner, eligible) = (self.planner(), self.eligible);
         // For planning only: the number may grow during the search, so the hits are cut at `k`.
         let k = self.params.k.min(eligible);
         let mut ring = Ring::of(scratch.ranking.ranked().len() + 1);
-        let ((mut plan, reason), has_codes) = (self.plan(ring, eligible, true), self.has_codes());
-        self.add_step((plan, reason), ring, eligible, cost);
+        let ((mut plan, reason), has_codes) = (planner.choose(ring), planner.has_codes());
+        self.add_step((plan, reason), ring, cost);
         let params = &self.index.params;
         let vector_bytes = eligible.saturating_mul(params.dim * size_of::<f32>());
         let is_cheap = vector_bytes <= UNCODED_BYTES_MAX && !params.storage.vectors_on_disk;
@@ -305,14 +290,13 @@ impl<'a, R: Rows> Search<'a, R> {
             scratch.nearest.start(self.last_ring.end() + 1);
             self.scan_tail(scratch, cost)?;
             scratch.nearest.finish().iter().for_each(|candidate| scratch.ranking.offer(*candidate));
-            let kept = self.kept(plan, self.last_ring, eligible);
             if plan == Strategy::Scan {
                 if !has_codes {
                     return Ok(Outcome::NeedsScan);
                 }
-                self.scan_codes(&walk, scratch, kept, cost)?;
-            } else if !self.start_walk(&walk, scratch, (plan, kept), eligible, cost) {
-                self.add_step((Strategy::Scan, Reason::Unlinked), ring, eligible, cost);
+                self.scan_codes(&walk, scratch, planner.kept(plan, self.last_ring), cost)?;
+            } else if !self.start_walk(&walk, scratch, (plan, ring), cost) {
+                self.add_step((Strategy::Scan, Reason::Unlinked), ring, cost);
                 if self.index.indexed_len() > 0 {
                     return Ok(Outcome::NeedsScan);
                 }
@@ -320,12 +304,17 @@ impl<'a, R: Rows> Search<'a, R> {
                 return Ok(Outcome::Found);
             }
             let distance_max = cost.distances.saturating_add(eligible as u64);
+            let members = self.params.filter.map(|filter| Members { filter, share: planner.share(), distance_max });
+            let may_be_far = plan == Strategy::Members && !self.are_members_far;
+            if may_be_far && members.is_some_and(|members| walk.are_members_rare(scratch, members)) {
+                return Ok(Outcome::MembersAreFar);
+            }
             let mut rescored = Rescored::default();
             let (next, reason) = loop {
-                scratch.pool.reach(self.kept(plan, ring, eligible));
-                match self.walk_on(&walk, scratch, (plan, ring), (eligible, distance_max), cost)? {
+                scratch.pool.reach(planner.kept(plan, ring));
+                match self.walk_on(&walk, scratch, (plan, ring), members, cost)? {
                     Ended::Nearest => {}
-                    Ended::TooSparse => break (self.plan(ring, eligible, false).0, Reason::RareMembers),
+                    Ended::TooSparse => return Ok(Outcome::MembersAreFar),
                     Ended::OverLimit => break (Strategy::Scan, Reason::ShortWalk),
                 }
                 scratch.ranking.start_ring(ring, &mut scratch.nearest);
@@ -333,7 +322,7 @@ impl<'a, R: Rows> Search<'a, R> {
                     if plan != Strategy::Scan {
                         return Ok(Outcome::NeedsVectors);
                     }
-                    self.add_step((Strategy::Scan, Reason::CodesMislead), ring, eligible, cost);
+                    self.add_step((Strategy::Scan, Reason::CodesMislead), ring, cost);
                     return Ok(Outcome::NeedsScan);
                 }
                 let found = scratch.nearest.finish();
@@ -353,55 +342,28 @@ impl<'a, R: Rows> Search<'a, R> {
                     return Ok(Outcome::NeedsMore);
                 }
                 ring = ring.next();
-                if plan != Strategy::Scan && self.plan(ring, eligible, true).0 == Strategy::Scan {
+                if plan != Strategy::Scan && planner.choose(ring).0 == Strategy::Scan {
                     break (Strategy::Scan, Reason::Cheapest);
                 }
-                self.note_expected(plan, ring, eligible, cost);
+                self.note_expected(plan, ring, cost);
             };
-            self.add_step((next, reason), ring, eligible, cost);
+            self.add_step((next, reason), ring, cost);
             plan = next;
         }
     }
 
-    fn add_step(&self, (plan, reason): (Strategy, Reason), ring: Ring, eligible: usize, cost: &mut Cost) {
+    fn planner(&self) -> Planner<'_, R> {
+        let Search { index, ref params, eligible, are_members_far, .. } = *self;
+        Planner { index, params, eligible, are_members_far }
+    }
+
+    fn add_step(&self, (plan, reason): (Strategy, Reason), ring: Ring, cost: &mut Cost) {
         cost.steps.add(plan, reason);
-        self.note_expected(plan, ring, eligible, cost);
+        self.note_expected(plan, ring, cost);
     }
 
-    fn note_expected(&self, plan: Strategy, ring: Ring, eligible: usize, cost: &mut Cost) {
-        cost.steps.estimate(Some(self.expected(plan, ring, eligible).round() as u32));
-    }
-
-    fn has_codes(&self) -> bool {
-        self.index.rows.has_codes() && !self.params.codes.is_ignored
-    }
-
-    /// How many candidates are rescored at least.
-    fn rescored_min(&self, k: usize) -> usize {
-        ((k as f64 * self.params.codes.oversampling).ceil() as usize).max(k)
-    }
-
-    /// Candidates that a walk keeps for a ring: the paper's ef.
-    fn ef(&self, ring: Ring) -> usize {
-        let candidates = ring.candidates(self.params.ef);
-        if self.has_codes() { candidates.max(self.rescored_min(ring.end())) } else { candidates }
-    }
-
-    /// Eligible candidates that the pool keeps for a ring.
-    fn kept(&self, plan: Strategy, ring: Ring, eligible: usize) -> usize {
-        /// Additional candidates of a scan, to compensate for errors of codes.
-        const MORE: usize = 32;
-        let (end, ef) = (ring.end(), self.ef(ring));
-        match plan {
-            Strategy::Members => ef.max(end.saturating_add(SPARE_MIN)),
-            Strategy::Scan => {
-                let by_codes = end.saturating_mul(self.index.rows.candidates_per_hit());
-                by_codes.max(self.rescored_min(end)).saturating_add(MORE)
-            }
-            // Keeping as many members as a search without a filter keeps candidates would visit more of the graph than
-            // the same recall needs.
-            _ => end.saturating_add(((ef - end) as f64 * self.share(eligible).powf(PLAIN_POWER)).ceil() as usize),
-        }
+    fn note_expected(&self, plan: Strategy, ring: Ring, cost: &mut Cost) {
+        cost.steps.estimate(Some(self.planner().expected(plan, ring).round() as u32));
     }
 
     fn scan_tail(&self, scratch: &mut Scratch, cost: &mut Cost) -> Result<(), Stopped> {
@@ -414,89 +376,22 @@ impl<'a, R: Rows> Search<'a, R> {
         Ok(())
     }
 
-    /// Candidates of a walk through all slots, members and others.
-    fn passed(&self, ring: Ring, eligible: usize) -> f64 {
-        self.kept(Strategy::Plain, ring, eligible) as f64 / self.share(eligible)
-    }
-
-    /// How many of them have all their neighbors scored, and not only the members. `None`: all of them, as that costs hardly more than
-    /// to tell which are members.
-    fn near(&self, ring: Ring, eligible: usize) -> Option<f64> {
-        let ef = self.ef(ring) as f64;
-        let pays = self.params.filter.is_some() && R::IS_SYMMETRIC && self.index.rows.walked_bytes() > SHORT_BYTES_MAX;
-        pays.then(|| ef + (self.passed(ring, eligible) - ef).max(0.0) * NEAR_SHARE)
-    }
-
-    /// How many slots a strategy scores up to the end of a ring. A walk scores a share of `ef * m`, and more of them the fewer are
-    /// eligible. A walk among members scores as many, or all neighbors of `ef` slots if members are few.
-    fn expected(&self, plan: Strategy, ring: Ring, eligible: usize) -> f64 {
-        let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
-        match plan {
-            Strategy::Scan => eligible as f64,
-            Strategy::Members => 2.0 * ef * m,
-            _ => {
-                let all = || ef * self.share(eligible).powf(PLAIN_POWER - 1.0);
-                SCORED_SHARE * m * self.near(ring, eligible).unwrap_or_else(all)
-            }
-        }
-    }
-
-    /// The cheapest strategy. A scan reads slots in the order of memory; for a walk each is a cache miss. Walks that score only
-    /// members have to look for them in rows of links, too.
-    fn plan(&self, ring: Ring, eligible: usize, may_be_plain: bool) -> (Strategy, Reason) {
-        if self.index.is_scanned(eligible) {
-            return (Strategy::Scan, Reason::Few);
-        }
-        let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
-        let (share, per_row) = (self.share(eligible), self.index.rows.scanned_per_row_of_links());
-        let expected = |plan| self.expected(plan, ring, eligible);
-        let scan = expected(Strategy::Scan);
-        let scored = SCORED_SHARE * ef * m * R::SCANNED_PER_WALKED;
-        let rows = ef * per_row / share;
-        let (plain, is_plain) = match self.near(ring, eligible) {
-            Some(near) => {
-                let rows = (self.passed(ring, eligible) - near).max(0.0) * per_row;
-                (expected(Strategy::Plain) * LONG_SCANNED_PER_WALKED + rows, share >= LONG_PLAIN_SHARE)
-            }
-            None => {
-                let plain = expected(Strategy::Plain) * R::SCANNED_PER_WALKED;
-                (plain, share >= PLAIN_SHARE && (share >= ALWAYS_PLAIN_SHARE || plain <= scored + rows))
-            }
-        };
-        let is_plain = may_be_plain && is_plain;
-        let walked = if is_plain { plain } else { expected(Strategy::Members) * R::SCANNED_PER_WALKED + rows };
-        let cheapest = if scan <= walked.min(self.index.indexed_len() as f64) {
-            Strategy::Scan
-        } else if is_plain {
-            Strategy::Plain
-        } else {
-            Strategy::Members
-        };
-        (cheapest, Reason::Cheapest)
-    }
-
-    /// The share of eligible slots.
-    fn share(&self, eligible: usize) -> f64 {
-        (eligible as f64 / self.index.live.count().max(1) as f64).clamp(f64::MIN_POSITIVE, 1.0)
-    }
-
     /// Fills the pool with what a walk begins with. Returns false if the graph is empty.
     fn start_walk(
         &self,
         walk: &Walk<'_, R>,
         scratch: &mut Scratch,
-        (plan, kept): (Strategy, usize),
-        eligible: usize,
+        (plan, ring): (Strategy, Ring),
         cost: &mut Cost,
     ) -> bool {
         let Some(start) = walk.descend(scratch, 0, cost) else { return false };
-        scratch.pool.start(kept);
+        scratch.pool.start(self.planner().kept(plan, self.last_ring));
         // A start in the tail has been compared already; here it is only expanded.
         let is_new = scratch.visited.insert(start.slot());
         let is_eligible = is_new && self.is_eligible(start.slot());
         scratch.pool.offer(Candidate::new(start.distance(), start.slot(), is_eligible));
         if let Some(filter) = self.params.filter.filter(|_| plan == Strategy::Members) {
-            walk.seed(scratch, filter, eligible.div_ceil(SEED_COUNT).max(1), cost);
+            walk.seed(scratch, filter, self.eligible.div_ceil(self.planner().seeds(ring)).max(1), cost);
         }
         true
     }
@@ -507,17 +402,16 @@ impl<'a, R: Rows> Search<'a, R> {
         walk: &Walk<'_, R>,
         scratch: &mut Scratch,
         (plan, ring): (Strategy, Ring),
-        (eligible, distance_max): (usize, u64),
+        members: Option<Members<'_>>,
         cost: &mut Cost,
     ) -> Result<Ended, Stopped> {
-        let members = self.params.filter.map(|filter| Members { filter, share: self.share(eligible), distance_max });
         let ended = |()| Ended::Nearest;
         match (plan, members) {
             // The pool is full.
             (Strategy::Scan, _) => Ok(Ended::Nearest),
-            (Strategy::Members, Some(members)) => walk.walk_members(scratch, members, self.ef(ring), cost),
+            (Strategy::Members, Some(members)) => walk.walk_members(scratch, members, self.planner().ef(ring), cost),
             (_, Some(members)) => {
-                let near = self.near(ring, eligible).map_or(usize::MAX, |near| near as usize);
+                let near = self.planner().near(ring).map_or(usize::MAX, |near| near as usize);
                 walk.walk_filtered(scratch, members, near, cost)
             }
             (_, None) if self.index.repair_len() == 0 => walk.walk_level(scratch, 0, |_| true, cost).map(ended),
@@ -640,13 +534,14 @@ impl<'a, R: Rows> Search<'a, R> {
         /// Walks that keep as many candidates per result seldom have to rescore all.
         const PER_HIT: usize = 4;
         let Scratch { pool, nearest, fresh, distances, ranking, .. } = scratch;
-        let by_codes = self.has_codes() && !self.params.codes.rescores;
-        let by_vectors = self.has_codes() && self.params.codes.rescores;
+        let planner = self.planner();
+        let by_codes = planner.has_codes() && !self.params.codes.rescores;
+        let by_vectors = planner.has_codes() && self.params.codes.rescores;
         let fine = walk.index.rows.fine_query(walk.query).filter(|_| by_codes);
         // How many are compared again at least.
         let count_min = match fine {
             Some(_) => usize::MAX,
-            None if by_vectors => self.rescored_min(ring.end()),
+            None if by_vectors => planner.rescored_min(ring),
             None => 0,
         };
         while let Some(next) = pool.first() {
