@@ -53,13 +53,15 @@ class Refused(Exception):
 
 
 class Running:
-    """A contestant's process, with its index built."""
+    """A contestant's process, with its index built, or loaded from the folder of `indexes`."""
 
-    def __init__(self, contestant, data, threads, binaries, environment):
+    def __init__(self, contestant, data, binaries, environment, indexes):
         self.contestant = contestant
+        folder = indexes / contestant.name
+        folder.mkdir(exist_ok=True)
         self.log = tempfile.TemporaryFile("w+")
         self.process = subprocess.Popen(
-            self.command(contestant, data, threads, binaries),
+            self.command(contestant, data, binaries, folder),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self.log,
@@ -74,21 +76,20 @@ class Running:
             raise
         self.queries_bytes = data.queries().nbytes
 
-    def command(self, contestant, data, threads, binaries):
-        paths = [data.base_path, data.queries_path, data.metric, str(threads)]
+    def command(self, contestant, data, binaries, folder):
+        paths = [data.base_path, data.queries_path, data.metric, str(os.cpu_count())]
         if contestant.library in binaries:
             return [binaries[contestant.library], "--lines", *contestant.flags, *paths]
-        return [sys.executable, WORKER, contestant.name, *paths, *(["bytes"] if data.is_bytes else [])]
+        return [sys.executable, WORKER, contestant.name, *paths, folder, *(["bytes"] if data.is_bytes else [])]
 
     def ask(self, ef):
-        """What the queries found, and the seconds they took."""
+        """The `rows` that the queries found and the `seconds` they took; of our index the `distances`, too."""
         try:
             self.process.stdin.write(f"{ef}\n")
             self.process.stdin.flush()
         except BrokenPipeError:
             pass
-        answer = self.answer()
-        return answer["rows"], answer["seconds"]
+        return self.answer()
 
     def answer(self):
         line = self.process.stdout.readline()

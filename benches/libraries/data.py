@@ -135,16 +135,23 @@ class Text:
     """Paragraphs of manual pages, embedded by a language model; other paragraphs are the queries."""
 
     name, metric, points = "text", "cosine", 100_000
+    LAYERS = 1
 
     def __init__(self, cache: pathlib.Path) -> None:
         self.folder = cache / "manuals"
 
     def rows(self, points: int) -> tuple[np.ndarray, np.ndarray]:
-        vectors = manuals.embed(manuals.paragraphs(self.folder, QUERIES + points))
+        vectors = manuals.vectors(self.folder, QUERIES + points, self.LAYERS)
         return vectors[QUERIES:], vectors[:QUERIES]
 
 
-SOURCES = {"fashion": Fashion, "glove": Glove, "text": Text, "clustered": Clustered}
+class WideText(Text):
+    """The same with the model's last four layers side by side: as many numbers as large models have, for the time of a small one."""
+
+    name, LAYERS = "wide-text", 4
+
+
+SOURCES = {"fashion": Fashion, "glove": Glove, "text": Text, "wide-text": WideText, "clustered": Clustered}
 
 
 # --- the exact answers ------------------------------------------------------------------------------------------------

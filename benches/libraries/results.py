@@ -11,11 +11,8 @@ EF_OF_BUILD = 64
 # A build counts as equal if its index finds at most so much less at EF_OF_BUILD.
 RECALL_SLACK = 0.01
 
-GRAPHS = ["hnswlib", "faiss", "usearch"]
-OTHERS = ["svs", "zvec"]
-# How many times as fast as the best of GRAPHS, by data set; of OTHERS; and how long a build may take beside the fastest.
-SPEED_WANTED = {"fashion-mnist": 2.5, "glove": 1.7, "text": 1.5, "clustered": 2.0}
-OTHERS_WANTED, BUILD_WANTED = 1.2, 0.6
+# How many times as fast as the best library, and how long a build may take beside the fastest.
+SPEED_WANTED, BUILD_WANTED = 1.5, 0.5
 
 
 def memory_wanted(dim):
@@ -29,9 +26,8 @@ class Figures:
     def __init__(self, name, raw, shape):
         self.name, self.library, self.about = name, raw["library"], raw["about"]
         self.refused = raw.get("refused")
-        self.is_built = "build_s" in raw
         self.build_s, self.insert_s = raw.get("build_s"), raw.get("insert_s", 0)
-        if self.is_built:
+        if "index_bytes" in raw:
             self.bytes_per_point = raw["index_bytes"] / shape["points"]
             self.beyond_vectors = self.bytes_per_point - 4 * shape["dim"]
         counted = [raw[part] for part in ("vector_bytes", "code_bytes", "link_bytes") if part in raw]
@@ -41,6 +37,8 @@ class Figures:
             int(ef): (point["recall"], shape["queries"] / statistics.median(point["seconds"]))
             for ef, point in raw["sweep"].items()
         }
+        # Of ef to distances per query, where they are counted.
+        self.distances = {int(ef): point["distances"] / shape["queries"] for ef, point in raw["sweep"].items() if point["distances"]}
 
     def recall_at(self, ef):
         """Where the sweep ended before this ef, what it ended with."""
@@ -63,17 +61,17 @@ class Figures:
 
 
 class Competition:
-    """All contestants of one data set."""
+    """All contestants of one data set, at one level of instructions."""
 
-    def __init__(self, name, raw):
-        self.name, self.shape = name, raw
-        self.all = [Figures(name, one, raw) for name, one in raw["contestants"].items()]
+    def __init__(self, name, level, raw):
+        self.name, self.level, self.shape = name, level, raw
+        self.all = [Figures(name, one, raw) for name, one in raw["levels"][level].items()]
         self.measured = [one for one in self.all if one.sweep]
         self.ours = next((one for one in self.measured if one.name == "quiver"), None)
 
-    def best(self, libraries, recall):
-        """The fastest of them at a recall, with its speed; None where nobody reached it."""
-        entitled = [one for one in self.measured if one.library in libraries]
+    def best(self, recall: float, *, is_ours: bool):
+        """The fastest of our types, or of all others, at a recall, with its speed; None where nobody reached it."""
+        entitled = [one for one in self.measured if (one.library == "quiver") == is_ours]
         reached = [(one.speed_at(recall)[0], one) for one in entitled if one.speed_at(recall)]
         return max(reached, key=lambda pair: pair[0], default=None)
 
@@ -109,7 +107,7 @@ def ratio_text(competition, one, recall):
 
 
 def speeds(competition):
-    header = ["", *(cell for recall in RECALLS for cell in (f"at {recall}", "quiver to it")), "largest recall"]
+    header = ["", *(cell for recall in RECALLS for cell in (f"at {recall}", "quiver to it")), "largest recall measured"]
     order = sorted(competition.measured, key=lambda one: -(one.speed_at(RECALLS[-1]) or (0,))[0])
     rows = [
         [
@@ -146,52 +144,49 @@ def sweeps(competition):
 # --- targets ----------------------------------------------------------------------------------------------------------
 
 
-def verdict(is_reached):
-    return "reached" if is_reached else "**missed**"
+def marked(text: str, is_reached: bool) -> str:
+    return text if is_reached else f"**{text}**"
 
 
-def speed_targets(competition):
-    for libraries, wanted in [(GRAPHS, SPEED_WANTED.get(competition.name)), (OTHERS, OTHERS_WANTED)]:
-        for recall in RECALLS:
-            what = f"queries per second at {recall}, to the best of {', '.join(libraries)}"
-            # Of every library any of its types, so of ours too.
-            ours, best = competition.best([competition.ours.library], recall), competition.best(libraries, recall)
-            if ours is None:
-                yield [what, competition.name, f">= {wanted}", "recall not reached", verdict(False)]
-            elif best is None:
-                took_part = any(one.library in libraries for one in competition.measured)
-                why = "none of them reached it" if took_part else "none of them took part"
-                yield [what, competition.name, f">= {wanted}", why, "no comparison"]
-            else:
-                ratio = ours[0] / best[0]
-                who = f"{ours[1].name} to {best[1].name}"
-                yield [what, competition.name, f">= {wanted}", f"{ratio:.2f} ({who})", verdict(ratio >= wanted)]
+def speed_target(competition: Competition, recall: float) -> str:
+    ours, best = competition.best(recall, is_ours=True), competition.best(recall, is_ours=False)
+    if ours is None:
+        return marked("not reached", False)
+    if best is None:
+        return "no other reached it"
+    ratio = ours[0] / best[0]
+    return f"{marked(f'{ratio:.2f}', ratio >= SPEED_WANTED)} ({ours[1].name} to {best[1].name})"
 
 
-def build_target(competition):
-    what, fastest = "build, to the fastest of all at equal recall", competition.fastest_build()
+def build_target(competition: Competition) -> str:
+    fastest = competition.fastest_build()
     if fastest is None:
-        return [what, competition.name, f"<= {BUILD_WANTED}", "no other of equal recall", "no comparison"]
+        return "no other of equal recall"
     ratio = competition.ours.build_s / fastest.build_s
-    reached = f"{ratio:.2f} ({fastest.name})"
-    return [what, competition.name, f"<= {BUILD_WANTED}", reached, verdict(ratio <= BUILD_WANTED)]
+    return f"{marked(f'{ratio:.2f}', ratio <= BUILD_WANTED)} ({fastest.name})"
 
 
-def memory_target(competition):
+def memory_target(competition: Competition) -> str:
     wanted, held = memory_wanted(competition.shape["dim"]), competition.ours.beyond_vectors
-    what = "bytes per point beyond the f32 vector"
-    return [what, competition.name, f"<= {wanted:,.0f}", f"{held:,.0f}", verdict(held <= wanted)]
+    return f"{marked(f'{held:,.0f}', held <= wanted)} (at most {wanted:,.0f})"
 
 
-def targets(competitions):
-    ours = [one for one in competitions if one.ours]
-    rows = [row for one in ours for row in speed_targets(one)]
-    rows += [build_target(one) for one in ours] + [memory_target(one) for one in ours]
-    # Text columns but for the two of figures.
-    header = ["", "data", "wanted", "reached", ""]
+def targets(data_sets: list[list[Competition]]) -> str:
+    searched = [one for levels in data_sets for one in levels if one.ours]
+    built = [levels[0] for levels in data_sets if levels[0].ours]
     return "\n".join(
-        [f"| {' | '.join(header)} |", "|---|---|---:|---:|---|", *(f"| {' | '.join(row)} |" for row in rows)]
-    ) + "\n"
+        [
+            f"Bold: missed. Queries per second, our best type to the best of all libraries (at least {SPEED_WANTED}):\n",
+            table(
+                ["", "instructions", *(f"at recall {recall}" for recall in RECALLS)],
+                [[one.name, one.level, *(speed_target(one, recall) for recall in RECALLS)] for one in searched],
+            ),
+            table(
+                ["", f"build time to the fastest of equal recall (at most {BUILD_WANTED})", "bytes per point beyond the f32 vector"],
+                [[one.name, build_target(one), memory_target(one)] for one in built],
+            ),
+        ]
+    )
 
 
 # --- the text ---------------------------------------------------------------------------------------------------------
@@ -201,7 +196,6 @@ def machine_table(raw):
     machine = raw["machine"]
     rows = [
         ["processor", f"{machine['cpu']}, {machine['cores']} cores; {', '.join(machine['simd'])}"],
-        ["instructions in use", raw["parameters"].get("simd") or "all"],
         ["memory", f"{machine['memory_gib']} GiB"],
         ["system", f"{machine['system']}, Python {machine['python']}"],
         ["date", raw["date"]],
@@ -219,7 +213,8 @@ M={m}, ef_construction={its["ef_construction"]}, k={its["k"]}; Vamana has {2 * m
 level 0, and an alpha of {alpha["euclid"]} for L2, {alpha["cosine"]} for cosine. Cosine is the inner product of vectors of
 length 1. Each contestant is a process that calls its library directly. Indexes are built one after the other with
 {its["threads"]} threads; then all search with one thread, in turns, ef by ef, {rounds}. Searches are timed by the process's own
-processor time, builds by the clock. Shown are medians of the rounds.
+processor time, builds by the clock. Shown are medians of the rounds. For an older level of instructions the later ones are
+hidden from every process; ours is built again, and the libraries load the index that they built at the first level.
 
 - Recall is the share of the exact {its["k"]} nearest, by id, the same code for all.
 - Queries per second at a recall lie between the two measured points around it, on a line of their logarithms. Where the
@@ -232,10 +227,8 @@ processor time, builds by the clock. Shown are medians of the rounds.
 """
 
 
-def notes(competition):
-    """What a reader of the tables must know about single contestants."""
-    lines = [f"- {one.name} refused: {one.refused}" for one in competition.all if one.refused]
-    lines += [
+def build_notes(competition: Competition) -> str:
+    lines = [
         f"- {one.name}: inserting before the build took another {one.insert_s:,.1f} s."
         for one in competition.measured
         if one.insert_s
@@ -243,28 +236,40 @@ def notes(competition):
     ours = competition.ours
     if ours and ours.counted_per_point:
         lines.append(f"- quiver counts {ours.counted_per_point:,.0f} bytes per point itself: vectors, codes and links.")
-    return "\n".join(lines) + "\n" if lines else ""
+    return "".join(f"{line}\n" for line in lines)
 
 
-def section(competition):
-    shape = competition.shape
-    metric = {"euclid": "L2", "cosine": "cosine"}[shape["metric"]]
-    about = f"{shape['points']:,} points of {shape['dim']} dimensions, {metric}; {shape['queries']:,} other vectors as queries."
+def search_notes(competition: Competition) -> str:
+    lines = [f"- {one.name} refused: {one.refused}" for one in competition.all if one.refused]
+    ours = competition.ours
+    for recall in RECALLS if ours else []:
+        if ef := min((ef for ef, (found, _) in ours.sweep.items() if found >= recall), default=None):
+            distances, each_ns = ours.distances[ef], 1e9 / ours.sweep[ef][1] / ours.distances[ef]
+            lines.append(f"- quiver passes {recall} at ef {ef}: {distances:,.0f} distances per query, {each_ns:.0f} ns of the query for each.")
+    return "".join(f"{line}\n" for line in lines)
+
+
+def level_section(competition: Competition) -> str:
     return "\n".join(
         [
-            f"## {competition.name}\n",
-            f"{about}\n",
-            f"![recall and queries per second](plots/{competition.name}.svg)\n",
+            f"### {competition.name}, {competition.level}\n",
+            f"![recall and queries per second](plots/{competition.name}-{competition.level}.svg)\n",
             "Queries per second, one thread:\n",
             speeds(competition),
-            "Build and memory:\n",
-            builds(competition),
-            notes(competition),
+            search_notes(competition),
             "<details><summary>recall / queries per second of every ef</summary>\n",
             sweeps(competition),
             "</details>\n",
         ]
     )
+
+
+def section(levels: list[Competition]) -> str:
+    built, shape = levels[0], levels[0].shape
+    metric = {"euclid": "L2", "cosine": "cosine"}[shape["metric"]]
+    about = f"{shape['points']:,} points of {shape['dim']} dimensions, {metric}; {shape['queries']:,} other vectors as queries."
+    head = [f"## {built.name}\n", f"{about} Build and memory, with {built.level}:\n", builds(built), build_notes(built)]
+    return "\n".join([*head, *map(level_section, levels)])
 
 
 def contestants_table(competitions):
@@ -283,24 +288,25 @@ def joined(raws):
 
 
 def write(raw, folder):
-    competitions = [Competition(name, data) for name, data in raw["data"].items()]
+    data_sets = [[Competition(name, level, data) for level in data["levels"]] for name, data in raw["data"].items()]
+    competitions = [one for levels in data_sets for one in levels]
     plots = folder / "plots"
     plots.mkdir(parents=True, exist_ok=True)
     for competition in competitions:
         curves = [plot.Curve(one.name, one.library, one.sweep.values()) for one in competition.measured]
-        title = f"{competition.name}: {competition.shape['points']:,} points"
-        (plots / f"{competition.name}.svg").write_text(plot.svg(title, curves))
+        title = f"{competition.name}: {competition.shape['points']:,} points, {competition.level}"
+        (plots / f"{competition.name}-{competition.level}.svg").write_text(plot.svg(title, curves))
     text = "\n".join(
         [
             "# Quiver's index beside other libraries\n",
             "Written by `make bench` (`benches/libraries/`). What stands beside each other was measured in one run.\n",
             machine_table(raw),
             "## Targets\n",
-            targets(competitions),
+            targets(data_sets),
             "## How it was measured\n",
             method(raw),
             contestants_table(competitions),
-            *map(section, competitions),
+            *map(section, data_sets),
         ]
     )
     (folder / "RESULTS.md").write_text(text)

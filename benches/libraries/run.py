@@ -6,6 +6,7 @@
 Every contestant is a process of its own that calls its library directly: no server, no network. All build with as many
 threads as there are cores, one after the other, and stay. Then they search with one thread each, in turns, ef by ef and
 round by round, so that a busy machine hurts all: all queries through the library's own call for many, where it has one.
+That is repeated for each older level of x86-64 that the processor can be limited to; the libraries load what they have built.
 
 Of what comes back the same code here makes the recall. The report is written by results.py; what it is made from is kept
 as JSON, from which `--report FILE...` makes it again.
@@ -21,6 +22,7 @@ import platform
 import re
 import statistics
 import subprocess
+import tempfile
 
 import data
 import results
@@ -30,8 +32,6 @@ from worker import EF_CONSTRUCTION, K, M, Svs
 
 # The binaries have the same M, ef_construction and k.
 EFS = [10, 12, 16, 24, 32, 48, 64, 96, 128, 192, 256, 384, 512, 768]
-# Above it, a larger ef says nothing about the recalls that are compared.
-RECALL_ENOUGH = 0.999
 WARM_UP_EF = 64
 # A measurement that is over sooner is repeated, a few times.
 MEASURED_S, REPEATS_MAX = 0.2, 8
@@ -69,21 +69,21 @@ def recall(found, truth):
 
 
 def measure(running, ef):
-    """Median seconds of a few repetitions, and what was found."""
+    """Median seconds of a few repetitions, and the last answer."""
     seconds = []
     while sum(seconds) < MEASURED_S and len(seconds) < REPEATS_MAX:
-        rows, took = running.ask(ef)
-        seconds.append(took)
-    return statistics.median(seconds), rows
+        answer = running.ask(ef)
+        seconds.append(answer["seconds"])
+    return statistics.median(seconds), answer
 
 
-def build(contestants, case, threads, binaries, environment, record):
-    """The contestants that built an index. Each one's figures go into `record`, also those of who refused."""
+def build(contestants, case, binaries, environment, indexes, record):
+    """The contestants that have an index. Each one's figures go into `record`, also those of who refused."""
     ready = []
     for contestant in contestants:
         one = record[contestant.name] = {"library": contestant.library, "about": contestant.about, "sweep": {}}
         try:
-            running = Running(contestant, case, threads, binaries, environment)
+            running = Running(contestant, case, binaries, environment, indexes)
             # The first pass over the index is nobody's measurement; it may bring pages in that belong to its memory.
             running.ask(WARM_UP_EF)
         except Refused as refusal:
@@ -91,17 +91,16 @@ def build(contestants, case, threads, binaries, environment, record):
             print(f"  {contestant.name}: {refusal}", flush=True)
             continue
         one |= running.built | {"index_bytes": running.index_bytes()}
-        print(f"  {contestant.name}: built in {one['build_s']:.1f} s", flush=True)
+        print(f"  {contestant.name}:", f"built in {one['build_s']:.1f} s" if "build_s" in one else "loaded", flush=True)
         ready.append(running)
     return ready
 
 
-def compete(case, contestants, arguments, binaries, environment):
-    """All figures of one data set."""
-    print(f"{case.name}: {case.points} points of {case.dim} dimensions", flush=True)
+def compete(case, contestants, arguments, binaries, environment, indexes):
+    """All figures of one data set at one level."""
     truth = [set(rows) for rows in case.neighbors()[:, :K].tolist()]
     record = {}
-    ready = build(contestants, case, os.cpu_count(), binaries, environment, record)
+    ready = build(contestants, case, binaries, environment, indexes, record)
     ended = set()
     try:
         for number in range(arguments.rounds):
@@ -113,23 +112,23 @@ def compete(case, contestants, arguments, binaries, environment):
                     if name in enough:
                         continue
                     try:
-                        seconds, rows = measure(running, ef)
+                        seconds, answer = measure(running, ef)
                     except Refused as refusal:
                         print(f"  {name}, ef {ef}: {refusal}", flush=True)
                         record[name]["refused"] = str(refusal)
                         enough.add(name)
                         ended.add(name)
                         continue
-                    point = record[name]["sweep"].setdefault(str(ef), {"recall": recall(rows, truth), "seconds": []})
+                    first = {"recall": recall(answer["rows"], truth), "distances": answer.get("distances"), "seconds": []}
+                    point = record[name]["sweep"].setdefault(str(ef), first)
                     point["seconds"].append(seconds)
-                    if point["recall"] >= RECALL_ENOUGH:
+                    if point["recall"] >= arguments.up_to and ef >= results.EF_OF_BUILD:
                         enough.add(name)
             print(f"  round {number + 1} of {arguments.rounds} done", flush=True)
     finally:
         for running in ready:
             running.stop()
-    shape = {"points": case.points, "dim": case.dim, "metric": case.metric, "queries": len(truth)}
-    return {**shape, "contestants": record}
+    return record
 
 
 def parse():
@@ -143,7 +142,8 @@ def parse():
     parser.add_argument("--only", default="", help=f"beside Quiver only these, of {', '.join(names)}")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--points", type=int, help="only so many points of each data set, for a quick look")
-    parser.add_argument("--simd", choices=simd.LEVELS, help="all contestants see no later instructions than these")
+    parser.add_argument("--up-to", type=float, default=0.999, help="the recall beyond which no larger ef is tried")
+    parser.add_argument("--simd", nargs="+", choices=simd.available(), default=simd.available(), help="levels; libraries build at the first")
     parser.add_argument("--report", type=pathlib.Path, nargs="+", help="measure nothing, write the report of these results")
     parser.add_argument("--output", type=pathlib.Path, help="where RESULTS.md and plots/ go; benches/ if the run is whole")
     arguments = parser.parse_args()
@@ -155,7 +155,7 @@ def parse():
 
 
 def run(arguments, folder):
-    """The raw results; they are written after each data set, so that what is done is not lost."""
+    """The raw results; they are written after each level of a data set, so that what is done is not lost."""
     named = {"quiver": arguments.index_binary, "hnsw_rs": arguments.hnsw_rs_binary}
     binaries = {name: path for name, path in named.items() if path}
     wanted = [
@@ -165,15 +165,21 @@ def run(arguments, folder):
         and (not arguments.only or {one.name, one.library} & (arguments.only | {"quiver"}))
     ]
     parameters = {"m": M, "ef_construction": EF_CONSTRUCTION, "k": K, "alpha": Svs.ALPHA, "ef_min": EFS[0]}
-    parameters |= {"threads": os.cpu_count(), "rounds": arguments.rounds, "simd": arguments.simd}
+    parameters |= {"threads": os.cpu_count(), "rounds": arguments.rounds, "up_to": arguments.up_to}
     raw = {"date": datetime.date.today().isoformat(), "machine": machine(), "versions": versions(), "parameters": parameters}
     raw["data"] = {}
     folder.mkdir(parents=True)
-    environment = simd.environment(arguments.simd, folder)
+    environments = {level: simd.environment(level, folder) for level in arguments.simd}
     for key in arguments.data:
         case = data.prepare(key, arguments.points, arguments.cache / "data")
-        raw["data"][case.name] = compete(case, [one for one in wanted if one.fits(case)], arguments, binaries, environment)
-        (folder / "results.json").write_text(json.dumps(raw, indent=1) + "\n")
+        contestants, levels = [one for one in wanted if one.fits(case)], {}
+        shape = {"points": case.points, "dim": case.dim, "metric": case.metric, "queries": len(case.queries())}
+        raw["data"][case.name] = {**shape, "levels": levels}
+        with tempfile.TemporaryDirectory(dir=folder) as indexes:
+            for level, environment in environments.items():
+                print(f"{case.name}, {level}: {case.points} points of {case.dim} dimensions", flush=True)
+                levels[level] = compete(case, contestants, arguments, binaries, environment, pathlib.Path(indexes))
+                (folder / "results.json").write_text(json.dumps(raw, indent=1) + "\n")
     print(f"raw results: {folder / 'results.json'}")
     return raw
 
@@ -186,7 +192,7 @@ def main():
         return
     folder = arguments.cache / "bench-libraries" / f"{datetime.datetime.now():%Y%m%dT%H%M%S}"
     raw = run(arguments, folder)
-    is_whole = not (arguments.points or arguments.only or arguments.simd) and set(arguments.data) == set(data.SOURCES)
+    is_whole = not (arguments.points or arguments.only) and set(arguments.data) == set(data.SOURCES) and arguments.simd == simd.available()
     results.write(raw, arguments.output or (ROOT / "benches" if is_whole else folder))
 
 

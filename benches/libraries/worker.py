@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
-"""One library in a process of its own: worker.py CONTESTANT BASE.npy QUERIES.npy METRIC THREADS [bytes]
+"""One library in a process of its own: worker.py CONTESTANT BASE.npy QUERIES.npy METRIC THREADS FOLDER [bytes]
 
 It speaks as `core/benches/index.rs --lines` does: a line of JSON once the index is built, and for every line `EF` that it
 reads a line with the seconds that all queries took, one thread, and the rows they found. Only the library's own calls
 are timed. `resident_before` is what the process held before it had an index; the points are mapped and let go again
 before it is asked for more, so what it holds beyond is the index.
+
+The index is saved in FOLDER. If one is there, it is loaded instead of built: so it is searched with other instructions.
 """
 
 import ctypes
@@ -36,6 +38,12 @@ class Hnswlib:
     def build(self, base, threads):
         self.index.init_index(max_elements=len(base), M=M, ef_construction=EF_CONSTRUCTION, random_seed=1)
         self.index.add_items(base, num_threads=threads)
+
+    def save(self, path: str) -> None:
+        self.index.save_index(path)
+
+    def load(self, path: str) -> None:
+        self.index.load_index(path)
 
     def prepare(self, queries):
         self.queries = queries
@@ -75,9 +83,15 @@ class Faiss:
         if not self.index.is_trained:
             self.index.train(base)
         self.index.add(base)
-        self.faiss.omp_set_num_threads(1)
+
+    def save(self, path: str) -> None:
+        self.faiss.write_index(self.index, path)
+
+    def load(self, path: str) -> None:
+        self.index = self.faiss.read_index(path)
 
     def prepare(self, queries):
+        self.faiss.omp_set_num_threads(1)
         self.queries = queries
 
     def search(self, ef):
@@ -119,6 +133,12 @@ class Usearch:
         base = self.fitted(base)
         self.index.add(np.arange(len(base), dtype=np.uint64), base, threads=threads)
 
+    def save(self, path: str) -> None:
+        self.index.save(path)
+
+    def load(self, path: str) -> None:
+        self.index.load(path)
+
     def prepare(self, queries):
         self.queries = self.fitted(queries)
 
@@ -135,7 +155,7 @@ class Svs:
     def __init__(self, case, dtype):
         import svs
 
-        self.svs, self.dtype = svs, dtype
+        self.svs, self.dtype, self.dim = svs, dtype, case.dim
         self.distance = svs.DistanceType.L2 if case.metric == "euclid" else svs.DistanceType.MIP
         self.parameters = svs.VamanaBuildParameters(
             graph_max_degree=2 * M, window_size=EF_CONSTRUCTION, alpha=self.ALPHA[case.metric]
@@ -152,9 +172,18 @@ class Svs:
         else:
             base = np.ascontiguousarray(base, self.dtype)
             self.index = self.svs.Vamana.build(self.parameters, base, self.distance, num_threads=threads)
-        self.index.num_threads = 1
+
+    def save(self, path: str) -> None:
+        self.index.save(f"{path}-config", f"{path}-graph", path)
+
+    def load(self, path: str) -> None:
+        svs, types = self.svs, self.svs.DataType
+        vectors = svs.LVQLoader(path) if self.dtype == "lvq" else svs.VectorDataLoader(path, getattr(types, self.dtype), self.dim)
+        query_type = types.uint8 if self.dtype == "uint8" else types.float32
+        self.index = svs.Vamana(f"{path}-config", svs.GraphLoader(f"{path}-graph"), vectors, self.distance, query_type)
 
     def prepare(self, queries):
+        self.index.num_threads = 1
         # Those of bytes are searched with bytes, all others with f32.
         self.queries = queries.astype(np.uint8) if self.dtype == "uint8" else queries
 
@@ -184,11 +213,10 @@ class Zvec:
             use_contiguous_memory=True,
         )
         vector = zvec.VectorSchema("vector", zvec.DataType.VECTOR_FP32, case.dim, index_param=parameters)
-        self.folder = tempfile.TemporaryDirectory(prefix="quiver-bench-")
-        self.path = os.path.join(self.folder.name, "collection")
-        self.collection = zvec.create_and_open(self.path, zvec.CollectionSchema(name="bench", vectors=vector))
+        self.schema = zvec.CollectionSchema(name="bench", vectors=vector)
 
     def build(self, base, threads):
+        self.collection = self.zvec.create_and_open(self.case.index_path, self.schema)
         began = time.perf_counter()
         for start in range(0, len(base), self.INSERTED_AT_ONCE):
             rows = range(start, min(start + self.INSERTED_AT_ONCE, len(base)))
@@ -198,10 +226,15 @@ class Zvec:
         # What was inserted is searched one by one until this has linked it.
         self.collection.optimize(self.zvec.OptimizeOption(concurrency=threads))
 
+    def save(self, path: str) -> None:
+        self.collection.close()
+        self.load(path)
+
+    def load(self, path: str) -> None:
+        self.collection = self.zvec.open(path, self.zvec.CollectionOption(read_only=True))
+
     def prepare(self, queries):
         self.queries = queries
-        self.collection.close()
-        self.collection = self.zvec.open(self.path, self.zvec.CollectionOption(read_only=True))
         ids = self.collection.resolve_internal_ids(np.arange(self.case.points, dtype=np.int64))
         self.row_from_internal_id = np.array([int(id_) for id_ in ids])
 
@@ -235,7 +268,8 @@ LIBRARIES = {
 class Case:
     """What is to be indexed, as the libraries' classes want to know it."""
 
-    def __init__(self, base, metric, threads, is_bytes):
+    def __init__(self, base, metric, threads, folder, is_bytes):
+        self.index_path = os.path.join(folder, "index")
         self.base_path, self.metric, self.threads, self.is_bytes = base, metric, threads, is_bytes
         self.points, self.dim = self.base().shape
 
@@ -243,28 +277,35 @@ class Case:
         return np.load(self.base_path, mmap_mode="r")
 
 
+def build(library, case: Case) -> dict[str, float]:
+    """Builds and saves the index. Returns the seconds of the build."""
+    base = case.base()
+    # The pages are read before the clock runs.
+    base.sum(axis=1)
+    began = time.perf_counter()
+    library.build(base, case.threads)
+    build_s = time.perf_counter() - began
+    library.save(case.index_path)
+    insert_s = getattr(library, "insert_s", 0)
+    return {"build_s": build_s - insert_s, "insert_s": insert_s}
+
+
 def main():
-    name, base_path, queries_path, metric, threads, *rest = sys.argv[1:]
-    threads = int(threads)
-    case = Case(base_path, metric, threads, "bytes" in rest)
+    name, base_path, queries_path, metric, threads, folder, *rest = sys.argv[1:]
+    case = Case(base_path, metric, int(threads), folder, "bytes" in rest)
     queries = np.load(queries_path)
     # What a library prints must not stand between the lines of JSON.
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)
     library = LIBRARIES[name](case)
-    resident_before = resident_bytes()
-    base = case.base()
-    # The pages are read before the clock runs.
-    base.sum(axis=1)
-    began = time.perf_counter()
-    library.build(base, threads)
-    build_s = time.perf_counter() - began
-    insert_s = getattr(library, "insert_s", 0)
-    del base
+    built = {"resident_before": resident_bytes()}
+    if os.path.exists(case.index_path):
+        library.load(case.index_path)
+    else:
+        built |= build(library, case)
     library.prepare(queries)
     gc.collect()
     ctypes.CDLL(None).malloc_trim(0)
-    built = {"build_s": build_s - insert_s, "insert_s": insert_s, "resident_before": resident_before}
     print(json.dumps(built), file=answers, flush=True)
     for line in sys.stdin:
         run = library.search(int(line))
