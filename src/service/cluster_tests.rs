@@ -49,8 +49,10 @@ pub(super) async fn cluster_settings(address: Option<&str>, bootstrap: Option<&s
 
 pub(super) async fn open(folder: &TempDir, address: Option<&str>, bootstrap: Option<&str>) -> (Service, String) {
     let cluster = cluster_settings(address, bootstrap).await;
-    let address = cluster.address.clone();
-    (Service::open_in_cluster(ServiceSettings::small(folder.path()), cluster).await.unwrap(), address)
+    let (address, waits_for) = (cluster.address.clone(), cluster.waits_for.subscribe());
+    let opening = Service::open_in_cluster(ServiceSettings::small(folder.path()), cluster);
+    let opened = tokio::time::timeout(Duration::from_secs(150), opening).await;
+    (opened.unwrap_or_else(|_| panic!("the node does not start: {}", *waits_for.borrow())).unwrap(), address)
 }
 
 impl Member {

@@ -99,6 +99,18 @@ async fn until_three_vote(member: &Member, lost: u64) {
     }
 }
 
+/// Until both nodes of a pair with two shards know that they have a vote in every group. A leader knows it of the other one first.
+async fn until_each_can_go_on_alone(pair: &[Member]) {
+    let until = Instant::now() + Duration::from_secs(30);
+    for (one, other) in [(0, 1), (1, 0)] {
+        let groups = || pair[one].service.control.shards_without(pair[other].service.node_id());
+        while groups().len() < 3 {
+            assert!(Instant::now() < until, "only with {:?}", groups());
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+}
+
 /// Until each shard has two replicas that count, and no others.
 async fn until_in_pairs(member: &Member) {
     member.service.control.sync_meta().await.unwrap();
@@ -157,7 +169,7 @@ async fn a_node_with_damaged_data_rejoins_as_a_new_one_and_recovers_everything()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_damaged_node_of_two_is_replaced_by_the_other_one_alone() {
     let mut members = filled_pair(2, 2).await;
-    until_replicated(&members).await;
+    until_each_can_go_on_alone(&members).await;
     // It is found while the node runs.
     let second = members.remove(1);
     second.service.control.points.damaged("a test".to_owned());
@@ -165,10 +177,12 @@ async fn a_damaged_node_of_two_is_replaced_by_the_other_one_alone() {
     let stopped = stop(second).await;
     rejoin(&mut members, stopped).await;
     // And when the other one starts.
+    until_each_can_go_on_alone(&members).await;
     let stopped = stop(members.remove(0)).await;
     flip(stopped.0.path(), "raftdb", ".log");
     rejoin(&mut members, stopped).await;
     // And when an operator says that everything is lost.
+    until_each_can_go_on_alone(&members).await;
     let (_, address, number) = stop(members.remove(0)).await;
     let empty = tempfile::tempdir().unwrap();
     std::fs::write(empty.path().join("damaged"), "the disk was lost").unwrap();
