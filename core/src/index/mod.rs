@@ -13,7 +13,7 @@
 //!
 //! - numbers of points, and what is stored by them: `slots`, `arena`, `slot_values`, `bitmap`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
-//! - the graph over them: `vector_index`, `graph`, `insert`, `walk`, `filtered_walk`, `search`, `ranking`, `repair`;
+//! - the graph over them: `vector_index`, `graph`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
 //! - sparse vectors: `sparse`, `postings`, `sparse_search`;
 //! - files of all these: `file`, `checkpoint`, `sparse_checkpoint`;
 //! - what a shard sees of all these: `column`;
