@@ -125,6 +125,7 @@ fn settings(folder: &Path) -> ShardSettings {
         tuning: BTreeMap::new(),
         fields: fields.into_iter().map(|(name, kind)| (path(name), kind)).collect(),
         index_dir: folder.join("index"),
+        spill: None,
     }
 }
 

@@ -1,12 +1,14 @@
 //! The memory of this process. The kernel ends a process that takes more than it may have, so what would need too much is refused
 //! before: commands that add or change points by the leader of their shard, requests by the transports, and answers while their
-//! points are read.
+//! points are read. Before it comes to that, indexes are moved to files ([`Spill`]).
 //!
-//! Not here: how much the process may take and has taken, which `server` finds out. Only memory that the kernel cannot take back
+//! Not here: how much the process may take, and when its use is measured, which is up to `server`. Only memory that the kernel cannot take back
 //! counts: not the cache of files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::index::Spill;
 
 /// Once memory was short, so many percent of the limit must be free again before it no longer is: otherwise this would change with
 /// every request. Not more: what is in use at rest may be little less than what makes memory short.
@@ -31,6 +33,7 @@ pub struct Memory {
     request_bytes: AtomicU64,
     /// A request was refused since [`Memory::is_lacking`] was asked.
     has_refused: AtomicBool,
+    spill: Option<Arc<Spill>>,
 }
 
 impl Memory {
@@ -43,7 +46,18 @@ impl Memory {
             is_short: AtomicBool::new(false),
             request_bytes: AtomicU64::new(0),
             has_refused: AtomicBool::new(false),
+            spill: None,
         }
+    }
+
+    /// With something that makes room before memory is short.
+    pub fn with_spill(self, spill: Spill) -> Memory {
+        Memory { spill: Some(Arc::new(spill)), ..self }
+    }
+
+    /// What makes room, if anything does.
+    pub fn spill(&self) -> Option<&Arc<Spill>> {
+        self.spill.as_ref()
     }
 
     /// Without a limit.
@@ -165,6 +179,55 @@ impl RequestMemory {
 impl Drop for RequestMemory {
     fn drop(&mut self) {
         self.memory.request_bytes.fetch_sub(self.bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+}
+
+/// What the system counts for this process.
+#[derive(Clone, Copy, Debug)]
+pub struct Resident {
+    /// What it cannot take back.
+    pub anonymous_bytes: u64,
+    /// Pages of the program and of mapped files that are in use.
+    pub file_bytes: u64,
+}
+
+impl Resident {
+    /// `None`: the system does not tell, or not now.
+    pub fn now() -> Option<Resident> {
+        let status = std::fs::read_to_string("/proc/self/status").ok()?;
+        let (all, anonymous_bytes) = (kib_line(&status, "VmRSS:")?, kib_line(&status, "RssAnon:")?);
+        Some(Resident { anonymous_bytes, file_bytes: all.saturating_sub(anonymous_bytes) })
+    }
+}
+
+/// The value of a line such as `RssAnon:   12 kB`, in bytes.
+pub(crate) fn kib_line(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+}
+
+/// The bytes that are allocated in the heap. `None`: the C library does not tell. Blocks allocations for a moment.
+pub(crate) fn heap_bytes() -> Option<u64> {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        // SAFETY: only looks the name up. It is not linked, as glibc lacks it before 2.33.
+        let found = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"mallinfo2".as_ptr()) };
+        // SAFETY: null, or the function as glibc declares it.
+        let mallinfo2: Option<extern "C" fn() -> libc::mallinfo2> = unsafe { std::mem::transmute(found) };
+        mallinfo2.map(|mallinfo2| mallinfo2()).map(|info| (info.uordblks + info.hblkhd) as u64)
+    }
+    #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+    None
+}
+
+/// Keeps the allocator from holding much at the end of each thread's heap, which [`trim`] cannot give back: by itself up to 64 MiB.
+pub(crate) fn limit_kept() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: these only set numbers, at any time.
+    unsafe {
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 1 << 20);
+        // As far as it would grow by itself, which it no longer does after the call above.
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 32 << 20);
     }
 }
 

@@ -433,7 +433,7 @@ export const t = {
     memoryHint: (total: string) => `${total}, without the caches that all collections share.`,
     components: "Components",
     component: "Component",
-    kinds: { vectors: "Vectors", vector_index: "Vector index", payload_index: "Field index" },
+    kinds: { vectors: "Vectors", vector_index: "Vector index", payload_index: "Field index", ids: "Ids", slots: "Slots" },
     share: "Share",
     memory: "Memory",
     indexWork: (name: string) => `Index work of ${name}`,

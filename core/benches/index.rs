@@ -21,7 +21,8 @@ use std::time::Instant;
 
 use quiver_core::distance::{CodeBits, Simd};
 use quiver_core::index::{
-    Bitmap, DenseIndex, IndexParams, QuantizationParams, Scratch, SearchParams, SlotHits, Slots, Stop, VectorStorage,
+    Bitmap, DenseIndex, IndexFiles, IndexParams, QuantizationParams, Scratch, SearchParams, SlotHits, Slots, Stop,
+    VectorStorage,
 };
 use quiver_core::model::collection::Datatype;
 use quiver_core::model::{Metric, PointId, Slot};
@@ -69,6 +70,7 @@ fn main() -> Outcome<()> {
         },
         vectors_on_disk: value("--vectors").is_some(),
         codes_on_disk: value("--codes").is_some(),
+        links_on_disk: false,
     };
     let codes = QuantizationParams {
         is_ignored: has("--vectors-only"),
@@ -90,7 +92,10 @@ fn main() -> Outcome<()> {
     let memory = built.index.memory();
     println!(
         "{} bytes of vectors, {} of codes, {} of links, {} of files",
-        memory.vector_bytes, memory.code_bytes, memory.link_bytes, memory.file_bytes
+        memory.vectors.memory_bytes,
+        memory.codes.memory_bytes,
+        memory.links.memory_bytes,
+        (memory.vectors + memory.codes).file_bytes
     );
     if has("--filters") { built.show_filters() } else { built.show_recall() }
 }
@@ -116,7 +121,8 @@ impl Built {
         };
         let slots = Arc::new(Slots::new());
         let params = IndexParams { dim, metric, m: 16, ef_construction: 200, storage };
-        let index = DenseIndex::new(slots.clone(), params, folder);
+        let files = folder.map(|folder| IndexFiles { folder: folder.to_owned(), spill: None });
+        let index = DenseIndex::new(slots.clone(), params, files.as_ref());
         let start = Instant::now();
         for (id, vector) in (0u64..).zip(base.chunks_exact(dim)) {
             index.put(slots.allocate(PointId::Num(id), 1)?, vector);
@@ -248,10 +254,10 @@ impl Built {
         let memory = self.index.memory();
         let built = json!({
             "build_s": self.build_s,
-            "vector_bytes": memory.vector_bytes,
-            "code_bytes": memory.code_bytes,
-            "link_bytes": memory.link_bytes,
-            "file_bytes": memory.file_bytes,
+            "vector_bytes": memory.vectors.memory_bytes,
+            "code_bytes": memory.codes.memory_bytes,
+            "link_bytes": memory.links.memory_bytes,
+            "file_bytes": (memory.vectors + memory.codes).file_bytes,
         });
         println!("{built}");
         for line in std::io::stdin().lock().lines() {

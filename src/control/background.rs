@@ -1,4 +1,5 @@
-//! Background threads: they build the indexes, write checkpoints, keep shards and the GPU together, and measure recall.
+//! Background threads: they build the indexes, write checkpoints, keep shards and the GPU together, give memory back, and measure
+//! recall.
 //!
 //! A failed checkpoint is only logged: it makes the next start slower, and loses no data.
 
@@ -10,6 +11,7 @@ use metrics::gauge;
 use parking_lot::{Condvar, Mutex};
 
 use super::gpu::NodeGpu;
+use super::reclaim::Reclaim;
 use super::shards::{RunningShard, Shards};
 use super::turns::Turn;
 use super::{ControlPlane, Error, Overload, RecallSettings, own_time};
@@ -19,7 +21,7 @@ use crate::timing::INDEX_WAIT_MAX;
 
 /// Vectors that a thread links before it goes to the next shard. A removal of the shard waits for them.
 const WORK_BUDGET: usize = 64;
-/// How often due checkpoints are looked for, and shards that do not use the GPU yet.
+/// How often due checkpoints are looked for, shards that do not use the GPU yet, and memory to give back.
 const UPKEEP_TICK: Duration = Duration::from_secs(1);
 /// How often an idle thread looks for searches whose recall it can measure.
 const RECALL_TICK: Duration = Duration::from_millis(500);
@@ -48,6 +50,13 @@ struct Signal {
     stop: Stop,
 }
 
+/// What the upkeep thread works with.
+pub(super) struct Upkeep {
+    pub(super) checkpoint_interval: Duration,
+    pub(super) gpu: Option<Arc<NodeGpu>>,
+    pub(super) reclaim: Reclaim,
+}
+
 /// The background threads; dropping this ends them.
 pub(crate) struct Background {
     signal: Arc<Signal>,
@@ -57,9 +66,8 @@ pub(crate) struct Background {
 impl Background {
     pub(super) fn start(
         index_threads: usize,
-        checkpoint_interval: Duration,
         shards: &Arc<Shards>,
-        gpu: Option<Arc<NodeGpu>>,
+        upkeep: Upkeep,
         recall: Option<RecallSettings>,
     ) -> std::io::Result<Background> {
         let background = Background { signal: Arc::default(), threads: Mutex::default() };
@@ -72,8 +80,7 @@ impl Background {
             background.spawn("recall".to_owned(), move || measure_recall(&signal, &shards, settings))?;
         }
         let (signal, shards) = (Arc::clone(&background.signal), Arc::clone(shards));
-        background
-            .spawn("upkeep".to_owned(), move || run_upkeep(&signal, &shards, gpu.as_ref(), checkpoint_interval))?;
+        background.spawn("upkeep".to_owned(), move || run_upkeep(&signal, &shards, upkeep))?;
         Ok(background)
     }
 
@@ -218,13 +225,14 @@ fn build_indexes(signal: &Signal, shards: &Shards, number: usize) {
     }
 }
 
-/// Runs the thread that writes checkpoints, and lets shards use the GPU.
-fn run_upkeep(signal: &Signal, shards: &Shards, gpu: Option<&Arc<NodeGpu>>, checkpoint_interval: Duration) {
+/// Runs the thread that writes checkpoints, lets shards use the GPU, and gives memory back.
+fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gpu, mut reclaim }: Upkeep) {
     let mut saved_at = std::collections::BTreeMap::new();
     let started = Instant::now();
     while signal.wait_for(UPKEEP_TICK) {
         let table = shards.table();
-        if gpu.is_some_and(|gpu| gpu.keep(&table)) {
+        let lacks_copies = gpu.as_ref().is_some_and(|gpu| gpu.keep(&table));
+        if reclaim.tick(&table) || lacks_copies {
             signal.notify();
         }
         saved_at.retain(|id, _| table.running.contains_key(id));

@@ -147,7 +147,7 @@ pub(super) fn forget(points: &PointDb, id: ShardId) -> Result<(), StorageError> 
 }
 
 fn is_small(shard: &Shard) -> bool {
-    let bytes = || shard.vector_memory().values().map(|memory| memory.vector_bytes).sum::<u64>();
+    let bytes = || shard.vector_memory().values().map(|memory| memory.vectors.memory_bytes).sum::<u64>();
     shard.point_count() <= POINTS_MAX && bytes() <= VECTOR_BYTES_MAX
 }
 

@@ -41,6 +41,7 @@ mod meta_lease;
 mod missing_room;
 mod moved_nodes;
 mod peer_requests;
+mod reclaim;
 mod removed_shards;
 mod replacement;
 mod resharding;
@@ -81,7 +82,7 @@ use crate::peer::{PeerClients, RequestHandler};
 use crate::raft::{self, Group, LeaderHint, Node};
 use crate::storage::{LogDb, PointDb};
 
-use background::Background;
+use background::{Background, Upkeep};
 use closed_shards::ClosedShards;
 use data::{Damage, Databases};
 use gate::Gate;
@@ -92,6 +93,7 @@ use known_nodes::KnownNodes;
 use lock::FolderLock;
 use membership::Membership;
 use meta_lease::MetaLease;
+use reclaim::Reclaim;
 use removed_shards::RemovedShards;
 use topology::{Pauses, Topology, TopologyHandle};
 
@@ -220,7 +222,9 @@ impl ControlPlane {
         let shards = Arc::new(Shards::new(closed));
         let gpu = settings.gpu.map(NodeGpu::open);
         let (index_threads, checkpoint_interval) = (settings.index_threads, settings.checkpoint_interval);
-        let background = Background::start(index_threads, checkpoint_interval, &shards, gpu.clone(), settings.recall);
+        let upkeep =
+            Upkeep { checkpoint_interval, gpu: gpu.clone(), reclaim: Reclaim::new(points.clone(), Arc::clone(&logs)) };
+        let background = Background::start(index_threads, &shards, upkeep, settings.recall);
         let background = Arc::new(background.map_err(OpenError::Thread)?);
         let meta_lease: Arc<MetaLease> = Arc::default();
         let (removed, known_nodes) = (RemovedShards::read(&node, &points)?, KnownNodes::new(&settings.storage_path));

@@ -86,6 +86,7 @@ pub(crate) enum ReadKind {
     ValueStats,
     PointVersions,
     ExpiredCount,
+    MemoryParts,
 }
 
 /// The members of a group, as one of them knows it.

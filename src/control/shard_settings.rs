@@ -40,6 +40,7 @@ fn vector_storage(config: &CollectionConfig, params: &VectorParams) -> VectorSto
         codes,
         vectors_on_disk: params.is_on_disk() || (of_datatype.is_some() && unquantized_reason(config, params).is_none()),
         codes_on_disk: params.is_on_disk() && quantization.is_some_and(QuantizationConfig::is_on_disk),
+        links_on_disk: config.hnsw_params(params).is_on_disk,
     }
 }
 

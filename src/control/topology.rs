@@ -610,6 +610,7 @@ impl Topology {
             tuning: tuning(config),
             fields: field_settings(config),
             index_dir: self.index_folder(id),
+            spill: self.memory.spill().cloned(),
         }
     }
 

@@ -75,7 +75,7 @@ mod tests {
         let db_settings = DbSettings { block_cache_bytes: 1 << 20, memtable_bytes: 1 << 20, reserve_bytes: 0 };
         let db = PointDb::open(&dir.path().join("kvdb"), &db_settings).unwrap();
         let (vectors, tuning, fields) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let settings = ShardSettings { vectors, tuning, fields, index_dir: dir.path().join("index") };
+        let settings = ShardSettings { vectors, tuning, fields, index_dir: dir.path().join("index"), spill: None };
         let replica = Replica::open(db.shard(ShardId(1)), settings, Box::new(|| {})).unwrap();
         let bytes_of = |count: usize| {
             let point = |id| Point { id, vectors: NamedVectors::new(), payload: Payload::default() };

@@ -6,20 +6,34 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use metrics::gauge;
+use parking_lot::Mutex;
 
-use super::config::Quotas;
-use crate::memory::{self, Memory};
+use super::config::Storage;
+use crate::index::{Part, Spill};
+use crate::memory::{self, Memory, Resident, kib_line};
 use crate::task;
 
 /// How often the use of memory is measured: in this time a fast upload adds some tens of MiB.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// Shortest time between two requests to the allocator to give back what it keeps for later, which takes it some milliseconds.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
+/// Indexes are moved to disk from so many percent of the memory on at which writes are refused: the rest is for requests, and for the
+/// databases' memtables.
+const SPILL_PERCENT: u64 = 90;
+/// How often room is made for what else than indexes has taken memory.
+const SPILL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The memory of this process. Without a limit where the system does not tell it.
-pub(super) fn of_process(quotas: &Quotas) -> Arc<Memory> {
-    let limited = limit_bytes().map(|limit| Memory::new(limit, quotas.max_resident_memory_percent));
-    Arc::new(limited.unwrap_or_else(Memory::unlimited))
+/// Sets up the allocator, and returns the memory of this process. Without a limit where the system does not tell it.
+pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
+    memory::limit_kept();
+    let Some(limit) = limit_bytes() else { return Arc::new(Memory::unlimited()) };
+    let memory = Memory::new(limit, storage.quotas.max_resident_memory_percent);
+    if !storage.quotas.spill_to_disk {
+        return Arc::new(memory);
+    }
+    let room = room_below(memory.short_bytes() / 100 * SPILL_PERCENT);
+    // Twice, so that the database has some left before writes are refused.
+    Arc::new(memory.with_spill(Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20))))
 }
 
 /// The least of the limits of the process's control groups and the memory of the machine, in bytes. `None`: unknown.
@@ -48,16 +62,53 @@ fn limit_of_groups(groups: &str, mounted_at: &Path) -> Option<u64> {
     limits.min()
 }
 
-/// The value of a line such as `RssAnon:   12 kB`, in bytes.
-pub(super) fn kib_line(text: &str, name: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
-    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
-}
-
 /// Measures the use of memory as long as the process runs.
 pub(super) async fn watch(memory: Arc<Memory>) {
-    let used = || fs::read_to_string("/proc/self/status").ok().and_then(|status| kib_line(&status, "RssAnon:"));
-    watch_by(&memory, used).await;
+    if let Some(spill) = memory.spill() {
+        task::spawn(keep_room(Arc::clone(spill)));
+    }
+    watch_by(&memory, used_bytes).await;
+}
+
+fn used_bytes() -> Option<u64> {
+    Resident::now().map(|resident| resident.anonymous_bytes)
+}
+
+/// Measures how much is left of `bytes_max`, without what the allocator keeps for later.
+fn room_below(bytes_max: u64) -> impl Fn() -> i64 {
+    /// So the allocator blocks others for a hundredth of the time at most.
+    const REST_PER_TRIM: u32 = 100;
+    let next_trim = Mutex::new(Instant::now());
+    let room = move || i64::try_from(bytes_max).unwrap_or(i64::MAX).saturating_sub_unsigned(used_bytes().unwrap_or(0));
+    move || {
+        let (before, mut next_trim, began) = (room(), next_trim.lock(), Instant::now());
+        if before >= 0 || began < *next_trim {
+            return before;
+        }
+        memory::trim();
+        *next_trim = began + began.elapsed() * REST_PER_TRIM;
+        room()
+    }
+}
+
+/// Makes room for what else than indexes takes memory, and logs what is moved for the first time.
+async fn keep_room(spill: Arc<Spill>) {
+    let mut unmoved = Part::ALL.to_vec();
+    loop {
+        tokio::time::sleep(SPILL_INTERVAL).await;
+        let moving = Arc::clone(&spill);
+        let _ = task::spawn_blocking(move || moving.make_room()).await;
+        for part in unmoved.extract_if(.., |part| spill.moved_bytes(*part) > 0) {
+            let part = match part {
+                Part::Vectors => "vectors",
+                Part::Links => "links",
+                Part::Codes => "codes",
+            };
+            tracing::warn!(
+                "memory is nearly full: {part} of the largest indexes are moved to disk, and may be slower to search"
+            );
+        }
+    }
 }
 
 /// `used`: how many bytes the process uses now.

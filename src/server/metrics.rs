@@ -4,7 +4,7 @@ use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 use metrics_process::Collector;
 
-use super::memory::kib_line;
+use crate::memory::kib_line;
 
 /// Renders all metrics.
 pub(super) struct Exporter {

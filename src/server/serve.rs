@@ -82,7 +82,7 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
     warn_of_ignored(&config);
     warn_of_keys(&config.service);
     warn_of_other_data(&config.storage.storage_path);
-    let memory = memory::of_process(&config.storage.quotas);
+    let memory = memory::of_process(&config.storage);
     task::spawn(memory::watch(Arc::clone(&memory)));
     let encryption = Encryption::start(&config).await?;
     let (served, spare) = open_files::connections_max(config.service.max_connections);

@@ -38,6 +38,7 @@ mod figures;
 mod guards;
 mod index_work;
 mod inference;
+mod memory;
 mod merge;
 mod nodes;
 mod pool;
@@ -79,6 +80,7 @@ pub use counts::{Bucket, CountRequest, Counted, FieldStats, HitsAndTotal, StatsR
 pub use error::Error;
 pub use explain::{CallPlan, Outline, PartPlan, ShardAnswer, Stage};
 pub use figures::{CollectionStats, LocalStats};
+pub use memory::{MemoryUsage, NodeMemory};
 pub use nodes::{
     ClusterReport, LocalReplica, MissedShards, NodeReport, ReplicaReport, ReplicaState, ShardLayout, StuckReplicas,
     TransferReport,
@@ -107,7 +109,7 @@ pub use tenant::Tenant;
 pub use unindexed::UnindexedField;
 pub use warnings::Warning;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Instant;
@@ -120,7 +122,7 @@ use crate::memory::Memory;
 use crate::model::collection::ShardKey;
 use crate::model::datetime::Timestamp;
 use crate::model::field_index::FieldIndexSchema;
-use crate::model::{CollectionConfig, Path, PointId, Record, VectorName};
+use crate::model::{CollectionConfig, Path, PointId, Record};
 use crate::task;
 
 use backups::Backups;
@@ -259,19 +261,6 @@ pub struct ShardReport {
     pub tail_vector_count: u64,
 }
 
-/// A collection's use of memory, in bytes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemoryUsage {
-    /// By vector.
-    pub vectors: BTreeMap<VectorName, u64>,
-    /// Codes, links and posting lists, by vector.
-    pub graphs: BTreeMap<VectorName, u64>,
-    /// Which of the vectors are sparse.
-    pub sparse: BTreeSet<VectorName>,
-    /// The field indexes.
-    pub fields: BTreeMap<Path, u64>,
-}
-
 /// An alias and its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alias {
@@ -299,6 +288,7 @@ struct Running {
     warnings: Warnings,
     snapshots: SnapshotStore,
     snapshot_tally: snapshots::Tally,
+    last_memory: memory::LastNodeMemory,
     /// `None`: there is no archive.
     backups: Option<Backups>,
     /// Limits concurrent copies of points between shard keys.
@@ -334,6 +324,7 @@ impl Service {
             warnings: Warnings::default(),
             snapshots: snapshots.map_err(|source| OpenError::Folder { path, source })?,
             snapshot_tally: snapshots::Tally::default(),
+            last_memory: memory::LastNodeMemory::default(),
             backups: settings.backups.map(Backups::open).transpose()?,
             copy_permits: Arc::new(Semaphore::new(COPIES_MAX)),
         };

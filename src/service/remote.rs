@@ -24,9 +24,10 @@ use super::expiry::ExpiredCount;
 use super::explain::{PartPlan, STAGES_MAX};
 use super::fan_out::{Get, MadePart, ShardRead, make_part};
 use super::fields::{Facet, FieldBuilt};
+use super::memory::{MemoryPartsRead, MemoryRead};
 use super::query::{CorpusCounts, FormulaRead, LevelRead, TextCounts};
 use super::read::{Count, ScrollRead};
-use super::reports::{MemoryRead, StatsRead};
+use super::reports::StatsRead;
 use super::snapshots::ManifestRead;
 use super::strict::{SizesRead, TenantSizesRead};
 use super::vector_names::DroppedLeft;
@@ -270,6 +271,7 @@ impl Service {
             ReadKind::Texts => self.run_reads_as::<TextCounts>(shard, body, until).await,
             ReadKind::Facet => self.run_reads_as::<Facet>(shard, body, until).await,
             ReadKind::Stats => self.run_reads_as::<StatsRead>(shard, body, until).await,
+            ReadKind::MemoryParts => self.run_reads_as::<MemoryPartsRead>(shard, body, until).await,
             ReadKind::Memory => self.run_reads_as::<MemoryRead>(shard, body, until).await,
             ReadKind::Sizes => self.run_reads_as::<SizesRead>(shard, body, until).await,
             ReadKind::FieldBuilt => self.run_reads_as::<FieldBuilt>(shard, body, until).await,

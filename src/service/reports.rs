@@ -1,4 +1,4 @@
-//! Reports of a collection: its configuration with its statistics, and its use of memory.
+//! Reports of a collection: its configuration with its statistics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,16 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use super::fan_out::ShardRead;
 use super::read::{ANY_REPLICA, LINEARIZABLE};
-use super::{
-    CollectionReport, CollectionStatus, CopyReport, Error, FieldReport, MemoryUsage, ReadOptions, Service, ShardReport,
-    with_deadline,
-};
+use super::{CollectionReport, CollectionStatus, CopyReport, Error, FieldReport, ReadOptions, Service, ShardReport};
 use crate::cluster::Collection;
 use crate::control::{ReadKind, unquantized_reason};
 use crate::index::{Stop, UNCODED_DIM_MAX};
 use crate::model::collection::{Datatype, HnswConfigDiff, WalConfigDiff, defaults};
 use crate::model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
-use crate::model::{CollectionConfig, Path, VectorName};
+use crate::model::{CollectionConfig, Path};
 use crate::shard::{ReadError, Shard, ShardStatus, ShardSummary};
 
 /// How long a report waits for earlier writes to be counted. A shard without a leader is reported as it stands.
@@ -68,26 +65,6 @@ impl Service {
         let stats = |summary: Arc<ShardSummary>| ShardStats { status: summary.status, fields: summary.fields.clone() };
         let figures: Option<Vec<ShardStats>> = closed.map(|summary| summary.map(stats)).collect();
         figures.filter(|figures| !figures.is_empty()).map(|figures| (collection, figures))
-    }
-
-    /// The collection's use of memory.
-    pub async fn memory_usage(&self, name: &str, deadline: Option<Instant>) -> Result<MemoryUsage, Error> {
-        let _call = self.control.gate.enter()?;
-        let route = with_deadline(deadline, "waiting for the collection", self.route(name)).await?;
-        let options = ReadOptions { deadline, ..ANY_REPLICA };
-        let parts = self.read_all_shards(&route, MemoryRead, options).await?;
-        let sparse = route.collection.config.sparse_vectors.iter().flat_map(BTreeMap::keys).cloned().collect();
-        let mut usage = MemoryUsage { sparse, ..MemoryUsage::default() };
-        for part in parts {
-            for (name, vector_bytes, graph_bytes) in part.vectors {
-                *usage.vectors.entry(name.clone()).or_default() += vector_bytes;
-                *usage.graphs.entry(name).or_default() += graph_bytes;
-            }
-            for (path, bytes) in part.fields {
-                *usage.fields.entry(path).or_default() += bytes;
-            }
-        }
-        Ok(usage)
     }
 }
 
@@ -165,29 +142,6 @@ impl ShardRead for StatsRead {
     }
 }
 
-/// A shard's use of memory.
-#[derive(Serialize, Deserialize)]
-pub(super) struct MemoryRead;
-
-#[derive(Serialize, Deserialize)]
-pub(super) struct ShardMemory {
-    /// For each vector: bytes of its values, and of codes, links and posting lists.
-    vectors: Vec<(VectorName, u64, u64)>,
-    fields: Vec<(Path, u64)>,
-}
-
-impl ShardRead for MemoryRead {
-    const WHAT: &'static str = "measuring memory";
-    const KIND: ReadKind = ReadKind::Memory;
-    type Part = ShardMemory;
-
-    fn part(&self, shard: &Shard, _stop: &Stop) -> Result<ShardMemory, ReadError> {
-        let vectors = shard.vector_memory().into_iter();
-        let vectors = vectors.map(|(name, memory)| (name, memory.vector_bytes, memory.code_bytes + memory.link_bytes));
-        Ok(ShardMemory { vectors: vectors.collect(), fields: shard.field_bytes().into_iter().collect() })
-    }
-}
-
 /// Green while the vectors that wait for the graphs are within `indexing_threshold`.
 fn indexing_status(config: &CollectionConfig, tail_vector_count: u64) -> CollectionStatus {
     // The tail is not counted by name: all are taken for the widest vector.
@@ -208,6 +162,12 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
     for (name, params) in &config.vectors.by_name {
         let of = if name.is_empty() { String::new() } else { format!(" of vector `{name}`") };
         warn(params.is_on_disk() && params.is_multi, &format!("on_disk{of}"), "multivectors are kept in memory");
+        let is_on_disk = config.hnsw_params(params).is_on_disk;
+        warn(
+            is_on_disk && params.is_multi,
+            &format!("hnsw_config.on_disk{of}"),
+            "graphs of multivectors are kept in memory",
+        );
         let unquantized_reason = unquantized_reason(config, params);
         // Codes of short vectors would save next to nothing.
         let is_short = params.dim as usize <= UNCODED_DIM_MAX;
@@ -263,11 +223,9 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
 
 /// `is_coded`: there are codes, which `inline_storage` would keep in the graph.
 fn warn_about_hnsw(warn: &mut impl FnMut(bool, &str, &str), hnsw: HnswConfigDiff, is_coded: bool, of: &str) {
-    warn(hnsw.on_disk == Some(true), &format!("hnsw_config.on_disk{of}"), "the graph is kept in memory");
-    warn(hnsw.memory.is_some(), &format!("hnsw_config.memory{of}"), "the graph is kept in memory");
     warn(hnsw.payload_m.is_some(), &format!("hnsw_config.payload_m{of}"), "there are no graphs per tenant");
     let is_inline = hnsw.inline_storage == Some(true) && !is_coded;
-    warn(is_inline, &format!("hnsw_config.inline_storage{of}"), "the graph is kept in memory");
+    warn(is_inline, &format!("hnsw_config.inline_storage{of}"), "links are kept apart from vectors");
     warn(
         hnsw.max_indexing_threads.is_some_and(|threads| threads > 0),
         &format!("hnsw_config.max_indexing_threads{of}"),

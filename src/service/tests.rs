@@ -791,7 +791,7 @@ async fn quantized_hits_are_rescored_by_vectors_unless_switched_off() {
         let by_vectors = fixture.query(ask(SearchOptions { ignores_quantization: true, ..estimates() })).await;
         assert!(by_vectors.len() == 10 && is_exact(&by_vectors), "{by_vectors:?}");
         let usage = fixture.service.memory_usage("c", None).await.unwrap();
-        assert_eq!(usage.vectors.values().sum::<u64>(), 0, "they are on disk");
+        assert_eq!(usage.parts.of_indexes().vectors.memory_bytes, 0, "they are on disk");
     }
     let off = CollectionConfigDiff {
         quantization: Some(QuantizationChange::Disabled(Disabled::Disabled)),

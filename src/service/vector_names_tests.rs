@@ -125,7 +125,7 @@ async fn a_vector_is_added_dropped_and_added_again_with_another_size() {
             [("", 40), ("v", 1)]
         );
         let usage = fixture.service.memory_usage("c", None).await.unwrap();
-        assert_eq!(usage.vectors.keys().collect::<Vec<_>>(), ["", "v"]);
+        assert_eq!(usage.parts.vectors.keys().collect::<Vec<_>>(), ["", "v"]);
         fixture.validate().await;
         let check = async |fixture: &Fixture| {
             assert_eq!(fixture.all().await, want);

@@ -8,13 +8,13 @@
 //! if it differs. So a stale, damaged or missing checkpoint only costs time. A version means the same on all replicas,
 //! so a replica that receives the state of another one can use its checkpoint.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -22,11 +22,12 @@ use super::dropped::{Dropped, Sweep};
 use super::expiry::expiry_in;
 use super::field_set::FieldSet;
 use super::lost::LostPoints;
+use super::memory::FieldSizes;
 use super::resharding::ReshardingState;
 use super::state_entry::StateEntry;
 use super::{Batches, PointLocation, Replaced, Sampling, Shard, ShardSettings};
 use crate::index::payload::{FieldIndex, FieldSpec, FieldWriter, PIECE_SLOTS, RestoringField};
-use crate::index::{CheckpointError, Column, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop};
+use crate::index::{CheckpointError, Column, Ids, IndexFiles, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop};
 use crate::model::{PointId, PointVersion, Slot, VectorName};
 use crate::storage::{PointHead, ShardStore, StorageError};
 
@@ -43,6 +44,7 @@ impl Shard {
     /// Opens the shard in `store`. The caller then applies the log entries after [`Shard::position`].
     pub fn open(store: ShardStore, settings: ShardSettings) -> Result<Shard, StorageError> {
         let dir = settings.index_dir;
+        let files = IndexFiles { folder: dir.clone(), spill: settings.spill };
         let stamps = stamps(&dir).map_err(|error| storage_error(&dir, &error))?;
         let mut rebuilt = Vec::new();
         let newest = newest(&dir, &stamps);
@@ -55,10 +57,10 @@ impl Shard {
         for (name, settings) in &settings.vectors {
             let restored = newest.as_ref().filter(|_| is_restored).and_then(|(folder, stamp)| {
                 let path = folder.join(file(settings.checkpoint_kind()?, name));
-                let loaded = RestoringColumn::load(&slots, settings, &dir, &path, (*stamp, name));
+                let loaded = RestoringColumn::load(&slots, settings, &files, &path, (*stamp, name));
                 loaded.map_err(|error| rebuilt.push(error)).ok()
             });
-            let new = || RestoringColumn::New(Column::new(&slots, settings, &dir));
+            let new = || RestoringColumn::New(Column::new(&slots, settings, &files));
             opening.insert(name.clone(), restored.unwrap_or_else(new));
         }
         let expiry = RwLock::new(expiry_in(&settings.fields));
@@ -78,9 +80,7 @@ impl Shard {
         let StoredPoints { ids, applied_index, without_column, sweep, payloads_read } =
             load_points(&store, &slots, &mut opening, &dropped, &mut fields)?;
         let fields: Vec<FieldIndex> = fields.into_iter().map(RestoringField::finish).collect();
-        let mut live: Vec<u32> = ids.values().map(|location| location.slot.0).collect();
-        live.sort_unstable();
-        let present = live.into_iter().collect();
+        let present = slots.live().iter().map(|slot| slot.0).collect();
         let columns = opening.into_iter().map(|(name, column)| (name, column.finish())).collect();
         if is_restored {
             slots.finish_loading();
@@ -102,13 +102,16 @@ impl Shard {
             expiry,
             field_builder: Mutex::new(()),
             ids: RwLock::new(ids),
+            is_compacting: AtomicBool::new(false),
             applied_index: AtomicU64::new(applied_index),
             change_clock: AtomicU64::new(0),
             field_changes: AtomicU64::new(payloads_read),
+            field_sizes: FieldSizes::default(),
             replaced: Replaced::default(),
             batches: Batches::default(),
             sampling: Sampling::default(),
             index_dir: dir,
+            spill: files.spill,
             last_stamp: Mutex::new(stamps.last().copied().unwrap_or_default()),
             rebuilt,
             removal: Stop::new(),
@@ -224,9 +227,8 @@ impl Shard {
 }
 
 /// The points of a store.
-#[derive(Default)]
 struct StoredPoints {
-    ids: HashMap<PointId, PointLocation>,
+    ids: Ids,
     /// The highest version stored.
     applied_index: u64,
     /// Live vectors without a column.
@@ -241,14 +243,15 @@ struct StoredPoints {
 /// its current values, to the field indexes. Retires the slots that no point uses.
 fn load_points(
     store: &ShardStore,
-    slots: &Slots,
+    slots: &Arc<Slots>,
     columns: &mut BTreeMap<VectorName, RestoringColumn>,
     dropped: &Dropped,
     fields: &mut [RestoringField],
 ) -> Result<StoredPoints, StorageError> {
-    let kept = |slot: Slot| slots.get(slot).map(|(id, version)| (id, (slot, version)));
-    let mut unclaimed: HashMap<PointId, (Slot, PointVersion)> = slots.live().iter().filter_map(kept).collect();
-    let mut loaded = StoredPoints { ids: HashMap::with_capacity(unclaimed.len()), ..StoredPoints::default() };
+    let ids = ids_of_checkpoint(slots);
+    let mut unclaimed = slots.live();
+    let (without_column, sweep) = (BTreeSet::new(), Sweep::default());
+    let mut loaded = StoredPoints { ids, applied_index: 0, without_column, sweep, payloads_read: 0 };
     let view = store.view();
     // Heads, vectors and payloads are all in id order, so one pass over each suffices. If every field index was loaded,
     // few payloads are needed, and those are looked up.
@@ -259,20 +262,14 @@ fn load_points(
     let mut stale: Vec<bool> = Vec::new();
     for head in view.iter_heads(None) {
         let (id, PointHead { version, vectors_version }) = head?;
-        // The checkpoint's, so that a text is in memory once.
-        let (id, known) = unclaimed.remove_entry(&id).map_or((id, None), |(id, known)| (id, Some(known)));
-        let slot = match known {
-            Some((slot, of)) if of == vectors_version => slot,
-            other => {
-                if let Some((slot, _)) = other {
-                    slots.retire(slot);
-                }
-                slots.allocate(id.clone(), vectors_version).map_err(|error| StorageError::Failed {
-                    path: PathBuf::from("kvdb"),
-                    what: format!("shard {} has too many points: {error} ({SLOT_COUNT_MAX})", store.shard()),
-                })?
-            }
+        let slot = match loaded.ids.get(&id) {
+            Some(known) if known.version == vectors_version => known.slot,
+            _ => slots.allocate(id.clone(), vectors_version).map_err(|error| StorageError::Failed {
+                path: PathBuf::from("kvdb"),
+                what: format!("shard {} has too many points: {error} ({SLOT_COUNT_MAX})", store.shard()),
+            })?,
         };
+        unclaimed.clear(slot);
         while let Some(next) = stored_vectors.next_if(|next| !matches!(next, Ok((of, _, _)) if *of > id)) {
             let (of, stored, vector) = next?;
             match columns.get_mut(&stored) {
@@ -298,7 +295,7 @@ fn load_points(
         } else if is_wanted {
             wanted.push((id.clone(), slot));
         }
-        loaded.ids.insert(id, PointLocation { slot, version });
+        loaded.ids.insert(PointLocation { slot, version });
         loaded.applied_index = loaded.applied_index.max(version);
     }
     for wanted in wanted.chunks(PAYLOADS_MAX) {
@@ -308,10 +305,27 @@ fn load_points(
             fields.iter_mut().for_each(|index| index.put(*slot, index.spec().select(&payload)));
         }
     }
-    for (slot, _) in unclaimed.into_values() {
+    for slot in unclaimed.iter() {
+        let id = slots.get(slot).map(|(id, _)| id);
+        if let Some(id) = id.filter(|id| loaded.ids.get(id).is_some_and(|location| location.slot == slot)) {
+            loaded.ids.remove(&id);
+        }
         slots.retire(slot);
     }
     Ok(loaded)
+}
+
+/// The points of a slot table that was just loaded, with the versions of their vectors. Of a point that was moving while the table
+/// was written, and so has two slots, the one with the later vectors.
+fn ids_of_checkpoint(slots: &Arc<Slots>) -> Ids {
+    let mut ids = Ids::new(Arc::clone(slots));
+    let location = |slot| slots.get(slot).map(|(_, version)| PointLocation { slot, version });
+    for new in slots.live().iter().filter_map(location) {
+        if let Some(old) = ids.insert(new).and_then(location).filter(|old| old.version > new.version) {
+            ids.insert(old);
+        }
+    }
+    ids
 }
 
 fn folder(index_dir: &Path, stamp: u64) -> PathBuf {

@@ -195,6 +195,7 @@ impl Replica {
             tuning: BTreeMap::new(),
             fields: BTreeMap::new(),
             index_dir: path.join("index"),
+            spill: None,
         };
         self.shard = Some(Shard::open(db.shard(ShardId(3)), settings).unwrap());
         self.db = Some(db);
@@ -234,7 +235,7 @@ impl Replica {
     }
 
     /// Points with their versions, and the vectors of incarnations from `newest` on.
-    fn stored(&self, newest: Incarnation) -> Vec<(PointId, PointVersion, NamedVectors)> {
+    fn stored(&self, newest: Incarnation) -> Vec<(PointId, crate::model::PointVersion, NamedVectors)> {
         let view = self.shard().store.view();
         let heads: Vec<(PointId, PointHead)> = view.iter_heads(None).collect::<Result<_, _>>().unwrap();
         let with_vectors = |(id, head): (PointId, PointHead)| {

@@ -456,7 +456,13 @@ fn settings(dir: &std::path::Path, fields: &BTreeMap<Path, FieldIndexKind>) -> S
         storage: VectorStorage::default(),
     });
     let vectors = [(String::new(), graph), ("other".to_owned(), graph)].into();
-    ShardSettings { vectors, tuning: BTreeMap::new(), fields: fields.clone(), index_dir: dir.join("index") }
+    ShardSettings {
+        vectors,
+        tuning: BTreeMap::new(),
+        fields: fields.clone(),
+        index_dir: dir.join("index"),
+        spill: None,
+    }
 }
 
 fn text_indexes(fields: &BTreeMap<Path, FieldIndexKind>) -> TextIndexes {

@@ -82,12 +82,6 @@ impl Shard {
         wrong.map(|index| (index.spec().path.clone(), index.other_count())).collect()
     }
 
-    /// The approximate memory of each complete field index. Visits every value.
-    pub fn field_bytes(&self) -> BTreeMap<Path, u64> {
-        let fields = self.fields.read();
-        fields.of_collection().map(|index| (index.spec().path.clone(), index.memory_bytes() as u64)).collect()
-    }
-
     /// The fields of some points, as an example.
     pub fn field_names(&self) -> Result<BTreeSet<String>, StorageError> {
         let mut names = BTreeSet::new();

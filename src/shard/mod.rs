@@ -4,7 +4,7 @@
 //! - Same log, same points: [`Shard::apply`] reads no clock, no environment and no randomness, and its result depends
 //!   on the stored points and the command alone, never on the index.
 //! - Memory (`ids`, slots, indexes) mirrors `store`; it is updated after the batch is written.
-//! - One writer: `writer` is held by apply, reconfigure and nothing else. Apply lets others have it between the parts of a long
+//! - One writer: `writer` is held by apply, reconfigure and who moves points to other slots. Apply lets others have it between the parts of a long
 //!   command, and while it chooses the points of one; `applying` is held from its first entry to its last, and for a moment by
 //!   who needs all points as of one log index. Readers lock `ids` and `columns` only for look-ups. Lock order: `applying`,
 //!   `writer`, `sweep`, `columns`, `dropped`, `without_column`, `fields`, `ids`. `ids` and the field indexes change together,
@@ -17,7 +17,7 @@
 //! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `guard`, `dropped`, `resharding`;
 //! - reads: `plan` (which slots pass a filter), `read`, `score`, `visit`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`, `expiry`;
-//! - the whole shard: `checkpoint` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`.
+//! - the whole shard: `checkpoint` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`, `compact`, `memory`.
 //!
 //! What it deliberately does not do: know Raft, collections, routing or the wire, and normalise or check vectors
 //! (the service has done both before the command was proposed).
@@ -27,6 +27,7 @@ mod batches;
 mod bounds;
 mod checkpoint;
 mod command;
+mod compact;
 mod digests;
 mod dropped;
 mod dump;
@@ -39,6 +40,7 @@ mod fields;
 pub mod fuzzing;
 mod guard;
 mod lost;
+mod memory;
 mod plan;
 mod read;
 mod recall;
@@ -54,26 +56,29 @@ mod value_stats;
 mod visit;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::index::gpu::Gpu;
-use crate::index::{CheckpointError, Column, IndexMemory, RecallStats, Scratch, Slots, Stop, Tuning};
+use crate::index::{
+    CheckpointError, Column, Ids, IndexFiles, PointLocation, RecallStats, Scratch, Slots, Spill, Stop, Tuning,
+};
 use crate::model::collection::Expiry;
 use crate::model::field_index::FieldIndexKind;
 use crate::model::vector::split_stored_name;
-use crate::model::{NamedVectors, Path, PointId, PointVersion, Slot, VectorName};
+use crate::model::{NamedVectors, Path, PointId, Slot, VectorName};
 use crate::storage::{ShardStore, StorageError};
 use batches::Batches;
 use dropped::{Dropped, Sweep};
 use field_set::FieldSet;
 use lost::LostPoints;
+use memory::FieldSizes;
 use recall::Sampling;
 use replaced::Replaced;
 use resharding::{ReshardingState, TrackedChanges};
@@ -95,6 +100,7 @@ pub use dump::PointsView;
 pub use explain::{ConditionPlan, DecidedBy, FilterPlan, ReadPlan, explained};
 pub use fields::TextSearch;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
+pub use memory::ShardMemory;
 pub use read::{Found, FoundBy, Hit, Moment, Nearest, ReadError, hit_order};
 pub use recall_history::{RecallHistory, RecallMinute};
 pub use replica::Replica;
@@ -114,6 +120,8 @@ pub struct ShardSettings {
     pub fields: BTreeMap<Path, FieldIndexKind>,
     /// Folder of this shard's checkpoints; created when there is something to store.
     pub index_dir: PathBuf,
+    /// Moves indexes to files when the node's memory runs out. `None`: nothing does.
+    pub spill: Option<Arc<Spill>>,
 }
 
 /// Statistics of a shard.
@@ -149,13 +157,6 @@ impl AddAssign for VectorCounts {
         self.waiting += other.waiting;
         self.recall += other.recall;
     }
-}
-
-/// Where a point is and when it last changed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct PointLocation {
-    slot: Slot,
-    version: PointVersion,
 }
 
 thread_local! {
@@ -196,19 +197,23 @@ pub struct Shard {
     expiry: RwLock<Option<Expiry>>,
     /// Held by the thread that builds a field index.
     field_builder: Mutex<()>,
-    ids: RwLock<HashMap<PointId, PointLocation>>,
+    ids: RwLock<Ids>,
+    /// Points are being moved to lower slots. Changed under `writer` only.
+    is_compacting: AtomicBool,
     applied_index: AtomicU64,
     /// Odd while a batch is written to the store and then to memory: until both are done, they may have different
     /// versions of a point.
     change_clock: AtomicU64,
     /// Changed points that the field indexes of the newest checkpoint do not have.
     field_changes: AtomicU64,
+    field_sizes: FieldSizes,
     replaced: Replaced,
     /// Searches for a GPU.
     batches: Batches,
     /// Searches whose recall is to be measured.
     sampling: Sampling,
     index_dir: PathBuf,
+    spill: Option<Arc<Spill>>,
     /// Of the newest checkpoint. Locked while one is written.
     last_stamp: Mutex<u64>,
     rebuilt: Vec<CheckpointError>,
@@ -262,7 +267,7 @@ impl Shard {
     /// processed; 0 means that there is nothing to do.
     pub fn index_work(&self, budget: usize) -> usize {
         let columns = self.all_columns();
-        let others = self.build_fields(budget) + self.sweep_dropped(budget);
+        let others = self.build_fields(budget) + self.sweep_dropped(budget) + self.move_down();
         others + self.with_scratch(|scratch| columns.iter().map(|column| column.work(scratch, budget)).sum::<usize>())
     }
 
@@ -274,11 +279,6 @@ impl Shard {
             lacks_copies |= index.lacks_copies();
         }
         lacks_copies
-    }
-
-    /// Memory of each vector's index. Visits every sparse vector and multivector.
-    pub fn vector_memory(&self) -> BTreeMap<VectorName, IndexMemory> {
-        self.by_name(Column::memory)
     }
 
     /// How many vectors there are of each name, and how well they are found.
@@ -329,16 +329,16 @@ impl Shard {
         }
         for (id, location) in ids.iter() {
             let of = self.slots.get(location.slot).map(|(id, _)| id);
-            if !self.slots.is_live(location.slot) || of.as_ref() != Some(id) {
+            if !self.slots.is_live(location.slot) || of.as_ref() != Some(&id) {
                 return Err(format!("slot {} of point {id} is {of:?}'s", location.slot.0));
             }
-            let head = self.store.head(id).map_err(|error| error.to_string())?;
+            let head = self.store.head(&id).map_err(|error| error.to_string())?;
             let want = (location.version, self.vectors_version(location.slot));
             if head.map(|head| (head.version, head.vectors_version)) != Some(want) {
                 return Err(format!("the head of point {id} is {head:?}, in memory it is {want:?}"));
             }
         }
-        let points: Vec<(PointId, Slot)> = ids.iter().map(|(id, location)| (id.clone(), location.slot)).collect();
+        let points: Vec<(PointId, Slot)> = ids.iter().map(|(id, location)| (id, location.slot)).collect();
         drop(ids);
         self.validate_columns(&points)?;
         self.validate_fields()
@@ -366,7 +366,7 @@ impl Shard {
     fn validate_fields(&self) -> Result<(), String> {
         let fields = self.fields.read();
         let ids = self.ids.read();
-        let slots: BTreeMap<Slot, PointId> = ids.iter().map(|(id, location)| (location.slot, id.clone())).collect();
+        let slots: BTreeMap<Slot, PointId> = ids.iter().map(|(id, location)| (location.slot, id)).collect();
         if !fields.present().iter().eq(slots.keys().map(|slot| slot.0)) {
             return Err(format!("the field indexes know {:?} instead of {slots:?}", fields.present()));
         }
@@ -394,8 +394,8 @@ impl Shard {
         }
     }
 
-    /// Applies changed settings, by stored name: creates columns for new names and removes those of missing ones. If a
-    /// vector's M or efConstruction has changed, its graph is rebuilt; meanwhile its vectors are scanned.
+    /// Applies changed settings, by stored name: creates columns for new names and removes those of missing ones. What is now
+    /// to be on disk is moved there. After other changes a vector's graph is rebuilt; meanwhile its vectors are scanned.
     pub fn reconfigure(&self, vectors: &BTreeMap<VectorName, VectorSettings>) -> Result<(), StorageError> {
         let _writer = self.writer.lock();
         let removed: Vec<(VectorName, Column)> = {
@@ -409,10 +409,11 @@ impl Shard {
             .extend(removed.into_iter().map(|(stored, _)| stored).filter(|stored| dropped.is_live(stored)));
         for (stored, settings) in vectors {
             let old = self.columns.read().get(stored).cloned();
-            if old.as_ref().is_some_and(|old| old.settings() == *settings) {
+            if old.as_ref().is_some_and(|old| old.adopt(settings)) {
                 continue;
             }
-            let new = Column::new(&self.slots, settings, &self.index_dir);
+            let files = IndexFiles { folder: self.index_dir.clone(), spill: self.spill.clone() };
+            let new = Column::new(&self.slots, settings, &files);
             new.tune(self.tuning.lock().get(stored).copied().unwrap_or_default());
             if let Some(old) = old {
                 let pin = self.slots.pin();
@@ -458,6 +459,8 @@ fn named<'a>(columns: &'a BTreeMap<VectorName, Column>, name: &str) -> Option<&'
         .or_else(|| columns.iter().find_map(|(stored, column)| (split_stored_name(stored).0 == name).then_some(column)))
 }
 
+#[cfg(test)]
+mod compact_tests;
 #[cfg(test)]
 mod dropped_tests;
 #[cfg(test)]

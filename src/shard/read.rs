@@ -360,7 +360,7 @@ impl Shard {
     }
 
     pub(super) fn location_of(&self, id: &PointId) -> Option<PointLocation> {
-        self.ids.read().get(id).copied()
+        self.ids.read().get(id)
     }
 
     /// What `read` finds at the place of a point. If that has moved meanwhile, its vectors may be gone from there, and its new

@@ -222,7 +222,7 @@ impl Shard {
 
     /// All ids, ascending.
     pub fn all_ids(&self) -> Vec<PointId> {
-        let mut ids: Vec<PointId> = self.ids.read().keys().cloned().collect();
+        let mut ids = self.ids.read().ids();
         ids.sort_unstable();
         ids
     }

@@ -264,7 +264,7 @@ impl Shard {
     /// The existing ones of `ids`, in their order.
     pub fn present(&self, ids: &[PointId]) -> Vec<PointId> {
         let known = self.ids.read();
-        ids.iter().filter(|id| known.contains_key(id)).cloned().collect()
+        ids.iter().filter(|id| known.get(id).is_some()).cloned().collect()
     }
 
     /// Calls `show` for each existing point of `ids`, until it returns false. It may ask about `conditions`, which are

@@ -53,7 +53,7 @@ impl Rng {
             (0..self.below(4)).map(|_| (self.below(12) as u32, self.below(9) as f32 / 4.0 - 1.0)).collect();
         Vector::Sparse(SparseVector::new(entries.into_iter().collect()).unwrap())
     }
-    fn vectors(&mut self) -> NamedVectors {
+    pub(super) fn vectors(&mut self) -> NamedVectors {
         let mut vectors = NamedVectors::new();
         if self.below(8) != 0 {
             vectors.insert(String::new(), self.vector());
@@ -70,7 +70,7 @@ impl Rng {
         }
         vectors
     }
-    fn payload(&mut self) -> Payload {
+    pub(super) fn payload(&mut self) -> Payload {
         let color = ["red", "green", "blue"][self.below(3) as usize];
         payload(json!({"color": color, "n": self.below(10)}))
     }
@@ -229,6 +229,7 @@ pub(super) fn settings(dir: &std::path::Path, is_indexed: bool) -> ShardSettings
             BTreeMap::new()
         },
         index_dir: dir.join("index"),
+        spill: None,
     }
 }
 
@@ -842,7 +843,7 @@ fn points_that_do_not_pass_are_left_out_also_while_others_change() {
 }
 
 /// Overwrites `what` in the mapped files of `folder`, as a faulty device may.
-fn change_mapped(folder: &std::path::Path, what: &[u8], by: &[u8]) {
+pub(super) fn change_mapped(folder: &std::path::Path, what: &[u8], by: &[u8]) {
     use std::os::unix::fs::FileExt;
     let memory = std::fs::File::options().read(true).write(true).open("/proc/self/mem").unwrap();
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap();

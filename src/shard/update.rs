@@ -77,6 +77,7 @@ impl Shard {
             let (vectors_version, old) = (self.vectors_version(slot), Some(slot));
             updates.push(MemoryUpdate::Put { id: id.clone(), version, vectors_version, vectors, payload: None, old });
         }
+        let _changing = Changing::begin(&self.change_clock);
         self.update_memory(updates)
     }
 
@@ -107,9 +108,9 @@ impl Shard {
                 let old_slot = old.filter(|old| new.is_none_or(|new| new.slot != *old));
                 fields.move_point(old_slot, new.map(|location| location.slot));
                 match new {
-                    Some(location) => ids.insert(id.clone(), *location),
+                    Some(location) => _ = ids.insert(*location),
                     None => ids.remove(id),
-                };
+                }
                 if let (Some(old), Some(new)) = (old, new) {
                     self.replaced.push(id.clone(), new.slot != *old);
                 }
@@ -118,6 +119,7 @@ impl Shard {
             self.field_changes
                 .fetch_add(if ready.is_empty() { 0 } else { slot_changes.len() as u64 }, Ordering::AcqRel);
             fields.change(&building, &mut later_changes);
+            self.field_sizes.note_changes(slot_changes.len());
         }
         for SlotChange { old, new, .. } in slot_changes {
             if let Some(old) = old
@@ -141,8 +143,6 @@ impl Shard {
                 SlotChange { id, old: Some(location.slot), new: Some(location), payload }
             }
             MemoryUpdate::Put { id, version, vectors_version, vectors, payload, old } => {
-                // The key in `ids` stays. With this one the point would have its text twice.
-                let id = old.and_then(|old| self.slots.get(old)).map_or(id, |(known, _)| known);
                 let slot = self.put_vectors(id.clone(), vectors_version, &vectors);
                 SlotChange { id, old, new: Some(PointLocation { slot, version }), payload }
             }

@@ -26,7 +26,7 @@ use rocksdb::{Cache, DBCompressionType, DBRecoveryMode, WriteBatch};
 use super::error::{Faults, StorageError};
 use super::keys;
 use super::log_file;
-use super::rocks::{DB_FOLDER, DbSettings, Rocks, Schema, common_options, family_options, from_io};
+use super::rocks::{DB_FOLDER, DbMemory, DbSettings, Rocks, Schema, common_options, family_options, from_io};
 use super::synced::{Durable, SyncedMark};
 use super::values::{self, DecodeError};
 use super::zeros;
@@ -444,6 +444,17 @@ impl LogDb {
         self.rocks.folder()
     }
 
+    /// What it has in memory.
+    pub fn memory(&self) -> DbMemory {
+        self.rocks.memory(&[LOG, META])
+    }
+
+    /// Frees the memtables by writing them to tables. What is durable does not depend on it.
+    pub fn flush(&self) -> Result<(), StorageError> {
+        self.check_usable()?;
+        self.rocks.flush(&[LOG, META])
+    }
+
     fn check_usable(&self) -> Result<(), StorageError> {
         match self.failure.get() {
             Some(what) => Err(StorageError::Failed { path: self.rocks.folder().to_owned(), what: what.clone() }),
@@ -495,7 +506,7 @@ fn schema(settings: &DbSettings) -> Schema {
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_max_total_wal_size(WAL_BYTES_MAX);
     let families = [LOG, META].map(|name| {
-        let mut family = family_options(settings, &cache, name == META);
+        let mut family = family_options(settings, (name == META).then_some(&cache), name == META);
         family.set_compression_type(DBCompressionType::None);
         (name, family)
     });

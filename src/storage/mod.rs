@@ -27,5 +27,5 @@ mod zeros;
 pub use error::{Faults, StorageError, count_damage};
 pub use log_db::{LogBounds, LogDb, LogRecord};
 pub use point_db::{DAMAGED_POINTS_ADVICE, DUMP_FILE, PointDb, ReadView, ShardBatch, ShardStore};
-pub use rocks::{DbSettings, free_bytes};
+pub use rocks::{DbMemory, DbSettings, free_bytes};
 pub use values::PointHead;

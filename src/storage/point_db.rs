@@ -29,11 +29,11 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex};
-use rocksdb::{Cache, DBCompressionType, FlushOptions, Range, WriteBatch};
+use rocksdb::{Cache, DBCompressionType, Range, WriteBatch};
 
 use super::error::{Faults, StorageError};
 use super::keys;
-use super::rocks::{DB_FOLDER, DbSettings, Rocks, Schema, common_options, family_options, from_io};
+use super::rocks::{DB_FOLDER, DbMemory, DbSettings, Rocks, Schema, common_options, family_options, from_io};
 use super::values::{self, DecodeError};
 use super::zeros;
 use crate::model::ShardId;
@@ -158,6 +158,11 @@ impl PointDb {
     /// Makes everything written so far durable, of all shards. Callers that wait at the same time share one flush.
     pub fn flush(&self) -> Result<(), StorageError> {
         self.store.flush()
+    }
+
+    /// What it has in memory.
+    pub fn memory(&self) -> DbMemory {
+        self.store.rocks.memory(&FAMILIES)
     }
 
     /// How many flushes have begun. [`PointDb::has_flushed_since`] tells when what was written before is durable.
@@ -339,10 +344,7 @@ impl Store {
         flushes.is_running = true;
         let number = flushes.started;
         drop(flushes);
-        let families = FAMILIES.map(|name| self.rocks.family(name));
-        let mut options = FlushOptions::default();
-        options.set_wait(true);
-        let outcome = self.rocks.db.flush_cfs_opt(&families, &options).map_err(|error| self.rocks.write_error(&error));
+        let outcome = self.rocks.flush(&FAMILIES);
         let mut flushes = self.flushes.lock();
         flushes.is_running = false;
         if outcome.is_ok() {
@@ -372,7 +374,8 @@ fn schema(settings: &DbSettings, compacts: bool) -> Schema {
     let mut options = common_options();
     options.set_atomic_flush(true);
     let families = FAMILIES.map(|name| {
-        let mut family = family_options(settings, &cache, name == IDS || name == PAYLOADS);
+        // Vectors are read from the indexes.
+        let mut family = family_options(settings, (name != VECTORS).then_some(&cache), name == IDS || name == PAYLOADS);
         family.set_disable_auto_compactions(!compacts);
         family.set_level_zero_file_num_compaction_trigger(NEW_TABLES_MAX);
         family.add_compact_on_deletion_collector_factory(0, 0, DELETIONS_COMPACTED_FROM);

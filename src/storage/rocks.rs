@@ -4,13 +4,14 @@
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::mem::MaybeUninit;
+use std::ops::Add;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamily, DB, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, LruCacheOptions,
-    Options, ReadOptions,
+    BlockBasedOptions, Cache, ColumnFamily, DB, DBRawIterator, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
+    LruCacheOptions, Options, ReadOptions, properties,
 };
 
 use super::error::{Faults, StorageError};
@@ -27,6 +28,28 @@ pub struct DbSettings {
     /// Writes are refused while less is free on the device, so that running work, flushes and compactions still have
     /// space.
     pub reserve_bytes: u64,
+}
+
+/// What a database has in memory.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DbMemory {
+    pub block_cache_bytes: u64,
+    /// Writes that are in no table yet.
+    pub memtable_bytes: u64,
+    /// Indexes and Bloom filters of the open tables.
+    pub table_index_bytes: u64,
+}
+
+impl Add for DbMemory {
+    type Output = DbMemory;
+
+    fn add(self, other: DbMemory) -> DbMemory {
+        DbMemory {
+            block_cache_bytes: self.block_cache_bytes + other.block_cache_bytes,
+            memtable_bytes: self.memtable_bytes + other.memtable_bytes,
+            table_index_bytes: self.table_index_bytes + other.table_index_bytes,
+        }
+    }
 }
 
 /// Contains the format version as text; written once the database has been created.
@@ -85,10 +108,14 @@ pub(super) fn common_options() -> Options {
     options
 }
 
-/// Options of one column family, with a Bloom filter over whole keys if point reads go to it.
-pub(super) fn family_options(settings: &DbSettings, cache: &Cache, has_bloom: bool) -> Options {
+/// Options of one column family, with a Bloom filter over whole keys if point reads go to it. Without a `cache`, no block is kept:
+/// for what is read once.
+pub(super) fn family_options(settings: &DbSettings, cache: Option<&Cache>, has_bloom: bool) -> Options {
     let mut table = BlockBasedOptions::default();
-    table.set_block_cache(cache);
+    match cache {
+        Some(cache) => table.set_block_cache(cache),
+        None => table.disable_cache(),
+    }
     table.set_block_size(16 << 10);
     if has_bloom {
         table.set_bloom_filter(10.0, false);
@@ -221,6 +248,26 @@ impl Rocks {
         }
     }
 
+    /// What these column families have in memory. They share one block cache, if they have any.
+    pub(super) fn memory(&self, families: &[&'static str]) -> DbMemory {
+        let values = |property: &'static properties::PropName| {
+            families.iter().filter_map(move |name| self.db.property_int_value_cf(self.family(name), property).ok()?)
+        };
+        DbMemory {
+            block_cache_bytes: values(properties::BLOCK_CACHE_USAGE).max().unwrap_or(0),
+            memtable_bytes: values(properties::SIZE_ALL_MEM_TABLES).sum(),
+            table_index_bytes: values(properties::ESTIMATE_TABLE_READERS_MEM).sum(),
+        }
+    }
+
+    /// Writes the memtables of these column families to tables, and waits for that.
+    pub(super) fn flush(&self, families: &[&'static str]) -> Result<(), StorageError> {
+        let families: Vec<&ColumnFamily> = families.iter().map(|name| self.family(name)).collect();
+        let mut options = FlushOptions::default();
+        options.set_wait(true);
+        self.db.flush_cfs_opt(&families, &options).map_err(|error| self.write_error(&error))
+    }
+
     /// Bytes of the device that others should leave free.
     pub(super) fn reserve_bytes(&self) -> u64 {
         self.reserve_bytes
@@ -319,7 +366,7 @@ fn open_links(folder: &Path, is_direct: bool) -> Result<DB, rocksdb::Error> {
     cache.set_num_shard_bits(0);
     let cache = Cache::new_lru_cache_opts(&cache);
     let families = DB::list_cf(&options, folder)?;
-    let families = families.into_iter().map(|name| (name, family_options(&settings, &cache, false)));
+    let families = families.into_iter().map(|name| (name, family_options(&settings, Some(&cache), false)));
     DB::open_cf_with_opts_for_read_only(&options, folder, families, false)
 }
 

@@ -23,6 +23,7 @@ mod full_disk;
 mod gpu;
 mod grpc;
 mod http2;
+mod memory;
 mod metrics;
 mod operations;
 mod process;

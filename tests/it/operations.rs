@@ -650,7 +650,7 @@ async fn optimizations_and_memory_usage_are_reported() {
     let components = memory["components"].as_array().unwrap();
     let kinds: Vec<_> =
         components.iter().map(|one| (one["kind"].as_str().unwrap(), one["name"].as_str().unwrap())).collect();
-    assert_eq!(kinds, [("vectors", ""), ("vector_index", ""), ("payload_index", "n")]);
+    assert_eq!(kinds, [("vectors", ""), ("vector_index", ""), ("payload_index", "n"), ("ids", ""), ("slots", "")]);
     let bytes: Vec<u64> = components.iter().map(|one| one["memory_bytes"].as_u64().unwrap()).collect();
     assert!(bytes.iter().all(|bytes| *bytes > 0), "{memory}");
     assert_eq!(memory["total_bytes"], bytes.iter().sum::<u64>());

@@ -39,6 +39,9 @@ const IMPURE: [(&str, &str); 10] = [
     ("RandomState", "its seed is random; use a hasher with a fixed one"),
 ];
 
+/// The one exception. Callers choose ids, so their table has a random seed, as a `HashMap` has; nothing depends on its order.
+const IMPURE_IN: (&str, &str) = ("core/src/index/ids.rs", "RandomState");
+
 /// Every dependency, with the modules that may use it; `main` is main.rs.
 const CRATES: &[(&str, &[&str])] = &[
     (
@@ -71,6 +74,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("memmap2", &["index"]),
     ("tempfile", &["index", "raft", "peer", "service"]),
     ("rstar", &["index"]),
+    ("hashbrown", &["index"]),
     ("fastrand", &["index", "control", "service", "bench"]),
     ("rust_stemmers", &["text"]),
     ("stop_words", &["text"]),
@@ -417,8 +421,9 @@ fn dependencies(manifest: &str) -> Vec<String> {
 fn pure_modules_have_no_runtime_clock_environment_or_thread() {
     let mut complaints = Vec::new();
     for source in shipped_sources().iter().filter(|source| PURE_MODULES.contains(&source.module())) {
+        let is_excepted = |word: &str| IMPURE_IN == (source.path.as_str(), word);
         for (number, line) in source.shipped.lines().enumerate() {
-            for (word, why) in IMPURE.iter().filter(|(word, _)| has_word(line, word)) {
+            for (word, why) in IMPURE.iter().filter(|(word, _)| has_word(line, word) && !is_excepted(word)) {
                 complaints.push(format!("{}:{}: {word}: {why}", source.path, number + 1));
             }
         }

@@ -1,36 +1,29 @@
 //! Growing storage of rows of a fixed width, which never move.
 //!
 //! Segment 0 holds `2^base` rows and each further segment as many as all before it. So there are few segments, a row's
-//! address takes a logarithm, a load and a product, and a small arena costs a few hundred bytes. Memory comes zeroed from the
-//! allocator, which leaves large blocks untouched: only pages that are written to cost memory.
-//!
-//! An arena may have a folder. Then its segments are memory-mapped files there without names, which are gone with the
-//! arena. Their space is allocated at once, so that a full device is noticed here and not as a SIGBUS on a later write;
-//! a segment that does not fit is in memory instead.
+//! address takes a logarithm, a load and a product, and a small arena costs a few hundred bytes. Rows may be in memory or in files
+//! ([`super::segments`]).
 //!
 //! Invariant: a segment pointer is set once and lives as long as the arena, so a row's address stays valid.
 //!
 //! What it deliberately does not do: coordinate writers. Rows of atomics are shared freely; rows of plain numbers are
 //! accessed through raw pointers, and the caller states why that is sound.
 
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
-use std::fs::File;
-use std::io;
 use std::marker::PhantomData;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-
+use super::segment::{self, LINE_BYTES};
+use super::segments::{Segments, Usage};
+use super::slots::Unused;
 use crate::model::Slot;
 
 /// The most rows that [`Arena::score_rows`] passes on at once.
 pub(super) const SCORED_AT_ONCE: usize = 32;
 const SEGMENT_COUNT: usize = 32;
-const LINE_BYTES: usize = 64;
-/// From this size on, segments are aligned for huge pages and ask for them.
-const HUGE_BYTES: usize = 2 << 20;
+/// Of rows in files, one in so many is looked for in the page cache before it is read: a call of the system costs as much as
+/// comparing fifty codes.
+const PROBED_ONE_IN: u32 = 256;
 /// Approximate size of the first segment. An index has a dozen arenas, and a server may have thousands of tiny indexes.
 const FIRST_SEGMENT_BYTES: usize = 512;
 
@@ -67,19 +60,11 @@ impl<T> Shared for AtomicPtr<T> {}
 pub(super) struct Arena<T: Cell> {
     /// By the logarithm of a row, the address that row 0 would have in its segment, so that `biased + row * stride` is the address of a row.
     biased: [AtomicPtr<u8>; SEGMENT_COUNT],
-    /// The allocations, to free them. Locked for one allocation.
-    owned: Mutex<Vec<Segment>>,
-    folder: Option<PathBuf>,
+    segments: Arc<Segments>,
     width: usize,
     stride_bytes: usize,
     base: u32,
     cells: PhantomData<T>,
-}
-
-#[derive(Debug)]
-enum Segment {
-    Memory(*mut u8, Layout),
-    Mapped(memmap2::MmapMut),
 }
 
 // SAFETY: the pointers are owned allocations that live as long as the arena; shared references only give out `&[T]`
@@ -104,60 +89,75 @@ impl<T: Cell> Arena<T> {
     fn with_stride(width: usize, stride_bytes: usize) -> Arena<T> {
         let base = (FIRST_SEGMENT_BYTES / stride_bytes).max(2).ilog2();
         let biased = [const { AtomicPtr::new(std::ptr::null_mut()) }; SEGMENT_COUNT];
-        Arena { biased, owned: Mutex::new(Vec::new()), folder: None, width, stride_bytes, base, cells: PhantomData }
+        Arena { biased, segments: Arc::default(), width, stride_bytes, base, cells: PhantomData }
     }
 
-    /// The arena, which has no rows yet, with its segments in files in `folder`, if given.
-    pub(super) fn on_disk(self, folder: Option<&Path>) -> Arena<T> {
-        Arena { folder: folder.map(Path::to_owned), ..self }
+    /// The arena, which has no rows yet, with these segments.
+    pub(super) fn with(self, segments: Segments) -> Arena<T> {
+        Arena { segments: Arc::new(segments), ..self }
     }
 
-    /// Makes room for `row` and every row before it.
+    /// Where its rows are.
+    #[inline]
+    pub(super) fn segments(&self) -> &Segments {
+        &self.segments
+    }
+
+    /// Makes room for `row`, which is about to be written, and every row before it.
+    #[inline]
     pub(super) fn grow_to(&self, row: u32) {
-        for log in self.base - 1..=(row | 1).ilog2().max(self.base - 1) {
-            if self.biased[log as usize].load(Ordering::Acquire).is_null() {
-                self.allocate(log);
-            }
+        self.reserve(row);
+        self.segments.note_use((row as usize + 1) * self.stride_bytes);
+    }
+
+    /// Gives addresses to `row` and every row before it.
+    #[inline]
+    pub(super) fn reserve(&self, row: u32) {
+        if self.row_ptr(row).is_none() {
+            (self.base - 1..=(row | 1).ilog2().max(self.base - 1)).for_each(|log| self.allocate(log));
         }
     }
 
-    /// Bytes of memory allocated. At most about half of them are still unused.
-    pub(super) fn allocated_bytes(&self) -> usize {
-        let bytes_of = |segment: &Segment| if let Segment::Memory(_, layout) = segment { layout.size() } else { 0 };
-        self.owned.lock().iter().map(bytes_of).sum()
-    }
-
-    /// Bytes of files.
-    pub(super) fn file_bytes(&self) -> usize {
-        let bytes_of = |segment: &Segment| if let Segment::Mapped(file) = segment { file.len() } else { 0 };
-        self.owned.lock().iter().map(bytes_of).sum()
-    }
-
-    /// Allocates the segment whose last row has this logarithm.
+    /// Allocates the segment whose last row has this logarithm, unless it is there.
     #[cold]
     fn allocate(&self, log: u32) {
-        let mut owned = self.owned.lock();
-        if !self.biased[log as usize].load(Ordering::Acquire).is_null() {
-            return;
-        }
         let (first_row, first_log) = if log < self.base { (0, 0) } else { (1 << log, log) };
-        let row_count = (2_usize << log) - first_row;
-        let bytes = row_count * self.stride_bytes;
-        let mapped = self.folder.as_ref().and_then(|folder| map_file(folder, bytes).ok());
-        let start = match mapped {
-            Some(mut file) => {
-                let start = file.as_mut_ptr();
-                owned.push(Segment::Mapped(file));
-                start
-            }
-            None => {
-                let (segment, start) = allocate(bytes);
-                owned.push(segment);
-                start
-            }
-        };
-        let biased = start.wrapping_sub(first_row * self.stride_bytes);
+        let (offset, bytes) = (first_row * self.stride_bytes, ((2_usize << log) - first_row) * self.stride_bytes);
+        let biased = self.segments.add(offset, bytes).wrapping_sub(offset);
         (first_log..=log).for_each(|log| self.biased[log as usize].store(biased, Ordering::Release));
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        self.segments.usage()
+    }
+
+    /// Gives back the memory of rows, which are by slot. They may be zeros afterwards.
+    pub(super) fn release(&self, unused: &Unused) {
+        // SAFETY: no pin knows these slots, so no thread reads their vectors or codes; and only the caller allocates slots.
+        unsafe { self.segments.release(unused.first().index() * self.stride_bytes) };
+    }
+
+    /// If rows are in files, and the page cache lacks some, lets the device read these at once instead of one fault after the other.
+    #[inline]
+    pub(super) fn read_ahead(&self, slots: &[Slot]) {
+        if self.segments.has_files() {
+            self.read_ahead_in_files(slots);
+        }
+    }
+
+    #[inline(never)]
+    fn read_ahead_in_files(&self, slots: &[Slot]) {
+        for at in slots.iter().filter(|slot| slot.0 % PROBED_ONE_IN == 0).filter_map(|slot| self.row_ptr(slot.0)) {
+            self.segments.note_probe(segment::resident_bytes(at.cast(), 1) > 0);
+        }
+        if self.segments.is_paging() {
+            // A segment begins at each power of two.
+            for run in slots.chunk_by(|slot, next| next.0 == slot.0 + 1 && !next.0.is_power_of_two()) {
+                if let Some(at) = self.row_ptr(run[0].0) {
+                    segment::read_ahead(at.cast(), run.len() * self.stride_bytes);
+                }
+            }
+        }
     }
 
     /// The address of the `width` cells of a row, or none before `grow_to` has reached it.
@@ -185,6 +185,7 @@ impl<T: Cell> Arena<T> {
     /// Asks the processor to fetch the first `bytes` of a row. A row that does not exist is ignored.
     #[inline]
     pub(super) fn prefetch(&self, row: u32, bytes: usize) {
+        self.read_ahead(&[Slot(row)]);
         if let Some(at) = self.row_ptr(row) {
             prefetch(at.cast(), bytes.div_ceil(LINE_BYTES));
         }
@@ -203,6 +204,7 @@ impl<T: Cell> Arena<T> {
         /// Of a longer row the processor fetches the rest by itself.
         const LINES_MAX: usize = 16;
         let lines = bytes.div_ceil(LINE_BYTES).min(LINES_MAX);
+        self.read_ahead(slots);
         let fetch = |slots: &[Slot], rows: &mut [*const T; SCORED_AT_ONCE]| {
             for (row, slot) in rows.iter_mut().zip(slots) {
                 *row = self.grown_ptr(slot.0);
@@ -217,6 +219,24 @@ impl<T: Cell> Arena<T> {
             score(&now[..out.len()], out);
             std::mem::swap(&mut now, &mut next);
         }
+    }
+
+    /// Writes the first cells of a row.
+    ///
+    /// # Safety
+    /// No thread has a reference to the row.
+    ///
+    /// # Panics
+    /// If there are more cells than a row has, or the arena has no [`Segments::shared`].
+    pub(super) unsafe fn write(&self, row: u32, cells: &[T])
+    where
+        T: Copy,
+    {
+        assert!(cells.len() <= self.width);
+        self.grow_to(row);
+        let _lock = self.segments.lock(row);
+        // SAFETY: the row has enough cells, the lock excludes other writers, and the caller readers.
+        unsafe { std::ptr::copy_nonoverlapping(cells.as_ptr(), self.grown_ptr(row), cells.len()) };
     }
 
     /// Cells per row.
@@ -245,56 +265,9 @@ impl<T: Shared> Arena<T> {
     }
 }
 
-impl Drop for Segment {
-    fn drop(&mut self) {
-        if let Segment::Memory(start, layout) = self {
-            // SAFETY: allocated with this layout, freed once.
-            unsafe { dealloc(*start, *layout) };
-        }
-    }
-}
-
-/// Zeroed memory, and its start aligned to a cache line, or to a huge page if it is large.
-fn allocate(bytes: usize) -> (Segment, *mut u8) {
-    let align = if bytes >= 2 * HUGE_BYTES { HUGE_BYTES } else { LINE_BYTES };
-    // Aligned by hand: the allocator would write zeros to every page if it were asked for alignment.
-    let Ok(layout) = Layout::from_size_align(bytes + align, 16) else {
-        panic!("a segment of {bytes} bytes does not fit the address space");
-    };
-    // SAFETY: the size is not zero.
-    let start = unsafe { alloc_zeroed(layout) };
-    if start.is_null() {
-        handle_alloc_error(layout);
-    }
-    let aligned = start.wrapping_add(start.align_offset(align));
-    advise_huge_pages(aligned, bytes);
-    (Segment::Memory(start, layout), aligned)
-}
-
 #[cold]
 fn not_grown(row: u32) -> ! {
     panic!("row {row} of an arena that has not grown to it")
-}
-
-/// Maps a new file of zeros without a name.
-fn map_file(folder: &Path, bytes: usize) -> io::Result<memmap2::MmapMut> {
-    std::fs::create_dir_all(folder)?;
-    let file = tempfile::tempfile_in(folder)?;
-    reserve(&file, bytes)?;
-    // SAFETY: the file has no name, so no other process truncates it or writes to it.
-    let mapped = unsafe { memmap2::MmapOptions::new().len(bytes).map_mut(&file)? };
-    mapped.advise(memmap2::Advice::Random)?;
-    Ok(mapped)
-}
-
-/// Allocates `bytes` for `file` on the device.
-fn reserve(file: &File, bytes: usize) -> io::Result<()> {
-    let bytes = libc::off_t::try_from(bytes).map_err(io::Error::other)?;
-    // SAFETY: the descriptor is open as long as the file is borrowed.
-    match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, bytes) } {
-        0 => Ok(()),
-        errno => Err(io::Error::from_raw_os_error(errno)),
-    }
 }
 
 #[inline]
@@ -322,20 +295,17 @@ fn prefetch_line(at: *const u8) {
     let _ = at;
 }
 
-fn advise_huge_pages(start: *mut u8, bytes: usize) {
-    #[cfg(all(target_os = "linux", not(miri)))]
-    if bytes >= 2 * HUGE_BYTES {
-        // SAFETY: the range is inside our own allocation, aligned to pages, and the advice changes no contents. A
-        // refusal costs only speed.
-        unsafe { libc::madvise(start.cast(), bytes / HUGE_BYTES * HUGE_BYTES, libc::MADV_HUGEPAGE) };
-    }
-    #[cfg(not(all(target_os = "linux", not(miri))))]
-    let _ = (start, bytes);
-}
-
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use super::super::spill::{IndexFiles, Part};
     use super::*;
+
+    fn movable_to(folder: &Path) -> Arena<AtomicU32> {
+        let files = IndexFiles { folder: folder.to_owned(), spill: None };
+        Arena::new(100).with(Segments::shared(4, Some(&files), Part::Links))
+    }
 
     #[test]
     fn rows_are_distinct_zeroed_and_stay_where_they_are() {
@@ -364,29 +334,70 @@ mod tests {
     #[test]
     fn rows_in_files_are_rows_and_take_no_memory() {
         let folder = tempfile::tempdir().unwrap();
-        let arena = Arena::<AtomicU32>::new(100).on_disk(Some(folder.path()));
+        let arena = movable_to(folder.path());
+        arena.segments().keep_on_disk();
         for row in 0..500 {
             arena.grow_to(row);
             arena.row(row).unwrap().iter().for_each(|cell| assert_eq!(cell.swap(row + 1, Ordering::Relaxed), 0));
         }
         assert!((0..500).all(|row| arena.grown(row)[99].load(Ordering::Relaxed) == row + 1));
-        assert_eq!(arena.allocated_bytes(), 0);
-        assert!(arena.file_bytes() >= 500 * 448);
+        assert_eq!(arena.usage().memory_bytes, 0);
+        assert!(arena.usage().file_bytes >= 500 * 448);
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "they have no names");
     }
 
     #[test]
     fn rows_are_in_memory_if_there_can_be_no_folder() {
-        let arena = Arena::<AtomicU32>::new(100).on_disk(Some(Path::new("/dev/null/folder")));
+        let arena = movable_to(Path::new("/dev/null/folder"));
+        arena.segments().keep_on_disk();
         arena.grow_to(500);
-        assert_eq!(arena.file_bytes(), 0);
-        assert!(arena.allocated_bytes() >= 500 * 448 && arena.row(500).is_some());
+        (0..=500).for_each(|row| arena.grown(row)[0].store(1, Ordering::Relaxed));
+        assert_eq!(arena.usage().file_bytes, 0);
+        assert!(arena.usage().memory_bytes >= 500 * 448);
+    }
+
+    #[test]
+    fn no_write_is_lost_and_no_read_is_wrong_while_rows_move_to_files() {
+        const ROWS: u32 = 40_000;
+        let folder = tempfile::tempdir().unwrap();
+        let arena = movable_to(folder.path());
+        arena.grow_to(ROWS - 1);
+        (0..ROWS).for_each(|row| arena.grown(row)[0].store(row, Ordering::Relaxed));
+        let rounds = std::thread::scope(|scope| {
+            let moving = scope.spawn(|| while arena.segments().spill_piece(0).unwrap() > 0 {});
+            scope.spawn(|| {
+                (0..20 * ROWS).all(|at| arena.grown(at % ROWS)[0].load(Ordering::Relaxed) == at % ROWS) || panic!()
+            });
+            let mut rounds = 0;
+            while !moving.is_finished() {
+                for row in 0..ROWS {
+                    let _lock = arena.segments().lock(row);
+                    arena.grown(row)[99].fetch_add(1, Ordering::Relaxed);
+                }
+                rounds += 1;
+            }
+            rounds
+        });
+        let cells = |row| [0, 99].map(|cell| arena.grown(row)[cell].load(Ordering::Relaxed));
+        assert!((0..ROWS).all(|row| cells(row) == [row, rounds]));
+        let usage = arena.usage();
+        assert!(usage.mapped_bytes == 0 && usage.file_bytes >= u64::from(ROWS) * 400, "{usage:?}");
+    }
+
+    #[test]
+    fn rows_stay_in_memory_rather_than_use_up_the_reserve_of_the_device() {
+        let folder = tempfile::tempdir().unwrap();
+        let arena = movable_to(folder.path());
+        arena.grow_to(10_000);
+        assert_eq!(arena.segments().spill_piece(u64::MAX).unwrap_err().kind(), std::io::ErrorKind::StorageFull);
+        assert_eq!(arena.usage().file_bytes, 0);
     }
 
     #[test]
     fn growing_reaches_far_rows_without_touching_memory() {
         let arena = Arena::<f32>::new(65_536);
         arena.grow_to(1_000);
+        assert_eq!(arena.usage().memory_bytes, 0);
         assert!(arena.row_ptr(1_000).is_some());
         assert!(arena.row_ptr(0).is_some() && arena.row_ptr(511).is_some());
     }

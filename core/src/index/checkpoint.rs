@@ -26,6 +26,7 @@ use super::file::{CRC_BYTES, CheckpointError, FileKind, HEADER_BYTES, Header, In
 use super::graph::{Entry, Graph};
 use super::rows::Rows;
 use super::slots::{Pin, Slots};
+use super::spill::IndexFiles;
 use super::vector_index::{IndexParams, VectorIndex};
 use crate::model::ids::TEXT_ID_BYTES_MAX;
 use crate::model::{Metric, PointId, PointVersion, Slot};
@@ -66,12 +67,9 @@ impl Slots {
         let header = input.header(FileKind::Slots, [0; 3], stamp)?;
         let fixed_bytes = HEADER_BYTES + CRC_BYTES + header.bound * SLOT_BYTES + CRC_BYTES;
         input.check_len(fixed_bytes.saturating_add(header.more as usize))?;
-        let mut entries = Vec::with_capacity(header.bound);
-        for _ in 0..header.bound {
-            entries.push(input.slot()?);
-        }
+        let slots = Slots::from_entries((0..header.bound).map(|_| input.slot()))?;
         input.end_section("slots")?;
-        Ok(Slots::from_entries(entries.into_iter()))
+        Ok(slots)
     }
 }
 
@@ -124,17 +122,17 @@ impl<R: Rows> VectorIndex<R> {
         Ok(())
     }
 
-    /// Reads a graph for the slots of the same checkpoint. `folder` is as in [`VectorIndex::new`].
+    /// Reads a graph for the slots of the same checkpoint. `files` is as in [`VectorIndex::new`].
     pub fn load(
         slots: Arc<Slots>,
         params: IndexParams,
-        folder: Option<&Path>,
+        files: Option<&IndexFiles>,
         path: &Path,
         stamp: u64,
     ) -> Result<Restoring<R>, CheckpointError> {
         let mut input = Input::open(path)?;
         let header = input.header(R::FILE, encode_params(&params), stamp)?;
-        let index = VectorIndex::new(slots, params, folder);
+        let index = VectorIndex::new(slots, params, files);
         if let Some(graph) = &index.graph {
             input.graph(graph, &header, &index)?;
         } else {

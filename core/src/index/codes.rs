@@ -27,15 +27,19 @@
 //! are integers, and distances are exact.
 
 use std::ops::Deref;
-use std::path::Path;
 use std::sync::OnceLock;
 
 use super::arena::Arena;
 use super::bitmap::LiveBits;
 use super::rotation::Rotation;
+use super::segments::Segments;
 use super::slots::Pin;
+use super::spill::{IndexFiles, Part};
 use crate::distance::{CodeBits, CodeDistances, CodeTerms, Loop, widest};
 use crate::model::{Metric, Slot};
+
+/// Index threads write codes at the same time.
+const LOCK_COUNT: usize = 16;
 
 /// The codes of one index's vectors, by slot.
 ///
@@ -99,18 +103,18 @@ enum Purpose {
 }
 
 impl Codes {
-    /// No codes yet, for vectors of `dim` numbers and a metric that rotations preserve; in files in `folder`, if given.
-    pub(super) fn new(dim: usize, metric: Metric, bits: CodeBits, folder: Option<&Path>) -> Codes {
+    /// No codes yet, for vectors of `dim` numbers and a metric that rotations preserve.
+    pub(super) fn new(dim: usize, metric: Metric, bits: CodeBits, files: Option<&IndexFiles>) -> Codes {
         assert_ne!(metric, Metric::Manhattan);
         let kernel = CodeDistances::new(bits, dim, factor(metric));
         let transform = Transform { rotation: Rotation::new(dim), center: OnceLock::new() };
-        Codes::with_kernel(dim, metric, kernel, Some(transform), folder)
+        Codes::with_kernel(dim, metric, kernel, Some(transform), files)
     }
 
     /// No codes yet, for vectors of `dim` uint8.
-    pub(super) fn of_bytes(dim: usize, metric: Metric, folder: Option<&Path>) -> Codes {
+    pub(super) fn of_bytes(dim: usize, metric: Metric, files: Option<&IndexFiles>) -> Codes {
         assert!(matches!(metric, Metric::Euclid | Metric::Dot));
-        Codes::with_kernel(dim, metric, CodeDistances::of_bytes(dim, factor(metric)), None, folder)
+        Codes::with_kernel(dim, metric, CodeDistances::of_bytes(dim, factor(metric)), None, files)
     }
 
     fn with_kernel(
@@ -118,9 +122,9 @@ impl Codes {
         metric: Metric,
         kernel: CodeDistances,
         transform: Option<Transform>,
-        folder: Option<&Path>,
+        files: Option<&IndexFiles>,
     ) -> Codes {
-        let rows = Arena::new(kernel.row_bytes()).on_disk(folder);
+        let rows = Arena::new(kernel.row_bytes()).with(Segments::shared(LOCK_COUNT, files, Part::Codes));
         Codes { dim, is_euclid: metric == Metric::Euclid, kernel, transform, rows, too_coarse: LiveBits::new() }
     }
 
@@ -160,13 +164,10 @@ impl Codes {
     /// it, or before its live bit is set if the codes are the vectors.
     pub(super) fn write(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
         widest(Encoding { codes: self, vector, purpose: Purpose::Row, buffer });
-        self.rows.grow_to(slot.0);
-        let row = self.rows.grown_ptr(slot.0);
         assert_eq!(buffer.row.len(), self.rows.width());
-        // SAFETY: the row has as many cells. No thread reads it: readers know a slot's code through a link while they
-        // hold a pin, all links were removed before the slot's last generation ended, and `Slots` began this one after
-        // the pins of that time were dropped. The caller excludes other writers.
-        unsafe { std::ptr::copy_nonoverlapping(buffer.row.as_ptr(), row, buffer.row.len()) };
+        // SAFETY: readers know a slot's code through a link while they hold a pin, all links were removed before the slot's last
+        // generation ended, and `Slots` began this one after the pins of that time were dropped.
+        unsafe { self.rows.write(slot.0, &buffer.row) };
         self.too_coarse.clear(slot);
     }
 
@@ -258,14 +259,8 @@ impl Codes {
         self.kernel.walk_bytes()
     }
 
-    /// Bytes of memory allocated.
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.rows.allocated_bytes()
-    }
-
-    /// Bytes of files.
-    pub(super) fn file_bytes(&self) -> usize {
-        self.rows.file_bytes()
+    pub(super) fn arena(&self) -> &Arena<u8> {
+        &self.rows
     }
 }
 

@@ -19,12 +19,13 @@ use super::originals::Originals;
 use super::recall::RecallStats;
 use super::scratch::Scratch;
 use super::search::{SearchParams, SlotHits};
-use super::slots::{Pin, Slots};
+use super::slots::{Pin, Slots, Unused};
 use super::sparse::SparseIndex;
 use super::sparse_checkpoint::RestoringSparse;
 use super::sparse_search::SparseParams;
+use super::spill::IndexFiles;
 use super::stop::{Stop, Stopped};
-use super::vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Tuning};
+use super::vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Repairs, Tuning};
 use crate::distance::sparse_dot;
 use crate::model::vector::{are_same, normalize_rows};
 use crate::model::{Metric, Slot, Vector};
@@ -64,16 +65,16 @@ pub enum Column {
 }
 
 impl Column {
-    /// An empty column for the shard's slots. Its files, if any, are in `folder`.
-    pub fn new(slots: &Arc<Slots>, settings: &VectorSettings, folder: &Path) -> Column {
+    /// An empty column for the shard's slots.
+    pub fn new(slots: &Arc<Slots>, settings: &VectorSettings, files: &IndexFiles) -> Column {
         let unscaled = |scaled: VectorSettings| {
-            Column::Unscaled(Box::new(Column::new(slots, &scaled, folder)), Arc::new(Originals::new(Arc::clone(slots))))
+            Column::Unscaled(Box::new(Column::new(slots, &scaled, files)), Arc::new(Originals::new(Arc::clone(slots))))
         };
         let slots = Arc::clone(slots);
         match settings {
             VectorSettings::UnscaledDense(params) => unscaled(VectorSettings::Dense(*params)),
             VectorSettings::UnscaledMulti(params) => unscaled(VectorSettings::Multi(*params)),
-            VectorSettings::Dense(params) => Column::Dense(Arc::new(DenseIndex::new(slots, *params, Some(folder)))),
+            VectorSettings::Dense(params) => Column::Dense(Arc::new(DenseIndex::new(slots, *params, Some(files)))),
             VectorSettings::Multi(params) => Column::Multi(Arc::new(MultiIndex::new(slots, *params, None))),
             VectorSettings::Sparse => Column::Sparse(Arc::new(SparseIndex::new(slots))),
         }
@@ -82,7 +83,7 @@ impl Column {
     /// The settings of the column.
     pub fn settings(&self) -> VectorSettings {
         match self {
-            Column::Dense(index) => VectorSettings::Dense(*index.params()),
+            Column::Dense(index) => VectorSettings::Dense(index.current_params()),
             Column::Multi(index) => VectorSettings::Multi(*index.params()),
             Column::Sparse(_) => VectorSettings::Sparse,
             Column::Unscaled(scaled, _) => match scaled.settings() {
@@ -90,6 +91,44 @@ impl Column {
                 VectorSettings::Multi(params) => VectorSettings::UnscaledMulti(params),
                 other => other,
             },
+        }
+    }
+
+    /// Takes these settings, if they differ from its own by no more than what else is on disk. Returns whether it has. For the
+    /// writer only.
+    pub fn adopt(&self, settings: &VectorSettings) -> bool {
+        match (self.dense(), self.settings(), *settings) {
+            (Some(index), VectorSettings::Dense(own), VectorSettings::Dense(new))
+            | (Some(index), VectorSettings::UnscaledDense(own), VectorSettings::UnscaledDense(new))
+                if IndexParams { storage: own.storage.also_on_disk(new.storage), ..own } == new =>
+            {
+                index.keep_on_disk(new.storage);
+                true
+            }
+            (_, own, new) => own == new,
+        }
+    }
+
+    /// Sets when removed slots are freed. Posting lists hold none.
+    pub fn set_repairs(&self, repairs: Repairs) {
+        match self {
+            Column::Dense(index) => index.set_repairs(repairs),
+            Column::Multi(index) => index.set_repairs(repairs),
+            Column::Sparse(_) => {}
+            Column::Unscaled(scaled, _) => scaled.set_repairs(repairs),
+        }
+    }
+
+    /// Gives back the memory of these slots.
+    pub fn release(&self, unused: &Unused) {
+        match self {
+            Column::Dense(index) => index.release(unused),
+            Column::Multi(index) => index.release(unused),
+            Column::Sparse(index) => index.release(unused),
+            Column::Unscaled(scaled, originals) => {
+                scaled.release(unused);
+                originals.release(unused);
+            }
         }
     }
 
@@ -185,7 +224,7 @@ impl Column {
 
     /// Whether its vectors are in mapped files, which a faulty device may change.
     pub fn is_on_disk(&self) -> bool {
-        self.dense().is_some_and(|index| index.params().storage.vectors_on_disk)
+        self.dense().is_some_and(|index| index.has_vectors_in_files())
     }
 
     /// Whether the slot's vector, if it has one, is unchanged.
@@ -299,7 +338,7 @@ impl Column {
     /// Whether such a search takes less time than starting it on another thread.
     pub fn is_quick(&self, params: &SearchParams<'_>) -> bool {
         match self {
-            Column::Dense(index) => index.is_quick(params),
+            Column::Dense(index) => index.is_quick(params) && !index.is_paging(),
             Column::Multi(_) | Column::Sparse(_) => false,
             Column::Unscaled(scaled, _) => scaled.is_quick(params),
         }
@@ -322,8 +361,7 @@ impl Column {
             Column::Sparse(index) => index.memory(),
             Column::Multi(index) => index.memory(),
             Column::Unscaled(scaled, originals) => {
-                let memory = scaled.memory();
-                IndexMemory { vector_bytes: memory.vector_bytes + originals.memory_bytes(), ..memory }
+                scaled.memory() + IndexMemory { vectors: originals.usage(), ..IndexMemory::default() }
             }
         }
     }
@@ -412,18 +450,18 @@ pub enum RestoringColumn {
 }
 
 impl RestoringColumn {
-    /// Reads the column's file of a checkpoint. `folder` is as in [`Column::new`].
+    /// Reads the column's file of a checkpoint.
     pub fn load(
         slots: &Arc<Slots>,
         settings: &VectorSettings,
-        folder: &Path,
+        files: &IndexFiles,
         path: &Path,
         (stamp, name): (u64, &str),
     ) -> Result<RestoringColumn, CheckpointError> {
         let slots_of = || Arc::clone(slots);
         Ok(match settings {
             VectorSettings::Dense(params) => {
-                RestoringColumn::Dense(Box::new(DenseIndex::load(slots_of(), *params, Some(folder), path, stamp)?))
+                RestoringColumn::Dense(Box::new(DenseIndex::load(slots_of(), *params, Some(files), path, stamp)?))
             }
             VectorSettings::Multi(params) => {
                 RestoringColumn::Multi(Box::new(MultiIndex::load(slots_of(), *params, None, path, stamp)?))
@@ -432,7 +470,7 @@ impl RestoringColumn {
                 RestoringColumn::Sparse(Box::new(SparseIndex::load(slots_of(), path, stamp, name)?))
             }
             VectorSettings::UnscaledDense(_) | VectorSettings::UnscaledMulti(_) => {
-                RestoringColumn::New(Column::new(slots, settings, folder))
+                RestoringColumn::New(Column::new(slots, settings, files))
             }
         })
     }

@@ -1,7 +1,6 @@
 //! Dense vectors as rows of an index.
 
 use std::borrow::Cow;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -11,9 +10,12 @@ use half::slice::HalfFloatSliceExt;
 use super::arena::{Arena, Cell, SCORED_AT_ONCE};
 use super::codes::{CodeBuffer, CodeQuery, Codes};
 use super::file::FileKind;
-use super::rows::{QueryBuffer, Rows, RowsMemory};
-use super::slots::{Pin, Slots};
-use super::vector_index::IndexParams;
+use super::rows::{QueryBuffer, Rows};
+use super::segments::Segments;
+use super::slots::{Pin, Slots, Unused};
+use super::spill::{IndexFiles, Part};
+use super::storage::VectorStorage;
+use super::vector_index::{IndexMemory, IndexParams};
 use crate::distance::{CodeBits, Distances, I32_SUM_DIM_MAX};
 use crate::model::collection::Datatype;
 use crate::model::{Metric, Slot};
@@ -28,7 +30,7 @@ pub struct DenseRows {
     kernel: Distances,
     vectors: Vectors,
     codes: Option<Codes>,
-    /// Checksums, in memory, of vectors that are in files.
+    /// Checksums, in memory, of vectors that may be in files.
     checksums: Option<Arena<AtomicU32>>,
 }
 
@@ -66,13 +68,32 @@ impl DenseRows {
 
     /// Writes a row of an arena of vectors.
     fn write_row<T: Cell + Copy>(vectors: &Arena<T>, slot: Slot, numbers: &[T]) {
-        assert!(numbers.len() <= vectors.width());
-        vectors.grow_to(slot.0);
-        let row = vectors.grown_ptr(slot.0);
-        // SAFETY: the row has enough cells. No thread reads it: readers know a slot through its live bit or a link
-        // while they hold a pin, both were removed before the slot's last generation ended, and `Slots` began this one
-        // after the pins of that time were dropped. Two writers exclude each other.
-        unsafe { std::ptr::copy_nonoverlapping(numbers.as_ptr(), row, numbers.len()) };
+        // SAFETY: readers know a slot through its live bit or a link while they hold a pin, both were removed before the slot's last
+        // generation ended, and `Slots` began this one after the pins of that time were dropped.
+        unsafe { vectors.write(slot.0, numbers) };
+    }
+
+    /// Moves to files what `storage` keeps on disk.
+    pub(super) fn keep_on_disk(&self, storage: VectorStorage) {
+        if storage.vectors_on_disk {
+            self.vector_segments().keep_on_disk();
+        }
+        self.code_segments().into_iter().filter(|_| storage.codes_on_disk).for_each(Segments::keep_on_disk);
+    }
+
+    /// Where the vectors are.
+    pub(super) fn vector_segments(&self) -> &Segments {
+        match (&self.vectors, &self.codes) {
+            (Vectors::Numbers(vectors), _) => vectors.segments(),
+            (Vectors::Halves(vectors), _) => vectors.segments(),
+            (Vectors::Codes, Some(codes)) => codes.arena().segments(),
+            (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+        }
+    }
+
+    /// Where the codes are, if there are any beside the vectors.
+    pub(super) fn code_segments(&self) -> Option<&Segments> {
+        self.codes.as_ref().filter(|codes| !codes.is_exact()).map(|codes| codes.arena().segments())
     }
 
     /// The vector of a slot as a query, as it is stored.
@@ -154,24 +175,28 @@ impl Rows for DenseRows {
     const SCANNED_PER_WALKED: f64 = 4.0;
     const FILE: FileKind = FileKind::Graph;
 
-    fn new(_slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, folder: Option<&Path>) -> DenseRows {
+    fn new(_slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, files: Option<&IndexFiles>) -> DenseRows {
         let IndexParams { dim, metric, m, storage, .. } = *params;
-        let (of_vectors, of_codes) =
-            (folder.filter(|_| storage.vectors_on_disk), folder.filter(|_| storage.codes_on_disk));
-        let checksums = of_vectors.map(|_| Arena::new(1));
+        let checksums = files.map(|_| Arena::new(1));
         let is_byte_metric = matches!(metric, Metric::Euclid | Metric::Dot);
         if storage.datatype == Datatype::Uint8 && is_byte_metric && dim <= I32_SUM_DIM_MAX {
-            let codes = Some(Codes::of_bytes(dim, metric, of_vectors));
-            return DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums };
+            let codes = Some(Codes::of_bytes(dim, metric, files));
+            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums };
+            rows.keep_on_disk(storage);
+            return rows;
         }
         let is_coded = m > 0 && dim > UNCODED_DIM_MAX && metric != Metric::Manhattan;
+        // Without codes, the vectors are read as often as codes would be.
+        let segments = Segments::shared(1, files, if is_coded { Part::Vectors } else { Part::Codes });
         let vectors = match storage.datatype {
-            Datatype::Float16 => Vectors::Halves(Arena::packed(dim).on_disk(of_vectors)),
-            _ if is_coded => Vectors::Numbers(Arena::packed(dim).on_disk(of_vectors)),
-            _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).on_disk(of_vectors)),
+            Datatype::Float16 => Vectors::Halves(Arena::packed(dim).with(segments)),
+            _ if is_coded => Vectors::Numbers(Arena::packed(dim).with(segments)),
+            _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
         };
-        let codes = is_coded.then(|| Codes::new(dim, metric, storage.codes, of_codes));
-        DenseRows { dim, kernel, vectors, codes, checksums }
+        let codes = is_coded.then(|| Codes::new(dim, metric, storage.codes, files));
+        let rows = DenseRows { dim, kernel, vectors, codes, checksums };
+        rows.keep_on_disk(storage);
+        rows
     }
 
     fn fits(&self, vector: &[f32]) -> bool {
@@ -189,6 +214,10 @@ impl Rows for DenseRows {
             }
             (Vectors::Codes, Some(codes)) => codes.write(slot, vector, &mut CodeBuffer::default()),
             (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+        }
+        if let Some(codes) = &self.codes {
+            // A damaged link may lead here before the slot is encoded.
+            codes.arena().reserve(slot.0);
         }
         if let Some(checksums) = &self.checksums {
             checksums.grow_to(slot.0);
@@ -214,7 +243,8 @@ impl Rows for DenseRows {
     }
 
     fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
-        let written = self.checksums.as_ref().map(|checksums| checksums.grown(slot.0)[0].load(Ordering::Relaxed));
+        let checksums = self.checksums.as_ref().filter(|_| self.has_files());
+        let written = checksums.map(|checksums| checksums.grown(slot.0)[0].load(Ordering::Relaxed));
         written.is_none_or(|written| checksum(&self.vector(pin, slot)) == written)
     }
 
@@ -357,18 +387,34 @@ impl Rows for DenseRows {
         self.kernel.distance(query, vector)
     }
 
-    fn memory(&self) -> RowsMemory {
-        let (vector_bytes, vector_file_bytes) = match &self.vectors {
-            Vectors::Numbers(vectors) => (vectors.allocated_bytes(), vectors.file_bytes()),
-            Vectors::Halves(vectors) => (vectors.allocated_bytes(), vectors.file_bytes()),
-            Vectors::Codes => (0, 0),
-        };
-        let (code_bytes, code_file_bytes) =
-            self.codes.as_ref().map_or((0, 0), |codes| (codes.memory_bytes(), codes.file_bytes()));
-        let file_bytes = vector_file_bytes + code_file_bytes;
-        match self.vectors {
-            Vectors::Codes => RowsMemory { vector_bytes: code_bytes, code_bytes: 0, file_bytes },
-            _ => RowsMemory { vector_bytes, code_bytes, file_bytes },
+    fn has_files(&self) -> bool {
+        self.vector_segments().has_files()
+    }
+
+    fn read_ahead(&self, slots: &[Slot]) {
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.read_ahead(slots),
+            Vectors::Halves(vectors) => vectors.read_ahead(slots),
+            Vectors::Codes => {}
+        }
+    }
+
+    fn release(&self, unused: &Unused) {
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.release(unused),
+            Vectors::Halves(vectors) => vectors.release(unused),
+            Vectors::Codes => {}
+        }
+        self.codes.iter().for_each(|codes| codes.arena().release(unused));
+        self.checksums.iter().for_each(|checksums| checksums.release(unused));
+    }
+
+    fn memory(&self) -> IndexMemory {
+        IndexMemory {
+            vectors: self.vector_segments().usage(),
+            codes: self.code_segments().map(Segments::usage).unwrap_or_default(),
+            slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default(),
+            ..IndexMemory::default()
         }
     }
 }

@@ -15,6 +15,8 @@
 //! - A slot that is not linked has empty rows: a sweep empties them under their lock, and links back are added only to rows whose
 //!   owner was seen live under it. Otherwise a sweep would repair the row of a slot in the tail, and make links to that.
 //! - A slot's level is a function of the slot, so a reused slot reuses its rows.
+//! - Rows of level 0 may be in files, where a faulty device may change them. Then a cell names a slot that has rows, but perhaps no
+//!   linked or live one.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
@@ -22,6 +24,9 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::arena::Arena;
 use super::bitmap::LiveBits;
+use super::segments::{Segments, Usage};
+use super::slots::Unused;
+use super::spill::{IndexFiles, Part};
 use crate::model::Slot;
 
 /// Higher levels would have less than one slot in any shard. Keeps the rows of a slot few.
@@ -33,7 +38,10 @@ const LEVEL_SEED: u64 = 0x5175_6976_6572_0001;
 pub(super) struct Graph {
     /// Neighbors per level above 0: the paper's M. Level 0 has twice as many.
     pub(super) m: usize,
+    /// The lock of a slot's row here is that of its rows on all levels.
     level_0: Arena<AtomicU32>,
+    /// One more than the largest slot that has rows.
+    bound: AtomicU32,
     /// Per slot: one more than the number of its first row in `upper`; zero for slots of level 0.
     upper_at: Arena<AtomicU32>,
     /// Rows of level 1, 2, ... of one slot follow each other.
@@ -42,8 +50,6 @@ pub(super) struct Graph {
     /// Level + 1 in the upper half, slot in the lower; zero while the graph is empty.
     entry: AtomicU64,
     entry_lock: Mutex<()>,
-    /// Locks of rows, by slot. Writers hold one at a time, for one row.
-    locks: Box<[Mutex<()>]>,
 }
 
 /// The entry point of searches.
@@ -56,17 +62,17 @@ pub(super) struct Entry {
 impl Graph {
     /// # Panics
     /// If `m` is 0: such an index has no graph.
-    pub(super) fn new(m: usize) -> Graph {
+    pub(super) fn new(m: usize, files: Option<&IndexFiles>) -> Graph {
         assert_ne!(m, 0);
         Graph {
             m,
-            level_0: Arena::new(2 * m),
+            level_0: Arena::new(2 * m).with(Segments::shared(LOCK_COUNT, files, Part::Links)),
+            bound: AtomicU32::new(0),
             upper_at: Arena::new(1),
             upper: Arena::new(m),
             upper_len: AtomicU32::new(0),
             entry: AtomicU64::new(0),
             entry_lock: Mutex::new(()),
-            locks: (0..LOCK_COUNT).map(|_| Mutex::new(())).collect(),
         }
     }
 
@@ -74,6 +80,7 @@ impl Graph {
     pub(super) fn grow_to(&self, slot: Slot) {
         self.level_0.grow_to(slot.0);
         self.upper_at.grow_to(slot.0);
+        self.bound.fetch_max(slot.0 + 1, Ordering::Release);
         let level = self.level(slot);
         let at = &self.upper_at.grown(slot.0)[0];
         if level > 0 && at.load(Ordering::Acquire) == 0 {
@@ -83,9 +90,19 @@ impl Graph {
         }
     }
 
-    /// Bytes allocated for links.
-    pub(super) fn allocated_bytes(&self) -> usize {
-        self.level_0.allocated_bytes() + self.upper_at.allocated_bytes() + self.upper.allocated_bytes()
+    pub(super) fn usage(&self) -> Usage {
+        self.level_0.usage() + self.upper_at.usage() + self.upper.usage()
+    }
+
+    /// Where the rows of level 0 are.
+    #[inline]
+    pub(super) fn segments(&self) -> &Segments {
+        self.level_0.segments()
+    }
+
+    /// Gives back the memory of rows on level 0, which are empty.
+    pub(super) fn release(&self, unused: &Unused) {
+        self.level_0.release(unused);
     }
 
     /// The highest level of `slot`: geometric with factor 1/m as in the paper, drawn from a hash of the slot.
@@ -109,7 +126,7 @@ impl Graph {
     #[inline]
     pub(super) fn row(&self, slot: Slot, level: usize) -> &[AtomicU32] {
         let row = match level {
-            0 => self.level_0.row(slot.0),
+            0 => self.level_0.row(slot.0).filter(|row| !self.segments().has_files() || self.is_in_bound(row)),
             _ => self
                 .upper_at
                 .row(slot.0)
@@ -118,6 +135,12 @@ impl Graph {
                 .and_then(|first| self.upper.row(first + level as u32 - 1)),
         };
         row.unwrap_or(&[])
+    }
+
+    #[inline(never)]
+    fn is_in_bound(&self, row: &[AtomicU32]) -> bool {
+        // The bound is read last: it grows before a link names the slot.
+        row.iter().map(|cell| cell.load(Ordering::Acquire)).max() <= Some(self.bound.load(Ordering::Acquire))
     }
 
     /// The neighbors of `slot` on `level` as they are now.
@@ -134,11 +157,12 @@ impl Graph {
 
     /// Locks the row of `slot` on `level` for writing.
     pub(super) fn edit<'a>(&'a self, slot: Slot, level: usize, live: &'a LiveBits) -> RowEdit<'a> {
-        RowEdit { lock: self.locks[slot.index() % LOCK_COUNT].lock(), row: self.row(slot, level), live }
+        RowEdit { lock: self.segments().lock(slot.0), row: self.row(slot, level), live }
     }
 
     /// Fills a row of a graph that is being loaded. Neighbors beyond the row's length are dropped.
     pub(super) fn restore(&self, slot: Slot, level: usize, neighbors: &[Slot]) {
+        let _lock = self.segments().lock(slot.0);
         for (cell, neighbor) in self.row(slot, level).iter().zip(neighbors.iter().filter(|other| **other != slot)) {
             cell.store(neighbor.0 + 1, Ordering::Release);
         }
@@ -146,7 +170,7 @@ impl Graph {
 
     /// Empties every row of `slot`.
     pub(super) fn clear(&self, slot: Slot) {
-        let _lock = self.locks[slot.index() % LOCK_COUNT].lock();
+        let _lock = self.segments().lock(slot.0);
         for level in 0..=self.level(slot) {
             for cell in self.row(slot, level) {
                 cell.store(0, Ordering::Release);

@@ -11,7 +11,8 @@
 //!
 //! Reading order:
 //!
-//! - numbers of points, and what is stored by them: `slots`, `arena`, `slot_values`, `bitmap`;
+//! - numbers of points, and what is stored by them: `slots`, `ids`, `arena`, `slot_values`, `bitmap`;
+//! - memory and files of arenas: `segment`, `segments`, `spill`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
 //! - the graph over them: `vector_index`, `graph`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
 //! - sparse vectors: `sparse`, `postings`, `sparse_search`;
@@ -40,6 +41,7 @@ pub mod gpu;
 pub mod gpu;
 mod gpu_types;
 mod graph;
+mod ids;
 mod insert;
 mod multi_rows;
 mod nearest;
@@ -54,12 +56,15 @@ mod rotation;
 mod rows;
 mod scratch;
 mod search;
+mod segment;
+mod segments;
 mod slot_ids;
 mod slot_values;
 mod slots;
 mod sparse;
 mod sparse_checkpoint;
 mod sparse_search;
+mod spill;
 mod steps;
 mod stop;
 mod storage;
@@ -75,21 +80,24 @@ pub use codes::{CodeBuffer, CodeQuery};
 pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense_rows::{DenseQuery, DenseRows, UNCODED_DIM_MAX};
 pub use file::{CheckpointError, FileKind};
+pub use ids::{Ids, PointLocation};
 pub use multi_rows::{MultiQuery, MultiRows};
 pub use originals::Originals;
 pub use recall::RecallStats;
-pub use rows::{QueryBuffer, Rows, RowsMemory};
+pub use rows::{QueryBuffer, Rows};
 pub use scratch::Scratch;
 pub use search::{Cost, QuantizationParams, SearchParams, SlotHits};
-pub use slots::{Pin, SLOT_COUNT_MAX, Slots, SlotsFull};
+pub use segments::Usage;
+pub use slots::{Pin, SLOT_COUNT_MAX, Slots, SlotsFull, Unused};
 pub use sparse::{SparseCounts, SparseIndex};
 pub use sparse_checkpoint::RestoringSparse;
 pub use sparse_search::SparseParams;
+pub use spill::{IndexFiles, Part, Spill};
 pub use steps::{ExpectedDistances, Reason, Steps, Strategy};
 pub use stop::{Stop, Stopped};
 pub use storage::VectorStorage;
 pub use validate::BrokenIndex;
-pub use vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Tuning, VectorIndex};
+pub use vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Repairs, Tuning, VectorIndex};
 
 #[cfg(test)]
 mod filtered_walk_tests;

@@ -1,16 +1,16 @@
 //! Multivectors as rows of an index.
 
 use std::borrow::Cow;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::codes::CodeBuffer;
 use super::file::FileKind;
-use super::rows::{QueryBuffer, Rows, RowsMemory};
+use super::rows::{QueryBuffer, Rows};
 use super::slot_values::SlotValues;
-use super::slots::{Pin, Slots};
-use super::vector_index::IndexParams;
+use super::slots::{Pin, Slots, Unused};
+use super::spill::IndexFiles;
+use super::vector_index::{IndexMemory, IndexParams};
 use crate::distance::{Distances, max_sim_distance};
 use crate::model::{MultiVector, Slot};
 
@@ -55,7 +55,7 @@ impl Rows for MultiRows {
     const SCANNED_PER_WALKED: f64 = 1.0;
     const FILE: FileKind = FileKind::MultiGraph;
 
-    fn new(slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, _folder: Option<&Path>) -> MultiRows {
+    fn new(slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, _files: Option<&IndexFiles>) -> MultiRows {
         MultiRows { dim: params.dim, kernel, vectors: SlotValues::new(Arc::clone(slots)), written: Default::default() }
     }
 
@@ -155,9 +155,18 @@ impl Rows for MultiRows {
         true
     }
 
-    fn memory(&self) -> RowsMemory {
-        let vector_bytes = self.vectors.memory_bytes(|vector| size_of_val(vector.values()));
-        RowsMemory { vector_bytes, ..RowsMemory::default() }
+    fn has_files(&self) -> bool {
+        false
+    }
+
+    fn read_ahead(&self, _slots: &[Slot]) {}
+
+    fn release(&self, unused: &Unused) {
+        self.vectors.release(unused);
+    }
+
+    fn memory(&self) -> IndexMemory {
+        IndexMemory { vectors: self.vectors.usage(|vector| size_of_val(vector.values())), ..IndexMemory::default() }
     }
 }
 

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use super::segments::Usage;
 use super::slot_values::SlotValues;
-use super::slots::{Pin, Slots};
+use super::slots::{Pin, Slots, Unused};
 use crate::model::{Slot, Vector};
 
 /// At most one vector per slot. The index decides which slots are live: a vector is put here before it is put there,
@@ -32,15 +33,20 @@ impl Originals {
         self.vectors.remove(slot);
     }
 
-    /// Bytes allocated. Reads the length of every vector.
-    pub fn memory_bytes(&self) -> u64 {
+    /// Gives back the memory of these slots.
+    pub fn release(&self, unused: &Unused) {
+        self.vectors.release(unused);
+    }
+
+    /// Reads the length of every vector.
+    pub fn usage(&self) -> Usage {
         let of_vector = |vector: &Vector| match vector {
             Vector::Dense(values) => size_of_val(values.as_slice()),
             Vector::Multi(vector) => size_of_val(vector.values()),
             Vector::Sparse(vector) => size_of_val(vector.indices()) + size_of_val(vector.values()),
             Vector::Pending(_) => 0,
         };
-        self.vectors.memory_bytes(of_vector) as u64
+        self.vectors.usage(of_vector)
     }
 
     /// The vector of a slot.

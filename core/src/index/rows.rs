@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 use std::fmt::Debug;
-use std::path::Path;
 use std::sync::Arc;
 
 use super::codes::CodeBuffer;
 use super::file::FileKind;
-use super::slots::{Pin, Slots};
-use super::vector_index::IndexParams;
+use super::slots::{Pin, Slots, Unused};
+use super::spill::IndexFiles;
+use super::vector_index::{IndexMemory, IndexParams};
 use crate::distance::Distances;
 use crate::model::Slot;
 
@@ -31,8 +31,8 @@ pub trait Rows: Debug + Send + Sync + Sized {
     /// The kind of the graph's checkpoint file.
     const FILE: FileKind;
 
-    /// No vectors yet. What is stored on disk is in files in `folder`, if given.
-    fn new(slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, folder: Option<&Path>) -> Self;
+    /// No vectors yet.
+    fn new(slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, files: Option<&IndexFiles>) -> Self;
 
     /// Whether `vector` has the dimension of this index.
     fn fits(&self, vector: &Self::Vector) -> bool;
@@ -117,8 +117,17 @@ pub trait Rows: Debug + Send + Sync + Sized {
     /// The distance from one vector to another, by the same kernel.
     fn distance(&self, query: &Self::Vector, vector: &Self::Vector) -> f32;
 
-    /// Bytes allocated.
-    fn memory(&self) -> RowsMemory;
+    /// Whether vectors may be in files.
+    fn has_files(&self) -> bool;
+
+    /// Lets the device begin to read vectors that are in files.
+    fn read_ahead(&self, slots: &[Slot]);
+
+    /// Gives back the memory of these slots.
+    fn release(&self, unused: &Unused);
+
+    /// What vectors and codes take.
+    fn memory(&self) -> IndexMemory;
 }
 
 /// Reusable memory for queries.
@@ -126,15 +135,4 @@ pub trait Rows: Debug + Send + Sync + Sized {
 pub struct QueryBuffer {
     pub(super) padded: Vec<f32>,
     pub(super) code: CodeBuffer,
-}
-
-/// Bytes allocated for vectors and their codes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RowsMemory {
-    /// Memory for vectors.
-    pub vector_bytes: usize,
-    /// Memory for codes.
-    pub code_bytes: usize,
-    /// Files for both.
-    pub file_bytes: usize,
 }

@@ -267,7 +267,7 @@ impl<'a, R: Rows> Search<'a, R> {
         self.add_step((plan, reason), ring, cost);
         let params = &self.index.params;
         let vector_bytes = eligible.saturating_mul(params.dim * size_of::<f32>());
-        let is_cheap = vector_bytes <= UNCODED_BYTES_MAX && !params.storage.vectors_on_disk;
+        let is_cheap = vector_bytes <= UNCODED_BYTES_MAX && !self.index.rows.has_files();
         if plan == Strategy::Scan && (!has_codes || (self.params.codes.rescores && is_cheap)) {
             return Ok(Outcome::NeedsScan);
         }
@@ -414,7 +414,10 @@ impl<'a, R: Rows> Search<'a, R> {
                 let near = self.planner().near(ring).map_or(usize::MAX, |near| near as usize);
                 walk.walk_filtered(scratch, members, near, cost)
             }
-            (_, None) if self.index.repair_len() == 0 => walk.walk_level(scratch, 0, |_| true, cost).map(ended),
+            // A damaged link in a file may lead to any slot.
+            (_, None) if self.index.repair_len() == 0 && !walk.graph.segments().has_files() => {
+                walk.walk_level(scratch, 0, |_| true, cost).map(ended)
+            }
             (_, None) => walk.walk_level(scratch, 0, |slot| self.index.live.contains(slot), cost).map(ended),
         }
     }

@@ -1,4 +1,4 @@
-//! The id and the version at each slot, in three words, whatever the kind of the id.
+//! The id and the version at each slot, in two words for a number, and three for other ids.
 //!
 //! Invariants:
 //! - One thread writes. Numbers and UUIDs are read without a lock.
@@ -7,12 +7,14 @@
 
 use std::ptr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 use uuid::Uuid;
 
 use super::arena::Arena;
+use super::segments::Usage;
+use super::slots::Unused;
 use crate::model::ids::TextId;
 use crate::model::{PointId, PointVersion, Slot};
 
@@ -24,8 +26,12 @@ const TEXT: u64 = 2;
 
 #[derive(Debug)]
 pub(super) struct SlotIds {
-    /// Per slot: two words for the id, then the version with the id's kind in the lowest bits.
+    /// Per slot: the last word of the id, then the version with the id's kind in the lowest bits.
     entries: Arena<AtomicU64>,
+    /// The first word of ids that are no numbers.
+    first_words: Arena<AtomicU64>,
+    /// What the texts take in the heap.
+    text_bytes: AtomicUsize,
     /// No slot from this one on ever had a text.
     texts_end: RwLock<u32>,
 }
@@ -35,11 +41,6 @@ pub(super) struct SlotIds {
 struct Entry([u64; 3]);
 
 impl Entry {
-    fn read(cells: &[AtomicU64]) -> Entry {
-        let last = cells[2].load(Ordering::Acquire);
-        Entry([cells[0].load(Ordering::Relaxed), cells[1].load(Ordering::Relaxed), last])
-    }
-
     fn kind(self) -> u64 {
         self.0[2] & KIND_MASK
     }
@@ -54,45 +55,77 @@ impl Entry {
 
 impl SlotIds {
     pub(super) fn new() -> SlotIds {
-        SlotIds { entries: Arena::new(3), texts_end: RwLock::new(0) }
+        let (entries, first_words) = (Arena::new(2), Arena::new(1));
+        SlotIds { entries, first_words, text_bytes: AtomicUsize::new(0), texts_end: RwLock::new(0) }
     }
 
     pub(super) fn grow_to(&self, slot: Slot) {
-        self.entries.grow_to(slot.0);
+        self.entries.reserve(slot.0);
     }
 
-    /// Replaces the entry of a slot that there is room for. For the writer only.
+    #[inline]
+    fn read(&self, slot: Slot, cells: &[AtomicU64]) -> Entry {
+        let last = cells[1].load(Ordering::Acquire);
+        let first = self.first_words.row(slot.0).filter(|_| last & KIND_MASK != NUM);
+        Entry([first.map_or(0, |word| word[0].load(Ordering::Relaxed)), cells[0].load(Ordering::Relaxed), last])
+    }
+
+    /// Replaces the entry of a slot. For the writer only.
     pub(super) fn put(&self, slot: Slot, id: PointId, version: PointVersion) {
+        self.entries.grow_to(slot.0);
         let cells = self.entries.grown(slot.0);
         let (high, low, kind) = match id {
             PointId::Num(num) => (0, num, NUM),
             PointId::Uuid(uuid) => (uuid.as_u64_pair().0, uuid.as_u64_pair().1, UUID),
             PointId::Text(TextId(text)) => {
                 let len = text.len() as u64;
+                self.text_bytes.fetch_add(heap_bytes(&text), Ordering::Relaxed);
                 (Arc::into_raw(text).expose_provenance() as u64, len, TEXT)
             }
         };
-        let mut lock = (kind == TEXT || Entry::read(cells).kind() == TEXT).then(|| self.texts_end.write());
+        let mut lock = (kind == TEXT || self.read(slot, cells).kind() == TEXT).then(|| self.texts_end.write());
         let old = lock.as_mut().and_then(|end| {
             **end = (**end).max(slot.0 + 1);
-            Entry::read(cells).text()
+            self.read(slot, cells).text()
         });
-        cells[0].store(high, Ordering::Relaxed);
-        cells[1].store(low, Ordering::Relaxed);
-        cells[2].store(version << KIND_BITS | kind, Ordering::Release);
+        if kind != NUM {
+            self.first_words.grow_to(slot.0);
+            self.first_words.grown(slot.0)[0].store(high, Ordering::Relaxed);
+        }
+        cells[0].store(low, Ordering::Relaxed);
+        cells[1].store(version << KIND_BITS | kind, Ordering::Release);
         drop(lock);
         // SAFETY: the entry owned this count. It was read and overwritten under the write lock, so nobody else has the pointer.
-        drop(old.map(|text| unsafe { Arc::from_raw(text) }));
+        if let Some(text) = old.map(|text| unsafe { Arc::from_raw(text) }) {
+            self.text_bytes.fetch_sub(heap_bytes(&text), Ordering::Relaxed);
+        }
+    }
+
+    /// Gives back the memory of these slots, whose entries may be of any number afterwards. For the writer only.
+    pub(super) fn release(&self, unused: &Unused) {
+        self.drop_texts(unused.first());
+        self.entries.release(unused);
+        self.first_words.release(unused);
+    }
+
+    fn drop_texts(&self, first: Slot) {
+        let end = *self.texts_end.read();
+        (first.0..end).for_each(|slot| self.put(Slot(slot), PointId::Num(0), 0));
+        *self.texts_end.write() = end.min(first.0);
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        self.entries.usage() + self.first_words.usage() + Usage::in_heap(self.text_bytes.load(Ordering::Relaxed))
     }
 
     /// `None`: there is no room for this slot.
     #[inline]
     pub(super) fn get(&self, slot: Slot) -> Option<(PointId, PointVersion)> {
         let cells = self.entries.row(slot.0)?;
-        let mut entry = Entry::read(cells);
+        let mut entry = self.read(slot, cells);
         let lock = (entry.kind() == TEXT).then(|| self.texts_end.read());
         if lock.is_some() {
-            entry = Entry::read(cells);
+            entry = self.read(slot, cells);
         }
         let Entry([high, low, last]) = entry;
         let id = match entry.text() {
@@ -110,9 +143,13 @@ impl SlotIds {
 
 impl Drop for SlotIds {
     fn drop(&mut self) {
-        let end = *self.texts_end.get_mut();
-        (0..end).for_each(|slot| self.put(Slot(slot), PointId::Num(0), 0));
+        self.drop_texts(Slot(0));
     }
+}
+
+/// With the two counts of its `Arc` and the allocator's own word.
+fn heap_bytes(text: &str) -> usize {
+    (text.len() + 3 * size_of::<usize>()).next_multiple_of(16)
 }
 
 #[cfg(test)]

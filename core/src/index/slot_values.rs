@@ -6,7 +6,7 @@
 //!   in place while the pin lives.
 //! - `put` and `remove` are called by one thread (the one that applies the log); everything else by any.
 //!
-//! The memory of a removed value is freed when its slot is reused, since searches may still read it.
+//! The memory of a removed value is freed when its slot is reused or released, since searches may still read it.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 
 use super::arena::{Arena, prefetch};
 use super::bitmap::LiveBits;
-use super::slots::{Pin, Slots};
+use super::segments::Usage;
+use super::slots::{Pin, Slots, Unused};
 use crate::model::Slot;
 
 /// At most one value per live slot.
@@ -91,14 +92,24 @@ impl<T: Send + Sync> SlotValues<T> {
         unsafe { value.as_ref() }
     }
 
-    /// Bytes allocated for the values and the tables; `bytes_of` returns what a value has on the heap. Reads every
+    /// Frees the values that these slots had.
+    pub(super) fn release(&self, unused: &Unused) {
+        for slot in unused.first().0..self.bound.fetch_min(unused.first().0, Ordering::SeqCst) {
+            // SAFETY: no pin knows the slot.
+            unsafe { self.free(slot) };
+        }
+        self.values.release(unused);
+        self.generations.release(unused);
+    }
+
+    /// What the values and the tables take; `bytes_of` returns what a value has on the heap. Reads every
     /// value.
-    pub(super) fn memory_bytes(&self, bytes_of: impl Fn(&T) -> usize) -> usize {
+    pub(super) fn usage(&self, bytes_of: impl Fn(&T) -> usize) -> Usage {
         let pin = self.slots.pin();
         let live = self.live.snapshot(self.bound.load(Ordering::SeqCst) as usize);
         let values = live.iter().filter_map(|slot| self.get(&pin, slot));
         let value_bytes: usize = values.map(|value| size_of::<T>() + bytes_of(value)).sum();
-        self.values.allocated_bytes() + self.generations.allocated_bytes() + value_bytes
+        self.values.usage() + self.generations.usage() + Usage::in_heap(value_bytes)
     }
 
     /// Prefetches the value of `slot`, but not what it points to.
@@ -119,14 +130,23 @@ impl<T: Send + Sync> SlotValues<T> {
     }
 }
 
+impl<T> SlotValues<T> {
+    /// # Safety
+    /// No other thread reads the value of this slot.
+    unsafe fn free(&self, slot: u32) {
+        let value = self.values.row(slot).map(|cell| cell[0].swap(std::ptr::null_mut(), Ordering::SeqCst));
+        if let Some(value) = value.filter(|value| !value.is_null()) {
+            // SAFETY: it came from `Box::into_raw`, and the cell was emptied.
+            drop(unsafe { Box::from_raw(value) });
+        }
+    }
+}
+
 impl<T> Drop for SlotValues<T> {
     fn drop(&mut self) {
         for slot in 0..*self.bound.get_mut() {
-            let value = self.values.row(slot).map(|cell| cell[0].swap(std::ptr::null_mut(), Ordering::SeqCst));
-            if let Some(value) = value.filter(|value| !value.is_null()) {
-                // SAFETY: it came from `Box::into_raw`, no other thread has the values, and the cell was emptied.
-                drop(unsafe { Box::from_raw(value) });
-            }
+            // SAFETY: no other thread has the values.
+            unsafe { self.free(slot) };
         }
     }
 }

@@ -10,7 +10,8 @@
 //! - Pins never wait, and new pins never delay reuse (epoch-based reclamation with two open epochs): a slot freed in
 //!   epoch `e` is reused from epoch `e + 2` on, and an epoch ends when the pins of the one before it are dropped, while
 //!   new pins join the current one.
-//! - One thread, which applies the log, allocates and retires; any thread may pin, read and release.
+//! - One thread at a time, the *writer*, allocates and retires; any thread may pin, read and release.
+//! - The lowest free slot is allocated first, so the highest ones stay free, and their memory can be given back.
 //!
 //! What it deliberately does not do: map ids to slots (the shard does), or know vectors.
 
@@ -18,14 +19,19 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use roaring::RoaringBitmap;
 
 use super::arena::Arena;
-use super::bitmap::{Bitmap, LiveBits};
+use super::bitmap::{Bitmap, LiveBits, slots_of_word};
+use super::segments::Usage;
 use super::slot_ids::SlotIds;
 use crate::model::{PointId, PointVersion, Slot};
 
 /// Most slots of a shard. The graph walk uses the remaining two bits of a `u32`.
 pub const SLOT_COUNT_MAX: u32 = 1 << 30;
+
+/// Room for so many waiting slots is kept.
+const WAITING_KEPT: usize = 1_024;
 
 /// The shard has no more slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,11 +55,24 @@ pub struct Slots {
 
 #[derive(Debug, Default)]
 struct Idle {
-    free: Vec<Slot>,
+    free: RoaringBitmap,
+    /// Slots from here on are free, and their memory was given back.
+    used_end: u32,
     /// Released slots with the epoch of their release, ascending.
     waiting: VecDeque<(u64, Slot)>,
     /// Slots below this are held until the load is finished.
     loading: usize,
+}
+
+/// All slots from the first one on: they are free, and stay so while the writer has this.
+#[derive(Debug)]
+pub struct Unused(Slot);
+
+impl Unused {
+    /// The lowest of them.
+    pub fn first(&self) -> Slot {
+        self.0
+    }
 }
 
 const HOLDS: usize = 0;
@@ -104,10 +123,11 @@ impl Slots {
 
     fn take_free(&self) -> Option<Slot> {
         let mut idle = self.idle.lock();
-        if idle.free.is_empty() {
-            self.free_waiting(&mut idle);
-        }
-        idle.free.pop()
+        self.free_waiting(&mut idle);
+        let slot = idle.free.min()?;
+        idle.free.remove(slot);
+        idle.used_end = idle.used_end.max(slot + 1);
+        Some(Slot(slot))
     }
 
     /// Frees the slots that were released before all present pins.
@@ -118,9 +138,11 @@ impl Slots {
         self.advance();
         self.advance();
         let epoch = self.epoch.load(Ordering::SeqCst);
-        while idle.waiting.front().is_some_and(|(since, _)| since + 2 <= epoch) {
-            let slot = idle.waiting.pop_front().map(|(_, slot)| slot);
-            idle.free.extend(slot);
+        while let Some((_, slot)) = idle.waiting.pop_front_if(|(since, _)| *since + 2 <= epoch) {
+            idle.free.insert(slot.0);
+        }
+        if idle.waiting.is_empty() {
+            idle.waiting.shrink_to(WAITING_KEPT);
         }
     }
 
@@ -142,6 +164,7 @@ impl Slots {
         self.holds.grow_to(next);
         self.live.grow_to(Slot(next));
         self.next.store(next + 1, Ordering::SeqCst);
+        self.idle.lock().used_end = next + 1;
         Ok(Slot(next))
     }
 
@@ -175,7 +198,51 @@ impl Slots {
     pub fn free_count(&self) -> usize {
         let mut idle = self.idle.lock();
         self.free_waiting(&mut idle);
-        idle.free.len()
+        idle.free.len() as usize
+    }
+
+    /// Number of free slots whose memory was not given back.
+    pub fn unreleased_count(&self) -> usize {
+        let mut idle = self.idle.lock();
+        self.free_waiting(&mut idle);
+        idle.free.range_cardinality(..idle.used_end) as usize
+    }
+
+    /// Up to `count` of the highest live slots, for each of which there is a lower free one. For the writer only.
+    pub fn above_free(&self, count: usize) -> Vec<Slot> {
+        let mut idle = self.idle.lock();
+        self.free_waiting(&mut idle);
+        let words = (0..idle.used_end.div_ceil(64) as usize).rev().map(|i| (i, self.live.word(i)));
+        let descending = |(i, word)| slots_of_word(i, word).collect::<Vec<Slot>>().into_iter().rev();
+        let pairs = words.filter(|(_, word)| *word != 0).flat_map(descending).zip(&idle.free).take(count);
+        pairs.take_while(|(live, free)| *free < live.0).map(|(live, _)| live).collect()
+    }
+
+    /// Gives back the memory of the highest slots, as far as they are free, and returns them for the indexes to do the same. `None`:
+    /// there are no more than the last time. For the writer only.
+    pub fn release_unused(&self) -> Option<Unused> {
+        let mut idle = self.idle.lock();
+        self.free_waiting(&mut idle);
+        let below_end = idle.free.range(..idle.used_end).rev().zip((0..idle.used_end).rev());
+        let first = below_end.take_while(|(free, slot)| free == slot).last()?.0;
+        idle.used_end = first;
+        drop(idle);
+        let unused = Unused(Slot(first));
+        self.entries.release(&unused);
+        Some(unused)
+    }
+
+    /// What the ids and versions take.
+    pub fn id_usage(&self) -> Usage {
+        self.entries.usage()
+    }
+
+    /// What the rest of the table takes.
+    pub fn usage(&self) -> Usage {
+        let idle = self.idle.lock();
+        let idle_bytes = idle.free.serialized_size() + idle.waiting.len() * size_of::<(u64, Slot)>();
+        drop(idle);
+        self.holds.usage() + Usage::in_heap(idle_bytes + self.bound() / 8)
     }
 
     /// Number of live slots.
@@ -234,21 +301,23 @@ impl Slots {
     ///
     /// Every slot is held until [`Slots::finish_loading`], so that the vector indexes of the same checkpoint can hold
     /// the slots that their graphs have.
-    pub(super) fn from_entries(entries: impl Iterator<Item = Option<(PointId, PointVersion)>>) -> Slots {
+    pub(super) fn from_entries<E>(
+        entries: impl Iterator<Item = Result<Option<(PointId, PointVersion)>, E>>,
+    ) -> Result<Slots, E> {
         let slots = Slots::new();
         for entry in entries {
             let Ok(slot) = slots.extend() else { break };
             let cells = slots.holds.grown(slot.0);
             cells[GENERATION].store(1, Ordering::SeqCst);
             cells[HOLDS].store(1, Ordering::SeqCst);
-            if let Some((id, vectors_version)) = entry {
+            if let Some((id, vectors_version)) = entry? {
                 cells[HOLDS].store(2, Ordering::SeqCst);
                 slots.entries.put(slot, id, vectors_version);
                 slots.live.set(slot);
             }
         }
         slots.idle.lock().loading = slots.bound();
-        slots
+        Ok(slots)
     }
 
     /// To be called when all indexes are loaded: frees the slots that have no point and that no index holds.
@@ -312,6 +381,27 @@ mod tests {
         drop(old);
         assert_eq!(slots.allocate(PointId::Num(4), 4).unwrap(), slot);
         assert_eq!(slots.get(slot), Some((PointId::Num(4), 4)));
+    }
+
+    #[test]
+    fn the_highest_slots_move_to_the_lowest_free_ones_and_are_released() {
+        let slots = Slots::new();
+        let all: Vec<Slot> = (0..200).map(|id| slots.allocate(PointId::Num(id), 1).unwrap()).collect();
+        assert!(slots.above_free(10).is_empty() && slots.release_unused().is_none());
+        for at in [70, 3, 197, 199] {
+            slots.retire(all[at]);
+        }
+        assert_eq!((slots.above_free(10), slots.above_free(1)), (vec![Slot(198), Slot(196)], vec![Slot(198)]));
+        assert_eq!(slots.release_unused().map(|unused| unused.first()), Some(Slot(199)));
+        assert_eq!((slots.free_count(), slots.unreleased_count()), (4, 3));
+        assert_eq!([0, 1].map(|id| slots.allocate(PointId::Num(id), 2).unwrap()), [Slot(3), Slot(70)]);
+        let pin = slots.pin();
+        assert!(slots.retire(all[198]) && slots.retire(all[196]));
+        assert!(slots.release_unused().is_none(), "a search may still see them");
+        drop(pin);
+        assert_eq!(slots.release_unused().map(|unused| unused.first()), Some(Slot(196)));
+        assert_eq!(slots.allocate(PointId::Num(7), 3), Ok(Slot(196)));
+        assert_eq!((slots.get(Slot(196)), slots.unreleased_count()), (Some((PointId::Num(7), 3)), 0));
     }
 
     /// As for a point that is replaced thousands of times a second, for weeks.

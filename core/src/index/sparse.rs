@@ -18,8 +18,9 @@ use parking_lot::{Mutex, RwLock};
 
 use super::bitmap::{Bitmap, LiveBits, slots_of_word};
 use super::postings::{Postings, WINDOW_SLOTS};
+use super::segments::Usage;
 use super::slot_values::SlotValues;
-use super::slots::{Pin, Slots};
+use super::slots::{Pin, Slots, Unused};
 use super::stop::{Stop, Stopped};
 use super::vector_index::IndexMemory;
 use crate::model::{Slot, SparseVector};
@@ -92,10 +93,15 @@ impl SparseIndex {
     /// Bytes allocated. Reads the length of every vector.
     pub fn memory(&self) -> IndexMemory {
         let of_vector = |vector: &SparseVector| size_of_val(vector.indices()) + size_of_val(vector.values());
-        let vector_bytes = self.vectors.memory_bytes(of_vector) as u64;
+        let vectors = self.vectors.usage(of_vector);
         let lists: usize = self.windows.read().iter().map(|window| window.memory_bytes()).sum();
         let counts = self.frequencies.read().capacity() * size_of::<(u32, u32)>();
-        IndexMemory { vector_bytes, link_bytes: (lists + counts) as u64, ..IndexMemory::default() }
+        IndexMemory { vectors, links: Usage::in_heap(lists + counts), ..IndexMemory::default() }
+    }
+
+    /// Gives back the memory of these slots.
+    pub fn release(&self, unused: &Unused) {
+        self.vectors.release(unused);
     }
 
     /// Stores the vector of a slot that was just allocated. Searches that begin after the return find it.

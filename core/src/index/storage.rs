@@ -14,4 +14,18 @@ pub struct VectorStorage {
     pub vectors_on_disk: bool,
     /// Codes are in memory-mapped files.
     pub codes_on_disk: bool,
+    /// The links of the graph's lowest level are in memory-mapped files.
+    pub links_on_disk: bool,
+}
+
+impl VectorStorage {
+    /// With what is on disk in `other` on disk, too.
+    pub(super) fn also_on_disk(self, other: VectorStorage) -> VectorStorage {
+        VectorStorage {
+            vectors_on_disk: self.vectors_on_disk || other.vectors_on_disk,
+            codes_on_disk: self.codes_on_disk || other.codes_on_disk,
+            links_on_disk: self.links_on_disk || other.links_on_disk,
+            ..self
+        }
+    }
 }

@@ -27,7 +27,8 @@ impl Fixture {
     fn new(metric: Metric, dim: usize, storage: VectorStorage, folder: Option<&Path>) -> Fixture {
         let slots = Arc::new(Slots::new());
         let params = IndexParams { dim, metric, m: 8, ef_construction: 60, storage };
-        let index = DenseIndex::new(slots.clone(), params, folder);
+        let files = folder.map(|folder| IndexFiles { folder: folder.to_owned(), spill: None });
+        let index = DenseIndex::new(slots.clone(), params, files.as_ref());
         let numbers = Clusters::new(9, dim, metric);
         let mut fixture = Fixture { slots, index, vectors: Vec::new(), scratch: Scratch::new(), numbers };
         for id in 0..COUNT {
@@ -188,13 +189,16 @@ fn vectors_on_disk_take_no_memory_and_are_found() {
         let storage = VectorStorage { datatype, vectors_on_disk: true, codes_on_disk, ..VectorStorage::default() };
         let mut fixture = Fixture::new(Metric::Euclid, 150, storage, Some(folder.path()));
         let memory = fixture.index.memory();
-        assert_eq!((memory.vector_bytes, memory.code_bytes == 0), (0, codes_on_disk || datatype == Datatype::Uint8));
+        assert_eq!(
+            (memory.vectors.memory_bytes, memory.codes.memory_bytes == 0),
+            (0, codes_on_disk || datatype == Datatype::Uint8)
+        );
         let number_bytes = match datatype {
             Datatype::Float16 => 2,
             Datatype::Uint8 => 1,
             _ => 4,
         };
-        assert!(memory.file_bytes as usize >= COUNT * 150 * number_bytes);
+        assert!(memory.vectors.file_bytes as usize >= COUNT * 150 * number_bytes);
         let recall = fixture.recall(&params(100));
         assert!(recall >= 0.97, "{datatype:?}: {recall}");
     }
@@ -209,7 +213,7 @@ fn memory_depends_on_the_datatype_and_the_codes() {
         let memory = fixture.index.memory();
         // Segments double: at most twice what is in use.
         let per_vector = |bytes: u64| (bytes as usize / 2_048, bytes as usize / 1_024);
-        (per_vector(memory.vector_bytes), per_vector(memory.code_bytes))
+        (per_vector(memory.vectors.memory_bytes), per_vector(memory.codes.memory_bytes))
     };
     let takes =
         |(low, high): (usize, usize), bytes: usize| assert!(low <= bytes + 8 && bytes <= high, "{low} {bytes} {high}");

@@ -9,16 +9,16 @@
 //!   before it walks the graph, so it does not miss a slot that moves meanwhile.
 //! - A vector is written once per generation of its slot, before the slot's live bit is set; a slot begins a new
 //!   generation only after all pins that can know the old one were dropped. So vectors are read without locks.
-//! - `put` and `remove` are called by one thread (the one that applies the log); everything else by any.
+//! - `put` and `remove` are called by one thread at a time, the writer of the slots; everything else by any.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::ops::Range;
-use std::path::Path;
+use std::ops::{Add, Range};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 
 use super::bitmap::{Bitmap, LiveBits};
 use super::codes::CodeBuffer;
@@ -27,9 +27,11 @@ use super::graph::{Entry, Graph};
 use super::multi_rows::MultiRows;
 use super::recall::Recall;
 use super::repair::Sweep;
-use super::rows::{Rows, RowsMemory};
+use super::rows::Rows;
 use super::scratch::Scratch;
-use super::slots::{Pin, Slots};
+use super::segments::{Segments, Usage};
+use super::slots::{Pin, Slots, Unused};
+use super::spill::IndexFiles;
 use super::storage::VectorStorage;
 use crate::distance::Distances;
 use crate::model::{Metric, Slot};
@@ -64,17 +66,40 @@ impl Default for Tuning {
     }
 }
 
-/// Bytes of memory an index has allocated.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// What the parts of an index take.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IndexMemory {
-    /// Vectors.
-    pub vector_bytes: u64,
-    /// Codes.
-    pub code_bytes: u64,
+    pub vectors: Usage,
+    pub codes: Usage,
     /// Links of the graph, or posting lists.
-    pub link_bytes: u64,
-    /// Files of vectors and codes.
-    pub file_bytes: u64,
+    pub links: Usage,
+    /// The states and checksums of slots.
+    pub slots: Usage,
+}
+
+impl Add for IndexMemory {
+    type Output = IndexMemory;
+
+    fn add(self, other: IndexMemory) -> IndexMemory {
+        IndexMemory {
+            vectors: self.vectors + other.vectors,
+            codes: self.codes + other.codes,
+            links: self.links + other.links,
+            slots: self.slots + other.slots,
+        }
+    }
+}
+
+/// When links to removed slots are repaired, which frees these.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Repairs {
+    /// A sweep reads every row, so it starts only when one slot in 64 is dead.
+    #[default]
+    WhenMany,
+    /// Not for now: many more are about to be removed.
+    Deferred,
+    /// Once, however few there are.
+    Now,
 }
 
 /// The index of one dense vector of one shard.
@@ -88,6 +113,8 @@ pub type MultiIndex = VectorIndex<MultiRows>;
 pub struct VectorIndex<R> {
     pub(super) slots: Arc<Slots>,
     pub(super) params: IndexParams,
+    /// As in `params`, and what was moved to disk since. Locked briefly.
+    storage: Mutex<VectorStorage>,
     pub(super) rows: R,
     /// None when `m` is 0.
     pub(super) graph: Option<Graph>,
@@ -99,8 +126,8 @@ pub struct VectorIndex<R> {
     pub(super) tail: LiveBits,
     /// Number of dead slots that are linked or being linked, so that walks may still pass through them.
     dead_len: AtomicUsize,
-    /// Locked briefly once per put, remove and unit of work, never by a search. Lock order: this one, then the graph's
-    /// entry lock or the slot table's. Rows are locked while none of these is held.
+    /// Locked briefly once per put, remove and unit of work, never by a search; by a put also while it makes room in
+    /// memory. Lock order: this one, then the graph's entry lock, or the slot table's, or those of rows.
     pub(super) work: Mutex<WorkQueue>,
     /// As in [`Tuning`].
     scan_bytes: AtomicU64,
@@ -119,12 +146,14 @@ pub(super) struct WorkQueue {
     to_link: VecDeque<Slot>,
     /// Dead linked slots that are in no sweep yet.
     to_repair: Vec<Slot>,
+    repairs: Repairs,
     /// Slots of a loaded graph whose links were chosen badly: each is linked once more when there is nothing else to do.
     pub(super) to_relink: Range<u32>,
     pub(super) sweep: Option<Arc<Sweep>>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
+#[repr(C, packed)]
 struct SlotState {
     stage: Stage,
     /// The generation of the slot ([`Slots`]) when its vector was put.
@@ -150,10 +179,9 @@ enum Task {
 }
 
 impl<R: Rows> VectorIndex<R> {
-    /// An empty index for the slots of its shard. What is stored on disk is in files without names in `folder`; if none
-    /// is given, or the device is full, it is in memory.
-    pub fn new(slots: Arc<Slots>, params: IndexParams, folder: Option<&Path>) -> VectorIndex<R> {
-        VectorIndex::with_kernel(slots, params, Distances::new(params.metric), folder)
+    /// An empty index for the slots of its shard. Without `files`, or if their device is full, all of it is in memory.
+    pub fn new(slots: Arc<Slots>, params: IndexParams, files: Option<&IndexFiles>) -> VectorIndex<R> {
+        VectorIndex::with_kernel(slots, params, Distances::new(params.metric), files)
     }
 
     /// # Panics
@@ -162,14 +190,17 @@ impl<R: Rows> VectorIndex<R> {
         slots: Arc<Slots>,
         params: IndexParams,
         kernel: Distances,
-        folder: Option<&Path>,
+        files: Option<&IndexFiles>,
     ) -> VectorIndex<R> {
         assert_eq!(kernel.metric(), params.metric);
+        let graph = (params.m > 0).then(|| Graph::new(params.m, files));
+        graph.iter().filter(|_| params.storage.links_on_disk).for_each(|graph| graph.segments().keep_on_disk());
         VectorIndex {
-            rows: R::new(&slots, &params, kernel, folder),
+            storage: Mutex::new(params.storage),
+            rows: R::new(&slots, &params, kernel, files),
             slots,
             params,
-            graph: (params.m > 0).then(|| Graph::new(params.m)),
+            graph,
             live: LiveBits::new(),
             encoded: LiveBits::new(),
             tail: LiveBits::new(),
@@ -205,15 +236,32 @@ impl<R: Rows> VectorIndex<R> {
         &self.params
     }
 
-    /// Bytes allocated.
+    /// What its parts take.
     pub fn memory(&self) -> IndexMemory {
-        let RowsMemory { vector_bytes, code_bytes, file_bytes } = self.rows.memory();
-        IndexMemory {
-            vector_bytes: vector_bytes as u64,
-            code_bytes: code_bytes as u64,
-            file_bytes: file_bytes as u64,
-            link_bytes: self.graph.as_ref().map_or(0, Graph::allocated_bytes) as u64,
-        }
+        /// Live, encoded, in the tail.
+        const BITS_PER_SLOT: usize = 3;
+        let work = self.work.lock();
+        let queued = work.to_link.capacity() + work.to_repair.len();
+        let bytes = size_of_val(work.stages.as_slice()) + work.bound() * BITS_PER_SLOT / 8 + queued * size_of::<Slot>();
+        drop(work);
+        let links = self.graph.as_ref().map(Graph::usage).unwrap_or_default();
+        self.rows.memory() + IndexMemory { links, slots: Usage::in_heap(bytes), ..IndexMemory::default() }
+    }
+
+    /// Gives back the memory of these slots.
+    pub fn release(&self, unused: &Unused) {
+        let mut work = self.work.lock();
+        work.stages.truncate(unused.first().index());
+        work.stages.shrink_to_fit();
+        work.to_link.shrink_to_fit();
+        drop(work);
+        self.rows.release(unused);
+        self.graph.iter().for_each(|graph| graph.release(unused));
+    }
+
+    /// Sets when removed slots are freed.
+    pub fn set_repairs(&self, repairs: Repairs) {
+        self.work.lock().repairs = repairs;
     }
 
     /// Stores the vector of a slot that was just allocated. Searches that begin after the return find it.
@@ -225,7 +273,12 @@ impl<R: Rows> VectorIndex<R> {
         let mut work = self.work.lock();
         let generation = self.slots.generation(slot);
         let state = work.state(slot);
-        assert_ne!(state.generation, generation, "slot {} already has a vector in its generation {generation}", slot.0);
+        assert_ne!(
+            { state.generation },
+            generation,
+            "slot {} already has a vector in its generation {generation}",
+            slot.0
+        );
         // A slot whose links were loaded from a checkpoint is linked and held before it has its vector.
         let is_linked = state.stage == Stage::Linked;
         if !is_linked {
@@ -317,6 +370,7 @@ impl<R: Rows> VectorIndex<R> {
     fn next_task(&self, prefers_link: bool) -> Option<Task> {
         let mut work = self.work.lock();
         if work.sweep.is_none() && self.is_repair_due(&work) {
+            work.repairs = Repairs::WhenMany;
             work.sweep = Some(Arc::new(self.start_sweep(&mut work)));
         }
         let sweep = work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned();
@@ -352,9 +406,13 @@ impl<R: Rows> VectorIndex<R> {
         }
     }
 
-    /// A sweep reads every row, so it starts only when one slot in 64 is dead.
     fn is_repair_due(&self, work: &WorkQueue) -> bool {
-        !work.to_repair.is_empty() && work.to_repair.len() * 64 >= self.live.count()
+        !work.to_repair.is_empty()
+            && match work.repairs {
+                Repairs::WhenMany => work.to_repair.len() * 64 >= self.live.count(),
+                Repairs::Deferred => false,
+                Repairs::Now => true,
+            }
     }
 
     /// Releases repaired slots, which no link leads to any more, and puts unreachable ones into the tail.
@@ -400,11 +458,17 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Encodes the slots of a loaded graph, once their vectors were put back.
     pub(super) fn encode_linked(&self) {
+        /// Vectors that are read from files at once.
+        const READ_AHEAD: usize = 512;
         let mut buffer = CodeBuffer::default();
         let pin = self.slots.pin();
         let work = self.work.lock();
-        for slot in work.linked() {
-            self.encode(&pin, slot, &mut buffer);
+        let (mut linked, mut batch) = (work.linked().peekable(), Vec::new());
+        while linked.peek().is_some() {
+            batch.clear();
+            batch.extend(linked.by_ref().take(READ_AHEAD));
+            self.rows.read_ahead(&batch);
+            batch.iter().for_each(|slot| self.encode(&pin, *slot, &mut buffer));
         }
     }
 
@@ -481,6 +545,42 @@ impl<R: Rows> VectorIndex<R> {
     pub(super) fn score(&self, pin: &Pin<'_>, query: R::Query<'_>, slots: &[Slot], out: &mut Vec<f32>) {
         out.resize(slots.len(), 0.0);
         self.rows.score(pin, query, slots, out);
+    }
+}
+
+impl DenseIndex {
+    /// Moves to files what `storage` keeps on disk, while the index is in use. For the writer only.
+    pub fn keep_on_disk(&self, storage: VectorStorage) {
+        let mut stored = self.storage.lock();
+        *stored = stored.also_on_disk(storage);
+        drop(stored);
+        self.rows.keep_on_disk(storage);
+        self.graph.iter().filter(|_| storage.links_on_disk).for_each(|graph| graph.segments().keep_on_disk());
+    }
+
+    /// Its parameters, with what [`DenseIndex::keep_on_disk`] has changed.
+    pub fn current_params(&self) -> IndexParams {
+        IndexParams { storage: *self.storage.lock(), ..self.params }
+    }
+
+    /// Whether vectors may be in files.
+    pub fn has_vectors_in_files(&self) -> bool {
+        self.rows.has_files()
+    }
+
+    /// Whether searches have lately waited for the device.
+    pub fn is_paging(&self) -> bool {
+        self.segments().any(Segments::is_paging)
+    }
+
+    /// The memory that can be moved to files. Waits for no writer.
+    pub fn mapped_bytes(&self) -> u64 {
+        self.segments().map(|segments| segments.usage().mapped_bytes).sum()
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &Segments> {
+        let links = self.graph.as_ref().map(Graph::segments);
+        [Some(self.rows.vector_segments()), self.rows.code_segments(), links].into_iter().flatten()
     }
 }
 

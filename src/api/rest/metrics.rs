@@ -12,13 +12,14 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use serde::Deserialize;
 
-use super::Rest;
 use super::call::malformed_in;
 use super::envelope::Answer;
 use super::exposition::{Exposition, Labels};
+use super::{Rest, memory};
 use crate::api::responses::{ResponseStats, RouteTimings, Timing};
 use crate::api::status::{ApiError, PROTOCOL_VERSION};
 use crate::index::RecallStats;
+use crate::memory::Resident;
 use crate::service::{ClusterReport, CollectionStats, LocalStats, Service};
 use crate::task;
 
@@ -54,6 +55,7 @@ fn text(rest: &Rest, service: &Service, params: &MetricsParams) -> String {
     text.gauge("app_info", "information about qdrant server").sample(&version, 1.0);
     text.gauge("app_status_recovery_mode", "features enabled in qdrant server").sample(&Labels::NONE, 0.0);
     write_cluster(&mut text, service.node_id(), service.cluster_report());
+    memory::write_metrics(&mut text, &service.node_memory(), Resident::now());
 
     let mut collections = service.collection_stats();
     if params.anonymize == Some(true) {

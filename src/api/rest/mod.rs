@@ -26,6 +26,7 @@ pub mod fuzzing;
 mod groups;
 mod layers;
 mod mcp;
+mod memory;
 mod metrics;
 mod models;
 mod openapi;

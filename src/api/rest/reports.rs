@@ -1,4 +1,4 @@
-//! Running optimizations, configuration issues, memory usage, and slow requests.
+//! Running optimizations, configuration issues, and slow requests.
 //!
 //! Qdrant reports these by segment, Quiver by shard. A shard has one HNSW graph per vector, and a tail of vectors that
 //! are not indexed yet. Indexing the tail is the only optimization. It starts at once, so none is ever queued, and no
@@ -13,7 +13,7 @@ use super::envelope::{Envelope, answer};
 use crate::api::checks;
 use crate::api::slow_requests::SlowRequest;
 use crate::model::datetime::Timestamp;
-use crate::service::{MemoryUsage, ShardReport, UnindexedField, Warning};
+use crate::service::{ShardReport, UnindexedField, Warning};
 
 /// The name of the only optimization.
 const LINKING: &str = "linking";
@@ -203,86 +203,6 @@ pub(super) async fn clear_issues(call: Call<()>) -> Envelope<bool> {
     call.service.forget_unindexed_fields()?;
     call.service.forget_warnings()?;
     answer(call.started, true)
-}
-
-/// The memory usage of a collection, in bytes. Memory that all shards of a node share (caches, memtables) is not
-/// included. `components` has all of it. The fields after it have the same, as Qdrant's web interface reads it.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "CollectionMemory")]
-pub(super) struct Memory {
-    total_bytes: u64,
-    components: Vec<Component>,
-    total: Ram,
-    vectors: Vec<VectorMemory>,
-    sparse_vectors: Vec<VectorMemory>,
-    payload_index: Vec<IndexMemory>,
-}
-
-/// One part of a collection.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "MemoryComponent")]
-struct Component {
-    kind: Kind,
-    /// The name of the vector or the field.
-    name: String,
-    memory_bytes: u64,
-}
-
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "MemoryComponentKind")]
-#[serde(rename_all = "snake_case")]
-enum Kind {
-    PayloadIndex,
-    Vectors,
-    VectorIndex,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct Ram {
-    ram_bytes: u64,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct VectorMemory {
-    name: String,
-    storage: Ram,
-    index: Ram,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct IndexMemory {
-    name: String,
-    usage: Ram,
-}
-
-pub(super) async fn memory(call: Call<String>) -> Envelope<Memory> {
-    let deadline = call.deadline()?;
-    let MemoryUsage { vectors, graphs, sparse, fields } = call.service.memory_usage(&call.path, deadline).await?;
-    let ram = |ram_bytes: &u64| Ram { ram_bytes: *ram_bytes };
-    let of_vector = |(name, bytes): (&String, &u64)| VectorMemory {
-        name: name.clone(),
-        storage: ram(bytes),
-        index: ram(graphs.get(name).unwrap_or(&0)),
-    };
-    let (of_sparse, of_dense) = vectors.iter().map(of_vector).partition(|vector| sparse.contains(&vector.name));
-    let of_fields = fields.iter().map(|(path, bytes)| IndexMemory { name: path.to_string(), usage: ram(bytes) });
-    let payload_index = of_fields.collect();
-
-    let part = |kind: fn() -> Kind, (name, bytes): (String, u64)| Component { kind: kind(), name, memory_bytes: bytes };
-    let fields = fields.into_iter().map(|(path, bytes)| part(|| Kind::PayloadIndex, (path.to_string(), bytes)));
-    let vectors = vectors.into_iter().map(|vector| part(|| Kind::Vectors, vector));
-    let graphs = graphs.into_iter().map(|graph| part(|| Kind::VectorIndex, graph));
-    let components: Vec<Component> = vectors.chain(graphs).chain(fields).collect();
-    let total_bytes = components.iter().map(|component| component.memory_bytes).sum();
-    let memory = Memory {
-        total_bytes,
-        components,
-        total: Ram { ram_bytes: total_bytes },
-        vectors: of_dense,
-        sparse_vectors: of_sparse,
-        payload_index,
-    };
-    answer(call.started, memory)
 }
 
 /// How many slow requests are shown unless the caller says so.

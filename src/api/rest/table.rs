@@ -6,7 +6,7 @@ use schemars::SchemaGenerator;
 
 use super::operation::{Answers, Operation, Plain};
 use super::{
-    access, audit, backups, cluster, collections, counts, fields, groups, mcp, metrics, models, openapi,
+    access, audit, backups, cluster, collections, counts, fields, groups, mcp, memory, metrics, models, openapi,
     partial_snapshots, points, process, reads, recall, reports, snapshots, telemetry,
 };
 use crate::service::Need::{
@@ -159,7 +159,7 @@ fn collection_operations() -> Vec<Operation> {
             "/collections/{name}/memory",
             "get_memory",
             "Memory usage of a collection",
-            reports::memory,
+            memory::of_collection,
         )
         .query(TIMED),
         Operation::new(

@@ -268,6 +268,8 @@ pub struct Quotas {
     /// Writes that add or change points are refused while the process uses more of the memory that it may have than this, in
     /// percent. Deletions and reads continue.
     pub max_resident_memory_percent: u64,
+    /// Whether parts of the largest indexes are moved to disk before that.
+    pub spill_to_disk: bool,
 }
 
 /// `storage.snapshots_config`.
@@ -525,7 +527,7 @@ impl Default for Storage {
 
 impl Default for Quotas {
     fn default() -> Quotas {
-        Quotas { max_resident_memory_percent: 90 }
+        Quotas { max_resident_memory_percent: 90, spill_to_disk: true }
     }
 }
 

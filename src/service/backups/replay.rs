@@ -76,6 +76,7 @@ impl Replay<'_> {
                 tuning: BTreeMap::new(),
                 fields: BTreeMap::new(),
                 index_dir: folder.join("index"),
+                spill: None,
             };
             Replica::open(store, settings, Box::new(|| {}))
         })

@@ -211,8 +211,8 @@ impl Edit<'_> {
 
     /// All ids, unordered.
     fn all_ids(&self) -> impl Iterator<Item = PointId> + use<> {
-        let stored: Vec<PointId> =
-            self.shard.ids.read().keys().filter(|id| !self.pending.contains_key(id)).cloned().collect();
+        let mut stored = self.shard.ids.read().ids();
+        stored.retain(|id| !self.pending.contains_key(id));
         let pending = self.pending.iter().filter(|(_, pending)| matches!(pending, Pending::Live(_)));
         let pending: Vec<PointId> = pending.map(|(id, _)| id.clone()).collect();
         stored.into_iter().chain(pending)
@@ -508,7 +508,7 @@ impl Edit<'_> {
 
     /// As [`Edit::matching`], without columns and indexes.
     fn matching_one_by_one(&self, condition: &CompiledFilter<'_>) -> Result<Vec<PointId>, StorageError> {
-        let stored = self.shard.ids.read().keys().cloned().collect::<Vec<PointId>>();
+        let stored = self.shard.ids.read().ids();
         let ids: BTreeSet<PointId> = stored.into_iter().chain(self.pending.keys().cloned()).collect();
         let mut matching = Vec::new();
         for id in ids {

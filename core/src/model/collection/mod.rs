@@ -243,6 +243,7 @@ impl CollectionConfig {
                 .full_scan_threshold
                 .unwrap_or(defaults::HNSW_FULL_SCAN_THRESHOLD_KB)
                 .saturating_mul(1024),
+            is_on_disk: diff.memory.map_or(diff.on_disk == Some(true), |memory| memory == Memory::Cold),
         }
     }
 

@@ -115,6 +115,8 @@ pub struct HnswParams {
     pub ef_construction: usize,
     /// Fewer bytes of vectors (as f32) than this are scanned.
     pub full_scan_bytes: u64,
+    /// Whether the graph is on disk.
+    pub is_on_disk: bool,
 }
 
 /// What clients are shown for settings that were not given.

@@ -1,0 +1,211 @@
+//! Zeroed bytes at a fixed address: in the heap, or mapped from the system.
+//!
+//! What is mapped can be given back, and moved to files while it is read: the mapping of a file with the same bytes takes the place
+//! of the memory. The files have no names, and are gone with the segment. Their space is allocated at once, so that a full device is
+//! noticed here and not as a SIGBUS on a later write.
+//!
+//! Invariant: the first `file_bytes` of a segment are in files, the others in memory. Only pages that were written to take any.
+
+use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use memmap2::{Advice, MmapMut, MmapOptions};
+
+pub(super) const LINE_BYTES: usize = 64;
+/// The size of a huge page. Segments of two or more are aligned for them, and ask for them.
+pub(super) const HUGE_BYTES: usize = 2 << 20;
+/// Smaller segments are in the heap: a process has a limited number of mappings.
+const MAPPED_BYTES_MIN: usize = 256 << 10;
+/// So many bytes are written to a file between two syncs: the system cannot drop them from its cache before.
+const UNSYNCED_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Debug)]
+pub(super) struct Segment {
+    start: *mut u8,
+    /// Whole pages if it is mapped.
+    bytes: usize,
+    file_bytes: AtomicUsize,
+    allocation: Allocation,
+}
+
+#[derive(Debug)]
+enum Allocation {
+    Heap(*mut u8, Layout),
+    Mapping(#[expect(dead_code, reason = "held, not read")] MmapMut),
+}
+
+// SAFETY: the pointers are of an allocation that the segment owns; who accesses its bytes says why that is sound.
+unsafe impl Send for Segment {}
+// SAFETY: as above.
+unsafe impl Sync for Segment {}
+
+impl Segment {
+    /// Begins on a cache line. `is_for_file`: it is mapped, however small it is.
+    pub(super) fn new(bytes: usize, is_for_file: bool) -> Segment {
+        let wants_mapping = (is_for_file || bytes >= MAPPED_BYTES_MIN) && !cfg!(miri);
+        wants_mapping.then(|| Segment::mapped(bytes).ok()).flatten().unwrap_or_else(|| Segment::in_heap(bytes))
+    }
+
+    fn in_heap(bytes: usize) -> Segment {
+        // Aligned by hand: the allocator would write zeros to every page if it were asked for alignment.
+        let Ok(layout) = Layout::from_size_align(bytes + LINE_BYTES, 16) else {
+            panic!("a segment of {bytes} bytes does not fit the address space");
+        };
+        // SAFETY: the size is not zero.
+        let first = unsafe { alloc_zeroed(layout) };
+        if first.is_null() {
+            handle_alloc_error(layout);
+        }
+        let start = first.wrapping_add(first.align_offset(LINE_BYTES));
+        Segment { start, bytes, file_bytes: AtomicUsize::new(0), allocation: Allocation::Heap(first, layout) }
+    }
+
+    fn mapped(bytes: usize) -> io::Result<Segment> {
+        let (bytes, is_huge) = (bytes.next_multiple_of(page_bytes()), bytes >= 2 * HUGE_BYTES);
+        let mut mapping = MmapMut::map_anon(bytes + if is_huge { HUGE_BYTES } else { 0 })?;
+        let skipped = if is_huge { mapping.as_ptr().align_offset(HUGE_BYTES) } else { 0 };
+        if is_huge {
+            // A refusal costs only speed.
+            let _ = mapping.advise_range(Advice::HugePage, skipped, bytes / HUGE_BYTES * HUGE_BYTES);
+        }
+        let start = mapping.as_mut_ptr().wrapping_add(skipped);
+        Ok(Segment { start, bytes, file_bytes: AtomicUsize::new(0), allocation: Allocation::Mapping(mapping) })
+    }
+
+    pub(super) fn start(&self) -> *mut u8 {
+        self.start
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn file_bytes(&self) -> usize {
+        self.file_bytes.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_mapped(&self) -> bool {
+        matches!(self.allocation, Allocation::Mapping(_))
+    }
+
+    /// The memory that it takes, if only the first `used` bytes were written to.
+    pub(super) fn memory_bytes(&self, used: usize) -> usize {
+        if !self.is_mapped() {
+            return self.bytes;
+        }
+        let (first, end) = (self.file_bytes(), used.next_multiple_of(HUGE_BYTES).min(self.bytes));
+        resident_bytes(self.start.wrapping_add(first), end.saturating_sub(first))
+    }
+
+    /// Gives the memory after the first `kept` bytes back to the system. What was there may be zeros afterwards.
+    ///
+    /// # Safety
+    /// No thread has a reference to bytes there that are neither zeros nor atomics.
+    pub(super) unsafe fn release(&self, kept: usize) {
+        let first = kept.next_multiple_of(page_bytes()).max(self.file_bytes());
+        if self.is_mapped() && first < self.bytes {
+            // SAFETY: whole pages of our own mapping, whose contents the caller gives up. A refusal costs only memory.
+            unsafe { libc::madvise(self.start.add(first).cast(), self.bytes - first, libc::MADV_DONTNEED) };
+        }
+    }
+
+    /// Moves what is in memory before `end`, a multiple of the page size, to a new file in `folder`. Only the first `used` bytes of
+    /// the segment are copied. Fails, and changes nothing, if less than `reserve_bytes` of the device would be left.
+    ///
+    /// # Safety
+    /// No other thread writes to the segment, or moves it.
+    pub(super) unsafe fn move_to_file(
+        &self,
+        (end, used): (usize, usize),
+        folder: &Path,
+        reserve_bytes: u64,
+    ) -> io::Result<()> {
+        let Range { start: first, end } = self.file_bytes()..end.min(self.bytes);
+        if !self.is_mapped() || first >= end {
+            return Ok(());
+        }
+        let (at, bytes) = (self.start.wrapping_add(first), end - first);
+        let file = new_file(folder, bytes, reserve_bytes)?;
+        // SAFETY: initialised bytes of the mapping, to which nobody writes.
+        let copied = unsafe { std::slice::from_raw_parts(at, used.saturating_sub(first).min(bytes)) };
+        for (number, part) in copied.chunks(UNSYNCED_BYTES_MAX).enumerate() {
+            file.write_all_at(part, (number * UNSYNCED_BYTES_MAX) as u64)?;
+            file.sync_data()?;
+        }
+        // SAFETY: the file has no name, so no other process truncates it or writes to it.
+        let mut mapping = unsafe { MmapOptions::new().len(bytes).map_mut(&file)? };
+        mapping.advise(Advice::Random)?;
+        let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
+        // SAFETY: replaces pages of our own mapping by others with the same bytes in use; for other threads, in one step.
+        if unsafe { libc::mremap(mapping.as_mut_ptr().cast(), bytes, bytes, flags, at) } == libc::MAP_FAILED {
+            // The old pages may be gone.
+            handle_alloc_error(Layout::for_value(&*mapping));
+        }
+        // It is a part of the segment's mapping now, and is unmapped with that.
+        std::mem::forget(mapping);
+        self.file_bytes.store(end, Ordering::Release);
+        Ok(())
+    }
+}
+
+impl Drop for Segment {
+    fn drop(&mut self) {
+        if let Allocation::Heap(first, layout) = self.allocation {
+            // SAFETY: allocated with this layout, freed once.
+            unsafe { dealloc(first, layout) };
+        }
+    }
+}
+
+fn page_bytes() -> usize {
+    // SAFETY: only reads a constant of the system.
+    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as usize }
+}
+
+/// The bytes of the pages that are in memory, of those that these bytes are on.
+pub(super) fn resident_bytes(at: *const u8, bytes: usize) -> usize {
+    let (page, mut states) = (page_bytes(), [0u8; 1024]);
+    let (first, end) = (at.addr() / page * page, at.addr() + bytes);
+    let mut count = 0;
+    for from in (first..end).step_by(states.len() * page) {
+        let pages = (end - from).div_ceil(page).min(states.len());
+        // SAFETY: reads no memory, and writes one byte per page to `states`.
+        let is_known = unsafe { libc::mincore(at.with_addr(from) as _, pages * page, states.as_mut_ptr()) } == 0;
+        count += states[..pages].iter().filter(|state| !is_known || **state & 1 == 1).count();
+    }
+    count * page
+}
+
+/// Asks the system to begin reading these bytes, if they are in a file.
+pub(super) fn read_ahead(at: *const u8, bytes: usize) {
+    let before = at.addr() % page_bytes();
+    // SAFETY: a hint, which changes no contents at any address.
+    unsafe { libc::madvise(at.wrapping_sub(before) as _, before + bytes, libc::MADV_WILLNEED) };
+}
+
+/// A file of zeros without a name, with its space allocated.
+fn new_file(folder: &Path, bytes: usize, reserve_bytes: u64) -> io::Result<File> {
+    std::fs::create_dir_all(folder)?;
+    let file = tempfile::tempfile_in(folder)?;
+    // SAFETY: a structure of numbers.
+    let mut device: libc::statvfs = unsafe { std::mem::zeroed() };
+    // SAFETY: the descriptor is open, and `device` can be written to.
+    if unsafe { libc::fstatvfs(file.as_raw_fd(), &raw mut device) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    if device.f_bavail.saturating_mul(device.f_frsize) < reserve_bytes.saturating_add(bytes as u64) {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    let bytes = libc::off_t::try_from(bytes).map_err(io::Error::other)?;
+    // SAFETY: the descriptor is open.
+    match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, bytes) } {
+        0 => Ok(file),
+        errno => Err(io::Error::from_raw_os_error(errno)),
+    }
+}

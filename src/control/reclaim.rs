@@ -1,0 +1,82 @@
+//! Gives memory back to the system: that of deleted points, of the databases' tables of fresh writes once writes have ended, and
+//! what the allocator keeps for later.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::shards::ShardTable;
+use crate::memory;
+use crate::model::ShardId;
+use crate::storage::{LogDb, PointDb, StorageError};
+
+/// Slots that are free for so many ticks are not about to be used again; and after so many without a change, writes have ended.
+const QUIET_TICKS: u32 = 5;
+/// While changes go on, the allocator is asked once in so many ticks: it blocks allocations for some milliseconds.
+const BUSY_TICKS: u32 = 30;
+/// Smaller memtables are not worth the files of a flush.
+const FLUSHED_BYTES_MIN: u64 = 4 << 20;
+
+/// What the thread that looks after this has seen.
+pub(super) struct Reclaim {
+    points: PointDb,
+    logs: Arc<LogDb>,
+    /// For how many ticks shards have had many free slots.
+    free_ticks: BTreeMap<ShardId, u32>,
+    /// Changes with every change of points, all index work, and the numbers of all shards and of those above.
+    activity: (u64, usize, usize),
+    /// Since the last activity. `None`: what it left was given back.
+    quiet_ticks: Option<u32>,
+    /// Since the allocator was last asked, while there was activity.
+    busy_ticks: u32,
+}
+
+impl Reclaim {
+    pub(super) fn new(points: PointDb, logs: Arc<LogDb>) -> Reclaim {
+        Reclaim { points, logs, free_ticks: BTreeMap::new(), activity: (0, 0, 0), quiet_ticks: None, busy_ticks: 0 }
+    }
+
+    /// To be called once per second. Returns whether there is index work.
+    pub(super) fn tick(&mut self, table: &ShardTable) -> bool {
+        let has_work = self.compact_shards(table);
+        let generations = table.running.values().map(|shard| shard.work_generation());
+        let activity = (generations.fold(0, u64::wrapping_add), table.running.len(), self.free_ticks.len());
+        if std::mem::replace(&mut self.activity, activity) != activity {
+            self.quiet_ticks = Some(0);
+        }
+        let Some(quiet_ticks) = self.quiet_ticks else { return has_work };
+        let is_quiet = quiet_ticks >= QUIET_TICKS;
+        if is_quiet && let Err(error) = self.flush() {
+            tracing::debug!(%error, "the memtables stay in memory");
+        }
+        self.quiet_ticks = (!is_quiet).then_some(quiet_ticks + 1);
+        self.busy_ticks += 1;
+        if is_quiet || self.busy_ticks >= BUSY_TICKS {
+            memory::trim();
+            self.busy_ticks = 0;
+        }
+        has_work
+    }
+
+    fn compact_shards(&mut self, table: &ShardTable) -> bool {
+        let (before, mut has_work) = (std::mem::take(&mut self.free_ticks), false);
+        for (id, running) in table.running.iter().filter(|(_, running)| running.shard().has_many_free_slots()) {
+            let ticks = before.get(id).map_or(0, |ticks| ticks.saturating_add(1));
+            self.free_ticks.insert(*id, ticks);
+            if ticks >= QUIET_TICKS && running.shard().compact() {
+                running.signal_index_work();
+                has_work = true;
+            }
+        }
+        has_work
+    }
+
+    fn flush(&self) -> Result<(), StorageError> {
+        if self.points.memory().memtable_bytes >= FLUSHED_BYTES_MIN {
+            self.points.check_free_space().and_then(|()| self.points.flush())?;
+        }
+        if self.logs.memory().memtable_bytes >= FLUSHED_BYTES_MIN {
+            self.logs.check_free_space().and_then(|()| self.logs.flush())?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! The memory of a server process: it is accounted for, given back, and kept within its limit.
+
+use std::io::{BufWriter, Write};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::process::{Server, TIMEOUT};
+
+const DIM: usize = 2_048;
+const MIB: f64 = (1 << 20) as f64;
+
+/// In a plane, so that graphs are built quickly, and find everything.
+fn vector(id: usize) -> Vec<f32> {
+    [(id % 200) as f32, (id / 200) as f32].repeat(DIM / 2)
+}
+
+/// Fills the collection `c`, and waits until all points are linked.
+fn load(server: &Server, folder: &Path, count: usize) {
+    let path = folder.join("base.fvecs");
+    let mut file = BufWriter::new(std::fs::File::create(&path).unwrap());
+    for id in 0..count {
+        file.write_all(&(DIM as u32).to_le_bytes()).unwrap();
+        let pair: Vec<u8> = vector(id)[..2].iter().flat_map(|number| number.to_le_bytes()).collect();
+        file.write_all(&pair.repeat(DIM / 2)).unwrap();
+    }
+    file.flush().unwrap();
+    let mut bench = Command::new(env!("CARGO_BIN_EXE_quiver"));
+    bench.args(["bench", "load", "--collection", "c", "--metric", "euclid", "--m", "4", "--ef-construct", "8"]);
+    bench.args(["--batch", "100", "--url", &format!("http://{}", server.grpc), "--base"]).arg(path);
+    let output = bench.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+fn metric(server: &Server, series: &str) -> f64 {
+    let metrics = server.get("/metrics").text().unwrap();
+    metrics.lines().find_map(|line| line.strip_prefix(series)).unwrap().trim().parse().unwrap()
+}
+
+fn report(server: &Server) -> Value {
+    server.get("/collections/c/memory").json::<Value>().unwrap()["result"].take()
+}
+
+fn wait_until(server: &Server, holds: impl Fn() -> bool) {
+    let began = Instant::now();
+    while !holds() {
+        let parts = || {
+            server
+                .get("/metrics")
+                .text()
+                .unwrap()
+                .lines()
+                .filter(|line| line.contains("memory_"))
+                .collect::<Vec<_>>()
+                .join("\n")
+        };
+        assert!(began.elapsed() < 2 * TIMEOUT, "{}", parts());
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn check_found(server: &Server, id: usize) {
+    let query = json!({"query": vector(id), "limit": 1, "with_vector": true, "params": {"exact": true}});
+    let hit = server.post("/collections/c/points/query", &query)["result"]["points"][0].take();
+    assert_eq!((&hit["id"], &hit["score"], &hit["vector"]), (&json!(id), &json!(0.0), &json!(vector(id))));
+}
+
+#[test]
+fn a_server_at_rest_takes_what_its_collection_reports_and_gives_back_what_was_deleted() {
+    const COUNT: usize = 16_000;
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(&folder.path().join("storage"), &[]);
+    let empty = metric(&server, "memory_active_bytes");
+    let growth = || metric(&server, "memory_active_bytes") - empty;
+    load(&server, folder.path(), COUNT);
+    let reported = report(&server)["total_bytes"].as_f64().unwrap();
+    wait_until(&server, || (growth() / reported - 1.0).abs() < 0.05);
+    let of_vectors = metric(&server, "quiver_memory_bytes{part=\"vectors\"}");
+    assert!((of_vectors / (COUNT * DIM * 4) as f64 - 1.0).abs() < 0.02, "{of_vectors}");
+
+    let even: Vec<usize> = (0..COUNT).step_by(2).collect();
+    server.post("/collections/c/points/delete?wait=true", &json!({"points": even}));
+    wait_until(&server, || growth() < 0.6 * reported);
+    check_found(&server, COUNT - 1);
+}
+
+#[test]
+fn more_vectors_than_there_is_memory_for_are_taken_and_are_there_after_a_kill() {
+    let folder = tempfile::tempdir().unwrap();
+    let storage = folder.path().join("storage");
+    let percent = "STORAGE__QUOTAS__MAX_RESIDENT_MEMORY_PERCENT";
+    let of_machine = metric(&Server::start(&storage, &[(percent, "100")]), "quiver_memory_limit_bytes");
+    let share = (200.0 * MIB / of_machine * 100.0).ceil().min(100.0).to_string();
+    // As small as they would be with so little memory.
+    let settings = [(percent, share.as_str()), ("STORAGE__MEMTABLE_MB", "4"), ("STORAGE__BLOCK_CACHE_MB", "8")];
+    let mut server = Server::start(&storage, &settings);
+    let limit = metric(&server, "quiver_memory_limit_bytes");
+    let count = (1.1 * limit) as usize / (DIM * 4);
+    load(&server, folder.path(), count);
+    server.wait_for_event(
+        "memory is nearly full: vectors of the largest indexes are moved to disk, and may be slower to search",
+    );
+    for is_restarted in [false, true] {
+        if is_restarted {
+            drop(server);
+            server = Server::start(&storage, &settings);
+        }
+        assert!(metric(&server, "memory_active_bytes") < limit);
+        let components = report(&server)["components"].take();
+        assert!(components[0]["disk_bytes"].as_f64() > Some(0.2 * limit), "{components}");
+        assert_eq!(components[1]["disk_bytes"], 0, "codes and links fit");
+        check_found(&server, 100);
+        check_found(&server, count - 1);
+    }
+}
