@@ -7,7 +7,8 @@
 `searches` measures how many exact searches are answered per second, then sends 2 and 10 times as many for a minute each. Beside
 them points are written, one at a time. With several nodes, all of them have all points, and none may lose its lead.
 
-`memory` starts a server in a control group with little memory, and uploads four times as much. It must refuse, and go on.
+`memory` starts a server in a control group with little memory and without `spill_to_disk`, and uploads four times as much. It must
+refuse, and go on.
 The folder for temporary files has to be on a disk: files in a tmpfs are memory of the group.
 
 Servers and load generator share the machine.
@@ -45,8 +46,8 @@ MEMORY_DIM, MEMORY_POINTS = 768, 50_000
 class Node(Server):
     """A server, in a control group if one is given, which is called and measured."""
 
-    def __init__(self, program, arguments=(), group=None):
-        super().__init__(program, arguments=arguments)
+    def __init__(self, program, arguments=(), group=None, spills=True):
+        super().__init__(program, arguments=arguments, settings={} if spills else {"STORAGE__QUOTAS__SPILL_TO_DISK": "false"})
         self.program = self.binary
         if group:
             self.binary = self.scratch / "start"
@@ -186,7 +187,9 @@ def control_group(limit_bytes):
     """A control group with this limit of memory, in version 2 or 1."""
     root = pathlib.Path("/sys/fs/cgroup")
     is_2 = (root / "cgroup.controllers").exists()
-    group = (root if is_2 else root / "memory") / f"quiver-bench-{os.getpid()}"
+    # In version 1 inside the own group, whose limit goes on holding. In version 2 a group with processes has none inside.
+    own = [line.split(":")[2] for line in pathlib.Path("/proc/self/cgroup").read_text().splitlines() if ":memory:" in line]
+    group = (root if is_2 else root / "memory" / own[0].lstrip("/")) / f"quiver-bench-{os.getpid()}"
     if is_2:
         (root / "cgroup.subtree_control").write_text("+memory")
     group.mkdir()
@@ -207,7 +210,7 @@ def kills(group):
 
 def memory(arguments):
     collections = -(-4 * (arguments.memory_mb << 20) // (MEMORY_POINTS * MEMORY_DIM * 4))
-    with control_group(arguments.memory_mb << 20) as group, Node(arguments.server, group=group) as node:
+    with control_group(arguments.memory_mb << 20) as group, Node(arguments.server, group=group, spills=False) as node:
         base = node.scratch / "base.npy"
         write_vectors(base, MEMORY_POINTS, MEMORY_DIM)
         refused = []
