@@ -20,8 +20,6 @@ const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 /// Indexes are moved to disk from so many percent of the memory on at which writes are refused: the rest is for requests, and for the
 /// databases' memtables.
 const SPILL_PERCENT: u64 = 90;
-/// How often room is made for what else than indexes has taken memory.
-const SPILL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sets up the allocator, and returns the memory of this process. Without a limit where the system does not tell it.
 pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
@@ -64,9 +62,6 @@ fn limit_of_groups(groups: &str, mounted_at: &Path) -> Option<u64> {
 
 /// Measures the use of memory as long as the process runs.
 pub(super) async fn watch(memory: Arc<Memory>) {
-    if let Some(spill) = memory.spill() {
-        task::spawn(keep_room(Arc::clone(spill)));
-    }
     watch_by(&memory, used_bytes).await;
 }
 
@@ -91,23 +86,19 @@ fn room_below(bytes_max: u64) -> impl Fn() -> i64 {
     }
 }
 
-/// Makes room for what else than indexes takes memory, and logs what is moved for the first time.
-async fn keep_room(spill: Arc<Spill>) {
-    let mut unmoved = Part::ALL.to_vec();
-    loop {
-        tokio::time::sleep(SPILL_INTERVAL).await;
-        let moving = Arc::clone(&spill);
-        let _ = task::spawn_blocking(move || moving.make_room()).await;
-        for part in unmoved.extract_if(.., |part| spill.moved_bytes(*part) > 0) {
-            let part = match part {
-                Part::Vectors => "vectors",
-                Part::Links => "links",
-                Part::Codes => "codes",
-            };
-            tracing::warn!(
-                "memory is nearly full: {part} of the largest indexes are moved to disk, and may be slower to search"
-            );
-        }
+/// Makes room for what else than indexes has taken memory. Logs the parts that were `unmoved`, and no longer are.
+async fn make_room(spill: &Arc<Spill>, unmoved: &mut Vec<Part>) {
+    let moving = Arc::clone(spill);
+    let _ = task::spawn_blocking(move || moving.make_room()).await;
+    for part in unmoved.extract_if(.., |part| spill.moved_bytes(*part) > 0) {
+        let part = match part {
+            Part::Vectors => "vectors",
+            Part::Links => "links",
+            Part::Codes => "codes",
+        };
+        tracing::warn!(
+            "memory is nearly full: {part} of the largest indexes are moved to disk, and may be slower to search"
+        );
     }
 }
 
@@ -115,9 +106,15 @@ async fn keep_room(spill: Arc<Spill>) {
 async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
     gauge!("quiver_memory_limit_bytes").set(memory.short_bytes() as f64);
     let (mut was_short, mut trimmed) = (false, None::<Instant>);
+    let mut unmoved = Part::ALL.to_vec();
     // Systems that do not say it have no limit. Others may fail to for a while, as when too many files are open.
     let mut known = used();
     while let Some(mut used_bytes) = known {
+        // First, so that no write is refused while there is something to move.
+        if let Some(spill) = memory.spill().filter(|_| used_bytes > memory.short_bytes() / 2) {
+            make_room(spill, &mut unmoved).await;
+            used_bytes = used().unwrap_or(used_bytes);
+        }
         let is_trim_due = trimmed.is_none_or(|trimmed| trimmed.elapsed() >= TRIM_INTERVAL);
         if is_trim_due && memory.is_lacking(used_bytes) {
             // Blocks for as long as it takes.
@@ -192,6 +189,24 @@ mod tests {
         tokio::select! {
             () = watch_by(&memory, used) => panic!("nothing is measured any more"),
             () = noticed => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn memory_is_not_short_if_room_can_be_made() {
+        use std::sync::atomic::{AtomicU64, Ordering};
+        let used = Arc::new(AtomicU64::new(1 << 30));
+        let freed = Arc::clone(&used);
+        let room = move || freed.swap(1 << 20, Ordering::Relaxed).cast_signed();
+        let memory = Memory::new(1 << 30, 80).with_spill(Spill::new(Box::new(room), 0));
+        let recorded = async {
+            while memory.used_bytes() == 0 {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::select! {
+            () = watch_by(&memory, || Some(used.load(Ordering::Relaxed))) => panic!("nothing is measured any more"),
+            () = recorded => assert_eq!((memory.used_bytes(), memory.is_short()), (1 << 20, false)),
         }
     }
 

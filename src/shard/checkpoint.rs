@@ -252,7 +252,7 @@ fn load_points(
     let mut unclaimed = slots.live();
     let (without_column, sweep) = (BTreeSet::new(), Sweep::default());
     let mut loaded = StoredPoints { ids, applied_index: 0, without_column, sweep, payloads_read: 0 };
-    let view = store.view();
+    let view = store.view().uncached();
     // Heads, vectors and payloads are all in id order, so one pass over each suffices. If every field index was loaded,
     // few payloads are needed, and those are looked up.
     let mut stored_vectors = view.iter_vectors(None).peekable();

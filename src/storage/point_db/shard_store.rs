@@ -184,7 +184,7 @@ impl ShardStore {
     /// A consistent view for scans, which later commits do not change. Should be short-lived, as it keeps old versions
     /// on disk.
     pub fn view(&self) -> ReadView<'_> {
-        ReadView { store: self, snapshot: self.store.rocks.db.snapshot() }
+        ReadView { store: self, snapshot: self.store.rocks.db.snapshot(), fills_cache: true }
     }
 
     /// An empty batch, whose reads include its own writes.

@@ -14,9 +14,16 @@ use crate::storage::{StorageError, keys};
 pub struct ReadView<'a> {
     pub(super) store: &'a ShardStore,
     pub(super) snapshot: Snapshot<'a>,
+    /// Whether the block cache keeps what scans read.
+    pub(super) fills_cache: bool,
 }
 
 impl ReadView<'_> {
+    /// For scans of what will not be read again soon.
+    pub fn uncached(self) -> Self {
+        ReadView { fills_cache: false, ..self }
+    }
+
     /// Points in id order, from `from` (inclusive) on.
     pub fn iter_heads(
         &self,
@@ -78,7 +85,9 @@ impl ReadView<'_> {
     {
         let rocks = &self.store.store.rocks;
         let (start, end) = keys::shard_range(self.store.prefix, from.as_ref());
-        let mut raw = self.snapshot.raw_iterator_cf_opt(rocks.family(family), bounds(start, end));
+        let mut options = bounds(start, end);
+        options.fill_cache(self.fills_cache);
+        let mut raw = self.snapshot.raw_iterator_cf_opt(rocks.family(family), options);
         raw.seek_to_first();
         Scan::new(raw, rocks, family, decode)
     }
