@@ -7,7 +7,7 @@
 //!
 //! `--datatype=float16|uint8`, `--bits=4|1`, `--vectors=FOLDER` and `--codes=FOLDER` determine how vectors are stored
 //! (in files there), `--oversampling=2.5` and `--estimates` how their codes are used. `--simd=avx2` pins the
-//! instructions, as `storage.performance.simd` does.
+//! instructions, as `storage.performance.simd` does. `--inverted` builds an inverted file instead of a graph.
 //!
 //! With `--filters` it searches with filters of several selectivities instead. With `--lines` it is controlled by
 //! `benches/libraries/`: it prints a line of JSON once the index is built, and for every line `EF` on stdin one with
@@ -71,6 +71,7 @@ fn main() -> Outcome<()> {
         vectors_on_disk: value("--vectors").is_some(),
         codes_on_disk: value("--codes").is_some(),
         links_on_disk: false,
+        is_inverted: has("--inverted"),
     };
     let codes = QuantizationParams {
         is_ignored: has("--vectors-only"),
@@ -91,10 +92,10 @@ fn main() -> Outcome<()> {
     );
     let memory = built.index.memory();
     println!(
-        "{} bytes of vectors, {} of codes, {} of links, {} of files",
+        "{} bytes of vectors, {} of codes, {} of links or lists, {} of files",
         memory.vectors.memory_bytes,
         memory.codes.memory_bytes,
-        memory.links.memory_bytes,
+        (memory.links + memory.lists).memory_bytes,
         (memory.vectors + memory.codes).file_bytes
     );
     if has("--filters") { built.show_filters() } else { built.show_recall() }
@@ -163,16 +164,17 @@ impl Built {
 
     fn show_recall(&mut self) -> Outcome<()> {
         let (truth, _) = self.search(K, true, None)?;
-        println!("  ef  recall@{K}      qps  distances");
+        println!("  ef  recall@{K}      qps  distances  rescored");
         for ef in [10, 16, 24, 32, 48, 64, 96, 128, 192, 256, 384] {
             let (found, best_s) = self.best(ef, false, None)?;
             let count = found.len() as f64;
             let distances: u64 = found.iter().map(|found| found.cost.distances).sum();
             println!(
-                "{ef:>4}  {:>9.4}  {:>7.0}  {:>9.0}",
+                "{ef:>4}  {:>9.4}  {:>7.0}  {:>9.0}  {:>8.1}",
                 recall(&truth, &found),
                 count / best_s,
-                distances as f64 / count
+                distances as f64 / count,
+                found.iter().map(|found| found.cost.rescored).sum::<u64>() as f64 / count
             );
         }
         Ok(())

@@ -35,12 +35,14 @@ fn vector_storage(config: &CollectionConfig, params: &VectorParams) -> VectorSto
         Some(4) => CodeBits::Four,
         _ => CodeBits::Eight,
     };
+    let links_on_disk = config.hnsw_params(params).is_on_disk;
     VectorStorage {
         datatype: params.datatype.filter(|_| !params.stores_unscaled()).unwrap_or_default(),
         codes,
         vectors_on_disk: params.is_on_disk() || (of_datatype.is_some() && unquantized_reason(config, params).is_none()),
         codes_on_disk: params.is_on_disk() && quantization.is_some_and(QuantizationConfig::is_on_disk),
-        links_on_disk: config.hnsw_params(params).is_on_disk,
+        links_on_disk,
+        is_inverted: links_on_disk && params.is_on_disk() && !params.stores_unscaled(),
     }
 }
 

@@ -156,6 +156,15 @@ impl RunningShard {
         };
         let work_generation = self.work_generation();
         let done = self.shard().index_work(budget);
+        for vector in self.shard().take_converted() {
+            let (collection, shard) = self.names();
+            tracing::info!(
+                collection,
+                shard,
+                vector,
+                "an inverted file has replaced the graph, and the vectors are on disk"
+            );
+        }
         if done > 0 {
             self.unsaved.fetch_add(done as u64, Ordering::AcqRel);
             // Another thread may have found nothing only because this one held the rest.

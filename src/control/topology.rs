@@ -456,8 +456,8 @@ impl Topology {
             why: format!("shard {id} does not belong to its collection any more"),
         })?;
         let (name, number) = (&collection.name, collection.shard_number(id));
-        let checks_payloads = self.points.faults().damage().is_some() && self.has_only_replica(id);
-        let replica = match self.open_replica(id, collection, checks_payloads).await {
+        let checks_unread = self.points.faults().damage().is_some() && self.has_only_replica(id);
+        let replica = match self.open_replica(id, collection, checks_unread).await {
             Err(Error::Storage(damage)) if damage.is_damage() && self.has_only_replica(id) => {
                 let has_whole_log = self.has_whole_log(id);
                 tracing::error!(
@@ -502,21 +502,16 @@ impl Topology {
         Ok(running)
     }
 
-    /// `checks_payloads`: fails if one of them is damaged. Opening a shard need not read them.
-    async fn open_replica(
-        &self,
-        id: ShardId,
-        collection: &Collection,
-        checks_payloads: bool,
-    ) -> Result<Replica, Error> {
+    /// `checks_unread`: fails if a payload or a vector is damaged. Opening a shard need not read them.
+    async fn open_replica(&self, id: ShardId, collection: &Collection, checks_unread: bool) -> Result<Replica, Error> {
         let (store, settings) = (self.points.shard(id), self.settings(id, collection));
         // Weak: the shards must not keep the background threads alive.
         let background = Arc::downgrade(&self.background);
         let on_change = Box::new(move || background.upgrade().iter().for_each(|background| background.wake()));
         run_blocking(id, move || {
             let replica = Replica::open(store, settings, on_change)?;
-            if checks_payloads {
-                replica.shard().check_payloads()?;
+            if checks_unread {
+                replica.shard().check_unread()?;
             }
             Ok(replica)
         })

@@ -116,7 +116,9 @@ impl ShardRead for MemoryRead {
 
     fn part(&self, shard: &Shard, _stop: &Stop) -> Result<IndexBytes, ReadError> {
         let ShardMemory { vectors, fields, .. } = shard.memory();
-        let bytes = |(name, of): (_, IndexMemory)| (name, of.vectors.memory_bytes, (of.codes + of.links).memory_bytes);
+        let bytes = |(name, of): (_, IndexMemory)| {
+            (name, of.vectors.memory_bytes, (of.codes + of.links + of.lists).memory_bytes)
+        };
         Ok(IndexBytes { vectors: vectors.into_iter().map(bytes).collect(), fields: fields.into_iter().collect() })
     }
 }

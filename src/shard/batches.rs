@@ -97,8 +97,10 @@ impl Batches {
         let mut answers = ask(&queries)?.into_iter();
         let answer = answers.next().flatten();
         for ((_, sender), answer) in joined.iter().zip(answers) {
-            // Fails if that search has left.
-            let _ = answer.map(|answer| sender.send(answer));
+            if let Some(answer) = answer {
+                // Fails if that search has left.
+                let _ = sender.send(answer);
+            }
         }
         Ok(answer)
     }
@@ -157,7 +159,7 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::{Cost, QuantizationParams};
+    use crate::index::QuantizationParams;
     use crate::model::Slot;
 
     fn params(k: usize, filter: Option<&Bitmap>) -> SearchParams<'_> {
@@ -166,7 +168,7 @@ mod tests {
 
     /// Finds the slot of the query's number.
     fn answers(queries: &[&[f32]]) -> Answers {
-        let hits = |query: &&[f32]| SlotHits { hits: vec![(Slot(query[0] as u32), 0.0)], cost: Cost::default() };
+        let hits = |query: &&[f32]| SlotHits { hits: vec![(Slot(query[0] as u32), 0.0)], ..SlotHits::default() };
         Ok(queries.iter().map(|query| Some(hits(query))).collect())
     }
 

@@ -1,6 +1,6 @@
 //! Opening a shard, and the checkpoints that make this fast.
 //!
-//! A checkpoint is a folder `checkpoint-STAMP` with a file for each graph, sparse vector and field index. The slot
+//! A checkpoint is a folder `checkpoint-STAMP` with files for each graph, inverted file, sparse vector and field index. The slot
 //! table is written last: without it, the folder is incomplete. A checkpoint may be older or newer than the store. A
 //! slot is kept, with its vectors, links and postings, if the version of its vectors equals the stored one: then these
 //! are the same, but some may have been removed since. All other points get new slots, whose vectors go to the tail. As
@@ -24,10 +24,13 @@ use super::field_set::FieldSet;
 use super::lost::LostPoints;
 use super::memory::FieldSizes;
 use super::resharding::ReshardingState;
+use super::saved_vectors::{self, StoredVectors};
 use super::state_entry::StateEntry;
 use super::{Batches, PointLocation, Replaced, Sampling, Shard, ShardSettings};
 use crate::index::payload::{FieldIndex, FieldSpec, FieldWriter, PIECE_SLOTS, RestoringField};
-use crate::index::{CheckpointError, Column, Ids, IndexFiles, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop};
+use crate::index::{
+    CheckpointError, Column, Ids, IndexFiles, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop, VECTORS_SUFFIX,
+};
 use crate::model::{PointId, PointVersion, Slot, VectorName};
 use crate::storage::{PointHead, ShardStore, StorageError};
 
@@ -77,8 +80,11 @@ impl Shard {
         let dropped = Dropped::load(&store)?;
         let resharding = ReshardingState::load(&store)?;
         let lost = LostPoints::load(&store)?;
+        let has_columns = opening.keys().all(|stored| dropped.is_live(stored));
+        let saved =
+            newest.filter(|_| has_columns).map_or(0, |(folder, _)| saved_vectors::applied_index(&folder, &opening));
         let StoredPoints { ids, applied_index, without_column, sweep, payloads_read } =
-            load_points(&store, &slots, &mut opening, &dropped, &mut fields)?;
+            load_points(&store, &slots, (&mut opening, saved), &dropped, &mut fields)?;
         let fields: Vec<FieldIndex> = fields.into_iter().map(RestoringField::finish).collect();
         let present = slots.live().iter().map(|slot| slot.0).collect();
         let columns = opening.into_iter().map(|(name, column)| (name, column.finish())).collect();
@@ -103,6 +109,8 @@ impl Shard {
             field_builder: Mutex::new(()),
             ids: RwLock::new(ids),
             is_compacting: AtomicBool::new(false),
+            conversion: Mutex::default(),
+            converted: Mutex::default(),
             applied_index: AtomicU64::new(applied_index),
             change_clock: AtomicU64::new(0),
             field_changes: AtomicU64::new(payloads_read),
@@ -132,12 +140,13 @@ impl Shard {
         let stamp = *last_stamp + 1;
         let field_changes = self.field_changes.load(Ordering::Acquire);
         let target = folder(&self.index_dir, stamp);
-        let written = self.write_checkpoint(&target, stamp).and_then(|()| {
+        let written = self.write_checkpoint(&target, stamp).and_then(|columns| {
             *last_stamp = stamp;
             self.field_changes.fetch_sub(field_changes, Ordering::AcqRel);
             for old in stamps(&self.index_dir)?.into_iter().filter(|old| *old != stamp) {
                 fs::remove_dir_all(folder(&self.index_dir, old))?;
             }
+            columns.values().filter_map(Column::dense).for_each(|index| index.note_checkpoint_complete());
             Ok(())
         });
         written.map_err(|error| {
@@ -157,24 +166,30 @@ impl Shard {
         let Some((folder, stamp)) = newest(&self.index_dir, &stamps(&self.index_dir)?) else { return Ok(()) };
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
-            let Ok(name) = entry.file_name().into_string() else { continue };
+            let Some(name) = entry.file_name().into_string().ok().filter(|name| !name.ends_with(VECTORS_SUFFIX)) else {
+                continue;
+            };
             link(&entry.path(), &target.join(format!("{PREFIX}{stamp}{SEPARATOR}{name}")))?;
         }
         Ok(())
     }
 
-    fn write_checkpoint(&self, target: &Path, stamp: u64) -> io::Result<()> {
+    /// Returns the columns that it has written.
+    fn write_checkpoint(&self, target: &Path, stamp: u64) -> io::Result<BTreeMap<VectorName, Column>> {
         fs::create_dir_all(target)?;
         // One pin for all files, so that no slot is reused in between.
         let pin = self.slots.pin();
-        for (name, column) in self.columns.read().clone() {
+        let (applied_index, columns) = (self.applied_index.load(Ordering::Acquire), self.columns.read().clone());
+        self.write_applied(target, applied_index, &columns)?;
+        for (name, column) in &columns {
             if let Some(kind) = column.settings().checkpoint_kind() {
-                column.write_checkpoint(&pin, &target.join(file(kind, &name)), stamp, &name)?;
+                column.write_checkpoint(&pin, &target.join(file(kind, name)), stamp, name)?;
             }
         }
         self.write_fields(target, stamp)?;
         self.slots.write_checkpoint(&pin, &target.join(SLOTS_FILE), stamp)?;
-        fs::File::open(&self.index_dir)?.sync_all()
+        fs::File::open(&self.index_dir)?.sync_all()?;
+        Ok(columns)
     }
 
     /// Writes the complete field indexes. Changes are blocked while a piece is copied, for well under a millisecond;
@@ -240,45 +255,60 @@ struct StoredPoints {
 }
 
 /// Assigns every stored point its slot in the checkpoint, or a new one. Adds it to the columns and, unless they have
-/// its current values, to the field indexes. Retires the slots that no point uses.
+/// its current values, to the field indexes. Retires the slots that no point uses. The columns may have the vectors of points that have
+/// not changed after the log index `saved`.
 fn load_points(
     store: &ShardStore,
     slots: &Arc<Slots>,
-    columns: &mut BTreeMap<VectorName, RestoringColumn>,
+    (columns, saved): (&mut BTreeMap<VectorName, RestoringColumn>, PointVersion),
     dropped: &Dropped,
     fields: &mut [RestoringField],
 ) -> Result<StoredPoints, StorageError> {
     let ids = ids_of_checkpoint(slots);
     let mut unclaimed = slots.live();
+    // Points that were added in the order of their ids are in the next slot, which spares a cache miss in the table.
+    let (has_one_slot_each, mut next_slot) = (ids.len() == slots.live_count(), Slot(0));
     let (without_column, sweep) = (BTreeSet::new(), Sweep::default());
     let mut loaded = StoredPoints { ids, applied_index: 0, without_column, sweep, payloads_read: 0 };
+    if saved > 0 && *dropped != Dropped::default() {
+        // What is skipped may have some, if a crash has undone their removal.
+        loaded.sweep.restart();
+    }
     let view = store.view().uncached();
     // Heads, vectors and payloads are all in id order, so one pass over each suffices. If every field index was loaded,
     // few payloads are needed, and those are looked up.
-    let mut stored_vectors = view.iter_vectors(None).peekable();
+    let mut stored_vectors = StoredVectors::new(|from| view.iter_vectors(from));
     let reads_all = fields.iter().any(|index| !index.is_restored());
     let mut stored_payloads = reads_all.then(|| view.iter_payloads(None).peekable());
     let mut wanted: Vec<(PointId, Slot)> = Vec::new();
     let mut stale: Vec<bool> = Vec::new();
     for head in view.iter_heads(None) {
         let (id, PointHead { version, vectors_version }) = head?;
-        let slot = match loaded.ids.get(&id) {
-            Some(known) if known.version == vectors_version => known.slot,
-            _ => slots.allocate(id.clone(), vectors_version).map_err(|error| StorageError::Failed {
+        let is_next = has_one_slot_each
+            && unclaimed.contains(next_slot)
+            && slots.get(next_slot).is_some_and(|(of, known)| of == id && known == vectors_version);
+        let known = match is_next {
+            true => Some(next_slot),
+            false => loaded.ids.get(&id).filter(|known| known.version == vectors_version).map(|known| known.slot),
+        };
+        let slot = match known {
+            Some(slot) => slot,
+            None => slots.allocate(id.clone(), vectors_version).map_err(|error| StorageError::Failed {
                 path: PathBuf::from("kvdb"),
                 what: format!("shard {} has too many points: {error} ({SLOT_COUNT_MAX})", store.shard()),
             })?,
         };
         unclaimed.clear(slot);
-        while let Some(next) = stored_vectors.next_if(|next| !matches!(next, Ok((of, _, _)) if *of > id)) {
-            let (of, stored, vector) = next?;
-            match columns.get_mut(&stored) {
-                // Damage has left it without its point.
-                _ if of != id => {}
-                _ if !dropped.is_live(&stored) => loaded.sweep.restart(),
-                Some(column) => column.put(slot, vector),
-                None => {
-                    loaded.without_column.insert(stored);
+        next_slot = Slot(slot.0 + 1);
+        if version <= saved && saved > 0 && columns.values().all(|column| column.has(slot)) {
+            columns.values().for_each(|column| column.keep(slot));
+            stored_vectors.skip();
+        } else {
+            while let Some((stored, vector)) = stored_vectors.next_of(&id)? {
+                match columns.get_mut(&stored) {
+                    _ if !dropped.is_live(&stored) => loaded.sweep.restart(),
+                    Some(column) => column.put(slot, vector),
+                    None => _ = loaded.without_column.insert(stored),
                 }
             }
         }
@@ -295,7 +325,9 @@ fn load_points(
         } else if is_wanted {
             wanted.push((id.clone(), slot));
         }
-        loaded.ids.insert(PointLocation { slot, version });
+        if known.is_none() || version != vectors_version {
+            loaded.ids.insert(PointLocation { slot, version });
+        }
         loaded.applied_index = loaded.applied_index.max(version);
     }
     for wanted in wanted.chunks(PAYLOADS_MAX) {
@@ -353,7 +385,7 @@ pub(super) fn import_checkpoint(source: &Path, index_dir: &Path) -> io::Result<(
     Ok(())
 }
 
-/// Adds another name to a file, or copies it. Files of checkpoints are never changed.
+/// Adds another name to a file, or copies it. Those files of checkpoints are never changed.
 fn link(file: &Path, other: &Path) -> io::Result<()> {
     fs::hard_link(file, other).or_else(|_| fs::copy(file, other).map(|_| ()))
 }

@@ -12,19 +12,19 @@ use crate::storage::PointDb;
 
 const DIM: usize = 96;
 
-struct Fixture {
-    shard: Arc<Shard>,
-    reference: Reference,
-    settings: ShardSettings,
+pub(super) struct Fixture {
+    pub(super) shard: Arc<Shard>,
+    pub(super) reference: Reference,
+    pub(super) settings: ShardSettings,
     applied: u64,
     random: fastrand::Rng,
-    db: PointDb,
-    folder: tempfile::TempDir,
+    pub(super) db: PointDb,
+    pub(super) folder: tempfile::TempDir,
 }
 
 impl Fixture {
     /// With the vectors of other tests, and one of [`DIM`] numbers named `wide`.
-    fn new(spill: Option<Spill>) -> Fixture {
+    pub(super) fn new(spill: Option<Spill>) -> Fixture {
         let folder = tempfile::tempdir().unwrap();
         let db = PointDb::open(&folder.path().join("kvdb"), &DB).unwrap();
         let mut settings = ShardSettings { spill: spill.map(Arc::new), ..settings(folder.path(), true) };
@@ -34,7 +34,7 @@ impl Fixture {
         Fixture { shard, reference, settings, applied: 0, random, db, folder }
     }
 
-    fn apply(&mut self, op: &PointOp) {
+    pub(super) fn apply(&mut self, op: &PointOp) {
         self.reference.apply(op);
         self.applied += 1;
         let entry = Entry { index: self.applied, command: Some(&encode_command(op)) };
@@ -48,28 +48,33 @@ impl Fixture {
     }
 
     /// Points with the vector `wide`, and whatever `more` adds.
-    fn add(&mut self, ids: std::ops::Range<u64>, mut more: impl FnMut(&mut Point)) {
+    pub(super) fn upsert(&mut self, ids: std::ops::Range<u64>, mut more: impl FnMut(&mut Point)) {
+        let point = |id| {
+            let vectors = [("wide".to_owned(), self.vector())].into();
+            let mut point = Point { id: PointId::Num(id), vectors, payload: Payload::default() };
+            more(&mut point);
+            point
+        };
+        let points = ids.map(point).collect();
+        self.apply(&PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None });
+    }
+
+    /// The same, and indexes them.
+    pub(super) fn add(&mut self, ids: std::ops::Range<u64>, mut more: impl FnMut(&mut Point)) {
         for first in ids.clone().step_by(1_000) {
-            let mut point = |id| {
-                let vectors = [("wide".to_owned(), self.vector())].into();
-                let mut point = Point { id: PointId::Num(id), vectors, payload: Payload::default() };
-                more(&mut point);
-                point
-            };
-            let points = (first..ids.end.min(first + 1_000)).map(&mut point).collect();
-            self.apply(&PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None });
+            self.upsert(first..ids.end.min(first + 1_000), &mut more);
             self.settle();
         }
     }
 
-    fn delete_every_other(&mut self) {
+    pub(super) fn delete_every_other(&mut self) {
         let ids = self.reference.0.keys().step_by(2).cloned().collect();
         self.apply(&PointOp::Delete { select: PointSelector::Ids(ids) });
         self.settle();
         assert!(self.shard.has_many_free_slots());
     }
 
-    fn settle(&self) {
+    pub(super) fn settle(&self) {
         while self.shard.index_work(64) > 0 {}
     }
 
@@ -80,13 +85,13 @@ impl Fixture {
         }
     }
 
-    fn reopen(&mut self) {
+    pub(super) fn reopen(&mut self) {
         self.shard.checkpoint().unwrap();
         self.shard = Arc::new(Shard::open(self.db.shard(ShardId(1)), self.settings.clone()).unwrap());
         assert!(self.shard.rebuild_reasons().is_empty());
     }
 
-    fn recall(&mut self) -> f64 {
+    pub(super) fn recall(&mut self) -> f64 {
         let mut found = 0;
         for _ in 0..50 {
             let query = self.vector();
@@ -97,11 +102,11 @@ impl Fixture {
     }
 }
 
-fn wide(storage: VectorStorage) -> VectorSettings {
+pub(super) fn wide(storage: VectorStorage) -> VectorSettings {
     VectorSettings::Dense(IndexParams { dim: DIM, metric: Metric::Euclid, m: 16, ef_construction: 40, storage })
 }
 
-fn nearest(shard: &Shard, vector: &Vector, exact: bool) -> Vec<PointId> {
+pub(super) fn nearest(shard: &Shard, vector: &Vector, exact: bool) -> Vec<PointId> {
     let codes = QuantizationParams::default();
     let query = Nearest { using: "wide", vector, filter: None, k: 10, ef: Some(40), exact, indexed_only: false, codes };
     shard.search(&query, &Stop::new()).unwrap().hits.into_iter().map(|hit| hit.id).collect()

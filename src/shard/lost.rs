@@ -41,9 +41,11 @@ impl Shard {
         self.lost.read().0.iter().cloned().collect()
     }
 
-    /// Fails if a payload is damaged. All else is read when a shard is opened.
-    pub fn check_payloads(&self) -> Result<(), StorageError> {
-        self.store.view().iter_payloads(None).try_for_each(|payload| payload.map(drop))
+    /// Fails if anything is damaged that is not read when a shard is opened: payloads, and the vectors that a checkpoint has.
+    pub fn check_unread(&self) -> Result<(), StorageError> {
+        let view = self.store.view().uncached();
+        view.iter_payloads(None).try_for_each(|payload| payload.map(drop))?;
+        view.iter_vectors(None).try_for_each(|vector| vector.map(drop))
     }
 
     /// Those of `ids` that are lost.

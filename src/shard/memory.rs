@@ -71,7 +71,11 @@ impl Shard {
 
     /// Of these, each vector's index.
     pub fn vector_memory(&self) -> BTreeMap<VectorName, IndexMemory> {
-        self.by_name(Column::memory)
+        let mut memory = self.by_name(Column::memory);
+        if let Some((name, new)) = self.conversion_memory() {
+            memory.entry(name).and_modify(|old| *old = *old + new);
+        }
+        memory
     }
 
     fn field_bytes(&self) -> BTreeMap<Path, u64> {

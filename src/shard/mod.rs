@@ -17,7 +17,8 @@
 //! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `guard`, `dropped`, `resharding`;
 //! - reads: `plan` (which slots pass a filter), `read`, `score`, `visit`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`, `expiry`;
-//! - the whole shard: `checkpoint` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`, `compact`, `memory`.
+//! - the whole shard: `checkpoint` and `saved_vectors` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`,
+//!   `compact`, `convert`, `memory`.
 //!
 //! What it deliberately does not do: know Raft, collections, routing or the wire, and normalise or check vectors
 //! (the service has done both before the command was proposed).
@@ -28,6 +29,7 @@ mod bounds;
 mod checkpoint;
 mod command;
 mod compact;
+mod convert;
 mod digests;
 mod dropped;
 mod dump;
@@ -48,6 +50,7 @@ mod recall_history;
 mod replaced;
 mod replica;
 mod resharding;
+mod saved_vectors;
 mod score;
 mod state_entry;
 mod summary;
@@ -75,6 +78,7 @@ use crate::model::vector::split_stored_name;
 use crate::model::{NamedVectors, Path, PointId, Slot, VectorName};
 use crate::storage::{ShardStore, StorageError};
 use batches::Batches;
+use convert::Conversion;
 use dropped::{Dropped, Sweep};
 use field_set::FieldSet;
 use lost::LostPoints;
@@ -200,6 +204,10 @@ pub struct Shard {
     ids: RwLock<Ids>,
     /// Points are being moved to lower slots. Changed under `writer` only.
     is_compacting: AtomicBool,
+    /// Locked briefly, and not under `writer`.
+    conversion: Mutex<Option<Arc<Conversion>>>,
+    /// See [`Shard::take_converted`].
+    converted: Mutex<Vec<VectorName>>,
     applied_index: AtomicU64,
     /// Odd while a batch is written to the store and then to memory: until both are done, they may have different
     /// versions of a point.
@@ -267,7 +275,8 @@ impl Shard {
     /// processed; 0 means that there is nothing to do.
     pub fn index_work(&self, budget: usize) -> usize {
         let columns = self.all_columns();
-        let others = self.build_fields(budget) + self.sweep_dropped(budget) + self.move_down();
+        let others =
+            self.build_fields(budget) + self.sweep_dropped(budget) + self.move_down() + self.convert_some(budget);
         others + self.with_scratch(|scratch| columns.iter().map(|column| column.work(scratch, budget)).sum::<usize>())
     }
 
@@ -395,7 +404,7 @@ impl Shard {
     }
 
     /// Applies changed settings, by stored name: creates columns for new names and removes those of missing ones. What is now
-    /// to be on disk is moved there. After other changes a vector's graph is rebuilt; meanwhile its vectors are scanned.
+    /// to be on disk is moved there, and index threads replace a graph by an inverted file. After other changes a vector's graph is rebuilt; meanwhile its vectors are scanned.
     pub fn reconfigure(&self, vectors: &BTreeMap<VectorName, VectorSettings>) -> Result<(), StorageError> {
         let _writer = self.writer.lock();
         let removed: Vec<(VectorName, Column)> = {
@@ -461,6 +470,8 @@ fn named<'a>(columns: &'a BTreeMap<VectorName, Column>, name: &str) -> Option<&'
 
 #[cfg(test)]
 mod compact_tests;
+#[cfg(test)]
+mod convert_tests;
 #[cfg(test)]
 mod dropped_tests;
 #[cfg(test)]

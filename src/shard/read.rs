@@ -302,11 +302,11 @@ impl Shard {
     }
 
     /// Corrects the distances of hits whose vectors a faulty device has changed. `distance` computes that of the stored
-    /// vector, scaled as in the column.
+    /// vector, scaled as in the column. Slots that are known to be `intact`, which ascend, are not checked.
     pub(super) fn correct(
         &self,
         (using, column): (&str, &Column),
-        pin: &Pin<'_>,
+        (pin, intact): (&Pin<'_>, &[Slot]),
         hits: &mut [Hit],
         distance: impl Fn(&Vector) -> Option<f32>,
     ) -> Result<(), StorageError> {
@@ -314,7 +314,8 @@ impl Shard {
             return Ok(());
         }
         for hit in hits {
-            if self.location_of(&hit.id).is_none_or(|location| column.is_intact(pin, location.slot)) {
+            let is_intact = |slot: Slot| intact.binary_search(&slot).is_ok() || column.is_intact(pin, slot);
+            if self.location_of(&hit.id).is_none_or(|location| is_intact(location.slot)) {
                 continue;
             }
             let select = VectorSelector::Names(vec![using.to_owned()]);
@@ -488,7 +489,7 @@ impl Shard {
             .unzip();
         drop(ids);
         let distance = |stored: &Vector| similarity(column.metric(), query.vector, stored).map(|score| 0.0 - score);
-        self.correct((query.using, column), pin, &mut hits, distance)?;
+        self.correct((query.using, column), (pin, &found.intact), &mut hits, distance)?;
         let placed = hits.into_iter().zip(places).map(|(hit, run)| (runs.place(run, hit.distance), hit));
         let mut placed: Vec<(usize, Hit)> = placed.collect();
         placed.sort_unstable_by(|(run, hit), (other_run, other)| {

@@ -183,7 +183,7 @@ impl Shard {
             let score = rank.scoring.score(|example| similarity(column.metric(), example, stored));
             score.map(|score| 0.0 - score)
         };
-        self.correct((rank.using, &column), &pin, &mut hits, distance)?;
+        self.correct((rank.using, &column), (&pin, &[]), &mut hits, distance)?;
         sort_hits(&mut hits, rank.order);
         let locations = self.ids.read();
         for hit in &mut hits {

@@ -72,6 +72,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("roaring", &["index", "shard"]),
     ("half", &["model", "index", "storage", "bench"]),
     ("memmap2", &["index"]),
+    ("io_uring", &["index"]),
     ("tempfile", &["index", "raft", "peer", "service"]),
     ("rstar", &["index"]),
     ("hashbrown", &["index"]),

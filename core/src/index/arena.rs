@@ -10,9 +10,12 @@
 //! accessed through raw pointers, and the caller states why that is sound.
 
 use std::marker::PhantomData;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
+use super::direct;
+use super::row_file::RowFile;
 use super::segment::{self, LINE_BYTES};
 use super::segments::{Segments, Usage};
 use super::slots::Unused;
@@ -147,9 +150,7 @@ impl<T: Cell> Arena<T> {
 
     #[inline(never)]
     fn read_ahead_in_files(&self, slots: &[Slot]) {
-        for at in slots.iter().filter(|slot| slot.0 % PROBED_ONE_IN == 0).filter_map(|slot| self.row_ptr(slot.0)) {
-            self.segments.note_probe(segment::resident_bytes(at.cast(), 1) > 0);
-        }
+        self.probe_cache(slots);
         if self.segments.is_paging() {
             // A segment begins at each power of two.
             for run in slots.chunk_by(|slot, next| next.0 == slot.0 + 1 && !next.0.is_power_of_two()) {
@@ -158,6 +159,36 @@ impl<T: Cell> Arena<T> {
                 }
             }
         }
+    }
+
+    fn probe_cache(&self, slots: &[Slot]) {
+        for at in slots.iter().filter(|slot| slot.0 % PROBED_ONE_IN == 0).filter_map(|slot| self.row_ptr(slot.0)) {
+            self.segments.note_probe(segment::resident_bytes(at.cast(), 1) > 0);
+        }
+    }
+
+    /// Reads rows from the arena's one file, if that is better than through its mapping, and passes them to `take` with their places in
+    /// `slots`. Any may be left out.
+    pub(super) fn read_directly(&self, slots: &[Slot], mut take: impl FnMut(usize, &[u8])) {
+        let Some(file) = self.segments.direct_file() else { return };
+        self.probe_cache(slots);
+        let position = |(nth, slot): (usize, &Slot)| {
+            let first_row = if (slot.0 | 1).ilog2() < self.base { 0 } else { 1 << slot.0.ilog2() };
+            let start = (slot.index() - first_row) * self.stride_bytes;
+            Some((nth, self.segments.position(first_row * self.stride_bytes, start..start + self.stride_bytes)?))
+        };
+        let (places, positions): (Vec<usize>, Vec<u64>) = slots.iter().enumerate().filter_map(position).unzip();
+        direct::read(file, &positions, self.width * size_of::<T>(), |nth, row| take(places[nth], row));
+    }
+
+    /// As [`Segments::restore`]. Returns the rows that it has from the file.
+    pub(super) fn restore(&self, file: RowFile, end: usize) -> Range<usize> {
+        let Some(last) = (end / self.stride_bytes).checked_sub(1).and_then(|last| u32::try_from(last).ok()) else {
+            return 0..0;
+        };
+        self.reserve(last);
+        let offsets = self.segments.restore(file, end);
+        offsets.start.div_ceil(self.stride_bytes)..offsets.end / self.stride_bytes
     }
 
     /// The address of the `width` cells of a row, or none before `grow_to` has reached it.

@@ -1,5 +1,6 @@
 //! Sets of slots: the plain [`Bitmap`], and [`LiveBits`], which threads may read and change at the same time.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::arena::Arena;
@@ -11,7 +12,7 @@ const WORD_BITS: usize = 64;
 /// A set of slots below a fixed bound; one bit each.
 ///
 /// Slots at or beyond the bound are not in the set and cannot be put into it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bitmap {
     words: Vec<u64>,
     bound: usize,
@@ -100,6 +101,19 @@ impl Bitmap {
                 *word &= (1 << kept) - 1;
             }
         }
+    }
+
+    /// Removes the slots outside of `kept`.
+    pub(super) fn keep_only(&mut self, kept: Range<usize>) {
+        self.cut(kept.end);
+        (0..kept.start.min(self.bound) as u32).for_each(|slot| self.clear(Slot(slot)));
+    }
+
+    /// Adds the slots of `other`, and grows to its bound.
+    pub(super) fn add_all(&mut self, other: &Bitmap) {
+        self.bound = self.bound.max(other.bound);
+        self.words.resize(self.bound.div_ceil(WORD_BITS), 0);
+        self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word |= other);
     }
 
     fn trim(&mut self) {
@@ -231,6 +245,21 @@ impl LiveBits {
             block.fetch_sub(1, Ordering::SeqCst);
         } else {
             self.count.fetch_add(1, Ordering::SeqCst);
+        }
+    }
+
+    /// Adds `slots`, and makes room for them.
+    pub(super) fn add_all(&self, slots: &Bitmap) {
+        for (i, word) in slots.words.iter().enumerate().filter(|(_, word)| **word != 0) {
+            self.grow_to(Slot((i * WORD_BITS) as u32));
+            let (row, count) = ((i / BLOCK_WORDS) as u32, u64::from(word.count_ones()));
+            let block = &self.blocks.grown(row)[0];
+            block.fetch_add(count, Ordering::SeqCst);
+            let known = u64::from(
+                (self.words.grown(row)[i % BLOCK_WORDS].fetch_or(*word, Ordering::SeqCst) & word).count_ones(),
+            );
+            block.fetch_sub(known, Ordering::SeqCst);
+            self.count.fetch_add(count - known, Ordering::SeqCst);
         }
     }
 

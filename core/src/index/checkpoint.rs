@@ -5,7 +5,7 @@
 //! written under one [`Pin`], so that no slot changes its identity between the first file and the last. Insertions and
 //! removals continue meanwhile; the load drops links to slots that were not linked yet.
 //!
-//! The load: [`Slots::load`]; then for each vector name [`VectorIndex::load`], [`Restoring::put`] for every point that
+//! The load: [`Slots::load`]; then for each vector name [`DenseIndex::load`], [`Restoring::put`] for every point that
 //! is still the one in the table, and [`Restoring::finish`]; then [`Slots::finish_loading`]. Linked slots whose vectors
 //! were put back are linked again; the others are dead and repaired like any removed slot.
 //!
@@ -22,12 +22,15 @@ use std::sync::Arc;
 use uuid::Uuid;
 
 use super::bitmap::Bitmap;
+use super::dense_rows::DenseRows;
 use super::file::{CRC_BYTES, CheckpointError, FileKind, HEADER_BYTES, Header, Input, Output, array};
 use super::graph::{Entry, Graph};
+use super::inverted::is_inverted_file;
+use super::multi_rows::MultiRows;
 use super::rows::Rows;
 use super::slots::{Pin, Slots};
 use super::spill::IndexFiles;
-use super::vector_index::{IndexParams, VectorIndex};
+use super::vector_index::{DenseIndex, IndexParams, MultiIndex, Structure, VectorIndex};
 use crate::model::ids::TEXT_ID_BYTES_MAX;
 use crate::model::{Metric, PointId, PointVersion, Slot};
 
@@ -74,32 +77,24 @@ impl Slots {
 }
 
 impl<R: Rows> VectorIndex<R> {
-    /// Writes the graph while the index is in use. `pin` is shared by all files of the checkpoint, `stamp` is its
-    /// number. Without a graph only a header is written.
-    ///
-    /// # Panics
-    /// If the pin is not one of this shard's slots.
-    pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
+    /// Without a graph only a header is written.
+    fn write_graph(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
         assert!(pin.is_of(&self.slots));
-        let (linked, soundness) = match &self.graph {
+        let (linked, soundness) = match &self.structure {
             // Before the rows are read: slots that are linked now have complete rows then.
-            Some(_) => {
+            Structure::Graph(_) => {
                 let work = self.work.lock();
-                let mut linked = Bitmap::new(work.bound());
-                work.linked().for_each(|slot| _ = linked.set(slot));
-                (linked, if work.to_relink.is_empty() { IS_SOUND } else { 0 })
+                (work.linked_where(|_| true), if work.to_relink.is_empty() { IS_SOUND } else { 0 })
             }
-            None => (Bitmap::new(0), 0),
+            Structure::Flat => (Bitmap::new(0), 0),
+            Structure::Inverted(_) => unreachable!("an inverted file has a format of its own"),
         };
-        let more = encode_entry(self.graph.as_ref().and_then(Graph::entry)) | soundness;
+        let more = encode_entry(self.graph().and_then(Graph::entry)) | soundness;
         let header =
             Header { kind: R::FILE, identity: encode_params(&self.params), bound: linked.bound(), stamp, more };
         let mut out = Output::create(path, &header)?;
-        let Some(graph) = &self.graph else { return out.finish() };
-        for word in linked.words() {
-            out.write(&word.to_le_bytes())?;
-        }
-        out.end_section()?;
+        let Some(graph) = self.graph() else { return out.finish() };
+        out.bitmap(&linked)?;
         for slot in (0..linked.bound() as u32).map(Slot) {
             self.write_row(&mut out, graph, slot, 0)?;
         }
@@ -122,23 +117,61 @@ impl<R: Rows> VectorIndex<R> {
         Ok(())
     }
 
-    /// Reads a graph for the slots of the same checkpoint. `files` is as in [`VectorIndex::new`].
+    /// Reads a graph into an empty index for the slots of the same checkpoint.
+    fn read_graph(self, path: &Path, stamp: u64) -> Result<Restoring<R>, CheckpointError> {
+        let mut input = Input::open(path)?;
+        let header = input.header(R::FILE, encode_params(&self.params), stamp)?;
+        if let Some(graph) = self.graph() {
+            input.graph(graph, &header, &self)?;
+        } else {
+            input.check_len(HEADER_BYTES + CRC_BYTES)?;
+        }
+        Ok(Restoring { index: self, stored: Bitmap::default() })
+    }
+}
+
+impl DenseIndex {
+    /// Writes the graph or the inverted file, as [`MultiIndex::write_checkpoint`] does.
+    pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
+        match self.inverted() {
+            Some(inverted) => self.write_inverted(inverted, pin, path, stamp),
+            None => self.write_graph(pin, path, stamp),
+        }
+    }
+
+    /// Reads what that has written, for the slots of the same checkpoint. A graph stays one, also if `params` ask for an inverted file.
+    /// `files` is as in [`VectorIndex::new`].
     pub fn load(
         slots: Arc<Slots>,
         params: IndexParams,
         files: Option<&IndexFiles>,
         path: &Path,
         stamp: u64,
-    ) -> Result<Restoring<R>, CheckpointError> {
-        let mut input = Input::open(path)?;
-        let header = input.header(R::FILE, encode_params(&params), stamp)?;
-        let index = VectorIndex::new(slots, params, files);
-        if let Some(graph) = &index.graph {
-            input.graph(graph, &header, &index)?;
-        } else {
-            input.check_len(HEADER_BYTES + CRC_BYTES)?;
+    ) -> Result<Restoring<DenseRows>, CheckpointError> {
+        if is_inverted_file(path) {
+            return DenseIndex::load_inverted(slots, params, files, path, stamp);
         }
-        Ok(Restoring { index })
+        DenseIndex::with_structure(slots, params, false, files).read_graph(path, stamp)
+    }
+}
+
+impl MultiIndex {
+    /// Writes the graph while the index is in use. `pin` is shared by all files of the checkpoint, `stamp` is its number.
+    ///
+    /// # Panics
+    /// If the pin is not one of this shard's slots.
+    pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
+        self.write_graph(pin, path, stamp)
+    }
+
+    /// Reads what that has written, for the slots of the same checkpoint.
+    pub fn load(
+        slots: Arc<Slots>,
+        params: IndexParams,
+        path: &Path,
+        stamp: u64,
+    ) -> Result<Restoring<MultiRows>, CheckpointError> {
+        MultiIndex::new(slots, params, None).read_graph(path, stamp)
     }
 }
 
@@ -146,7 +179,9 @@ impl<R: Rows> VectorIndex<R> {
 /// [`Restoring::finish`].
 #[derive(Debug)]
 pub struct Restoring<R> {
-    index: VectorIndex<R>,
+    pub(super) index: VectorIndex<R>,
+    /// The slots whose vectors were loaded, too.
+    pub(super) stored: Bitmap,
 }
 
 impl<R: Rows> Restoring<R> {
@@ -160,7 +195,18 @@ impl<R: Rows> Restoring<R> {
     /// # Panics
     /// As [`VectorIndex::put`].
     pub fn put(&self, slot: Slot, vector: &R::Vector) {
-        self.index.put(slot, vector);
+        if self.has(slot) { self.keep(slot) } else { self.index.put(slot, vector) }
+    }
+
+    /// Whether the checkpoint has the vector of a slot.
+    pub fn has(&self, slot: Slot) -> bool {
+        self.stored.contains(slot)
+    }
+
+    /// As [`Restoring::put`], for a slot that it [has](Restoring::has).
+    pub fn keep(&self, slot: Slot) {
+        assert!(self.has(slot));
+        self.index.put_unless_stored(slot, None);
     }
 
     /// To be called when every vector that still exists has been put back. The other slots of the graph are dead.
@@ -172,7 +218,7 @@ impl<R: Rows> Restoring<R> {
 }
 
 /// dim, metric, m. `ef_construction` may change between checkpoints.
-fn encode_params(params: &IndexParams) -> [u32; 3] {
+pub(super) fn encode_params(params: &IndexParams) -> [u32; 3] {
     let metric = match params.metric {
         Metric::Cosine => 1,
         Metric::Dot => 2,
@@ -245,20 +291,13 @@ impl Input<'_> {
         header: &Header,
         index: &VectorIndex<R>,
     ) -> Result<(), CheckpointError> {
-        let mut words = Vec::with_capacity(header.bound.div_ceil(64));
-        for _ in 0..header.bound.div_ceil(64) {
-            let mut bytes = [0; 8];
-            self.read(&mut bytes, "linked")?;
-            words.push(u64::from_le_bytes(bytes));
-        }
-        self.end_section("linked")?;
-        // Slots beyond the table were allocated after it was written.
-        let mut linked = Bitmap::from_words(words, header.bound);
+        let mut linked = self.bitmap(header.bound, "linked")?;
         let upper_rows: usize = linked.iter().map(|slot| graph.level(slot)).sum();
         let cells = header.bound * graph.degree_max(0) + upper_rows * graph.degree_max(1);
         let linked_bytes = header.bound.div_ceil(64) * 8;
         self.check_len(HEADER_BYTES + linked_bytes + cells * 4 + 4 * CRC_BYTES)?;
         let written = linked.clone();
+        // Slots beyond the table were allocated after it was written.
         linked.cut(index.slots.bound());
         let mut neighbors = Vec::new();
         for slot in (0..header.bound as u32).map(Slot) {
@@ -312,7 +351,6 @@ impl Input<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::index::DenseIndex;
     use std::fs;
     use std::path::PathBuf;
 
@@ -453,7 +491,7 @@ mod tests {
         let mut sound = load(&fixture, &write(&fixture, 5), |_| true);
         assert_eq!(sound.index.work(&mut sound.scratch, 1), 0, "there is nothing to mend");
 
-        let graph = fixture.index.graph.as_ref().unwrap();
+        let graph = fixture.index.graph().unwrap();
         for slot in slots {
             for level in 0..=graph.level(slot) {
                 graph.edit(slot, level, &fixture.index.live).drop_where(|neighbor| neighbor.0 % 3 == 0);

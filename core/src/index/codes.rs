@@ -91,6 +91,12 @@ struct Encoding<'a> {
     buffer: &'a mut CodeBuffer,
 }
 
+/// One code to be decoded.
+struct Decoding<'a> {
+    codes: &'a Codes,
+    row: &'a [u8],
+}
+
 /// What a code is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
@@ -124,7 +130,7 @@ impl Codes {
         transform: Option<Transform>,
         files: Option<&IndexFiles>,
     ) -> Codes {
-        let rows = Arena::new(kernel.row_bytes()).with(Segments::shared(LOCK_COUNT, files, Part::Codes));
+        let rows = Arena::packed(kernel.row_bytes()).with(Segments::shared(LOCK_COUNT, files, Part::Codes));
         Codes { dim, is_euclid: metric == Metric::Euclid, kernel, transform, rows, too_coarse: LiveBits::new() }
     }
 
@@ -164,11 +170,42 @@ impl Codes {
     /// it, or before its live bit is set if the codes are the vectors.
     pub(super) fn write(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
         widest(Encoding { codes: self, vector, purpose: Purpose::Row, buffer });
-        assert_eq!(buffer.row.len(), self.rows.width());
+        self.store(slot, &buffer.row);
+    }
+
+    /// As [`Codes::write`], of a code that is known.
+    pub(super) fn store(&self, slot: Slot, code: &[u8]) {
+        assert_eq!(code.len(), self.rows.width());
         // SAFETY: readers know a slot's code through a link while they hold a pin, all links were removed before the slot's last
         // generation ended, and `Slots` began this one after the pins of that time were dropped.
-        unsafe { self.rows.write(slot.0, &buffer.row) };
+        unsafe { self.rows.write(slot.0, code) };
         self.too_coarse.clear(slot);
+    }
+
+    /// The vector that a slot's code stands for, if that has 4 bits.
+    pub(super) fn decode(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vec<f32>> {
+        widest(Decoding { codes: self, row: self.stored(pin, slot) })
+    }
+
+    /// What stored codes depend on: the center, and the checksum of a test vector's code, which changes with the rotation and the layout.
+    pub(super) fn definition(&self) -> Vec<u8> {
+        let center =
+            self.transform.as_ref().and_then(|transform| transform.center.get()).map_or(&[][..], Vec::as_slice);
+        let (vector, mut buffer) = ((0..self.dim).map(|i| (i % 7) as f32).collect::<Vec<f32>>(), CodeBuffer::default());
+        widest(Encoding { codes: self, vector: &vector, purpose: Purpose::Row, buffer: &mut buffer });
+        center.iter().flat_map(|x| x.to_le_bytes()).chain(crc32fast::hash(&buffer.row).to_le_bytes()).collect()
+    }
+
+    /// Takes the center of a [`Codes::definition`]. Returns whether the codes are then the same as those that it is of.
+    pub(super) fn define(&self, definition: &[u8]) -> bool {
+        let center = definition
+            .as_chunks()
+            .0
+            .get(..self.dim)
+            .map(|center| center.iter().copied().map(f32::from_le_bytes).collect());
+        let is_set =
+            self.transform.as_ref().zip(center).is_some_and(|(transform, center)| transform.center.set(center).is_ok());
+        is_set && self.definition() == definition
     }
 
     /// Makes [`Codes::row`] return none for a slot until its next generation.
@@ -198,11 +235,12 @@ impl Codes {
     /// The code of a slot, which is linked or being linked, as a query. None if it is too coarse for that.
     #[inline]
     pub(super) fn row<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<&'a [u8]> {
-        (self.kernel.takes_rows() && !self.is_too_coarse(slot)).then(|| self.any_row(pin, slot))
+        (self.kernel.takes_rows() && !self.is_too_coarse(slot)).then(|| self.stored(pin, slot))
     }
 
+    /// The code of a slot that is encoded.
     #[inline]
-    fn any_row<'a>(&'a self, _pin: &'a Pin<'_>, slot: Slot) -> &'a [u8] {
+    pub(super) fn stored<'a>(&'a self, _pin: &'a Pin<'_>, slot: Slot) -> &'a [u8] {
         let row = self.rows.grown_ptr(slot.0);
         // SAFETY: the row is an allocated, initialised run of `width` bytes. It is written once per generation of its
         // slot, before a link (which is read in acquire order) names the slot, and the next generation does not begin
@@ -214,7 +252,7 @@ impl Codes {
     #[inline]
     pub(super) fn bytes<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> &'a [u8] {
         debug_assert!(self.is_exact());
-        &self.any_row(pin, slot)[..self.dim]
+        &self.stored(pin, slot)[..self.dim]
     }
 
     /// Asks the processor to fetch the first `bytes` of a slot's code.
@@ -226,7 +264,7 @@ impl Codes {
     #[inline]
     pub(super) fn estimate(&self, _pin: &Pin<'_>, query: CodeQuery<'_>, slots: &[Slot], out: &mut [f32]) {
         let bytes = if let CodeQuery::Coarse(_) = query { self.kernel.walk_bytes() } else { self.kernel.row_bytes() };
-        // SAFETY: the rows are as in `any_row`.
+        // SAFETY: the rows are as in `stored`.
         self.rows.score_rows(slots, bytes, out, |rows, out| unsafe {
             match query {
                 CodeQuery::Coarse(query_code) => self.kernel.distances(query_code, rows, out),
@@ -261,6 +299,19 @@ impl Codes {
 
     pub(super) fn arena(&self) -> &Arena<u8> {
         &self.rows
+    }
+}
+
+impl Loop for Decoding<'_> {
+    type Output = Option<Vec<f32>>;
+
+    #[inline(always)]
+    fn run(self) -> Option<Vec<f32>> {
+        let (transform, mut vector) = (self.codes.transform.as_ref()?, Vec::with_capacity(self.codes.dim));
+        let step = self.codes.kernel.read_row(self.row, &mut vector)?;
+        transform.rotation.rotate_back(&mut vector);
+        vector.iter_mut().zip(transform.center.get()?).for_each(|(x, c)| *x = *x * step + c);
+        Some(vector)
     }
 }
 

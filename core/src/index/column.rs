@@ -25,7 +25,8 @@ use super::sparse_checkpoint::RestoringSparse;
 use super::sparse_search::SparseParams;
 use super::spill::IndexFiles;
 use super::stop::{Stop, Stopped};
-use super::vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Repairs, Tuning};
+use super::vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Tuning};
+use super::work::Repairs;
 use crate::distance::sparse_dot;
 use crate::model::vector::{are_same, normalize_rows};
 use crate::model::{Metric, Slot, Vector};
@@ -464,7 +465,7 @@ impl RestoringColumn {
                 RestoringColumn::Dense(Box::new(DenseIndex::load(slots_of(), *params, Some(files), path, stamp)?))
             }
             VectorSettings::Multi(params) => {
-                RestoringColumn::Multi(Box::new(MultiIndex::load(slots_of(), *params, None, path, stamp)?))
+                RestoringColumn::Multi(Box::new(MultiIndex::load(slots_of(), *params, path, stamp)?))
             }
             VectorSettings::Sparse => {
                 RestoringColumn::Sparse(Box::new(SparseIndex::load(slots_of(), path, stamp, name)?))
@@ -488,6 +489,18 @@ impl RestoringColumn {
             (RestoringColumn::New(column), vector) => column.put(slot, &vector),
             // From a dropped vector of the same name.
             _ => {}
+        }
+    }
+
+    /// Whether the checkpoint has the vector of a slot, so that it need not be read.
+    pub fn has(&self, slot: Slot) -> bool {
+        matches!(self, RestoringColumn::Dense(index) if index.has(slot))
+    }
+
+    /// Puts back a vector that it [has](RestoringColumn::has).
+    pub fn keep(&self, slot: Slot) {
+        if let RestoringColumn::Dense(index) = self {
+            index.keep(slot);
         }
     }
 

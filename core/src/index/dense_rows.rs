@@ -1,15 +1,17 @@
 //! Dense vectors as rows of an index.
 
 use std::borrow::Cow;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use half::f16;
-use half::slice::HalfFloatSliceExt;
+use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
 
 use super::arena::{Arena, Cell, SCORED_AT_ONCE};
 use super::codes::{CodeBuffer, CodeQuery, Codes};
 use super::file::FileKind;
+use super::row_file::RowFile;
 use super::rows::{QueryBuffer, Rows};
 use super::segments::Segments;
 use super::slots::{Pin, Slots, Unused};
@@ -93,7 +95,47 @@ impl DenseRows {
 
     /// Where the codes are, if there are any beside the vectors.
     pub(super) fn code_segments(&self) -> Option<&Segments> {
-        self.codes.as_ref().filter(|codes| !codes.is_exact()).map(|codes| codes.arena().segments())
+        self.codes().map(|codes| codes.arena().segments())
+    }
+
+    /// The codes, if there are any beside the vectors.
+    pub(super) fn codes(&self) -> Option<&Codes> {
+        self.codes.as_ref().filter(|codes| !codes.is_exact())
+    }
+
+    /// The vector that the code of an encoded slot stands for, if it can be decoded.
+    pub(super) fn decoded(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vec<f32>> {
+        self.codes()?.decode(pin, slot)
+    }
+
+    /// Of a vector as it is stored.
+    pub(super) fn number_bytes(&self) -> usize {
+        match self.vectors {
+            Vectors::Numbers(_) => size_of::<f32>(),
+            Vectors::Halves(_) => size_of::<f16>(),
+            Vectors::Codes => 1,
+        }
+    }
+
+    /// That of the vector that was written to a slot; 0 if there can be no files.
+    pub(super) fn checksum(&self, slot: Slot) -> u32 {
+        self.checksums.as_ref().map_or(0, |checksums| checksums.grown(slot.0)[0].load(Ordering::Relaxed))
+    }
+
+    pub(super) fn set_checksum(&self, slot: Slot, checksum: u32) {
+        if let Some(checksums) = &self.checksums {
+            checksums.grow_to(slot.0);
+            checksums.grown(slot.0)[0].store(checksum, Ordering::Relaxed);
+        }
+    }
+
+    /// As [`Arena::restore`], of the vectors.
+    pub(super) fn restore_vectors(&self, file: RowFile, end: usize) -> Range<usize> {
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.restore(file, end),
+            Vectors::Halves(vectors) => vectors.restore(file, end),
+            Vectors::Codes => 0..0,
+        }
     }
 
     /// The vector of a slot as a query, as it is stored.
@@ -188,15 +230,26 @@ impl Rows for DenseRows {
         let is_coded = m > 0 && dim > UNCODED_DIM_MAX && metric != Metric::Manhattan;
         // Without codes, the vectors are read as often as codes would be.
         let segments = Segments::shared(1, files, if is_coded { Part::Vectors } else { Part::Codes });
+        if is_coded && storage.is_inverted {
+            segments.keep_in_one_file();
+        }
         let vectors = match storage.datatype {
             Datatype::Float16 => Vectors::Halves(Arena::packed(dim).with(segments)),
             _ if is_coded => Vectors::Numbers(Arena::packed(dim).with(segments)),
             _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
         };
-        let codes = is_coded.then(|| Codes::new(dim, metric, storage.codes, files));
+        let codes = is_coded.then(|| Codes::new(dim, metric, storage.code_bits(), files));
         let rows = DenseRows { dim, kernel, vectors, codes, checksums };
         rows.keep_on_disk(storage);
         rows
+    }
+
+    fn dense(&self) -> Option<&DenseRows> {
+        Some(self)
+    }
+
+    fn numbers(vector: &[f32]) -> &[f32] {
+        vector
     }
 
     fn fits(&self, vector: &[f32]) -> bool {
@@ -219,9 +272,8 @@ impl Rows for DenseRows {
             // A damaged link may lead here before the slot is encoded.
             codes.arena().reserve(slot.0);
         }
-        if let Some(checksums) = &self.checksums {
-            checksums.grow_to(slot.0);
-            checksums.grown(slot.0)[0].store(checksum(vector), Ordering::Relaxed);
+        if self.checksums.is_some() {
+            self.set_checksum(slot, checksum(vector));
         }
     }
 
@@ -243,9 +295,7 @@ impl Rows for DenseRows {
     }
 
     fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
-        let checksums = self.checksums.as_ref().filter(|_| self.has_files());
-        let written = checksums.map(|checksums| checksums.grown(slot.0)[0].load(Ordering::Relaxed));
-        written.is_none_or(|written| checksum(&self.vector(pin, slot)) == written)
+        !self.has_files() || checksum(&self.vector(pin, slot)) == self.checksum(slot)
     }
 
     fn query<'a>(&'a self, vector: &'a [f32], buffer: &'a mut QueryBuffer) -> DenseQuery<'a> {
@@ -264,13 +314,13 @@ impl Rows for DenseRows {
     }
 
     fn encode(&self, pin: &Pin<'_>, slot: Slot, sample: impl FnOnce() -> Vec<Slot>, buffer: &mut CodeBuffer) {
-        let Some(codes) = self.codes.as_ref().filter(|codes| !codes.is_exact()) else { return };
+        let Some(codes) = self.codes() else { return };
         codes.center_on(|| sample().into_iter().map(|slot| self.vector(pin, slot)));
         codes.write(slot, &self.vector(pin, slot), buffer);
     }
 
     fn has_codes(&self) -> bool {
-        self.codes.as_ref().is_some_and(|codes| !codes.is_exact())
+        self.codes().is_some()
     }
 
     fn code_query<'a: 'b, 'b>(
@@ -315,7 +365,7 @@ impl Rows for DenseRows {
     }
 
     fn exact_slot_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<DenseQuery<'a>> {
-        let codes = self.codes.as_ref().filter(|codes| !codes.is_exact())?;
+        let codes = self.codes()?;
         (!codes.is_too_coarse(slot)).then(|| self.stored_query(pin, slot))
     }
 
@@ -333,7 +383,7 @@ impl Rows for DenseRows {
     }
 
     fn candidates_per_hit(&self) -> usize {
-        match self.codes.as_ref().filter(|codes| !codes.is_exact()) {
+        match self.codes() {
             None => 1,
             Some(codes) => match codes.bits() {
                 CodeBits::One => 16,
@@ -368,6 +418,34 @@ impl Rows for DenseRows {
                 self.score_numbers(vectors, pin, query, slots, out)
             }
             _ => self.score_decoded(pin, query, slots, out),
+        }
+    }
+
+    fn rescore(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32], intact: &mut Vec<Slot>) {
+        let (DenseQuery::Numbers(numbers), true) = (query, self.has_files()) else {
+            return self.score(pin, query, slots, out);
+        };
+        let (before, mut vector) = (intact.len(), Vec::new());
+        let mut take = |nth: usize, vector: &[f32]| {
+            if checksum(vector) == self.checksum(slots[nth]) {
+                self.kernel.distances(numbers, &[vector], &mut out[nth..=nth]);
+                intact.push(slots[nth]);
+            }
+        };
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.read_directly(slots, |nth, row| take(nth, bytemuck::cast_slice(row))),
+            Vectors::Halves(vectors) => vectors.read_directly(slots, |nth, row| {
+                vector.resize(self.dim, 0.0);
+                bytemuck::cast_slice::<u8, u16>(row).reinterpret_cast::<f16>().convert_to_f32_slice(&mut vector);
+                take(nth, &vector);
+            }),
+            Vectors::Codes => {}
+        }
+        if intact.len() == before {
+            return self.score(pin, query, slots, out);
+        }
+        for (slot, out) in slots.iter().zip(out).filter(|(slot, _)| !intact[before..].contains(slot)) {
+            self.score(pin, query, &[*slot], std::slice::from_mut(out));
         }
     }
 

@@ -11,16 +11,20 @@
 //! What it deliberately does not do: interpret sections.
 
 use std::fs::{self, File};
-use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use super::bitmap::Bitmap;
 use super::slots::SLOT_COUNT_MAX;
 
 /// Format version of all files.
 const FORMAT_VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 40;
 pub(super) const CRC_BYTES: usize = 4;
+/// Checksums are computed over the buffer, not over each of the few bytes that come at a time.
 const BUFFER_BYTES: usize = 1 << 20;
+/// So many bytes are written between two syncs: the system cannot drop them from its cache before.
+const UNSYNCED_BYTES_MAX: usize = 32 << 20;
 
 /// The kind of a file: its second byte. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +35,7 @@ pub enum FileKind {
     Field = 3,
     Sparse = 4,
     MultiGraph = 5,
+    InvertedFile = 6,
 }
 
 /// Why a checkpoint file cannot be used.
@@ -108,28 +113,52 @@ pub(super) fn fingerprint(definition: &[u8]) -> [u32; 3] {
 #[derive(Debug)]
 pub(super) struct Output {
     path: PathBuf,
-    file: BufWriter<File>,
+    file: File,
+    buffer: Vec<u8>,
+    /// Of the section's bytes before `buffer[summed..]`.
     crc: crc32fast::Hasher,
+    summed: usize,
+    unsynced_bytes: usize,
 }
 
 impl Output {
     pub(super) fn create(path: &Path, header: &Header) -> io::Result<Output> {
-        let file = File::create(unfinished(path))?;
-        let file = BufWriter::with_capacity(BUFFER_BYTES, file);
-        let mut out = Output { path: path.to_owned(), file, crc: crc32fast::Hasher::new() };
+        let (file, crc) = (File::create(unfinished(path))?, crc32fast::Hasher::new());
+        let mut out = Output { path: path.to_owned(), file, buffer: Vec::new(), crc, summed: 0, unsynced_bytes: 0 };
         out.write(&header.encode())?;
         out.end_section()?;
         Ok(out)
     }
 
+    #[inline]
     pub(super) fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.crc.update(bytes);
-        self.file.write_all(bytes)
+        self.buffer.extend_from_slice(bytes);
+        if self.buffer.len() >= BUFFER_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.crc.update(&self.buffer[std::mem::take(&mut self.summed)..]);
+        self.file.write_all(&self.buffer)?;
+        self.unsynced_bytes += self.buffer.len();
+        self.buffer.clear();
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.unsynced_bytes = 0;
+            self.file.sync_data()?;
+        }
+        Ok(())
     }
 
     pub(super) fn end_section(&mut self) -> io::Result<()> {
-        let crc = std::mem::take(&mut self.crc).finalize();
-        self.file.write_all(&crc.to_le_bytes())
+        self.crc.update(&self.buffer[self.summed..]);
+        self.buffer.extend(std::mem::take(&mut self.crc).finalize().to_le_bytes());
+        self.summed = self.buffer.len();
+        Ok(())
+    }
+
+    /// Writes a section of a bit per slot.
+    pub(super) fn bitmap(&mut self, slots: &Bitmap) -> io::Result<()> {
+        slots.words().iter().try_for_each(|word| self.write(&word.to_le_bytes()))?;
+        self.end_section()
     }
 
     pub(super) fn sized_section(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -139,9 +168,10 @@ impl Output {
     }
 
     /// Syncs the file and gives it its name.
-    pub(super) fn finish(self) -> io::Result<()> {
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.flush()?;
         let Output { path, file, .. } = self;
-        file.into_inner().map_err(|error| error.into_error())?.sync_all()?;
+        file.sync_all()?;
         fs::rename(unfinished(&path), &path)?;
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(folder)?.sync_all()
@@ -157,8 +187,13 @@ fn unfinished(path: &Path) -> PathBuf {
 /// A file being read, section by section.
 pub(super) struct Input<'a> {
     path: &'a Path,
-    file: BufReader<File>,
+    file: File,
+    /// `buffer[at..]` is still to be read.
+    buffer: Vec<u8>,
+    at: usize,
+    /// Of the section's bytes before `buffer[summed..]`.
     crc: crc32fast::Hasher,
+    summed: usize,
     len: u64,
     /// Bytes that are still to be read.
     left: u64,
@@ -169,8 +204,8 @@ impl Input<'_> {
         let io = |source| CheckpointError::Io { path: path.to_owned(), source };
         let file = File::open(path).map_err(io)?;
         let len = file.metadata().map_err(io)?.len();
-        let file = BufReader::with_capacity(BUFFER_BYTES, file);
-        Ok(Input { path, file, crc: crc32fast::Hasher::new(), len, left: len })
+        let buffer = Vec::with_capacity(len.min(BUFFER_BYTES as u64) as usize);
+        Ok(Input { path, file, buffer, at: 0, crc: crc32fast::Hasher::new(), summed: 0, len, left: len })
     }
 
     pub(super) fn damaged(&self, section: &'static str) -> CheckpointError {
@@ -181,22 +216,56 @@ impl Input<'_> {
         CheckpointError::Foreign { path: self.path.to_owned(), what }
     }
 
-    pub(super) fn read(&mut self, bytes: &mut [u8], section: &'static str) -> Result<(), CheckpointError> {
-        self.file.read_exact(bytes).map_err(|source| match source.kind() {
-            io::ErrorKind::UnexpectedEof => self.damaged(section),
-            _ => CheckpointError::Io { path: self.path.to_owned(), source },
-        })?;
+    #[inline]
+    pub(super) fn read(&mut self, mut bytes: &mut [u8], section: &'static str) -> Result<(), CheckpointError> {
         self.left = self.left.saturating_sub(bytes.len() as u64);
-        self.crc.update(bytes);
+        while self.buffer.len() - self.at < bytes.len() {
+            let (buffered, rest) = bytes.split_at_mut(self.buffer.len() - self.at);
+            buffered.copy_from_slice(&self.buffer[self.at..]);
+            bytes = rest;
+            self.refill(section)?;
+        }
+        bytes.copy_from_slice(&self.buffer[self.at..][..bytes.len()]);
+        self.at += bytes.len();
         Ok(())
     }
 
+    fn refill(&mut self, section: &'static str) -> Result<(), CheckpointError> {
+        self.crc.update(&self.buffer[self.summed..]);
+        self.buffer.clear();
+        (self.at, self.summed) = (0, 0);
+        match (&self.file).take(BUFFER_BYTES as u64).read_to_end(&mut self.buffer) {
+            Ok(0) => Err(self.damaged(section)),
+            Ok(_) => Ok(()),
+            Err(source) => Err(CheckpointError::Io { path: self.path.to_owned(), source }),
+        }
+    }
+
     pub(super) fn end_section(&mut self, section: &'static str) -> Result<(), CheckpointError> {
+        self.crc.update(&self.buffer[self.summed..self.at]);
         let want = std::mem::take(&mut self.crc).finalize();
         let mut bytes = [0; CRC_BYTES];
         self.read(&mut bytes, section)?;
-        self.crc = crc32fast::Hasher::new();
+        (self.crc, self.summed) = (crc32fast::Hasher::new(), self.at);
         if u32::from_le_bytes(bytes) == want { Ok(()) } else { Err(self.damaged(section)) }
+    }
+
+    /// Reads a section of a bit per slot.
+    pub(super) fn bitmap(&mut self, bound: usize, section: &'static str) -> Result<Bitmap, CheckpointError> {
+        let mut words = Vec::with_capacity(bound.div_ceil(64));
+        for _ in 0..bound.div_ceil(64) {
+            let mut bytes = [0; 8];
+            self.read(&mut bytes, section)?;
+            words.push(u64::from_le_bytes(bytes));
+        }
+        self.end_section(section)?;
+        Ok(Bitmap::from_words(words, bound))
+    }
+
+    /// Reads the first bytes.
+    pub(super) fn is_of_kind(&mut self, kind: FileKind) -> bool {
+        let mut bytes = [0; 2];
+        self.read(&mut bytes, "header").is_ok() && bytes[1] == kind as u8
     }
 
     /// Reads a sized section into `bytes`. A length beyond the end of the file is damage.

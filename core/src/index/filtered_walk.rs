@@ -12,7 +12,7 @@ use super::walk::{ROWS_AHEAD, Walk};
 use crate::model::Slot;
 
 /// Members are rare where there are fewer than this share of what the whole has.
-const RARE: f64 = 0.25;
+pub(super) const RARE: f64 = 0.25;
 
 /// A filter, and what a walk may spend on it.
 #[derive(Clone, Copy)]

@@ -29,7 +29,7 @@ fn with_long_codes_a_filter_costs_few_distances_and_little_recall() {
         for _ in 0..50 {
             let query = long_vector(&mut numbers);
             let params = SearchParams { filter: Some(&filter), ..approximate(k, EF) };
-            let SlotHits { hits, cost } = fixture.search(&query, &params);
+            let SlotHits { hits, cost, .. } = fixture.search(&query, &params);
             assert_eq!(cost.steps.iter().next(), Some((Strategy::Plain, Reason::Cheapest)), "one in {one_in}");
             assert_eq!(hits[..5], fixture.search(&query, &SearchParams { k: 5, ..params }).hits, "one ranking");
             let truth = fixture.flat(k, &query, |slot| filter.contains(slot));
@@ -74,7 +74,7 @@ fn members_in_separate_clusters_are_found_with_few_candidates() {
     let mut recalls = Vec::new();
     for _ in 0..QUERY_COUNT {
         let query = fixture.data.vector();
-        let SlotHits { hits, cost } =
+        let SlotHits { hits, cost, .. } =
             fixture.search(&query, &SearchParams { filter: Some(&filter), ..approximate(K, K) });
         // Near some queries there are enough members for a walk through all slots.
         if cost.steps.iter().any(|(_, reason)| reason == Reason::RareMembers) {
@@ -107,7 +107,7 @@ fn members_that_lie_far_from_the_query_are_found() {
             for _ in 0..QUERY_COUNT {
                 let query = [&[-1.0], &vector()[1..]].concat();
                 let params = SearchParams { filter: Some(filter), ..approximate(30, 12) };
-                let SlotHits { hits, cost } = fixture.search(&query, &SearchParams { k: K, ..params });
+                let SlotHits { hits, cost, .. } = fixture.search(&query, &SearchParams { k: K, ..params });
                 assert_eq!(hits, fixture.search(&query, &params).hits[..K], "one ranking");
                 let steps: Vec<_> = cost.steps.iter().collect();
                 assert_eq!(steps[0], (first, Reason::Cheapest));
@@ -131,7 +131,7 @@ fn walk(
     let (index, scratch, pin, stop) = (&fixture.index, &mut fixture.scratch, fixture.slots.pin(), Stop::new());
     let (mut buffer, mut cost) = (QueryBuffer::default(), Cost::default());
     let query = index.rows.query(query, &mut buffer);
-    let walk = Walk { index, graph: index.graph.as_ref().unwrap(), pin: &pin, query, stop: &stop };
+    let walk = Walk { index, graph: index.graph().unwrap(), pin: &pin, query, stop: &stop };
     scratch.visited.clear();
     let start = walk.descend(scratch, 0, &mut cost).unwrap();
     scratch.visited.insert(start.slot());

@@ -1,9 +1,9 @@
-//! The indexes of one shard: HNSW graphs over dense vectors and multivectors, exact scans, posting lists of sparse
-//! vectors, and field indexes.
+//! The indexes of one shard: HNSW graphs over dense vectors and multivectors, inverted files for dense vectors on disk, exact
+//! scans, posting lists of sparse vectors, and field indexes.
 //!
 //! Invariants:
 //! - Derived state: it can always be rebuilt from `storage`, and no acknowledgement depends on it.
-//! - Readers are never blocked by insertions, removals or checkpoints.
+//! - Readers are never blocked by insertions, removals or checkpoints, but for the moment that a list of an inverted file changes.
 //! - A vector is found from the moment [`VectorIndex::put`] returns: until it is linked into the graph it is in the
 //!   *tail*, which every search scans.
 //! - Smaller distance is closer, everywhere.
@@ -12,9 +12,10 @@
 //! Reading order:
 //!
 //! - numbers of points, and what is stored by them: `slots`, `ids`, `arena`, `slot_values`, `bitmap`;
-//! - memory and files of arenas: `segment`, `segments`, `spill`;
+//! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
-//! - the graph over them: `vector_index`, `graph`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
+//! - the graph over them: `vector_index`, `work`, `graph`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
+//! - an inverted file in its place: `inverted`, `convert`;
 //! - sparse vectors: `sparse`, `postings`, `sparse_search`;
 //! - files of all these: `file`, `checkpoint`, `sparse_checkpoint`;
 //! - what a shard sees of all these: `column`;
@@ -31,7 +32,9 @@ mod bitmap;
 mod checkpoint;
 mod codes;
 mod column;
+mod convert;
 mod dense_rows;
+mod direct;
 mod estimates;
 mod file;
 #[cfg(feature = "gpu")]
@@ -43,6 +46,7 @@ mod gpu_types;
 mod graph;
 mod ids;
 mod insert;
+mod inverted;
 mod multi_rows;
 mod nearest;
 mod originals;
@@ -53,6 +57,7 @@ mod ranking;
 mod recall;
 mod repair;
 mod rotation;
+mod row_file;
 mod rows;
 mod scratch;
 mod search;
@@ -72,6 +77,7 @@ mod validate;
 mod vector_index;
 mod visited;
 mod walk;
+mod work;
 mod filtered_walk;
 
 pub use bitmap::Bitmap;
@@ -81,6 +87,7 @@ pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense_rows::{DenseQuery, DenseRows, UNCODED_DIM_MAX};
 pub use file::{CheckpointError, FileKind};
 pub use ids::{Ids, PointLocation};
+pub use inverted::VECTORS_SUFFIX;
 pub use multi_rows::{MultiQuery, MultiRows};
 pub use originals::Originals;
 pub use recall::RecallStats;
@@ -97,7 +104,8 @@ pub use steps::{ExpectedDistances, Reason, Steps, Strategy};
 pub use stop::{Stop, Stopped};
 pub use storage::VectorStorage;
 pub use validate::BrokenIndex;
-pub use vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Repairs, Tuning, VectorIndex};
+pub use vector_index::{DenseIndex, IndexMemory, IndexParams, MultiIndex, Tuning, VectorIndex};
+pub use work::Repairs;
 
 #[cfg(test)]
 mod filtered_walk_tests;

@@ -59,6 +59,10 @@ impl Rows for MultiRows {
         MultiRows { dim: params.dim, kernel, vectors: SlotValues::new(Arc::clone(slots)), written: Default::default() }
     }
 
+    fn numbers(vector: &MultiVector) -> &[f32] {
+        vector.values()
+    }
+
     fn fits(&self, vector: &MultiVector) -> bool {
         vector.dim() == self.dim
     }

@@ -260,7 +260,7 @@ fn a_graph_is_loaded_from_its_checkpoint() {
     let slots = Arc::new(Slots::load(&table, 5).unwrap());
     let as_dense = DenseIndex::load(slots.clone(), params, None, &graph, 5);
     assert!(matches!(as_dense, Err(CheckpointError::Foreign { what: "format", .. })));
-    let restoring = MultiIndex::load(slots.clone(), params, None, &graph, 5).unwrap();
+    let restoring = MultiIndex::load(slots.clone(), params, &graph, 5).unwrap();
     let pin = fixture.slots.pin();
     for slot in slots.live().iter() {
         // One in four is missing in the storage.

@@ -1,5 +1,6 @@
-//! The model of costs by which a search chooses between a scan and the walks, and how many candidates each of them keeps.
+//! The model of costs by which a search chooses between a scan and the walks, or the lists of an inverted file, and how many candidates each of them keeps.
 
+use super::inverted::{LIST_COST, SCORED_PER_LIST};
 use super::ranking::Ring;
 use super::rows::Rows;
 use super::search::SearchParams;
@@ -32,6 +33,11 @@ const SEED_COUNT: usize = 32;
 /// Members that lie far from the query are all about as far, and the nearest are scattered over the edge of their region. A walk
 /// needs this many times the candidates to find them.
 const FAR_FACTOR: usize = 4;
+/// [`Rows::SCANNED_PER_WALKED`] for the codes of lists, which are fetched many at a time.
+const SCANNED_PER_PROBED: f64 = 2.0;
+/// Probes keep this many times the candidates that are usually rescored. Where these do not suffice, the search is repeated with the
+/// vectors, which are on disk.
+const PROBED_KEPT: usize = 4;
 
 /// What a search knows when it chooses a strategy.
 pub(super) struct Planner<'a, R: Rows> {
@@ -49,6 +55,12 @@ impl<R: Rows> Planner<'_, R> {
     pub(super) fn choose(&self, ring: Ring) -> (Strategy, Reason) {
         if self.index.is_scanned(self.eligible) {
             return (Strategy::Scan, Reason::Few);
+        }
+        let reason = if self.are_members_far { Reason::RareMembers } else { Reason::Cheapest };
+        if self.index.inverted().is_some() {
+            let probed =
+                self.lists(ring) as f64 * LIST_COST + self.expected(Strategy::Plain, ring) * SCANNED_PER_PROBED;
+            return (if self.eligible as f64 <= probed { Strategy::Scan } else { Strategy::Plain }, reason);
         }
         let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
         let (share, per_row) = (self.share(), self.index.rows.scanned_per_row_of_links());
@@ -71,7 +83,6 @@ impl<R: Rows> Planner<'_, R> {
             (Strategy::Members, expected(Strategy::Members) * R::SCANNED_PER_WALKED + rows)
         };
         let is_scan = expected(Strategy::Scan) <= walked.min(self.index.indexed_len() as f64);
-        let reason = if self.are_members_far { Reason::RareMembers } else { Reason::Cheapest };
         (if is_scan { Strategy::Scan } else { walk }, reason)
     }
 
@@ -81,6 +92,7 @@ impl<R: Rows> Planner<'_, R> {
         let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
         match plan {
             Strategy::Scan => self.eligible as f64,
+            _ if self.index.inverted().is_some() => self.lists(ring) as f64 * SCORED_PER_LIST * self.share(),
             Strategy::Members => 2.0 * ef * m,
             _ => SCORED_SHARE * m * self.near(ring).unwrap_or_else(|| ef * self.share().powf(PLAIN_POWER - 1.0)),
         }
@@ -93,12 +105,25 @@ impl<R: Rows> Planner<'_, R> {
         if self.are_members_far { ef.saturating_mul(FAR_FACTOR) } else { ef }
     }
 
+    /// Lists of an inverted file that are probed for a ring: `ef` for the first, and more where a filter leaves few of their slots.
+    pub(super) fn lists(&self, ring: Ring) -> usize {
+        /// A list is expected to have no more hits than this.
+        const HITS_MAX: usize = 8;
+        let lists =
+            (self.params.ef as f64 * ring.growth()).max(ring.end().div_ceil(HITS_MAX) as f64) / self.share().sqrt();
+        (lists.ceil() as usize).saturating_mul(if self.are_members_far { FAR_FACTOR } else { 1 })
+    }
+
     /// Eligible candidates that the pool keeps for a ring.
     pub(super) fn kept(&self, plan: Strategy, ring: Ring) -> usize {
         /// Additional candidates of a scan, to compensate for errors of codes.
         const MORE: usize = 32;
         let (end, ef) = (ring.end(), self.ef(ring));
         match plan {
+            // Only as many are rescored as the errors of the codes demand.
+            _ if self.index.inverted().is_some() => {
+                end.saturating_mul(self.index.rows.candidates_per_hit() * PROBED_KEPT).max(self.rescored_min(ring))
+            }
             Strategy::Members => ef.max(end.saturating_add(SPARE_MIN)),
             Strategy::Scan => {
                 let by_codes = end.saturating_mul(self.index.rows.candidates_per_hit());

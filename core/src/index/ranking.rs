@@ -44,7 +44,12 @@ impl Ring {
     pub(super) fn candidates(self, ef: usize) -> usize {
         let (first, end) = (FIRST_END as f64, self.end() as f64);
         let spare = 1.0 + (end - first) / 4.0;
-        (ef as f64 * (end / first).sqrt()).max(end + spare) as usize
+        (ef as f64 * self.growth()).max(end + spare) as usize
+    }
+
+    /// The square root of how many times more hits it has than the innermost ring.
+    pub(super) fn growth(self) -> f64 {
+        (self.end() as f64 / FIRST_END as f64).sqrt()
     }
 }
 

@@ -16,11 +16,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::bitmap::Bitmap;
 use super::graph::{Entry, Graph};
+use super::inverted::InvertedFile;
 use super::nearest::Candidate;
 use super::rows::Rows;
 use super::scratch::Scratch;
 use super::slots::Pin;
-use super::vector_index::{VectorIndex, WorkQueue};
+use super::vector_index::VectorIndex;
+use super::work::WorkQueue;
 use crate::model::Slot;
 
 /// Rows of one piece of a sweep.
@@ -59,7 +61,7 @@ impl<R: Rows> VectorIndex<R> {
         for slot in &slots {
             is_swept.set(*slot);
         }
-        if let Some(graph) = &self.graph {
+        if let Some(graph) = self.graph() {
             graph.move_entry(|entry| match entry {
                 Some(entry) if is_swept.contains(entry.slot) => {
                     let live = work.linked().filter(|slot| self.live.contains(*slot));
@@ -89,6 +91,16 @@ impl<R: Rows> VectorIndex<R> {
         if sweep.unfinished.fetch_sub(end - begin, Ordering::AcqRel) == end - begin {
             self.end_sweep(graph, sweep);
         }
+    }
+
+    /// Does a whole sweep of an inverted file, unless another thread does. Returns the number of its slots.
+    pub(super) fn sweep_lists(&self, inverted: &InvertedFile, sweep: &Sweep) -> usize {
+        if sweep.next.swap(sweep.bound, Ordering::Relaxed) > 0 {
+            return 0;
+        }
+        inverted.sweep(&sweep.is_swept);
+        self.finish_repair(&sweep.slots, std::iter::empty());
+        sweep.slots.len()
     }
 
     fn repair_row(

@@ -47,6 +47,16 @@ impl Rotation {
             transform(&mut out[at..at + self.block]);
         }
     }
+
+    /// Undoes [`Rotation::rotate`].
+    #[inline(always)]
+    pub(super) fn rotate_back(&self, vector: &mut [f32]) {
+        for (round, factors) in self.factors.iter().enumerate().rev() {
+            let at = start(round, vector.len(), self.block);
+            transform(&mut vector[at..at + self.block]);
+            vector.iter_mut().zip(factors).for_each(|(x, factor)| *x *= factor);
+        }
+    }
 }
 
 /// The start of a round's block.

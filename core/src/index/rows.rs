@@ -5,6 +5,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use super::codes::CodeBuffer;
+use super::dense_rows::DenseRows;
 use super::file::FileKind;
 use super::slots::{Pin, Slots, Unused};
 use super::spill::IndexFiles;
@@ -33,6 +34,14 @@ pub trait Rows: Debug + Send + Sync + Sized {
 
     /// No vectors yet.
     fn new(slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, files: Option<&IndexFiles>) -> Self;
+
+    /// The same, if they are dense: only those have inverted files.
+    fn dense(&self) -> Option<&DenseRows> {
+        None
+    }
+
+    /// All numbers of a vector.
+    fn numbers(vector: &Self::Vector) -> &[f32];
 
     /// Whether `vector` has the dimension of this index.
     fn fits(&self, vector: &Self::Vector) -> bool;
@@ -109,6 +118,12 @@ pub trait Rows: Debug + Send + Sync + Sized {
     /// Distances from `query` to `slots`, which must be encoded if the query compares codes; `out` has the same length.
     /// Some are prefetched while others are compared, so one call for many is faster than several.
     fn score(&self, pin: &Pin<'_>, query: Self::Query<'_>, slots: &[Slot], out: &mut [f32]);
+
+    /// As [`Rows::score`], for some slots anywhere and a query for exact distances. Adds those to `intact` that it has checked on the way,
+    /// as [`Rows::is_intact`] does.
+    fn rescore(&self, pin: &Pin<'_>, query: Self::Query<'_>, slots: &[Slot], out: &mut [f32], _intact: &mut Vec<Slot>) {
+        self.score(pin, query, slots, out);
+    }
 
     /// What distances from the vector of a slot, as those of [`Rows::slot_query`], are divided by before they are
     /// compared with distances from another one.

@@ -31,11 +31,19 @@ pub struct Scratch {
     pub(super) distances: Vec<f32>,
     /// Neighbors chosen for each level of a slot being inserted.
     pub(super) chosen: Vec<Vec<Slot>>,
+    /// Slots whose vectors the search has read and found intact.
+    pub(super) intact: Vec<Slot>,
+    centroids: Option<Box<Scratch>>,
 }
 
 impl Scratch {
     /// Working memory that has not grown yet.
     pub fn new() -> Scratch {
         Scratch::default()
+    }
+
+    /// For the centroids of an inverted file, which are searched while this is in use.
+    pub(super) fn of_centroids(&mut self) -> &mut Scratch {
+        self.centroids.get_or_insert_default()
     }
 }

@@ -1,4 +1,4 @@
-//! Searching: the walk through the graph or the exact scan, as [`super::plan`] chooses.
+//! Searching: the walk through the graph, the probe of an inverted file or the exact scan, as [`super::plan`] chooses.
 //!
 //! Few vectors are scanned ([`super::Tuning`]), which finds the true nearest: lower bounds of the distances, from
 //! codes, exclude most vectors, and the rest is compared.
@@ -13,7 +13,7 @@ use super::bitmap::{BLOCK_WORDS, Bitmap, Block, push_slots};
 use super::codes::{CodeBuffer, rounding};
 use super::estimates::{CodesMislead, Errors};
 use super::filtered_walk::{Ended, Members};
-use super::graph::Graph;
+use super::inverted::Probe;
 use super::nearest::{Candidate, Nearest};
 use super::plan::Planner;
 use super::ranking::Ring;
@@ -22,7 +22,7 @@ use super::scratch::Scratch;
 use super::slots::Pin;
 use super::steps::{Reason, Steps, Strategy};
 use super::stop::{Stop, Stopped};
-use super::vector_index::VectorIndex;
+use super::vector_index::{Structure, VectorIndex};
 use super::walk::Walk;
 use crate::model::Slot;
 
@@ -74,6 +74,8 @@ pub struct SlotHits {
     pub hits: Vec<(Slot, f32)>,
     /// The cost of the search.
     pub cost: Cost,
+    /// Slots whose vectors are known to be [intact](VectorIndex::is_intact), ascending. To check these again would read them again.
+    pub intact: Vec<Slot>,
 }
 
 /// The cost of a search.
@@ -112,7 +114,7 @@ impl<R: Rows> VectorIndex<R> {
         const BYTES_MAX: usize = 512 << 10;
         let ef = params.candidates();
         let is_scanned = !params.exact && self.is_scanned(self.live_len());
-        let scored = match &self.graph {
+        let scored = match self.graph() {
             Some(_) if !params.exact && !is_scanned => ef.saturating_mul(self.params.m).min(self.indexed_len()),
             _ => self.live_len(),
         };
@@ -141,11 +143,21 @@ impl<R: Rows> VectorIndex<R> {
         assert!(self.rows.fits(query));
         let mut buffer = std::mem::take(&mut scratch.query);
         let last_ring = Ring::of(params.k.min(self.live.count()));
-        let query = self.rows.query(query, &mut buffer);
+        let (numbers, query) = (R::numbers(query), self.rows.query(query, &mut buffer));
+        scratch.intact.clear();
         let live = self.live.count();
         let eligible = params.filter.map_or(live, |filter| filter.count().min(live));
-        let mut search =
-            Search { index: self, pin, query, params: *params, stop, last_ring, eligible, are_members_far: false };
+        let mut search = Search {
+            index: self,
+            pin,
+            numbers,
+            query,
+            params: *params,
+            stop,
+            last_ring,
+            eligible,
+            are_members_far: false,
+        };
         let mut before = Cost::default();
         let found = loop {
             let mut cost = Cost::default();
@@ -155,7 +167,8 @@ impl<R: Rows> VectorIndex<R> {
             if outcome != Ok(Outcome::NeedsMore) {
                 let hits = scratch.ranking.ranked().iter().take(params.k);
                 let hits = hits.map(|hit| (hit.slot(), hit.distance())).collect();
-                break outcome.map(|_| SlotHits { hits, cost });
+                scratch.intact.sort_unstable();
+                break outcome.map(|_| SlotHits { hits, cost, intact: scratch.intact.clone() });
             }
             before = cost;
             search.last_ring = search.last_ring.next().next();
@@ -168,6 +181,8 @@ impl<R: Rows> VectorIndex<R> {
 struct Search<'a, R: Rows> {
     index: &'a VectorIndex<R>,
     pin: &'a Pin<'a>,
+    /// Those of the query.
+    numbers: &'a [f32],
     query: R::Query<'a>,
     params: SearchParams<'a>,
     stop: &'a Stop,
@@ -177,6 +192,12 @@ struct Search<'a, R: Rows> {
     eligible: usize,
     /// A walk has seen that members are rare near the query.
     are_members_far: bool,
+}
+
+/// What finds candidates, unless all are scanned.
+enum Source<'a, R: Rows> {
+    Graph(Walk<'a, R>),
+    Lists(Probe<'a, R>),
 }
 
 /// The vectors that were compared with the query since their codes were near to it.
@@ -212,14 +233,14 @@ enum Range {
 impl<'a, R: Rows> Search<'a, R> {
     /// Adds to the ranking until it has `k` hits.
     fn run(&self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Outcome, Stopped> {
-        let outcome = match &self.index.graph {
-            Some(graph) if !self.params.exact => {
+        let outcome = match self.params.exact || self.index.is_flat() {
+            false => {
                 let mut buffer = std::mem::take(&mut scratch.code);
-                let outcome = self.approximate(graph, scratch, &mut buffer, cost);
+                let outcome = self.approximate(scratch, &mut buffer, cost);
                 scratch.code = buffer;
                 outcome?
             }
-            _ => {
+            true => {
                 let reason = if self.params.exact { Reason::Exact } else { Reason::NoGraph };
                 self.add_step((Strategy::Scan, reason), self.last_ring, cost);
                 Outcome::NeedsScan
@@ -239,7 +260,7 @@ impl<'a, R: Rows> Search<'a, R> {
             Outcome::NeedsScan => {
                 scratch.ranking.restart();
                 scratch.nearest.start(self.params.k);
-                let hides_tail = self.params.indexed_only && self.index.graph.is_some();
+                let hides_tail = self.params.indexed_only && !self.index.is_flat();
                 self.scan(scratch, if hides_tail { Range::Linked } else { Range::All }, cost)?;
                 scratch.ranking.add_rest(scratch.nearest.finish());
             }
@@ -249,13 +270,7 @@ impl<'a, R: Rows> Search<'a, R> {
     }
 
     /// Scans the tail and walks the graph, or scans codes if that is cheaper or the walk found too little.
-    fn approximate(
-        &self,
-        graph: &'a Graph,
-        scratch: &mut Scratch,
-        buffer: &mut CodeBuffer,
-        cost: &mut Cost,
-    ) -> Result<Outcome, Stopped> {
+    fn approximate(&self, scratch: &mut Scratch, buffer: &mut CodeBuffer, cost: &mut Cost) -> Result<Outcome, Stopped> {
         /// Fewer bytes of vectors in memory are compared directly: that costs less than encoding the query and
         /// rescoring.
         const UNCODED_BYTES_MAX: usize = 256 << 10;
@@ -281,7 +296,14 @@ impl<'a, R: Rows> Search<'a, R> {
             return Ok(Outcome::Found);
         }
         let query = self.index.rows.code_query(self.query, has_codes, buffer);
-        let walk = Walk { index: self.index, graph, pin: self.pin, query, stop: self.stop };
+        let Search { index, pin, stop, .. } = *self;
+        let mut source = match &index.structure {
+            Structure::Graph(graph) => Source::Graph(Walk { index, graph, pin, query, stop }),
+            Structure::Inverted(inverted) => {
+                Source::Lists(Probe::new((index, inverted), pin, (self.numbers, query), stop))
+            }
+            Structure::Flat => return Ok(Outcome::NeedsScan),
+        };
         loop {
             // The tail first: slots that leave it meanwhile are in the graph, and have codes, before that is searched.
             // Compared slots are marked as visited, so they are not found twice.
@@ -294,8 +316,8 @@ impl<'a, R: Rows> Search<'a, R> {
                 if !has_codes {
                     return Ok(Outcome::NeedsScan);
                 }
-                self.scan_codes(&walk, scratch, planner.kept(plan, self.last_ring), cost)?;
-            } else if !self.start_walk(&walk, scratch, (plan, ring), cost) {
+                self.scan_codes(query, scratch, planner.kept(plan, self.last_ring), cost)?;
+            } else if !self.start_walk(&mut source, scratch, (plan, ring), cost) {
                 self.add_step((Strategy::Scan, Reason::Unlinked), ring, cost);
                 if self.index.indexed_len() > 0 {
                     return Ok(Outcome::NeedsScan);
@@ -306,19 +328,21 @@ impl<'a, R: Rows> Search<'a, R> {
             let distance_max = cost.distances.saturating_add(eligible as u64);
             let members = self.params.filter.map(|filter| Members { filter, share: planner.share(), distance_max });
             let may_be_far = plan == Strategy::Members && !self.are_members_far;
-            if may_be_far && members.is_some_and(|members| walk.are_members_rare(scratch, members)) {
+            if let (true, Source::Graph(walk), Some(members)) = (may_be_far, &source, members)
+                && walk.are_members_rare(scratch, members)
+            {
                 return Ok(Outcome::MembersAreFar);
             }
             let mut rescored = Rescored::default();
             let (next, reason) = loop {
                 scratch.pool.reach(planner.kept(plan, ring));
-                match self.walk_on(&walk, scratch, (plan, ring), members, cost)? {
+                match self.walk_on(&mut source, scratch, (plan, ring), members, cost)? {
                     Ended::Nearest => {}
                     Ended::TooSparse => return Ok(Outcome::MembersAreFar),
                     Ended::OverLimit => break (Strategy::Scan, Reason::ShortWalk),
                 }
                 scratch.ranking.start_ring(ring, &mut scratch.nearest);
-                if self.rescore(&walk, scratch, ring, &mut rescored, cost) == Err(CodesMislead) {
+                if self.rescore(query, scratch, ring, &mut rescored, cost) == Err(CodesMislead) {
                     if plan != Strategy::Scan {
                         return Ok(Outcome::NeedsVectors);
                     }
@@ -379,13 +403,17 @@ impl<'a, R: Rows> Search<'a, R> {
     /// Fills the pool with what a walk begins with. Returns false if the graph is empty.
     fn start_walk(
         &self,
-        walk: &Walk<'_, R>,
+        source: &mut Source<'_, R>,
         scratch: &mut Scratch,
         (plan, ring): (Strategy, Ring),
         cost: &mut Cost,
     ) -> bool {
-        let Some(start) = walk.descend(scratch, 0, cost) else { return false };
         scratch.pool.start(self.planner().kept(plan, self.last_ring));
+        let walk = match source {
+            Source::Graph(walk) => walk,
+            Source::Lists(probe) => return probe.start(),
+        };
+        let Some(start) = walk.descend(scratch, 0, cost) else { return false };
         // A start in the tail has been compared already; here it is only expanded.
         let is_new = scratch.visited.insert(start.slot());
         let is_eligible = is_new && self.is_eligible(start.slot());
@@ -399,16 +427,22 @@ impl<'a, R: Rows> Search<'a, R> {
     /// Walks until nothing nearer can be reached from the candidates of this ring.
     fn walk_on(
         &self,
-        walk: &Walk<'_, R>,
+        source: &mut Source<'_, R>,
         scratch: &mut Scratch,
         (plan, ring): (Strategy, Ring),
         members: Option<Members<'_>>,
         cost: &mut Cost,
     ) -> Result<Ended, Stopped> {
         let ended = |()| Ended::Nearest;
-        match (plan, members) {
+        let walk = match source {
             // The pool is full.
-            (Strategy::Scan, _) => Ok(Ended::Nearest),
+            _ if plan == Strategy::Scan => return Ok(Ended::Nearest),
+            Source::Lists(probe) => {
+                return probe.go_on(scratch, self.planner().lists(ring), (members, self.are_members_far), cost);
+            }
+            Source::Graph(walk) => walk,
+        };
+        match (plan, members) {
             (Strategy::Members, Some(members)) => walk.walk_members(scratch, members, self.planner().ef(ring), cost),
             (_, Some(members)) => {
                 let near = self.planner().near(ring).map_or(usize::MAX, |near| near as usize);
@@ -425,14 +459,14 @@ impl<'a, R: Rows> Search<'a, R> {
     /// Fills the pool with the nearest of all eligible slots that were not visited, by their codes.
     fn scan_codes(
         &self,
-        walk: &Walk<'_, R>,
+        query: R::Query<'_>,
         scratch: &mut Scratch,
         kept: usize,
         cost: &mut Cost,
     ) -> Result<(), Stopped> {
         let mut best = std::mem::take(&mut scratch.estimated);
         best.start(kept);
-        let scored = self.score_codes(walk.query, scratch, cost, |_, slots, distances| {
+        let scored = self.score_codes(query, scratch, cost, |_, slots, distances| {
             for (slot, distance) in slots.iter().zip(distances) {
                 best.offer(Candidate::new(*distance, *slot, true));
             }
@@ -523,9 +557,9 @@ impl<'a, R: Rows> Search<'a, R> {
 
     /// Compares the candidates of a ring by their vectors, nearest first, until the remaining ones could be among its hits only
     /// if their estimates were off by more than twice the largest error so far.
-    fn rescore(
-        &self,
-        walk: &Walk<'_, R>,
+    fn rescore<'b>(
+        &'b self,
+        code_query: R::Query<'b>,
         scratch: &mut Scratch,
         ring: Ring,
         rescored: &mut Rescored,
@@ -536,11 +570,11 @@ impl<'a, R: Rows> Search<'a, R> {
         const ERROR_FACTOR: f32 = 2.0;
         /// Walks that keep as many candidates per result seldom have to rescore all.
         const PER_HIT: usize = 4;
-        let Scratch { pool, nearest, fresh, distances, ranking, .. } = scratch;
+        let Scratch { pool, nearest, fresh, distances, ranking, intact, .. } = scratch;
         let planner = self.planner();
         let by_codes = planner.has_codes() && !self.params.codes.rescores;
         let by_vectors = planner.has_codes() && self.params.codes.rescores;
-        let fine = walk.index.rows.fine_query(walk.query).filter(|_| by_codes);
+        let fine = self.index.rows.fine_query(code_query).filter(|_| by_codes);
         // How many are compared again at least.
         let count_min = match fine {
             Some(_) => usize::MAX,
@@ -564,7 +598,10 @@ impl<'a, R: Rows> Search<'a, R> {
             }
             match fine {
                 Some(fine) => self.index.score(self.pin, fine, fresh, distances),
-                None if by_vectors => self.index.score(self.pin, self.query, fresh, distances),
+                None if by_vectors => {
+                    distances.resize(fresh.len(), 0.0);
+                    self.index.rows.rescore(self.pin, self.query, fresh, distances, intact);
+                }
                 None => {
                     distances.clear();
                     distances.extend(estimates);

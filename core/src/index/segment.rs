@@ -1,18 +1,14 @@
 //! Zeroed bytes at a fixed address: in the heap, or mapped from the system.
 //!
 //! What is mapped can be given back, and moved to files while it is read: the mapping of a file with the same bytes takes the place
-//! of the memory. The files have no names, and are gone with the segment. Their space is allocated at once, so that a full device is
-//! noticed here and not as a SIGBUS on a later write.
+//! of the memory.
 //!
 //! Invariant: the first `file_bytes` of a segment are in files, the others in memory. Only pages that were written to take any.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fs::File;
 use std::io;
-use std::ops::Range;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
-use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use memmap2::{Advice, MmapMut, MmapOptions};
@@ -115,31 +111,28 @@ impl Segment {
         }
     }
 
-    /// Moves what is in memory before `end`, a multiple of the page size, to a new file in `folder`. Only the first `used` bytes of
-    /// the segment are copied. Fails, and changes nothing, if less than `reserve_bytes` of the device would be left.
+    /// Moves the first `bytes` that are in memory, whole pages of a mapped segment, to `position` of a file, where they are allocated. Only
+    /// what is among the first `used` bytes of the segment is copied.
     ///
     /// # Safety
     /// No other thread writes to the segment, or moves it.
     pub(super) unsafe fn move_to_file(
         &self,
-        (end, used): (usize, usize),
-        folder: &Path,
-        reserve_bytes: u64,
+        (bytes, used): (usize, usize),
+        file: &File,
+        position: u64,
     ) -> io::Result<()> {
-        let Range { start: first, end } = self.file_bytes()..end.min(self.bytes);
-        if !self.is_mapped() || first >= end {
-            return Ok(());
-        }
-        let (at, bytes) = (self.start.wrapping_add(first), end - first);
-        let file = new_file(folder, bytes, reserve_bytes)?;
+        let (first, end) = (self.file_bytes(), self.file_bytes() + bytes);
+        assert!(self.is_mapped() && end <= self.bytes);
+        let at = self.start.wrapping_add(first);
         // SAFETY: initialised bytes of the mapping, to which nobody writes.
         let copied = unsafe { std::slice::from_raw_parts(at, used.saturating_sub(first).min(bytes)) };
         for (number, part) in copied.chunks(UNSYNCED_BYTES_MAX).enumerate() {
-            file.write_all_at(part, (number * UNSYNCED_BYTES_MAX) as u64)?;
+            file.write_all_at(part, position + (number * UNSYNCED_BYTES_MAX) as u64)?;
             file.sync_data()?;
         }
-        // SAFETY: the file has no name, so no other process truncates it or writes to it.
-        let mut mapping = unsafe { MmapOptions::new().len(bytes).map_mut(&file)? };
+        // SAFETY: the file has no name outside of the data folder, which is locked: so no other process truncates it or writes to it.
+        let mut mapping = unsafe { MmapOptions::new().offset(position).len(bytes).map_mut(file)? };
         mapping.advise(Advice::Random)?;
         let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
         // SAFETY: replaces pages of our own mapping by others with the same bytes in use; for other threads, in one step.
@@ -187,25 +180,4 @@ pub(super) fn read_ahead(at: *const u8, bytes: usize) {
     let before = at.addr() % page_bytes();
     // SAFETY: a hint, which changes no contents at any address.
     unsafe { libc::madvise(at.wrapping_sub(before) as _, before + bytes, libc::MADV_WILLNEED) };
-}
-
-/// A file of zeros without a name, with its space allocated.
-fn new_file(folder: &Path, bytes: usize, reserve_bytes: u64) -> io::Result<File> {
-    std::fs::create_dir_all(folder)?;
-    let file = tempfile::tempfile_in(folder)?;
-    // SAFETY: a structure of numbers.
-    let mut device: libc::statvfs = unsafe { std::mem::zeroed() };
-    // SAFETY: the descriptor is open, and `device` can be written to.
-    if unsafe { libc::fstatvfs(file.as_raw_fd(), &raw mut device) } != 0 {
-        return Err(io::Error::last_os_error());
-    }
-    if device.f_bavail.saturating_mul(device.f_frsize) < reserve_bytes.saturating_add(bytes as u64) {
-        return Err(io::ErrorKind::StorageFull.into());
-    }
-    let bytes = libc::off_t::try_from(bytes).map_err(io::Error::other)?;
-    // SAFETY: the descriptor is open.
-    match unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, bytes) } {
-        0 => Ok(file),
-        errno => Err(io::Error::from_raw_os_error(errno)),
-    }
 }

@@ -1,16 +1,22 @@
 //! Where the rows of an arena are: its segments, how far they are used, and which of them are in files.
 //!
+//! Each piece that is moved gets a file of its own, which is closed once it is mapped. But an arena may have *one file* for all its
+//! mapped segments, which grows ahead of the rows: that can be read directly, and kept for the next start.
+//!
 //! Invariant: rows that may be moved to files are written under [`Segments::lock`], after [`Segments::note_use`].
 
+use std::fs::File;
 use std::io;
 use std::iter::Sum;
-use std::ops::Add;
-use std::sync::Arc;
+use std::ops::{Add, Range};
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
+use super::row_file::RowFile;
 use super::segment::{HUGE_BYTES, Segment};
 use super::spill::{IndexFiles, Part};
 
@@ -18,6 +24,8 @@ use super::spill::{IndexFiles, Part};
 const PIECES_PER_SEGMENT: usize = 16;
 /// Each piece is a mapping, of which a process may have 65,530 by default.
 const PIECE_BYTES: (usize, usize) = (HUGE_BYTES, 128 * HUGE_BYTES);
+/// An arena's one file grows by no more than this, and is synced each time.
+const GROWTH_BYTES_MAX: usize = 16 * HUGE_BYTES;
 /// Rows are read ahead until so many probes in a row have found theirs in the page cache.
 const CACHED_PROBES_MIN: u32 = 16;
 
@@ -80,6 +88,12 @@ struct Movable {
     last_page: AtomicUsize,
     /// So many more probes have to find their rows in the page cache before no more is read ahead.
     probes_left: AtomicU32,
+    /// Rows were moved to make room.
+    has_spilled: AtomicBool,
+    /// Set if all rows are to be in one file; that is created when there is the first mapped segment.
+    own_file: OnceLock<OnceLock<RowFile>>,
+    /// The offset up to which rows are in that file.
+    file_end: AtomicUsize,
 }
 
 impl Segments {
@@ -91,6 +105,9 @@ impl Segments {
             is_on_disk: AtomicBool::new(false),
             last_page: AtomicUsize::new(0),
             probes_left: AtomicU32::new(0),
+            has_spilled: AtomicBool::new(false),
+            own_file: OnceLock::new(),
+            file_end: AtomicUsize::new(0),
         });
         let writers = (0..lock_count).map(|_| Mutex::new(())).collect();
         Segments { writers, movable: movable.map(Box::new), ..Segments::default() }
@@ -105,10 +122,10 @@ impl Segments {
         }
         let on_disk = self.movable.as_ref().filter(|movable| movable.is_on_disk.load(Ordering::Relaxed));
         let segment = Segment::new(bytes, on_disk.is_some());
-        if let Some(movable) = on_disk {
+        if let Some(movable) = on_disk.filter(|_| segment.is_mapped()) {
             self.has_files.store(true, Ordering::Release);
             // SAFETY: no other thread knows the segment.
-            let _ = unsafe { segment.move_to_file((segment.bytes(), 0), &movable.files.folder, 0) };
+            let _ = unsafe { movable.move_to_file((offset, &segment), (segment.bytes(), 0), 0) };
         }
         if let Some(Movable { files: IndexFiles { spill: Some(spill), .. }, part, .. }) = self.movable.as_deref()
             && segment.is_mapped()
@@ -128,11 +145,18 @@ impl Segments {
         if self.used.load(Ordering::Acquire) < end {
             self.used.fetch_max(end, Ordering::AcqRel);
         }
-        if let Some(Movable { files: IndexFiles { spill: Some(spill), .. }, last_page, .. }) = self.movable.as_deref() {
-            let page = end / HUGE_BYTES + 1;
-            if last_page.swap(page, Ordering::Relaxed) != page && page > 1 {
-                spill.take(HUGE_BYTES);
-            }
+        let Some(movable) = self.movable.as_deref() else { return };
+        if movable.own_file.get().is_some() && movable.file_end.load(Ordering::Relaxed) < end {
+            // What the device has no room for stays in memory.
+            while self.move_piece(end, 0).is_ok_and(|bytes| bytes > 0) {}
+        }
+        let page = end / HUGE_BYTES + 1;
+        if let Some(spill) = &movable.files.spill
+            && movable.last_page.load(Ordering::Relaxed) != page
+            && movable.last_page.swap(page, Ordering::Relaxed) != page
+            && page > 1
+        {
+            spill.take(HUGE_BYTES);
         }
     }
 
@@ -194,15 +218,83 @@ impl Segments {
 
     /// Keeps the rows in files from now on, but for the first few, and those for which the device has no room.
     pub(super) fn keep_on_disk(&self) {
-        let Some(movable) = &self.movable else { return };
+        let Some(movable) = self.movable.as_ref().filter(|movable| movable.own_file.get().is_none()) else { return };
         if !movable.is_on_disk.swap(true, Ordering::Relaxed) {
             while self.move_piece(usize::MAX, 0).is_ok_and(|bytes| bytes > 0) {}
         }
     }
 
+    /// The same in one file. For an arena without rows.
+    pub(super) fn keep_in_one_file(&self) {
+        self.movable.iter().for_each(|movable| _ = movable.own_file.set(OnceLock::new()));
+    }
+
+    fn own_file(&self) -> Option<&RowFile> {
+        self.movable.as_ref()?.own_file.get()?.get()
+    }
+
+    /// Whether there is anything to [save](Segments::save).
+    pub(super) fn has_own_file(&self) -> bool {
+        self.own_file().is_some()
+    }
+
+    /// The offsets that are in the one file.
+    fn file_range(&self) -> Range<usize> {
+        let list = self.list.lock();
+        let mut mapped = list.iter().skip_while(|(_, segment)| !segment.is_mapped()).peekable();
+        let start = mapped.peek().map_or(0, |(offset, _)| *offset);
+        let adjoining = |end, (offset, segment): &(usize, Arc<Segment>)| {
+            if *offset <= end { offset + segment.file_bytes() } else { end }
+        };
+        start..mapped.fold(start, adjoining)
+    }
+
+    /// Makes the rows in the one file durable, and gives it a name. Returns its length, and the offset up to which it has rows.
+    pub(super) fn save(&self, path: &Path) -> io::Result<(u64, usize)> {
+        let (file, end) = (self.own_file().ok_or(io::ErrorKind::NotFound)?, self.file_range().end);
+        Ok((file.save(path)?, end))
+    }
+
+    /// Takes a file that was saved with rows up to offset `end` as its one file. For an arena that has addresses for these, and no
+    /// rows yet. Returns the offsets that it has from there.
+    pub(super) fn restore(&self, file: RowFile, end: usize) -> Range<usize> {
+        let own_file = self.movable.as_ref().and_then(|movable| movable.own_file.get());
+        if own_file.is_none_or(|own_file| own_file.set(file).is_err()) {
+            return 0..0;
+        }
+        while self.move_piece(end, 0).is_ok_and(|bytes| bytes > 0) {}
+        let range = self.file_range();
+        self.used.fetch_max(range.end, Ordering::AcqRel);
+        range.start..range.end.min(end)
+    }
+
+    /// The one file for reads past the page cache, if that lacks rows, and there is no memory to keep them.
+    pub(super) fn direct_file(&self) -> Option<&File> {
+        let movable = self.movable.as_deref().filter(|_| self.is_paging())?;
+        let fits = movable.files.spill.as_ref()?.can_cache(movable.file_end.load(Ordering::Relaxed));
+        self.own_file().filter(|_| !fits)?.direct()
+    }
+
+    /// Where these bytes of the segment at `offset` are in the one file, if they are there.
+    pub(super) fn position(&self, offset: usize, bytes: Range<usize>) -> Option<u64> {
+        let list = self.list.lock();
+        let (_, segment) = list.iter().rfind(|(at, _)| *at == offset)?;
+        (bytes.end <= segment.file_bytes()).then(|| position_of(offset) + bytes.start as u64)
+    }
+
+    /// Whether rows were moved to files for want of memory.
+    pub(super) fn has_spilled(&self) -> bool {
+        self.movable.as_ref().is_some_and(|movable| movable.has_spilled.load(Ordering::Relaxed))
+    }
+
     /// Moves the first rows that are in use and in memory to a file. Returns its size; 0: there are no more.
     pub(super) fn spill_piece(&self, reserve_bytes: u64) -> io::Result<usize> {
-        self.move_piece(self.used_from(0), reserve_bytes)
+        let bytes = self.move_piece(self.used_from(0), reserve_bytes)?;
+        self.movable
+            .iter()
+            .filter(|_| bytes > 0)
+            .for_each(|movable| movable.has_spilled.store(true, Ordering::Relaxed));
+        Ok(bytes)
     }
 
     /// Moves the first piece that is in memory and begins before offset `end`.
@@ -213,16 +305,53 @@ impl Segments {
             segment.is_mapped() && segment.file_bytes() < segment.bytes().min(end.saturating_sub(*offset))
         };
         let Some((offset, segment)) = self.list.lock().iter().find(has_more).cloned() else { return Ok(0) };
-        let before = segment.file_bytes();
         let piece = (segment.bytes() / PIECES_PER_SEGMENT).next_multiple_of(HUGE_BYTES);
-        let piece_end = before + piece.clamp(PIECE_BYTES.0, PIECE_BYTES.1);
+        let piece_max = if movable.own_file.get().is_some() { GROWTH_BYTES_MAX } else { PIECE_BYTES.1 };
+        let bytes = piece.clamp(PIECE_BYTES.0, piece_max).min(segment.bytes() - segment.file_bytes());
         self.has_files.store(true, Ordering::Release);
         // SAFETY: all writers' locks are held.
-        unsafe { segment.move_to_file((piece_end, self.used_from(offset)), &movable.files.folder, reserve_bytes)? };
-        Ok(segment.file_bytes() - before)
+        unsafe { movable.move_to_file((offset, &segment), (bytes, self.used_from(offset)), reserve_bytes)? };
+        Ok(bytes)
     }
 
     fn lock_all(&self) -> Vec<MutexGuard<'_, ()>> {
         self.writers.iter().map(Mutex::lock).collect()
     }
+}
+
+impl Movable {
+    /// As [`Segment::move_to_file`], of the segment at `offset`. Fails, and changes nothing, if less than `reserve_bytes` of the device
+    /// would be left.
+    ///
+    /// # Safety
+    /// As there.
+    unsafe fn move_to_file(
+        &self,
+        (offset, segment): (usize, &Segment),
+        (bytes, used): (usize, usize),
+        reserve_bytes: u64,
+    ) -> io::Result<()> {
+        let of_piece = OnceLock::new();
+        let (place, position) = match self.own_file.get() {
+            Some(own_file) => (own_file, position_of(offset) + segment.file_bytes() as u64),
+            None => (&of_piece, 0),
+        };
+        let file = match place.get() {
+            Some(file) => file,
+            None => RowFile::create(&self.files.folder).map(|file| place.get_or_init(|| file))?,
+        };
+        file.allocate(position..position + bytes as u64, reserve_bytes)?;
+        // SAFETY: as the caller says.
+        unsafe { segment.move_to_file((bytes, used), file.file(), position)? };
+        // The last page of a segment may reach beyond its rows, but one that is not the first has as many bytes as its offset.
+        let end = offset + segment.file_bytes();
+        self.file_end.store(if offset > 0 { end.min(2 * offset) } else { 0 }, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+/// Where the segment at `offset` begins in an arena's one file: on a page of any size, and after the last page of the one before.
+fn position_of(offset: usize) -> u64 {
+    const PAGE_BYTES_MAX: u64 = 64 << 10;
+    (offset as u64).next_multiple_of(PAGE_BYTES_MAX) + 2 * PAGE_BYTES_MAX * u64::from((offset | 1).ilog2())
 }

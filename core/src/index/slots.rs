@@ -304,19 +304,29 @@ impl Slots {
     pub(super) fn from_entries<E>(
         entries: impl Iterator<Item = Result<Option<(PointId, PointVersion)>, E>>,
     ) -> Result<Slots, E> {
-        let slots = Slots::new();
-        for entry in entries {
-            let Ok(slot) = slots.extend() else { break };
+        let (slots, mut live, mut bound) = (Slots::new(), Vec::new(), 0);
+        // No other thread knows the table yet.
+        for (slot, entry) in (0..SLOT_COUNT_MAX).map(Slot).zip(entries) {
+            let entry = entry?;
+            slots.entries.grow_to(slot);
+            slots.holds.reserve(slot.0);
             let cells = slots.holds.grown(slot.0);
-            cells[GENERATION].store(1, Ordering::SeqCst);
-            cells[HOLDS].store(1, Ordering::SeqCst);
-            if let Some((id, vectors_version)) = entry? {
-                cells[HOLDS].store(2, Ordering::SeqCst);
+            cells[GENERATION].store(1, Ordering::Relaxed);
+            cells[HOLDS].store(1 + u32::from(entry.is_some()), Ordering::Relaxed);
+            live.resize(slot.index() / 64 + 1, 0);
+            live[slot.index() / 64] |= u64::from(entry.is_some()) << (slot.0 % 64);
+            if let Some((id, vectors_version)) = entry {
                 slots.entries.put(slot, id, vectors_version);
-                slots.live.set(slot);
             }
+            bound = slot.0 + 1;
         }
-        slots.idle.lock().loading = slots.bound();
+        if let Some(last) = bound.checked_sub(1) {
+            slots.holds.grow_to(last);
+            slots.live.grow_to(Slot(last));
+        }
+        slots.live.add_all(&Bitmap::from_words(live, bound as usize));
+        slots.next.store(bound, Ordering::SeqCst);
+        *slots.idle.lock() = Idle { used_end: bound, loading: bound as usize, ..Idle::default() };
         Ok(slots)
     }
 

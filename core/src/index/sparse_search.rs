@@ -81,7 +81,7 @@ impl SparseIndex {
             }
         }
         let hits = scratch.nearest.finish().iter().map(|hit| (hit.slot(), hit.distance())).collect();
-        Ok(SlotHits { hits, cost })
+        Ok(SlotHits { hits, cost, ..SlotHits::default() })
     }
 
     /// Whether comparing the slots that pass the filter is cheaper than reading the query's lists.

@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
+use super::row_file::RowFile;
 use super::segments::Segments;
 
 /// An arena with less memory keeps it: each file takes a mapping.
@@ -36,10 +37,18 @@ impl Part {
 /// Where an index may have files.
 #[derive(Clone, Debug)]
 pub struct IndexFiles {
-    /// Created when it is needed. The files have no names.
+    /// Created when it is needed. Only checkpoints give names to the files.
     pub folder: PathBuf,
     /// `None`: only what the settings keep on disk is in files.
     pub spill: Option<Arc<Spill>>,
+}
+
+impl IndexFiles {
+    /// Whether their device has so many bytes free, beside the reserve.
+    pub(super) fn has_room_for(&self, bytes: u64) -> bool {
+        let needed = bytes.saturating_add(self.spill.as_ref().map_or(0, |spill| spill.disk_reserve_bytes));
+        RowFile::create(&self.folder).and_then(|file| file.free_bytes()).is_ok_and(|free| free >= needed)
+    }
 }
 
 /// What all indexes of a node share.
@@ -48,6 +57,8 @@ pub struct Spill {
     disk_reserve_bytes: u64,
     /// At least so many bytes can be taken before the room has to be measured again.
     credit_bytes: AtomicI64,
+    /// As it was last measured.
+    room_bytes: AtomicI64,
     /// Locked briefly.
     arenas: Mutex<Vec<(Part, Weak<Segments>)>>,
     /// Held while room is made.
@@ -64,6 +75,7 @@ impl Spill {
             room,
             disk_reserve_bytes,
             credit_bytes: AtomicI64::new(0),
+            room_bytes: AtomicI64::new(i64::MAX),
             arenas: Mutex::default(),
             moving: Mutex::new(()),
             moved_bytes: Default::default(),
@@ -85,6 +97,12 @@ impl Spill {
             }
         }
         self.credit_bytes.store(room, Ordering::Relaxed);
+        self.room_bytes.store(room, Ordering::Relaxed);
+    }
+
+    /// Whether the page cache has room for half of a file of this size.
+    pub(super) fn can_cache(&self, file_bytes: usize) -> bool {
+        (file_bytes / 2) as i64 <= self.room_bytes.load(Ordering::Relaxed)
     }
 
     /// The bytes of this part that were moved since the start.

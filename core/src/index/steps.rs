@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum Strategy {
     /// Compares all vectors in question.
     Scan,
-    /// Walks through all slots, and keeps members of the filter, if there is one.
+    /// Walks through all slots, or probes the lists of an inverted file, and keeps members of the filter, if there is one.
     Plain,
     /// Walks among members of the filter.
     Members,

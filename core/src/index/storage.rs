@@ -16,6 +16,8 @@ pub struct VectorStorage {
     pub codes_on_disk: bool,
     /// The links of the graph's lowest level are in memory-mapped files.
     pub links_on_disk: bool,
+    /// The index is an inverted file, not a graph. Its codes have no more than 4 bits, and its vectors are on disk if they have codes.
+    pub is_inverted: bool,
 }
 
 impl VectorStorage {
@@ -25,7 +27,13 @@ impl VectorStorage {
             vectors_on_disk: self.vectors_on_disk || other.vectors_on_disk,
             codes_on_disk: self.codes_on_disk || other.codes_on_disk,
             links_on_disk: self.links_on_disk || other.links_on_disk,
+            is_inverted: self.is_inverted || other.is_inverted,
             ..self
         }
+    }
+
+    /// The bits that codes have.
+    pub(super) fn code_bits(self) -> CodeBits {
+        if self.is_inverted && self.codes == CodeBits::Eight { CodeBits::Four } else { self.codes }
     }
 }

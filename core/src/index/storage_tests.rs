@@ -219,7 +219,7 @@ fn memory_depends_on_the_datatype_and_the_codes() {
         |(low, high): (usize, usize), bytes: usize| assert!(low <= bytes + 8 && bytes <= high, "{low} {bytes} {high}");
     for (datatype, codes, vector_bytes, code_bytes) in [
         (Datatype::Float32, CodeBits::Eight, 1_024, 320),
-        (Datatype::Float32, CodeBits::Four, 1_024, 192),
+        (Datatype::Float32, CodeBits::Four, 1_024, 144),
         (Datatype::Float16, CodeBits::One, 512, 64),
         (Datatype::Uint8, CodeBits::One, 320, 0),
     ] {

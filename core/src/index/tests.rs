@@ -286,7 +286,7 @@ fn nearly_all_copies_of_a_vector_can_be_reached() {
             fixture.put_vector(&vec![0.5; dim]);
         }
         while fixture.index.work(&mut fixture.scratch, 100) > 0 {}
-        let reached = fixture.index.reached(fixture.index.graph.as_ref().unwrap()).count();
+        let reached = fixture.index.reached(fixture.index.graph().unwrap()).count();
         assert!(reached >= 2_900, "{reached} of 3,000, dim {dim}");
     }
 }
@@ -445,11 +445,11 @@ fn slots_that_are_linked_at_once_reach_each_other() {
                     while started.load(Ordering::SeqCst) < 2 {
                         std::hint::spin_loop();
                     }
-                    index.link_first(index.graph.as_ref().unwrap(), &pin, &mut scratch, slot);
+                    index.link_first(index.graph().unwrap(), &pin, &mut scratch, slot);
                 });
             }
         });
-        let reached = fixture.index.reached(fixture.index.graph.as_ref().unwrap());
+        let reached = fixture.index.reached(fixture.index.graph().unwrap());
         assert_eq!(reached.count(), 2, "round {round}");
     }
 }
@@ -461,7 +461,7 @@ fn a_slot_whose_candidates_were_removed_is_linked_to_others() {
     fixture.settle();
     fixture.remove(slots[0]);
     let slot = fixture.put();
-    let (graph, pin) = (fixture.index.graph.as_ref().unwrap(), fixture.slots.pin());
+    let (graph, pin) = (fixture.index.graph().unwrap(), fixture.slots.pin());
     fixture.index.link_among(graph, &pin, &mut fixture.scratch, slot, Some(&slots[..1]));
     fixture.index.finish_link(slot);
     drop(pin);
@@ -513,7 +513,7 @@ fn a_slot_that_was_swept_gets_no_links() {
     fixture.remove(chosen);
     fixture.settle();
     assert_eq!(fixture.index.repair_len(), 0);
-    let graph = fixture.index.graph.as_ref().unwrap();
+    let graph = fixture.index.graph().unwrap();
     fixture.index.link_back(graph, &pin, &mut fixture.scratch, (chosen, 0), linked);
     assert_eq!(graph.neighbors(chosen, 0).count(), 0);
 }

@@ -1,5 +1,7 @@
 //! Checks the invariants of an index.
 
+use std::collections::BTreeSet;
+
 use super::rows::Rows;
 use super::vector_index::VectorIndex;
 use crate::model::{Metric, Slot};
@@ -25,6 +27,12 @@ pub enum BrokenIndex {
         /// The level of the row.
         level: usize,
     },
+    /// A slot is in a list twice, or is there though it is not linked, or in none though it is.
+    #[error("the lists are wrong about slot {}", slot.0)]
+    Entries {
+        /// The slot.
+        slot: Slot,
+    },
     /// The entry point is not linked.
     #[error("the entry point, slot {}, is not linked", slot.0)]
     Entry {
@@ -47,10 +55,13 @@ const UNREACHABLE_ONE_IN: usize = 500;
 const UNREACHABLE_ONE_IN_DOT: usize = 20;
 
 impl<R: Rows> VectorIndex<R> {
-    /// Checks the graph. For tests, while no other thread works on the index.
+    /// Checks the graph or the lists. For tests, while no other thread works on the index.
     pub fn validate(&self) -> Result<(), BrokenIndex> {
-        let Some(graph) = &self.graph else { return Ok(()) };
-        let linked: std::collections::BTreeSet<Slot> = self.work.lock().linked().collect();
+        let linked: BTreeSet<Slot> = self.work.lock().linked().collect();
+        if let Some(inverted) = self.inverted() {
+            return self.validate_lists(inverted.members(), &linked);
+        }
+        let Some(graph) = self.graph() else { return Ok(()) };
         if let Some(entry) = graph.entry().filter(|entry| !linked.contains(&entry.slot)) {
             return Err(BrokenIndex::Entry { slot: entry.slot });
         }
@@ -76,5 +87,20 @@ impl<R: Rows> VectorIndex<R> {
             return Err(BrokenIndex::Unreachable { unreachable, linked: live.len() });
         }
         Ok(())
+    }
+
+    fn validate_lists(&self, lists: Vec<Vec<Slot>>, linked: &BTreeSet<Slot>) -> Result<(), BrokenIndex> {
+        let mut listed = BTreeSet::new();
+        for list in lists {
+            let mut of_list = BTreeSet::new();
+            if let Some(slot) = list.into_iter().find(|slot| !linked.contains(slot) || !of_list.insert(*slot)) {
+                return Err(BrokenIndex::Entries { slot });
+            }
+            listed.extend(of_list);
+        }
+        match linked.difference(&listed).find(|slot| self.live.contains(**slot)) {
+            Some(slot) => Err(BrokenIndex::Entries { slot: *slot }),
+            None => Ok(()),
+        }
     }
 }

@@ -1,8 +1,8 @@
-//! One named vector of one shard: its vectors, their graph, and the pending work on it.
+//! One named vector of one shard: its vectors, their graph or inverted file, and the pending work on it.
 //!
 //! The stages of a slot: absent; in the tail (put, and scanned by searches); being linked; linked (found through the
 //! graph); absent again after removal, once the repair has removed all links to it. Whether the slot may be found is a
-//! separate bit, which `put` sets and `remove` clears immediately.
+//! separate bit, which `put` sets and `remove` clears immediately. In an inverted file, a slot's entries in lists are its links.
 //!
 //! Invariants:
 //! - A live slot is in the tail, or linked, or both: it leaves the tail after it was linked. A search reads the tail
@@ -12,8 +12,7 @@
 //! - `put` and `remove` are called by one thread at a time, the writer of the slots; everything else by any.
 
 use std::borrow::Cow;
-use std::collections::VecDeque;
-use std::ops::{Add, Range};
+use std::ops::Add;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -24,6 +23,7 @@ use super::bitmap::{Bitmap, LiveBits};
 use super::codes::CodeBuffer;
 use super::dense_rows::DenseRows;
 use super::graph::{Entry, Graph};
+use super::inverted::{Indexed, InvertedFile};
 use super::multi_rows::MultiRows;
 use super::recall::Recall;
 use super::repair::Sweep;
@@ -33,6 +33,7 @@ use super::segments::{Segments, Usage};
 use super::slots::{Pin, Slots, Unused};
 use super::spill::IndexFiles;
 use super::storage::VectorStorage;
+use super::work::{Repairs, SlotState, Stage, WorkQueue};
 use crate::distance::Distances;
 use crate::model::{Metric, Slot};
 
@@ -73,6 +74,8 @@ pub struct IndexMemory {
     pub codes: Usage,
     /// Links of the graph, or posting lists.
     pub links: Usage,
+    /// The lists and centroids of an inverted file.
+    pub lists: Usage,
     /// The states and checksums of slots.
     pub slots: Usage,
 }
@@ -85,21 +88,10 @@ impl Add for IndexMemory {
             vectors: self.vectors + other.vectors,
             codes: self.codes + other.codes,
             links: self.links + other.links,
+            lists: self.lists + other.lists,
             slots: self.slots + other.slots,
         }
     }
-}
-
-/// When links to removed slots are repaired, which frees these.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Repairs {
-    /// A sweep reads every row, so it starts only when one slot in 64 is dead.
-    #[default]
-    WhenMany,
-    /// Not for now: many more are about to be removed.
-    Deferred,
-    /// Once, however few there are.
-    Now,
 }
 
 /// The index of one dense vector of one shard.
@@ -113,11 +105,11 @@ pub type MultiIndex = VectorIndex<MultiRows>;
 pub struct VectorIndex<R> {
     pub(super) slots: Arc<Slots>,
     pub(super) params: IndexParams,
-    /// As in `params`, and what was moved to disk since. Locked briefly.
-    storage: Mutex<VectorStorage>,
+    /// As the settings say by now, which may be more on disk than in `params`, and a graph where that has an inverted file or the
+    /// other way round. Locked briefly.
+    pub(super) storage: Mutex<VectorStorage>,
     pub(super) rows: R,
-    /// None when `m` is 0.
-    pub(super) graph: Option<Graph>,
+    pub(super) structure: Structure,
     /// Slots that may be found.
     pub(super) live: LiveBits,
     /// Slots that were encoded in this generation; unused if there are no codes. Cleared before the slot is live again.
@@ -138,37 +130,13 @@ pub struct VectorIndex<R> {
     pub(super) gpu: super::gpu::Attachment,
 }
 
-/// The pending work and the stage of each slot.
-#[derive(Debug, Default)]
-pub(super) struct WorkQueue {
-    stages: Vec<SlotState>,
-    /// Slots to be linked, oldest first. Entries whose slot is no longer in the tail are ignored.
-    to_link: VecDeque<Slot>,
-    /// Dead linked slots that are in no sweep yet.
-    to_repair: Vec<Slot>,
-    repairs: Repairs,
-    /// Slots of a loaded graph whose links were chosen badly: each is linked once more when there is nothing else to do.
-    pub(super) to_relink: Range<u32>,
-    pub(super) sweep: Option<Arc<Sweep>>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-#[repr(C, packed)]
-struct SlotState {
-    stage: Stage,
-    /// The generation of the slot ([`Slots`]) when its vector was put.
-    generation: u32,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Stage {
-    #[default]
-    Absent,
-    Tail,
-    /// Linked, but unreachable: in the tail until it is linked again.
-    TailAgain,
-    Linking,
-    Linked,
+/// What leads a search to the nearest vectors.
+#[derive(Debug)]
+pub(super) enum Structure {
+    /// Nothing, as `m` is 0.
+    Flat,
+    Graph(Box<Graph>),
+    Inverted(Box<InvertedFile>),
 }
 
 /// One unit of work.
@@ -193,14 +161,20 @@ impl<R: Rows> VectorIndex<R> {
         files: Option<&IndexFiles>,
     ) -> VectorIndex<R> {
         assert_eq!(kernel.metric(), params.metric);
-        let graph = (params.m > 0).then(|| Graph::new(params.m, files));
-        graph.iter().filter(|_| params.storage.links_on_disk).for_each(|graph| graph.segments().keep_on_disk());
-        VectorIndex {
+        let rows = R::new(&slots, &params, kernel, files);
+        let structure = match params.m {
+            0 => Structure::Flat,
+            _ if params.storage.is_inverted && rows.dense().is_some() => {
+                Structure::Inverted(Box::new(InvertedFile::new(&params)))
+            }
+            m => Structure::Graph(Box::new(Graph::new(m, files))),
+        };
+        let index = VectorIndex {
             storage: Mutex::new(params.storage),
-            rows: R::new(&slots, &params, kernel, files),
+            rows,
             slots,
             params,
-            graph,
+            structure,
             live: LiveBits::new(),
             encoded: LiveBits::new(),
             tail: LiveBits::new(),
@@ -211,7 +185,35 @@ impl<R: Rows> VectorIndex<R> {
             recall: Recall::new(params.ef_construction),
             #[cfg(feature = "gpu")]
             gpu: super::gpu::Attachment::new(),
+        };
+        index.keep_links_on_disk(params.storage);
+        index
+    }
+
+    fn keep_links_on_disk(&self, storage: VectorStorage) {
+        if let Some(graph) = self.graph().filter(|_| storage.links_on_disk) {
+            graph.segments().keep_on_disk();
         }
+    }
+
+    #[inline]
+    pub(super) fn graph(&self) -> Option<&Graph> {
+        if let Structure::Graph(graph) = &self.structure { Some(graph) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn inverted(&self) -> Option<&InvertedFile> {
+        if let Structure::Inverted(inverted) = &self.structure { Some(inverted) } else { None }
+    }
+
+    /// Whether every search scans.
+    pub(super) fn is_flat(&self) -> bool {
+        matches!(self.structure, Structure::Flat)
+    }
+
+    /// The vectors as an inverted file takes them.
+    fn indexed<'a>(&'a self, pin: &'a Pin<'a>) -> Indexed<'a> {
+        Indexed { rows: self.rows.dense().expect("only dense vectors have inverted files"), live: &self.live, pin }
     }
 
     /// Changes the settings.
@@ -244,8 +246,9 @@ impl<R: Rows> VectorIndex<R> {
         let queued = work.to_link.capacity() + work.to_repair.len();
         let bytes = size_of_val(work.stages.as_slice()) + work.bound() * BITS_PER_SLOT / 8 + queued * size_of::<Slot>();
         drop(work);
-        let links = self.graph.as_ref().map(Graph::usage).unwrap_or_default();
-        self.rows.memory() + IndexMemory { links, slots: Usage::in_heap(bytes), ..IndexMemory::default() }
+        let links = self.graph().map(Graph::usage).unwrap_or_default();
+        let lists = self.inverted().map(InvertedFile::usage).unwrap_or_default();
+        self.rows.memory() + IndexMemory { links, lists, slots: Usage::in_heap(bytes), ..IndexMemory::default() }
     }
 
     /// Gives back the memory of these slots.
@@ -256,7 +259,7 @@ impl<R: Rows> VectorIndex<R> {
         work.to_link.shrink_to_fit();
         drop(work);
         self.rows.release(unused);
-        self.graph.iter().for_each(|graph| graph.release(unused));
+        self.graph().iter().for_each(|graph| graph.release(unused));
     }
 
     /// Sets when removed slots are freed.
@@ -270,6 +273,11 @@ impl<R: Rows> VectorIndex<R> {
     /// If the vector, or a row of it, has another length than `dim`, or the slot has a vector already.
     pub fn put(&self, slot: Slot, vector: &R::Vector) {
         assert!(self.rows.fits(vector));
+        self.put_unless_stored(slot, Some(vector));
+    }
+
+    /// As [`VectorIndex::put`]; without a vector for a slot whose row was loaded.
+    pub(super) fn put_unless_stored(&self, slot: Slot, vector: Option<&R::Vector>) {
         let mut work = self.work.lock();
         let generation = self.slots.generation(slot);
         let state = work.state(slot);
@@ -283,24 +291,23 @@ impl<R: Rows> VectorIndex<R> {
         let is_linked = state.stage == Stage::Linked;
         if !is_linked {
             self.slots.hold(slot);
+            self.encoded.grow_to(slot);
+            self.encoded.clear(slot);
         }
         self.live.grow_to(slot);
         self.tail.grow_to(slot);
-        self.encoded.grow_to(slot);
-        self.encoded.clear(slot);
-        self.rows.write(slot, vector);
+        if let Some(vector) = vector {
+            self.rows.write(slot, vector);
+        }
         #[cfg(feature = "gpu")]
         self.gpu.note_put(slot);
         self.live.set(slot);
-        let stage = match &self.graph {
-            Some(graph) if !is_linked => {
-                graph.grow_to(slot);
-                self.tail.set(slot);
-                self.plan_link(&mut work, slot);
-                Stage::Tail
-            }
-            _ => Stage::Linked,
-        };
+        let stage = if is_linked || self.is_flat() { Stage::Linked } else { Stage::Tail };
+        if stage == Stage::Tail {
+            self.graph().iter().for_each(|graph| graph.grow_to(slot));
+            self.tail.set(slot);
+            self.plan_link(&mut work, slot);
+        }
         *work.state(slot) = SlotState { stage, generation };
     }
 
@@ -317,7 +324,7 @@ impl<R: Rows> VectorIndex<R> {
         if !self.live.clear(slot) {
             return false;
         }
-        if self.graph.is_none() {
+        if self.is_flat() {
             work.state(slot).stage = Stage::Absent;
             self.slots.release(slot);
             return true;
@@ -345,14 +352,13 @@ impl<R: Rows> VectorIndex<R> {
     /// Does up to `budget` units of work (a unit links one slot, or repairs some rows) and returns how many were done;
     /// 0 means that there is nothing to do. Any number of threads may call it at once.
     pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
-        let Some(graph) = &self.graph else { return 0 };
         let mut done = 0;
-        while done < budget {
+        while done < budget && !self.is_flat() {
             // Linking and repairing alternate, so that neither waits for the other.
-            let Some(task) = self.next_task(done % 2 == 0) else { break };
+            let task = self.next_task(done % 2 == 0);
             let pin = self.slots.pin();
-            match task {
-                Task::Link(slot, stage) => {
+            match (task, &self.structure) {
+                (Some(Task::Link(slot, stage)), Structure::Graph(graph)) => {
                     match stage {
                         Stage::TailAgain => self.link(graph, &pin, scratch, slot),
                         Stage::Linked => self.relink(graph, &pin, scratch, slot),
@@ -360,7 +366,16 @@ impl<R: Rows> VectorIndex<R> {
                     }
                     self.finish_link(slot);
                 }
-                Task::Sweep(sweep) => self.sweep_some(graph, &pin, scratch, &sweep),
+                (Some(Task::Link(slot, _)), Structure::Inverted(inverted)) => {
+                    self.encode(&pin, slot, &mut scratch.code);
+                    inverted.insert(self.indexed(&pin), scratch, slot);
+                    self.finish_link(slot);
+                }
+                (Some(Task::Sweep(sweep)), Structure::Graph(graph)) => self.sweep_some(graph, &pin, scratch, &sweep),
+                // Each slot counts, so that the checkpoint that frees them is due.
+                (Some(Task::Sweep(sweep)), Structure::Inverted(inverted)) => done += self.sweep_lists(inverted, &sweep),
+                (None, Structure::Inverted(inverted)) if inverted.merge_one(self.indexed(&pin), scratch) => {}
+                _ => break,
             }
             done += 1;
         }
@@ -420,7 +435,9 @@ impl<R: Rows> VectorIndex<R> {
         let mut work = self.work.lock();
         for slot in repaired {
             work.state(*slot).stage = Stage::Absent;
-            self.slots.release(*slot);
+            if !work.saved.keep(*slot) {
+                self.slots.release(*slot);
+            }
         }
         self.dead_len.fetch_sub(repaired.len(), Ordering::SeqCst);
         for slot in unreachable {
@@ -435,12 +452,13 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Marks the slots of a loaded graph as linked, before their vectors are put back.
     pub(super) fn claim_linked(&self, linked: &Bitmap, entry: Option<Entry>) {
-        let Some(graph) = &self.graph else { return };
         let mut work = self.work.lock();
+        work.stages.reserve_exact(linked.bound());
         for slot in linked.iter() {
             self.slots.hold(slot);
             work.state(slot).stage = Stage::Linked;
         }
+        let Some(graph) = self.graph() else { return };
         let is_good = |entry: &Entry| linked.contains(entry.slot) && entry.level == graph.level(entry.slot);
         let highest = || {
             let entries = linked.iter().map(|slot| Entry { slot, level: graph.level(slot) });
@@ -463,7 +481,8 @@ impl<R: Rows> VectorIndex<R> {
         let mut buffer = CodeBuffer::default();
         let pin = self.slots.pin();
         let work = self.work.lock();
-        let (mut linked, mut batch) = (work.linked().peekable(), Vec::new());
+        let (mut linked, mut batch) =
+            (work.linked().filter(|slot| !self.encoded.contains(*slot)).peekable(), Vec::new());
         while linked.peek().is_some() {
             batch.clear();
             batch.extend(linked.by_ref().take(READ_AHEAD));
@@ -475,13 +494,14 @@ impl<R: Rows> VectorIndex<R> {
     /// Ends a load: linked slots without a vector are dead, and queued for repair like removed ones. Until then walks
     /// pass through them, so each gets the vector of a neighbor.
     pub(super) fn mark_lost_dead(&self) {
-        let Some(graph) = &self.graph else { return };
         let mut work = self.work.lock();
         let lost: Vec<Slot> = work.linked().filter(|slot| !self.live.contains(*slot)).collect();
         let pin = self.slots.pin();
         for slot in &lost {
-            let neighbor = graph.neighbors(*slot, 0).find(|neighbor| self.live.contains(*neighbor));
-            self.rows.write_placeholder(&pin, *slot, neighbor);
+            if let Some(graph) = self.graph() {
+                let neighbor = graph.neighbors(*slot, 0).find(|neighbor| self.live.contains(*neighbor));
+                self.rows.write_placeholder(&pin, *slot, neighbor);
+            }
             work.state(*slot).generation = self.slots.generation(*slot);
         }
         self.dead_len.fetch_add(lost.len(), Ordering::SeqCst);
@@ -555,7 +575,13 @@ impl DenseIndex {
         *stored = stored.also_on_disk(storage);
         drop(stored);
         self.rows.keep_on_disk(storage);
-        self.graph.iter().filter(|_| storage.links_on_disk).for_each(|graph| graph.segments().keep_on_disk());
+        self.keep_links_on_disk(storage);
+    }
+
+    /// To be called when the checkpoint that it last wrote to has replaced all others.
+    pub fn note_checkpoint_complete(&self) {
+        let mut work = self.work.lock();
+        work.saved.complete().into_iter().for_each(|slot| self.slots.release(slot));
     }
 
     /// Its parameters, with what [`DenseIndex::keep_on_disk`] has changed.
@@ -579,7 +605,7 @@ impl DenseIndex {
     }
 
     fn segments(&self) -> impl Iterator<Item = &Segments> {
-        let links = self.graph.as_ref().map(Graph::segments);
+        let links = self.graph().map(Graph::segments);
         [Some(self.rows.vector_segments()), self.rows.code_segments(), links].into_iter().flatten()
     }
 }
@@ -587,57 +613,12 @@ impl DenseIndex {
 impl<R> Drop for VectorIndex<R> {
     /// Releases the slots that the index still holds: its shard goes on without it, or with another one.
     fn drop(&mut self) {
-        for (slot, state) in (0u32..).zip(&self.work.get_mut().stages) {
+        let work = self.work.get_mut();
+        work.saved.kept.iter().for_each(|slot| self.slots.release(*slot));
+        for (slot, state) in (0u32..).zip(&work.stages) {
             if state.stage != Stage::Absent {
                 self.slots.release(Slot(slot));
             }
         }
-    }
-}
-
-impl WorkQueue {
-    fn state(&mut self, slot: Slot) -> &mut SlotState {
-        if slot.index() >= self.stages.len() {
-            self.stages.resize(slot.index() + 1, SlotState::default());
-        }
-        &mut self.stages[slot.index()]
-    }
-
-    /// The next slot to be linked, and its previous stage.
-    fn next_link(&mut self) -> Option<(Slot, Stage)> {
-        while let Some(slot) = self.to_link.pop_front() {
-            let stage = self.state(slot).stage;
-            if matches!(stage, Stage::Tail | Stage::TailAgain) {
-                self.state(slot).stage = Stage::Linking;
-                return Some((slot, stage));
-            }
-        }
-        None
-    }
-
-    /// The next live slot to be linked once more.
-    fn next_relink(&mut self, live: &LiveBits) -> Option<Slot> {
-        while let Some(slot) = self.to_relink.next().map(Slot) {
-            if self.state(slot).stage == Stage::Linked && live.contains(slot) {
-                self.state(slot).stage = Stage::Linking;
-                return Some(slot);
-            }
-        }
-        None
-    }
-
-    /// The slots that are linked, live or dead.
-    pub(super) fn linked(&self) -> impl Iterator<Item = Slot> + '_ {
-        let is_linked = |state: &SlotState| matches!(state.stage, Stage::Linked | Stage::TailAgain);
-        (0u32..).zip(&self.stages).filter(move |(_, state)| is_linked(state)).map(|(slot, _)| Slot(slot))
-    }
-
-    pub(super) fn take_repairs(&mut self) -> Vec<Slot> {
-        std::mem::take(&mut self.to_repair)
-    }
-
-    /// One more than the largest slot that was ever put.
-    pub(super) fn bound(&self) -> usize {
-        self.stages.len()
     }
 }

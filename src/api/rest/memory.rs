@@ -40,6 +40,9 @@ struct Component {
     /// Of a vector index: its graph or its posting lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     links: Option<Place>,
+    /// Of a vector index that is an inverted file in some shards: its lists and centroids.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lists: Option<Place>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -82,12 +85,14 @@ struct FieldMemory {
 impl Component {
     fn new(kind: Kind, name: &str, usage: Usage) -> Component {
         let (memory_bytes, disk_bytes) = (usage.memory_bytes, usage.file_bytes);
-        Component { kind, name: name.to_owned(), memory_bytes, disk_bytes, codes: None, links: None }
+        Component { kind, name: name.to_owned(), memory_bytes, disk_bytes, codes: None, links: None, lists: None }
     }
 
-    fn of_index(name: &str, IndexMemory { codes, links, .. }: IndexMemory) -> Component {
+    fn of_index(name: &str, IndexMemory { codes, links, lists, .. }: IndexMemory) -> Component {
         let place = |usage: Usage| Some(Place { memory_bytes: usage.memory_bytes, disk_bytes: usage.file_bytes });
-        Component { codes: place(codes), links: place(links), ..Component::new(Kind::VectorIndex, name, codes + links) }
+        let whole = Component::new(Kind::VectorIndex, name, codes + links + lists);
+        let lists = place(lists).filter(|place| place.memory_bytes > 0);
+        Component { codes: place(codes), links: place(links), lists, ..whole }
     }
 }
 
@@ -97,7 +102,7 @@ pub(super) async fn of_collection(call: Call<String>) -> Envelope<Memory> {
     let of_vector = |(name, of): (&String, &IndexMemory)| VectorMemory {
         name: name.clone(),
         storage: Ram { ram_bytes: of.vectors.memory_bytes },
-        index: Ram { ram_bytes: (of.codes + of.links).memory_bytes },
+        index: Ram { ram_bytes: (of.codes + of.links + of.lists).memory_bytes },
     };
     let (sparse_vectors, vectors) = parts.vectors.iter().map(of_vector).partition(|one| sparse.contains(&one.name));
     let fields = || parts.fields.iter().map(|(path, bytes)| (path.to_string(), *bytes));
@@ -118,8 +123,15 @@ pub(super) async fn of_collection(call: Call<String>) -> Envelope<Memory> {
 
 /// Writes the parts of this process's resident memory, and of its indexes in files.
 pub(super) fn write_metrics(text: &mut Exposition, node: &NodeMemory, resident: Option<Resident>) {
-    let IndexMemory { vectors, codes, links, slots } = node.indexes;
-    let of_indexes = [("vectors", vectors), ("codes", codes), ("links", links), ("slots", slots), ("ids", node.ids)];
+    let IndexMemory { vectors, codes, links, lists, slots } = node.indexes;
+    let of_indexes = [
+        ("vectors", vectors),
+        ("codes", codes),
+        ("links", links),
+        ("lists", lists),
+        ("slots", slots),
+        ("ids", node.ids),
+    ];
     let mut parts = of_indexes.map(|(part, usage)| (part, usage.memory_bytes)).to_vec();
     parts.extend([
         ("field_indexes", node.field_bytes),

@@ -324,6 +324,16 @@ impl CodeDistances {
         }
     }
 
+    /// The numbers of a row of 4 bits into `z`, and its step. `None`: it has other bits.
+    #[inline(always)]
+    pub fn read_row(&self, row: &[u8], z: &mut Vec<f32>) -> Option<f32> {
+        let dim = Some(self.shape.dim).filter(|_| self.layout == Layout::Four)?;
+        z.clear();
+        z.extend(row[..dim.div_ceil(2)].iter().map(|codes| f32::from(codes & 15) - 8.0));
+        z.extend(row[..dim / 2].iter().map(|codes| f32::from(codes >> 4) - 8.0));
+        Some(CodeTerms::read(row).step)
+    }
+
     /// Twice the value that a walk uses for `z`: in the first part of a split row, all numbers with the same upper half
     /// are equal.
     #[inline(always)]
@@ -465,7 +475,8 @@ impl Layout {
         }
     }
 
-    /// A multiple of cache lines, or half of one.
+    /// A multiple of cache lines, or half of one. Longer codes of 4 bits, which are for when memory is short, are padded only as far as
+    /// kernels read.
     fn part_bytes(self, dim: usize) -> usize {
         let code_bytes = match self {
             Layout::Bytes | Layout::Eight => dim,
@@ -475,6 +486,7 @@ impl Layout {
         let coarse_step_bytes = if self == Layout::Split { COARSE_STEP_BYTES } else { 0 };
         match code_bytes + coarse_step_bytes + TERMS_BYTES {
             bytes @ ..=BLOCK if matches!(self, Layout::Four | Layout::One) => bytes.next_power_of_two().max(32),
+            bytes if self == Layout::Four => bytes.next_multiple_of(16).max(code_bytes.next_multiple_of(BLOCK)),
             bytes => bytes.next_multiple_of(BLOCK),
         }
     }

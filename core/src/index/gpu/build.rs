@@ -15,11 +15,12 @@ use super::super::rows::Rows;
 use super::super::scratch::Scratch;
 use super::super::slots::Pin;
 use super::super::stop::Stop;
-use super::super::vector_index::{DenseIndex, Stage};
+use super::super::vector_index::DenseIndex;
 use super::GpuError;
 use super::bounds::EncoderBuffer;
 use super::resident::{Attached, Resident};
 use super::scan::{LENGTH_MAX, NONE, QUERIES_MAX};
+use crate::index::work::Stage;
 use crate::model::Slot;
 
 /// Vectors of the largest index that is built by scans.
@@ -42,7 +43,7 @@ impl DenseIndex {
         scratch: &mut Scratch,
         stop: &Stop,
     ) -> usize {
-        let Some(graph) = &self.graph else { return 0 };
+        let Some(graph) = self.graph() else { return 0 };
         // Most neighbors of a piece have to be linked before.
         let taken = self.take_links(QUERIES_MAX.min(self.indexed_len() / 4));
         if taken.is_empty() {

@@ -156,9 +156,10 @@ impl Gpu {
 }
 
 impl DenseIndex {
-    /// Uses this GPU from now on, or none. Under Manhattan there is no use for one: its distances are no products.
+    /// Uses this GPU from now on, or none. Under Manhattan there is no use for one: its distances are no products. Nor for an
+    /// inverted file, of which a copy would have to be made from the disk.
     pub fn attach(&self, gpu: Option<Arc<Gpu>>) {
-        self.gpu.attach(gpu.filter(|_| self.params.metric != Metric::Manhattan));
+        self.gpu.attach(gpu.filter(|_| self.params.metric != Metric::Manhattan && !self.is_inverted()));
     }
 
     /// Whether the device may answer so many such searches at once.
@@ -185,7 +186,7 @@ impl DenseIndex {
         if !(1..=K_MAX).contains(&params.k) || !(params.exact || params.codes.rescores) {
             return None;
         }
-        if params.exact || self.graph.is_none() || self.is_scanned(eligible) {
+        if params.exact || self.is_flat() || self.is_scanned(eligible) {
             return (multiplied(eligible, query_count) >= settings.scan_min).then_some(Way::Scan);
         }
         // Walks on the device know no filter.

@@ -337,7 +337,7 @@ impl DenseIndex {
     /// Copies the links of level 0 to the device, for later walks.
     pub(super) fn copy_links(&self, attached: &Attached, _pin: &Pin<'_>, stop: &Stop) -> Result<(), GpuError> {
         let mut place = attached.place.lock(stop)?;
-        let (Some(resident), Some(graph)) = (&mut *place, &self.graph) else { return Ok(()) };
+        let (Some(resident), Some(graph)) = (&mut *place, self.graph()) else { return Ok(()) };
         let (degree, bound) = (graph.degree_max(0), self.slots.bound());
         resident.links = None;
         let bytes = (bound.max(1) * degree * size_of::<u32>()) as u64;

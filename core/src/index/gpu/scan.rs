@@ -180,12 +180,12 @@ impl DenseIndex {
         let is_complete = candidates.last().is_none_or(|last| is_beyond(*last, worst));
         let hits = nearest.finish().iter().map(|hit| (hit.slot(), hit.distance())).collect();
         scratch.query = buffer;
-        (SlotHits { hits, cost }, is_complete)
+        (SlotHits { hits, cost, ..SlotHits::default() }, is_complete)
     }
 
     /// The live slots of a search, as bits.
     pub(super) fn members(&self, params: &SearchParams<'_>) -> Vec<u64> {
-        let hides_tail = params.indexed_only && self.graph.is_some();
+        let hides_tail = params.indexed_only && !self.is_flat();
         let word = |i: usize| {
             let shown = if hides_tail { !self.tail.word(i) } else { u64::MAX };
             self.live.word(i) & shown & params.filter.map_or(u64::MAX, |filter| filter.word(i))

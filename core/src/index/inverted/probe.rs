@@ -1,0 +1,173 @@
+//! A search in an inverted file: scores the codes in the nearest lists, and goes on with further ones when it is asked for more.
+
+use std::borrow::Cow;
+
+use super::super::codes::dot;
+use super::super::filtered_walk::{Ended, Members, RARE};
+use super::super::rows::Rows;
+use super::super::scratch::Scratch;
+use super::super::search::Cost;
+use super::super::slots::Pin;
+use super::super::stop::{Stop, Stopped};
+use super::super::vector_index::VectorIndex;
+use super::InvertedFile;
+use crate::model::{Metric, Slot};
+
+/// Slots of a list that were in none before it, on average.
+pub(in super::super) const SCORED_PER_LIST: f64 = 160.0;
+/// Finding a list and reading its entries costs as much as so many distances of a scan.
+pub(in super::super) const LIST_COST: f64 = 200.0;
+/// Lists whose slots are scored together.
+const LISTS_AT_ONCE: usize = 8;
+/// Of the search among the centroids, which keeps more for the many that a query needs.
+const EF: usize = 32;
+
+/// One query in one inverted file.
+pub(in super::super) struct Probe<'a, R: Rows> {
+    index: &'a VectorIndex<R>,
+    pin: &'a Pin<'a>,
+    query: R::Query<'a>,
+    stop: &'a Stop,
+    inverted: &'a InvertedFile,
+    centroids_pin: Pin<'a>,
+    /// What centroids are compared with.
+    target: Cow<'a, [f32]>,
+    /// The lists that were found, nearest first, and how many were asked for.
+    ranked: Vec<Slot>,
+    asked_count: usize,
+    probed_count: usize,
+    /// Entries of the lists that were probed, and those of them that passed the filter.
+    entry_count: usize,
+    member_count: usize,
+    /// Lists had removed slots when the search began.
+    has_dead: bool,
+}
+
+impl<'a, R: Rows> Probe<'a, R> {
+    /// `query` is `vector` as codes are compared with it.
+    pub(in super::super) fn new(
+        (index, inverted): (&'a VectorIndex<R>, &'a InvertedFile),
+        pin: &'a Pin<'a>,
+        (vector, query): (&'a [f32], R::Query<'a>),
+        stop: &'a Stop,
+    ) -> Probe<'a, R> {
+        let has_dead = index.repair_len() > 0;
+        let centroids_pin = inverted.centroids.slots.pin();
+        let target = inverted.target(&centroids_pin, vector);
+        let (ranked, asked_count, probed_count, entry_count, member_count) = Default::default();
+        Probe {
+            index,
+            pin,
+            query,
+            stop,
+            inverted,
+            centroids_pin,
+            target,
+            ranked,
+            asked_count,
+            probed_count,
+            entry_count,
+            member_count,
+            has_dead,
+        }
+    }
+
+    /// Begins with the nearest list. Returns false if there are none.
+    pub(in super::super) fn start(&mut self) -> bool {
+        (self.probed_count, self.entry_count, self.member_count) = (0, 0, 0);
+        self.inverted.centroids.live_len() > 0
+    }
+
+    /// Offers the slots of lists to the pool until so many were probed. Where members of a filter are rarer than on the whole, goes on
+    /// until half as many were seen as these lists should have had. If they are much rarer, gives up instead, unless they are known to
+    /// be far.
+    pub(in super::super) fn go_on(
+        &mut self,
+        scratch: &mut Scratch,
+        list_count: usize,
+        (members, are_far): (Option<Members<'_>>, bool),
+        cost: &mut Cost,
+    ) -> Result<Ended, Stopped> {
+        self.probe_to(scratch, list_count, members, cost)?;
+        let Some(Members { share, distance_max, .. }) = members else { return Ok(Ended::Nearest) };
+        if !are_far && (self.member_count as f64) < self.entry_count as f64 * share * RARE {
+            return Ok(Ended::TooSparse);
+        }
+        let mut list_count_now = list_count;
+        while (self.member_count as f64) < list_count as f64 * SCORED_PER_LIST * share / 2.0
+            && self.probed_count >= list_count_now
+        {
+            list_count_now = self.probed_count * 2;
+            if cost.distances as f64 + list_count_now as f64 * LIST_COST > distance_max as f64 {
+                return Ok(Ended::OverLimit);
+            }
+            self.probe_to(scratch, list_count_now, members, cost)?;
+        }
+        Ok(Ended::Nearest)
+    }
+
+    fn probe_to(
+        &mut self,
+        scratch: &mut Scratch,
+        list_count: usize,
+        members: Option<Members<'_>>,
+        cost: &mut Cost,
+    ) -> Result<(), Stopped> {
+        self.rank(scratch, list_count);
+        let end = list_count.min(self.ranked.len());
+        for lists in self.ranked[self.probed_count.min(end)..end].chunks(LISTS_AT_ONCE) {
+            self.stop.poll()?;
+            let Scratch { visited, pool, fresh, distances, .. } = scratch;
+            fresh.clear();
+            lists.iter().for_each(|list| self.inverted.lists.prefetch(*list));
+            for list in lists {
+                fresh.extend(
+                    self.inverted.list(&self.centroids_pin, *list).lock().entries.iter().map(|entry| entry.slot()),
+                );
+            }
+            self.entry_count += fresh.len();
+            if let Some(is_member) = members.map(|members| members.filter.test()) {
+                fresh.retain(|slot| is_member(*slot));
+            }
+            self.member_count += fresh.len();
+            if self.has_dead {
+                fresh.retain(|slot| self.index.live.contains(*slot));
+            }
+            let before = visited.len();
+            visited.insert_all(fresh);
+            let fresh = visited.since(before);
+            self.index.score(self.pin, self.query, fresh, distances);
+            pool.offer_all(fresh, distances, |_| true);
+            cost.visited += lists.len() as u64;
+            cost.distances += fresh.len() as u64;
+        }
+        self.probed_count = self.probed_count.max(end);
+        Ok(())
+    }
+
+    /// Finds at least the first `list_count` lists, if there are so many.
+    fn rank(&mut self, scratch: &mut Scratch, list_count: usize) {
+        if list_count <= self.asked_count {
+            return;
+        }
+        // Each search begins anew, so there should be few.
+        self.asked_count = list_count.max(self.asked_count * 2);
+        let found = self.inverted.nearest(&self.centroids_pin, scratch, &self.target, (self.asked_count, EF));
+        // Lists may have been replaced since the last time.
+        let mut known = self.ranked.clone();
+        known.sort_unstable();
+        self.ranked.extend(found.into_iter().map(|(list, _)| list).filter(|list| known.binary_search(list).is_err()));
+    }
+}
+
+impl InvertedFile {
+    /// The point whose nearest centroids are the best for a query. Under Dot that is one far out in its direction.
+    fn target<'a>(&self, pin: &Pin<'_>, query: &'a [f32]) -> Cow<'a, [f32]> {
+        /// In lengths of a centroid.
+        const FAR: f32 = 16.0;
+        let entry = self.centroids.graph().filter(|_| self.metric == Metric::Dot).and_then(|graph| graph.entry());
+        let Some(centroid) = entry.map(|entry| self.centroid(pin, entry.slot)) else { return Cow::Borrowed(query) };
+        let factor = FAR * (dot(&centroid, &centroid) / dot(query, query)).sqrt();
+        if factor.is_normal() { query.iter().map(|x| x * factor).collect() } else { Cow::Borrowed(query) }
+    }
+}
