@@ -5,7 +5,7 @@
     sudo python3 benches/memory.py --server "$(scripts/build)" --data FOLDER --metric cosine --limit-mb 256 --restart
 
 FOLDER has base.npy, queries.npy and neighbors.npy, as `make bench` prepares them. Flags that are not known here are passed on to
-`quiver bench load`. With a limit, the folder for temporary files has to be on a disk: files in a tmpfs are memory of the group.
+`quiver bench load`, such as `--on-disk`. With a limit, the folder for temporary files has to be on a disk: files in a tmpfs are memory of the group.
 """
 
 import argparse
@@ -23,6 +23,8 @@ COLLECTION = "memory"
 REST_S = 15
 #: How long after a deletion its memory is watched, and how often.
 WATCHED_S, WATCH_INTERVAL_S = 90, 5
+#: The interval of checkpoints, and time to write one.
+CHECKPOINT_DUE_S = 80
 DELETED_AT_ONCE = 10_000
 READY_TIMEOUT_S = 3_600
 
@@ -62,12 +64,24 @@ def search(node: Node, arguments: argparse.Namespace, has_truth: bool = True) ->
     """Without the true neighbors, recall is measured against the server's exact search."""
     truth = ["--truth", arguments.data / "neighbors.npy"] if has_truth else []
     for ef in arguments.ef:
-        before = of_process(node, "io", "read_bytes")
-        flags = ["--query", arguments.data / "queries.npy", *truth, "--ef", ef, "--in-flight", 8, "--threads", 1, "--seconds", 5]
-        began, cell = time.monotonic(), bench(node, "search", *flags)["cells"][0]
-        read_mb_per_s = (of_process(node, "io", "read_bytes") - before) / 1e6 / (time.monotonic() - began)
-        rate, p99 = cell["pace"]["queries_per_s"], cell["pace"]["p99_ms"]
-        print(f"ef {ef}: recall {cell['recall']:.3f}, {rate:.0f} per second with 8 in flight, p99 {p99:.1f} ms; {read_mb_per_s:.0f} MB/s read")
+        flags = ["--query", arguments.data / "queries.npy", *truth, "--ef", ef, "--in-flight", 8, "--threads", 1, "--warm-up", 0]
+        read_bytes, cpu_s = of_process(node, "io", "read_bytes"), node.cpu_time()
+        record = bench(node, "search", *flags, "--seconds", 8)
+        cell = record["cells"][0]
+        # Those for the recall come first.
+        rate, p99, count = cell["pace"]["queries_per_s"], cell["pace"]["p99_ms"], record["queries"] + cell["pace"]["requests"]
+        pages, cpu_ms = (of_process(node, "io", "read_bytes") - read_bytes) / 4096 / count, (node.cpu_time() - cpu_s) * 1e3 / count
+        print(f"ef {ef}: recall {cell['recall']:.3f}, {rate:.0f} per second with 8 in flight, p99 {p99:.1f} ms;", end=" ")
+        print(f"per query {cpu_ms:.2f} ms of processor time, {pages:.0f} pages of 4 KiB from the disk", flush=True)
+
+
+def wait_for_checkpoint(node: Node, changed_at: float) -> None:
+    """Returns when the indexes were saved after this time, or no checkpoint was due."""
+    while time.time() < changed_at + CHECKPOINT_DUE_S:
+        with contextlib.suppress(FileNotFoundError):
+            if any(file.parent.stat().st_mtime > changed_at for file in node.storage.glob("index/*/checkpoint-*/slots")):
+                return
+        time.sleep(1)
 
 
 def delete_half(node: Node, points: int) -> None:
@@ -98,12 +112,13 @@ def main() -> None:
         node.ready_timeout_s = READY_TIMEOUT_S
         print("empty: {} MiB resident, {} anonymous".format(*(bytes_ >> 20 for bytes_ in resident(node))))
         loaded = bench(node, "load", "--base", arguments.data / "base.npy", *load_flags)
-        points = loaded["points"]
+        points, loaded_at = loaded["points"], time.time()
         print(f"{points} points loaded and linked in {loaded['indexed_s']:.0f} s")
         time.sleep(REST_S)
         show_memory(node, "at rest", points)
         search(node, arguments)
         if arguments.restart:
+            wait_for_checkpoint(node, loaded_at)
             node.restart("kill")
             print(f"ready {node.start_seconds:.1f} s after kill -9")
             time.sleep(REST_S)
@@ -113,7 +128,7 @@ def main() -> None:
             delete_half(node, points)
             show_memory(node, "half deleted", points // 2)
             search(node, arguments, has_truth=False)
-        print(*(line for line in node.log_tail().splitlines() if "server::memory" in line), sep="\n")
+        print(*(line for line in node.log_tail().splitlines() if "server::memory" in line or "inverted" in line), sep="\n")
         if group:
             print(f"killed by the kernel: {kills(group)} times")
 

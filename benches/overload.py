@@ -54,11 +54,11 @@ class Node(Server):
             self.binary.write_text(f'#!/bin/sh\necho $$ >{group}/cgroup.procs && exec "{self.program}" "$@"\n')
             self.binary.chmod(0o755)
 
-    def call(self, method, path, body=None):
+    def call(self, method, path, body=None, timeout_s=60):
         """The status and the answer."""
         request = urllib.request.Request(self.url + path, method=method, headers={"content-type": "application/json"})
         try:
-            answer = urllib.request.urlopen(request, None if body is None else json.dumps(body).encode(), timeout=60)
+            answer = urllib.request.urlopen(request, None if body is None else json.dumps(body).encode(), timeout=timeout_s)
             return 200, json.loads(answer.read())
         except urllib.error.HTTPError as error:
             return error.code, error.read().decode()

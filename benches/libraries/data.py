@@ -5,6 +5,8 @@ A data set is a folder, kept when complete:
   queries.npy    the queries, none of them a point
   neighbors.npy  per query the row numbers of the 100 nearest points, nearest first, u32, exact
   shape.json     {"name", "metric", "points", "dim", "queries", "is_bytes"}; written last
+
+`data.py NAME POINTS CACHE` prepares one, and prints its folder.
 """
 
 import gzip
@@ -186,9 +188,11 @@ def nearest(base, queries, metric):
 
 
 def prepare(key, points, cache):
-    """The data set, made if it is not there; with `points`, only so many of its first."""
+    """The data set, made if it is not there; with `points`, only so many of its first. The synthetic one has any number."""
     source = SOURCES[key]
-    points = min(points or source.points, source.points)
+    points = points or source.points
+    if source is not Clustered:
+        points = min(points, source.points)
     folder = cache / "libraries" / (source.name if points == source.points else f"{source.name}-{points}")
     if not (folder / "shape.json").exists():
         print(f"preparing {source.name}, {points} points", flush=True)
@@ -202,3 +206,7 @@ def prepare(key, points, cache):
         shape |= {"queries": len(queries), "is_bytes": is_bytes}
         (folder / "shape.json").write_text(json.dumps(shape) + "\n")
     return DataSet(folder)
+
+
+if __name__ == "__main__":
+    print(prepare(sys.argv[1], int(sys.argv[2]), pathlib.Path(sys.argv[3])).folder)

@@ -99,6 +99,9 @@ pub(super) struct LoadFlags {
     /// How the server stores the vectors; its default if left out
     #[arg(long, value_enum)]
     pub(super) datatype: Option<Datatype>,
+    /// Keep the vectors and their index on disk
+    #[arg(long)]
+    pub(super) on_disk: bool,
     /// One JSON object per line, as many as vectors
     #[arg(long)]
     pub(super) payload: Option<PathBuf>,

@@ -183,6 +183,7 @@ async fn prepare<C: Connection>(connection: &C, flags: &LoadFlags, metric: Metri
         shards: flags.shards.map(NonZeroU32::get),
         quantization: flags.quantization,
         datatype: flags.datatype,
+        on_disk: flags.on_disk.then_some(true),
     };
     connection.create(&collection_params).await.map_err(call("creating the collection"))?;
     for index in &flags.index {

@@ -18,7 +18,7 @@ fn vector(id: usize) -> Vec<f32> {
 }
 
 /// Fills the collection `c`, and waits until all points are linked.
-fn load(server: &Server, folder: &Path, count: usize) {
+fn load(server: &Server, folder: &Path, count: usize, flags: &[&str]) {
     let path = folder.join("base.fvecs");
     let mut file = BufWriter::new(std::fs::File::create(&path).unwrap());
     for id in 0..count {
@@ -29,7 +29,7 @@ fn load(server: &Server, folder: &Path, count: usize) {
     file.flush().unwrap();
     let mut bench = Command::new(env!("CARGO_BIN_EXE_quiver"));
     bench.args(["bench", "load", "--collection", "c", "--metric", "euclid", "--m", "4", "--ef-construct", "8"]);
-    bench.args(["--batch", "100", "--url", &format!("http://{}", server.grpc), "--base"]).arg(path);
+    bench.args(["--batch", "100", "--url", &format!("http://{}", server.grpc), "--base"]).arg(path).args(flags);
     let output = bench.output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
@@ -74,7 +74,7 @@ fn a_server_at_rest_takes_what_its_collection_reports_and_gives_back_what_was_de
     let server = Server::start(&folder.path().join("storage"), &[]);
     let empty = metric(&server, "memory_active_bytes");
     let growth = || metric(&server, "memory_active_bytes") - empty;
-    load(&server, folder.path(), COUNT);
+    load(&server, folder.path(), COUNT, &[]);
     let reported = report(&server)["total_bytes"].as_f64().unwrap();
     wait_until(&server, || (growth() / reported - 1.0).abs() < 0.05);
     let of_vectors = metric(&server, "quiver_memory_bytes{part=\"vectors\"}");
@@ -98,7 +98,7 @@ fn more_vectors_than_there_is_memory_for_are_taken_and_are_there_after_a_kill() 
     let mut server = Server::start(&storage, &settings);
     let limit = metric(&server, "quiver_memory_limit_bytes");
     let count = (1.1 * limit) as usize / (DIM * 4);
-    load(&server, folder.path(), count);
+    load(&server, folder.path(), count, &[]);
     server.wait_for_event(
         "memory is nearly full: vectors of the largest indexes are moved to disk, and may be slower to search",
     );
@@ -113,5 +113,32 @@ fn more_vectors_than_there_is_memory_for_are_taken_and_are_there_after_a_kill() 
         assert_eq!(components[1]["disk_bytes"], 0, "codes and links fit");
         check_found(&server, 100);
         check_found(&server, count - 1);
+    }
+}
+
+#[test]
+fn on_disk_makes_an_inverted_file_that_is_there_after_a_kill() {
+    const COUNT: usize = 3_000;
+    let folder = tempfile::tempdir().unwrap();
+    let (storage, settings) = (folder.path().join("storage"), [("STORAGE__CHECKPOINT_INTERVAL_S", "1")]);
+    let mut server = Server::start(&storage, &settings);
+    load(&server, folder.path(), COUNT, &["--on-disk"]);
+    let has_vectors = |path: &std::path::PathBuf| path.to_string_lossy().ends_with("-vectors");
+    wait_until(&server, || crate::tidy::all_files(&storage.join("index")).iter().any(has_vectors));
+    server.post("/collections/c/points/delete?wait=true", &json!({"points": [2_001]}));
+    for is_restarted in [false, true] {
+        if is_restarted {
+            drop(server);
+            server = Server::start(&storage, &settings);
+        }
+        let query = json!({"query": vector(2_001), "limit": 4, "params": {"hnsw_ef": 4}});
+        let hits = server.post("/collections/c/points/query", &query)["result"]["points"].take();
+        let mut ids: Vec<u64> = hits.as_array().unwrap().iter().map(|hit| hit["id"].as_u64().unwrap()).collect();
+        ids.sort_unstable();
+        assert_eq!(ids, [1_801, 2_000, 2_002, 2_201]);
+        check_found(&server, COUNT - 1);
+        let components = report(&server)["components"].take();
+        assert!(components[0]["memory_bytes"].as_f64() < Some(MIB), "{components}");
+        assert!(components[1]["lists"].is_object() && components[1]["links"]["memory_bytes"] == 0, "{components}");
     }
 }

@@ -190,6 +190,7 @@ fn neighbors(hits: Vec<pb::ScoredPoint>) -> Vec<Neighbor> {
     hits.into_iter().filter_map(neighbor).collect()
 }
 
+#[expect(deprecated, reason = "every server of the protocol knows `on_disk`, and only new ones `memory`")]
 fn wire_from_collection_params(collection_params: &CollectionParams) -> pb::CreateCollection {
     let distance = match collection_params.metric {
         Metric::Cosine => pb::Distance::Cosine,
@@ -206,6 +207,7 @@ fn wire_from_collection_params(collection_params: &CollectionParams) -> pb::Crea
         size: collection_params.dim as u64,
         distance: distance.into(),
         datatype: datatype.map(Into::into),
+        on_disk: collection_params.on_disk,
         ..Default::default()
     };
     let quantization = collection_params.quantization.map(|quantization| match quantization {
@@ -218,6 +220,7 @@ fn wire_from_collection_params(collection_params: &CollectionParams) -> pb::Crea
     let hnsw = pb::HnswConfigDiff {
         m: collection_params.m,
         ef_construct: collection_params.ef_construct,
+        on_disk: collection_params.on_disk,
         ..Default::default()
     };
     pb::CreateCollection {

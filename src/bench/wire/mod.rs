@@ -62,6 +62,8 @@ pub(super) struct CollectionParams {
     pub(super) shards: Option<u32>,
     pub(super) quantization: Option<Quantization>,
     pub(super) datatype: Option<Datatype>,
+    /// Of the vectors and of their index.
+    pub(super) on_disk: Option<bool>,
 }
 
 #[derive(Serialize)]

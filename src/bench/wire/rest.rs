@@ -265,10 +265,11 @@ fn json_from_collection_params(collection_params: &CollectionParams) -> Value {
         Quantization::Scalar => json!({"scalar": {"type": "int8"}}),
         Quantization::Binary => json!({"binary": {}}),
     });
+    let CollectionParams { dim, m, ef_construct, shards, datatype, on_disk, .. } = collection_params;
     json!({
-        "vectors": {"size": collection_params.dim, "distance": distance, "datatype": collection_params.datatype},
-        "hnsw_config": {"m": collection_params.m, "ef_construct": collection_params.ef_construct},
-        "shard_number": collection_params.shards,
+        "vectors": {"size": dim, "distance": distance, "datatype": datatype, "on_disk": on_disk},
+        "hnsw_config": {"m": m, "ef_construct": ef_construct, "on_disk": on_disk},
+        "shard_number": shards,
         "quantization_config": quantization,
     })
 }
