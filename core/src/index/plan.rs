@@ -1,4 +1,5 @@
-//! The model of costs by which a search chooses between a scan and the walks, or the lists of an inverted file, and how many candidates each of them keeps.
+//! The model of costs by which a search chooses between a scan and the walks, or the lists of an inverted file, and how many candidates
+//! each of them keeps.
 
 use super::inverted::{LIST_COST, SCORED_PER_LIST};
 use super::ranking::Ring;
@@ -35,9 +36,9 @@ const SEED_COUNT: usize = 32;
 const FAR_FACTOR: usize = 4;
 /// [`Rows::SCANNED_PER_WALKED`] for the codes of lists, which are fetched many at a time.
 const SCANNED_PER_PROBED: f64 = 2.0;
-/// Probes keep this many times the candidates that are usually rescored. Where these do not suffice, the search is repeated with the
+/// Probes keep candidates for so many more hits than the first ring has. Where they do not suffice, the search is repeated with the
 /// vectors, which are on disk.
-const PROBED_KEPT: usize = 4;
+const PROBED_SPARE: f64 = 33.0;
 
 /// What a search knows when it chooses a strategy.
 pub(super) struct Planner<'a, R: Rows> {
@@ -122,7 +123,8 @@ impl<R: Rows> Planner<'_, R> {
         match plan {
             // Only as many are rescored as the errors of the codes demand.
             _ if self.index.inverted().is_some() => {
-                end.saturating_mul(self.index.rows.candidates_per_hit() * PROBED_KEPT).max(self.rescored_min(ring))
+                let hits = end.saturating_add((PROBED_SPARE * ring.growth()) as usize);
+                hits.saturating_mul(self.index.rows.candidates_per_hit()).max(self.rescored_min(ring))
             }
             Strategy::Members => ef.max(end.saturating_add(SPARE_MIN)),
             Strategy::Scan => {
