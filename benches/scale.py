@@ -70,7 +70,7 @@ def run(nodes: list[Node], arguments: argparse.Namespace, load_flags: list[str])
         result(source, "POST", "/cluster", {"move_shard": {"shard_id": 0, "from_peer_id": peers[0], "to_peer_id": peers[1]}})
         wait_until(lambda: bool(result(target, "GET", "/cluster")["local_shards"]) and is_settled(target, 1))
     with measured("split", nodes):
-        result(target, "POST", "/cluster", {"start_resharding": {"direction": "up", "shard_number": 2}})
+        result(target, "POST", "/cluster", {"start_resharding": {"shard_number": 2}})
         wait_until(lambda: is_settled(target, 2))
     search(target, arguments)
 

@@ -73,7 +73,7 @@ def walk(base: np.ndarray, links: np.ndarray, query: np.ndarray, start: int, ef:
 
 
 def show_graphs(base: np.ndarray, lists: np.ndarray, queries: np.ndarray, truth: np.ndarray) -> None:
-    """Walks begin in the nearest list, as a small graph in memory would have them."""
+    """Walks begin in the list of the nearest point, which no graph in memory could improve on."""
     index = faiss.IndexHNSWFlat(base.shape[1], M)
     index.hnsw.efConstruction = EF_CONSTRUCTION
     index.add(base)
