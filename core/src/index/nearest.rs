@@ -190,8 +190,7 @@ impl Pool {
         for (slots, distances) in slots.chunks(BATCH).zip(distances.chunks(BATCH)) {
             // Once the pool is full, few are near enough, and branches on that are mispredicted: so they are found
             // without a branch.
-            let worst = if self.eligible >= self.ef { self.sorted.last() } else { None };
-            let worst = worst.map_or(f32::INFINITY, |last| last.distance());
+            let worst = self.worst();
             let mut near =
                 distances.iter().rev().fold(0_u64, |near, distance| near << 1 | u64::from(*distance <= worst));
             if near == 0 {
@@ -208,6 +207,13 @@ impl Pool {
             self.merge();
             self.trim();
         }
+    }
+
+    /// No candidate with a larger distance is added.
+    #[inline]
+    pub(super) fn worst(&self) -> f32 {
+        let last = if self.eligible >= self.ef { self.sorted.last() } else { None };
+        last.map_or(f32::INFINITY, |last| last.distance())
     }
 
     /// Inserts the picked candidates, the farthest first, so that every candidate behind them is moved once.

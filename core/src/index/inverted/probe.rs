@@ -19,6 +19,8 @@ pub(in super::super) const SCORED_PER_LIST: f64 = 160.0;
 pub(in super::super) const LIST_COST: f64 = 200.0;
 /// Lists whose slots are scored together.
 const LISTS_AT_ONCE: usize = 8;
+/// Slots that are compared with the same farthest candidate.
+const OFFERED_AT_ONCE: usize = 64;
 /// Of the search among the centroids, which keeps more for the many that a query needs.
 const EF: usize = 32;
 
@@ -133,11 +135,19 @@ impl<'a, R: Rows> Probe<'a, R> {
             if self.has_dead {
                 fresh.retain(|slot| self.index.live.contains(*slot));
             }
-            let before = visited.len();
-            visited.insert_all(fresh);
-            let fresh = visited.since(before);
             self.index.score(self.pin, self.query, fresh, distances);
-            pool.offer_all(fresh, distances, |_| true);
+            // A slot may come twice. Of millions of slots each visit is a cache miss, so only those that are near enough are noted.
+            for (slots, distances) in fresh.chunks(OFFERED_AT_ONCE).zip(distances.chunks(OFFERED_AT_ONCE)) {
+                let (mut near, mut len) = (([Slot(0); OFFERED_AT_ONCE], [0.0; OFFERED_AT_ONCE]), 0);
+                let worst = pool.worst();
+                for (slot, distance) in slots.iter().zip(distances) {
+                    if *distance <= worst && visited.insert(*slot) {
+                        (near.0[len], near.1[len]) = (*slot, *distance);
+                        len += 1;
+                    }
+                }
+                pool.offer_all(&near.0[..len], &near.1[..len], |_| true);
+            }
             cost.visited += lists.len() as u64;
             cost.distances += fresh.len() as u64;
         }
