@@ -7,7 +7,8 @@
 //!
 //! `--datatype=float16|uint8`, `--bits=4|1`, `--vectors=FOLDER` and `--codes=FOLDER` determine how vectors are stored
 //! (in files there), `--oversampling=2.5` and `--estimates` how their codes are used. `--simd=avx2` pins the
-//! instructions, as `storage.performance.simd` does. `--inverted` builds an inverted file instead of a graph.
+//! instructions, as `storage.performance.simd` does. `--inverted` builds an inverted file instead of a graph. `--ef-construct=100`
+//! is in the place of 200.
 //!
 //! With `--filters` it searches with filters of several selectivities instead. With `--lines` it is controlled by
 //! `benches/libraries/`: it prints a line of JSON once the index is built, and for every line `EF` on stdin one with
@@ -79,7 +80,8 @@ fn main() -> Outcome<()> {
         oversampling: value("--oversampling").map_or(Ok(1.0), str::parse)?,
     };
     let folder = value("--vectors").or(value("--codes")).map(Path::new);
-    let mut built = Built::new((base, query, metric), threads, storage, folder)?;
+    let ef_construction = value("--ef-construct").map_or(Ok(200), str::parse)?;
+    let mut built = Built::new((base, query, metric), threads, (ef_construction, storage), folder)?;
     built.codes = codes;
     if has("--lines") {
         return built.serve_lines();
@@ -105,7 +107,7 @@ impl Built {
     fn new(
         (base, query, metric): (&str, &str, &str),
         threads: usize,
-        storage: VectorStorage,
+        (ef_construction, storage): (usize, VectorStorage),
         folder: Option<&Path>,
     ) -> Outcome<Built> {
         let (base, dim) = read_npy(base)?;
@@ -121,7 +123,7 @@ impl Built {
             other => return Err(format!("no metric `{other}`").into()),
         };
         let slots = Arc::new(Slots::new());
-        let params = IndexParams { dim, metric, m: 16, ef_construction: 200, storage };
+        let params = IndexParams { dim, metric, m: 16, ef_construction, storage };
         let files = folder.map(|folder| IndexFiles { folder: folder.to_owned(), spill: None });
         let index = DenseIndex::new(slots.clone(), params, files.as_ref());
         let start = Instant::now();

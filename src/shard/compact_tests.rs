@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use super::tests::{DB, Reference, Rng, change_mapped, check_equal, settings};
+use super::tests::{DB, Reference, Rng, change_mapped_where, check_equal, settings};
 use super::*;
 use crate::index::{IndexParams, Part, QuantizationParams, VectorStorage};
 use crate::model::write::UpsertMode;
@@ -275,12 +275,21 @@ fn damaged_links_in_files_lead_to_no_point_that_is_not_there() {
     let ids = (700..800).map(PointId::Num).collect();
     fixture.apply(&PointOp::Delete { select: PointSelector::Ids(ids) });
     fixture.settle();
-    // A cell is the slot plus one.
-    let change = |from: u32, to: u32| change_mapped(fixture.folder.path(), &from.to_le_bytes(), &to.to_le_bytes());
+    // A cell is the slot plus one. A word has three of 21 bits.
+    const CELL_MAX: u32 = (1 << 21) - 1;
+    let change = |from: u32, to: u32| {
+        let changed = |(nth, word): (usize, &[u8; 8])| {
+            let word = u64::from_le_bytes(*word);
+            let shift = [0, 21, 42].into_iter().find(|shift| (word >> shift) as u32 & CELL_MAX == from)?;
+            Some((nth * 8, (word ^ (u64::from(from ^ to) << shift)).to_le_bytes().to_vec()))
+        };
+        let changes = |bytes: &[u8]| bytes.as_chunks::<8>().0.iter().enumerate().filter_map(changed).collect();
+        change_mapped_where(fixture.folder.path(), changes);
+    };
     for id in nearest(&fixture.shard, &deleted, true).into_iter().take(3) {
         change(fixture.shard.location_of(&id).unwrap().slot.0 + 1, 701);
     }
-    change(334, u32::MAX - 7);
+    change(334, CELL_MAX - 7);
     let found = nearest(&fixture.shard, &deleted, false);
     assert!(found.len() == 10 && !found.contains(&PointId::Num(700)), "{found:?}");
     fixture.add(1_000..2_000, |_| {});

@@ -844,6 +844,14 @@ fn points_that_do_not_pass_are_left_out_also_while_others_change() {
 
 /// Overwrites `what` in the mapped files of `folder`, as a faulty device may.
 pub(super) fn change_mapped(folder: &std::path::Path, what: &[u8], by: &[u8]) {
+    change_mapped_where(folder, |bytes| {
+        let found = bytes.windows(what.len()).enumerate().filter(|(_, window)| *window == what);
+        found.map(|(at, _)| (at, by.to_vec())).collect()
+    });
+}
+
+/// The same with the offsets and bytes that `changes` returns for each mapping.
+pub(super) fn change_mapped_where(folder: &std::path::Path, changes: impl Fn(&[u8]) -> Vec<(usize, Vec<u8>)>) {
     use std::os::unix::fs::FileExt;
     let memory = std::fs::File::options().read(true).write(true).open("/proc/self/mem").unwrap();
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
@@ -853,8 +861,8 @@ pub(super) fn change_mapped(folder: &std::path::Path, what: &[u8], by: &[u8]) {
         let [start, end] = [start, end].map(|address| u64::from_str_radix(address, 16).unwrap());
         let mut bytes = vec![0; (end - start) as usize];
         memory.read_exact_at(&mut bytes, start).unwrap();
-        for (at, _) in bytes.windows(what.len()).enumerate().filter(|(_, window)| *window == what) {
-            memory.write_all_at(by, start + at as u64).unwrap();
+        for (at, by) in changes(&bytes) {
+            memory.write_all_at(&by, start + at as u64).unwrap();
             changed += 1;
         }
     }

@@ -299,6 +299,7 @@ impl Input<'_> {
         let written = linked.clone();
         // Slots beyond the table were allocated after it was written.
         linked.cut(index.slots.bound());
+        graph.widen_for(linked.bound() as u32);
         let mut neighbors = Vec::new();
         for slot in (0..header.bound as u32).map(Slot) {
             self.row(graph.degree_max(0), &linked, &mut neighbors, "level 0")?;

@@ -1,7 +1,5 @@
 //! Walks on level 0 that look for the members of a filter: through all slots, or among the members.
 
-use std::sync::atomic::Ordering;
-
 use super::bitmap::{Bitmap, slots_of_word};
 use super::plan::ALWAYS_PLAIN_SHARE;
 use super::rows::Rows;
@@ -174,14 +172,14 @@ impl<R: Rows> Walk<'_, R> {
     /// a branch, and without a store whose address depends on the neighbors before.
     #[inline]
     fn push_neighbors(&self, slot: Slot, is_taken: impl Fn(Slot) -> bool, out: &mut Vec<Slot>) {
-        const AT_ONCE: usize = 32;
-        for cells in self.graph.row(slot, 0).chunks(AT_ONCE) {
-            let (mut neighbors, mut taken) = ([Slot(0); AT_ONCE], 0);
-            for (neighbor, cell) in neighbors.iter_mut().zip(cells).rev() {
-                let cell = cell.load(Ordering::Acquire);
-                *neighbor = Slot(cell.saturating_sub(1));
-                taken = taken << 1 | u64::from((cell != 0) & is_taken(*neighbor));
-            }
+        for part in self.graph.row(slot, 0).parts() {
+            let (mut neighbors, mut taken, mut at) = ([Slot(0); u64::BITS as usize], 0, 0);
+            part.each(|cell| {
+                let neighbor = Slot(cell.saturating_sub(1));
+                neighbors[at % neighbors.len()] = neighbor;
+                taken |= u64::from((cell != 0) & is_taken(neighbor)) << at;
+                at += 1;
+            });
             out.extend(slots_of_word(0, taken).map(|at| neighbors[at.index()]));
         }
     }

@@ -1,9 +1,9 @@
 //! The links of the HNSW graph (Malkov and Yashunin, arXiv 1603.09320).
 //!
 //! A row holds the neighbors of one slot on one level, `2 m` on level 0 and `m` above. A cell is the slot plus one, or
-//! zero if it is empty; empty cells may be anywhere. Writers of a row take its lock; readers take none.
+//! zero if it is empty ([`super::link_rows`]); empty cells may be anywhere. Writers of a row take its lock; readers take none.
 //!
-//! Why readers need no lock: each cell is an atomic, and each of its values names a slot that was linked when it was
+//! Why readers need no lock: each cell is in an atomic, and each of its values names a slot that was linked when it was
 //! written. So a reader that sees a mixture of an old and a new row sees valid neighbors only. Rewrites leave retained
 //! neighbors in their cells, so no reader misses one. A slot that was read from a cell stays valid while the reader
 //! holds its pin ([`super::slots`]). Cells are written with release and read with acquire order, so a reader of a cell
@@ -24,14 +24,14 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::arena::Arena;
 use super::bitmap::LiveBits;
+use super::link_rows::{LinkRows, Row};
 use super::segments::{Segments, Usage};
 use super::slots::Unused;
-use super::spill::{IndexFiles, Part};
+use super::spill::IndexFiles;
 use crate::model::Slot;
 
 /// Higher levels would have less than one slot in any shard. Keeps the rows of a slot few.
 const LEVEL_MAX: usize = 15;
-const LOCK_COUNT: usize = 1024;
 const LEVEL_SEED: u64 = 0x5175_6976_6572_0001;
 
 #[derive(Debug)]
@@ -39,13 +39,13 @@ pub(super) struct Graph {
     /// Neighbors per level above 0: the paper's M. Level 0 has twice as many.
     pub(super) m: usize,
     /// The lock of a slot's row here is that of its rows on all levels.
-    level_0: Arena<AtomicU32>,
+    level_0: LinkRows,
     /// One more than the largest slot that has rows.
     bound: AtomicU32,
     /// Per slot: one more than the number of its first row in `upper`; zero for slots of level 0.
     upper_at: Arena<AtomicU32>,
     /// Rows of level 1, 2, ... of one slot follow each other.
-    upper: Arena<AtomicU32>,
+    upper: Arena<AtomicU64>,
     upper_len: AtomicU32,
     /// Level + 1 in the upper half, slot in the lower; zero while the graph is empty.
     entry: AtomicU64,
@@ -66,19 +66,25 @@ impl Graph {
         assert_ne!(m, 0);
         Graph {
             m,
-            level_0: Arena::new(2 * m).with(Segments::shared(LOCK_COUNT, files, Part::Links)),
+            level_0: LinkRows::new(2 * m, files),
             bound: AtomicU32::new(0),
             upper_at: Arena::new(1),
-            upper: Arena::new(m),
+            upper: Arena::new(Row::wide_words(m)),
             upper_len: AtomicU32::new(0),
             entry: AtomicU64::new(0),
             entry_lock: Mutex::new(()),
         }
     }
 
+    /// Lets links name the slots below `end`. Called as [`Graph::grow_to`].
+    pub(super) fn widen_for(&self, end: u32) {
+        self.level_0.widen_for(end, self.bound.load(Ordering::Acquire));
+    }
+
     /// Creates the empty rows of `slot`. Called by one thread at a time, before any other knows the slot.
     pub(super) fn grow_to(&self, slot: Slot) {
-        self.level_0.grow_to(slot.0);
+        self.widen_for(slot.0 + 1);
+        self.level_0.grow_to(slot);
         self.upper_at.grow_to(slot.0);
         self.bound.fetch_max(slot.0 + 1, Ordering::Release);
         let level = self.level(slot);
@@ -124,57 +130,61 @@ impl Graph {
 
     /// The cells of `slot` on `level`.
     #[inline]
-    pub(super) fn row(&self, slot: Slot, level: usize) -> &[AtomicU32] {
-        let row = match level {
-            0 => self.level_0.row(slot.0).filter(|row| !self.segments().has_files() || self.is_in_bound(row)),
-            _ => self
-                .upper_at
-                .row(slot.0)
-                .and_then(|at| at[0].load(Ordering::Acquire).checked_sub(1))
-                .filter(|_| level <= self.level(slot))
-                .and_then(|first| self.upper.row(first + level as u32 - 1)),
-        };
-        row.unwrap_or(&[])
+    pub(super) fn row(&self, slot: Slot, level: usize) -> Row<'_> {
+        if level == 0 {
+            let row = self.level_0.row(slot);
+            return if !self.has_files() || self.is_in_bound(row) { row } else { Row::default() };
+        }
+        let first = self.upper_at.row(slot.0).and_then(|at| at[0].load(Ordering::Acquire).checked_sub(1));
+        let row =
+            first.filter(|_| level <= self.level(slot)).and_then(|first| self.upper.row(first + level as u32 - 1));
+        Row::wide(row.unwrap_or_default())
+    }
+
+    /// Whether rows may be in files.
+    #[inline]
+    pub(super) fn has_files(&self) -> bool {
+        self.level_0.has_files()
     }
 
     #[inline(never)]
-    fn is_in_bound(&self, row: &[AtomicU32]) -> bool {
+    fn is_in_bound(&self, row: Row<'_>) -> bool {
+        let mut largest = 0;
+        row.each(|cell| largest = largest.max(cell));
         // The bound is read last: it grows before a link names the slot.
-        row.iter().map(|cell| cell.load(Ordering::Acquire)).max() <= Some(self.bound.load(Ordering::Acquire))
+        largest <= self.bound.load(Ordering::Acquire)
     }
 
     /// The neighbors of `slot` on `level` as they are now.
     #[inline]
     pub(super) fn neighbors(&self, slot: Slot, level: usize) -> impl Iterator<Item = Slot> + '_ {
-        self.row(slot, level).iter().filter_map(|cell| cell.load(Ordering::Acquire).checked_sub(1).map(Slot))
+        self.row(slot, level).slots()
     }
 
     /// Prefetches the level 0 row of `slot`.
     #[inline]
     pub(super) fn prefetch(&self, slot: Slot) {
-        self.level_0.prefetch(slot.0, 2 * self.m * size_of::<AtomicU32>());
+        self.level_0.prefetch(slot);
     }
 
     /// Locks the row of `slot` on `level` for writing.
     pub(super) fn edit<'a>(&'a self, slot: Slot, level: usize, live: &'a LiveBits) -> RowEdit<'a> {
-        RowEdit { lock: self.segments().lock(slot.0), row: self.row(slot, level), live }
+        let (lock, row) = (self.level_0.lock(slot), self.row(slot, level));
+        RowEdit { lock, row, len: row.len().min(self.degree_max(level)), live }
     }
 
     /// Fills a row of a graph that is being loaded. Neighbors beyond the row's length are dropped.
     pub(super) fn restore(&self, slot: Slot, level: usize, neighbors: &[Slot]) {
-        let _lock = self.segments().lock(slot.0);
-        for (cell, neighbor) in self.row(slot, level).iter().zip(neighbors.iter().filter(|other| **other != slot)) {
-            cell.store(neighbor.0 + 1, Ordering::Release);
-        }
+        let (_lock, row) = (self.level_0.lock(slot), self.row(slot, level));
+        let others = neighbors.iter().filter(|other| **other != slot).take(row.len().min(self.degree_max(level)));
+        others.enumerate().for_each(|(at, neighbor)| row.set(at, neighbor.0 + 1));
     }
 
     /// Empties every row of `slot`.
     pub(super) fn clear(&self, slot: Slot) {
-        let _lock = self.segments().lock(slot.0);
-        for level in 0..=self.level(slot) {
-            for cell in self.row(slot, level) {
-                cell.store(0, Ordering::Release);
-            }
+        let _lock = self.level_0.lock(slot);
+        for row in (0..=self.level(slot)).map(|level| self.row(slot, level)) {
+            (0..row.len()).for_each(|at| row.set(at, 0));
         }
     }
 
@@ -196,48 +206,51 @@ impl Graph {
 pub(super) struct RowEdit<'a> {
     #[expect(dead_code, reason = "held, not read")]
     lock: MutexGuard<'a, ()>,
-    row: &'a [AtomicU32],
+    row: Row<'a>,
+    /// The cells that may be used.
+    len: usize,
     live: &'a LiveBits,
 }
 
 impl RowEdit<'_> {
     pub(super) fn neighbors(&self) -> impl Iterator<Item = Slot> + '_ {
-        self.row.iter().filter_map(|cell| cell.load(Ordering::Relaxed).checked_sub(1).map(Slot))
+        self.row.slots().take(self.len)
     }
 
     /// Adds `target`, unless it is there already or dead. Returns false if the row is full.
     pub(super) fn push(&self, target: Slot) -> bool {
-        if self.neighbors().any(|neighbor| neighbor == target) || !self.live.contains(target) {
+        let (mut is_there, mut at, mut first_empty) = (false, 0, self.len);
+        self.row.each(|cell| {
+            is_there |= cell == target.0 + 1;
+            first_empty = first_empty.min(if cell == 0 { at } else { usize::MAX });
+            at += 1;
+        });
+        if is_there || !self.live.contains(target) {
             return true;
         }
-        match self.row.iter().find(|cell| cell.load(Ordering::Relaxed) == 0) {
-            Some(empty) => {
-                empty.store(target.0 + 1, Ordering::Release);
-                true
-            }
-            None => false,
+        if first_empty < self.len {
+            self.row.set(first_empty, target.0 + 1);
         }
+        first_empty < self.len
     }
 
     /// Removes the neighbors for which `is_dropped`.
     pub(super) fn drop_where(&self, is_dropped: impl Fn(Slot) -> bool) {
-        for cell in self.row {
-            if cell.load(Ordering::Relaxed).checked_sub(1).is_some_and(|slot| is_dropped(Slot(slot))) {
-                cell.store(0, Ordering::Release);
+        for at in 0..self.row.len() {
+            if self.row.get(at).checked_sub(1).is_some_and(|slot| is_dropped(Slot(slot))) {
+                self.row.set(at, 0);
             }
         }
     }
 
     /// Replaces the neighbors by `targets`. Retained neighbors stay in their cells; new ones must be live.
     pub(super) fn replace(&self, targets: &[Slot]) {
-        let mut neighbors = Vec::with_capacity(self.row.len());
-        neighbors.extend(self.neighbors());
-        let mut added = targets.iter().filter(|target| !has(&neighbors, **target) && self.live.contains(**target));
-        for cell in self.row {
-            let is_kept = cell.load(Ordering::Relaxed).checked_sub(1).is_some_and(|slot| has(targets, Slot(slot)));
-            if !is_kept {
-                cell.store(added.next().map_or(0, |slot| slot.0 + 1), Ordering::Release);
-            }
+        // `Slot(u32::MAX)` in empty cells.
+        let mut old = Vec::with_capacity(self.row.len());
+        self.row.each(|cell| old.push(Slot(cell.wrapping_sub(1))));
+        let mut added = targets.iter().filter(|target| !has(&old, **target) && self.live.contains(**target));
+        for (at, _) in old[..self.len].iter().enumerate().filter(|(_, neighbor)| !has(targets, **neighbor)) {
+            self.row.set(at, added.next().map_or(0, |slot| slot.0 + 1));
         }
     }
 }

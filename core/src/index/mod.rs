@@ -14,7 +14,7 @@
 //! - numbers of points, and what is stored by them: `slots`, `ids`, `arena`, `slot_values`, `bitmap`;
 //! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
-//! - the graph over them: `vector_index`, `work`, `graph`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
+//! - the graph over them: `vector_index`, `work`, `graph`, `link_rows`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
 //! - an inverted file in its place: `inverted`, `convert`;
 //! - sparse vectors: `sparse`, `postings`, `sparse_search`;
 //! - files of all these: `file`, `checkpoint`, `sparse_checkpoint`;
@@ -47,6 +47,7 @@ mod graph;
 mod ids;
 mod insert;
 mod inverted;
+mod link_rows;
 mod multi_rows;
 mod nearest;
 mod originals;

@@ -449,7 +449,7 @@ impl<'a, R: Rows> Search<'a, R> {
                 walk.walk_filtered(scratch, members, near, cost)
             }
             // A damaged link in a file may lead to any slot.
-            (_, None) if self.index.repair_len() == 0 && !walk.graph.segments().has_files() => {
+            (_, None) if self.index.repair_len() == 0 && !walk.graph.has_files() => {
                 walk.walk_level(scratch, 0, |_| true, cost).map(ended)
             }
             (_, None) => walk.walk_level(scratch, 0, |slot| self.index.live.contains(slot), cost).map(ended),

@@ -113,6 +113,17 @@ impl Segments {
         Segments { writers, movable: movable.map(Box::new), ..Segments::default() }
     }
 
+    /// Others without rows, with the same settings. That these were spilled holds for them, too.
+    pub(super) fn alike(&self) -> Segments {
+        let Some(own) = self.movable.as_deref() else { return Segments::shared(self.writers.len(), None, Part::Links) };
+        let alike = Segments::shared(self.writers.len(), Some(&own.files), own.part);
+        for new in alike.movable.iter() {
+            new.is_on_disk.store(own.is_on_disk.load(Ordering::Relaxed), Ordering::Relaxed);
+            new.has_spilled.store(self.has_spilled(), Ordering::Relaxed);
+        }
+        alike
+    }
+
     /// Adds the segment at `offset`, unless it is there, and returns its address. One that should be in a file, and does not fit
     /// the device, is in memory.
     pub(super) fn add(self: &Arc<Segments>, offset: usize, bytes: usize) -> *mut u8 {

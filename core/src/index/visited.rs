@@ -1,7 +1,6 @@
 //! The slots that a walk has seen: one bit each, and a list of them, so that clearing takes time by their number.
 
-use std::sync::atomic::{AtomicU32, Ordering};
-
+use super::link_rows::{NARROW_BITS, Row};
 use crate::model::Slot;
 
 /// Bits are numbered as the cells of a [graph](super::graph) are: the slot plus one. Bit 0, that of empty cells, is set.
@@ -52,34 +51,50 @@ impl Visited {
     /// Adds `slots`.
     #[inline]
     pub(super) fn insert_all(&mut self, slots: &[Slot]) {
-        self.insert_cells(slots.iter().map(|slot| slot.0 + 1));
+        let mut len = self.make_room(slots.len());
+        let (mut words, log) = (self.words.as_mut_slice(), self.log.as_mut_slice());
+        for cell in slots.iter().map(|slot| slot.0 + 1) {
+            if cell as usize / 64 >= words.len() {
+                words = grown(&mut self.words, cell as usize / 64 + 1);
+            }
+            len = add(&mut words[cell as usize / 64], (log, len), cell);
+        }
+        self.len = len;
     }
 
     /// Adds the slots of a row of links.
     #[inline]
-    pub(super) fn insert_row(&mut self, row: &[AtomicU32]) {
-        self.insert_cells(row.iter().map(|cell| cell.load(Ordering::Acquire)));
-    }
-
-    /// Which cells are empty, and which slots absent, cannot be predicted, so there is no branch on either.
-    #[inline(always)]
-    fn insert_cells(&mut self, cells: impl ExactSizeIterator<Item = u32>) {
-        if self.log.len() < self.len + cells.len() {
-            self.log.resize(2 * self.len + cells.len(), Slot(0));
-        }
+    pub(super) fn insert_row(&mut self, row: Row<'_>) {
+        /// With a bit for every narrow cell, none needs a check.
+        const NARROW_WORDS: usize = (1 << NARROW_BITS) / 64;
+        let mut len = self.make_room(row.len());
         // In locals they stay in registers; fields would be read again after each atomic load.
-        let (mut words, log, mut len) = (self.words.as_mut_slice(), self.log.as_mut_slice(), self.len);
-        for cell in cells {
-            let (at, bit) = (cell as usize / 64, 1 << (cell % 64));
-            if at >= words.len() {
-                words = grown(&mut self.words, at + 1);
+        let log = self.log.as_mut_slice();
+        if row.is_wide() {
+            let mut words = self.words.as_mut_slice();
+            for word in row.wide_cells() {
+                let last = word[0].max(word[1]) as usize / 64;
+                if last >= words.len() {
+                    words = grown(&mut self.words, last + 1);
+                }
+                word.into_iter().for_each(|cell| len = add(&mut words[cell as usize / 64], (log, len), cell));
             }
-            let word = words[at];
-            words[at] = word | bit;
-            log[len] = Slot(cell.wrapping_sub(1));
-            len += usize::from(word & bit == 0);
+        } else {
+            let words = &mut grown(&mut self.words, NARROW_WORDS)[..NARROW_WORDS];
+            for word in row.narrow_cells() {
+                word.into_iter().for_each(|cell| len = add(&mut words[cell as usize / 64], (log, len), cell));
+            }
         }
         self.len = len;
+    }
+
+    /// In the log, for so many cells. Returns its length.
+    #[inline(always)]
+    fn make_room(&mut self, count: usize) -> usize {
+        if self.log.len() < self.len + count {
+            self.log.resize(2 * self.len + count, Slot(0));
+        }
+        self.len
     }
 
     /// Number of slots.
@@ -95,14 +110,27 @@ impl Visited {
     }
 }
 
-#[cold]
+/// Returns the new length of the log. Which cells are empty, and which slots absent, cannot be predicted, so there is no branch on either.
+#[inline(always)]
+fn add(word: &mut u64, (log, len): (&mut [Slot], usize), cell: u32) -> usize {
+    let (before, bit) = (*word, 1 << (cell % 64));
+    *word = before | bit;
+    log[len] = Slot(cell.wrapping_sub(1));
+    len + usize::from(before & bit == 0)
+}
+
+#[inline(always)]
 fn grown(words: &mut Vec<u64>, len: usize) -> &mut [u64] {
-    words.resize(len, 0);
+    if words.len() < len {
+        words.resize(len, 0);
+    }
     words
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicU64;
+
     use super::*;
 
     #[test]
@@ -113,7 +141,9 @@ mod tests {
             let mut want: Vec<Slot> = Vec::new();
             for _ in 0..3 {
                 let cells: Vec<u32> = (0..cell_count).map(|_| random.u32(..=bound) * random.u32(..2)).collect();
-                visited.insert_row(&cells.iter().copied().map(AtomicU32::new).collect::<Vec<_>>());
+                let words: Vec<AtomicU64> = (0..Row::wide_words(cells.len())).map(|_| AtomicU64::new(0)).collect();
+                cells.iter().enumerate().for_each(|(at, cell)| Row::wide(&words).set(at, *cell));
+                visited.insert_row(Row::wide(&words));
                 for slot in cells.iter().filter_map(|cell| cell.checked_sub(1).map(Slot)) {
                     if !want.contains(&slot) {
                         want.push(slot);
