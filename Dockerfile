@@ -29,6 +29,7 @@ COPY proto proto
 # Cargo.toml names targets in these: cargo wants them to exist, and builds none of them.
 COPY benches benches
 COPY tests/it tests/it
+COPY patches patches
 COPY core core
 COPY inference inference
 COPY commands commands

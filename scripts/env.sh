@@ -33,7 +33,7 @@ before_build() {
 before_linking() {
     scripts/mtimes
     # For `GET /`: the last commit that changed what is compiled. So other commits compile nothing anew.
-    local compiled=(Cargo.toml Cargo.lock build.rs proto core inference commands src)
+    local compiled=(Cargo.toml Cargo.lock build.rs proto patches core inference commands src)
     QUIVER_COMMIT="${QUIVER_COMMIT-$(git log -1 --format=%H -- "${compiled[@]}" 2>/dev/null || true)}"
     export QUIVER_COMMIT
 }

@@ -568,6 +568,7 @@ fn no_file_contains_a_local_path() {
         "core",
         "inference",
         "commands",
+        "patches",
         "console",
         "src",
         "tests",
