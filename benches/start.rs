@@ -123,7 +123,7 @@ fn settings(folder: &Path) -> ShardSettings {
     ShardSettings {
         vectors: [("sparse".to_owned(), VectorSettings::Sparse)].into(),
         tuning: BTreeMap::new(),
-        fields: fields.into_iter().map(|(name, kind)| (path(name), kind)).collect(),
+        fields: fields.into_iter().map(|(name, kind)| (path(name), kind.into())).collect(),
         index_dir: folder.join("index"),
         spill: None,
     }

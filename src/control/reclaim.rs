@@ -51,6 +51,7 @@ impl Reclaim {
         self.quiet_ticks = (!is_quiet).then_some(quiet_ticks + 1);
         self.busy_ticks += 1;
         if is_quiet || self.busy_ticks >= BUSY_TICKS {
+            table.running.values().for_each(|running| running.shard().compact_fields());
             memory::trim();
             self.busy_ticks = 0;
         }

@@ -5,14 +5,18 @@ use std::collections::BTreeMap;
 use crate::distance::CodeBits;
 use crate::index::{IndexParams, Tuning, UNCODED_DIM_MAX, VectorStorage};
 use crate::model::collection::{Datatype, QuantizationConfig, VectorParams};
-use crate::model::field_index::{FieldIndexKind, expiry_path};
+use crate::model::field_index::{FieldIndexKind, FieldIndexSchema, expiry_path};
 use crate::model::{CollectionConfig, Metric, Path, VectorName};
-use crate::shard::VectorSettings;
+use crate::shard::{FieldSettings, VectorSettings};
 
 /// The field indexes of the collection's shards.
-pub(super) fn field_settings(config: &CollectionConfig) -> BTreeMap<Path, FieldIndexKind> {
-    let of_expiry = config.expiry.clone().map(|expiry| (expiry_path(), FieldIndexKind::Expiry(expiry)));
-    config.field_indexes.iter().map(|(path, schema)| (path.clone(), schema.kind.clone())).chain(of_expiry).collect()
+pub(super) fn field_settings(config: &CollectionConfig) -> BTreeMap<Path, FieldSettings> {
+    let of_expiry = config.expiry.clone().map(|expiry| (expiry_path(), FieldIndexKind::Expiry(expiry).into()));
+    let of = |schema: &FieldIndexSchema| FieldSettings {
+        kind: schema.kind.clone(),
+        is_on_disk: schema.placement.is_on_disk(),
+    };
+    config.field_indexes.iter().map(|(path, schema)| (path.clone(), of(schema))).chain(of_expiry).collect()
 }
 
 /// How the collection's graphs are built and searched, by stored name.

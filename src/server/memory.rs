@@ -93,6 +93,8 @@ async fn make_room(spill: &Arc<Spill>, unmoved: &mut Vec<Part>) {
     for part in unmoved.extract_if(.., |part| spill.moved_bytes(*part) > 0) {
         let part = match part {
             Part::Vectors => "vectors",
+            Part::Fields => "values of fields",
+            Part::Ids => "ids",
             Part::Links => "links",
             Part::Codes => "codes",
         };

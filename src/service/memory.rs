@@ -33,7 +33,7 @@ pub struct NodeMemory {
     /// Of all vectors of its shards.
     pub indexes: IndexMemory,
     pub ids: Usage,
-    pub field_bytes: u64,
+    pub fields: Usage,
     /// Of both databases.
     pub databases: DbMemory,
     /// All that is allocated in the heap. `None`: the allocator does not tell.
@@ -75,7 +75,7 @@ impl Service {
         let memory = NodeMemory {
             indexes: all.of_indexes(),
             ids: all.ids,
-            field_bytes: all.fields.values().sum(),
+            fields: all.fields.values().copied().sum(),
             databases: self.control.points.memory() + self.control.logs.memory(),
             heap_bytes: memory::heap_bytes(),
         };
@@ -119,7 +119,8 @@ impl ShardRead for MemoryRead {
         let bytes = |(name, of): (_, IndexMemory)| {
             (name, of.vectors.memory_bytes, (of.codes + of.links + of.lists).memory_bytes)
         };
-        Ok(IndexBytes { vectors: vectors.into_iter().map(bytes).collect(), fields: fields.into_iter().collect() })
+        let fields = fields.into_iter().map(|(path, usage)| (path, usage.memory_bytes)).collect();
+        Ok(IndexBytes { vectors: vectors.into_iter().map(bytes).collect(), fields })
     }
 }
 
@@ -130,6 +131,7 @@ impl From<IndexBytes> for ShardMemory {
             (name, IndexMemory { vectors: usage(vectors), links: usage(others), ..IndexMemory::default() })
         };
         let vectors = vectors.into_iter().map(of_vector).collect();
-        ShardMemory { vectors, fields: fields.into_iter().collect(), ..ShardMemory::default() }
+        let fields = fields.into_iter().map(|(path, bytes)| (path, usage(bytes))).collect();
+        ShardMemory { vectors, fields, ..ShardMemory::default() }
     }
 }

@@ -22,14 +22,13 @@ use super::dropped::{Dropped, Sweep};
 use super::expiry::expiry_in;
 use super::field_set::FieldSet;
 use super::lost::LostPoints;
-use super::memory::FieldSizes;
 use super::resharding::ReshardingState;
 use super::saved_vectors::{self, StoredVectors};
 use super::state_entry::StateEntry;
-use super::{Batches, PointLocation, Replaced, Sampling, Shard, ShardSettings};
+use super::{Batches, FieldSettings, PointLocation, Replaced, Sampling, Shard, ShardSettings};
 use crate::index::payload::{FieldIndex, FieldSpec, FieldWriter, PIECE_SLOTS, RestoringField};
 use crate::index::{
-    CheckpointError, Column, Ids, IndexFiles, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop, VECTORS_SUFFIX,
+    CheckpointError, Column, Ids, IndexFiles, Placement, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop, VECTORS_SUFFIX,
 };
 use crate::model::{PointId, PointVersion, Slot, VectorName};
 use crate::storage::{PointHead, ShardStore, StorageError};
@@ -52,10 +51,10 @@ impl Shard {
         let mut rebuilt = Vec::new();
         let newest = newest(&dir, &stamps);
         let slots = newest.as_ref().and_then(|(folder, stamp)| {
-            Slots::load(&folder.join(SLOTS_FILE), *stamp).map_err(|error| rebuilt.push(error)).ok()
+            Slots::load(Some(&files), &folder.join(SLOTS_FILE), *stamp).map_err(|error| rebuilt.push(error)).ok()
         });
         let is_restored = slots.is_some();
-        let slots = Arc::new(slots.unwrap_or_default());
+        let slots = Arc::new(slots.unwrap_or_else(|| Slots::with_files(Some(&files))));
         let mut opening = BTreeMap::new();
         for (name, settings) in &settings.vectors {
             let restored = newest.as_ref().filter(|_| is_restored).and_then(|(folder, stamp)| {
@@ -68,14 +67,14 @@ impl Shard {
         }
         let expiry = RwLock::new(expiry_in(&settings.fields));
         let mut fields = Vec::with_capacity(settings.fields.len());
-        for (path, kind) in settings.fields {
-            let spec = Arc::new(FieldSpec::new(path, kind));
+        for (path, FieldSettings { kind, is_on_disk }) in settings.fields {
+            let (spec, placement) = (Arc::new(FieldSpec::new(path, kind)), Placement::of_field(&files, is_on_disk));
             let restored = newest.as_ref().filter(|_| is_restored).and_then(|(folder, stamp)| {
                 let path = folder.join(file("field", &spec.path.to_string()));
-                let loaded = RestoringField::load(Arc::clone(&spec), &path, *stamp);
+                let loaded = RestoringField::load(Arc::clone(&spec), placement.clone(), &path, *stamp);
                 loaded.map_err(|error| rebuilt.push(error)).ok()
             });
-            fields.push(restored.unwrap_or_else(|| RestoringField::new(spec)));
+            fields.push(restored.unwrap_or_else(|| RestoringField::new(spec, placement)));
         }
         let dropped = Dropped::load(&store)?;
         let resharding = ReshardingState::load(&store)?;
@@ -114,7 +113,6 @@ impl Shard {
             applied_index: AtomicU64::new(applied_index),
             change_clock: AtomicU64::new(0),
             field_changes: AtomicU64::new(payloads_read),
-            field_sizes: FieldSizes::default(),
             replaced: Replaced::default(),
             batches: Batches::default(),
             sampling: Sampling::default(),
@@ -264,7 +262,7 @@ fn load_points(
     dropped: &Dropped,
     fields: &mut [RestoringField],
 ) -> Result<StoredPoints, StorageError> {
-    let ids = ids_of_checkpoint(slots);
+    let ids = Ids::new(Arc::clone(slots));
     let mut unclaimed = slots.live();
     // Points that were added in the order of their ids are in the next slot, which spares a cache miss in the table.
     let (has_one_slot_each, mut next_slot) = (ids.len() == slots.live_count(), Slot(0));
@@ -345,19 +343,6 @@ fn load_points(
         slots.retire(slot);
     }
     Ok(loaded)
-}
-
-/// The points of a slot table that was just loaded, with the versions of their vectors. Of a point that was moving while the table
-/// was written, and so has two slots, the one with the later vectors.
-fn ids_of_checkpoint(slots: &Arc<Slots>) -> Ids {
-    let mut ids = Ids::new(Arc::clone(slots));
-    let location = |slot| slots.get(slot).map(|(_, version)| PointLocation { slot, version });
-    for new in slots.live().iter().filter_map(location) {
-        if let Some(old) = ids.insert(new).and_then(location).filter(|old| old.version > new.version) {
-            ids.insert(old);
-        }
-    }
-    ids
 }
 
 fn folder(index_dir: &Path, stamp: u64) -> PathBuf {

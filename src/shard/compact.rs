@@ -6,6 +6,8 @@
 
 use std::sync::atomic::Ordering;
 
+use parking_lot::RwLockWriteGuard;
+
 use super::update::{Changing, MemoryUpdate};
 use super::{PointLocation, Shard};
 use crate::index::Repairs;
@@ -40,6 +42,16 @@ impl Shard {
             columns.iter().for_each(|column| column.set_repairs(Repairs::Deferred));
         }
         is_due
+    }
+
+    /// Gives back what changes have left in the field indexes, unless these are in use. Reads and writes go on in between.
+    pub fn compact_fields(&self) {
+        let mut has_more = self.fields.try_write().is_some_and(|mut fields| fields.compact());
+        while has_more {
+            let mut fields = self.fields.write();
+            has_more = fields.compact();
+            RwLockWriteGuard::unlock_fair(fields);
+        }
     }
 
     /// Whether moved points would be linked again.

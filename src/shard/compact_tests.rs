@@ -189,14 +189,17 @@ fn linked_points_stay_where_they_are_while_linking_is_off() {
 }
 
 #[test]
-fn the_sizes_of_field_indexes_follow_the_points() {
-    let (mut fixture, mut rng) = (Fixture::new(None), Rng(5));
-    let mut sizes = Vec::new();
-    for ids in [0..1_000, 1_000..1_001, 1_001..5_000] {
-        fixture.add(ids, |point| point.payload = rng.payload());
-        sizes.push(fixture.shard.memory().fields.values().sum::<u64>());
-    }
-    assert!(sizes[1] == sizes[0] && sizes[2] > 3 * sizes[0], "{sizes:?}");
+fn field_indexes_give_back_the_memory_of_deleted_points() {
+    let mut fixture = Fixture::new(None);
+    fixture.add(0..10_000, |point| {
+        point.payload.0.insert("color".to_owned(), format!("{:>400}", point.id.to_string()).into());
+    });
+    let bytes = |shard: &Shard| shard.memory().fields.values().map(|usage| usage.memory_bytes).sum::<u64>();
+    let full = bytes(&fixture.shard);
+    fixture.delete_every_other();
+    fixture.shard.compact_fields();
+    assert!(full > 4_000_000 && bytes(&fixture.shard) < full * 2 / 3, "{} of {full}", bytes(&fixture.shard));
+    fixture.shard.validate().unwrap();
 }
 
 /// As when it was written between the two steps of a move.
@@ -227,7 +230,7 @@ fn vectors_then_links_then_codes_move_to_files_as_memory_runs_out() {
     let mut fixture = Fixture::new(Some(Spill::new(Box::new(room), 0)));
     shard.set(Arc::downgrade(&fixture.shard)).unwrap();
     let spill = fixture.settings.spill.clone().unwrap();
-    let are_moved = || Part::ALL.map(|part| spill.moved_bytes(part) > 0);
+    let are_moved = || [Part::Vectors, Part::Links, Part::Codes].map(|part| spill.moved_bytes(part) > 0);
     limit.store(10 << 20, Ordering::Relaxed);
     fixture.add(0..10_000, |_| {});
     assert_eq!(are_moved(), [false; 3]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::Shard;
-use crate::index::{Column, DenseIndex, IndexFiles, IndexMemory};
+use crate::index::{Column, DenseIndex, IndexMemory};
 use crate::model::vector::split_stored_name;
 use crate::model::{Slot, Vector, VectorName};
 use crate::storage::StorageError;
@@ -47,7 +47,7 @@ impl Shard {
     }
 
     fn due_conversion(&self) -> Option<Conversion> {
-        let files = || IndexFiles { folder: self.index_dir.clone(), spill: self.spill.clone() };
+        let files = || self.index_files();
         self.columns.read().iter().find_map(|(stored, column)| match column {
             Column::Dense(old) if old.should_be_inverted() && old.has_room_for_copy(&files()) => {
                 let new = DenseIndex::inverted_for(Arc::clone(&self.slots), old.current_params(), Some(&files()));

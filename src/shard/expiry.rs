@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::field_set::FieldSet;
+use super::field_set::{FieldSet, FieldSettings};
 use super::{ReadError, Shard};
 use crate::index::Stop;
 use crate::index::payload::FieldIndex;
@@ -17,8 +17,8 @@ use crate::model::{Condition, Filter, Path, PointId, PointOp, PointSelector};
 const LISTED_MAX: usize = super::read::EXCLUDED_IDS_MAX / 2;
 
 /// The rules among the settings of a shard's field indexes.
-pub(super) fn expiry_in(fields: &BTreeMap<Path, FieldIndexKind>) -> Option<Expiry> {
-    match fields.get(&expiry_path()) {
+pub(super) fn expiry_in(fields: &BTreeMap<Path, FieldSettings>) -> Option<Expiry> {
+    match fields.get(&expiry_path()).map(|settings| &settings.kind) {
         Some(FieldIndexKind::Expiry(expiry)) => Some(expiry.clone()),
         _ => None,
     }

@@ -16,8 +16,29 @@ use roaring::RoaringBitmap;
 use super::ReadError;
 use crate::filter::TextFields;
 use crate::index::payload::{FieldIndex, FieldSpec, FieldValues};
+use crate::index::{IndexFiles, Placement};
 use crate::model::field_index::FieldIndexKind;
 use crate::model::{Path, PointId, Slot};
+
+/// The settings of a field index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldSettings {
+    pub kind: FieldIndexKind,
+    pub is_on_disk: bool,
+}
+
+impl FieldSettings {
+    fn are_of(&self, index: &FieldIndex) -> bool {
+        index.spec().kind == self.kind && index.is_on_disk() == self.is_on_disk
+    }
+}
+
+/// In memory.
+impl From<FieldIndexKind> for FieldSettings {
+    fn from(kind: FieldIndexKind) -> FieldSettings {
+        FieldSettings { kind, is_on_disk: false }
+    }
+}
 
 /// See the module's documentation.
 #[derive(Default)]
@@ -161,20 +182,22 @@ impl FieldSet {
 
     /// Sets the wanted indexes. Missing ones, and those with other parameters, will be built. Returns the removed ones,
     /// to be dropped without the lock.
-    pub(super) fn configure(&mut self, wanted: &BTreeMap<Path, FieldIndexKind>) -> Vec<FieldIndex> {
+    pub(super) fn configure(&mut self, wanted: &BTreeMap<Path, FieldSettings>, files: &IndexFiles) -> Vec<FieldIndex> {
         let mut removed = Vec::new();
         let unwanted = |path: &Path| !wanted.contains_key(path);
         removed.extend(self.ready.extract_if(.., |path, _| unwanted(path)).map(|(_, index)| index));
-        let is_stale = |path: &Path, building: &Building| wanted.get(path) != Some(&building.index.spec().kind);
+        let is_stale =
+            |path: &Path, building: &Building| !wanted.get(path).is_some_and(|of| of.are_of(&building.index));
         let stale = self.building.extract_if(.., |path, building| is_stale(path, building));
         removed.extend(stale.map(|(_, building)| building.index));
-        for (path, kind) in wanted {
-            let is_ready = self.ready.get(path).is_some_and(|index| index.spec().kind == *kind);
+        for (path, settings) in wanted {
+            let is_ready = self.ready.get(path).is_some_and(|index| settings.are_of(index));
             if is_ready {
                 // Changed back before the other one was complete.
                 removed.extend(self.building.remove(path).map(|building| building.index));
             } else if !self.building.contains_key(path) {
-                let index = FieldIndex::new(Arc::new(FieldSpec::new(path.clone(), kind.clone())));
+                let spec = Arc::new(FieldSpec::new(path.clone(), settings.kind.clone()));
+                let index = FieldIndex::new(spec, Placement::of_field(files, settings.is_on_disk));
                 if self.present.is_empty() {
                     removed.extend(self.ready.insert(path.clone(), index));
                 } else {
@@ -185,6 +208,11 @@ impl FieldSet {
         }
         self.update_texts();
         removed
+    }
+
+    /// As [`FieldIndex::compact`].
+    pub(super) fn compact(&mut self) -> bool {
+        self.ready.values_mut().any(FieldIndex::compact)
     }
 
     /// The next step of building, if there is one.

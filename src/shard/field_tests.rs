@@ -12,7 +12,7 @@ use crate::filter::{CompiledFilter, PointView, TextFields};
 use crate::index::payload::FieldSpec;
 use crate::index::{IndexParams, QuantizationParams, Reason, Stop, Strategy, VectorStorage};
 use crate::model::datetime::Timestamp;
-use crate::model::field_index::{IntegerParams, KeywordParams, Stopwords, TextParams, TokenizerKind};
+use crate::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, Stopwords, TextParams, TokenizerKind};
 use crate::model::filter::{FieldCondition, Match, MinShould, Predicate, Range, ValuesCount};
 use crate::model::geo::{GeoBox, GeoPoint, GeoRadius};
 use crate::model::ids::ShardId;
@@ -447,6 +447,12 @@ fn check_orders(shard: &Shard, reference: &Reference, filter: &Filter, rng: &mut
     }
 }
 
+/// Every other index is on disk, so that one changes its place as others come and go.
+fn placed(fields: &BTreeMap<Path, FieldIndexKind>) -> BTreeMap<Path, FieldSettings> {
+    let places = fields.clone().into_iter().zip([false, true].into_iter().cycle());
+    places.map(|((path, kind), is_on_disk)| (path, FieldSettings { kind, is_on_disk })).collect()
+}
+
 fn settings(dir: &std::path::Path, fields: &BTreeMap<Path, FieldIndexKind>) -> ShardSettings {
     let graph = VectorSettings::Dense(IndexParams {
         dim: 2,
@@ -459,7 +465,7 @@ fn settings(dir: &std::path::Path, fields: &BTreeMap<Path, FieldIndexKind>) -> S
     ShardSettings {
         vectors,
         tuning: BTreeMap::new(),
-        fields: fields.clone(),
+        fields: placed(fields),
         index_dir: dir.join("index"),
         spill: None,
     }
@@ -509,7 +515,7 @@ fn check_against_reference(seed: u64, steps: u64) {
         match rng.below(10) {
             0 | 1 => {
                 wanted = field_indexes(&mut rng);
-                shard.reconfigure_fields(&wanted);
+                shard.reconfigure_fields(&placed(&wanted));
             }
             2..=4 => drop(shard.index_work(1 + rng.below(100) as usize)),
             5 => shard.checkpoint().unwrap(),
@@ -679,7 +685,7 @@ fn an_index_receives_every_change_while_it_is_built() {
     let (_db, shard) = numbered(dir.path(), &[]);
     let integer = FieldIndexKind::Integer(IntegerParams::default());
     let wanted = [("n".parse().unwrap(), integer)].into();
-    shard.reconfigure_fields(&wanted);
+    shard.reconfigure_fields(&placed(&wanted));
     assert_eq!(shard.fields().len(), 0, "the index is not complete");
     let op = |index: u64, op: &PointOp| {
         shard.apply(&[Entry { index, command: Some(&encode_command(op)) }], b"2").unwrap();
@@ -714,7 +720,9 @@ fn an_index_has_all_others_if_a_point_lacks_its_payload() {
     }
     store.commit(batch).unwrap();
     let shard = Shard::open(store, settings(dir.path(), &BTreeMap::new())).unwrap();
-    shard.reconfigure_fields(&[("n".parse().unwrap(), FieldIndexKind::Integer(IntegerParams::default()))].into());
+    shard.reconfigure_fields(&placed(
+        &[("n".parse().unwrap(), FieldIndexKind::Integer(IntegerParams::default()))].into(),
+    ));
     while shard.index_work(64) > 0 {}
     assert_eq!(shard.fields().values().map(|status| status.point_count).collect::<Vec<_>>(), [299]);
 }
@@ -749,7 +757,7 @@ fn an_index_with_other_parameters_replaces_the_old_one_when_it_is_complete() {
     let upper = Filter { must: vec![Condition::Field(upper)], ..Filter::default() };
     let count = || shard.count(Some(&upper), &Stop::new()).unwrap();
     assert_eq!(count(), 67);
-    shard.reconfigure_fields(&[(key.clone(), text(false))].into());
+    shard.reconfigure_fields(&placed(&[(key.clone(), text(false))].into()));
     assert_eq!(count(), 67, "the old index is used");
     while shard.index_work(64) > 0 {}
     assert_eq!(count(), 0);

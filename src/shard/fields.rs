@@ -12,7 +12,7 @@ use roaring::RoaringBitmap;
 
 use super::expiry::expiry_in;
 use super::explain::note_field_index;
-use super::field_set::FieldSet;
+use super::field_set::{FieldSet, FieldSettings};
 use super::plan::check;
 use super::replaced::Mark;
 use super::{ReadError, Shard};
@@ -58,9 +58,9 @@ pub struct FieldStatus {
 impl Shard {
     /// Sets the field indexes: removes missing ones. New ones, and those with other parameters, are built by
     /// [`Shard::index_work`]; until one is complete, the one that it replaces is used.
-    pub fn reconfigure_fields(&self, wanted: &BTreeMap<Path, FieldIndexKind>) {
+    pub fn reconfigure_fields(&self, wanted: &BTreeMap<Path, FieldSettings>) {
         let _writer = self.writer.lock();
-        let removed = self.fields.write().configure(wanted);
+        let removed = self.fields.write().configure(wanted, &self.index_files());
         *self.expiry.write() = expiry_in(wanted);
         // Freed without the lock, as that takes a while.
         drop(removed);

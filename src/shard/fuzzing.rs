@@ -45,7 +45,7 @@ fn all(payloads: &[Payload]) -> RoaringBitmap {
 /// An index with payload `n` at slot `n`. Each slot had another payload before, and so had the slot after the last one.
 fn filled(spec: FieldSpec, payloads: &[Payload]) -> FieldIndex {
     let spec = Arc::new(spec);
-    let mut index = FieldIndex::new(Arc::clone(&spec));
+    let mut index = FieldIndex::new(Arc::clone(&spec), crate::index::Placement::default());
     for (before, slot) in payloads.iter().rev().chain(payloads.first()).zip(0..) {
         index.put(Slot(slot), spec.select(before));
     }

@@ -1,27 +1,20 @@
 //! What a shard takes in memory, and in mapped files.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::Shard;
-use crate::index::payload::FieldSpec;
-use crate::index::{Column, IndexMemory, Usage};
+use crate::index::{Column, IndexFiles, IndexMemory, Usage};
 use crate::model::{Path, VectorName};
-
-/// The size of field indexes is found again once one in so many points has changed: writers wait while every value is visited.
-const CHANGED_ONE_IN: u64 = 64;
 
 /// What the parts of one or more shards take.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShardMemory {
     /// By the names of clients.
     pub vectors: BTreeMap<VectorName, IndexMemory>,
-    /// Bytes of the complete field indexes; estimated.
-    pub fields: BTreeMap<Path, u64>,
+    /// The complete field indexes.
+    pub fields: BTreeMap<Path, Usage>,
     /// Ids, versions, and the table that finds them.
     pub ids: Usage,
     /// The states of slots, without what each vector's index has of them.
@@ -35,8 +28,9 @@ impl ShardMemory {
             let sum = self.vectors.entry(name).or_default();
             *sum = *sum + memory;
         }
-        for (path, bytes) in other.fields {
-            *self.fields.entry(path).or_default() += bytes;
+        for (path, usage) in other.fields {
+            let sum = self.fields.entry(path).or_default();
+            *sum = *sum + usage;
         }
         (self.ids, self.slots) = (self.ids + other.ids, self.slots + other.slots);
     }
@@ -47,26 +41,11 @@ impl ShardMemory {
     }
 }
 
-/// The last sizes of a shard's field indexes.
-#[derive(Default)]
-pub(super) struct FieldSizes {
-    /// Locked while they are found, after `fields`.
-    bytes: Mutex<Vec<(Weak<FieldSpec>, u64)>>,
-    changed_count: AtomicU64,
-}
-
-impl FieldSizes {
-    /// Notes that so many points have changed.
-    pub(super) fn note_changes(&self, count: usize) {
-        self.changed_count.fetch_add(count as u64, Ordering::Relaxed);
-    }
-}
-
 impl Shard {
     /// What its parts take. Visits every sparse vector and multivector.
     pub fn memory(&self) -> ShardMemory {
         let ids = self.slots.id_usage() + self.ids.read().usage();
-        ShardMemory { vectors: self.vector_memory(), fields: self.field_bytes(), ids, slots: self.slots.usage() }
+        ShardMemory { vectors: self.vector_memory(), fields: self.field_usage(), ids, slots: self.slots.usage() }
     }
 
     /// Of these, each vector's index.
@@ -78,21 +57,12 @@ impl Shard {
         memory
     }
 
-    fn field_bytes(&self) -> BTreeMap<Path, u64> {
-        let fields = self.fields.read();
-        let mut known = self.field_sizes.bytes.lock();
-        if self.field_sizes.changed_count.load(Ordering::Relaxed) * CHANGED_ONE_IN > fields.present().len() {
-            self.field_sizes.changed_count.store(0, Ordering::Relaxed);
-            known.clear();
-        }
-        known.retain(|(spec, _)| spec.strong_count() > 0);
-        let of_each = fields.of_collection().map(|index| {
-            let spec = Arc::downgrade(index.spec());
-            let last = known.iter().find(|(of, _)| of.ptr_eq(&spec)).map(|(_, bytes)| *bytes);
-            let bytes = last.unwrap_or_else(|| index.memory_bytes() as u64);
-            known.extend(last.is_none().then_some((spec, bytes)));
-            (index.spec().path.clone(), bytes)
-        });
-        of_each.collect()
+    /// Where its indexes may have files.
+    pub(super) fn index_files(&self) -> IndexFiles {
+        IndexFiles { folder: self.index_dir.clone(), spill: self.spill.clone() }
+    }
+
+    fn field_usage(&self) -> BTreeMap<Path, Usage> {
+        self.fields.read().of_collection().map(|index| (index.spec().path.clone(), index.usage())).collect()
     }
 }

@@ -69,11 +69,8 @@ use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 
 use crate::index::gpu::Gpu;
-use crate::index::{
-    CheckpointError, Column, Ids, IndexFiles, PointLocation, RecallStats, Scratch, Slots, Spill, Stop, Tuning,
-};
+use crate::index::{CheckpointError, Column, Ids, PointLocation, RecallStats, Scratch, Slots, Spill, Stop, Tuning};
 use crate::model::collection::Expiry;
-use crate::model::field_index::FieldIndexKind;
 use crate::model::vector::split_stored_name;
 use crate::model::{NamedVectors, Path, PointId, Slot, VectorName};
 use crate::storage::{ShardStore, StorageError};
@@ -82,7 +79,6 @@ use convert::Conversion;
 use dropped::{Dropped, Sweep};
 use field_set::FieldSet;
 use lost::LostPoints;
-use memory::FieldSizes;
 use recall::Sampling;
 use replaced::Replaced;
 use resharding::{ReshardingState, TrackedChanges};
@@ -102,6 +98,7 @@ pub use command::{
 pub use digests::PointDigest;
 pub use dump::PointsView;
 pub use explain::{ConditionPlan, DecidedBy, FilterPlan, ReadPlan, explained};
+pub use field_set::FieldSettings;
 pub use fields::TextSearch;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
 pub use memory::ShardMemory;
@@ -121,7 +118,7 @@ pub struct ShardSettings {
     /// How their indexes are used, by stored name. Missing ones have the default.
     pub tuning: BTreeMap<VectorName, Tuning>,
     /// The field indexes, by field.
-    pub fields: BTreeMap<Path, FieldIndexKind>,
+    pub fields: BTreeMap<Path, FieldSettings>,
     /// Folder of this shard's checkpoints; created when there is something to store.
     pub index_dir: PathBuf,
     /// Moves indexes to files when the node's memory runs out. `None`: nothing does.
@@ -214,7 +211,6 @@ pub struct Shard {
     change_clock: AtomicU64,
     /// Changed points that the field indexes of the newest checkpoint do not have.
     field_changes: AtomicU64,
-    field_sizes: FieldSizes,
     replaced: Replaced,
     /// Searches for a GPU.
     batches: Batches,
@@ -421,7 +417,7 @@ impl Shard {
             if old.as_ref().is_some_and(|old| old.adopt(settings)) {
                 continue;
             }
-            let files = IndexFiles { folder: self.index_dir.clone(), spill: self.spill.clone() };
+            let files = self.index_files();
             let new = Column::new(&self.slots, settings, &files);
             new.tune(self.tuning.lock().get(stored).copied().unwrap_or_default());
             if let Some(old) = old {

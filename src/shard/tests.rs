@@ -224,7 +224,7 @@ pub(super) fn settings(dir: &std::path::Path, is_indexed: bool) -> ShardSettings
         fields: if is_indexed {
             let keyword = FieldIndexKind::Keyword(KeywordParams::default());
             let integer = FieldIndexKind::Integer(IntegerParams::default());
-            [("color".parse().unwrap(), keyword), ("n".parse().unwrap(), integer)].into()
+            [("color".parse().unwrap(), keyword.into()), ("n".parse().unwrap(), integer.into())].into()
         } else {
             BTreeMap::new()
         },

@@ -119,7 +119,6 @@ impl Shard {
             self.field_changes
                 .fetch_add(if ready.is_empty() { 0 } else { slot_changes.len() as u64 }, Ordering::AcqRel);
             fields.change(&building, &mut later_changes);
-            self.field_sizes.note_changes(slot_changes.len());
         }
         for SlotChange { old, new, .. } in slot_changes {
             if let Some(old) = old

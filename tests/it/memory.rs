@@ -142,3 +142,43 @@ fn on_disk_makes_an_inverted_file_that_is_there_after_a_kill() {
         assert!(components[1]["lists"].is_object() && components[1]["links"]["memory_bytes"] == 0, "{components}");
     }
 }
+
+#[test]
+fn a_field_index_moves_to_disk_and_back_while_it_answers_and_is_there_after_a_kill() {
+    const COUNT: usize = 20_000;
+    let folder = tempfile::tempdir().unwrap();
+    let (storage, settings) = (folder.path().join("storage"), [("STORAGE__CHECKPOINT_INTERVAL_S", "1")]);
+    let mut server = Server::start(&storage, &settings);
+    let url = |id: usize| format!("{:/>500}", id / 2);
+    server.put("/collections/c", &json!({"vectors": {}}));
+    for first in (0..COUNT).step_by(2_000) {
+        let point = |id| json!({"id": id, "vector": {}, "payload": {"url": url(id)}});
+        server.put(
+            "/collections/c/points?wait=true",
+            &json!({"points": (first..first + 2_000).map(point).collect::<Vec<_>>()}),
+        );
+    }
+    let check = |server: &Server| {
+        let filter = json!({"must": [{"key": "url", "match": {"value": url(7_001)}}]});
+        let hits = server.post("/collections/c/facet", &json!({"key": "url", "filter": filter}));
+        assert_eq!(hits["result"]["hits"], json!([{"value": url(7_000), "count": 2}]));
+    };
+    let is_placed = |server: &Server, on_disk: bool| {
+        let components = report(server)["components"].take();
+        let index = components.as_array().unwrap().iter().find(|one| one["kind"] == "payload_index").unwrap();
+        let [memory, disk] = ["memory_bytes", "disk_bytes"].map(|name| index[name].as_f64().unwrap() / MIB);
+        if on_disk { memory < 2.0 && disk > 4.0 } else { memory > 4.0 && disk == 0.0 }
+    };
+    for on_disk in [false, true, false, true] {
+        let index = json!({"field_name": "url", "field_schema": {"type": "keyword", "on_disk": on_disk}});
+        server.put("/collections/c/index?wait=true", &index);
+        wait_until(&server, || {
+            check(&server);
+            is_placed(&server, on_disk)
+        });
+    }
+    drop(server);
+    server = Server::start(&storage, &settings);
+    check(&server);
+    assert!(is_placed(&server, true), "{}", report(&server));
+}

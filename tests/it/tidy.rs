@@ -74,7 +74,6 @@ const CRATES: &[(&str, &[&str])] = &[
     ("memmap2", &["index"]),
     ("io_uring", &["index"]),
     ("tempfile", &["index", "raft", "peer", "service"]),
-    ("rstar", &["index"]),
     ("hashbrown", &["index"]),
     ("fastrand", &["index", "control", "service", "bench"]),
     ("rust_stemmers", &["text"]),

@@ -41,6 +41,10 @@ unsafe impl Cell for f32 {}
 unsafe impl Cell for half::f16 {}
 // SAFETY: as above.
 unsafe impl Cell for u8 {}
+// SAFETY: as above.
+unsafe impl Cell for u32 {}
+// SAFETY: as above.
+unsafe impl Cell for u64 {}
 // SAFETY: as above; atomics have the layout of their number.
 unsafe impl Cell for AtomicU8 {}
 // SAFETY: as above.
@@ -137,7 +141,34 @@ impl<T: Cell> Arena<T> {
     /// Gives back the memory of rows, which are by slot. They may be zeros afterwards.
     pub(super) fn release(&self, unused: &Unused) {
         // SAFETY: no pin knows these slots, so no thread reads their vectors or codes; and only the caller allocates slots.
-        unsafe { self.segments.release(unused.first().index() * self.stride_bytes) };
+        unsafe { self.release_from(unused.first().0) };
+    }
+
+    /// The same for any rows.
+    ///
+    /// # Safety
+    /// As [`Segments::release`].
+    pub(super) unsafe fn release_from(&self, row: u32) {
+        // SAFETY: as the caller says.
+        unsafe { self.segments.release(row as usize * self.stride_bytes) };
+    }
+
+    /// One more than the last row in the segment of `row`.
+    #[inline]
+    fn segment_end(&self, row: u32) -> usize {
+        2 << (row | 1).ilog2().max(self.base - 1)
+    }
+
+    /// The first row from this one on with which so many are in one segment.
+    pub(super) fn room_from(&self, row: u32, count: usize) -> usize {
+        let end = self.segment_end(row);
+        if row as usize + count <= end { row as usize } else { end.max(count.next_power_of_two()) }
+    }
+
+    /// The address of `len` cells from the start of a row on, if they are in its segment. For rows that are not padded.
+    #[inline]
+    pub(super) fn adjacent_ptr(&self, row: u32, len: usize) -> Option<*mut T> {
+        self.row_ptr(row).filter(|_| len <= (self.segment_end(row) - row as usize) * self.width)
     }
 
     /// If rows are in files, and the page cache lacks some, lets the device read these at once instead of one fault after the other.

@@ -65,12 +65,12 @@ impl Slots {
     }
 
     /// Reads a slot table. Its points are live; free slots are not reused before [`Slots::finish_loading`].
-    pub fn load(path: &Path, stamp: u64) -> Result<Slots, CheckpointError> {
+    pub fn load(files: Option<&IndexFiles>, path: &Path, stamp: u64) -> Result<Slots, CheckpointError> {
         let mut input = Input::open(path)?;
         let header = input.header(FileKind::Slots, [0; 3], stamp)?;
         let fixed_bytes = HEADER_BYTES + CRC_BYTES + header.bound * SLOT_BYTES + CRC_BYTES;
         input.check_len(fixed_bytes.saturating_add(header.more as usize))?;
-        let slots = Slots::from_entries((0..header.bound).map(|_| input.slot()))?;
+        let slots = Slots::from_entries((0..header.bound).map(|_| input.slot()), files)?;
         input.end_section("slots")?;
         Ok(slots)
     }
@@ -370,7 +370,7 @@ mod tests {
 
     /// Loads as a shard does when it is opened; `keeps` says which points its storage still has.
     fn load(fixture: &Fixture, files: &(tempfile::TempDir, PathBuf, PathBuf), keeps: impl Fn(Slot) -> bool) -> Fixture {
-        let slots = Arc::new(Slots::load(&files.1, 5).unwrap());
+        let slots = Arc::new(Slots::load(None, &files.1, 5).unwrap());
         let restoring = DenseIndex::load(slots.clone(), *fixture.index.params(), None, &files.2, 5).unwrap();
         for slot in slots.live().iter() {
             if !keeps(slot) {
@@ -515,7 +515,7 @@ mod tests {
         fixture.put_many(60);
         fixture.settle();
         let (_folder, slots_path, graph_path) = write(&fixture, 5);
-        check_damage_is_found(&slots_path, || Slots::load(&slots_path, 5).map(|_| ()));
+        check_damage_is_found(&slots_path, || Slots::load(None, &slots_path, 5).map(|_| ()));
         check_damage_is_found(&graph_path, || {
             DenseIndex::load(fixture.slots.clone(), *fixture.index.params(), None, &graph_path, 5).map(|_| ())
         });
@@ -540,8 +540,8 @@ mod tests {
         }
         assert!(matches!(load(params, &graph_path, 6), Err(CheckpointError::Foreign { what: "checkpoint", .. })));
         assert!(matches!(load(params, &slots_path, 5), Err(CheckpointError::Foreign { what: "format", .. })));
-        assert!(matches!(Slots::load(&slots_path, 4), Err(CheckpointError::Foreign { what: "checkpoint", .. })));
-        assert!(matches!(Slots::load(&folder.path().join("none"), 5), Err(CheckpointError::Io { .. })));
+        assert!(matches!(Slots::load(None, &slots_path, 4), Err(CheckpointError::Foreign { what: "checkpoint", .. })));
+        assert!(matches!(Slots::load(None, &folder.path().join("none"), 5), Err(CheckpointError::Io { .. })));
     }
 
     #[test]

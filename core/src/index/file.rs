@@ -19,6 +19,7 @@ use super::slots::SLOT_COUNT_MAX;
 
 /// Format version of all files.
 const FORMAT_VERSION: u8 = 1;
+const UNFINISHED_SUFFIX: &str = ".unfinished";
 pub(super) const HEADER_BYTES: usize = 40;
 pub(super) const CRC_BYTES: usize = 4;
 /// Checksums are computed over the buffer, not over each of the few bytes that come at a time.
@@ -123,7 +124,7 @@ pub(super) struct Output {
 
 impl Output {
     pub(super) fn create(path: &Path, header: &Header) -> io::Result<Output> {
-        let (file, crc) = (File::create(unfinished(path))?, crc32fast::Hasher::new());
+        let (file, crc) = (File::create(beside(path, UNFINISHED_SUFFIX))?, crc32fast::Hasher::new());
         let mut out = Output { path: path.to_owned(), file, buffer: Vec::new(), crc, summed: 0, unsynced_bytes: 0 };
         out.write(&header.encode())?;
         out.end_section()?;
@@ -172,16 +173,17 @@ impl Output {
         self.flush()?;
         let Output { path, file, .. } = self;
         file.sync_all()?;
-        fs::rename(unfinished(&path), &path)?;
+        fs::rename(beside(&path, UNFINISHED_SUFFIX), &path)?;
         let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
         File::open(folder)?.sync_all()
     }
 }
 
-fn unfinished(path: &Path) -> PathBuf {
+/// The path with a suffix.
+pub(super) fn beside(path: &Path, suffix: &str) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
-    name.push(".unfinished");
-    PathBuf::from(name)
+    name.push(suffix);
+    name.into()
 }
 
 /// A file being read, section by section.
@@ -268,16 +270,17 @@ impl Input<'_> {
         self.read(&mut bytes, "header").is_ok() && bytes[1] == kind as u8
     }
 
-    /// Reads a sized section into `bytes`. A length beyond the end of the file is damage.
-    pub(super) fn sized_section(&mut self, bytes: &mut Vec<u8>, section: &'static str) -> Result<(), CheckpointError> {
+    /// Begins a sized section. A length beyond the end of the file is damage.
+    pub(super) fn section_len(&mut self, section: &'static str) -> Result<usize, CheckpointError> {
         let mut len = [0; 8];
         self.read(&mut len, section)?;
         let len = u64::from_le_bytes(len);
-        if len > self.left {
-            return Err(self.damaged(section));
-        }
-        bytes.clear();
-        bytes.resize(len as usize, 0);
+        if len > self.left { Err(self.damaged(section)) } else { Ok(len as usize) }
+    }
+
+    /// Reads a sized section into `bytes`.
+    pub(super) fn sized_section(&mut self, bytes: &mut Vec<u8>, section: &'static str) -> Result<(), CheckpointError> {
+        bytes.resize(self.section_len(section)?, 0);
         self.read(bytes, section)?;
         self.end_section(section)
     }

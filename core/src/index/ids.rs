@@ -7,7 +7,9 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 
 use hashbrown::HashTable;
+use hashbrown::hash_table::Entry;
 
+use super::bitmap::Bitmap;
 use super::segments::Usage;
 use super::slots::Slots;
 use crate::model::{PointId, PointVersion, Slot};
@@ -31,10 +33,13 @@ pub struct Ids {
 }
 
 impl Ids {
-    /// No points yet, with room for those that are in `slots`.
+    /// The points of the live slots, with the versions of their vectors. Of a point that was moving while a checkpoint was written, and
+    /// so has two slots, the one with the later vectors.
     pub fn new(slots: Arc<Slots>) -> Ids {
-        let table = HashTable::with_capacity(slots.live_count());
-        Ids { slots, table, hasher: RandomState::new(), later: Vec::new() }
+        let (live, table) = (slots.live(), HashTable::new());
+        let mut ids = Ids { slots, table, hasher: RandomState::new(), later: Vec::new() };
+        ids.fill(&live, live.count());
+        ids
     }
 
     /// The number of points.
@@ -67,8 +72,42 @@ impl Ids {
         if let Some(known) = table.find_mut(hash, |known| is_at(slots, &id, *known)) {
             return Some(std::mem::replace(known, slot));
         }
-        table.insert_unique(hash, slot, |slot| hasher.hash_one(entry(slots, *slot).0));
+        if table.len() == table.capacity() {
+            self.rehash(self.len() + self.len() / 2 + 1);
+        }
+        self.table.insert_unique(hash, slot, |slot| self.hasher.hash_one(entry(&self.slots, *slot).0));
         None
+    }
+
+    /// The table itself would read the ids in its own order, though they may be in files.
+    fn rehash(&mut self, capacity: usize) {
+        let mut all = Bitmap::new(self.slots.bound());
+        std::mem::take(&mut self.table).into_iter().for_each(|slot| _ = all.set(slot));
+        self.fill(&all, capacity);
+    }
+
+    /// Makes a table of these slots. Ids are read in the order of the slots, and added in that of the buckets: one by one, each would
+    /// be a cache miss, which for millions of points is the longest part of a start.
+    fn fill(&mut self, all: &Bitmap, capacity: usize) {
+        /// Of 16 bytes each.
+        const SORTED_MAX: usize = 1 << 19;
+        let Ids { slots, table, hasher, .. } = self;
+        *table = HashTable::with_capacity(capacity);
+        let (hash_of, mask) = (|slot: &Slot| hasher.hash_one(entry(slots, *slot).0), table.num_buckets() as u64 - 1);
+        let (mut rest, mut hashed) = (all.iter().peekable(), Vec::new());
+        while rest.peek().is_some() {
+            hashed.extend(rest.by_ref().take(SORTED_MAX).map(|slot| (hash_of(&slot), slot)));
+            hashed.sort_unstable_by_key(|(hash, _)| hash & mask);
+            for (hash, slot) in hashed.drain(..) {
+                match table.entry(hash, |known| entry(slots, *known).0 == entry(slots, slot).0, hash_of) {
+                    Entry::Vacant(vacant) => _ = vacant.insert(slot),
+                    Entry::Occupied(known) => {
+                        let known = known.into_mut();
+                        *known = std::cmp::max_by_key(*known, slot, |slot| (entry(slots, *slot).1, *slot));
+                    }
+                }
+            }
+        }
     }
 
     /// Removes a point, if it is there.
@@ -90,10 +129,12 @@ impl Ids {
 
     /// Frees what removed points have left. No point has a slot from `end` on.
     pub fn shrink(&mut self, end: Slot) {
-        let Ids { slots, table, hasher, later } = self;
-        table.shrink_to_fit(|slot| hasher.hash_one(entry(slots, *slot).0));
-        later.truncate(end.index());
-        later.shrink_to_fit();
+        // Tables have a power of two of buckets, of which seven eighths may be used.
+        if self.table.len() * 16 <= self.table.num_buckets() * 7 {
+            self.rehash(self.len());
+        }
+        self.later.truncate(end.index());
+        self.later.shrink_to_fit();
     }
 
     /// Without the ids themselves, which the slot table has.

@@ -12,7 +12,7 @@
 //! Reading order:
 //!
 //! - numbers of points, and what is stored by them: `slots`, `ids`, `arena`, `slot_values`, `bitmap`;
-//! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`;
+//! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`; arenas with one owner: `array`, `ragged`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
 //! - the graph over them: `vector_index`, `work`, `graph`, `link_rows`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
 //! - an inverted file in its place: `inverted`, `convert`;
@@ -28,6 +28,7 @@
 #![allow(clippy::expect_used)]
 
 mod arena;
+mod array;
 mod bitmap;
 mod checkpoint;
 mod codes;
@@ -54,6 +55,7 @@ mod originals;
 pub mod payload;
 mod plan;
 mod postings;
+mod ragged;
 mod ranking;
 mod recall;
 mod repair;
@@ -81,6 +83,7 @@ mod walk;
 mod work;
 mod filtered_walk;
 
+pub use array::Placement;
 pub use bitmap::Bitmap;
 pub use checkpoint::Restoring;
 pub use codes::{CodeBuffer, CodeQuery};

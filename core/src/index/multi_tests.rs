@@ -257,7 +257,7 @@ fn a_graph_is_loaded_from_its_checkpoint() {
     fixture.slots.write_checkpoint(&pin, &table, 5).unwrap();
     drop(pin);
     let params = *fixture.index.params();
-    let slots = Arc::new(Slots::load(&table, 5).unwrap());
+    let slots = Arc::new(Slots::load(None, &table, 5).unwrap());
     let as_dense = DenseIndex::load(slots.clone(), params, None, &graph, 5);
     assert!(matches!(as_dense, Err(CheckpointError::Foreign { what: "format", .. })));
     let restoring = MultiIndex::load(slots.clone(), params, &graph, 5).unwrap();

@@ -14,10 +14,11 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard};
+use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
 use super::row_file::RowFile;
-use super::segment::{HUGE_BYTES, Segment};
+use super::segment::{HUGE_BYTES, Segment, read_ahead, resident_bytes};
 use super::spill::{IndexFiles, Part};
 
 /// A segment is moved to this many files, of which each is written while writers wait, within the limits below.
@@ -43,6 +44,20 @@ pub struct Usage {
 impl Usage {
     pub(super) fn in_heap(bytes: usize) -> Usage {
         Usage { memory_bytes: bytes as u64, ..Usage::default() }
+    }
+
+    /// An estimate: the library does not tell what its vectors have allocated.
+    pub(super) fn of_set(set: &RoaringBitmap) -> Usage {
+        /// The entry and the allocation of each 65,536 slots.
+        const CONTAINER_BYTES: usize = 64;
+        let of = set.statistics();
+        // Vectors grow by doubling, so they have a third more room than is used.
+        let spare = of.n_values_array_containers as usize * size_of::<u16>() / 3;
+        Usage::in_heap(if set.is_empty() {
+            0
+        } else {
+            set.serialized_size() + spare + of.n_containers as usize * CONTAINER_BYTES
+        })
     }
 }
 
@@ -162,7 +177,7 @@ impl Segments {
             while self.move_piece(end, 0).is_ok_and(|bytes| bytes > 0) {}
         }
         let page = end / HUGE_BYTES + 1;
-        if let Some(spill) = &movable.files.spill
+        if let Some(spill) = movable.files.spill.as_ref().filter(|_| movable.part.waits_for_room())
             && movable.last_page.load(Ordering::Relaxed) != page
             && movable.last_page.swap(page, Ordering::Relaxed) != page
             && page > 1
@@ -198,6 +213,21 @@ impl Segments {
             let left =
                 if is_cached { probes_left.load(Ordering::Relaxed).saturating_sub(1) } else { CACHED_PROBES_MIN };
             probes_left.store(left, Ordering::Relaxed);
+        }
+    }
+
+    /// Asks for the rows in use of each file whose middle is not cached.
+    pub(super) fn read_all_ahead(&self) {
+        /// The system reads no more for one request than the device's read-ahead, of which this is the usual one.
+        const ASKED_BYTES: usize = 128 << 10;
+        let segments = if self.has_files() { self.list.lock().clone() } else { Vec::new() };
+        for (offset, segment) in segments {
+            let (start, bytes) = (segment.start(), segment.file_bytes().min(self.used_from(offset)));
+            if bytes > 0 && resident_bytes(start.wrapping_add(bytes / 2), 1) == 0 {
+                (0..bytes)
+                    .step_by(ASKED_BYTES)
+                    .for_each(|at| read_ahead(start.wrapping_add(at), ASKED_BYTES.min(bytes - at)));
+            }
         }
     }
 

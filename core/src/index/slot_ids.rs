@@ -1,20 +1,20 @@
-//! The id and the version at each slot, in two words for a number, and three for other ids.
+//! The id and the version at each slot, in two words for a number, three for a UUID, and a list of bytes more for a text.
 //!
 //! Invariants:
 //! - One thread writes. Numbers and UUIDs are read without a lock.
-//! - The entry of a text is a pointer and a length, and owns one count of that `Arc<str>`. Such an entry is written and overwritten
-//!   only under the write lock, and read only under the read lock.
+//! - The entry of a text is written and overwritten only under the write lock of `texts`, and read only under its read lock.
 
-use std::ptr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use uuid::Uuid;
 
 use super::arena::Arena;
+use super::array::Placement;
+use super::ragged::Ragged;
 use super::segments::Usage;
 use super::slots::Unused;
+use super::spill::IndexFiles;
 use crate::model::ids::TextId;
 use crate::model::{PointId, PointVersion, Slot};
 
@@ -28,166 +28,136 @@ const TEXT: u64 = 2;
 pub(super) struct SlotIds {
     /// Per slot: the last word of the id, then the version with the id's kind in the lowest bits.
     entries: Arena<AtomicU64>,
-    /// The first word of ids that are no numbers.
+    /// The first word of UUIDs.
     first_words: Arena<AtomicU64>,
-    /// What the texts take in the heap.
-    text_bytes: AtomicUsize,
-    /// No slot from this one on ever had a text.
-    texts_end: RwLock<u32>,
-}
-
-/// The three words of an entry.
-#[derive(Clone, Copy)]
-struct Entry([u64; 3]);
-
-impl Entry {
-    fn kind(self) -> u64 {
-        self.0[2] & KIND_MASK
-    }
-
-    /// What `Arc::into_raw` has returned for its text, if it has one.
-    fn text(self) -> Option<*const str> {
-        let Entry([address, len, _]) = self;
-        let bytes = ptr::slice_from_raw_parts(ptr::with_exposed_provenance::<u8>(address as usize), len as usize);
-        (self.kind() == TEXT).then_some(bytes as *const str)
-    }
+    /// By slot.
+    texts: RwLock<Ragged<u8>>,
 }
 
 impl SlotIds {
-    pub(super) fn new() -> SlotIds {
-        let (entries, first_words) = (Arena::new(2), Arena::new(1));
-        SlotIds { entries, first_words, text_bytes: AtomicUsize::new(0), texts_end: RwLock::new(0) }
+    /// With `files`, they move there when the memory runs out.
+    pub(super) fn new(files: Option<&IndexFiles>) -> SlotIds {
+        let placement = Placement::of_ids(files);
+        let [entries, first_words] = [2, 1].map(|width| Arena::new(width).with(placement.segments()));
+        SlotIds { entries, first_words, texts: RwLock::new(Ragged::new(8, &placement)) }
     }
 
     pub(super) fn grow_to(&self, slot: Slot) {
         self.entries.reserve(slot.0);
     }
 
-    #[inline]
-    fn read(&self, slot: Slot, cells: &[AtomicU64]) -> Entry {
-        let last = cells[1].load(Ordering::Acquire);
-        let first = self.first_words.row(slot.0).filter(|_| last & KIND_MASK != NUM);
-        Entry([first.map_or(0, |word| word[0].load(Ordering::Relaxed)), cells[0].load(Ordering::Relaxed), last])
-    }
-
     /// Replaces the entry of a slot. For the writer only.
-    pub(super) fn put(&self, slot: Slot, id: PointId, version: PointVersion) {
+    pub(super) fn put(&self, slot: Slot, id: &PointId, version: PointVersion) {
         self.entries.grow_to(slot.0);
         let cells = self.entries.grown(slot.0);
-        let (high, low, kind) = match id {
-            PointId::Num(num) => (0, num, NUM),
-            PointId::Uuid(uuid) => (uuid.as_u64_pair().0, uuid.as_u64_pair().1, UUID),
-            PointId::Text(TextId(text)) => {
-                let len = text.len() as u64;
-                self.text_bytes.fetch_add(heap_bytes(&text), Ordering::Relaxed);
-                (Arc::into_raw(text).expose_provenance() as u64, len, TEXT)
+        let (last_word, kind) = match id {
+            PointId::Num(num) => (*num, NUM),
+            PointId::Uuid(uuid) => {
+                self.first_words.grow_to(slot.0);
+                let _lock = self.first_words.segments().lock(slot.0);
+                self.first_words.grown(slot.0)[0].store(uuid.as_u64_pair().0, Ordering::Relaxed);
+                (uuid.as_u64_pair().1, UUID)
             }
+            PointId::Text(_) => (0, TEXT),
         };
-        let mut lock = (kind == TEXT || self.read(slot, cells).kind() == TEXT).then(|| self.texts_end.write());
-        let old = lock.as_mut().and_then(|end| {
-            **end = (**end).max(slot.0 + 1);
-            self.read(slot, cells).text()
-        });
-        if kind != NUM {
-            self.first_words.grow_to(slot.0);
-            self.first_words.grown(slot.0)[0].store(high, Ordering::Relaxed);
-        }
-        cells[0].store(low, Ordering::Relaxed);
+        let has_text = kind == TEXT || cells[1].load(Ordering::Relaxed) & KIND_MASK == TEXT;
+        let mut texts = has_text.then(|| self.texts.write());
+        texts.iter_mut().for_each(|texts| texts.set(slot.0, id.as_text().unwrap_or_default().as_bytes()));
+        let _lock = self.entries.segments().lock(slot.0);
+        cells[0].store(last_word, Ordering::Relaxed);
         cells[1].store(version << KIND_BITS | kind, Ordering::Release);
-        drop(lock);
-        // SAFETY: the entry owned this count. It was read and overwritten under the write lock, so nobody else has the pointer.
-        if let Some(text) = old.map(|text| unsafe { Arc::from_raw(text) }) {
-            self.text_bytes.fetch_sub(heap_bytes(&text), Ordering::Relaxed);
-        }
     }
 
     /// Gives back the memory of these slots, whose entries may be of any number afterwards. For the writer only.
     pub(super) fn release(&self, unused: &Unused) {
-        self.drop_texts(unused.first());
+        let end = self.texts.read().bound();
+        (unused.first().0..end).for_each(|slot| self.put(Slot(slot), &PointId::Num(0), 0));
+        self.texts.write().truncate(unused.first().0);
+        // The lock is released in between.
+        while self.texts.write().compact() {}
         self.entries.release(unused);
         self.first_words.release(unused);
     }
 
-    fn drop_texts(&self, first: Slot) {
-        let end = *self.texts_end.read();
-        (first.0..end).for_each(|slot| self.put(Slot(slot), PointId::Num(0), 0));
-        *self.texts_end.write() = end.min(first.0);
-    }
-
     pub(super) fn usage(&self) -> Usage {
-        self.entries.usage() + self.first_words.usage() + Usage::in_heap(self.text_bytes.load(Ordering::Relaxed))
+        self.entries.usage() + self.first_words.usage() + self.texts.read().usage()
     }
 
     /// `None`: there is no room for this slot.
     #[inline]
     pub(super) fn get(&self, slot: Slot) -> Option<(PointId, PointVersion)> {
         let cells = self.entries.row(slot.0)?;
-        let mut entry = self.read(slot, cells);
-        let lock = (entry.kind() == TEXT).then(|| self.texts_end.read());
-        if lock.is_some() {
-            entry = self.read(slot, cells);
+        let mut last = cells[1].load(Ordering::Acquire);
+        let texts = (last & KIND_MASK == TEXT).then(|| self.texts.read());
+        if texts.is_some() {
+            last = cells[1].load(Ordering::Acquire);
         }
-        let Entry([high, low, last]) = entry;
-        let id = match entry.text() {
-            // SAFETY: the entry was read under the read lock, which is still held: so it is whole, and its count keeps the text.
-            Some(text) => PointId::Text(TextId(unsafe {
-                Arc::increment_strong_count(text);
-                Arc::from_raw(text)
-            })),
-            None if entry.kind() == UUID => PointId::Uuid(Uuid::from_u64_pair(high, low)),
-            None => PointId::Num(low),
+        let word = cells[0].load(Ordering::Relaxed);
+        let id = match (last & KIND_MASK, texts) {
+            (TEXT, Some(texts)) => PointId::Text(TextId(String::from_utf8_lossy(texts.get(slot.0)).into())),
+            (UUID, _) => {
+                let first = self.first_words.row(slot.0).map_or(0, |first| first[0].load(Ordering::Relaxed));
+                PointId::Uuid(Uuid::from_u64_pair(first, word))
+            }
+            _ => PointId::Num(word),
         };
         Some((id, last >> KIND_BITS))
     }
 }
 
-impl Drop for SlotIds {
-    fn drop(&mut self) {
-        self.drop_texts(Slot(0));
-    }
-}
-
-/// With the two counts of its `Arc` and the allocator's own word.
-fn heap_bytes(text: &str) -> usize {
-    (text.len() + 3 * size_of::<usize>()).next_multiple_of(16)
-}
-
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use super::super::slots::Slots;
+    use super::super::spill::{Part, Spill};
     use super::*;
 
-    fn with_slots(count: u32) -> SlotIds {
-        let ids = SlotIds::new();
-        (0..count).for_each(|slot| ids.grow_to(Slot(slot)));
-        ids
-    }
-
-    #[test]
-    fn a_text_is_shared_and_freed_when_it_is_replaced_or_the_table_is_dropped() {
-        let (ids, text) = (with_slots(3), Arc::<str>::from("docs/intro.md#3"));
-        let id = || PointId::Text(TextId(Arc::clone(&text)));
-        (0..3).for_each(|slot| ids.put(Slot(slot), id(), 7));
-        assert_eq!(ids.get(Slot(1)), Some((id(), 7)));
-        assert_eq!(Arc::strong_count(&text), 4);
-        ids.put(Slot(0), PointId::Num(1), 8);
-        ids.put(Slot(1), PointId::from_text("other").unwrap(), 8);
-        assert_eq!((ids.get(Slot(0)), Arc::strong_count(&text)), (Some((PointId::Num(1), 8)), 2));
-        drop(ids);
-        assert_eq!(Arc::strong_count(&text), 1);
+    fn id_of(number: u64) -> PointId {
+        match number % 3 {
+            0 => PointId::Num(number),
+            1 => PointId::Uuid(Uuid::from_u64_pair(number, !number)),
+            _ => PointId::from_text(&format!("{}{number}", "x".repeat(number as usize % 50 + 1))).unwrap(),
+        }
     }
 
     #[test]
     fn a_text_that_is_replaced_while_it_is_read_comes_whole() {
-        let (ids, rounds) = (with_slots(1), if cfg!(miri) { 100 } else { 200_000 });
-        let of = |version: u64| match version % 3 {
-            0 => PointId::Num(version),
-            _ => PointId::from_text(&"x".repeat(version as usize % 50 + 1)).unwrap(),
-        };
+        let (ids, rounds) = (SlotIds::new(None), if cfg!(miri) { 100 } else { 200_000 });
+        ids.grow_to(Slot(0));
         std::thread::scope(|scope| {
-            scope.spawn(|| (0..rounds).for_each(|version| ids.put(Slot(0), of(version), version)));
+            scope.spawn(|| (0..rounds).for_each(|version| ids.put(Slot(0), &id_of(version), version)));
             for (id, version) in (0..rounds).filter_map(|_| ids.get(Slot(0))) {
-                assert!(id.as_text().is_none() || id == of(version), "{id} at version {version}");
+                assert!(id.as_text().is_none() || id == id_of(version), "{id} at version {version}");
             }
         });
+    }
+
+    #[test]
+    fn the_memory_of_texts_is_given_back() {
+        let slots = Slots::new();
+        let all: Vec<Slot> = (0..300_000).map(|n| slots.allocate(id_of(n * 3 + 2), n).unwrap()).collect();
+        let full = slots.id_usage().memory_bytes;
+        all[30_000..].iter().for_each(|slot| _ = slots.retire(*slot));
+        slots.release_unused().unwrap();
+        assert!(slots.id_usage().memory_bytes < full / 4, "{:?} of {full}", slots.id_usage());
+        assert!((0..30_000).all(|n| slots.get(all[n as usize]) == Some((id_of(n * 3 + 2), n))));
+    }
+
+    #[test]
+    fn none_is_lost_that_is_written_while_they_move_to_files() {
+        const COUNT: u64 = 600_000;
+        let (folder, spill) = (tempfile::tempdir().unwrap(), Arc::new(Spill::new(Box::new(|| -1), 0)));
+        let slots =
+            Slots::with_files(Some(&IndexFiles { folder: folder.path().into(), spill: Some(Arc::clone(&spill)) }));
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| (0..COUNT).for_each(|n| _ = slots.allocate(id_of(n), n)));
+            while !writer.is_finished() {
+                spill.make_room();
+            }
+        });
+        spill.make_room();
+        assert!(spill.moved_bytes(Part::Ids) > 0 && slots.id_usage().memory_bytes < 5 << 20, "{:?}", slots.id_usage());
+        assert!((0..COUNT).all(|n| slots.get(Slot(n as u32)) == Some((id_of(n), n))));
     }
 }

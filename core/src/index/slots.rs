@@ -25,6 +25,7 @@ use super::arena::Arena;
 use super::bitmap::{Bitmap, LiveBits, slots_of_word};
 use super::segments::Usage;
 use super::slot_ids::SlotIds;
+use super::spill::IndexFiles;
 use crate::model::{PointId, PointVersion, Slot};
 
 /// Most slots of a shard. The graph walk uses the remaining two bits of a `u32`.
@@ -92,10 +93,15 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// An empty table.
+    /// An empty table in memory.
     pub fn new() -> Slots {
+        Slots::with_files(None)
+    }
+
+    /// An empty table whose ids move to `files` when the memory runs out.
+    pub fn with_files(files: Option<&IndexFiles>) -> Slots {
         Slots {
-            entries: SlotIds::new(),
+            entries: SlotIds::new(files),
             holds: Arena::new(2),
             live: LiveBits::new(),
             next: AtomicU32::new(0),
@@ -111,7 +117,7 @@ impl Slots {
             Some(slot) => slot,
             None => self.extend()?,
         };
-        self.entries.put(slot, id, vectors_version);
+        self.entries.put(slot, &id, vectors_version);
         let cells = self.holds.grown(slot.0);
         cells[HOLDS].store(1, Ordering::SeqCst);
         // After the last one they begin again. 0 stands for none.
@@ -303,8 +309,9 @@ impl Slots {
     /// the slots that their graphs have.
     pub(super) fn from_entries<E>(
         entries: impl Iterator<Item = Result<Option<(PointId, PointVersion)>, E>>,
+        files: Option<&IndexFiles>,
     ) -> Result<Slots, E> {
-        let (slots, mut live, mut bound) = (Slots::new(), Vec::new(), 0);
+        let (slots, mut live, mut bound) = (Slots::with_files(files), Vec::new(), 0);
         // No other thread knows the table yet.
         for (slot, entry) in (0..SLOT_COUNT_MAX).map(Slot).zip(entries) {
             let entry = entry?;
@@ -316,7 +323,7 @@ impl Slots {
             live.resize(slot.index() / 64 + 1, 0);
             live[slot.index() / 64] |= u64::from(entry.is_some()) << (slot.0 % 64);
             if let Some((id, vectors_version)) = entry {
-                slots.entries.put(slot, id, vectors_version);
+                slots.entries.put(slot, &id, vectors_version);
             }
             bound = slot.0 + 1;
         }

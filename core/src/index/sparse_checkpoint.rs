@@ -162,7 +162,7 @@ mod tests {
 
     /// Loads as a shard does when it is opened; `keeps` says which points its storage still has.
     fn load(fixture: &Fixture, files: &(tempfile::TempDir, PathBuf, PathBuf), keeps: impl Fn(Slot) -> bool) -> Fixture {
-        let slots = Arc::new(Slots::load(&files.1, 5).unwrap());
+        let slots = Arc::new(Slots::load(None, &files.1, 5).unwrap());
         let mut restoring = SparseIndex::load(Arc::clone(&slots), &files.2, 5, "name").unwrap();
         let mut live = std::collections::BTreeMap::new();
         for slot in slots.live().iter() {

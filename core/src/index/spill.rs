@@ -1,7 +1,7 @@
-//! Keeps the indexes of a node within its memory: when that runs out, rows of dense indexes are moved to files, where the system's
+//! Keeps the indexes of a node within its memory: when that runs out, rows of indexes are moved to files, where the system's
 //! page cache holds what is read most.
 //!
-//! Who is about to write to more memory makes room for it, so no load is faster than that. Rows that were moved stay in their files
+//! Who is about to write vectors to more memory makes room for it, so no load is faster than that. Rows that were moved stay in their files
 //! until their index is opened again.
 //!
 //! Lock order: `moving`, then the locks of an arena's rows.
@@ -20,18 +20,25 @@ use super::segments::Segments;
 /// An arena with less memory keeps it: each file takes a mapping.
 const MOVED_BYTES_MIN: u64 = 1 << 20;
 
-/// The parts of a dense index, in the order in which they leave the memory: a search reads some tens of vectors, some hundred rows
-/// of links, and thousands of codes.
+/// The parts of a shard's indexes, in the order in which they leave the memory: a search reads some tens of vectors, few values of
+/// fields and ids, some hundred rows of links, and thousands of codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Part {
     Vectors,
+    Fields,
+    Ids,
     Links,
     Codes,
 }
 
 impl Part {
     /// In their order.
-    pub const ALL: [Part; 3] = [Part::Vectors, Part::Links, Part::Codes];
+    pub const ALL: [Part; 5] = [Part::Vectors, Part::Fields, Part::Ids, Part::Links, Part::Codes];
+
+    /// Whether its writers make room first. Those of the others hold locks that searches need, and write much less.
+    pub(super) fn waits_for_room(self) -> bool {
+        !matches!(self, Part::Fields | Part::Ids)
+    }
 }
 
 /// Where an index may have files.

@@ -65,6 +65,13 @@ pub struct PlacementParams {
     pub enable_hnsw: Option<bool>,
 }
 
+impl PlacementParams {
+    /// Whether the index is in files.
+    pub fn is_on_disk(&self) -> bool {
+        self.memory.map_or(self.on_disk == Some(true), |memory| memory != Memory::Pinned)
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeywordParams {
     /// The index serves `prefix` conditions.

@@ -105,15 +105,14 @@ pub(super) async fn of_collection(call: Call<String>) -> Envelope<Memory> {
         index: Ram { ram_bytes: (of.codes + of.links + of.lists).memory_bytes },
     };
     let (sparse_vectors, vectors) = parts.vectors.iter().map(of_vector).partition(|one| sparse.contains(&one.name));
-    let fields = || parts.fields.iter().map(|(path, bytes)| (path.to_string(), *bytes));
-    let payload_index = fields().map(|(name, ram_bytes)| FieldMemory { name, usage: Ram { ram_bytes } }).collect();
+    let fields = || parts.fields.iter().map(|(path, usage)| (path.to_string(), *usage));
+    let payload_index =
+        fields().map(|(name, of)| FieldMemory { name, usage: Ram { ram_bytes: of.memory_bytes } }).collect();
 
     let mut components = Vec::new();
     components.extend(parts.vectors.iter().map(|(name, of)| Component::new(Kind::Vectors, name, of.vectors)));
     components.extend(parts.vectors.iter().map(|(name, of)| Component::of_index(name, *of)));
-    components.extend(fields().map(|(name, memory_bytes)| {
-        Component::new(Kind::PayloadIndex, &name, Usage { memory_bytes, ..Usage::default() })
-    }));
+    components.extend(fields().map(|(name, usage)| Component::new(Kind::PayloadIndex, &name, usage)));
     components.push(Component::new(Kind::Ids, "", parts.ids));
     components.push(Component::new(Kind::Slots, "", parts.of_indexes().slots));
     let total_bytes = components.iter().map(|component| component.memory_bytes).sum();
@@ -131,10 +130,10 @@ pub(super) fn write_metrics(text: &mut Exposition, node: &NodeMemory, resident: 
         ("lists", lists),
         ("slots", slots),
         ("ids", node.ids),
+        ("field_indexes", node.fields),
     ];
     let mut parts = of_indexes.map(|(part, usage)| (part, usage.memory_bytes)).to_vec();
     parts.extend([
-        ("field_indexes", node.field_bytes),
         ("block_caches", node.databases.block_cache_bytes),
         ("memtables", node.databases.memtable_bytes),
         ("table_indexes", node.databases.table_index_bytes),
@@ -152,7 +151,9 @@ pub(super) fn write_metrics(text: &mut Exposition, node: &NodeMemory, resident: 
     }
     let mut gauge =
         text.gauge("quiver_index_file_bytes", "parts of indexes that are in mapped files instead of memory");
-    for (part, usage) in [("vectors", vectors), ("codes", codes), ("links", links)] {
+    for (part, usage) in
+        [("vectors", vectors), ("codes", codes), ("links", links), ("ids", node.ids), ("field_indexes", node.fields)]
+    {
         gauge.sample(&Labels::new(&[("part", part)]), usage.file_bytes as f64);
     }
 }

@@ -12,14 +12,14 @@
 //! [`SavedSlots`]: super::super::work::SavedSlots
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
 use super::super::bitmap::Bitmap;
 use super::super::checkpoint::{Restoring, encode_params};
-use super::super::file::{CheckpointError, FileKind, Header, Input, Output, array};
+use super::super::file::{CheckpointError, FileKind, Header, Input, Output, array, beside};
 use super::super::row_file::RowFile;
 use super::super::slot_values::SlotValues;
 use super::super::slots::{Pin, Slots};
@@ -149,7 +149,7 @@ impl InvertedFile {
         linked: &Bitmap,
         (path, stamp): (&Path, u64),
     ) -> Result<InvertedFile, CheckpointError> {
-        let slots = Arc::new(Slots::load(&beside(path, SLOTS_SUFFIX), stamp)?);
+        let slots = Arc::new(Slots::load(None, &beside(path, SLOTS_SUFFIX), stamp)?);
         let centroids =
             DenseIndex::load(Arc::clone(&slots), centroid_params(params), None, &beside(path, GRAPH_SUFFIX), stamp)?;
         let (lists, mut bytes) = (SlotValues::new(Arc::clone(&slots)), Vec::new());
@@ -166,10 +166,4 @@ impl InvertedFile {
         slots.finish_loading();
         Ok(InvertedFile::with(params.metric, centroids, lists))
     }
-}
-
-fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }

@@ -195,7 +195,7 @@ impl Saved {
 
     /// With the `vectors` of slots, as far as it needs them; and how many it has needed.
     fn load(&self, params: IndexParams, stamp: u64, vectors: &[Vec<f32>]) -> Result<(Fixture, usize), CheckpointError> {
-        let slots = Arc::new(Slots::load(&self.path("slots", stamp), stamp)?);
+        let slots = Arc::new(Slots::load(None, &self.path("slots", stamp), stamp)?);
         let restoring =
             DenseIndex::load(Arc::clone(&slots), params, Some(&self.files), &self.path("index", stamp), stamp)?;
         let (kept, needed): (Vec<Slot>, Vec<Slot>) = slots.live().iter().partition(|slot| restoring.has(*slot));

@@ -26,16 +26,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use roaring::RoaringBitmap;
-use uuid::Uuid;
 
-use super::super::file::{CheckpointError, FileKind, Header, Input, Output, array, fingerprint};
+use super::super::array::Placement;
+use super::super::file::{CheckpointError, FileKind, Header, Input, Output, fingerprint};
 use super::column::Column;
-use super::dictionary::{Dictionary, Lookup};
 use super::field::{FieldIndex, Kind};
-use super::geo_index::{GeoIndex, GeoKey};
 use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues};
-use super::token_index::{ELEMENT_END, TokenIndex};
+use super::stored_keys::{self, KeyKind, Numbering};
+use super::token_index::ELEMENT_END;
 use crate::model::field_index::FieldIndexKind;
 use crate::model::{PointVersion, Slot};
 use crate::text::TOKENS_VERSION;
@@ -47,152 +46,25 @@ const WORD_BITS: u32 = u32::BITS;
 /// A field index being written. The file gets its name by [`FieldWriter::finish`].
 pub struct FieldWriter {
     out: Output,
-    copied: Copied,
-}
-
-/// What was copied of an index: one piece, and all distinct values so far.
-struct Copied {
-    keys: Keys,
+    /// The last one that was copied.
     piece: Vec<u32>,
+    /// The distinct values so far. Indexes that only have an order have none.
+    numbering: Option<Numbering>,
 }
 
-/// The distinct values so far, by the kind of index. Indexes that only have an order have none.
-enum Keys {
-    Texts(Numbering<Arc<str>>),
-    Integers(Numbering<i64>),
-    Bools(Numbering<bool>),
-    Uuids(Numbering<Uuid>),
-    GeoPoints(Numbering<GeoKey>),
-    None,
-}
-
-/// The numbers of values in the file. A dictionary reuses the numbers of removed values, perhaps between two pieces;
-/// the file's numbers are never reused.
-struct Numbering<K> {
-    /// By the dictionary's number: the value that last had it, and its number in the file.
-    met: Vec<Option<(K, u32)>>,
-    /// Values by the file's number.
-    keys: Vec<K>,
-}
-
-/// A value that can be stored as bytes.
-trait StoredKey: Ord + Clone {
-    /// Whether both are the same value; compares pointers where comparing contents would be slow.
-    fn is_same(&self, other: &Self) -> bool;
-    fn write(&self, out: &mut Vec<u8>);
-    /// Decodes one from the front of `bytes`.
-    fn read(bytes: &mut &[u8]) -> Option<Self>;
-}
-
-fn take_array<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
-    let (head, rest) = bytes.split_first_chunk()?;
-    *bytes = rest;
-    Some(*head)
-}
-
-impl StoredKey for Arc<str> {
-    fn is_same(&self, other: &Self) -> bool {
-        Arc::ptr_eq(self, other)
-    }
-    fn write(&self, out: &mut Vec<u8>) {
-        // The length fits: payloads are limited by the size of a request.
-        out.extend_from_slice(&(self.len() as u32).to_le_bytes());
-        out.extend_from_slice(self.as_bytes());
-    }
-    fn read(bytes: &mut &[u8]) -> Option<Self> {
-        let len = u32::from_le_bytes(take_array(bytes)?) as usize;
-        let (text, rest) = bytes.split_at_checked(len)?;
-        *bytes = rest;
-        Some(Arc::from(std::str::from_utf8(text).ok()?))
-    }
-}
-
-impl StoredKey for i64 {
-    fn is_same(&self, other: &Self) -> bool {
-        self == other
-    }
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.to_le_bytes());
-    }
-    fn read(bytes: &mut &[u8]) -> Option<Self> {
-        take_array(bytes).map(i64::from_le_bytes)
-    }
-}
-
-impl StoredKey for bool {
-    fn is_same(&self, other: &Self) -> bool {
-        self == other
-    }
-    fn write(&self, out: &mut Vec<u8>) {
-        out.push(u8::from(*self));
-    }
-    fn read(bytes: &mut &[u8]) -> Option<Self> {
-        take_array::<1>(bytes).map(|[byte]| byte != 0)
-    }
-}
-
-impl StoredKey for Uuid {
-    fn is_same(&self, other: &Self) -> bool {
-        self == other
-    }
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(self.as_bytes());
-    }
-    fn read(bytes: &mut &[u8]) -> Option<Self> {
-        take_array(bytes).map(Uuid::from_bytes)
-    }
-}
-
-impl StoredKey for GeoKey {
-    fn is_same(&self, other: &Self) -> bool {
-        self == other
-    }
-    fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.0.to_le_bytes());
-        out.extend_from_slice(&self.1.to_le_bytes());
-    }
-    fn read(bytes: &mut &[u8]) -> Option<Self> {
-        Some((u64::from_le_bytes(take_array(bytes)?), u64::from_le_bytes(take_array(bytes)?)))
-    }
-}
-
-impl<K: StoredKey> Numbering<K> {
-    fn new() -> Numbering<K> {
-        Numbering { met: Vec::new(), keys: Vec::new() }
-    }
-
-    /// The file's number of the value that has `number` in the dictionary now.
-    fn number(&mut self, dictionary: &Dictionary<K>, number: u32) -> u32 {
-        let Some(key) = dictionary.key(number) else { unreachable!("a slot has a value its dictionary lacks") };
-        let at = number as usize;
-        if at >= self.met.len() {
-            self.met.resize(at + 1, None);
+/// The dictionary of a [`Kind`], by a reference that is shared or not, and what its values are.
+macro_rules! dictionary_of {
+    ($kind:expr $(, $mutable:tt)?) => {
+        match &$($mutable)? $kind {
+            Kind::Keyword(lookup) => Some((&$($mutable)? lookup.dictionary, KeyKind::Text)),
+            Kind::Text(words) => Some((&$($mutable)? words.dictionary, KeyKind::Text)),
+            Kind::Integer { lookup: Some(lookup), .. } => Some((&$($mutable)? lookup.dictionary, KeyKind::Integer)),
+            Kind::Bool(lookup) => Some((&$($mutable)? lookup.dictionary, KeyKind::Bool)),
+            Kind::Uuid(lookup) => Some((&$($mutable)? lookup.dictionary, KeyKind::Uuid)),
+            Kind::Geo(geo_index) => Some((&$($mutable)? geo_index.lookup.dictionary, KeyKind::GeoPoint)),
+            Kind::Integer { lookup: None, .. } | Kind::Float(_) | Kind::Datetime(_) => None,
         }
-        match &mut self.met[at] {
-            Some((met, number)) if met.is_same(key) => *number,
-            stale => {
-                let number = self.keys.len() as u32;
-                self.keys.push(key.clone());
-                *stale = Some((key.clone(), number));
-                number
-            }
-        }
-    }
-
-    fn write(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
-        self.keys.iter().for_each(|key| key.write(&mut bytes));
-        bytes
-    }
-}
-
-/// Decodes all values of a section.
-fn read_keys<K: StoredKey>(mut bytes: &[u8]) -> Option<Vec<K>> {
-    let mut keys = Vec::new();
-    while !bytes.is_empty() {
-        keys.push(K::read(&mut bytes)?);
-    }
-    Some(keys)
+    };
 }
 
 impl FieldWriter {
@@ -202,42 +74,13 @@ impl FieldWriter {
         let header = Header { kind: FileKind::Field, identity: fingerprint(&definition), bound, stamp, more: 0 };
         let mut out = Output::create(path, &header)?;
         out.sized_section(&definition)?;
-        Ok(FieldWriter { out, copied: Copied::new(index) })
+        let numbering = dictionary_of!(index.kind).map(|(dictionary, kind)| Numbering::new(dictionary, kind));
+        Ok(FieldWriter { out, piece: Vec::new(), numbering })
     }
 
     /// Copies the next piece of the index: the slots from `first` on, with the `versions` of their points; `None` where
     /// there is no point. The caller keeps index and points from changing meanwhile.
     pub fn take(&mut self, index: &FieldIndex, first: Slot, versions: &[Option<PointVersion>]) {
-        self.copied.take(index, first, versions);
-    }
-
-    /// Writes the copied piece.
-    pub fn write(&mut self) -> io::Result<()> {
-        let bytes: Vec<u8> = self.copied.piece.iter().flat_map(|word| word.to_le_bytes()).collect();
-        self.out.sized_section(&bytes)
-    }
-
-    /// To be called when all pieces are written.
-    pub fn finish(mut self) -> io::Result<()> {
-        self.out.sized_section(&self.copied.keys())?;
-        self.out.finish()
-    }
-}
-
-impl Copied {
-    fn new(index: &FieldIndex) -> Copied {
-        let keys = match &index.kind {
-            Kind::Keyword(_) | Kind::Text(_) => Keys::Texts(Numbering::new()),
-            Kind::Integer { lookup: Some(_), .. } => Keys::Integers(Numbering::new()),
-            Kind::Bool(_) => Keys::Bools(Numbering::new()),
-            Kind::Uuid(_) => Keys::Uuids(Numbering::new()),
-            Kind::Geo(_) => Keys::GeoPoints(Numbering::new()),
-            Kind::Integer { lookup: None, .. } | Kind::Float(_) | Kind::Datetime(_) => Keys::None,
-        };
-        Copied { keys, piece: Vec::new() }
-    }
-
-    fn take(&mut self, index: &FieldIndex, first: Slot, versions: &[Option<PointVersion>]) {
         let slots = first.0..first.0 + versions.len() as u32;
         let piece = &mut self.piece;
         piece.clear();
@@ -253,41 +96,42 @@ impl Copied {
                 put_set(piece, set, &slots);
             }
         }
-        match (&index.kind, &mut self.keys) {
-            (Kind::Keyword(lookup), Keys::Texts(numbering)) => put_lookup(piece, &slots, lookup, numbering),
-            (Kind::Integer { lookup: Some(lookup), .. }, Keys::Integers(numbering)) => {
-                put_lookup(piece, &slots, lookup, numbering);
+        let mut numbered = dictionary_of!(index.kind).zip(self.numbering.as_mut());
+        let number = |piece: &mut Vec<u32>, number| match &mut numbered {
+            Some(((dictionary, _), numbering)) if number != ELEMENT_END => {
+                piece.push(numbering.number(dictionary, number, first.0 / PIECE_SLOTS as u32));
             }
-            (Kind::Bool(lookup), Keys::Bools(numbering)) => put_lookup(piece, &slots, lookup, numbering),
-            (Kind::Uuid(lookup), Keys::Uuids(numbering)) => put_lookup(piece, &slots, lookup, numbering),
-            (Kind::Geo(geo_index), Keys::GeoPoints(numbering)) => {
-                put_lookup(piece, &slots, geo_index.lookup(), numbering)
+            _ => piece.push(number),
+        };
+        match &index.kind {
+            Kind::Keyword(lookup) => put_values(piece, &slots, |slot| some(lookup.numbers_of(slot)), 1, number),
+            Kind::Integer { lookup: Some(lookup), .. } => {
+                put_values(piece, &slots, |slot| some(lookup.numbers_of(slot)), 1, number);
             }
-            (Kind::Text(words), Keys::Texts(numbering)) => {
-                let number = |number| match number {
-                    ELEMENT_END => ELEMENT_END,
-                    number => numbering.number(words.dictionary(), number),
-                };
-                put_values(piece, &slots, |slot| words.text(slot), 1, one_word(number));
+            Kind::Bool(lookup) => put_values(piece, &slots, |slot| some(lookup.numbers_of(slot)), 1, number),
+            Kind::Uuid(lookup) => put_values(piece, &slots, |slot| some(lookup.numbers_of(slot)), 1, number),
+            Kind::Geo(geo) => put_values(piece, &slots, |slot| some(geo.lookup.numbers_of(slot)), 1, number),
+            Kind::Text(words) => put_values(piece, &slots, |slot| words.text(slot), 1, number),
+            Kind::Float(ordered) | Kind::Datetime(ordered) | Kind::Integer { ordered: Some(ordered), .. } => {
+                put_values(piece, &slots, |slot| some(ordered.keys_of(slot)), 2, put_two_words);
             }
-            (
-                Kind::Float(ordered) | Kind::Datetime(ordered) | Kind::Integer { lookup: None, ordered: Some(ordered) },
-                Keys::None,
-            ) => put_values(piece, &slots, |slot| some(ordered.keys_of(slot)), 2, put_two_words),
-            _ => unreachable!("a field index does not change its kind"),
+            Kind::Integer { .. } => unreachable!("an integer index has a lookup or an order"),
         }
     }
 
-    /// The distinct values, in the order of their numbers.
-    fn keys(&self) -> Vec<u8> {
-        match &self.keys {
-            Keys::Texts(numbering) => numbering.write(),
-            Keys::Integers(numbering) => numbering.write(),
-            Keys::Bools(numbering) => numbering.write(),
-            Keys::Uuids(numbering) => numbering.write(),
-            Keys::GeoPoints(numbering) => numbering.write(),
-            Keys::None => Vec::new(),
+    /// Writes the copied piece.
+    pub fn write(&mut self) -> io::Result<()> {
+        let bytes: Vec<u8> = self.piece.iter().flat_map(|word| word.to_le_bytes()).collect();
+        self.out.sized_section(&bytes)
+    }
+
+    /// To be called when all pieces are written.
+    pub fn finish(mut self) -> io::Result<()> {
+        match &self.numbering {
+            Some(numbering) => numbering.write(&mut self.out)?,
+            None => self.out.sized_section(&[])?,
         }
+        self.out.finish()
     }
 }
 
@@ -311,10 +155,6 @@ fn put_two_words(piece: &mut Vec<u32>, value: u64) {
     piece.extend([value as u32, (value >> 32) as u32]);
 }
 
-fn one_word<T>(mut word: impl FnMut(T) -> u32) -> impl FnMut(&mut Vec<u32>, T) {
-    move |piece, value| piece.push(word(value))
-}
-
 fn put_versions(piece: &mut Vec<u32>, versions: &[Option<PointVersion>]) {
     let lowest = versions.iter().flatten().min().copied().unwrap_or_default();
     put_two_words(piece, lowest);
@@ -329,11 +169,6 @@ fn put_set(piece: &mut Vec<u32>, set: &RoaringBitmap, slots: &Range<u32>) {
     for offset in set.range(slots.clone()).map(|slot| slot - slots.start) {
         piece[at + (offset / WORD_BITS) as usize] |= 1 << (offset % WORD_BITS);
     }
-}
-
-fn put_lookup<K: StoredKey>(piece: &mut Vec<u32>, slots: &Range<u32>, of: &Lookup<K>, numbering: &mut Numbering<K>) {
-    let number = |number| numbering.number(&of.dictionary, number);
-    put_values(piece, slots, |slot| some(of.numbers_of(slot)), 1, one_word(number));
 }
 
 /// `get` returns the values of a slot, or `None` if it has none. A text may have no tokens.
@@ -375,30 +210,30 @@ pub struct RestoringField {
 
 impl RestoringField {
     /// An index without a file: all points must be put.
-    pub fn new(spec: Arc<FieldSpec>) -> RestoringField {
-        RestoringField { index: FieldIndex::new(spec), versions: Vec::new(), is_restored: false }
+    pub fn new(spec: Arc<FieldSpec>, placement: Placement) -> RestoringField {
+        RestoringField { index: FieldIndex::new(spec, placement), versions: Vec::new(), is_restored: false }
     }
 
     /// Reads the file of an index with this definition. `stamp` is the number of the checkpoint it must belong to.
-    pub fn load(spec: Arc<FieldSpec>, path: &Path, stamp: u64) -> Result<RestoringField, CheckpointError> {
-        let definition = definition(&spec);
-        let mut input = Input::open(path)?;
-        let header = input.header(FileKind::Field, fingerprint(&definition), stamp)?;
-        let mut bytes = Vec::new();
-        input.sized_section(&mut bytes, "definition")?;
-        if bytes != definition {
-            return Err(input.foreign("index"));
-        }
-        let mut loading = Loading::new(FieldIndex::new(spec));
-        for first in (0..header.bound).step_by(PIECE_SLOTS) {
-            let len = PIECE_SLOTS.min(header.bound - first) as u32;
-            input.sized_section(&mut bytes, "slots")?;
-            let words: Vec<u32> = bytes.chunks_exact(4).map(|word| u32::from_le_bytes(array(word))).collect();
-            loading.piece(first as u32, len, &words).ok_or_else(|| input.damaged("slots"))?;
-        }
-        input.sized_section(&mut bytes, "values")?;
+    pub fn load(
+        spec: Arc<FieldSpec>,
+        placement: Placement,
+        path: &Path,
+        stamp: u64,
+    ) -> Result<RestoringField, CheckpointError> {
+        let (keys, mut index) = (Column::new(&placement), FieldIndex::new(Arc::clone(&spec), placement));
+        // The values come last. To read the file twice spares a second copy of the pieces.
+        let mut input = read_pieces(&spec, path, stamp, |_| Some(()))?;
+        let numbers = stored_keys::read(&mut input, dictionary_of!(index.kind, mut))?;
         input.check_end()?;
-        let (index, versions) = loading.finish(&bytes).ok_or_else(|| input.damaged("values"))?;
+        let mut loading = Loading { index, versions: Vec::new(), numbers, keys };
+        read_pieces(&spec, path, stamp, |piece| loading.piece(piece))?;
+        let Loading { mut index, versions, keys, .. } = loading;
+        if let Kind::Float(ordered) | Kind::Datetime(ordered) | Kind::Integer { ordered: Some(ordered), .. } =
+            &mut index.kind
+        {
+            *ordered = Ordered::restore(keys);
+        }
         Ok(RestoringField { index, versions, is_restored: true })
     }
 
@@ -438,17 +273,36 @@ impl RestoringField {
     }
 }
 
+/// Reads a file up to its distinct values. `take` returns `None` if a piece is damaged.
+fn read_pieces<'a>(
+    spec: &FieldSpec,
+    path: &'a Path,
+    stamp: u64,
+    mut take: impl FnMut(Piece<'_>) -> Option<()>,
+) -> Result<Input<'a>, CheckpointError> {
+    let (definition, mut input, mut bytes) = (definition(spec), Input::open(path)?, Vec::new());
+    let header = input.header(FileKind::Field, fingerprint(&definition), stamp)?;
+    input.sized_section(&mut bytes, "definition")?;
+    if bytes != definition {
+        return Err(input.foreign("index"));
+    }
+    for first in (0..header.bound).step_by(PIECE_SLOTS) {
+        input.sized_section(&mut bytes, "slots")?;
+        let words: Vec<u32> = bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect();
+        let len = PIECE_SLOTS.min(header.bound - first) as u32;
+        take(Piece { first: first as u32, len, words: &words }).ok_or_else(|| input.damaged("slots"))?;
+    }
+    Ok(input)
+}
+
 /// What has been read so far.
 struct Loading {
     index: FieldIndex,
     versions: Vec<u64>,
-    values: LoadingValues,
-}
-
-enum LoadingValues {
-    Numbers(Column<u32>),
-    Keys(Column<Key>),
-    Texts(Vec<Option<Box<[u32]>>>),
+    /// The dictionary's numbers by those of the file.
+    numbers: Vec<u32>,
+    /// For the order, which is sorted at the end.
+    keys: Column<Key>,
 }
 
 /// Reads the words of a piece.
@@ -482,14 +336,14 @@ impl<'a> Piece<'a> {
     }
 
     /// Calls `found` with every slot that has values, and their words.
-    fn values(&mut self, width: usize, mut found: impl FnMut(u32, &[u32])) -> Option<()> {
+    fn values(&mut self, width: usize, mut found: impl FnMut(u32, &[u32]) -> Option<()>) -> Option<()> {
         for slot in self.set()? {
-            found(slot, self.take(width)?);
+            found(slot, self.take(width)?)?;
         }
         for _ in 0..self.word()? {
             let offset = self.word().filter(|offset| *offset < self.len)?;
             let count = self.word()? as usize;
-            found(self.first + offset, self.take(count.checked_mul(width)?)?);
+            found(self.first + offset, self.take(count.checked_mul(width)?)?)?;
         }
         Some(())
     }
@@ -500,26 +354,14 @@ fn two_words(words: &[u32]) -> u64 {
 }
 
 impl Loading {
-    fn new(index: FieldIndex) -> Loading {
-        let values = match &index.kind {
-            Kind::Text(_) => LoadingValues::Texts(Vec::new()),
-            Kind::Float(_) | Kind::Datetime(_) | Kind::Integer { lookup: None, .. } => {
-                LoadingValues::Keys(Column::new())
-            }
-            _ => LoadingValues::Numbers(Column::new()),
-        };
-        Loading { index, versions: Vec::new(), values }
-    }
-
     /// In the place of a version that was too far away from the others to be written. No point has it.
     const UNKNOWN_VERSION: u64 = u64::MAX;
 
     /// Returns `None` if the piece is damaged.
-    fn piece(&mut self, first: u32, len: u32, words: &[u32]) -> Option<()> {
-        let mut piece = Piece { first, len, words };
+    fn piece(&mut self, mut piece: Piece<'_>) -> Option<()> {
         let lowest = piece.two_words()?;
         let version = |more: &u32| if *more == 0 { Some(0) } else { lowest.checked_add(u64::from(*more)) };
-        for more in piece.take(len as usize)? {
+        for more in piece.take(piece.len as usize)? {
             self.versions.push(version(more)?);
         }
         // Pieces come in the order of their slots.
@@ -535,80 +377,55 @@ impl Loading {
             }
             self.index.lengths.entry(length).or_default().append(slots).ok()?;
         }
-        match &mut self.values {
-            LoadingValues::Numbers(column) => piece.values(1, |slot, words| column.put(slot, words))?,
-            LoadingValues::Keys(column) => piece.values(2, |slot, words| {
-                let keys: Vec<Key> = words.chunks_exact(2).map(two_words).collect();
-                column.put(slot, &keys);
-            })?,
-            LoadingValues::Texts(texts) => {
-                texts.resize((first + len) as usize, None);
-                piece.values(1, |slot, words| texts[slot as usize] = Some(words.into()))?;
-            }
-        }
+        let width = if dictionary_of!(self.index.kind).is_some() { 1 } else { 2 };
+        piece.values(width, |slot, words| self.put(slot, words))?;
         piece.words.is_empty().then_some(())
     }
 
-    /// Returns `None` if the distinct values are damaged or incomplete.
-    fn finish(self, keys: &[u8]) -> Option<(FieldIndex, Vec<u64>)> {
-        let Loading { mut index, versions, values } = self;
-        index.indexed = match &values {
-            LoadingValues::Numbers(column) => column.slots().collect(),
-            LoadingValues::Keys(column) => column.slots().collect(),
-            LoadingValues::Texts(texts) => {
-                (0..).zip(texts).filter(|(_, text)| text.is_some()).map(|(slot, _)| slot).collect()
-            }
+    /// Returns `None` if a number is of no value, or the slot has values already.
+    fn put(&mut self, slot: u32, words: &[u32]) -> Option<()> {
+        self.index.indexed.insert(slot).then_some(())?;
+        let is_text = matches!(self.index.kind, Kind::Text(_));
+        let number = |word: &u32| match *word {
+            ELEMENT_END if is_text => Some(ELEMENT_END),
+            word => self.numbers.get(word as usize).copied(),
         };
-        match (&mut index.kind, values) {
-            (Kind::Keyword(lookup), LoadingValues::Numbers(column)) => {
-                *lookup = Lookup::restore(read_keys(keys)?, column)?;
-            }
-            (Kind::Integer { lookup: Some(lookup), ordered }, LoadingValues::Numbers(column)) => {
-                *lookup = Lookup::restore(read_keys(keys)?, column)?;
-                if let Some(ordered) = ordered {
-                    let mut column = Column::new();
-                    for slot in &index.indexed {
-                        let of_slot = lookup.keys_of(slot).copied().map(ordered::key_of_integer);
-                        let mut of_slot: Vec<Key> = of_slot.collect();
-                        of_slot.sort_unstable();
-                        column.put(slot, &of_slot);
-                    }
-                    *ordered = Ordered::restore(column);
+        let numbers = || words.iter().map(number).collect::<Option<Vec<u32>>>();
+        match &mut self.index.kind {
+            Kind::Keyword(lookup) => lookup.put_numbers(slot, numbers()?),
+            Kind::Integer { lookup: Some(lookup), ordered } => {
+                lookup.put_numbers(slot, numbers()?);
+                if ordered.is_some() {
+                    let mut keys: Vec<Key> = lookup.keys_of(slot).map(ordered::key_of_integer).collect();
+                    keys.sort_unstable();
+                    self.keys.put(slot, &keys);
                 }
             }
-            (Kind::Bool(lookup), LoadingValues::Numbers(column)) => {
-                *lookup = Lookup::restore(read_keys(keys)?, column)?;
+            Kind::Bool(lookup) => lookup.put_numbers(slot, numbers()?),
+            Kind::Uuid(lookup) => lookup.put_numbers(slot, numbers()?),
+            Kind::Geo(geo_index) => geo_index.lookup.put_numbers(slot, numbers()?),
+            Kind::Text(text) => text.put_numbers(slot, numbers()?),
+            Kind::Float(_) | Kind::Datetime(_) | Kind::Integer { lookup: None, .. } => {
+                self.keys.put(slot, &words.chunks_exact(2).map(two_words).collect::<Vec<Key>>());
             }
-            (Kind::Uuid(lookup), LoadingValues::Numbers(column)) => {
-                *lookup = Lookup::restore(read_keys(keys)?, column)?;
-            }
-            (Kind::Geo(geo_index), LoadingValues::Numbers(column)) => {
-                *geo_index = GeoIndex::restore(Lookup::restore(read_keys(keys)?, column)?);
-            }
-            (
-                Kind::Float(ordered) | Kind::Datetime(ordered) | Kind::Integer { lookup: None, ordered: Some(ordered) },
-                LoadingValues::Keys(column),
-            ) => *ordered = Ordered::restore(column),
-            (Kind::Text(words), LoadingValues::Texts(texts)) => {
-                *words = TokenIndex::restore(words.keeps_order(), read_keys(keys)?, texts)?;
-            }
-            _ => unreachable!("the values are read as the index's kind has them"),
         }
-        Some((index, versions))
+        Some(())
     }
 }
 
-/// The index as it is after writing and loading it; for tests, without a file.
+/// The index as it is after writing and loading it.
 #[cfg(test)]
 pub(super) fn restored(index: &FieldIndex, bound: usize) -> FieldIndex {
-    let mut copied = Copied::new(index);
-    let mut loading = Loading::new(FieldIndex::new(Arc::clone(&index.spec)));
+    // In memory where there is such a folder: files are synced.
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let path = folder.path().join("field");
+    let mut writer = FieldWriter::create(index, &path, 1, bound).unwrap();
     for first in (0..bound).step_by(PIECE_SLOTS) {
-        let versions = vec![Some(1); PIECE_SLOTS.min(bound - first)];
-        copied.take(index, Slot(first as u32), &versions);
-        loading.piece(first as u32, versions.len() as u32, &copied.piece).expect("a piece that was just copied");
+        writer.take(index, Slot(first as u32), &vec![Some(1); PIECE_SLOTS.min(bound - first)]);
+        writer.write().unwrap();
     }
-    loading.finish(&copied.keys()).expect("values that were just copied").0
+    writer.finish().unwrap();
+    RestoringField::load(Arc::clone(&index.spec), index.placement.clone(), &path, 1).unwrap().index
 }
 
 #[cfg(test)]
@@ -664,7 +481,7 @@ mod tests {
     impl Fixture {
         fn new(kind: FieldIndexKind, count: usize, numbers: &mut Numbers) -> Fixture {
             let spec = Arc::new(FieldSpec::new("v".parse().unwrap(), kind));
-            let mut fixture = Fixture { index: FieldIndex::new(spec), points: vec![None; count] };
+            let mut fixture = Fixture { index: FieldIndex::new(spec, Placement::default()), points: vec![None; count] };
             (0..count).for_each(|slot| fixture.change(slot, 1, numbers));
             fixture
         }
@@ -700,7 +517,8 @@ mod tests {
 
         /// Loads as a shard does when it is opened. Returns the index, and the number of payloads that were read.
         fn load(&self, path: &Path) -> (FieldIndex, usize) {
-            let mut restoring = RestoringField::load(Arc::clone(self.index.spec()), path, 5).unwrap();
+            let mut restoring =
+                RestoringField::load(Arc::clone(self.index.spec()), Placement::default(), path, 5).unwrap();
             let mut read = 0;
             for (slot, (version, payload)) in (0..).zip(&self.points).filter_map(|(n, of)| Some((n, of.as_ref()?))) {
                 if !restoring.keep(Slot(slot), *version) {
@@ -783,7 +601,7 @@ mod tests {
             let mut fixture = Fixture::new(kind, 24, &mut numbers);
             fixture.write(&path, |_| {});
             check_damage_is_found(&path, || {
-                RestoringField::load(Arc::clone(fixture.index.spec()), &path, 5).map(|_| ())
+                RestoringField::load(Arc::clone(fixture.index.spec()), Placement::default(), &path, 5).map(|_| ())
             });
         }
     }
@@ -799,7 +617,7 @@ mod tests {
             Fixture::new(kind.clone(), 5, &mut numbers).write(&path, |_| {});
             let load = |field: &str, kind: &FieldIndexKind, stamp| {
                 let spec = Arc::new(FieldSpec::new(field.parse().unwrap(), kind.clone()));
-                RestoringField::load(spec, &path, stamp).map(|_| ())
+                RestoringField::load(spec, Placement::default(), &path, stamp).map(|_| ())
             };
             load("v", kind, 5).unwrap();
             for other in all.iter().filter(|other| *other != kind) {
@@ -823,7 +641,8 @@ mod tests {
             (text, [json!("b a b"), json!(["a", "c"]), json!("")]),
         ] {
             let spec = Arc::new(FieldSpec::new("v".parse().unwrap(), kind));
-            let mut fixture = Fixture { index: FieldIndex::new(Arc::clone(&spec)), points: Vec::new() };
+            let mut fixture =
+                Fixture { index: FieldIndex::new(Arc::clone(&spec), Placement::default()), points: Vec::new() };
             for (value, slot) in values.into_iter().zip(0..) {
                 let Value::Object(payload) = json!({"v": value}) else { unreachable!() };
                 fixture.index.put(Slot(slot), spec.select(&Payload(payload.clone())));

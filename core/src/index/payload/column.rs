@@ -1,27 +1,36 @@
 //! The values of each slot.
 
-use std::collections::BTreeMap;
-
+use bytemuck::Pod;
 use roaring::RoaringBitmap;
 
+use super::super::arena::Cell;
+use super::super::array::{Array, Placement};
+use super::super::ragged::Ragged;
+use super::super::segments::Usage;
 use crate::distance::{Loop, widest};
 
 const WORD_BITS: usize = 64;
 
-/// Distinct values per slot. A single value is stored in an array, several in a map.
+/// Distinct values per slot.
 #[derive(Debug)]
-pub(super) struct Column<T> {
-    /// By slot; valid where `ones` has the slot.
-    values: Vec<T>,
+pub(super) struct Column<T: Cell> {
+    /// By slot: its one value, or the number of its list.
+    values: Array<T>,
     /// A bit per slot: whether it has exactly one value.
     ones: Vec<u64>,
-    /// Slots with several values, at least two each.
-    many: BTreeMap<u32, Box<[T]>>,
+    /// Slots with at least two values.
+    several: RoaringBitmap,
+    lists: Ragged<T>,
 }
 
-impl<T: Copy + Default + PartialEq> Column<T> {
-    pub(super) fn new() -> Column<T> {
-        Column { values: Vec::new(), ones: Vec::new(), many: BTreeMap::new() }
+impl<T: Cell + Pod + From<u32> + Into<u64>> Column<T> {
+    pub(super) fn new(placement: &Placement) -> Column<T> {
+        let (values, lists) = (Array::new(1, placement), Ragged::new(2, placement));
+        Column { values, ones: Vec::new(), several: RoaringBitmap::new(), lists }
+    }
+
+    pub(super) fn placement(&self) -> &Placement {
+        self.values.placement()
     }
 
     /// Sets the distinct values of `slot`, which has none yet.
@@ -29,18 +38,14 @@ impl<T: Copy + Default + PartialEq> Column<T> {
         match values {
             [] => {}
             [value] => {
-                let at = slot as usize;
-                if at >= self.values.len() {
-                    self.values.resize(at + 1, T::default());
-                    self.ones.resize(self.values.len().div_ceil(WORD_BITS), 0);
-                }
-                if let (Some(cell), Some(word)) = (self.values.get_mut(at), self.ones.get_mut(at / WORD_BITS)) {
-                    *cell = *value;
-                    *word |= 1 << (at % WORD_BITS);
-                }
+                let word = slot as usize / WORD_BITS;
+                self.ones.resize(self.ones.len().max(word + 1), 0);
+                self.ones[word] |= 1 << (slot as usize % WORD_BITS);
+                self.values.set(slot, *value);
             }
             several => {
-                self.many.insert(slot, several.into());
+                self.several.insert(slot);
+                self.values.set(slot, self.lists.add(several).into());
             }
         }
     }
@@ -48,76 +53,68 @@ impl<T: Copy + Default + PartialEq> Column<T> {
     /// Removes and returns the values of `slot`.
     pub(super) fn take(&mut self, slot: u32) -> Vec<T> {
         let values = self.get(slot).to_vec();
-        match values.len() {
-            0 => {}
-            1 => {
-                let at = slot as usize;
-                if let Some(word) = self.ones.get_mut(at / WORD_BITS) {
-                    *word &= !(1 << (at % WORD_BITS));
-                }
-            }
-            _ => {
-                self.many.remove(&slot);
-            }
+        if self.several.remove(slot) {
+            self.lists.remove(self.list_of(slot));
+        } else if let Some(word) = self.ones.get_mut(slot as usize / WORD_BITS) {
+            *word &= !(1 << (slot as usize % WORD_BITS));
         }
         values
     }
 
     /// The values of `slot`, in the order they were given.
+    #[inline]
     pub(super) fn get(&self, slot: u32) -> &[T] {
         let at = slot as usize;
-        let is_one = self.ones.get(at / WORD_BITS).is_some_and(|word| word >> (at % WORD_BITS) & 1 == 1);
-        if is_one {
-            self.values.get(at..=at).unwrap_or_default()
+        if self.ones.get(at / WORD_BITS).is_some_and(|word| word >> (at % WORD_BITS) & 1 == 1) {
+            self.values.items(slot, 1)
+        } else if self.several.contains(slot) {
+            self.lists.get(self.list_of(slot))
         } else {
-            self.many.get(&slot).map_or(&[], |values| values)
+            &[]
         }
+    }
+
+    fn list_of(&self, slot: u32) -> u32 {
+        self.values.get(slot).map_or(0, |number| number.into() as u32)
+    }
+
+    /// For each 64 slots: which have one value, and the values.
+    #[inline(always)]
+    fn words(&self) -> impl Iterator<Item = (u64, &[T])> {
+        let values = |nth: usize| self.values.items((nth * WORD_BITS) as u32, WORD_BITS);
+        self.ones.iter().enumerate().map(move |(nth, ones)| (*ones, values(nth)))
     }
 
     /// Calls `show` with every value of every slot.
     pub(super) fn each(&self, mut show: impl FnMut(T)) {
-        for (ones, values) in self.ones.iter().zip(self.values.chunks(WORD_BITS)) {
+        for (ones, values) in self.words() {
             for (bit, value) in values.iter().enumerate() {
                 if ones >> bit & 1 == 1 {
                     show(*value);
                 }
             }
         }
-        self.many.values().flatten().for_each(|value| show(*value));
+        self.several().flat_map(|(_, values)| values).for_each(|value| show(*value));
     }
 
     /// Slots with values, ascending.
     pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
-        let end = self.many.last_key_value().map_or(0, |(slot, _)| *slot + 1).max(self.values.len() as u32);
-        (0..end).filter(|slot| !self.get(*slot).is_empty())
-    }
-
-    /// Replaces each value by the result of `change`. Stops with `None` if that is `None`.
-    pub(super) fn change(&mut self, change: impl Fn(T) -> Option<T>) -> Option<()> {
-        for (i, ones) in self.ones.iter().enumerate() {
-            let values = self.values.iter_mut().skip(i * WORD_BITS).take(WORD_BITS).enumerate();
-            for (_, value) in values.filter(|(bit, _)| ones >> bit & 1 == 1) {
-                *value = change(*value)?;
-            }
-        }
-        for value in self.many.values_mut().flat_map(|values| values.iter_mut()) {
-            *value = change(*value)?;
-        }
-        Some(())
+        (0..self.values.end()).filter(|slot| !self.get(*slot).is_empty())
     }
 
     /// Slots with several values.
     pub(super) fn several(&self) -> impl Iterator<Item = (u32, &[T])> {
-        self.many.iter().map(|(slot, values)| (*slot, &**values))
+        self.several.iter().map(|slot| (slot, self.lists.get(self.list_of(slot))))
     }
 
     /// About how many slots a scan reads.
     pub(super) fn len(&self) -> usize {
-        self.values.len() + self.many.len()
+        self.values.end() as usize
     }
 
     /// Slots with some value that passes.
     pub(super) fn scan(&self, passes: impl Fn(T) -> bool) -> RoaringBitmap {
+        self.values.read_ahead();
         let bytes = widest(Scan { column: self, passes: &passes });
         let mut found = RoaringBitmap::from_lsb0_bytes(0, &bytes);
         let several = self.several().filter(|(_, values)| values.iter().any(|value| passes(*value)));
@@ -125,28 +122,36 @@ impl<T: Copy + Default + PartialEq> Column<T> {
         found
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        let many: usize = self.many.values().map(|values| size_of_val(&**values) + 32).sum();
-        self.values.capacity() * size_of::<T>() + self.ones.capacity() * size_of::<u64>() + many
+    /// Gives back some of what removed values have left. No slot from `end` on has any. Returns whether there is more.
+    pub(super) fn compact(&mut self, end: u32) -> bool {
+        self.values.truncate(end);
+        self.ones.truncate((end as usize).div_ceil(WORD_BITS));
+        self.ones.shrink_to(2 * self.ones.len());
+        self.lists.compact()
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        let sets = Usage::in_heap(size_of_val(&*self.ones)) + Usage::of_set(&self.several);
+        self.values.usage() + self.lists.usage() + sets
     }
 }
 
 /// The slots with a single value that passes, as the bytes of a bitmap.
-struct Scan<'a, T, F> {
+struct Scan<'a, T: Cell, F> {
     column: &'a Column<T>,
     passes: &'a F,
 }
 
-impl<T: Copy, F: Fn(T) -> bool> Loop for Scan<'_, T, F> {
+impl<T: Cell + Pod + From<u32> + Into<u64>, F: Fn(T) -> bool> Loop for Scan<'_, T, F> {
     type Output = Vec<u8>;
 
     #[inline(always)]
     fn run(self) -> Vec<u8> {
         let Scan { column, passes } = self;
         let mut bytes = Vec::with_capacity(column.ones.len() * size_of::<u64>());
-        for (ones, values) in column.ones.iter().zip(column.values.chunks(WORD_BITS)) {
+        for (ones, values) in column.words() {
             let mut word = 0;
-            if *ones != 0 {
+            if ones != 0 {
                 for (bit, value) in values.iter().enumerate() {
                     word |= u64::from(passes(*value)) << bit;
                 }
@@ -163,7 +168,7 @@ mod tests {
 
     #[test]
     fn values_are_stored_removed_and_scanned() {
-        let mut column = Column::new();
+        let mut column = Column::new(&Placement::default());
         column.put(3, &[7_u64]);
         column.put(70, &[1, 9]);
         column.put(200, &[8]);

@@ -1,449 +1,280 @@
-//! From values to the slots that have them.
+//! From values, as bytes of the same order, to the slots that have them.
 
-use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use roaring::RoaringBitmap;
 
-use super::column::Column;
+use super::super::array::Placement;
+use super::super::file::array;
+use super::super::ragged::Ragged;
+use super::super::segments::Usage;
+use super::pairs::{Pair, Pairs, Seek};
 
-/// The slots that have a value. In many fields most values are unique, so a single slot needs no set.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) enum Posting {
-    One(u32),
-    Many(RoaringBitmap),
+/// A value with more slots gets a set, which takes some hundred bytes, and is always in memory.
+const FEW_MAX: usize = 32;
+/// No slot has this bit. With it, a list's only item is the position of a set.
+const SET: u32 = 1 << 31;
+
+/// The slots that have a value.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) enum Posting<'a> {
+    /// Ascending.
+    Few(&'a [u32]),
+    Many(&'a RoaringBitmap),
 }
 
-impl Posting {
-    fn insert(&mut self, slot: u32) {
+impl Posting<'_> {
+    pub(super) fn len(self) -> u64 {
         match self {
-            Posting::One(one) if *one == slot => {}
-            Posting::One(one) => *self = Posting::Many([*one, slot].into_iter().collect()),
-            Posting::Many(slots) => {
-                slots.insert(slot);
-            }
-        }
-    }
-
-    /// As `insert`, for a slot that is not below the others.
-    fn append(&mut self, slot: u32) {
-        match self {
-            Posting::Many(slots) => {
-                if slots.is_empty() {
-                    *self = Posting::One(slot);
-                } else {
-                    // An error means that it is there already.
-                    let _ = slots.try_push(slot);
-                }
-            }
-            Posting::One(_) => self.insert(slot),
-        }
-    }
-
-    /// Removes `slot`. Returns whether no slot is left.
-    fn remove(&mut self, slot: u32) -> bool {
-        match self {
-            Posting::One(one) => *one == slot,
-            Posting::Many(slots) => {
-                slots.remove(slot);
-                slots.is_empty()
-            }
-        }
-    }
-
-    pub(super) fn len(&self) -> u64 {
-        match self {
-            Posting::One(_) => 1,
+            Posting::Few(slots) => slots.len() as u64,
             Posting::Many(slots) => slots.len(),
         }
     }
 
     /// The slots among `within`.
-    pub(super) fn within(&self, within: &RoaringBitmap) -> RoaringBitmap {
+    pub(super) fn within(self, within: &RoaringBitmap) -> RoaringBitmap {
         match self {
-            Posting::One(slot) => std::iter::once(*slot).filter(|slot| within.contains(*slot)).collect(),
+            Posting::Few(slots) => slots.iter().filter(|slot| within.contains(**slot)).collect(),
             Posting::Many(slots) => slots & within,
         }
     }
 
     /// Number of the slots among `within`.
-    pub(super) fn len_within(&self, within: &RoaringBitmap) -> u64 {
+    pub(super) fn len_within(self, within: &RoaringBitmap) -> u64 {
         match self {
-            Posting::One(slot) => u64::from(within.contains(*slot)),
+            Posting::Few(slots) => slots.iter().filter(|slot| within.contains(**slot)).count() as u64,
             Posting::Many(slots) => slots.intersection_len(within),
-        }
-    }
-
-    fn memory_bytes(&self) -> usize {
-        match self {
-            Posting::One(_) => 0,
-            Posting::Many(slots) => slots.serialized_size() + 32,
         }
     }
 }
 
 /// The slots of all of `postings`.
 ///
-/// Single slots are collected and added together: a union with a set per unique value would be much slower.
-pub(super) fn union<'a>(postings: impl Iterator<Item = &'a Posting>) -> RoaringBitmap {
+/// Those of short ones are collected and added together: a union with a set per unique value would be much slower.
+pub(super) fn union<'a>(postings: impl Iterator<Item = Posting<'a>>) -> RoaringBitmap {
     let mut union = RoaringBitmap::new();
-    let mut singles = Vec::new();
+    let mut few = Vec::new();
     for posting in postings {
         match posting {
-            Posting::One(slot) => singles.push(*slot),
+            Posting::Few(slots) => few.extend_from_slice(slots),
             Posting::Many(slots) => union |= slots,
         }
     }
-    singles.sort_unstable();
-    union.extend(singles);
+    few.sort_unstable();
+    union.extend(few);
     union
 }
 
 /// Values with their slots. Every value has a small number as long as some slot has it.
 #[derive(Debug)]
-pub(super) struct Dictionary<K> {
-    numbers: BTreeMap<K, u32>,
-    /// By number; `None` where the number is free.
-    entries: Vec<Option<(K, Posting)>>,
-    free: Vec<u32>,
+pub(super) struct Dictionary {
+    /// By number.
+    keys: Ragged<u8>,
+    /// The [`prefix`] and the number of each value, in their order.
+    order: Pairs,
+    /// By number.
+    postings: Ragged<u32>,
+    sets: Vec<RoaringBitmap>,
+    /// Positions in `sets` that no value has.
+    free_sets: Vec<u32>,
+    /// What the sets took when they were last visited, and how many slots were added to them or removed since.
+    set_bytes: AtomicU64,
+    changed_count: AtomicU64,
+    len: usize,
 }
 
-impl<K: Ord + Clone> Dictionary<K> {
-    pub(super) fn new() -> Dictionary<K> {
-        Dictionary { numbers: BTreeMap::new(), entries: Vec::new(), free: Vec::new() }
-    }
+/// The first 8 bytes, which decide most comparisons without reading the value.
+fn prefix(key: &[u8]) -> u64 {
+    u64::from_be_bytes(array(key))
+}
 
-    /// A dictionary of `keys`, none of which has a slot yet, and for each the number it got. Duplicates get the same
-    /// number. [`Dictionary::append`] is to be called for every key.
-    pub(super) fn with_keys(keys: Vec<K>) -> (Dictionary<K>, Vec<u32>) {
-        let mut sorted: Vec<(K, usize)> = keys.into_iter().zip(0..).collect();
-        sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        let mut numbers = vec![0; sorted.len()];
-        let mut entries: Vec<Option<(K, Posting)>> = Vec::with_capacity(sorted.len());
-        for (key, position) in sorted {
-            if entries.last().is_none_or(|last| last.as_ref().is_none_or(|(last, _)| *last != key)) {
-                entries.push(Some((key, Posting::Many(RoaringBitmap::new()))));
-            }
-            if let Some(number) = numbers.get_mut(position) {
-                *number = (entries.len() - 1) as u32;
-            }
-        }
-        let by_key = entries.iter().flatten().map(|(key, _)| key.clone()).zip(0..).collect();
-        (Dictionary { numbers: by_key, entries, free: Vec::new() }, numbers)
-    }
-
-    /// Adds `slot` to the value of this number. Slots must be ascending.
-    pub(super) fn append(&mut self, number: u32, slot: u32) {
-        if let Some(Some((_, posting))) = self.entries.get_mut(number as usize) {
-            posting.append(slot);
+impl Dictionary {
+    pub(super) fn new(placement: &Placement) -> Dictionary {
+        Dictionary {
+            keys: Ragged::new(8, placement),
+            order: Pairs::new(placement),
+            postings: Ragged::new(1, placement),
+            sets: Vec::new(),
+            free_sets: Vec::new(),
+            set_bytes: AtomicU64::new(0),
+            changed_count: AtomicU64::new(0),
+            len: 0,
         }
     }
 
-    /// Removes the keys without a slot.
-    pub(super) fn forget_unused(&mut self) {
-        for (entry, number) in self.entries.iter_mut().zip(0..) {
-            if let Some((key, _)) = entry.take_if(|(_, posting)| posting.len() == 0) {
-                self.numbers.remove(&key);
-                self.free.push(number);
-            }
-        }
+    pub(super) fn placement(&self) -> &Placement {
+        self.keys.placement()
     }
 
-    /// Adds `slot` to `key`, and returns the number of `key`.
-    pub(super) fn add(&mut self, key: K, slot: u32) -> u32 {
-        if let Some(number) = self.numbers.get(&key) {
-            if let Some(Some((_, posting))) = self.entries.get_mut(*number as usize) {
-                posting.insert(slot);
-            }
-            return *number;
-        }
-        let entry = Some((key.clone(), Posting::One(slot)));
-        let number = match self.free.pop() {
-            Some(number) => {
-                if let Some(free) = self.entries.get_mut(number as usize) {
-                    *free = entry;
+    /// Where `key` is or would be, and its number.
+    fn find(&self, key: &[u8]) -> (Seek, Option<u32>) {
+        let prefix = prefix(key);
+        let at = self.order.seek(|pair| pair.key < prefix || (pair.key == prefix && self.key(pair.number) < key));
+        let found = self.order.get(at).filter(|pair| pair.key == prefix && self.key(pair.number) == key);
+        (at, found.map(|pair| pair.number))
+    }
+
+    /// The number of `key`, which is added if it is new. Then it has to get a slot.
+    pub(super) fn intern(&mut self, key: &[u8]) -> u32 {
+        let (at, found) = self.find(key);
+        found.unwrap_or_else(|| {
+            let number = self.keys.add(key);
+            self.order.insert(at, Pair { key: prefix(key), number });
+            self.len += 1;
+            number
+        })
+    }
+
+    /// Adds `slot` to the value of this number.
+    pub(super) fn add_slot(&mut self, number: u32, slot: u32) {
+        *self.changed_count.get_mut() += 1;
+        match self.postings.get(number) {
+            [set @ SET..=u32::MAX] => _ = self.sets[(set ^ SET) as usize].insert(slot),
+            few if few.len() < FEW_MAX => {
+                if let Err(at) = few.binary_search(&slot) {
+                    self.postings.splice(number, at..at, &[slot]);
                 }
-                number
             }
-            None => {
-                self.entries.push(entry);
-                (self.entries.len() - 1) as u32
+            few => {
+                let at = self.free_sets.pop().unwrap_or(self.sets.len() as u32);
+                self.sets.resize_with(self.sets.len().max(at as usize + 1), RoaringBitmap::new);
+                self.sets[at as usize] = few.iter().chain([&slot]).collect();
+                self.postings.set(number, &[at | SET]);
             }
-        };
-        self.numbers.insert(key, number);
-        number
-    }
-
-    /// Removes `slot` from the value of this number.
-    pub(super) fn drop(&mut self, number: u32, slot: u32) {
-        let Some(entry) = self.entries.get_mut(number as usize) else { return };
-        if entry.as_mut().is_some_and(|(_, posting)| posting.remove(slot))
-            && let Some((key, _)) = entry.take()
-        {
-            self.numbers.remove(&key);
-            self.free.push(number);
         }
     }
 
-    pub(super) fn key(&self, number: u32) -> Option<&K> {
-        self.entries.get(number as usize)?.as_ref().map(|(key, _)| key)
+    /// Removes `slot` from the value of this number, and the value with its last slot.
+    pub(super) fn drop(&mut self, number: u32, slot: u32) {
+        *self.changed_count.get_mut() += 1;
+        match self.postings.get(number) {
+            [set @ SET..=u32::MAX] => {
+                let (at, set) = (set ^ SET, &mut self.sets[(set ^ SET) as usize]);
+                set.remove(slot);
+                if !set.is_empty() {
+                    return;
+                }
+                *set = RoaringBitmap::new();
+                self.free_sets.push(at);
+                self.postings.set(number, &[]);
+            }
+            few => {
+                let Ok(at) = few.binary_search(&slot) else { return };
+                self.postings.splice(number, at..at + 1, &[]);
+            }
+        }
+        if self.postings.get(number).is_empty()
+            && let (at, Some(_)) = self.find(self.key(number))
+        {
+            self.order.remove(at);
+            self.keys.remove(number);
+            self.len -= 1;
+        }
     }
 
-    pub(super) fn number<Q: Ord + ?Sized>(&self, key: &Q) -> Option<u32>
-    where
-        K: std::borrow::Borrow<Q>,
-    {
-        self.numbers.get(key).copied()
+    #[inline]
+    pub(super) fn key(&self, number: u32) -> &[u8] {
+        self.keys.get(number)
     }
 
-    pub(super) fn posting_of(&self, number: u32) -> Option<&Posting> {
-        self.entries.get(number as usize)?.as_ref().map(|(_, posting)| posting)
+    pub(super) fn number(&self, key: &[u8]) -> Option<u32> {
+        self.find(key).1
     }
 
-    pub(super) fn posting<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&Posting>
-    where
-        K: std::borrow::Borrow<Q>,
-    {
-        self.posting_of(self.number(key)?)
+    /// Empty if no value has this number.
+    pub(super) fn posting_of(&self, number: u32) -> Posting<'_> {
+        match self.postings.get(number) {
+            [set @ SET..=u32::MAX] => Posting::Many(&self.sets[(set ^ SET) as usize]),
+            few => Posting::Few(few),
+        }
+    }
+
+    pub(super) fn posting(&self, key: &[u8]) -> Posting<'_> {
+        self.number(key).map_or(Posting::Few(&[]), |number| self.posting_of(number))
     }
 
     /// Values with their slots, in the order of their numbers.
-    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &Posting)> {
-        self.entries.iter().flatten().map(|(key, posting)| (key, posting))
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Posting<'_>)> {
+        let all = (0..self.number_bound()).map(|number| (self.key(number), self.posting_of(number)));
+        all.filter(|(_, posting)| *posting != Posting::Few(&[]))
     }
 
-    /// Values with their numbers.
-    pub(super) fn numbered(&self) -> impl Iterator<Item = (&K, u32)> {
-        self.entries.iter().zip(0..).filter_map(|(entry, number)| Some((&entry.as_ref()?.0, number)))
+    /// The slots of the values that begin with these bytes.
+    pub(super) fn beginning_with(&self, first: &[u8]) -> RoaringBitmap {
+        let numbers = self.order.iter_from(self.find(first).0).map(|pair| pair.number);
+        union(numbers.take_while(|number| self.key(*number).starts_with(first)).map(|number| self.posting_of(number)))
     }
 
-    /// Values from `first` on, ascending, with their slots.
-    pub(super) fn iter_from<'a, Q: Ord + ?Sized>(
-        &'a self,
-        first: &Q,
-    ) -> impl Iterator<Item = (&'a K, &'a Posting)> + use<'a, Q, K>
-    where
-        K: std::borrow::Borrow<Q>,
-    {
-        use std::ops::Bound::{Included, Unbounded};
-        let numbers = self.numbers.range::<Q, _>((Included(first), Unbounded));
-        numbers.filter_map(|(key, number)| Some((key, self.posting_of(*number)?)))
+    /// The first 8 bytes and the number of each value of which these are in `prefixes`, ascending.
+    pub(super) fn with_prefixes(&self, prefixes: &RangeInclusive<u64>) -> impl Iterator<Item = Pair> + use<'_> {
+        self.order.range(prefixes)
     }
 
     /// Number of distinct values.
     pub(super) fn len(&self) -> usize {
-        self.numbers.len()
+        self.len
     }
 
     /// All numbers are below this.
-    pub(super) fn number_bound(&self) -> usize {
-        self.entries.len()
+    pub(super) fn number_bound(&self) -> u32 {
+        self.keys.bound()
     }
 
-    /// `key_bytes`: what a key has on the heap.
-    pub(super) fn memory_bytes(&self, key_bytes: impl Fn(&K) -> usize) -> usize {
-        let entries: usize = self.iter().map(|(key, posting)| key_bytes(key) + posting.memory_bytes()).sum();
-        let fixed = self.entries.capacity() * size_of::<Option<(K, Posting)>>();
-        entries + fixed + self.numbers.len() * (size_of::<K>() + size_of::<u32>()) * 3 / 2
-    }
-}
-
-/// A dictionary, and the values of each slot.
-#[derive(Debug)]
-pub(super) struct Lookup<K> {
-    pub(super) dictionary: Dictionary<K>,
-    column: Column<u32>,
-}
-
-impl<K: Ord + Clone> Lookup<K> {
-    pub(super) fn new() -> Lookup<K> {
-        Lookup { dictionary: Dictionary::new(), column: Column::new() }
+    /// As [`Ragged::compact`].
+    pub(super) fn compact(&mut self) -> bool {
+        self.postings.truncate(self.keys.bound());
+        self.keys.compact() || self.order.compact() || self.postings.compact()
     }
 
-    /// Restores a lookup from `column`, whose numbers are positions in `keys`. `None` if one is out of range.
-    pub(super) fn restore(keys: Vec<K>, mut column: Column<u32>) -> Option<Lookup<K>> {
-        let (mut dictionary, numbers) = Dictionary::with_keys(keys);
-        column.change(|number| numbers.get(number as usize).copied())?;
-        for slot in column.slots() {
-            column.get(slot).iter().for_each(|number| dictionary.append(*number, slot));
+    pub(super) fn usage(&self) -> Usage {
+        /// Sets are visited again after a change for so many of their bytes: writers wait meanwhile.
+        const BYTES_PER_CHANGE: u64 = 128;
+        if self.changed_count.load(Ordering::Relaxed) * BYTES_PER_CHANGE > self.set_bytes.load(Ordering::Relaxed) {
+            self.changed_count.store(0, Ordering::Relaxed);
+            self.set_bytes.store(self.sets.iter().map(Usage::of_set).sum::<Usage>().memory_bytes, Ordering::Relaxed);
         }
-        dictionary.forget_unused();
-        Some(Lookup { dictionary, column })
-    }
-
-    /// Sets the values of `slot`, which has none yet. Equal ones count once.
-    pub(super) fn put(&mut self, slot: u32, keys: impl IntoIterator<Item = K>) {
-        let mut numbers: Vec<u32> = keys.into_iter().map(|key| self.dictionary.add(key, slot)).collect();
-        // Sorted: a point may have a million values, and the shard waits meanwhile.
-        numbers.sort_unstable();
-        numbers.dedup();
-        self.column.put(slot, &numbers);
-    }
-
-    /// Removes the values of `slot`.
-    pub(super) fn remove(&mut self, slot: u32) {
-        for number in self.column.take(slot) {
-            self.dictionary.drop(number, slot);
-        }
-    }
-
-    pub(super) fn numbers_of(&self, slot: u32) -> &[u32] {
-        self.column.get(slot)
-    }
-
-    pub(super) fn keys_of(&self, slot: u32) -> impl Iterator<Item = &K> {
-        self.column.get(slot).iter().filter_map(|number| self.dictionary.key(*number))
-    }
-
-    /// Slots with one of `keys`.
-    pub(super) fn any_of<'q, Q: Ord + ?Sized + 'q>(&self, keys: impl Iterator<Item = &'q Q>) -> RoaringBitmap
-    where
-        K: std::borrow::Borrow<Q>,
-    {
-        union(keys.filter_map(|key| self.dictionary.posting(key)))
-    }
-
-    /// Slots among `indexed` with a value that is not in `keys`.
-    pub(super) fn other_than<'q, Q: Ord + ?Sized + 'q>(
-        &self,
-        keys: impl Iterator<Item = &'q Q>,
-        indexed: &RoaringBitmap,
-    ) -> RoaringBitmap
-    where
-        K: std::borrow::Borrow<Q>,
-    {
-        let mut numbers: Vec<u32> = keys.filter_map(|key| self.dictionary.number(key)).collect();
-        // Sorted: there may be a million, and as many values in a slot.
-        numbers.sort_unstable();
-        let mut other = indexed - union(numbers.iter().filter_map(|number| self.dictionary.posting_of(*number)));
-        let is_other = |number: &u32| numbers.binary_search(number).is_err();
-        let several = self.column.several().filter(|(_, of_slot)| of_slot.iter().any(is_other));
-        other.extend(several.map(|(slot, _)| slot));
-        other
-    }
-
-    /// The `values_max` most frequent values with their number of slots (among `within`), and of equally frequent ones
-    /// the smaller, in any order. Values without a slot are left out.
-    pub(super) fn most_frequent(&self, within: Option<&RoaringBitmap>, values_max: usize) -> Vec<(&K, u64)> {
-        let mut counts = self.counts(within);
-        counts.retain(|(_, count)| *count > 0);
-        if values_max == 0 {
-            return Vec::new();
-        }
-        if counts.len() > values_max {
-            // First by counts alone: reading keys causes cache misses, and most of them are not needed.
-            let mut by_count: Vec<u32> = counts.iter().map(|(_, count)| *count).collect();
-            let (_, least, _) = by_count.select_nth_unstable_by(values_max - 1, |a, b| b.cmp(a));
-            let least = *least;
-            let mut equals: Vec<(u32, u32)> = counts.iter().filter(|(_, count)| *count == least).copied().collect();
-            counts.retain(|(_, count)| *count > least);
-            let left = values_max - counts.len();
-            if equals.len() > left {
-                equals.select_nth_unstable_by(left, |a, b| self.dictionary.key(a.0).cmp(&self.dictionary.key(b.0)));
-                equals.truncate(left);
-            }
-            counts.extend(equals);
-        }
-        let keyed = counts.into_iter().filter_map(|(number, count)| Some((self.dictionary.key(number)?, count.into())));
-        keyed.collect()
-    }
-
-    /// Numbers of values, ascending, with their number of slots (among `within`).
-    fn counts(&self, within: Option<&RoaringBitmap>) -> Vec<(u32, u32)> {
-        /// A posting costs as much as reading this many slots: it is a cache miss, and is intersected with a large set.
-        const SLOTS_PER_POSTING: u64 = 64;
-        let values = self.dictionary.len() as u64;
-        let slots = within.map_or(self.column.len() as u64, RoaringBitmap::len);
-        if slots / SLOTS_PER_POSTING > values {
-            let numbers = 0..self.dictionary.number_bound() as u32;
-            let postings = numbers.filter_map(|number| Some((number, self.dictionary.posting_of(number)?)));
-            // The number of slots fits into a `u32`.
-            return match within {
-                None => postings.map(|(number, posting)| (number, posting.len() as u32)).collect(),
-                Some(within) => postings.map(|(number, posting)| (number, posting.len_within(within) as u32)).collect(),
-            };
-        }
-        let mut counts = vec![0_u32; self.dictionary.number_bound()];
-        let count = |number: u32| {
-            if let Some(count) = counts.get_mut(number as usize) {
-                *count += 1;
-            }
-        };
-        match within {
-            Some(within) => within.iter().flat_map(|slot| self.column.get(slot)).copied().for_each(count),
-            None => self.column.each(count),
-        }
-        (0..).zip(counts).collect()
-    }
-
-    pub(super) fn memory_bytes(&self, key_bytes: impl Fn(&K) -> usize) -> usize {
-        self.dictionary.memory_bytes(key_bytes) + self.column.memory_bytes()
+        let sets = Usage::in_heap(self.set_bytes.load(Ordering::Relaxed) as usize + size_of_val(&*self.sets));
+        self.keys.usage() + self.order.usage() + self.postings.usage() + sets
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
     use super::*;
 
-    fn slots(bitmap: &RoaringBitmap) -> Vec<u32> {
-        bitmap.iter().collect()
-    }
-
+    /// Keys share their first 8 bytes, or differ only by zeros at their ends, and postings grow to sets and are emptied.
     #[test]
-    fn numbers_of_values_without_slots_are_reused() {
-        let mut lookup = Lookup::new();
-        lookup.put(1, ["a", "b", "a"]);
-        lookup.put(2, ["b"]);
-        assert_eq!(lookup.keys_of(1).collect::<Vec<_>>(), [&"a", &"b"]);
-        assert_eq!(lookup.dictionary.posting("b").map(Posting::len), Some(2));
-        lookup.remove(1);
-        assert_eq!((lookup.dictionary.posting("a"), lookup.dictionary.len()), (None, 1));
-        lookup.put(3, ["c"]);
-        assert_eq!(lookup.dictionary.number_bound(), 2, "the number of a is used again");
-        assert_eq!(slots(&lookup.any_of(["b", "c", "x"].into_iter())), [2, 3]);
-    }
-
-    #[test]
-    fn other_than_tests_each_value_of_a_slot() {
-        let mut lookup = Lookup::new();
-        lookup.put(1, [5]);
-        lookup.put(2, [5, 6]);
-        lookup.put(3, [6, 7]);
-        lookup.put(4, [8]);
-        let indexed = (1..=4).collect();
-        assert_eq!(slots(&lookup.other_than([5].iter(), &indexed)), [2, 3, 4]);
-        assert_eq!(slots(&lookup.other_than([5, 6].iter(), &indexed)), [3, 4]);
-        assert_eq!(slots(&lookup.other_than([].iter(), &indexed)), [1, 2, 3, 4]);
-    }
-
-    /// It would take ten minutes to compare each value with all others.
-    #[test]
-    fn a_slot_and_a_list_may_have_very_many_values() {
-        let (mut lookup, values) = (Lookup::new(), (0..1_000_000).collect::<Vec<u32>>());
-        lookup.put(1, values.iter().copied());
-        lookup.put(2, [7, 1_000_000]);
-        assert_eq!(slots(&lookup.other_than(values.iter(), &(1..=2).collect())), [2]);
-    }
-
-    #[test]
-    fn both_ways_of_counting_agree() {
-        let mut lookup = Lookup::new();
-        for slot in 0..2_000_u32 {
-            lookup.put(slot, [slot % 3, slot % 7]);
+    fn it_agrees_with_a_map_of_sets() {
+        let (mut dictionary, mut random) = (Dictionary::new(&Placement::default()), fastrand::Rng::with_seed(1));
+        let mut map = BTreeMap::<Vec<u8>, BTreeSet<u32>>::new();
+        let mut set_count = 0;
+        for round in 0..200_000 {
+            let key: Vec<u8> = (0..random.usize(..13)).map(|_| random.u8(..2)).collect();
+            let (slot, is_growing) = (random.u32(..100), round / 25_000 % 2 == 0);
+            if is_growing {
+                let number = dictionary.intern(&key);
+                dictionary.add_slot(number, slot);
+                map.entry(key.clone()).or_default().insert(slot);
+            } else if let Some(slot) = map.get_mut(&key).and_then(BTreeSet::pop_first) {
+                dictionary.drop(dictionary.number(&key).unwrap(), slot);
+                if map[&key].is_empty() {
+                    map.remove(&key);
+                }
+            }
+            let posting = dictionary.posting(&key);
+            set_count += usize::from(matches!(posting, Posting::Many(_)));
+            assert!(union([posting].into_iter()).iter().eq(map.get(&key).into_iter().flatten().copied()));
+            if round % 1_000 == 0 {
+                dictionary.compact();
+                let longer = map.iter().filter(|(other, _)| other.starts_with(&key));
+                assert_eq!(dictionary.beginning_with(&key), longer.flat_map(|(_, slots)| slots).collect());
+                let keys: BTreeSet<&[u8]> = dictionary.iter().map(|(key, _)| key).collect();
+                assert!(keys.into_iter().eq(map.keys()) && dictionary.len() == map.len());
+            }
         }
-        let most_frequent = |within: Option<&RoaringBitmap>, values_max: usize| -> Vec<(u32, u64)> {
-            let mut counts: Vec<_> =
-                lookup.most_frequent(within, values_max).into_iter().map(|(k, n)| (*k, n)).collect();
-            counts.sort_unstable();
-            counts
-        };
-        let counted = |within: &RoaringBitmap| most_frequent(Some(within), usize::MAX);
-        let (many, few): (RoaringBitmap, RoaringBitmap) = ((0..2_000).collect(), (0..21).collect());
-        assert_eq!(counted(&many), most_frequent(None, usize::MAX));
-        assert_eq!(most_frequent(Some(&few), 4), [(0, 9), (1, 9), (2, 9), (3, 3)], "of equals the smaller");
-        assert_eq!(most_frequent(Some(&few), 2), [(0, 9), (1, 9)]);
-        assert_eq!(most_frequent(Some(&few), 0), []);
-        // Of 21 slots: a third is 0, 1, 2 each by the first value; a seventh 0..7 by the second; both at once counts
-        // once.
-        assert_eq!(counted(&few), [(0, 9), (1, 9), (2, 9), (3, 3), (4, 3), (5, 3), (6, 3)]);
+        assert!(set_count > 10_000, "{set_count}");
     }
 }

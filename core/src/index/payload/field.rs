@@ -7,8 +7,11 @@ use std::sync::Arc;
 use roaring::RoaringBitmap;
 use uuid::Uuid;
 
-use super::dictionary::{Lookup, Posting, union};
+use super::super::array::Placement;
+use super::super::segments::Usage;
+use super::dictionary::{Posting, union};
 use super::geo_index::GeoIndex;
+use super::lookup::Lookup;
 use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues, Values, is_plain};
 use super::token_index::{Bm25Scoring, TextStats, TokenIndex};
@@ -24,6 +27,7 @@ use crate::model::{Payload, Slot};
 /// index's parameters. Slots with values of another kind than the index's are reported as unsure.
 pub struct FieldIndex {
     pub(super) spec: Arc<FieldSpec>,
+    pub(super) placement: Placement,
     pub(super) kind: Kind,
     /// For each length of a selected value, the slots with such a value.
     pub(super) lengths: BTreeMap<u64, RoaringBitmap>,
@@ -35,6 +39,7 @@ pub struct FieldIndex {
     pub(super) indexed: RoaringBitmap,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a shard has few")]
 pub(super) enum Kind {
     Keyword(Lookup<Arc<str>>),
     /// At least one of the two.
@@ -75,27 +80,29 @@ enum OrderOf {
 
 impl FieldIndex {
     /// An index of no points.
-    pub fn new(spec: Arc<FieldSpec>) -> FieldIndex {
+    pub fn new(spec: Arc<FieldSpec>, placement: Placement) -> FieldIndex {
+        let at = &placement;
         let kind = match &spec.kind {
-            FieldIndexKind::Keyword(_) => Kind::Keyword(Lookup::new()),
+            FieldIndexKind::Keyword(_) => Kind::Keyword(Lookup::new(at)),
             FieldIndexKind::Integer(params) => {
                 let has_range = params.range.unwrap_or(true);
                 Kind::Integer {
-                    lookup: (params.lookup.unwrap_or(true) || !has_range).then(Lookup::new),
-                    ordered: has_range.then(Ordered::new),
+                    lookup: (params.lookup.unwrap_or(true) || !has_range).then(|| Lookup::new(at)),
+                    ordered: has_range.then(|| Ordered::new(at)),
                 }
             }
-            FieldIndexKind::Float => Kind::Float(Ordered::new()),
-            FieldIndexKind::Geo => Kind::Geo(GeoIndex::new()),
+            FieldIndexKind::Float => Kind::Float(Ordered::new(at)),
+            FieldIndexKind::Geo => Kind::Geo(GeoIndex::new(at)),
             FieldIndexKind::Text(params) => {
-                Kind::Text(TokenIndex::new(params.phrase_matching == Some(true) || params.scoring == Some(true)))
+                Kind::Text(TokenIndex::new(params.phrase_matching == Some(true) || params.scoring == Some(true), at))
             }
-            FieldIndexKind::Bool => Kind::Bool(Lookup::new()),
-            FieldIndexKind::Datetime | FieldIndexKind::Expiry(_) => Kind::Datetime(Ordered::new()),
-            FieldIndexKind::Uuid => Kind::Uuid(Lookup::new()),
+            FieldIndexKind::Bool => Kind::Bool(Lookup::new(at)),
+            FieldIndexKind::Datetime | FieldIndexKind::Expiry(_) => Kind::Datetime(Ordered::new(at)),
+            FieldIndexKind::Uuid => Kind::Uuid(Lookup::new(at)),
         };
         FieldIndex {
             spec,
+            placement,
             kind,
             lengths: BTreeMap::new(),
             nulls: RoaringBitmap::new(),
@@ -138,22 +145,22 @@ impl FieldIndex {
         }
         let float_keys = |all: Vec<f64>| all.into_iter().map(ordered::key_of_float).collect();
         match (&mut self.kind, values.values) {
-            (Kind::Keyword(lookup), Values::Keywords(all)) => lookup.put(slot, all),
+            (Kind::Keyword(lookup), Values::Keywords(all)) => lookup.put(slot, all.iter().map(|text| &**text)),
             (Kind::Integer { lookup, ordered }, Values::Integers(all)) => {
                 if let Some(ordered) = ordered {
                     ordered.put(slot, all.iter().copied().map(ordered::key_of_integer).collect());
                 }
                 if let Some(lookup) = lookup {
-                    lookup.put(slot, all);
+                    lookup.put(slot, all.iter());
                 }
             }
             (Kind::Float(ordered), Values::Floats(all)) => ordered.put(slot, float_keys(all)),
-            (Kind::Bool(lookup), Values::Bools(all)) => lookup.put(slot, all),
+            (Kind::Bool(lookup), Values::Bools(all)) => lookup.put(slot, all.iter()),
             (Kind::Datetime(ordered), Values::Instants(all)) => {
                 ordered.put(slot, all.into_iter().map(|Timestamp(micros)| ordered::key_of_integer(micros)).collect());
             }
-            (Kind::Uuid(lookup), Values::Uuids(all)) => lookup.put(slot, all),
-            (Kind::Geo(geo_index), Values::GeoPoints(all)) => geo_index.put(slot, &all),
+            (Kind::Uuid(lookup), Values::Uuids(all)) => lookup.put(slot, all.iter()),
+            (Kind::Geo(geo_index), Values::GeoPoints(all)) => geo_index.lookup.put(slot, all.iter()),
             (Kind::Text(words), Values::Texts(all)) => words.put(slot, &all),
             _ => unreachable!("values were selected by the spec of an index of another kind"),
         }
@@ -184,7 +191,7 @@ impl FieldIndex {
             Kind::Float(ordered) | Kind::Datetime(ordered) => ordered.remove(slot),
             Kind::Bool(lookup) => lookup.remove(slot),
             Kind::Uuid(lookup) => lookup.remove(slot),
-            Kind::Geo(geo_index) => geo_index.remove(slot),
+            Kind::Geo(geo_index) => geo_index.lookup.remove(slot),
             Kind::Text(words) => words.remove(slot),
         }
     }
@@ -194,20 +201,20 @@ impl FieldIndex {
         let Slot(slot) = slot;
         let integers = |ordered: &Ordered| ordered.keys_of(slot).iter().copied().map(ordered::integer_of_key).collect();
         let values = match &self.kind {
-            Kind::Keyword(lookup) => Values::Keywords(lookup.keys_of(slot).cloned().collect()),
-            Kind::Integer { lookup: Some(lookup), .. } => Values::Integers(lookup.keys_of(slot).copied().collect()),
+            Kind::Keyword(lookup) => Values::Keywords(lookup.keys_of(slot).collect()),
+            Kind::Integer { lookup: Some(lookup), .. } => Values::Integers(lookup.keys_of(slot).collect()),
             Kind::Integer { ordered: Some(ordered), .. } => Values::Integers(integers(ordered)),
             Kind::Integer { .. } => unreachable!("an integer index has a lookup or an order"),
             Kind::Float(ordered) => {
                 Values::Floats(ordered.keys_of(slot).iter().copied().map(ordered::float_of_key).collect())
             }
-            Kind::Bool(lookup) => Values::Bools(lookup.keys_of(slot).copied().collect()),
+            Kind::Bool(lookup) => Values::Bools(lookup.keys_of(slot).collect()),
             Kind::Datetime(ordered) => {
                 let instants: Vec<i64> = integers(ordered);
                 Values::Instants(instants.into_iter().map(Timestamp).collect())
             }
-            Kind::Uuid(lookup) => Values::Uuids(lookup.keys_of(slot).copied().collect()),
-            Kind::Geo(geo_index) => Values::GeoPoints(geo_index.points_of(slot).collect()),
+            Kind::Uuid(lookup) => Values::Uuids(lookup.keys_of(slot).collect()),
+            Kind::Geo(geo_index) => Values::GeoPoints(geo_index.lookup.keys_of(slot).collect()),
             Kind::Text(words) => Values::Texts(words.texts_of(slot)),
         };
         FieldValues {
@@ -275,23 +282,12 @@ impl FieldIndex {
     pub fn passing_max(&self, predicate: &Predicate) -> u64 {
         let any = self.indexed.union_len(&self.others);
         let known = match (&self.kind, predicate) {
-            (Kind::Keyword(lookup), Predicate::Match(Match::Keyword(value))) => {
-                lookup.dictionary.posting(value.as_str()).map_or(0, |posting| posting.len())
-            }
+            _ if let Some(posting) = self.posting_of(predicate) => posting.len(),
             (Kind::Keyword(lookup), Predicate::Match(Match::AnyKeyword(list))) => {
-                let len = |value: &String| lookup.dictionary.posting(value.as_str()).map_or(0, |posting| posting.len());
-                list.iter().map(len).sum()
-            }
-            (Kind::Integer { lookup: Some(lookup), .. }, Predicate::Match(Match::Integer(value))) => {
-                lookup.dictionary.posting(value).map_or(0, |posting| posting.len())
-            }
-            (Kind::Bool(lookup), Predicate::Match(Match::Bool(value))) => {
-                lookup.dictionary.posting(value).map_or(0, |posting| posting.len())
+                list.iter().map(|value| lookup.posting(value).len()).sum()
             }
             (Kind::Uuid(lookup), Predicate::Match(Match::Keyword(value))) => {
-                let uuid = Uuid::try_parse(value).ok();
-                let len = uuid.and_then(|uuid| lookup.dictionary.posting(&uuid)).map_or(0, |posting| posting.len());
-                len + self.others.len()
+                Uuid::try_parse(value).map_or(0, |uuid| lookup.posting(&uuid).len()) + self.others.len()
             }
             (Kind::Integer { ordered: Some(ordered), .. }, Predicate::Range(range)) => {
                 ordered::keys_of_integers(range).map_or(0, |keys| ordered.len_of(&keys) as u64) + self.others.len()
@@ -311,25 +307,24 @@ impl FieldIndex {
 
     /// The slots that pass, if the index has them as one set and is sure of all.
     pub fn posting(&self, predicate: &Predicate) -> Option<&RoaringBitmap> {
-        let posting = match (&self.kind, predicate) {
-            (Kind::Keyword(lookup), Predicate::Match(Match::Keyword(value))) => {
-                lookup.dictionary.posting(value.as_str())
-            }
+        if let Some(Posting::Many(slots)) = self.posting_of(predicate) { Some(slots) } else { None }
+    }
+
+    /// The slots that pass, if they are those of one value.
+    fn posting_of(&self, predicate: &Predicate) -> Option<Posting<'_>> {
+        Some(match (&self.kind, predicate) {
+            (Kind::Keyword(lookup), Predicate::Match(Match::Keyword(value))) => lookup.posting(value),
             (Kind::Integer { lookup: Some(lookup), .. }, Predicate::Match(Match::Integer(value))) => {
-                lookup.dictionary.posting(value)
+                lookup.posting(value)
             }
-            (Kind::Bool(lookup), Predicate::Match(Match::Bool(value))) => lookup.dictionary.posting(value),
-            _ => None,
-        };
-        match posting {
-            Some(Posting::Many(slots)) => Some(slots),
-            _ => None,
-        }
+            (Kind::Bool(lookup), Predicate::Match(Match::Bool(value))) => lookup.posting(value),
+            _ => return None,
+        })
     }
 
     /// The number of slots that pass, if the index knows it without finding them.
     pub fn passing_len(&self, predicate: &Predicate) -> Option<u64> {
-        if let Some(slots) = self.posting(predicate) {
+        if let Some(slots) = self.posting_of(predicate) {
             return Some(slots.len());
         }
         let in_range = |ordered: &Ordered, keys: Option<RangeInclusive<Key>>| match keys {
@@ -381,10 +376,7 @@ impl FieldIndex {
         passes: &dyn Fn(&str) -> bool,
     ) -> Answer {
         match predicate {
-            Predicate::Match(Match::Keyword(value)) => {
-                let posting = lookup.dictionary.posting(value.as_str());
-                Answer::sure(posting.map(|posting| posting.within(within)).unwrap_or_default())
-            }
+            Predicate::Match(Match::Keyword(value)) => Answer::sure(lookup.posting(value).within(within)),
             Predicate::Match(Match::AnyKeyword(list)) => {
                 Answer::sure(lookup.any_of(list.iter().map(String::as_str)) & within)
             }
@@ -395,13 +387,11 @@ impl FieldIndex {
             }
             Predicate::Match(Match::ExceptInteger(_)) => self.all_but_others(within),
             Predicate::Match(Match::Prefix(prefix)) => {
-                let from = lookup.dictionary.iter_from(prefix.as_str());
-                let postings = from.take_while(|(key, _)| key.starts_with(prefix.as_str()));
-                Answer::sure(union(postings.map(|(_, posting)| posting)) & within)
+                Answer::sure(lookup.dictionary.beginning_with(prefix.as_bytes()) & within)
             }
             Predicate::Match(Match::Text(_) | Match::TextAny(_) | Match::Phrase(_) | Match::Substring(_))
             | Predicate::DatetimeRange(_) => {
-                let passing = lookup.dictionary.iter().filter(|(key, _)| passes(key));
+                let passing = lookup.dictionary.iter().filter(|(key, _)| str::from_utf8(key).is_ok_and(passes));
                 Answer::sure(union(passing.map(|(_, posting)| posting)) & within)
             }
             _ => self.only_others(within),
@@ -437,9 +427,8 @@ impl FieldIndex {
                 let sure = match (ordered, lookup) {
                     (Some(ordered), _) => ordered.range(&keys, within),
                     (None, Some(lookup)) => {
-                        let from = lookup.dictionary.iter_from(&ordered::integer_of_key(*keys.start()));
-                        let postings = from.take_while(|(value, _)| ordered::key_of_integer(**value) <= *keys.end());
-                        union(postings.map(|(_, posting)| posting)) & within
+                        let values = lookup.dictionary.with_prefixes(&keys);
+                        union(values.map(|pair| lookup.dictionary.posting_of(pair.number))) & within
                     }
                     (None, None) => unreachable!("an integer index has a lookup or an order"),
                 };
@@ -557,7 +546,7 @@ impl FieldIndex {
     /// How many points (among `within`) have each value, in any order. Of more than `values_max` values only the most
     /// frequent, and of equally frequent ones the smaller. `None`: the index has no facets.
     pub fn facet(&self, within: Option<&RoaringBitmap>, values_max: usize) -> Option<Vec<FacetHit>> {
-        fn hits<K: Ord + Clone>(counts: Vec<(&K, u64)>, value: impl Fn(&K) -> FacetValue) -> Vec<FacetHit> {
+        fn hits<K>(counts: Vec<(K, u64)>, value: impl Fn(K) -> FacetValue) -> Vec<FacetHit> {
             counts.into_iter().map(|(key, count)| FacetHit { value: value(key), count }).collect()
         }
         Some(match &self.kind {
@@ -565,9 +554,9 @@ impl FieldIndex {
                 hits(lookup.most_frequent(within, values_max), |key| FacetValue::Text(key.as_ref().to_owned()))
             }
             Kind::Integer { lookup: Some(lookup), .. } if self.has_lookup() => {
-                hits(lookup.most_frequent(within, values_max), |key| FacetValue::Integer(*key))
+                hits(lookup.most_frequent(within, values_max), FacetValue::Integer)
             }
-            Kind::Bool(lookup) => hits(lookup.most_frequent(within, values_max), |key| FacetValue::Bool(*key)),
+            Kind::Bool(lookup) => hits(lookup.most_frequent(within, values_max), FacetValue::Bool),
             Kind::Uuid(lookup) => {
                 hits(lookup.most_frequent(within, values_max), |key| FacetValue::Text(key.as_hyphenated().to_string()))
             }
@@ -616,22 +605,43 @@ impl FieldIndex {
         }
     }
 
-    /// Approximate bytes of memory.
-    pub fn memory_bytes(&self) -> usize {
-        let kind = match &self.kind {
-            Kind::Keyword(lookup) => lookup.memory_bytes(|key| key.len() + 16),
+    /// Whether its settings keep it in files.
+    pub fn is_on_disk(&self) -> bool {
+        self.placement.is_on_disk()
+    }
+
+    /// Gives back some of what removed values have left, in some milliseconds. Returns whether there is more.
+    pub fn compact(&mut self) -> bool {
+        let end = self.indexed.max().map_or(0, |last| last + 1);
+        match &mut self.kind {
+            Kind::Keyword(lookup) => lookup.compact(end),
             Kind::Integer { lookup, ordered } => {
-                lookup.as_ref().map_or(0, |lookup| lookup.memory_bytes(|_| 0))
-                    + ordered.as_ref().map_or(0, Ordered::memory_bytes)
+                lookup.as_mut().is_some_and(|lookup| lookup.compact(end))
+                    || ordered.as_mut().is_some_and(|ordered| ordered.compact(end))
             }
-            Kind::Float(ordered) | Kind::Datetime(ordered) => ordered.memory_bytes(),
-            Kind::Bool(lookup) => lookup.memory_bytes(|_| 0),
-            Kind::Uuid(lookup) => lookup.memory_bytes(|_| 0),
-            Kind::Geo(geo_index) => geo_index.memory_bytes(),
-            Kind::Text(words) => words.memory_bytes(),
+            Kind::Float(ordered) | Kind::Datetime(ordered) => ordered.compact(end),
+            Kind::Bool(lookup) => lookup.compact(end),
+            Kind::Uuid(lookup) => lookup.compact(end),
+            Kind::Geo(geo_index) => geo_index.lookup.compact(end),
+            Kind::Text(words) => words.compact(end),
+        }
+    }
+
+    /// What it takes.
+    pub fn usage(&self) -> Usage {
+        let kind = match &self.kind {
+            Kind::Keyword(lookup) => lookup.usage(),
+            Kind::Integer { lookup, ordered } => {
+                lookup.iter().map(Lookup::usage).chain(ordered.iter().map(Ordered::usage)).sum()
+            }
+            Kind::Float(ordered) | Kind::Datetime(ordered) => ordered.usage(),
+            Kind::Bool(lookup) => lookup.usage(),
+            Kind::Uuid(lookup) => lookup.usage(),
+            Kind::Geo(geo_index) => geo_index.lookup.usage(),
+            Kind::Text(words) => words.usage(),
         };
         let sets = self.lengths.values().chain([&self.nulls, &self.others, &self.indexed]);
-        kind + sets.map(RoaringBitmap::serialized_size).sum::<usize>()
+        kind + sets.map(Usage::of_set).sum()
     }
 }
 

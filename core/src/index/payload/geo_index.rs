@@ -1,24 +1,26 @@
-//! Geo points: the distinct ones in an R-tree, each with its slots.
+//! Geo points: the distinct ones in a dictionary, in Z-order (Morton order), in which most points of a box are near each other.
+
+use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
-use rstar::primitives::GeomWithData;
-use rstar::{AABB, RTree};
 
-use super::dictionary::{Lookup, union};
+use super::super::array::Placement;
+use super::super::file::array;
+use super::dictionary::union;
+use super::lookup::{Lookup, Value};
 use crate::model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
-
-/// A geo point as the bits of longitude and latitude.
-pub(super) type GeoKey = (u64, u64);
 
 /// Degrees (about a centimetre) by which boxes are enlarged, so that rounding never excludes what the exact test would
 /// accept.
 const MARGIN_DEGREES: f64 = 1e-7;
+/// A box is covered by up to so many squares of the grid, each of which is one range in Z-order.
+const SQUARES_MAX: u64 = 64;
+/// The bits of a code that are of the longitude.
+const LON_BITS: u64 = 0x5555_5555_5555_5555;
 
 #[derive(Debug)]
 pub(super) struct GeoIndex {
-    lookup: Lookup<GeoKey>,
-    /// All points of the lookup, with their numbers.
-    tree: RTree<GeomWithData<[f64; 2], u32>>,
+    pub(super) lookup: Lookup<GeoPoint>,
 }
 
 /// A shape of a condition.
@@ -28,48 +30,56 @@ enum Shape<'a> {
     Polygon(&'a GeoPolygon),
 }
 
+/// A box on the grid of 2^32 by 2^32 cells: its first and its last cell, by longitude and latitude.
+struct Envelope([u64; 2], [u64; 2]);
+
+impl Value for GeoPoint {
+    type Borrowed = GeoPoint;
+    fn encode(point: &GeoPoint) -> impl AsRef<[u8]> {
+        let words = [z_code(cell(point.lon, point.lat)), point.lon.to_bits(), point.lat.to_bits()];
+        array::<24>(words.map(u64::to_be_bytes).as_flattened())
+    }
+    fn decode(bytes: &[u8]) -> GeoPoint {
+        let [lon, lat] = [8, 16].map(|at| f64::from_be_bytes(array(bytes.get(at..).unwrap_or_default())));
+        GeoPoint { lon, lat }
+    }
+}
+
+fn cell(lon: f64, lat: f64) -> [u64; 2] {
+    // The cast saturates.
+    [lon / 360.0, lat / 180.0].map(|share| u64::from(((share + 0.5) * f64::from(u32::MAX)) as u32))
+}
+
+/// The bits of longitude and latitude in turns.
+fn z_code([lon, lat]: [u64; 2]) -> u64 {
+    // Each step moves the upper halves of groups of bits away from the lower ones.
+    let step = |bits: u64, shift: u32| (bits | bits << shift) & (u64::MAX / ((1 << shift) + 1));
+    let spread = |bits| [16, 8, 4, 2, 1].into_iter().fold(bits, step);
+    spread(lon) | spread(lat) << 1
+}
+
+impl Envelope {
+    /// Ranges of codes that together have its cells.
+    fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
+        let Envelope(first, last) = *self;
+        let side = move |axis: usize, shift: u32| first[axis] >> shift..=last[axis] >> shift;
+        let len = |side: RangeInclusive<u64>| (side.end() + 1).saturating_sub(*side.start());
+        let fits = |shift: &u32| len(side(0, *shift)).saturating_mul(len(side(1, *shift))) <= SQUARES_MAX;
+        let shift = (0..u32::BITS).find(fits).unwrap_or_default();
+        let squares = side(0, shift).flat_map(move |lon| side(1, shift).map(move |lat| z_code([lon, lat])));
+        squares.map(move |code| code << (2 * shift)..=code << (2 * shift) | ((1 << (2 * shift)) - 1))
+    }
+
+    /// Whether it has the cell with a code.
+    fn test(&self) -> impl Fn(u64) -> bool + use<> {
+        let (first, last) = (z_code(self.0), z_code(self.1));
+        move |code| [LON_BITS, !LON_BITS].iter().all(|bits| (first & bits..=last & bits).contains(&(code & bits)))
+    }
+}
+
 impl GeoIndex {
-    pub(super) fn new() -> GeoIndex {
-        GeoIndex { lookup: Lookup::new(), tree: RTree::new() }
-    }
-
-    pub(super) fn restore(lookup: Lookup<GeoKey>) -> GeoIndex {
-        let at = |(key, number): (&GeoKey, u32)| {
-            let point = geo_point(key);
-            GeomWithData::new([point.lon, point.lat], number)
-        };
-        let tree = RTree::bulk_load(lookup.dictionary.numbered().map(at).collect());
-        GeoIndex { lookup, tree }
-    }
-
-    pub(super) fn lookup(&self) -> &Lookup<GeoKey> {
-        &self.lookup
-    }
-
-    /// Sets the points of `slot`, which has none yet.
-    pub(super) fn put(&mut self, slot: u32, points: &[GeoPoint]) {
-        for point in points {
-            if self.lookup.dictionary.number(&key(point)).is_none() {
-                let number = self.lookup.dictionary.add(key(point), slot);
-                self.tree.insert(GeomWithData::new([point.lon, point.lat], number));
-            }
-        }
-        self.lookup.put(slot, points.iter().map(key));
-    }
-
-    pub(super) fn remove(&mut self, slot: u32) {
-        let numbers = self.lookup.numbers_of(slot).to_vec();
-        let points: Vec<GeoPoint> = self.lookup.keys_of(slot).map(geo_point).collect();
-        self.lookup.remove(slot);
-        for (number, point) in numbers.into_iter().zip(points) {
-            if self.lookup.dictionary.number(&key(&point)).is_none() {
-                self.tree.remove(&GeomWithData::new([point.lon, point.lat], number));
-            }
-        }
-    }
-
-    pub(super) fn points_of(&self, slot: u32) -> impl Iterator<Item = GeoPoint> {
-        self.lookup.keys_of(slot).map(geo_point)
+    pub(super) fn new(placement: &Placement) -> GeoIndex {
+        GeoIndex { lookup: Lookup::new(placement) }
     }
 
     pub(super) fn in_radius(&self, radius: &GeoRadius, within: &RoaringBitmap) -> RoaringBitmap {
@@ -84,9 +94,9 @@ impl GeoIndex {
         self.inside(&Shape::Polygon(polygon), within)
     }
 
-    /// Slots among `within` with a point inside: by the tree, or one by one if `within` is small.
+    /// Slots among `within` with a point inside: by the dictionary, or one by one if `within` is small.
     fn inside(&self, shape: &Shape<'_>, within: &RoaringBitmap) -> RoaringBitmap {
-        /// Visiting a point in the tree costs about as much as looking one up by its slot.
+        /// Visiting a point in the dictionary costs about as much as looking one up by its slot.
         const FEW: u64 = 1_024;
         let is_inside = |point: &GeoPoint| match shape {
             Shape::Radius(radius) => radius.contains(point),
@@ -94,32 +104,26 @@ impl GeoIndex {
             Shape::Polygon(polygon) => polygon.contains(point),
         };
         if within.len() <= FEW {
-            let has_one = |slot: &u32| self.points_of(*slot).any(|point| is_inside(&point));
+            let has_one = |slot: &u32| self.lookup.keys_of(*slot).any(|point| is_inside(&point));
             return within.iter().filter(has_one).collect();
         }
-        let mut inside = RoaringBitmap::new();
+        let (mut inside, dictionary) = (RoaringBitmap::new(), &self.lookup.dictionary);
         for envelope in shape.envelopes() {
-            let found = self.tree.locate_in_envelope(&envelope);
-            let passing = found.filter(|at| is_inside(&GeoPoint { lon: at.geom()[0], lat: at.geom()[1] }));
-            inside |= union(passing.filter_map(|at| self.lookup.dictionary.posting_of(at.data)));
+            let (near, has) = (envelope.ranges().flat_map(|codes| dictionary.with_prefixes(&codes)), envelope.test());
+            let passing = near.filter(|pair| has(pair.key) && is_inside(&self.lookup.key(pair.number)));
+            inside |= union(passing.map(|pair| dictionary.posting_of(pair.number)));
         }
         inside & within
-    }
-
-    pub(super) fn memory_bytes(&self) -> usize {
-        /// Bytes per leaf of the tree, with its share of the inner nodes.
-        const NODE_BYTES: usize = 96;
-        self.lookup.memory_bytes(|_| 0) + self.tree.size() * NODE_BYTES
     }
 }
 
 impl Shape<'_> {
     /// Boxes that together contain the shape: west, south, east, north.
-    fn envelopes(&self) -> Vec<AABB<[f64; 2]>> {
+    fn envelopes(&self) -> Vec<Envelope> {
         let envelope = |west: f64, south: f64, east: f64, north: f64| {
-            AABB::from_corners(
-                [west - MARGIN_DEGREES, south - MARGIN_DEGREES],
-                [east + MARGIN_DEGREES, north + MARGIN_DEGREES],
+            Envelope(
+                cell(west - MARGIN_DEGREES, south - MARGIN_DEGREES),
+                cell(east + MARGIN_DEGREES, north + MARGIN_DEGREES),
             )
         };
         match self {
@@ -172,14 +176,6 @@ impl Shape<'_> {
     }
 }
 
-fn key(point: &GeoPoint) -> GeoKey {
-    (point.lon.to_bits(), point.lat.to_bits())
-}
-
-fn geo_point(key: &GeoKey) -> GeoPoint {
-    GeoPoint { lon: f64::from_bits(key.0), lat: f64::from_bits(key.1) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -198,7 +194,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_tree_finds_the_points_that_the_exact_test_accepts(
+        fn the_dictionary_finds_the_points_that_the_exact_test_accepts(
             points in prop::collection::vec(any_point(), 1..60),
             center in any_point(),
             radius_m in any_radius(),
@@ -207,13 +203,13 @@ mod tests {
             removed in prop::collection::vec(any::<bool>(), 60),
         ) {
             // More slots than are tested one by one, so several share each point.
-            let mut index = GeoIndex::new();
+            let mut index = GeoIndex::new(&Placement::default());
             let at = |slot: u32| points[slot as usize % points.len()];
             for slot in 0..1_500 {
-                index.put(slot, &[at(slot), at(slot / 7)]);
+                index.lookup.put(slot, [at(slot), at(slot / 7)].iter());
             }
             let is_removed = |slot: u32| removed[slot as usize % removed.len()];
-            (0..1_500).filter(|slot| is_removed(*slot)).for_each(|slot| index.remove(slot));
+            (0..1_500).filter(|slot| is_removed(*slot)).for_each(|slot| index.lookup.remove(slot));
             let radius = GeoRadius { center, radius_m };
             let bounds = GeoBox { top_left: corners.0, bottom_right: corners.1 };
             let closed: Vec<GeoPoint> = ring.iter().chain(ring.first()).copied().collect();

@@ -4,6 +4,7 @@
 //! - Derived state: an index has what [`FieldSpec::select`] finds in each point's payload, and nothing else.
 //! - An index never changes which points satisfy a condition, except for words of texts (docs/protocol.md, "Words").
 //!   Slots that it cannot decide are reported as unsure, and their payloads decide.
+//! - All that grows with the points is in arrays, which may be in files ([`super::Placement`]), but for compressed sets of slots.
 //! - Conditions apply to single elements: two elements never satisfy one together.
 //!
 //! What it deliberately does not do: read payloads from storage, lock, combine conditions, or know ids (`shard` does).
@@ -12,9 +13,12 @@ mod checkpoint;
 mod column;
 mod dictionary;
 mod field;
-mod ordered;
 mod geo_index;
+mod lookup;
+mod ordered;
+mod pairs;
 mod selection;
+mod stored_keys;
 mod token_index;
 
 pub use checkpoint::{FieldWriter, PIECE_SLOTS, RestoringField};

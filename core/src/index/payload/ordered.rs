@@ -6,7 +6,10 @@ use std::ops::RangeInclusive;
 
 use roaring::RoaringBitmap;
 
+use super::super::array::Placement;
+use super::super::segments::Usage;
 use super::column::Column;
+use super::pairs::{Pair, Pairs};
 use crate::model::datetime::Timestamp;
 use crate::model::filter::Range;
 use crate::model::number::Number;
@@ -143,109 +146,6 @@ fn first_key(is_beyond: impl Fn(Key) -> bool) -> Option<Key> {
     Some(low)
 }
 
-/// Entries per block: small enough that insertions are cheap, large enough that there are few blocks.
-const BLOCK_ENTRIES_MAX: usize = 512;
-
-/// Ascending pairs of key and slot, in blocks that are split when full.
-#[derive(Debug, Default)]
-struct Pairs {
-    /// No block is empty.
-    blocks: Vec<Vec<(Key, u32)>>,
-}
-
-/// A position between two pairs.
-#[derive(Clone, Copy)]
-struct Seek {
-    block: usize,
-    entry: usize,
-}
-
-impl Pairs {
-    /// The position before the first pair that is not below `pair`.
-    fn seek(&self, pair: (Key, u32)) -> Seek {
-        let block = self.blocks.partition_point(|block| block.last().is_some_and(|last| *last < pair));
-        let entry = self.blocks.get(block).map_or(0, |entries| entries.partition_point(|entry| *entry < pair));
-        Seek { block, entry }
-    }
-
-    fn insert(&mut self, pair: (Key, u32)) {
-        let mut at = self.seek(pair);
-        if at.block == self.blocks.len() {
-            // Larger than all: at the end of the last block, so that ascending loads fill blocks.
-            match self.blocks.last() {
-                Some(last) if last.len() < BLOCK_ENTRIES_MAX => {
-                    at = Seek { block: self.blocks.len() - 1, entry: last.len() };
-                }
-                _ => self.blocks.push(Vec::new()),
-            }
-        }
-        let Some(block) = self.blocks.get_mut(at.block) else { return };
-        block.insert(at.entry, pair);
-        if block.len() > BLOCK_ENTRIES_MAX {
-            let upper = block.split_off(BLOCK_ENTRIES_MAX / 2);
-            self.blocks.insert(at.block + 1, upper);
-        }
-    }
-
-    fn remove(&mut self, pair: (Key, u32)) {
-        let at = self.seek(pair);
-        let Some(block) = self.blocks.get_mut(at.block) else { return };
-        if block.get(at.entry) == Some(&pair) {
-            block.remove(at.entry);
-            if block.is_empty() {
-                self.blocks.remove(at.block);
-            } else {
-                self.join(at.block);
-                self.join(at.block.saturating_sub(1));
-            }
-        }
-    }
-
-    /// Makes one block of this one and the next if that is at most half full: the few pairs that stay of many would keep a
-    /// block each.
-    fn join(&mut self, first: usize) {
-        if let Some([block, next]) = self.blocks.get_mut(first..first + 2)
-            && block.len() + next.len() <= BLOCK_ENTRIES_MAX / 2
-        {
-            block.append(next);
-            block.shrink_to_fit();
-            self.blocks.remove(first + 1);
-        }
-    }
-
-    /// Pairs with a key in `keys`, ascending.
-    fn range(&self, keys: &RangeInclusive<Key>) -> impl DoubleEndedIterator<Item = (Key, u32)> + use<'_> {
-        let (from, to) = (self.seek((*keys.start(), 0)), self.end_of(*keys.end()));
-        let last = (to.block + 1).min(self.blocks.len());
-        let blocks = self.blocks.get(from.block..last).unwrap_or_default().iter().enumerate();
-        blocks.flat_map(move |(nth, block)| {
-            let first = if nth == 0 { from.entry } else { 0 };
-            let end = if from.block + nth == to.block { to.entry } else { block.len() };
-            block.get(first..end).unwrap_or_default().iter().copied()
-        })
-    }
-
-    /// The position after the last pair with this key.
-    fn end_of(&self, key: Key) -> Seek {
-        match key.checked_add(1) {
-            Some(next) => self.seek((next, 0)),
-            None => Seek { block: self.blocks.len(), entry: 0 },
-        }
-    }
-
-    /// Number of pairs with a key in `keys`; reads lengths of blocks, not pairs.
-    fn len_of(&self, keys: &RangeInclusive<Key>) -> usize {
-        let (from, to) = (self.seek((*keys.start(), 0)), self.end_of(*keys.end()));
-        let whole: usize = self.blocks.get(from.block..to.block).unwrap_or_default().iter().map(Vec::len).sum();
-        (whole + to.entry).saturating_sub(from.entry)
-    }
-
-    fn memory_bytes(&self) -> usize {
-        let blocks: usize = self.blocks.iter().map(|block| block.capacity() * size_of::<(Key, u32)>()).sum();
-        blocks + self.blocks.capacity() * size_of::<Vec<(Key, u32)>>()
-    }
-}
-
 /// Slots in the order of their values, and the values of each slot.
 #[derive(Debug)]
 pub(super) struct Ordered {
@@ -254,32 +154,34 @@ pub(super) struct Ordered {
 }
 
 impl Ordered {
-    pub(super) fn new() -> Ordered {
-        Ordered { pairs: Pairs::default(), column: Column::new() }
+    pub(super) fn new(placement: &Placement) -> Ordered {
+        Ordered { pairs: Pairs::new(placement), column: Column::new(placement) }
     }
 
     /// Restores the pairs from `column`, where the keys of a slot are ascending and distinct.
     pub(super) fn restore(column: Column<Key>) -> Ordered {
-        let of_slot = |slot| column.get(slot).iter().map(move |key| (*key, slot));
-        let mut pairs: Vec<(Key, u32)> = column.slots().flat_map(of_slot).collect();
+        let of_slot = |slot| column.get(slot).iter().map(move |key| Pair { key: *key, number: slot });
+        let mut pairs: Vec<Pair> = column.slots().flat_map(of_slot).collect();
         pairs.sort_unstable();
-        let blocks = pairs.chunks(BLOCK_ENTRIES_MAX).map(<[_]>::to_vec).collect();
-        Ordered { pairs: Pairs { blocks }, column }
+        Ordered { pairs: Pairs::of_sorted(&pairs, column.placement()), column }
     }
 
     /// Sets the values of `slot`, which has none yet. Equal ones count once.
     pub(super) fn put(&mut self, slot: u32, mut keys: Vec<Key>) {
         keys.sort_unstable();
         keys.dedup();
-        for key in &keys {
-            self.pairs.insert((*key, slot));
+        for pair in keys.iter().map(|key| Pair { key: *key, number: slot }) {
+            self.pairs.insert(self.pairs.seek(|other| other < pair), pair);
         }
         self.column.put(slot, &keys);
     }
 
     pub(super) fn remove(&mut self, slot: u32) {
-        for key in self.column.take(slot) {
-            self.pairs.remove((key, slot));
+        for pair in self.column.take(slot).into_iter().map(|key| Pair { key, number: slot }) {
+            let at = self.pairs.seek(|other| other < pair);
+            if self.pairs.get(at) == Some(pair) {
+                self.pairs.remove(at);
+            }
         }
     }
 
@@ -313,7 +215,7 @@ impl Ordered {
             // Ascending, as in `within`.
             RoaringBitmap::from_sorted_iter(within.iter().filter(has_one)).unwrap_or_default()
         } else if pairs <= picked_max {
-            let mut found: Vec<u32> = self.pairs.range(keys).map(|(_, slot)| slot).collect();
+            let mut found: Vec<u32> = self.pairs.range(keys).map(|pair| pair.number).collect();
             found.sort_unstable();
             found.into_iter().collect::<RoaringBitmap>() & within
         } else {
@@ -324,11 +226,16 @@ impl Ordered {
 
     /// Pairs of value and slot in `keys`, ascending.
     pub(super) fn iter(&self, keys: &RangeInclusive<Key>) -> impl DoubleEndedIterator<Item = (Key, u32)> + use<'_> {
-        self.pairs.range(keys)
+        self.pairs.range(keys).map(|pair| (pair.key, pair.number))
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        self.pairs.memory_bytes() + self.column.memory_bytes()
+    /// As [`Column::compact`].
+    pub(super) fn compact(&mut self, end: u32) -> bool {
+        self.column.compact(end) || self.pairs.compact()
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        self.pairs.usage() + self.column.usage()
     }
 }
 
@@ -338,7 +245,6 @@ mod tests {
     use crate::model::number::tests::any_number;
     use crate::model::range::tests::any_range;
     use proptest::prelude::*;
-    use std::collections::BTreeSet;
 
     #[test]
     fn keys_keep_the_order_of_values() {
@@ -366,42 +272,12 @@ mod tests {
             let is_exact = |bound: Option<Number>| bound.is_none_or(|bound| bound.as_f64().abs() < (1_u64 << 53) as f64);
             prop_assert!(sure == possible || ![range.lt, range.lte, range.gt, range.gte].into_iter().all(is_exact));
         }
-
-        #[test]
-        fn pairs_are_an_ordered_set(ops in prop::collection::vec((any::<bool>(), 0..40_u64, 0..60_u32), 0..3_000), first in 0..40_u64, more in 0..40_u64) {
-            let (mut pairs, mut set) = (Pairs::default(), BTreeSet::new());
-            for (is_put, key, slot) in ops {
-                if is_put && set.insert((key, slot)) {
-                    pairs.insert((key, slot));
-                } else if !is_put {
-                    set.remove(&(key, slot));
-                    pairs.remove((key, slot));
-                }
-            }
-            prop_assert!(pairs.blocks.iter().all(|block| !block.is_empty() && block.len() <= BLOCK_ENTRIES_MAX));
-            for keys in [first..=first + more, 0..=Key::MAX, 50..=60, first..=first] {
-                let want: Vec<_> = set.range((*keys.start(), 0)..=(*keys.end(), u32::MAX)).copied().collect();
-                prop_assert_eq!(pairs.range(&keys).collect::<Vec<_>>(), want.clone());
-                prop_assert_eq!(pairs.range(&keys).rev().collect::<Vec<_>>(), want.iter().rev().copied().collect::<Vec<_>>());
-                prop_assert_eq!(pairs.len_of(&keys), want.len());
-            }
-        }
-    }
-
-    /// As of points that come and go in the order of their times, of which one in a thousand stays.
-    #[test]
-    fn few_pairs_that_stay_of_many_take_little_memory() {
-        let mut pairs = Pairs::default();
-        (0..200_000).for_each(|key| pairs.insert((key, 0)));
-        (0..200_000).filter(|key| key % 1_000 != 0).for_each(|key| pairs.remove((key, 0)));
-        assert!(pairs.range(&(0..=Key::MAX)).map(|(key, _)| key).eq((0..200).map(|n| n * 1_000)));
-        assert!(pairs.memory_bytes() < 100_000, "{} bytes for 200 pairs", pairs.memory_bytes());
     }
 
     /// As those of a list are. It would take ten minutes to read the values of all slots for each.
     #[test]
     fn very_many_values_of_slots_with_several_are_found_one_by_one() {
-        let (mut ordered, count) = (Ordered::new(), 300_000);
+        let (mut ordered, count) = (Ordered::new(&Placement::default()), 300_000);
         (0..count).for_each(|slot| ordered.put(slot, vec![slot.into(), (count + slot).into()]));
         let all: RoaringBitmap = (0..count).collect();
         for slot in 0..count {
@@ -412,7 +288,7 @@ mod tests {
 
     #[test]
     fn all_three_ways_through_a_range_agree() {
-        let mut ordered = Ordered::new();
+        let mut ordered = Ordered::new(&Placement::default());
         for slot in 0..1_000_u32 {
             ordered.put(slot, vec![u64::from(slot) % 100, 1_000 + u64::from(slot)]);
         }

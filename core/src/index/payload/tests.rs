@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::filter::{CompiledFilter, PointView, TextFields};
-use crate::index::CheckpointError;
+use crate::index::{CheckpointError, IndexFiles, Placement};
 use crate::model::datetime::Timestamp;
 use crate::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams};
 use crate::model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, Range, ValuesCount};
@@ -155,7 +155,7 @@ impl Fixture {
     /// An index after `changes`: each sets or removes the payload of a slot.
     fn new(kind: FieldIndexKind, path: &Path, changes: &[(u32, Option<Payload>)]) -> Fixture {
         let spec = Arc::new(FieldSpec::new(path.clone(), kind));
-        let mut index = FieldIndex::new(Arc::clone(&spec));
+        let mut index = FieldIndex::new(Arc::clone(&spec), Placement::default());
         let mut payloads = vec![None; 16];
         for (nth, (slot, payload)) in changes.iter().enumerate() {
             // Every other index goes through a checkpoint in between, which must make no difference.
@@ -249,7 +249,7 @@ proptest! {
     ) {
         for kind in kinds() {
             let fixture = Fixture::new(kind.clone(), &"v".parse().unwrap(), &changes);
-            let mut again = FieldIndex::new(Arc::clone(fixture.index.spec()));
+            let mut again = FieldIndex::new(Arc::clone(fixture.index.spec()), Placement::default());
             for slot in (0..16).map(Slot) {
                 again.put(slot, fixture.index.values_of(slot));
             }
@@ -383,6 +383,39 @@ fn a_file_with_tokens_of_another_version_is_refused() {
     let byte = |digits: &[u8]| u8::from_str_radix(std::str::from_utf8(digits).unwrap(), 16).unwrap();
     std::fs::write(&path, hex.map(byte).collect::<Vec<u8>>()).unwrap();
     let kind = FieldIndexKind::Text(TextParams { phrase_matching: Some(true), ..TextParams::default() });
-    let loaded = RestoringField::load(Arc::new(FieldSpec::new("v".parse().unwrap(), kind)), &path, 5);
+    let loaded =
+        RestoringField::load(Arc::new(FieldSpec::new("v".parse().unwrap(), kind)), Placement::default(), &path, 5);
     assert!(matches!(loaded.map(|_| ()), Err(CheckpointError::Foreign { what: "index", .. })));
+}
+
+/// With enough points that most arrays are in files, and enough changes that their heaps are replaced.
+#[test]
+fn an_index_on_disk_takes_little_memory_and_has_the_same() {
+    const COUNT: u32 = 200_000;
+    let folder = tempfile::tempdir().unwrap();
+    let files = IndexFiles { folder: folder.path().to_owned(), spill: None };
+    let of_kind = |kind: &FieldIndexKind, n: u32| match kind {
+        FieldIndexKind::Keyword(_) => json!(format!("https://example.org/documents/{n}")),
+        FieldIndexKind::Text(_) => json!(format!("a{n} b{} c{}", n / 3, n % 50)),
+        FieldIndexKind::Geo => json!({"lon": f64::from(n % 3_600) / 10.0 - 180.0, "lat": f64::from(n / 3_600) / 10.0}),
+        _ => json!([n.wrapping_mul(7_919) % COUNT, n + COUNT]),
+    };
+    let (keyword, text) =
+        (FieldIndexKind::Keyword(KeywordParams::default()), FieldIndexKind::Text(TextParams::default()));
+    for kind in [keyword, text, FieldIndexKind::Integer(IntegerParams::default()), FieldIndexKind::Geo] {
+        let spec = Arc::new(FieldSpec::new("v".parse().unwrap(), kind.clone()));
+        let payload = |n: u32| Payload([("v".to_owned(), of_kind(&kind, n))].into_iter().collect());
+        let mut index = FieldIndex::new(Arc::clone(&spec), Placement::of_field(&files, true));
+        (0..COUNT).for_each(|n| index.put(Slot(n), spec.select(&payload(n))));
+        let full = index.usage();
+        assert!(full.memory_bytes < 5 << 20 && full.file_bytes > 2 * full.memory_bytes, "{kind:?}: {full:?}");
+        (COUNT / 4..COUNT).for_each(|n| index.remove(Slot(n)));
+        (0..COUNT / 8).for_each(|n| index.put(Slot(n), spec.select(&payload(n + COUNT))));
+        while index.compact() {}
+        assert!(index.usage().file_bytes < full.file_bytes, "{kind:?}: {:?} after {full:?}", index.usage());
+        for index in [&index, &checkpoint::restored(&index, COUNT as usize)] {
+            let want = |n: u32| (n < COUNT / 4).then(|| payload(if n < COUNT / 8 { n + COUNT } else { n }));
+            assert!((0..COUNT).step_by(7).all(|n| index.holds(Slot(n), want(n).as_ref())), "{kind:?}");
+        }
+    }
 }

@@ -10,16 +10,22 @@ use std::sync::Arc;
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
+use super::super::array::Placement;
+use super::super::ragged::Ragged;
+use super::super::segments::Usage;
 use super::dictionary::{Dictionary, Posting, union};
+use super::lookup::Value;
 
 /// Separates the elements of an array of texts.
 pub(super) const ELEMENT_END: u32 = u32::MAX;
 
 #[derive(Debug)]
 pub(super) struct TokenIndex {
-    dictionary: Dictionary<Arc<str>>,
+    pub(super) dictionary: Dictionary,
     /// By slot.
-    texts: Vec<Option<Box<[u32]>>>,
+    texts: Ragged<u32>,
+    /// Slots with one text, which has no tokens.
+    blank: RoaringBitmap,
     /// Whether tokens keep their order and repetitions.
     keeps_order: bool,
     /// Slots with texts of several elements.
@@ -63,10 +69,11 @@ pub struct Bm25Scoring<'a> {
 }
 
 impl TokenIndex {
-    pub(super) fn new(keeps_order: bool) -> TokenIndex {
+    pub(super) fn new(keeps_order: bool, placement: &Placement) -> TokenIndex {
         TokenIndex {
-            dictionary: Dictionary::new(),
-            texts: Vec::new(),
+            dictionary: Dictionary::new(placement),
+            texts: Ragged::new(8, placement),
+            blank: RoaringBitmap::new(),
             keeps_order,
             several: RoaringBitmap::new(),
             document_count: 0,
@@ -74,41 +81,9 @@ impl TokenIndex {
         }
     }
 
-    /// Restores an index from `texts`, whose numbers are positions in `tokens`. `None` if one is out of range.
-    pub(super) fn restore(
-        keeps_order: bool,
-        tokens: Vec<Arc<str>>,
-        texts: Vec<Option<Box<[u32]>>>,
-    ) -> Option<TokenIndex> {
-        let (dictionary, numbers) = Dictionary::with_keys(tokens);
-        let mut words = TokenIndex { dictionary, texts, ..TokenIndex::new(keeps_order) };
-        for (text, slot) in words.texts.iter_mut().zip(0..) {
-            let Some(text) = text else { continue };
-            for number in text.iter_mut().filter(|number| **number != ELEMENT_END) {
-                *number = *numbers.get(*number as usize)?;
-                words.dictionary.append(*number, slot);
-            }
-            if !keeps_order {
-                text.split_mut(|number| *number == ELEMENT_END).for_each(<[u32]>::sort_unstable);
-            }
-            if text.contains(&ELEMENT_END) {
-                words.several.insert(slot);
-            }
-            let count = leading_bits(token_count(text));
-            words.document_count += u64::from(count > 0);
-            words.token_count += count;
-        }
-        words.dictionary.forget_unused();
-        Some(words)
-    }
-
-    pub(super) fn dictionary(&self) -> &Dictionary<Arc<str>> {
-        &self.dictionary
-    }
-
     /// The numbers of the tokens of `slot`, its elements separated by [`ELEMENT_END`]; none if it has no text.
     pub(super) fn text(&self, slot: u32) -> Option<&[u32]> {
-        self.texts.get(slot as usize)?.as_deref()
+        Some(self.texts.get(slot)).filter(|text| !text.is_empty() || self.blank.contains(slot))
     }
 
     pub(super) fn keeps_order(&self) -> bool {
@@ -122,39 +97,40 @@ impl TokenIndex {
         }
         let mut numbers: Vec<u32> = Vec::new();
         for (nth, element) in elements.iter().enumerate() {
-            if nth > 0 {
-                numbers.push(ELEMENT_END);
-            }
-            let first = numbers.len();
-            numbers.extend(element.iter().map(|token| self.dictionary.add(Arc::clone(token), slot)));
-            if !self.keeps_order {
-                let mut of_element = numbers.split_off(first);
-                of_element.sort_unstable();
-                of_element.dedup();
-                numbers.extend(of_element);
+            numbers.extend((nth > 0).then_some(ELEMENT_END));
+            numbers.extend(element.iter().map(|token| self.dictionary.intern(token.as_bytes())));
+        }
+        self.put_numbers(slot, numbers);
+    }
+
+    /// The same for tokens that the dictionary has, as [`TokenIndex::text`] returns them.
+    pub(super) fn put_numbers(&mut self, slot: u32, mut numbers: Vec<u32>) {
+        if !self.keeps_order {
+            numbers.split_mut(|number| *number == ELEMENT_END).for_each(<[u32]>::sort_unstable);
+            numbers.dedup_by(|number, last| number == last && *number != ELEMENT_END);
+        }
+        for number in &numbers {
+            match *number {
+                ELEMENT_END => _ = self.several.insert(slot),
+                number => self.dictionary.add_slot(number, slot),
             }
         }
         let count = leading_bits(token_count(&numbers));
         self.document_count += u64::from(count > 0);
         self.token_count += count;
-        if elements.len() > 1 {
-            self.several.insert(slot);
-        }
-        if self.texts.len() <= slot as usize {
-            self.texts.resize(slot as usize + 1, None);
-        }
-        if let Some(text) = self.texts.get_mut(slot as usize) {
-            *text = Some(numbers.into());
-        }
+        self.blank.extend(numbers.is_empty().then_some(slot));
+        self.texts.set(slot, &numbers);
     }
 
     pub(super) fn remove(&mut self, slot: u32) {
-        let Some(text) = self.texts.get_mut(slot as usize).and_then(Option::take) else { return };
-        let count = leading_bits(token_count(&text));
+        let mut numbers = self.texts.get(slot).to_vec();
+        let count = leading_bits(token_count(&numbers));
         self.document_count -= u64::from(count > 0);
         self.token_count -= count;
+        self.texts.set(slot, &[]);
         self.several.remove(slot);
-        let mut numbers: Vec<u32> = text.iter().copied().filter(|number| *number != ELEMENT_END).collect();
+        self.blank.remove(slot);
+        numbers.retain(|number| *number != ELEMENT_END);
         numbers.sort_unstable();
         numbers.dedup();
         for number in numbers {
@@ -162,15 +138,10 @@ impl TokenIndex {
         }
     }
 
-    fn text_of(&self, slot: u32) -> &[u32] {
-        self.texts.get(slot as usize).and_then(Option::as_deref).unwrap_or_default()
-    }
-
     /// The tokens of each text of `slot`, as they are stored.
     pub(super) fn texts_of(&self, slot: u32) -> Vec<Vec<Arc<str>>> {
-        let Some(Some(text)) = self.texts.get(slot as usize) else { return Vec::new() };
-        let elements = text.split(|number| *number == ELEMENT_END);
-        elements.map(|element| element.iter().filter_map(|n| self.dictionary.key(*n).cloned()).collect()).collect()
+        let elements = self.text(slot).into_iter().flat_map(|text| text.split(|number| *number == ELEMENT_END));
+        elements.map(|element| element.iter().map(|n| Value::decode(self.dictionary.key(*n))).collect()).collect()
     }
 
     /// Slots among `within` with a text that has all of `tokens`; none if there are no tokens.
@@ -180,7 +151,7 @@ impl TokenIndex {
             // The tokens may be in different elements.
             found.retain(|slot| {
                 !self.several.contains(slot) || {
-                    let mut elements = self.text_of(slot).split(|number| *number == ELEMENT_END);
+                    let mut elements = self.texts.get(slot).split(|number| *number == ELEMENT_END);
                     elements.any(|element| numbers.iter().all(|number| element.contains(number)))
                 }
             });
@@ -190,23 +161,23 @@ impl TokenIndex {
 
     /// Slots among `within` with a text that has one of `tokens`.
     pub(super) fn with_any(&self, tokens: &[String], within: &RoaringBitmap) -> RoaringBitmap {
-        union(tokens.iter().filter_map(|token| self.dictionary.posting(token.as_str()))) & within
+        union(tokens.iter().map(|token| self.dictionary.posting(token.as_bytes()))) & within
     }
 
     /// Slots among `within` with a text that has `tokens` one after another. Needs `keeps_order`.
     pub(super) fn with_phrase(&self, tokens: &[String], within: &RoaringBitmap) -> RoaringBitmap {
         let Some((numbers, mut found)) = self.candidates(tokens, within) else { return RoaringBitmap::new() };
         if numbers.len() > 1 {
-            found.retain(|slot| self.text_of(slot).windows(numbers.len()).any(|window| window == numbers));
+            found.retain(|slot| self.texts.get(slot).windows(numbers.len()).any(|window| window == numbers));
         }
         found
     }
 
     /// The numbers of `tokens`, and the slots among `within` that have all of them, perhaps in different elements.
     fn candidates(&self, tokens: &[String], within: &RoaringBitmap) -> Option<(Vec<u32>, RoaringBitmap)> {
-        let numbers: Option<Vec<u32>> = tokens.iter().map(|token| self.dictionary.number(token.as_str())).collect();
+        let numbers: Option<Vec<u32>> = tokens.iter().map(|token| self.dictionary.number(token.as_bytes())).collect();
         let numbers = numbers.filter(|numbers| !numbers.is_empty())?;
-        let mut postings: Vec<&Posting> = numbers.iter().filter_map(|n| self.dictionary.posting_of(*n)).collect();
+        let mut postings: Vec<Posting<'_>> = numbers.iter().map(|n| self.dictionary.posting_of(*n)).collect();
         postings.sort_by_key(|posting| posting.len());
         let found = postings.into_iter().fold(within.clone(), |found, posting| posting.within(&found));
         Some((numbers, found))
@@ -214,13 +185,13 @@ impl TokenIndex {
 
     /// An upper bound of the number of slots that have all of `tokens`.
     pub(super) fn len_of_all(&self, tokens: &[String]) -> u64 {
-        let len = |token: &String| self.dictionary.posting(token.as_str()).map_or(0, Posting::len);
+        let len = |token: &String| self.dictionary.posting(token.as_bytes()).len();
         tokens.iter().map(len).min().unwrap_or(0)
     }
 
     /// The statistics for a query with these tokens.
     pub(super) fn stats(&self, tokens: &[String]) -> TextStats {
-        let frequency = |token: &String| self.dictionary.posting(token.as_str()).map_or(0, Posting::len);
+        let frequency = |token: &String| self.dictionary.posting(token.as_bytes()).len();
         TextStats {
             document_count: self.document_count,
             token_count: self.token_count,
@@ -237,7 +208,7 @@ impl TokenIndex {
         let average = stats.token_count as f64 / documents.max(1.0);
         let (k, b) = (f64::from(bm25.k), f64::from(bm25.b));
         let known = stats.frequencies.iter().filter_map(|(token, frequency)| {
-            let number = self.dictionary.number(token.as_str())?;
+            let number = self.dictionary.number(token.as_bytes())?;
             let frequency = *frequency as f64;
             Some((number, ((documents - frequency + 0.5) / (frequency + 0.5) + 1.0).ln()))
         });
@@ -246,9 +217,9 @@ impl TokenIndex {
         let places: Option<HashMap<u32, usize>> = (known.len() > COUNTED_MAX).then(by_number);
         // For each token of a text that the query has, too, its place in `known`.
         let mut shared: Vec<usize> = Vec::new();
-        let slots = union(known.iter().filter_map(|(number, _)| self.dictionary.posting_of(*number))) & within;
+        let slots = union(known.iter().map(|(number, _)| self.dictionary.posting_of(*number))) & within;
         for slot in &slots {
-            let text = self.text_of(slot);
+            let text = self.texts.get(slot);
             let len = leading_bits(token_count(text)) as f64;
             let norm = k * (1.0 - b + b * len / average);
             let of_token = |idf: f64, times: usize| {
@@ -270,11 +241,14 @@ impl TokenIndex {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> usize {
-        let texts: usize = self.texts.iter().flatten().map(|text| size_of_val(&**text) + 16).sum();
-        self.dictionary.memory_bytes(|token| token.len() + 16)
-            + texts
-            + self.texts.capacity() * size_of::<Option<Box<[u32]>>>()
+    /// As [`super::column::Column::compact`].
+    pub(super) fn compact(&mut self, end: u32) -> bool {
+        self.texts.truncate(end);
+        self.texts.compact() || self.dictionary.compact()
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        self.dictionary.usage() + self.texts.usage() + Usage::of_set(&self.several) + Usage::of_set(&self.blank)
     }
 }
 
@@ -298,7 +272,7 @@ mod tests {
     }
 
     fn words(keeps_order: bool, texts: &[&[&str]]) -> TokenIndex {
-        let mut words = TokenIndex::new(keeps_order);
+        let mut words = TokenIndex::new(keeps_order, &Placement::default());
         for (slot, elements) in (0..).zip(texts) {
             let elements: Vec<Vec<Arc<str>>> =
                 elements.iter().map(|text| text.split_whitespace().map(Arc::from).collect()).collect();
@@ -364,7 +338,7 @@ mod tests {
 
     #[test]
     fn each_token_of_a_long_query_adds_its_score() {
-        let mut words = TokenIndex::new(true);
+        let mut words = TokenIndex::new(true, &Placement::default());
         for slot in 0..50 {
             let text: Vec<Arc<str>> = (slot..60).map(|n| Arc::from(format!("t{}", n % 40))).collect();
             words.put(slot, &[text]);
@@ -394,7 +368,7 @@ mod tests {
     fn a_query_and_a_text_may_have_very_many_tokens() {
         let tokens: Vec<String> = (0..300_000).map(|n| format!("t{n}")).collect();
         let text: Vec<Arc<str>> = tokens.iter().map(|token| Arc::from(token.as_str())).collect();
-        let mut words = TokenIndex::new(true);
+        let mut words = TokenIndex::new(true, &Placement::default());
         (0..5).for_each(|slot| words.put(slot, std::slice::from_ref(&text)));
         let (stats, mut found) = (words.stats(&tokens), 0);
         let bm25 = Bm25Scoring { stats: &stats, k: 1.2, b: 0.75 };

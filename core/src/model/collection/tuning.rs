@@ -33,7 +33,7 @@ pub struct HnswConfigDiff {
     /// Without effect: all collections share the server's index threads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_indexing_threads: Option<u64>,
-    /// Without effect: the graph is always in memory.
+    /// The graph is in files; with vectors on disk, an inverted file takes its place.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_disk: Option<bool>,
     /// Without effect: there are no graphs per tenant.

@@ -1,0 +1,157 @@
+//! Plain numbers with one owner, in memory or in files: what field indexes and texts of ids are made of.
+//!
+//! They hold no addresses, and every access is checked. So a faulty device can change a value in a file, but not break the process.
+
+use std::sync::Arc;
+
+use bytemuck::Pod;
+
+use super::arena::{Arena, Cell};
+use super::segments::{Segments, Usage};
+use super::spill::{IndexFiles, Part};
+
+/// So many bytes stay in memory, also of an array on disk: a process has a limited number of mappings.
+const IN_MEMORY_BYTES: usize = 256 << 10;
+
+/// Where arrays are kept. The default: in memory, whatever happens.
+#[derive(Clone, Debug, Default)]
+pub struct Placement(Option<Arc<Files>>);
+
+#[derive(Debug)]
+struct Files {
+    files: IndexFiles,
+    part: Part,
+    is_on_disk: bool,
+}
+
+impl Placement {
+    /// Of a field index: in files from the start if it `is_on_disk`, else once the memory runs out.
+    pub fn of_field(files: &IndexFiles, is_on_disk: bool) -> Placement {
+        Placement(Some(Arc::new(Files { files: files.clone(), part: Part::Fields, is_on_disk })))
+    }
+
+    pub(super) fn of_ids(files: Option<&IndexFiles>) -> Placement {
+        Placement(files.map(|files| Arc::new(Files { files: files.clone(), part: Part::Ids, is_on_disk: false })))
+    }
+
+    /// Whether the settings keep it in files.
+    pub fn is_on_disk(&self) -> bool {
+        self.0.as_ref().is_some_and(|of| of.is_on_disk)
+    }
+
+    /// For an arena with one writer.
+    pub(super) fn segments(&self) -> Segments {
+        let of = self.0.as_deref();
+        Segments::shared(1, of.map(|of| &of.files), of.map_or(Part::Fields, |of| of.part))
+    }
+}
+
+/// Rows of `width` items, which are zeros or stale until they are written. Items of several rows are adjacent within a segment of the
+/// arena ([`Array::add_rows`]).
+#[derive(Debug)]
+pub(super) struct Array<T: Cell> {
+    /// Made with the first row: a server may have thousands of arrays without any.
+    arena: Option<Box<Arena<T>>>,
+    placement: Placement,
+    width: usize,
+    /// No row from this one on is in use.
+    end: u32,
+}
+
+impl<T: Cell + Pod> Array<T> {
+    pub(super) fn new(width: usize, placement: &Placement) -> Array<T> {
+        Array { arena: None, placement: placement.clone(), width, end: 0 }
+    }
+
+    /// Another one without rows.
+    pub(super) fn alike(&self) -> Array<T> {
+        Array::new(self.width, &self.placement)
+    }
+
+    pub(super) fn placement(&self) -> &Placement {
+        &self.placement
+    }
+
+    /// One more than the last row in use.
+    pub(super) fn end(&self) -> u32 {
+        self.end
+    }
+
+    /// The rows that so many items take.
+    pub(super) fn rows_of(&self, len: usize) -> usize {
+        len.div_ceil(self.width)
+    }
+
+    /// `len` items from the start of a row on. None unless they are adjacent.
+    #[inline]
+    pub(super) fn items(&self, row: u32, len: usize) -> &[T] {
+        let at = self.arena.as_ref().filter(|_| row < self.end).and_then(|arena| arena.adjacent_ptr(row, len));
+        // SAFETY: initialised items of one allocation, which any bytes are values of. Only `edit` and `truncate` change them.
+        at.map_or(&[], |at| unsafe { std::slice::from_raw_parts(at, len) })
+    }
+
+    /// Before all rows are read: lets the device read those in files in large parts, if the page cache seems to lack them.
+    pub(super) fn read_ahead(&self) {
+        self.arena.iter().for_each(|arena| arena.segments().read_all_ahead());
+    }
+
+    /// The first item of a row.
+    #[inline]
+    pub(super) fn get(&self, row: u32) -> Option<T> {
+        self.items(row, 1).first().copied()
+    }
+
+    pub(super) fn set(&mut self, row: u32, item: T) {
+        self.edit(row, 1, |items| items[0] = item);
+    }
+
+    /// Changes `len` items from the start of a row on. The array grows to them.
+    ///
+    /// # Panics
+    /// Unless they are adjacent.
+    pub(super) fn edit(&mut self, row: u32, len: usize, change: impl FnOnce(&mut [T])) {
+        self.grow(row as usize + self.rows_of(len.max(1)));
+        let arena = self.arena();
+        let _lock = arena.segments().lock(row);
+        let at = arena.adjacent_ptr(row, len).expect("items that are changed together are in one segment");
+        // SAFETY: as in `items`; `&mut self` excludes readers, and the lock a move to a file.
+        change(unsafe { std::slice::from_raw_parts_mut(at, len) });
+    }
+
+    /// Adds so many adjacent rows after those in use, and returns the first.
+    pub(super) fn add_rows(&mut self, count: usize) -> u32 {
+        let end = self.end;
+        let first = self.arena().room_from(end, count);
+        self.grow(first + count);
+        first as u32
+    }
+
+    fn grow(&mut self, end: usize) {
+        if end <= self.end as usize {
+            return;
+        }
+        self.end = u32::try_from(end).expect("an array of an index has fewer than 2^32 rows");
+        let (is_large, last) = (end * self.width * size_of::<T>() > IN_MEMORY_BYTES, self.end - 1);
+        if is_large && self.placement.is_on_disk() {
+            self.arena().segments().keep_on_disk();
+        }
+        self.arena().grow_to(last);
+    }
+
+    fn arena(&mut self) -> &Arena<T> {
+        self.arena.get_or_insert_with(|| Box::new(Arena::packed(self.width).with(self.placement.segments())))
+    }
+
+    /// Gives back the memory of the rows from `end` on.
+    pub(super) fn truncate(&mut self, end: u32) {
+        if end < self.end {
+            self.end = end;
+            // SAFETY: `&mut self` excludes readers and writers.
+            unsafe { self.arena().release_from(end) };
+        }
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        self.arena.as_ref().map(|arena| arena.usage() + Usage::in_heap(size_of::<Arena<T>>())).unwrap_or_default()
+    }
+}
