@@ -1,6 +1,8 @@
 """The crash test: kills a server by SIGKILL at random moments under concurrent writes, and checks its data after each restart.
 
     python tests/crash/run.py --kills 50 --seed 1
+    python tests/crash/run.py --on-disk --points 40000          an inverted file and a field index on disk, with frequent checkpoints
+    sudo python tests/crash/run.py --power                      each kill is a power cut: what was not synced is lost
 
 Each writer has its own ids and sends one `wait=true` request at a time. Every change has a new serial number, and the vector of
 a point is computed from its id and serial. So the test knows the last acknowledged state of every point, and the states that
@@ -10,31 +12,39 @@ After each restart it checks all points of the server:
  - no acknowledged write is lost or undone;
  - no point is partly written: vector and payload have the same serial;
  - no point or value was never written;
+ - with --on-disk, the field index counts the points of each serial;
  - exact search equals brute force, and recall@10 of the index is the same as before the kill.
 """
 
 import argparse
+import collections
+import contextlib
 import dataclasses
 import http.client
 import json
+import os
 import pathlib
 import random
 import secrets
+import signal
 import statistics
 import sys
+import tempfile
 import threading
 import time
+from collections.abc import Iterator
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "clients"))
+sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[1] / folder) for folder in ("clients", "cluster")]
 
 import numpy as np  # noqa: E402
-
+from node import Disk  # noqa: E402
 from quiver_server import Server, ServerError  # noqa: E402
 
 COLLECTION = "crash"
 SHARDS = 2
 WRITERS = 8
-DIM = 16
+#: On disk the numbers of a vector are repeated: short vectors have no codes.
+DIM, DIM_ON_DISK = 16, 64
 K = 10
 QUERIES = 200
 #: Small enough to detect a worse graph, large enough to tolerate the changes of a burst.
@@ -50,11 +60,11 @@ FAILURES_SHOWN = 10
 SPREAD = np.sqrt(np.arange(2, 2 + DIM, dtype=np.float64))
 
 
-def vectors(ids, serials):
+def vectors(ids, serials, dim):
     """The vectors of these ids in these versions, one per row."""
     ids, serials = np.asarray(ids, dtype=np.float64), np.asarray(serials, dtype=np.float64)
     phase = np.outer(ids, SPREAD * 7.13) + np.outer(serials, SPREAD[::-1] * 3.57)
-    return np.sin(phase).astype(np.float32)
+    return np.tile(np.sin(phase).astype(np.float32), dim // DIM)
 
 
 @dataclasses.dataclass(frozen=True)
@@ -95,8 +105,8 @@ class ApiError(Exception):
 class Writer:
     """Changes its own ids, one acknowledged request at a time, until the connection breaks."""
 
-    def __init__(self, at, ids, rng):
-        self.at, self.ids, self.random = at, ids, rng
+    def __init__(self, at, ids, rng, dim):
+        self.at, self.ids, self.random, self.dim = at, ids, rng, dim
         self.known = {}
         #: States between the operations of the latest request, by id.
         self.between = {}
@@ -137,7 +147,7 @@ class Writer:
         after = {point: State(serial) for point in chosen}
         points = [
             {"id": point, "vector": vector.tolist(), "payload": {"serial": serial}}
-            for point, vector in zip(chosen, vectors(chosen, [serial] * len(chosen)))
+            for point, vector in zip(chosen, vectors(chosen, [serial] * len(chosen), self.dim))
         ]
         return ("PUT", "/points", {"points": points}), after
 
@@ -173,20 +183,33 @@ class Writer:
         return [self.known.get(point), *self.uncertain.get(point, [])]
 
 
+@contextlib.contextmanager
+def own_disk() -> Iterator[Disk]:
+    with tempfile.TemporaryDirectory(prefix="quiver-test-") as folder:
+        disk = Disk(pathlib.Path(folder) / "disk.img", pathlib.Path(folder) / "disk")
+        with contextlib.closing(disk):
+            yield disk
+
+
 class Crash:
-    def __init__(self, server, points, seed):
-        self.server = server
+    def __init__(self, server, points, seed, on_disk, disk):
+        self.server, self.on_disk, self.disk = server, on_disk, disk
+        self.dim = DIM_ON_DISK if on_disk else DIM
         self.random = random.Random(seed)
-        self.writers = [Writer(at, list(range(at, points, WRITERS)), random.Random(seed * 1000 + at)) for at in range(WRITERS)]
+        self.writers = [Writer(at, list(range(at, points, WRITERS)), random.Random(seed * 1000 + at), self.dim) for at in range(WRITERS)]
         self.point_count = points
-        self.queries = vectors(np.arange(QUERIES) + 10**6, np.arange(QUERIES))
+        self.queries = vectors(np.arange(QUERIES) + 10**6, np.arange(QUERIES), self.dim)
         self.failures = []
         self.restarts = []
 
     def load(self):
         """Writes all points before the first kill."""
         connection = Connection(self.server.http_port)
-        connection.call("PUT", "", {"vectors": {"size": DIM, "distance": "Euclid"}, "shard_number": SHARDS})
+        vector = {"size": self.dim, "distance": "Euclid", "on_disk": self.on_disk}
+        index = {"on_disk": True, "full_scan_threshold": 10} if self.on_disk else {}
+        connection.call("PUT", "", {"vectors": vector, "hnsw_config": index, "shard_number": SHARDS})
+        if self.on_disk:
+            connection.call("PUT", "/index?wait=true", {"field_name": "serial", "field_schema": {"type": "integer", "on_disk": True}})
         for writer in self.writers:
             for at in range(0, len(writer.ids), 256):
                 (method, path, body), after = writer.upsert(writer.ids[at : at + 256])
@@ -213,9 +236,20 @@ class Crash:
         for thread in threads:
             thread.start()
         time.sleep(self.random.uniform(0, BURST_SECONDS_MAX))
-        self.server.kill()
+        self.kill()
         for thread in threads:
             thread.join()
+
+    def kill(self) -> None:
+        if self.disk:
+            # Stopped first: the kernel may report success for a sync that the cut interrupts.
+            self.server.process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, self.server.process.pid, os.WSTOPPED)
+            self.disk.cut_power()
+        self.server.kill()
+        if self.disk:
+            self.disk.unmount()
+            self.disk.mount()
 
     def restart(self):
         """Starts the server again, and sometimes kills it during the start. Returns the number of these kills."""
@@ -223,7 +257,7 @@ class Crash:
         while self.random.random() < KILL_WHILE_STARTING:
             self.server.spawn()
             time.sleep(self.random.uniform(0, 0.3))
-            self.server.kill()
+            self.kill()
             kills += 1
         self.server.start()
         self.restarts.append(self.server.start_seconds)
@@ -252,8 +286,8 @@ class Crash:
         for point in held.keys() - owners.keys():
             self.add_failure(f"unexpected: point {point} was never written")
         whole = [(point, *held[point]) for point in held if point in owners and isinstance(held[point][0].get("serial"), int)]
-        expected = vectors([point for point, _, _ in whole], [payload["serial"] for _, payload, _ in whole])
-        actual = np.array([vector for _, _, vector in whole], dtype=np.float32).reshape(len(whole), DIM)
+        expected = vectors([point for point, _, _ in whole], [payload["serial"] for _, payload, _ in whole], self.dim)
+        actual = np.array([vector for _, _, vector in whole], dtype=np.float32).reshape(len(whole), self.dim)
         matches = dict(zip((point for point, _, _ in whole), np.abs(expected - actual).max(axis=1, initial=0) < 1e-6))
         for point, writer in owners.items():
             found = None
@@ -275,11 +309,19 @@ class Crash:
             if writer.error:
                 self.add_failure(f"a writer stopped: {writer.error}")
                 writer.error = None
+        if self.on_disk:
+            self.check_field_index(collections.Counter(payload["serial"] for _, payload, _ in whole))
+
+    def check_field_index(self, counts: collections.Counter[int]) -> None:
+        with contextlib.closing(Connection(self.server.http_port)) as connection:
+            hits = connection.call("POST", "/facet", {"key": "serial", "limit": self.point_count, "exact": True})["hits"]
+        if wrong := {(hit["value"], hit["count"]) for hit in hits} ^ set(counts.items()):
+            self.add_failure(f"the field index and the payloads differ in these serials and counts: {sorted(wrong)[:FAILURES_SHOWN]}")
 
     def recall(self):
         """Recall@10 of the index. Also compares exact search with brute force."""
         known = sorted((point, state.serial) for writer in self.writers for point, state in writer.known.items())
-        ids, base = np.array([point for point, _ in known]), vectors(*zip(*known)).astype(np.float64)
+        ids, base = np.array([point for point, _ in known]), vectors(*zip(*known), self.dim).astype(np.float64)
         connection = Connection(self.server.http_port)
         approximate = self.search(connection, {"hnsw_ef": HNSW_EF})
         exact = self.search(connection, {"exact": True})
@@ -304,14 +346,20 @@ def main():
     parser.add_argument("--kills", type=int, default=50)
     parser.add_argument("--seed", type=int, default=None, help="default: a new one each time")
     parser.add_argument("--points", type=int, default=5000)
+    parser.add_argument("--on-disk", action="store_true", help="keep vectors, their index and a field index on disk")
+    parser.add_argument("--power", action="store_true", help="cut the power of a file system of its own with each kill")
     parser.add_argument("--binary", help="default: $QUIVER_BINARY, or the newest build")
     arguments = parser.parse_args()
     seed = secrets.randbits(32) if arguments.seed is None else arguments.seed
     print(f"crash test: seed {seed}, {arguments.kills} kills, {arguments.points} points on {SHARDS} shards, {WRITERS} writers", flush=True)
 
     passed = failed = kills = 0
-    with Server(arguments.binary) as server:
-        crash = Crash(server, arguments.points, seed)
+    settings = {"STORAGE__CHECKPOINT_INTERVAL_S": 1} if arguments.on_disk else {}
+    with (
+        own_disk() if arguments.power else contextlib.nullcontext() as disk,
+        Server(arguments.binary, disk and disk.folder / "storage", settings) as server,
+    ):
+        crash = Crash(server, arguments.points, seed, arguments.on_disk, disk)
         crash.load()
         before = crash.recall()
         print(f"  loaded: recall@{K} {before:.4f}", flush=True)
