@@ -1,15 +1,16 @@
 #!/usr/bin/env python3
-"""How time and memory grow with the points: load, search, start, snapshot, moving a replica, and splitting a shard.
+"""How time and memory grow with the points: load, search, start, backup, moving a replica, and splitting a shard.
 
     python3 benches/scale.py --server "$(scripts/build)" --data FOLDER FOLDER ... --metric euclid
 
 Each FOLDER is a data set as for memory.py, and gets a cluster of two nodes of its own, with one replica. Flags that are not known here
-are passed on to `quiver bench load`. It takes four times the vectors' size on the disk.
+are passed on to `quiver bench load`. It takes five times the vectors' size on the disk.
 """
 
 import argparse
 import contextlib
 import pathlib
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -48,23 +49,41 @@ def measured(step: str, nodes: list[Node]) -> Iterator[None]:
 
 
 def run(nodes: list[Node], arguments: argparse.Namespace, load_flags: list[str]) -> None:
+    with measured("load", nodes):
+        bench(nodes[0], "load", "--base", arguments.data / "base.npy", *load_flags)
+    loaded_at = time.time()
+    source, target = sorted(nodes, key=lambda node: not result(node, "GET", "/cluster")["local_shards"])
+    search(source, arguments)
+    memory.wait_for_checkpoint(source, loaded_at)
+    operate(source, target, arguments)
+
+
+def operate(source: Node, target: Node, arguments: argparse.Namespace) -> None:
+    """The steps after the load, which has filled `source`."""
+    nodes, points = [source, target], result(source, "GET", "")["points_count"]
+
     def is_settled(node: Node, shards: int) -> bool:
         state, info = result(node, "GET", "/cluster"), result(node, "GET", "")
         replicas = state["local_shards"] + state["remote_shards"]
         is_placed = len(replicas) == shards and not state["shard_transfers"] and not state.get("resharding_operations")
         return is_placed and info["status"] == "green" and info["indexed_vectors_count"] == points
 
-    with measured("load", nodes):
-        points = bench(nodes[0], "load", "--base", arguments.data / "base.npy", *load_flags)["points"]
-    loaded_at = time.time()
-    source, target = sorted(nodes, key=lambda node: not result(node, "GET", "/cluster")["local_shards"])
-    search(source, arguments)
-    memory.wait_for_checkpoint(source, loaded_at)
+    # Not before: the load would be archived, too.
+    archive = source.scratch / "archive"
+    archive.mkdir()
+    for node in nodes:
+        node.settings |= {"BACKUPS__PATH": archive, "BACKUPS__EVERY_HOURS": 0}
+    target.restart("term")
     with measured("start after kill -9", nodes):
         source.restart("kill")
-    with measured("snapshot", nodes):
-        name = result(source, "POST", "/snapshots?wait=true")["name"]
-    result(source, "DELETE", f"/snapshots/{name}")
+    with measured("backup", nodes):
+        status, answer = source.call("POST", "/backups", None, READY_TIMEOUT_S)
+    if status != 200:
+        raise SystemExit(answer)
+    for node in nodes:
+        del node.settings["BACKUPS__PATH"]
+        node.restart("term")
+    shutil.rmtree(archive)
     peers = [result(node, "GET", "/cluster")["peer_id"] for node in (source, target)]
     with measured("move", nodes):
         result(source, "POST", "/cluster", {"move_shard": {"shard_id": 0, "from_peer_id": peers[0], "to_peer_id": peers[1]}})
