@@ -245,6 +245,17 @@ mod tests {
 
     use super::*;
 
+    #[test]
+    fn the_size_of_sets_follows_their_slots() {
+        let mut dictionary = Dictionary::new(&Placement::default());
+        let number = dictionary.intern(b"red");
+        let sizes = [0..1_000, 1_000..1_001, 1_001..5_000].map(|slots| {
+            slots.for_each(|slot| dictionary.add_slot(number, slot * 100));
+            dictionary.usage().memory_bytes
+        });
+        assert!(sizes[1] == sizes[0] && sizes[2] >= sizes[0] + 2 * 4_000, "{sizes:?}");
+    }
+
     /// Keys share their first 8 bytes, or differ only by zeros at their ends, and postings grow to sets and are emptied.
     #[test]
     fn it_agrees_with_a_map_of_sets() {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::filter::{CompiledFilter, PointView, TextFields};
-use crate::index::{CheckpointError, IndexFiles, Placement};
+use crate::index::{CheckpointError, IndexFiles, Part, Placement, Spill};
 use crate::model::datetime::Timestamp;
 use crate::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams};
 use crate::model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, Range, ValuesCount};
@@ -418,4 +418,24 @@ fn an_index_on_disk_takes_little_memory_and_has_the_same() {
             assert!((0..COUNT).step_by(7).all(|n| index.holds(Slot(n), want(n).as_ref())), "{kind:?}");
         }
     }
+}
+
+#[test]
+fn no_value_is_lost_that_is_put_while_the_index_is_spilled() {
+    const COUNT: u32 = 100_000;
+    let (folder, spill) = (tempfile::tempdir().unwrap(), Arc::new(Spill::new(Box::new(|| -1), 0)));
+    let files = IndexFiles { folder: folder.path().to_owned(), spill: Some(Arc::clone(&spill)) };
+    let spec = Arc::new(FieldSpec::new("v".parse().unwrap(), FieldIndexKind::Keyword(KeywordParams::default())));
+    let payload = |n: u32| Payload([("v".to_owned(), json!(format!("{:/<100}", n)))].into_iter().collect());
+    let mut index = FieldIndex::new(Arc::clone(&spec), Placement::of_field(&files, false));
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (0..COUNT).for_each(|n| index.put(Slot(n), spec.select(&payload(n)))));
+        while !writer.is_finished() {
+            spill.make_room();
+        }
+    });
+    spill.make_room();
+    let usage = index.usage();
+    assert!(spill.moved_bytes(Part::Fields) > 0 && usage.file_bytes > usage.memory_bytes, "{usage:?}");
+    assert!((0..COUNT).all(|n| index.holds(Slot(n), Some(&payload(n)))));
 }
