@@ -106,7 +106,7 @@ storage:
     # on. The memory is that of the container (of the process's control group), or of the machine. With 100 the kernel ends the
     # process instead.
     max_resident_memory_percent: 90
-    # Whether vectors, then links, then codes of the largest indexes are moved to disk before that: docs/vectors.md.
+    # Whether parts of the largest indexes are moved to disk before that: docs/vectors.md.
     spill_to_disk: true
   # Memory for blocks read from disk, of each of the two databases, in MiB. Without it 128, or a sixteenth of the memory if that
   # is less.

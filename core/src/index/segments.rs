@@ -128,7 +128,7 @@ impl Segments {
         Segments { writers, movable: movable.map(Box::new), ..Segments::default() }
     }
 
-    /// Others without rows, with the same settings. That these were spilled holds for them, too.
+    /// Empty segments with the same settings, which count as spilled if these are.
     pub(super) fn alike(&self) -> Segments {
         let Some(own) = self.movable.as_deref() else { return Segments::shared(self.writers.len(), None, Part::Links) };
         let alike = Segments::shared(self.writers.len(), Some(&own.files), own.part);

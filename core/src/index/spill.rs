@@ -1,7 +1,7 @@
 //! Keeps the indexes of a node within its memory: when that runs out, rows of indexes are moved to files, where the system's
 //! page cache holds what is read most.
 //!
-//! Who is about to write vectors to more memory makes room for it, so no load is faster than that. Rows that were moved stay in their files
+//! Who is about to write vectors, codes or links to more memory makes room for it, so no load is faster than that. Rows that were moved stay in their files
 //! until their index is opened again.
 //!
 //! Lock order: `moving`, then the locks of an arena's rows.

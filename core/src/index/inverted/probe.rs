@@ -136,7 +136,7 @@ impl<'a, R: Rows> Probe<'a, R> {
                 fresh.retain(|slot| self.index.live.contains(*slot));
             }
             self.index.score(self.pin, self.query, fresh, distances);
-            // A slot may come twice. Of millions of slots each visit is a cache miss, so only those that are near enough are noted.
+            // A slot may come twice. With millions of slots a lookup in `visited` is a cache miss, so only near ones are looked up.
             for (slots, distances) in fresh.chunks(OFFERED_AT_ONCE).zip(distances.chunks(OFFERED_AT_ONCE)) {
                 let (mut near, mut len) = (([Slot(0); OFFERED_AT_ONCE], [0.0; OFFERED_AT_ONCE]), 0);
                 let worst = pool.worst();
