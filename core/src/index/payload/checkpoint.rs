@@ -226,8 +226,9 @@ impl RestoringField {
         let mut input = read_pieces(&spec, path, stamp, |_| Some(()))?;
         let numbers = stored_keys::read(&mut input, dictionary_of!(index.kind, mut))?;
         input.check_end()?;
-        let mut loading = Loading { index, versions: Vec::new(), numbers, keys };
+        let mut loading = Loading { index, versions: Vec::new(), numbers, postings: Vec::new(), keys };
         read_pieces(&spec, path, stamp, |piece| loading.piece(piece))?;
+        loading.add_postings();
         let Loading { mut index, versions, keys, .. } = loading;
         if let Kind::Float(ordered) | Kind::Datetime(ordered) | Kind::Integer { ordered: Some(ordered), .. } =
             &mut index.kind
@@ -301,6 +302,8 @@ struct Loading {
     versions: Vec<u64>,
     /// The dictionary's numbers by those of the file.
     numbers: Vec<u32>,
+    /// Numbers of values with their slots, which the dictionary is yet to get.
+    postings: Vec<(u32, u32)>,
     /// For the order, which is sorted at the end.
     keys: Column<Key>,
 }
@@ -356,6 +359,8 @@ fn two_words(words: &[u32]) -> u64 {
 impl Loading {
     /// In the place of a version that was too far away from the others to be written. No point has it.
     const UNKNOWN_VERSION: u64 = u64::MAX;
+    /// Are added together; of 8 bytes each.
+    const POSTINGS_AT_ONCE: usize = 1 << 20;
 
     /// Returns `None` if the piece is damaged.
     fn piece(&mut self, mut piece: Piece<'_>) -> Option<()> {
@@ -379,7 +384,16 @@ impl Loading {
         }
         let width = if dictionary_of!(self.index.kind).is_some() { 1 } else { 2 };
         piece.values(width, |slot, words| self.put(slot, words))?;
+        if self.postings.len() >= Loading::POSTINGS_AT_ONCE {
+            self.add_postings();
+        }
         piece.words.is_empty().then_some(())
+    }
+
+    fn add_postings(&mut self) {
+        if let Some((dictionary, _)) = dictionary_of!(self.index.kind, mut) {
+            dictionary.append(&mut self.postings);
+        }
     }
 
     /// Returns `None` if a number is of no value, or the slot has values already.
@@ -390,7 +404,11 @@ impl Loading {
             ELEMENT_END if is_text => Some(ELEMENT_END),
             word => self.numbers.get(word as usize).copied(),
         };
-        let numbers = || words.iter().map(number).collect::<Option<Vec<u32>>>();
+        let mut numbers = || {
+            let numbers = words.iter().map(number).collect::<Option<Vec<u32>>>()?;
+            self.postings.extend(numbers.iter().filter(|number| **number != ELEMENT_END).map(|number| (*number, slot)));
+            Some(numbers)
+        };
         match &mut self.index.kind {
             Kind::Keyword(lookup) => lookup.put_numbers(slot, numbers()?),
             Kind::Integer { lookup: Some(lookup), ordered } => {

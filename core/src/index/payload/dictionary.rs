@@ -128,18 +128,38 @@ impl Dictionary {
 
     /// Adds `slot` to the value of this number.
     pub(super) fn add_slot(&mut self, number: u32, slot: u32) {
-        *self.changed_count.get_mut() += 1;
+        self.add_slots(number, &[slot]);
+    }
+
+    /// Adds the slots of pairs of a number and a slot, and empties these. The slots are larger than all that it has. Value by value,
+    /// this takes a fraction of the time that it does slot by slot, where each is a cache miss and may move a list.
+    pub(super) fn append(&mut self, pairs: &mut Vec<(u32, u32)>) {
+        pairs.sort_unstable_by_key(|(number, slot)| u64::from(*number) << 32 | u64::from(*slot));
+        pairs.dedup();
+        let mut slots = Vec::new();
+        for of_value in pairs.chunk_by(|pair, next| pair.0 == next.0) {
+            slots.clear();
+            slots.extend(of_value.iter().map(|(_, slot)| *slot));
+            self.add_slots(of_value[0].0, &slots);
+        }
+        pairs.clear();
+    }
+
+    /// One slot, or several that ascend from above those that the value has.
+    #[inline]
+    fn add_slots(&mut self, number: u32, slots: &[u32]) {
+        *self.changed_count.get_mut() += slots.len() as u64;
         match self.postings.get(number) {
-            [set @ SET..=u32::MAX] => _ = self.sets[(set ^ SET) as usize].insert(slot),
-            few if few.len() < FEW_MAX => {
-                if let Err(at) = few.binary_search(&slot) {
-                    self.postings.splice(number, at..at, &[slot]);
+            [set @ SET..=u32::MAX] => self.sets[(set ^ SET) as usize].extend(slots),
+            few if few.len() + slots.len() <= FEW_MAX => {
+                if let Err(at) = few.binary_search(&slots[0]) {
+                    self.postings.splice(number, at..at, slots);
                 }
             }
             few => {
                 let at = self.free_sets.pop().unwrap_or(self.sets.len() as u32);
                 self.sets.resize_with(self.sets.len().max(at as usize + 1), RoaringBitmap::new);
-                self.sets[at as usize] = few.iter().chain([&slot]).collect();
+                self.sets[at as usize] = few.iter().chain(slots).collect();
                 self.postings.set(number, &[at | SET]);
             }
         }

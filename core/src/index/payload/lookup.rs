@@ -79,16 +79,16 @@ impl<K: Value> Lookup<K> {
     where
         K::Borrowed: 'q,
     {
-        let numbers = keys.map(|key| self.dictionary.intern(K::encode(key).as_ref())).collect();
+        let numbers: Vec<u32> = keys.map(|key| self.dictionary.intern(K::encode(key).as_ref())).collect();
+        numbers.iter().for_each(|number| self.dictionary.add_slot(*number, slot));
         self.put_numbers(slot, numbers);
     }
 
-    /// The same for values that the dictionary has.
+    /// The same for values that the dictionary has. The caller adds the slot to them there.
     pub(super) fn put_numbers(&mut self, slot: u32, mut numbers: Vec<u32>) {
         // Sorted: a point may have a million values, and the shard waits meanwhile.
         numbers.sort_unstable();
         numbers.dedup();
-        numbers.iter().for_each(|number| self.dictionary.add_slot(*number, slot));
         self.column.put(slot, &numbers);
     }
 

@@ -98,23 +98,22 @@ impl TokenIndex {
         let mut numbers: Vec<u32> = Vec::new();
         for (nth, element) in elements.iter().enumerate() {
             numbers.extend((nth > 0).then_some(ELEMENT_END));
-            numbers.extend(element.iter().map(|token| self.dictionary.intern(token.as_bytes())));
+            for token in element {
+                let number = self.dictionary.intern(token.as_bytes());
+                self.dictionary.add_slot(number, slot);
+                numbers.push(number);
+            }
         }
         self.put_numbers(slot, numbers);
     }
 
-    /// The same for tokens that the dictionary has, as [`TokenIndex::text`] returns them.
+    /// The same for tokens that the dictionary has, as [`TokenIndex::text`] returns them. The caller adds the slot to them there.
     pub(super) fn put_numbers(&mut self, slot: u32, mut numbers: Vec<u32>) {
         if !self.keeps_order {
             numbers.split_mut(|number| *number == ELEMENT_END).for_each(<[u32]>::sort_unstable);
             numbers.dedup_by(|number, last| number == last && *number != ELEMENT_END);
         }
-        for number in &numbers {
-            match *number {
-                ELEMENT_END => _ = self.several.insert(slot),
-                number => self.dictionary.add_slot(number, slot),
-            }
-        }
+        self.several.extend(numbers.contains(&ELEMENT_END).then_some(slot));
         let count = leading_bits(token_count(&numbers));
         self.document_count += u64::from(count > 0);
         self.token_count += count;
