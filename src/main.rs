@@ -90,10 +90,7 @@ fn manual(folder: &Path) -> Result<(), String> {
 fn end<E: std::fmt::Display>(outcome: Result<(), E>, exit_code: fn(&E) -> u8) -> ! {
     match outcome {
         Ok(()) => server::exit(0),
-        Err(failure) => {
-            eprintln!("error: {failure}");
-            server::exit(exit_code(&failure))
-        }
+        Err(failure) => server::fail(&failure, exit_code(&failure)),
     }
 }
 

@@ -1,6 +1,13 @@
 //! Ends the process.
 
+use std::fmt::Display;
 use std::io::{self, Write};
+
+/// Prints an error in one line on stderr, and ends the process as [`exit`] does.
+pub fn fail(error: &dyn Display, code: u8) -> ! {
+    let _ = writeln!(io::stderr(), "error: {error}");
+    exit(code)
+}
 
 /// Ends the process at once, without running destructors.
 ///

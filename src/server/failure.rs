@@ -4,6 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 
 use crate::api::grpc;
+use crate::index::DamagedFile;
 use crate::raft::StartError;
 use crate::service::{self, OpenError};
 use crate::storage::StorageError;
@@ -47,6 +48,9 @@ pub enum Failure {
     /// The data folder is in use, unusable or damaged.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// The device has changed ids or field indexes while the server ran.
+    #[error("{0}; start the server again, which builds them anew from the stored points, and check the disk")]
+    IndexFile(DamagedFile),
     /// A snapshot given on the command line cannot be recovered. Nothing was changed.
     #[error("cannot recover from the snapshot: {source}{}", hint(.source))]
     Recover {
@@ -103,6 +107,7 @@ impl Failure {
                 OpenError::Storage(error) | OpenError::Group(StartError::Storage(error)) if needs_operator(error) => 5,
                 OpenError::Folder { .. } | OpenError::Storage(_) | OpenError::Group(_) => 6,
             },
+            Failure::IndexFile(_) => 6,
             Failure::Recover { .. } => 7,
             // The clock may be wrong, or a file half written.
             Failure::Tls(_) => 8,

@@ -1,4 +1,4 @@
-//! Logging to stdout, as text or JSON. Panics are logged, too.
+//! Logging to stdout, as text or JSON. Panics are logged, too; that of a damaged index file ends the process.
 
 use std::backtrace::Backtrace;
 use std::panic;
@@ -8,6 +8,8 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::fmt;
 
 use super::config::{Config, LogFormat};
+use super::{Failure, fail};
+use crate::index::DamagedFile;
 
 /// What is logged. Of openraft only errors, unless `log_level` names it: it warns at every normal start of a single node. And not
 /// those that its callers are told, too: that a group has stopped or another node leads, as after every move of a replica.
@@ -26,6 +28,11 @@ pub(super) fn install(config: &Config) {
         LogFormat::Json => fmt().with_env_filter(filter).json().flatten_event(true).try_init(),
     };
     panic::set_hook(Box::new(|panic| {
+        // Before the stack unwinds: that would release the locks of an index that is half changed.
+        if let Some(damaged) = panic.payload().downcast_ref::<DamagedFile>() {
+            let failure = Failure::IndexFile(damaged.clone());
+            fail(&failure, failure.exit_code());
+        }
         let message = panic.payload_as_str().unwrap_or("no message");
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let thread = std::thread::current();

@@ -28,6 +28,6 @@ mod traces;
 mod variables;
 mod warnings;
 
-pub use exit::exit;
+pub use exit::{exit, fail};
 pub use failure::Failure;
 pub use serve::{Build, run};

@@ -1,13 +1,14 @@
 //! The memory of a server process: it is accounted for, given back, and kept within its limit.
 
 use std::io::{BufWriter, Write};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::process::{Server, TIMEOUT};
+use crate::process::{Server, TIMEOUT, client};
 
 const DIM: usize = 2_048;
 const MIB: f64 = (1 << 20) as f64;
@@ -144,29 +145,18 @@ fn on_disk_makes_an_inverted_file_that_is_there_after_a_kill() {
 }
 
 #[test]
-fn a_field_index_moves_to_disk_and_back_while_it_answers_and_is_there_after_a_kill() {
-    const COUNT: usize = 20_000;
+fn a_field_index_moves_to_disk_and_back_while_it_answers_and_is_there_after_a_kill_and_after_damage() {
     let folder = tempfile::tempdir().unwrap();
     let (storage, settings) = (folder.path().join("storage"), [("STORAGE__CHECKPOINT_INTERVAL_S", "1")]);
     let mut server = Server::start(&storage, &settings);
-    let url = |id: usize| format!("{:/>500}", id / 2);
-    server.put("/collections/c", &json!({"vectors": {}}));
-    for first in (0..COUNT).step_by(2_000) {
-        let point = |id| json!({"id": id, "vector": {}, "payload": {"url": url(id)}});
-        server.put(
-            "/collections/c/points?wait=true",
-            &json!({"points": (first..first + 2_000).map(point).collect::<Vec<_>>()}),
-        );
-    }
+    load_urls(&server);
     let check = |server: &Server| {
         let filter = json!({"must": [{"key": "url", "match": {"value": url(7_001)}}]});
         let hits = server.post("/collections/c/facet", &json!({"key": "url", "filter": filter}));
         assert_eq!(hits["result"]["hits"], json!([{"value": url(7_000), "count": 2}]));
     };
     let is_placed = |server: &Server, on_disk: bool| {
-        let components = report(server)["components"].take();
-        let index = components.as_array().unwrap().iter().find(|one| one["kind"] == "payload_index").unwrap();
-        let [memory, disk] = ["memory_bytes", "disk_bytes"].map(|name| index[name].as_f64().unwrap() / MIB);
+        let [memory, disk] = field_index_mib(server);
         if on_disk { memory < 2.0 && disk > 4.0 } else { memory > 4.0 && disk == 0.0 }
     };
     for on_disk in [false, true, false, true] {
@@ -181,4 +171,57 @@ fn a_field_index_moves_to_disk_and_back_while_it_answers_and_is_there_after_a_ki
     server = Server::start(&storage, &settings);
     check(&server);
     assert!(is_placed(&server, true), "{}", report(&server));
+
+    damage_unnamed_files(&server);
+    let facet = client().post(server.url("/collections/c/facet")).json(&json!({"key": "url"})).send();
+    assert!(facet.is_err(), "{facet:?}");
+    assert_eq!(server.wait(), Some(6));
+    check(&Server::start(&storage, &settings));
+}
+
+#[test]
+fn a_field_index_gives_back_what_was_deleted() {
+    let folder = tempfile::tempdir().unwrap();
+    let server = Server::start(&folder.path().join("storage"), &[]);
+    load_urls(&server);
+    server.put("/collections/c/index?wait=true", &json!({"field_name": "url", "field_schema": "keyword"}));
+    let [full, _] = field_index_mib(&server);
+    // So few that the deletion itself begins no compaction.
+    server.post("/collections/c/points/delete?wait=true", &json!({"points": (0..5_000).collect::<Vec<_>>()}));
+    wait_until(&server, || field_index_mib(&server)[0] < 0.9 * full);
+}
+
+/// Two points share each.
+fn url(id: usize) -> String {
+    format!("{:/>500}", id / 2)
+}
+
+fn load_urls(server: &Server) {
+    server.put("/collections/c", &json!({"vectors": {}}));
+    for first in (0..20_000).step_by(2_000) {
+        let point = |id| json!({"id": id, "vector": {}, "payload": {"url": url(id)}});
+        server.put(
+            "/collections/c/points?wait=true",
+            &json!({"points": (first..first + 2_000).map(point).collect::<Vec<_>>()}),
+        );
+    }
+}
+
+/// In memory, and on disk.
+fn field_index_mib(server: &Server) -> [f64; 2] {
+    let components = report(server)["components"].take();
+    let index = components.as_array().unwrap().iter().find(|one| one["kind"] == "payload_index").unwrap();
+    ["memory_bytes", "disk_bytes"].map(|name| index[name].as_f64().unwrap() / MIB)
+}
+
+/// Changes the first byte of each file of an index, through the server's mapping of it.
+fn damage_unnamed_files(server: &Server) {
+    let process = Path::new("/proc").join(server.id().to_string());
+    let memory = std::fs::File::options().write(true).open(process.join("mem")).unwrap();
+    let maps = std::fs::read_to_string(process.join("maps")).unwrap();
+    for line in maps.lines().filter(|line| line.contains("/storage/index/") && line.ends_with("(deleted)")) {
+        let start = u64::from_str_radix(line.split('-').next().unwrap(), 16).unwrap();
+        // Fails if a checkpoint has just ended, whose files these were.
+        let _ = memory.write_all_at(b"!", start);
+    }
 }

@@ -1,6 +1,6 @@
 //! Plain numbers with one owner, in memory or in files: what field indexes and texts of ids are made of.
 //!
-//! They hold no addresses, and every access is checked. So a faulty device can change a value in a file, but not break the process.
+//! Every access is checked: against the bounds, and in files against [checksums](super::checksums).
 
 use std::sync::Arc;
 
@@ -85,9 +85,16 @@ impl<T: Cell + Pod> Array<T> {
     /// `len` items from the start of a row on. None unless they are adjacent.
     #[inline]
     pub(super) fn items(&self, row: u32, len: usize) -> &[T] {
-        let at = self.arena.as_ref().filter(|_| row < self.end).and_then(|arena| arena.adjacent_ptr(row, len));
+        let Some(arena) = self.arena.as_ref().filter(|_| row < self.end) else { return &[] };
+        let Some(at) = arena.adjacent_ptr(row, len) else { return &[] };
+        arena.segments().verify(at.cast(), len * size_of::<T>());
         // SAFETY: initialised items of one allocation, which any bytes are values of. Only `edit` and `truncate` change them.
-        at.map_or(&[], |at| unsafe { std::slice::from_raw_parts(at, len) })
+        unsafe { std::slice::from_raw_parts(at, len) }
+    }
+
+    /// Where the item is that is so many after the start of a row: its row, and its place in that.
+    pub(super) fn locate(&self, row: u32, nth: usize) -> (u32, usize) {
+        (row + (nth / self.width) as u32, nth % self.width)
     }
 
     /// Before all rows are read: lets the device read those in files in large parts, if the page cache seems to lack them.
@@ -112,10 +119,10 @@ impl<T: Cell + Pod> Array<T> {
     pub(super) fn edit(&mut self, row: u32, len: usize, change: impl FnOnce(&mut [T])) {
         self.grow(row as usize + self.rows_of(len.max(1)));
         let arena = self.arena();
-        let _lock = arena.segments().lock(row);
         let at = arena.adjacent_ptr(row, len).expect("items that are changed together are in one segment");
-        // SAFETY: as in `items`; `&mut self` excludes readers, and the lock a move to a file.
-        change(unsafe { std::slice::from_raw_parts_mut(at, len) });
+        // SAFETY: as in `items`; `&mut self` excludes readers, and `write` a move to a file.
+        let write = || change(unsafe { std::slice::from_raw_parts_mut(at, len) });
+        arena.segments().write(at.cast(), len * size_of::<T>(), write);
     }
 
     /// Adds so many adjacent rows after those in use, and returns the first.
@@ -153,5 +160,31 @@ impl<T: Cell + Pod> Array<T> {
 
     pub(super) fn usage(&self) -> Usage {
         self.arena.as_ref().map(|arena| arena.usage() + Usage::in_heap(size_of::<Arena<T>>())).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::checksums::tests::meets_damage;
+    use super::*;
+
+    #[test]
+    fn an_item_that_the_device_has_changed_is_neither_read_nor_covered_up_by_a_write_beside_it() {
+        const ROWS: u32 = 200_000;
+        let folder = tempfile::tempdir().unwrap();
+        let files = IndexFiles { folder: folder.path().to_owned(), spill: None };
+        let mut array = Array::<u64>::new(1, &Placement::of_field(&files, true));
+        (0..ROWS).for_each(|row| array.set(row, row.into()));
+        for row in [32_770, ROWS - 2] {
+            let at = array.arena().grown_ptr(row);
+            // SAFETY: an item to which there is no reference.
+            let flip = || unsafe { *at ^= 1 << 40 };
+            flip();
+            assert!(meets_damage(|| array.get(row)) && meets_damage(|| array.items(row - 2, 3).len()));
+            assert!(meets_damage(|| array.set(row + 1, 0)));
+            assert_eq!(array.get(row - 100), Some(u64::from(row) - 100));
+            flip();
+        }
+        assert!((0..ROWS).all(|row| array.get(row) == Some(row.into())));
     }
 }

@@ -12,7 +12,7 @@
 //! Reading order:
 //!
 //! - numbers of points, and what is stored by them: `slots`, `ids`, `arena`, `slot_values`, `bitmap`;
-//! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`; arenas with one owner: `array`, `ragged`;
+//! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`, `checksums`; arenas with one owner: `array`, `ragged`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
 //! - the graph over them: `vector_index`, `work`, `graph`, `link_rows`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
 //! - an inverted file in its place: `inverted`, `convert`;
@@ -31,6 +31,7 @@ mod arena;
 mod array;
 mod bitmap;
 mod checkpoint;
+mod checksums;
 mod codes;
 mod column;
 mod convert;
@@ -86,6 +87,7 @@ mod filtered_walk;
 pub use array::Placement;
 pub use bitmap::Bitmap;
 pub use checkpoint::Restoring;
+pub use checksums::DamagedFile;
 pub use codes::{CodeBuffer, CodeQuery};
 pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense_rows::{DenseQuery, DenseRows, UNCODED_DIM_MAX};

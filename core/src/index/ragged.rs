@@ -89,8 +89,20 @@ impl<T: Cell + Pod> Ragged<T> {
 
     #[inline]
     pub(super) fn get(&self, number: u32) -> &[T] {
-        let heap = self.old.as_ref().filter(|(_, first)| number >= *first).map_or(&self.heap, |(old, _)| old);
-        self.spans.get(number).map_or(&[], |span| heap.list(span))
+        self.spans.get(number).map_or(&[], |span| self.heap_of(number).list(span))
+    }
+
+    /// One item of a list. In a file the others are not verified for it.
+    pub(super) fn item(&self, number: u32, nth: usize) -> Option<T> {
+        let (span, items) =
+            (self.spans.get(number).filter(|span| nth < span.len as usize)?, &self.heap_of(number).items);
+        let (row, place) = items.locate(span.row, nth);
+        items.items(row, place + 1).last().copied()
+    }
+
+    #[inline]
+    fn heap_of(&self, number: u32) -> &Heap<T> {
+        self.old.as_ref().filter(|(_, first)| number >= *first).map_or(&self.heap, |(old, _)| old)
     }
 
     /// Adds a list with the lowest free number. Not to be mixed with numbers that the caller chooses.
@@ -109,14 +121,14 @@ impl<T: Cell + Pod> Ragged<T> {
     }
 
     pub(super) fn set(&mut self, number: u32, list: &[T]) {
-        self.splice(number, 0..self.get(number).len(), list);
+        self.splice(number, 0..self.spans.get(number).map_or(0, |span| span.len as usize), list);
     }
 
     /// Replaces a part of a list.
     pub(super) fn splice(&mut self, number: u32, part: Range<usize>, items: &[T]) {
         let span = self.spans.get(number).unwrap_or_default();
         let heap = self.old.as_mut().filter(|(_, first)| number >= *first).map_or(&mut self.heap, |(old, _)| old);
-        let len = heap.list(span).len();
+        let len = span.len as usize;
         let new_len = len - part.len() + items.len();
         let (rows, new_rows) = (heap.rows_of(len), heap.rows_of(new_len));
         if rows != new_rows {
@@ -125,10 +137,12 @@ impl<T: Cell + Pod> Ragged<T> {
             heap.garbage_rows += rows;
             self.spans.set(number, span);
             self.collect_garbage(GARBAGE_ONE_IN.0, MOVED_PER_CHANGED * rows.max(new_rows));
-        } else if rows > 0 {
-            heap.items.edit(span.row, len.max(new_len), |list| {
-                list.copy_within(part.end..len, part.start + items.len());
-                list[part.start..][..items.len()].copy_from_slice(items);
+        } else if part.start < len.max(new_len) {
+            let (row, place) = heap.items.locate(span.row, part.start);
+            heap.items.edit(row, place + len.max(new_len) - part.start, |from_row| {
+                let rest = &mut from_row[place..];
+                rest.copy_within(part.len()..len - part.start, items.len());
+                rest[..items.len()].copy_from_slice(items);
             });
             self.spans.set(number, Span { len: new_len as u32, ..span });
         }
@@ -218,7 +232,8 @@ mod tests {
                 }
                 compacting_count += usize::from(lists.old.is_some());
                 let other = random.u32(..3_000);
-                assert_eq!(lists.get(other), map.get(&other).map_or(&[][..], Vec::as_slice));
+                let (want, nth) = (map.get(&other).map_or(&[][..], Vec::as_slice), random.usize(..30));
+                assert_eq!((lists.get(other), lists.item(other, nth)), (want, want.get(nth).copied()));
             }
             assert!(compacting_count > 100, "{compacting_count}");
             assert!(map.iter().all(|(number, list)| lists.get(*number) == list));

@@ -8,10 +8,14 @@
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use memmap2::{Advice, MmapMut, MmapOptions};
+
+use super::checksums::{Block, Checksums};
 
 pub(super) const LINE_BYTES: usize = 64;
 /// The size of a huge page. Segments of two or more are aligned for them, and ask for them.
@@ -27,6 +31,8 @@ pub(super) struct Segment {
     /// Whole pages if it is mapped.
     bytes: usize,
     file_bytes: AtomicUsize,
+    /// Of the bytes in files, if these are verified.
+    checksums: OnceLock<Checksums>,
     allocation: Allocation,
 }
 
@@ -59,7 +65,7 @@ impl Segment {
             handle_alloc_error(layout);
         }
         let start = first.wrapping_add(first.align_offset(LINE_BYTES));
-        Segment { start, bytes, file_bytes: AtomicUsize::new(0), allocation: Allocation::Heap(first, layout) }
+        Segment::with(start, bytes, Allocation::Heap(first, layout))
     }
 
     fn mapped(bytes: usize) -> io::Result<Segment> {
@@ -71,7 +77,11 @@ impl Segment {
             let _ = mapping.advise_range(Advice::HugePage, skipped, bytes / HUGE_BYTES * HUGE_BYTES);
         }
         let start = mapping.as_mut_ptr().wrapping_add(skipped);
-        Ok(Segment { start, bytes, file_bytes: AtomicUsize::new(0), allocation: Allocation::Mapping(mapping) })
+        Ok(Segment::with(start, bytes, Allocation::Mapping(mapping)))
+    }
+
+    fn with(start: *mut u8, bytes: usize, allocation: Allocation) -> Segment {
+        Segment { start, bytes, file_bytes: AtomicUsize::new(0), checksums: OnceLock::new(), allocation }
     }
 
     pub(super) fn start(&self) -> *mut u8 {
@@ -97,6 +107,32 @@ impl Segment {
         }
         let (first, end) = (self.file_bytes(), used.next_multiple_of(HUGE_BYTES).min(self.bytes));
         resident_bytes(self.start.wrapping_add(first), end.saturating_sub(first))
+    }
+
+    /// Lets bytes that are moved to files get checksums.
+    pub(super) fn keep_checksums(&self) {
+        self.checksums.get_or_init(|| Checksums::new(self.bytes));
+    }
+
+    pub(super) fn checksum_bytes(&self) -> usize {
+        self.checksums.get().map_or(0, Checksums::memory_bytes)
+    }
+
+    /// As [`Checksums::are_intact`]; true of bytes without checksums.
+    pub(super) fn is_intact(&self, bytes: Range<usize>) -> bool {
+        self.checksums.get().is_none_or(|checksums| checksums.are_intact(self.file_blocks(), bytes))
+    }
+
+    /// To be called after these bytes were written, and before any are moved.
+    pub(super) fn update_checksums(&self, bytes: Range<usize>) {
+        if let Some(checksums) = self.checksums.get() {
+            checksums.update(self.file_blocks(), bytes);
+        }
+    }
+
+    fn file_blocks(&self) -> &[Block] {
+        // SAFETY: whole pages of the mapping. Bytes that have checksums are written only as atomics, or while nobody reads any.
+        unsafe { std::slice::from_raw_parts(self.start.cast(), self.file_bytes() / size_of::<Block>()) }
     }
 
     /// Gives the memory after the first `kept` bytes back to the system. What was there may be zeros afterwards.
@@ -134,6 +170,9 @@ impl Segment {
         // SAFETY: the file has no name outside of the data folder, which is locked: so no other process truncates it or writes to it.
         let mut mapping = unsafe { MmapOptions::new().offset(position).len(bytes).map_mut(file)? };
         mapping.advise(Advice::Random)?;
+        if let Some(checksums) = self.checksums.get() {
+            checksums.set(first, copied);
+        }
         let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
         // SAFETY: replaces pages of our own mapping by others with the same bytes in use; for other threads, in one step.
         if unsafe { libc::mremap(mapping.as_mut_ptr().cast(), bytes, bytes, flags, at) } == libc::MAP_FAILED {

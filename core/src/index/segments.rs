@@ -3,7 +3,8 @@
 //! Each piece that is moved gets a file of its own, which is closed once it is mapped. But an arena may have *one file* for all its
 //! mapped segments, which grows ahead of the rows: that can be read directly, and kept for the next start.
 //!
-//! Invariant: rows that may be moved to files are written under [`Segments::lock`], after [`Segments::note_use`].
+//! Invariant: rows that may be moved to files are written under [`Segments::lock`], after [`Segments::note_use`]. Those of
+//! ids and field indexes are written by [`Segments::write`], and read after [`Segments::verify`].
 
 use std::fs::File;
 use std::io;
@@ -13,10 +14,11 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
+use super::checksums::DamagedFile;
 use super::row_file::RowFile;
 use super::segment::{HUGE_BYTES, Segment, read_ahead, resident_bytes};
 use super::spill::{IndexFiles, Part};
@@ -83,7 +85,7 @@ impl Sum for Usage {
 #[derive(Debug, Default)]
 pub(super) struct Segments {
     /// With their offsets, ascending. Locked briefly.
-    list: Mutex<Vec<(usize, Arc<Segment>)>>,
+    list: RwLock<Vec<(usize, Arc<Segment>)>>,
     /// No row from this offset on is in use.
     used: AtomicUsize,
     /// Locks of writers, by row. A move takes all.
@@ -142,7 +144,7 @@ impl Segments {
     /// Adds the segment at `offset`, unless it is there, and returns its address. One that should be in a file, and does not fit
     /// the device, is in memory.
     pub(super) fn add(self: &Arc<Segments>, offset: usize, bytes: usize) -> *mut u8 {
-        let mut list = self.list.lock();
+        let mut list = self.list.write();
         if let Some((_, segment)) = list.iter().find(|(at, _)| *at == offset) {
             return segment.start();
         }
@@ -195,6 +197,54 @@ impl Segments {
         self.writers[row as usize % self.writers.len()].lock()
     }
 
+    /// Lets `write` change the `len` bytes at an address, and updates their checksums. For rows with one lock.
+    ///
+    /// # Panics
+    /// As [`Segments::verify`]: a new checksum would hide the damage of bytes next to these.
+    #[inline]
+    pub(super) fn write(&self, at: *const u8, len: usize, write: impl FnOnce()) {
+        let _lock = self.lock(0);
+        if !self.has_files() {
+            return write();
+        }
+        self.verify_locked(at, len);
+        write();
+        self.with_segment(at, len, Segment::update_checksums);
+    }
+
+    /// To be called before the `len` bytes at an address are read, and without a lock of any row.
+    ///
+    /// # Panics
+    /// With [`DamagedFile`] if they are in a file, and are not what was written.
+    #[inline]
+    pub(super) fn verify(&self, at: *const u8, len: usize) {
+        if self.has_files() && !self.is_intact(at, len) {
+            // A writer may have been at work.
+            let _lock = self.lock(0);
+            self.verify_locked(at, len);
+        }
+    }
+
+    fn verify_locked(&self, at: *const u8, len: usize) {
+        if let Some(movable) = self.movable.as_deref().filter(|_| !self.is_intact(at, len)) {
+            std::panic::panic_any(DamagedFile { folder: movable.files.folder.clone() });
+        }
+    }
+
+    #[inline(never)]
+    fn is_intact(&self, at: *const u8, len: usize) -> bool {
+        self.with_segment(at, len, Segment::is_intact).unwrap_or(true)
+    }
+
+    /// Passes on the segment of the `len` bytes at an address, and where they are in it.
+    fn with_segment<T>(&self, at: *const u8, len: usize, take: impl Fn(&Segment, Range<usize>) -> T) -> Option<T> {
+        // The last has half of the rows.
+        self.list.read().iter().rev().find_map(|(_, segment)| {
+            let first = at.addr().wrapping_sub(segment.start().addr());
+            (first < segment.bytes()).then(|| take(segment, first..first + len))
+        })
+    }
+
     /// Whether rows may be in files.
     #[inline]
     pub(super) fn has_files(&self) -> bool {
@@ -220,7 +270,7 @@ impl Segments {
     pub(super) fn read_all_ahead(&self) {
         /// The system reads no more for one request than the device's read-ahead, of which this is the usual one.
         const ASKED_BYTES: usize = 128 << 10;
-        let segments = if self.has_files() { self.list.lock().clone() } else { Vec::new() };
+        let segments = if self.has_files() { self.list.read().clone() } else { Vec::new() };
         for (offset, segment) in segments {
             let (start, bytes) = (segment.start(), segment.file_bytes().min(self.used_from(offset)));
             if bytes > 0 && resident_bytes(start.wrapping_add(bytes / 2), 1) == 0 {
@@ -235,9 +285,10 @@ impl Segments {
         let of = |(offset, segment): &(usize, Arc<Segment>)| {
             let memory_bytes = segment.memory_bytes(self.used_from(*offset)) as u64;
             let mapped_bytes = if segment.is_mapped() { memory_bytes } else { 0 };
-            Usage { memory_bytes, mapped_bytes, file_bytes: segment.file_bytes() as u64 }
+            let rows = Usage { memory_bytes, mapped_bytes, file_bytes: segment.file_bytes() as u64 };
+            rows + Usage::in_heap(segment.checksum_bytes())
         };
-        self.list.lock().iter().map(of).sum()
+        self.list.read().iter().map(of).sum()
     }
 
     fn used_from(&self, offset: usize) -> usize {
@@ -251,7 +302,7 @@ impl Segments {
     pub(super) unsafe fn release(&self, end: usize) {
         let _writers = self.lock_all();
         self.used.fetch_min(end, Ordering::AcqRel);
-        for (offset, segment) in self.list.lock().iter() {
+        for (offset, segment) in self.list.read().iter() {
             // SAFETY: as the caller says.
             unsafe { segment.release(end.saturating_sub(*offset)) };
         }
@@ -281,7 +332,7 @@ impl Segments {
 
     /// The offsets that are in the one file.
     fn file_range(&self) -> Range<usize> {
-        let list = self.list.lock();
+        let list = self.list.read();
         let mut mapped = list.iter().skip_while(|(_, segment)| !segment.is_mapped()).peekable();
         let start = mapped.peek().map_or(0, |(offset, _)| *offset);
         let adjoining = |end, (offset, segment): &(usize, Arc<Segment>)| {
@@ -318,7 +369,7 @@ impl Segments {
 
     /// Where these bytes of the segment at `offset` are in the one file, if they are there.
     pub(super) fn position(&self, offset: usize, bytes: Range<usize>) -> Option<u64> {
-        let list = self.list.lock();
+        let list = self.list.read();
         let (_, segment) = list.iter().rfind(|(at, _)| *at == offset)?;
         (bytes.end <= segment.file_bytes()).then(|| position_of(offset) + bytes.start as u64)
     }
@@ -345,7 +396,7 @@ impl Segments {
         let has_more = |(offset, segment): &&(usize, Arc<Segment>)| {
             segment.is_mapped() && segment.file_bytes() < segment.bytes().min(end.saturating_sub(*offset))
         };
-        let Some((offset, segment)) = self.list.lock().iter().find(has_more).cloned() else { return Ok(0) };
+        let Some((offset, segment)) = self.list.read().iter().find(has_more).cloned() else { return Ok(0) };
         let piece = (segment.bytes() / PIECES_PER_SEGMENT).next_multiple_of(HUGE_BYTES);
         let piece_max = if movable.own_file.get().is_some() { GROWTH_BYTES_MAX } else { PIECE_BYTES.1 };
         let bytes = piece.clamp(PIECE_BYTES.0, piece_max).min(segment.bytes() - segment.file_bytes());
@@ -382,6 +433,9 @@ impl Movable {
             None => RowFile::create(&self.files.folder).map(|file| place.get_or_init(|| file))?,
         };
         file.allocate(position..position + bytes as u64, reserve_bytes)?;
+        if self.part.has_checksums() {
+            segment.keep_checksums();
+        }
         // SAFETY: as the caller says.
         unsafe { segment.move_to_file((bytes, used), file.file(), position)? };
         // The last page of a segment may reach beyond its rows, but one that is not the first has as many bytes as its offset.

@@ -48,24 +48,19 @@ impl SlotIds {
 
     /// Replaces the entry of a slot. For the writer only.
     pub(super) fn put(&self, slot: Slot, id: &PointId, version: PointVersion) {
-        self.entries.grow_to(slot.0);
-        let cells = self.entries.grown(slot.0);
         let (last_word, kind) = match id {
             PointId::Num(num) => (*num, NUM),
             PointId::Uuid(uuid) => {
-                self.first_words.grow_to(slot.0);
-                let _lock = self.first_words.segments().lock(slot.0);
-                self.first_words.grown(slot.0)[0].store(uuid.as_u64_pair().0, Ordering::Relaxed);
+                write(&self.first_words, slot, [uuid.as_u64_pair().0]);
                 (uuid.as_u64_pair().1, UUID)
             }
             PointId::Text(_) => (0, TEXT),
         };
-        let has_text = kind == TEXT || cells[1].load(Ordering::Relaxed) & KIND_MASK == TEXT;
-        let mut texts = has_text.then(|| self.texts.write());
+        let had_text =
+            read(&self.entries, slot).is_some_and(|cells| cells[1].load(Ordering::Relaxed) & KIND_MASK == TEXT);
+        let mut texts = (kind == TEXT || had_text).then(|| self.texts.write());
         texts.iter_mut().for_each(|texts| texts.set(slot.0, id.as_text().unwrap_or_default().as_bytes()));
-        let _lock = self.entries.segments().lock(slot.0);
-        cells[0].store(last_word, Ordering::Relaxed);
-        cells[1].store(version << KIND_BITS | kind, Ordering::Release);
+        write(&self.entries, slot, [last_word, version << KIND_BITS | kind]);
     }
 
     /// Gives back the memory of these slots, whose entries may be of any number afterwards. For the writer only.
@@ -86,7 +81,7 @@ impl SlotIds {
     /// `None`: there is no room for this slot.
     #[inline]
     pub(super) fn get(&self, slot: Slot) -> Option<(PointId, PointVersion)> {
-        let cells = self.entries.row(slot.0)?;
+        let cells = read(&self.entries, slot)?;
         let mut last = cells[1].load(Ordering::Acquire);
         let texts = (last & KIND_MASK == TEXT).then(|| self.texts.read());
         if texts.is_some() {
@@ -96,7 +91,7 @@ impl SlotIds {
         let id = match (last & KIND_MASK, texts) {
             (TEXT, Some(texts)) => PointId::Text(TextId(String::from_utf8_lossy(texts.get(slot.0)).into())),
             (UUID, _) => {
-                let first = self.first_words.row(slot.0).map_or(0, |first| first[0].load(Ordering::Relaxed));
+                let first = read(&self.first_words, slot).map_or(0, |first| first[0].load(Ordering::Relaxed));
                 PointId::Uuid(Uuid::from_u64_pair(first, word))
             }
             _ => PointId::Num(word),
@@ -105,10 +100,24 @@ impl SlotIds {
     }
 }
 
+#[inline]
+fn read(arena: &Arena<AtomicU64>, slot: Slot) -> Option<&[AtomicU64]> {
+    arena.row(slot.0).inspect(|cells| arena.segments().verify(cells.as_ptr().cast(), size_of_val(*cells)))
+}
+
+/// Who reads the last word sees the others, too.
+fn write<const WIDTH: usize>(arena: &Arena<AtomicU64>, slot: Slot, words: [u64; WIDTH]) {
+    arena.grow_to(slot.0);
+    let cells = arena.grown(slot.0);
+    let store = || cells.iter().zip(words).for_each(|(cell, word)| cell.store(word, Ordering::Release));
+    arena.segments().write(cells.as_ptr().cast(), size_of_val(cells), store);
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
+    use super::super::checksums::tests::meets_damage;
     use super::super::slots::Slots;
     use super::super::spill::{Part, Spill};
     use super::*;
@@ -142,6 +151,25 @@ mod tests {
         slots.release_unused().unwrap();
         assert!(slots.id_usage().memory_bytes < full / 4, "{:?} of {full}", slots.id_usage());
         assert!((0..30_000).all(|n| slots.get(all[n as usize]) == Some((id_of(n * 3 + 2), n))));
+    }
+
+    #[test]
+    fn damage_in_a_file_is_noticed_and_a_write_beside_a_read_is_not_taken_for_it() {
+        const COUNT: u32 = 300_000;
+        let (folder, spill) = (tempfile::tempdir().unwrap(), Arc::new(Spill::new(Box::new(|| -1), 0)));
+        let ids = SlotIds::new(Some(&IndexFiles { folder: folder.path().into(), spill: Some(Arc::clone(&spill)) }));
+        let (uuid, slot) = (id_of(1), Slot(COUNT - 2));
+        (0..COUNT).for_each(|slot| ids.put(Slot(slot), &uuid, 7));
+        spill.make_room();
+        std::thread::scope(|scope| {
+            scope.spawn(|| (0..100_000).for_each(|version| ids.put(Slot(COUNT - 1), &id_of(version), version)));
+            assert!((0..100_000).all(|_| ids.get(slot) == Some((uuid.clone(), 7))));
+        });
+        for cell in ids.entries.grown(slot.0).iter().chain(ids.first_words.grown(slot.0)) {
+            cell.fetch_xor(1 << 9, Ordering::Relaxed);
+            assert!(meets_damage(|| ids.get(slot)));
+            cell.fetch_xor(1 << 9, Ordering::Relaxed);
+        }
     }
 
     #[test]

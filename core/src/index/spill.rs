@@ -39,6 +39,12 @@ impl Part {
     pub(super) fn waits_for_room(self) -> bool {
         !matches!(self, Part::Fields | Part::Ids)
     }
+
+    /// Whether its blocks in files have [checksums](super::checksums). Each vector has one of its own, and codes and links decide only
+    /// which vectors are looked at.
+    pub(super) fn has_checksums(self) -> bool {
+        matches!(self, Part::Fields | Part::Ids)
+    }
 }
 
 /// Where an index may have files.

@@ -13,7 +13,7 @@ use super::super::vector_index::VectorIndex;
 use super::InvertedFile;
 use crate::model::{Metric, Slot};
 
-/// Slots of a list that were in none before it, on average.
+/// About the average length of a list, which is split in halves at 256.
 pub(in super::super) const SCORED_PER_LIST: f64 = 160.0;
 /// Finding a list and reading its entries costs as much as so many distances of a scan.
 pub(in super::super) const LIST_COST: f64 = 200.0;

@@ -10,7 +10,7 @@ use super::super::ragged::Ragged;
 use super::super::segments::Usage;
 
 /// Pairs per block: small enough that insertions are cheap, large enough that there are few blocks.
-const BLOCK_LEN_MAX: usize = 512;
+const BLOCK_LEN_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Pod, Zeroable)]
 #[repr(C, packed(4))]
@@ -68,7 +68,7 @@ impl Pairs {
 
     /// The pair after a position.
     pub(super) fn get(&self, at: Seek) -> Option<Pair> {
-        self.block(at.block).get(at.entry).copied()
+        self.lists.item(self.blocks.get(at.block)?.list, at.entry)
     }
 
     pub(super) fn insert(&mut self, mut at: Seek, pair: Pair) {
@@ -80,7 +80,7 @@ impl Pairs {
             }
         }
         self.splice(at, 0, &[pair]);
-        if self.block(at.block).len() > BLOCK_LEN_MAX {
+        if self.blocks[at.block].len as usize > BLOCK_LEN_MAX {
             let upper = self.block(at.block)[BLOCK_LEN_MAX / 2..].to_vec();
             self.splice(Seek { entry: BLOCK_LEN_MAX / 2, ..at }, upper.len(), &[]);
             self.add_block(at.block + 1, &upper);
@@ -101,11 +101,12 @@ impl Pairs {
 
     /// Replaces `count` pairs of one block.
     fn splice(&mut self, at: Seek, count: usize, pairs: &[Pair]) {
-        let list = self.blocks[at.block].list;
+        let Block { list, len, .. } = self.blocks[at.block];
         self.lists.splice(list, at.entry..at.entry + count, pairs);
-        match self.lists.get(list) {
-            pairs @ [.., last] => self.blocks[at.block] = Block { last: *last, list, len: pairs.len() as u32 },
-            [] => self.lists.remove(self.blocks.remove(at.block).list),
+        let len = len as usize + pairs.len() - count;
+        match len.checked_sub(1).and_then(|last| self.lists.item(list, last)) {
+            Some(last) => self.blocks[at.block] = Block { last, list, len: len as u32 },
+            None => self.lists.remove(self.blocks.remove(at.block).list),
         }
     }
 
