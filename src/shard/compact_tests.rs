@@ -196,9 +196,11 @@ fn field_indexes_give_back_the_memory_of_deleted_points() {
     });
     let bytes = |shard: &Shard| shard.memory().fields.values().map(|usage| usage.memory_bytes).sum::<u64>();
     let full = bytes(&fixture.shard);
-    fixture.delete_every_other();
+    // So few that the deletions themselves begin no compaction.
+    fixture.apply(&PointOp::Delete { select: PointSelector::Ids((0..10_000).step_by(4).map(PointId::Num).collect()) });
+    assert!(full > 4_000_000 && bytes(&fixture.shard) >= full, "{} of {full}", bytes(&fixture.shard));
     fixture.shard.compact_fields();
-    assert!(full > 4_000_000 && bytes(&fixture.shard) < full * 2 / 3, "{} of {full}", bytes(&fixture.shard));
+    assert!(bytes(&fixture.shard) < full * 9 / 10, "{} of {full}", bytes(&fixture.shard));
     fixture.shard.validate().unwrap();
 }
 

@@ -1,6 +1,8 @@
 """Faults of the disk: it is full, or files of indexes or of the log are damaged."""
 
 import base64
+import contextlib
+import json
 import os
 import random
 import shutil
@@ -115,6 +117,50 @@ def test_full_disk_refuses_writes_and_serves_reads(small_disk, transport):
         check_reads(written)
         server.restart("kill")
         check_reads(written)
+        client.close()
+
+
+def test_indexes_on_disk_answer_and_delete_on_a_full_disk(small_disk):
+    """Their files are mapped, so a page without room on the disk would be a SIGBUS."""
+    base, batch = np.random.default_rng(1).normal(size=(4_000, 256)).astype(np.float32), 500
+    with Server(storage=small_disk / "storage") as server:
+        client = connect(server, "grpc")
+        params = models.VectorParams(size=base.shape[1], distance=models.Distance.EUCLID, on_disk=True)
+        client.create_collection(NAME, params, hnsw_config=models.HnswConfigDiff(on_disk=True, full_scan_threshold=10))
+        client.create_payload_index(NAME, "url", models.KeywordIndexParams(type="keyword", on_disk=True))
+
+        def write(first: int) -> None:
+            ids = list(range(first, first + batch))
+            client.upsert(NAME, models.Batch(ids=ids, vectors=base[ids].tolist(), payloads=[{"url": f"{point:/>500}"} for point in ids]))
+
+        def check(present: range) -> None:
+            urls = models.FieldCondition(key="url", match=models.MatchAny(any=[f"{point:/>500}" for point in range(0, len(base), 100)]))
+            assert client.count(NAME, models.Filter(must=[urls])).count == len(present[::100])
+            assert all(client.query_points(NAME, base[point], limit=1).points[0].id == point for point in present[::100])
+
+        for first in range(0, 3_500, batch):
+            write(first)
+        with contextlib.closing(server.connect()) as connection:
+            connection.request("GET", f"/collections/{NAME}/memory")
+            components = json.load(connection.getresponse())["result"]["components"]
+        assert {part["kind"] for part in components if part["disk_bytes"]} == {"vectors", "payload_index"}
+
+        # Less is left than writes need, and more than deletions do.
+        ballast = small_disk / "ballast"
+        with open(ballast, "wb") as file:
+            os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(small_disk).free - (400 << 20))
+        with pytest.raises(grpc.RpcError, check=is_out_of_disk):
+            write(3_500)
+        client.delete(NAME, list(range(1_000)))
+        check(range(1_000, 3_500))
+
+        with open(ballast, "ab") as file:
+            os.posix_fallocate(file.fileno(), ballast.stat().st_size, shutil.disk_usage(small_disk).free)
+        check(range(1_000, 3_500))
+        ballast.unlink()
+        server.restart("kill")
+        write(3_500)
+        check(range(1_000, 4_000))
         client.close()
 
 

@@ -12,7 +12,7 @@ After each restart it checks all points of the server:
  - no acknowledged write is lost or undone;
  - no point is partly written: vector and payload have the same serial;
  - no point or value was never written;
- - with --on-disk, the field index counts the points of each serial;
+ - with --on-disk, the field index has files, and counts the points of each tag;
  - exact search equals brute force, and recall@10 of the index is the same as before the kill.
 """
 
@@ -57,6 +57,10 @@ KILL_WHILE_STARTING = 0.15
 #: Time for indexing all vectors: at first, and between two kills. The second is short, so that kills interrupt indexing.
 INDEX_SECONDS_MAX, INDEX_SECONDS = 60, 1
 FAILURES_SHOWN = 10
+#: For each kill that was asked for. Bursts may all be short by chance: then up to so many more kills follow.
+WRITES_PER_KILL_MIN, MORE_KILLS_MAX = 10, 10
+#: Every point has these beside its serial, so that their index is large enough for files.
+COMMON_TAGS = range(-31, 0)
 SPREAD = np.sqrt(np.arange(2, 2 + DIM, dtype=np.float64))
 
 
@@ -76,7 +80,7 @@ class State:
 
     @property
     def payload(self):
-        return {"serial": self.serial} | ({} if self.mark is None else {"mark": self.mark})
+        return {"serial": self.serial, "tags": [self.serial, *COMMON_TAGS]} | ({} if self.mark is None else {"mark": self.mark})
 
 
 class Connection:
@@ -146,7 +150,7 @@ class Writer:
         serial = self.serial()
         after = {point: State(serial) for point in chosen}
         points = [
-            {"id": point, "vector": vector.tolist(), "payload": {"serial": serial}}
+            {"id": point, "vector": vector.tolist(), "payload": after[point].payload}
             for point, vector in zip(chosen, vectors(chosen, [serial] * len(chosen), self.dim))
         ]
         return ("PUT", "/points", {"points": points}), after
@@ -202,6 +206,10 @@ class Crash:
         self.failures = []
         self.restarts = []
 
+    def write_count(self) -> int:
+        """Of those that were acknowledged."""
+        return sum(writer.requests for writer in self.writers)
+
     def load(self):
         """Writes all points before the first kill."""
         connection = Connection(self.server.http_port)
@@ -209,7 +217,8 @@ class Crash:
         index = {"on_disk": True, "full_scan_threshold": 10} if self.on_disk else {}
         connection.call("PUT", "", {"vectors": vector, "hnsw_config": index, "shard_number": SHARDS})
         if self.on_disk:
-            connection.call("PUT", "/index?wait=true", {"field_name": "serial", "field_schema": {"type": "integer", "on_disk": True}})
+            schema = {"type": "integer", "range": False, "on_disk": True}
+            connection.call("PUT", "/index?wait=true", {"field_name": "tags", "field_schema": schema})
         for writer in self.writers:
             for at in range(0, len(writer.ids), 256):
                 (method, path, body), after = writer.upsert(writer.ids[at : at + 256])
@@ -310,13 +319,16 @@ class Crash:
                 self.add_failure(f"a writer stopped: {writer.error}")
                 writer.error = None
         if self.on_disk:
-            self.check_field_index(collections.Counter(payload["serial"] for _, payload, _ in whole))
+            self.check_field_index(collections.Counter(tag for _, payload, _ in whole for tag in payload["tags"]))
 
     def check_field_index(self, counts: collections.Counter[int]) -> None:
         with contextlib.closing(Connection(self.server.http_port)) as connection:
-            hits = connection.call("POST", "/facet", {"key": "serial", "limit": self.point_count, "exact": True})["hits"]
+            hits = connection.call("POST", "/facet", {"key": "tags", "limit": len(counts) + 1, "exact": True})["hits"]
+            (index,) = (part for part in connection.call("GET", "/memory")["components"] if part["name"] == "tags")
+        if not index["disk_bytes"]:
+            self.add_failure(f"the field index has no files: {index}")
         if wrong := {(hit["value"], hit["count"]) for hit in hits} ^ set(counts.items()):
-            self.add_failure(f"the field index and the payloads differ in these serials and counts: {sorted(wrong)[:FAILURES_SHOWN]}")
+            self.add_failure(f"the field index and the payloads differ in these tags and counts: {sorted(wrong)[:FAILURES_SHOWN]}")
 
     def recall(self):
         """Recall@10 of the index. Also compares exact search with brute force."""
@@ -363,9 +375,9 @@ def main():
         crash.load()
         before = crash.recall()
         print(f"  loaded: recall@{K} {before:.4f}", flush=True)
-        while kills < arguments.kills:
-            failures = len(crash.failures)
-            requests = sum(writer.requests for writer in crash.writers)
+        writes_min = WRITES_PER_KILL_MIN * arguments.kills
+        while kills < arguments.kills + (MORE_KILLS_MAX if crash.write_count() < writes_min else 0):
+            failures, requests = len(crash.failures), crash.write_count()
             crash.burst()
             try:
                 kills += 1 + crash.restart()
@@ -381,7 +393,7 @@ def main():
             if after < before - RECALL_LOSS_MAX:
                 crash.add_failure(f"recall@{K} fell from {before:.4f} to {after:.4f}")
             before = settled
-            acknowledged = sum(writer.requests for writer in crash.writers) - requests
+            acknowledged = crash.write_count() - requests
             good = len(crash.failures) == failures
             passed, failed = passed + good, failed + (not good)
             print(
@@ -389,13 +401,13 @@ def main():
                 f"recall@{K} {after:.4f}, then {share:.0%} in the graph{'' if good else '  FAILED'}",
                 flush=True,
             )
-        writes, changes = sum(writer.requests for writer in crash.writers), sum(writer.changes for writer in crash.writers)
+        writes, changes = crash.write_count(), sum(writer.changes for writer in crash.writers)
         crash.restarts = crash.restarts or [float("nan")]
         print(
             f"{kills} kills, {writes} acknowledged writes ({changes} point changes), "
             f"restart to ready p50 {statistics.median(crash.restarts):.3f} s, max {max(crash.restarts):.3f} s, {len(crash.failures)} failures"
         )
-    if writes < 10 * kills:
+    if writes < writes_min:
         print("too few writes for a result")
         failed += 1
     print(f"{passed} passed, {failed} failed")
