@@ -442,6 +442,7 @@ export const t = {
     },
     share: "Share",
     memory: "Memory",
+    inFiles: "In files",
     indexWork: (name: string) => `Index work of ${name}`,
     indexing: (done: string, all: string) => `${done} of ${all} vectors are in the graph`,
     queued: (vectors: string) => `${vectors} vectors wait.`,

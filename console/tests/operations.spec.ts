@@ -37,7 +37,7 @@ test("percentiles are interpolated within buckets", () => {
 
 test("load is charted, and a slow request leads to its missing index", async ({ page, demo }) => {
   await open(page, demo, "operations?collection=glove");
-  await expect(region(page, "Memory of glove")).toContainText(/Vector index.*\d MB/);
+  await expect(region(page, "Memory of glove")).toContainText(/In files.*Vector index\D*[\d.]+ MB0 B/);
   await expect(region(page, "Index work of glove")).toContainText("None");
   await demo.count("glove", { must: { key: "word", match: { value: "rome" } } });
   await expect(page.getByRole("img", { name: "Latency" })).toBeVisible();

@@ -52,6 +52,7 @@ function OfCollection({ collection }: { collection: string }) {
                 },
                 { title: t.operations.share, cell: (one) => <Bar share={one.memory_bytes / (total_bytes || 1)} /> },
                 { title: t.operations.memory, isNumber: true, cell: (one) => bytes(one.memory_bytes) },
+                { title: t.operations.inFiles, isNumber: true, cell: (one) => bytes(one.disk_bytes) },
               ]}
             />
           </Panel>
