@@ -9,6 +9,7 @@ Vectors and graph are on disk, and codes of 4 bits in memory. The index is built
 
 import argparse
 import concurrent.futures
+import functools
 import multiprocessing
 import os
 import pathlib
@@ -78,8 +79,8 @@ def main() -> None:
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quiver-test-") as folder, control_group(arguments.limit_mb << 20) as group:
         # In processes of their own, so that the second has no memory of the first.
-        for step, more in [(build, ()), (search, (group,))]:
-            process = multiprocessing.Process(target=step, args=(folder, arguments, *more))
+        for step in [functools.partial(build, folder, arguments), functools.partial(search, folder, arguments, group)]:
+            process = multiprocessing.Process(target=step)
             process.start()
             process.join()
             drop_cache(folder)
