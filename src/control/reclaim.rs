@@ -11,8 +11,9 @@ use crate::storage::{LogDb, PointDb, StorageError};
 
 /// Slots that are free for so many ticks are not about to be used again; and after so many without a change, writes have ended.
 const QUIET_TICKS: u32 = 5;
-/// While changes go on, the allocator is asked once in so many ticks: it blocks allocations for some milliseconds.
-const BUSY_TICKS: u32 = 30;
+/// The allocator is asked when writes have ended, and else once in so many ticks: it blocks allocations for some milliseconds. Also at
+/// rest, as checkpoints and the databases' compactions free memory long after the last write.
+const TRIM_TICKS: u32 = 30;
 /// Smaller memtables are not worth the files of a flush.
 const FLUSHED_BYTES_MIN: u64 = 4 << 20;
 
@@ -24,15 +25,15 @@ pub(super) struct Reclaim {
     free_ticks: BTreeMap<ShardId, u32>,
     /// Changes with every change of points, all index work, and the numbers of all shards and of those above.
     activity: (u64, usize, usize),
-    /// Since the last activity. `None`: what it left was given back.
-    quiet_ticks: Option<u32>,
-    /// Since the allocator was last asked, while there was activity.
-    busy_ticks: u32,
+    /// Since the last activity.
+    quiet_ticks: u32,
+    /// Since the allocator was last asked.
+    untrimmed_ticks: u32,
 }
 
 impl Reclaim {
     pub(super) fn new(points: PointDb, logs: Arc<LogDb>) -> Reclaim {
-        Reclaim { points, logs, free_ticks: BTreeMap::new(), activity: (0, 0, 0), quiet_ticks: None, busy_ticks: 0 }
+        Reclaim { points, logs, free_ticks: BTreeMap::new(), activity: (0, 0, 0), quiet_ticks: 0, untrimmed_ticks: 0 }
     }
 
     /// To be called once per second. Returns whether there is index work.
@@ -40,20 +41,17 @@ impl Reclaim {
         let has_work = self.compact_shards(table);
         let generations = table.running.values().map(|shard| shard.work_generation());
         let activity = (generations.fold(0, u64::wrapping_add), table.running.len(), self.free_ticks.len());
-        if std::mem::replace(&mut self.activity, activity) != activity {
-            self.quiet_ticks = Some(0);
-        }
-        let Some(quiet_ticks) = self.quiet_ticks else { return has_work };
-        let is_quiet = quiet_ticks >= QUIET_TICKS;
-        if is_quiet && let Err(error) = self.flush() {
+        let is_active = std::mem::replace(&mut self.activity, activity) != activity;
+        self.quiet_ticks = if is_active { 0 } else { self.quiet_ticks.saturating_add(1) };
+        let have_writes_ended = self.quiet_ticks == QUIET_TICKS;
+        if have_writes_ended && let Err(error) = self.flush() {
             tracing::debug!(%error, "the memtables stay in memory");
         }
-        self.quiet_ticks = (!is_quiet).then_some(quiet_ticks + 1);
-        self.busy_ticks += 1;
-        if is_quiet || self.busy_ticks >= BUSY_TICKS {
+        self.untrimmed_ticks += 1;
+        if have_writes_ended || self.untrimmed_ticks >= TRIM_TICKS {
             table.running.values().for_each(|running| running.shard().compact_fields());
             memory::trim();
-            self.busy_ticks = 0;
+            self.untrimmed_ticks = 0;
         }
         has_work
     }
