@@ -53,12 +53,11 @@ fn vector_storage(config: &CollectionConfig, params: &VectorParams) -> VectorSto
 /// The vector indexes of the collection's shards, by stored name.
 pub(super) fn vector_settings(config: &CollectionConfig) -> BTreeMap<VectorName, VectorSettings> {
     let graphs = config.vectors.by_name.iter().map(|(name, params)| {
-        let hnsw = config.hnsw_params(params);
         let graph = IndexParams {
             dim: params.dim as usize,
             metric: params.metric,
-            m: hnsw.m,
-            ef_construction: hnsw.ef_construction,
+            m: config.index_m(params),
+            ef_construction: config.hnsw_params(params).ef_construction,
             storage: vector_storage(config, params),
         };
         let settings = match (params.is_multi, params.stores_unscaled()) {
@@ -84,7 +83,7 @@ pub(crate) fn unquantized_reason(config: &CollectionConfig, params: &VectorParam
         Some("codes keep no Manhattan distances")
     } else if params.dim as usize <= UNCODED_DIM_MAX {
         Some("so short vectors are compared as they are")
-    } else if config.hnsw_params(params).m == 0 {
+    } else if config.index_m(params) == 0 {
         Some("without a graph vectors are compared as they are")
     } else {
         None

@@ -163,6 +163,9 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
         let of = if name.is_empty() { String::new() } else { format!(" of vector `{name}`") };
         warn(params.is_on_disk() && params.is_multi, &format!("on_disk{of}"), "multivectors are kept in memory");
         let is_on_disk = config.hnsw_params(params).is_on_disk;
+        let has_payload_m = params.hnsw.and_then(|hnsw| hnsw.payload_m).or(config.hnsw.payload_m).is_some();
+        let is_unused = has_payload_m && config.hnsw_params(params).m > 0;
+        warn(is_unused, &format!("hnsw_config.payload_m{of}"), "there are no graphs per tenant");
         warn(
             is_on_disk && params.is_multi,
             &format!("hnsw_config.on_disk{of}"),
@@ -223,7 +226,6 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
 
 /// `is_coded`: there are codes, which `inline_storage` would keep in the graph.
 fn warn_about_hnsw(warn: &mut impl FnMut(bool, &str, &str), hnsw: HnswConfigDiff, is_coded: bool, of: &str) {
-    warn(hnsw.payload_m.is_some(), &format!("hnsw_config.payload_m{of}"), "there are no graphs per tenant");
     let is_inline = hnsw.inline_storage == Some(true) && !is_coded;
     warn(is_inline, &format!("hnsw_config.inline_storage{of}"), "links are kept apart from vectors");
     warn(

@@ -247,6 +247,15 @@ impl CollectionConfig {
         }
     }
 
+    /// The HNSW paper's M of the index that `params` get; 0 if they get none. `m` 0 with a `payload_m` asks for one graph per tenant
+    /// and none over all points. A shard has one graph, which serves every filter, so it builds that one with `payload_m`.
+    pub fn index_m(&self, params: &VectorParams) -> usize {
+        match self.hnsw_params(params).m {
+            0 => self.hnsw.merged(params.hnsw.unwrap_or_default()).payload_m.unwrap_or(0).min(HNSW_M_MAX) as usize,
+            m => m,
+        }
+    }
+
     /// Whether vectors are put into graphs.
     pub fn builds_graphs(&self) -> bool {
         self.optimizers.indexing_threshold != Some(0)

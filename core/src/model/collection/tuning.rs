@@ -20,7 +20,7 @@ pub enum Memory {
 /// HNSW settings as given; absent ones fall back to the collection's, then to the defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HnswConfigDiff {
-    /// Neighbors kept per level above 0 (the paper's M); 0 switches the graph off.
+    /// Neighbors kept per level above 0 (the paper's M); 0 switches the graph off, unless `payload_m` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub m: Option<u64>,
     /// Beam width while building.
@@ -36,7 +36,7 @@ pub struct HnswConfigDiff {
     /// The graph is in files; with vectors on disk, an inverted file takes its place.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_disk: Option<bool>,
-    /// Without effect: there are no graphs per tenant.
+    /// Takes the place of `m` if that is 0. One graph serves all tenants.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_m: Option<u64>,
     /// Without effect.
@@ -110,7 +110,7 @@ pub struct WalConfigDiff {
 /// The graph settings in force for a vector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HnswParams {
-    /// The HNSW paper's M; level 0 has 2 M. 0 switches the graph off.
+    /// The HNSW paper's M; level 0 has 2 M. If it is 0, [`super::CollectionConfig::index_m`] says whether there is a graph.
     pub m: usize,
     pub ef_construction: usize,
     /// Fewer bytes of vectors (as f32) than this are scanned.
