@@ -213,6 +213,9 @@ impl<R: Rows> Restoring<R> {
     pub fn finish(self) -> VectorIndex<R> {
         self.index.mark_lost_dead();
         self.index.encode_linked();
+        if let (Some(inverted), Some(rows)) = (self.index.inverted(), self.index.rows.dense()) {
+            inverted.finish_loading(rows);
+        }
         self.index
     }
 }

@@ -430,6 +430,12 @@ pub(super) fn dot(a: &[f32], b: &[f32]) -> f32 {
     lanes(a, b, |sum, a, b| sum + a * b).iter().sum()
 }
 
+/// The Euclidean norm.
+#[inline]
+pub(super) fn length(vector: &[f32]) -> f32 {
+    dot(vector, vector).sqrt()
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -9,8 +9,9 @@ use half::f16;
 use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
 
 use super::arena::{Arena, Cell, SCORED_AT_ONCE};
-use super::codes::{CodeBuffer, CodeQuery, Codes};
+use super::codes::{CodeBuffer, CodeQuery, Codes, length};
 use super::file::FileKind;
+use super::norms::Norms;
 use super::row_file::RowFile;
 use super::rows::{QueryBuffer, Rows};
 use super::segments::Segments;
@@ -34,6 +35,8 @@ pub struct DenseRows {
     codes: Option<Codes>,
     /// Checksums, in memory, of vectors that may be in files.
     checksums: Option<Arena<AtomicU32>>,
+    /// Only under Dot.
+    pub(super) norms: Option<Norms>,
 }
 
 /// How vectors are stored.
@@ -129,6 +132,12 @@ impl DenseRows {
         }
     }
 
+    /// As [`Norms::get`].
+    #[inline]
+    pub(super) fn length(&self, slot: Slot) -> f32 {
+        self.norms.as_ref().map_or(0.0, |norms| norms.get(slot))
+    }
+
     /// As [`Arena::restore`], of the vectors.
     pub(super) fn restore_vectors(&self, file: RowFile, end: usize) -> Range<usize> {
         match &self.vectors {
@@ -220,10 +229,11 @@ impl Rows for DenseRows {
     fn new(_slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, files: Option<&IndexFiles>) -> DenseRows {
         let IndexParams { dim, metric, m, storage, .. } = *params;
         let checksums = files.map(|_| Arena::new(1));
+        let norms = (metric == Metric::Dot && m > 0).then(|| Norms::new(storage.is_inverted));
         let is_byte_metric = matches!(metric, Metric::Euclid | Metric::Dot);
         if storage.datatype == Datatype::Uint8 && is_byte_metric && dim <= I32_SUM_DIM_MAX {
             let codes = Some(Codes::of_bytes(dim, metric, files));
-            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums };
+            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms };
             rows.keep_on_disk(storage);
             return rows;
         }
@@ -239,7 +249,7 @@ impl Rows for DenseRows {
             _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
         };
         let codes = is_coded.then(|| Codes::new(dim, metric, storage.code_bits(), files));
-        let rows = DenseRows { dim, kernel, vectors, codes, checksums };
+        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms };
         rows.keep_on_disk(storage);
         rows
     }
@@ -275,6 +285,7 @@ impl Rows for DenseRows {
         if self.checksums.is_some() {
             self.set_checksum(slot, checksum(vector));
         }
+        self.norms.iter().for_each(|norms| norms.set(slot, length(vector)));
     }
 
     fn write_placeholder(&self, pin: &Pin<'_>, slot: Slot, neighbor: Option<Slot>) {
@@ -485,13 +496,15 @@ impl Rows for DenseRows {
         }
         self.codes.iter().for_each(|codes| codes.arena().release(unused));
         self.checksums.iter().for_each(|checksums| checksums.release(unused));
+        self.norms.iter().for_each(|norms| norms.release(unused));
     }
 
     fn memory(&self) -> IndexMemory {
         IndexMemory {
             vectors: self.vector_segments().usage(),
             codes: self.code_segments().map(Segments::usage).unwrap_or_default(),
-            slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default(),
+            slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default()
+                + self.norms.as_ref().map(Norms::usage).unwrap_or_default(),
             ..IndexMemory::default()
         }
     }

@@ -37,6 +37,7 @@ pub enum FileKind {
     Sparse = 4,
     MultiGraph = 5,
     InvertedFile = 6,
+    Lengths = 7,
 }
 
 /// Why a checkpoint file cannot be used.

@@ -25,6 +25,7 @@ use parking_lot::{Mutex, MutexGuard};
 use super::arena::Arena;
 use super::bitmap::LiveBits;
 use super::link_rows::{LinkRows, Row};
+use super::outposts::Outposts;
 use super::segments::{Segments, Usage};
 use super::slots::Unused;
 use super::spill::IndexFiles;
@@ -50,6 +51,7 @@ pub(super) struct Graph {
     /// Level + 1 in the upper half, slot in the lower; zero while the graph is empty.
     entry: AtomicU64,
     entry_lock: Mutex<()>,
+    pub(super) outposts: Outposts,
 }
 
 /// The entry point of searches.
@@ -73,6 +75,7 @@ impl Graph {
             upper_len: AtomicU32::new(0),
             entry: AtomicU64::new(0),
             entry_lock: Mutex::new(()),
+            outposts: Outposts::default(),
         }
     }
 

@@ -7,6 +7,7 @@ use super::bitmap::slots_of_word;
 use super::estimates::{CodesMislead, Errors};
 use super::graph::{Entry, Graph};
 use super::nearest::Candidate;
+use super::ranking::Ring;
 use super::rows::Rows;
 use super::scratch::Scratch;
 use super::search::Cost;
@@ -156,6 +157,9 @@ impl<R: Rows> VectorIndex<R> {
                     start = *nearest;
                 }
             }
+            if level == 0 {
+                self.look_beyond_crowd(walk, scratch, slot);
+            }
             let mut chosen = std::mem::take(&mut scratch.chosen[level]);
             chosen.clear();
             if let Some(fine) = fine {
@@ -169,10 +173,31 @@ impl<R: Rows> VectorIndex<R> {
             // On level 0 the paper takes m of the 2 m a row holds. Taking all that are diverse costs a sixth more
             // distances per search and halves what is missed (GloVe 50: recall 0.980 to 0.988 at the same ef).
             self.select(walk.pin, slot, &candidates, walk.graph.degree_max(level), &mut chosen);
+            if level == 0 {
+                self.link_outlier(walk.pin, slot, &candidates, &mut chosen);
+            }
             self.add_copies(walk, scratch, (slot, level), &candidates, &mut chosen);
             scratch.chosen[level] = chosen;
         }
         Ok(top + 1)
+    }
+
+    /// If the best candidates on level 0 are a [crowd](super::crowds), continues the walk from the leaders of other crowds. These become
+    /// candidates too, however far they are, so that the crowds are linked to each other.
+    fn look_beyond_crowd(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot) {
+        let (ef, scale, mut cost) = (self.params.ef_construction, self.rows.scale(walk.pin, slot), Cost::default());
+        if !walk.is_crowded(scratch, (Ring::of(1).end(), ef), scale, &mut cost) {
+            return;
+        }
+        let is_candidate = |other: Slot| other != slot && self.live.contains(other);
+        let leaders = walk.leaders(scratch, ef, scale, &mut cost).unwrap_or_default();
+        scratch.offer_leaders(&leaders, is_candidate);
+        let ended = walk.walk_level(scratch, 0, is_candidate, &mut cost);
+        debug_assert!(ended.is_ok(), "nothing raises this stop flag");
+        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(&leaders).map(|of| of.slot()).collect();
+        scratch.visited.clear();
+        scratch.visited.insert(slot);
+        self.gather(walk, scratch, &found);
     }
 
     /// If all candidates are copies of the slot's vector, chooses some more, a few random links away from them. Every walk
@@ -258,15 +283,11 @@ impl<R: Rows> VectorIndex<R> {
         pool.offer_all(fresh, distances, |_| true);
     }
 
-    /// The paper's heuristic: chooses candidates, nearest first, that are nearer to `slot` than to every neighbor in
-    /// `chosen`, until there are `count`.
+    /// Adds some of the sorted candidates to the neighbors of `slot` in `chosen`, until there are `count`.
     ///
-    /// Copies of a vector are nearer to each other than to anything else. If they took all places, no link would lead
-    /// away from them. So candidates of one distance take up to a quarter of the free places; which ones depends on the
-    /// slot, or links would lead to few of them.
-    ///
-    /// By dot product, any candidate is nearer to a long neighbor than to a short slot. So products are compared as if
-    /// these two had the same length ([`Rows::scale`]), or few links would lead to short vectors.
+    /// Candidates in the slot's own [crowd](super::crowds) and those outside it are chosen separately, and the latter get up to half of
+    /// the places. Otherwise the crowd would fill the row, or one of its many vectors would be slightly nearer to each outside candidate
+    /// and rule that out.
     pub(super) fn select(
         &self,
         pin: &Pin<'_>,
@@ -276,6 +297,46 @@ impl<R: Rows> VectorIndex<R> {
         chosen: &mut Vec<Slot>,
     ) {
         let scale = self.rows.scale(pin, slot);
+        let mut earlier = Vec::new();
+        let edge = if chosen.is_empty() {
+            self.crowd_edge(pin, candidates, scale)
+        } else {
+            let mut distances = Vec::new();
+            self.score(pin, self.rows.slot_query(pin, slot), chosen, &mut distances);
+            earlier.extend(chosen.iter().zip(distances).map(|(other, d)| Candidate::new(d, *other, true)));
+            let mut all = [&earlier, candidates].concat();
+            all.sort_unstable();
+            self.crowd_edge(pin, &all, scale)
+        };
+        if edge == f32::INFINITY {
+            return self.select_diverse(pin, (slot, scale), candidates, count, chosen);
+        }
+        let (inside, outside) = candidates.split_at(candidates.partition_point(|of| of.distance() <= edge));
+        let mut far: Vec<Slot> = earlier.iter().filter(|of| of.distance() > edge).map(|of| of.slot()).collect();
+        chosen.retain(|other| !far.contains(other));
+        let far_count = count.saturating_sub(chosen.len()).min(count - inside.len().min(count / 2));
+        self.select_diverse(pin, (slot, scale), outside, far_count, &mut far);
+        self.select(pin, slot, inside, count.saturating_sub(far.len()), chosen);
+        chosen.extend(far);
+    }
+
+    /// The paper's heuristic: chooses candidates, nearest first, that are nearer to `slot` than to every neighbor in
+    /// `chosen`, until there are `count`.
+    ///
+    /// Copies of a vector are nearer to each other than to anything else. If they took all places, no link would lead
+    /// away from them. So candidates of one distance take up to a quarter of the free places; which ones depends on the
+    /// slot, or links would lead to few of them.
+    ///
+    /// By dot product, any candidate is nearer to a long neighbor than to a short slot. So products are compared as if
+    /// these two had the same length ([`Rows::scale`]), or few links would lead to short vectors.
+    fn select_diverse(
+        &self,
+        pin: &Pin<'_>,
+        (slot, scale): (Slot, f32),
+        candidates: &[Candidate],
+        count: usize,
+        chosen: &mut Vec<Slot>,
+    ) {
         let equal_max = count.saturating_sub(chosen.len()).div_ceil(4);
         let mut rest = candidates.to_vec();
         for equal in rest.chunk_by_mut(|a, b| a.distance() == b.distance()).filter(|equal| equal.len() > equal_max) {

@@ -13,8 +13,8 @@
 //!
 //! - numbers of points, and what is stored by them: `slots`, `ids`, `arena`, `slot_values`, `bitmap`;
 //! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`, `checksums`; arenas with one owner: `array`, `ragged`;
-//! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`;
-//! - the graph over them: `vector_index`, `work`, `graph`, `link_rows`, `insert`, `walk`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
+//! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`, `norms`;
+//! - the graph over them: `vector_index`, `work`, `graph`, `link_rows`, `insert`, `walk`, `crowds`, `outposts`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
 //! - an inverted file in its place: `inverted`, `convert`;
 //! - sparse vectors: `sparse`, `postings`, `sparse_search`;
 //! - files of all these: `file`, `checkpoint`, `sparse_checkpoint`;
@@ -35,6 +35,7 @@ mod checksums;
 mod codes;
 mod column;
 mod convert;
+mod crowds;
 mod dense_rows;
 mod direct;
 mod estimates;
@@ -52,7 +53,9 @@ mod inverted;
 mod link_rows;
 mod multi_rows;
 mod nearest;
+mod norms;
 mod originals;
+mod outposts;
 pub mod payload;
 mod plan;
 mod postings;
@@ -115,6 +118,8 @@ pub use work::Repairs;
 
 #[cfg(test)]
 mod filtered_walk_tests;
+#[cfg(test)]
+mod hard_data_tests;
 #[cfg(test)]
 mod multi_tests;
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The model of costs by which a search chooses between a scan and the walks, or the lists of an inverted file, and how many candidates
 //! each of them keeps.
 
-use super::inverted::{LIST_COST, SCORED_PER_LIST};
+use super::inverted::{Depth, LIST_COST, SCORED_PER_LIST};
 use super::ranking::Ring;
 use super::rows::Rows;
 use super::search::SearchParams;
@@ -46,6 +46,8 @@ pub(super) struct Planner<'a, R: Rows> {
     pub(super) params: &'a SearchParams<'a>,
     /// How many slots pass the filter.
     pub(super) eligible: usize,
+    /// They are to be scanned, whatever that costs.
+    pub(super) is_scanned: bool,
     /// A walk has seen that members are rare near the query.
     pub(super) are_members_far: bool,
 }
@@ -54,8 +56,11 @@ impl<R: Rows> Planner<'_, R> {
     /// The cheapest strategy. A scan reads slots in the order of memory; for a walk each is a cache miss. Walks that score only
     /// members have to look for them in rows of links, too.
     pub(super) fn choose(&self, ring: Ring) -> (Strategy, Reason) {
-        if self.index.is_scanned(self.eligible) {
-            return (Strategy::Scan, Reason::Few);
+        if self.is_scanned {
+            return (
+                Strategy::Scan,
+                if self.index.is_scanned(self.eligible) { Reason::Few } else { Reason::ShortWalk },
+            );
         }
         let reason = if self.are_members_far { Reason::RareMembers } else { Reason::Cheapest };
         if self.index.inverted().is_some() {
@@ -113,6 +118,18 @@ impl<R: Rows> Planner<'_, R> {
         let lists =
             (self.params.ef as f64 * ring.growth()).max(ring.end().div_ceil(HITS_MAX) as f64) / self.share().sqrt();
         (lists.ceil() as usize).saturating_mul(if self.are_members_far { FAR_FACTOR } else { 1 })
+    }
+
+    /// How far an inverted file is probed for a ring. A caller who asks for less than the default `ef` wants speed, and gets no more
+    /// lists than that.
+    pub(super) fn depth(&self, ring: Ring) -> Depth {
+        /// With this many candidates per hit, chance seldom decides.
+        const WATCHED_PER_HIT: usize = 3;
+        /// If one in so many of them comes late, about 2 % of the hits are in further lists.
+        const LATE_ONE_IN: usize = 12;
+        let watched = ring.end().saturating_mul(WATCHED_PER_HIT).min(self.kept(Strategy::Plain, ring));
+        let late_max = if self.params.ef < self.index.params.ef_construction { watched } else { watched / LATE_ONE_IN };
+        Depth { list_count: self.lists(ring), watched, late_max }
     }
 
     /// Eligible candidates that the pool keeps for a ring.

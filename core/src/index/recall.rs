@@ -23,7 +23,7 @@ const KEPT: f64 = 1.0 - 1.0 / 1_000.0;
 /// Searches that `ef` is chosen by, at least.
 const COMPARED_MIN: f64 = 100.0;
 
-/// The recall of searches through a graph, as far as it was measured.
+/// The recall of searches through a graph or an inverted file, as far as it was measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct RecallStats {
     /// Searches that were repeated exactly.
@@ -164,7 +164,7 @@ impl<R: Rows> VectorIndex<R> {
         (params, target): (&SearchParams<'_>, Option<f64>),
         stop: &Stop,
     ) -> Result<Option<f64>, Stopped> {
-        let mut nearest = self.search(pin, scratch, query, &SearchParams { exact: true, ..*params }, stop)?.hits;
+        let mut nearest = self.true_nearest(pin, scratch, query, params, stop)?.hits;
         // That takes long, and no other search finds what was removed meanwhile.
         nearest.retain(|(slot, _)| self.live.contains(*slot));
         if nearest.is_empty() {
@@ -281,7 +281,7 @@ mod tests {
     fn fixture() -> Fixture {
         let slots = Arc::new(Slots::new());
         let storage = VectorStorage::default();
-        let params = IndexParams { dim: 24, metric: Metric::Euclid, m: 4, ef_construction: K, storage };
+        let params = IndexParams { dim: 24, metric: Metric::Euclid, m: 3, ef_construction: K, storage };
         let index = DenseIndex::new(slots.clone(), params, None);
         let mut fixture = Fixture::over(slots, index);
         fixture.put_many(6_000);

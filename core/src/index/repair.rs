@@ -15,6 +15,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::bitmap::Bitmap;
+use super::dense_rows::DenseRows;
 use super::graph::{Entry, Graph};
 use super::inverted::InvertedFile;
 use super::nearest::Candidate;
@@ -94,11 +95,11 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     /// Does a whole sweep of an inverted file, unless another thread does. Returns the number of its slots.
-    pub(super) fn sweep_lists(&self, inverted: &InvertedFile, sweep: &Sweep) -> usize {
+    pub(super) fn sweep_lists(&self, inverted: &InvertedFile, rows: &DenseRows, sweep: &Sweep) -> usize {
         if sweep.next.swap(sweep.bound, Ordering::Relaxed) > 0 {
             return 0;
         }
-        inverted.sweep(&sweep.is_swept);
+        inverted.sweep(rows, &sweep.is_swept);
         self.finish_repair(&sweep.slots, std::iter::empty());
         sweep.slots.len()
     }
@@ -114,6 +115,8 @@ impl<R: Rows> VectorIndex<R> {
         let is_lost = |slot: Slot| is_swept.contains(slot);
         let lost_count = graph.neighbors(owner, level).filter(|slot| is_lost(*slot)).count();
         let added = if lost_count > 0 && self.live.contains(owner) {
+            // The neighbor that is gone may have been an outpost.
+            graph.outposts.offer(self, pin, owner);
             self.replacements(graph, pin, scratch, (owner, level), lost_count)
         } else {
             Vec::new()
@@ -163,8 +166,10 @@ impl<R: Rows> VectorIndex<R> {
         candidates.sort_unstable();
         let kept_count = kept.len();
         let count = graph.degree_max(level).min(kept_count + lost_count.max(self.params.m.saturating_sub(kept_count)));
-        self.select(pin, owner, &candidates, count, &mut kept);
-        kept.split_off(kept_count)
+        let mut chosen = kept.clone();
+        self.select(pin, owner, &candidates, count, &mut chosen);
+        chosen.retain(|slot| !kept.contains(slot));
+        chosen
     }
 
     fn end_sweep(&self, graph: &Graph, sweep: &Sweep) {

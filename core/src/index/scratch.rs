@@ -33,7 +33,7 @@ pub struct Scratch {
     pub(super) chosen: Vec<Vec<Slot>>,
     /// Slots whose vectors the search has read and found intact.
     pub(super) intact: Vec<Slot>,
-    centroids: Option<Box<Scratch>>,
+    nested: Option<Box<Scratch>>,
 }
 
 impl Scratch {
@@ -42,8 +42,8 @@ impl Scratch {
         Scratch::default()
     }
 
-    /// For the centroids of an inverted file, which are searched while this is in use.
-    pub(super) fn of_centroids(&mut self) -> &mut Scratch {
-        self.centroids.get_or_insert_default()
+    /// For a search that runs while this is in use: among the centroids of an inverted file, or for the leaders of crowds.
+    pub(super) fn nested(&mut self) -> &mut Scratch {
+        self.nested.get_or_insert_default()
     }
 }

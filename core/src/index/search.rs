@@ -10,7 +10,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::bitmap::{BLOCK_WORDS, Bitmap, Block, push_slots};
-use super::codes::{CodeBuffer, rounding};
+use super::codes::{CodeBuffer, length, rounding};
 use super::estimates::{CodesMislead, Errors};
 use super::filtered_walk::{Ended, Members};
 use super::inverted::Probe;
@@ -24,7 +24,7 @@ use super::steps::{Reason, Steps, Strategy};
 use super::stop::{Stop, Stopped};
 use super::vector_index::{Structure, VectorIndex};
 use super::walk::Walk;
-use crate::model::Slot;
+use crate::model::{Metric, Slot};
 
 /// The parameters of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -139,6 +139,32 @@ impl<R: Rows> VectorIndex<R> {
         params: &SearchParams<'_>,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
+        self.search_or_scan(pin, scratch, query, (params, false), stop)
+    }
+
+    /// The true `k` nearest, as `exact` finds them. If vectors are in files, their codes are scanned instead, and only the vectors that
+    /// these do not rule out are read.
+    pub(super) fn true_nearest(
+        &self,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        query: &R::Vector,
+        params: &SearchParams<'_>,
+        stop: &Stop,
+    ) -> Result<SlotHits, Stopped> {
+        let params = SearchParams { exact: !self.rows.has_files(), codes: QuantizationParams::default(), ..*params };
+        self.search_or_scan(pin, scratch, query, (&params, true), stop)
+    }
+
+    /// `must_scan`: however many vectors there are, the search is done as it is among few.
+    fn search_or_scan(
+        &self,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        query: &R::Vector,
+        (params, must_scan): (&SearchParams<'_>, bool),
+        stop: &Stop,
+    ) -> Result<SlotHits, Stopped> {
         assert!(pin.is_of(&self.slots));
         assert!(self.rows.fits(query));
         let mut buffer = std::mem::take(&mut scratch.query);
@@ -156,6 +182,7 @@ impl<R: Rows> VectorIndex<R> {
             stop,
             last_ring,
             eligible,
+            is_scanned: must_scan || self.is_scanned(eligible),
             are_members_far: false,
         };
         let mut before = Cost::default();
@@ -190,6 +217,8 @@ struct Search<'a, R: Rows> {
     last_ring: Ring,
     /// How many slots passed the filter at the start.
     eligible: usize,
+    /// They are scanned, and the true nearest are found.
+    is_scanned: bool,
     /// A walk has seen that members are rare near the query.
     are_members_far: bool,
 }
@@ -220,6 +249,8 @@ enum Outcome {
     NeedsVectors,
     /// Members of the filter are rare near the query, so the strategy has to be chosen again.
     MembersAreFar,
+    /// The best results are short vectors, which only a scan finds.
+    ShortVectorsAreBest,
 }
 
 /// Which slots a scan covers.
@@ -257,6 +288,7 @@ impl<'a, R: Rows> Search<'a, R> {
                 return outcome;
             }
             Outcome::MembersAreFar => return Search { are_members_far: true, ..*self }.run(scratch, cost),
+            Outcome::ShortVectorsAreBest => return Search { is_scanned: true, ..*self }.run(scratch, cost),
             Outcome::NeedsScan => {
                 scratch.ranking.restart();
                 scratch.nearest.start(self.params.k);
@@ -286,9 +318,10 @@ impl<'a, R: Rows> Search<'a, R> {
         if plan == Strategy::Scan && (!has_codes || (self.params.codes.rescores && is_cheap)) {
             return Ok(Outcome::NeedsScan);
         }
-        if plan == Strategy::Scan && self.params.codes.rescores && self.index.is_scanned(eligible) {
+        if plan == Strategy::Scan && self.params.codes.rescores && self.is_scanned {
             let bounds = self.index.rows.lower_bound_query(self.query, buffer);
             scratch.visited.clear();
+            scratch.ranking.restart();
             scratch.nearest.start(self.params.k);
             self.scan_tail(scratch, cost)?;
             self.scan_bounds(bounds, scratch, cost)?;
@@ -333,10 +366,18 @@ impl<'a, R: Rows> Search<'a, R> {
             {
                 return Ok(Outcome::MembersAreFar);
             }
-            let mut rescored = Rescored::default();
+            let (mut rescored, mut has_left_crowd) = (Rescored::default(), false);
             let (next, reason) = loop {
                 scratch.pool.reach(planner.kept(plan, ring));
-                match self.walk_on(&mut source, scratch, (plan, ring), members, cost)? {
+                let mut ended = self.walk_on(&mut source, scratch, (plan, ring), members, cost)?;
+                if let (Ended::Nearest, Source::Graph(walk), false) = (ended, &source, has_left_crowd)
+                    && plan != Strategy::Scan
+                    && self.look_beyond_crowd(walk, scratch, (plan, ring), cost)?
+                {
+                    has_left_crowd = true;
+                    ended = self.walk_on(&mut source, scratch, (plan, ring), members, cost)?;
+                }
+                match ended {
                     Ended::Nearest => {}
                     Ended::TooSparse => return Ok(Outcome::MembersAreFar),
                     Ended::OverLimit => break (Strategy::Scan, Reason::ShortWalk),
@@ -350,6 +391,9 @@ impl<'a, R: Rows> Search<'a, R> {
                     return Ok(Outcome::NeedsScan);
                 }
                 let found = scratch.nearest.finish();
+                if found.last().is_some_and(|last| self.may_miss_short_vectors(*last)) {
+                    return Ok(Outcome::ShortVectorsAreBest);
+                }
                 let count = scratch.ranking.ranked().len() + found.len();
                 if count >= eligible || (plan == Strategy::Scan && count <= ring.end()) {
                     scratch.ranking.add_rest(found);
@@ -376,9 +420,17 @@ impl<'a, R: Rows> Search<'a, R> {
         }
     }
 
+    /// Under Dot, links and lists lead to long vectors. If even a hit has a negative product with the query, much shorter vectors are
+    /// better than it, wherever they are.
+    fn may_miss_short_vectors(&self, hit: Candidate) -> bool {
+        const SHORTER_BY: f32 = 2.0;
+        let Some(norms) = self.index.norms().filter(|_| hit.distance() > 0.0 && !self.is_scanned) else { return false };
+        length(R::numbers(&self.index.rows.vector(self.pin, hit.slot()))) > norms.shortest() * SHORTER_BY
+    }
+
     fn planner(&self) -> Planner<'_, R> {
-        let Search { index, ref params, eligible, are_members_far, .. } = *self;
-        Planner { index, params, eligible, are_members_far }
+        let Search { index, ref params, eligible, is_scanned, are_members_far, .. } = *self;
+        Planner { index, params, eligible, is_scanned, are_members_far }
     }
 
     fn add_step(&self, (plan, reason): (Strategy, Reason), ring: Ring, cost: &mut Cost) {
@@ -438,7 +490,7 @@ impl<'a, R: Rows> Search<'a, R> {
             // The pool is full.
             _ if plan == Strategy::Scan => return Ok(Ended::Nearest),
             Source::Lists(probe) => {
-                return probe.go_on(scratch, self.planner().lists(ring), (members, self.are_members_far), cost);
+                return probe.go_on(scratch, self.planner().depth(ring), (members, self.are_members_far), cost);
             }
             Source::Graph(walk) => walk,
         };
@@ -454,6 +506,24 @@ impl<'a, R: Rows> Search<'a, R> {
             }
             (_, None) => walk.walk_level(scratch, 0, |slot| self.index.live.contains(slot), cost).map(ended),
         }
+    }
+
+    /// If the last hits of a ring are a [crowd](super::crowds), offers the leaders of other crowds to the pool, and returns true.
+    fn look_beyond_crowd(
+        &self,
+        walk: &Walk<'_, R>,
+        scratch: &mut Scratch,
+        (plan, ring): (Strategy, Ring),
+        cost: &mut Cost,
+    ) -> Result<bool, Stopped> {
+        let scale = if self.index.params.metric == Metric::Dot { length(self.numbers) } else { 1.0 };
+        let ef = self.planner().kept(plan, ring);
+        let is_crowded = walk.is_crowded(scratch, (ring.end(), ef), scale, cost);
+        if is_crowded {
+            let leaders = walk.leaders(scratch, ef, scale, cost)?;
+            scratch.offer_leaders(&leaders, |slot| self.is_eligible(slot));
+        }
+        Ok(is_crowded)
     }
 
     /// Fills the pool with the nearest of all eligible slots that were not visited, by their codes.

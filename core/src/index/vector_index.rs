@@ -25,6 +25,7 @@ use super::dense_rows::DenseRows;
 use super::graph::{Entry, Graph};
 use super::inverted::{Indexed, InvertedFile};
 use super::multi_rows::MultiRows;
+use super::norms::Norms;
 use super::recall::Recall;
 use super::repair::Sweep;
 use super::rows::Rows;
@@ -206,6 +207,11 @@ impl<R: Rows> VectorIndex<R> {
         if let Structure::Inverted(inverted) = &self.structure { Some(inverted) } else { None }
     }
 
+    /// The lengths of dense vectors under Dot.
+    pub(super) fn norms(&self) -> Option<&Norms> {
+        self.rows.dense()?.norms.as_ref()
+    }
+
     /// Whether every search scans.
     pub(super) fn is_flat(&self) -> bool {
         matches!(self.structure, Structure::Flat)
@@ -373,7 +379,9 @@ impl<R: Rows> VectorIndex<R> {
                 }
                 (Some(Task::Sweep(sweep)), Structure::Graph(graph)) => self.sweep_some(graph, &pin, scratch, &sweep),
                 // Each slot counts, so that the checkpoint that frees them is due.
-                (Some(Task::Sweep(sweep)), Structure::Inverted(inverted)) => done += self.sweep_lists(inverted, &sweep),
+                (Some(Task::Sweep(sweep)), Structure::Inverted(inverted)) => {
+                    done += self.sweep_lists(inverted, self.indexed(&pin).rows, &sweep)
+                }
                 (None, Structure::Inverted(inverted)) if inverted.merge_one(self.indexed(&pin), scratch) => {}
                 _ => break,
             }
@@ -472,6 +480,7 @@ impl<R: Rows> VectorIndex<R> {
         self.rows.encode(pin, slot, || self.sample(), buffer);
         self.encoded.grow_to(slot);
         self.encoded.set(slot);
+        self.graph().iter().for_each(|graph| graph.outposts.offer(self, pin, slot));
     }
 
     /// Encodes the slots of a loaded graph, once their vectors were put back.

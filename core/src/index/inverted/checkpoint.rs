@@ -9,6 +9,9 @@
 //! slot, linked or not; the length of the file of vectors, and how far it has rows; the center of the codes, and the checksum of a
 //! test vector's code; the checksum and the code of each linked slot; the centroid and the entries of each list.
 //!
+//! Under Dot one more file has a section with the length of each linked slot's vector, as f32. If it is missing or damaged, the lengths
+//! are computed from the vectors.
+//!
 //! [`SavedSlots`]: super::super::work::SavedSlots
 
 use std::io;
@@ -19,17 +22,23 @@ use parking_lot::Mutex;
 
 use super::super::bitmap::Bitmap;
 use super::super::checkpoint::{Restoring, encode_params};
+use super::super::codes::length;
+use super::super::dense_rows::DenseRows;
 use super::super::file::{CheckpointError, FileKind, Header, Input, Output, array, beside};
+use super::super::norms::Norms;
 use super::super::row_file::RowFile;
+use super::super::rows::Rows;
 use super::super::slot_values::SlotValues;
 use super::super::slots::{Pin, Slots};
 use super::super::spill::IndexFiles;
 use super::super::vector_index::{DenseIndex, IndexParams, Structure};
 use super::{Entry, InvertedFile, List, centroid_params};
+use crate::model::Slot;
 
 /// Of the file with the vectors. It changes while its index is in use, so it is not to be copied; an index is loaded without it, too.
 pub const VECTORS_SUFFIX: &str = "-vectors";
 const SLOTS_SUFFIX: &str = "-centroid-slots";
+pub(super) const LENGTHS_SUFFIX: &str = "-lengths";
 const GRAPH_SUFFIX: &str = "-centroid-graph";
 
 /// Whether [`DenseIndex::load_inverted`] is for the file.
@@ -68,7 +77,28 @@ impl DenseIndex {
         }
         out.end_section()?;
         inverted.write(&mut out, path, stamp)?;
+        if self.rows.norms.is_some() {
+            self.write_lengths(&linked, &beside(path, LENGTHS_SUFFIX), stamp)?;
+        }
         out.finish()
+    }
+
+    fn write_lengths(&self, linked: &Bitmap, path: &Path, stamp: u64) -> io::Result<()> {
+        let header =
+            Header { kind: FileKind::Lengths, identity: self.identity(), bound: linked.bound(), stamp, more: 0 };
+        let mut out = Output::create(path, &header)?;
+        linked.iter().try_for_each(|slot| out.write(&self.rows.length(slot).to_le_bytes()))?;
+        out.end_section()?;
+        out.finish()
+    }
+
+    /// The length of each linked slot's vector, as bytes.
+    fn read_lengths(&self, linked: &Bitmap, path: &Path, stamp: u64) -> Result<Vec<u8>, CheckpointError> {
+        let (mut input, mut bytes) = (Input::open(path)?, vec![0; linked.count() * size_of::<f32>()]);
+        input.header(FileKind::Lengths, self.identity(), stamp)?;
+        input.read(&mut bytes, "lengths")?;
+        input.end_section("lengths")?;
+        Ok(bytes)
     }
 
     /// As [`DenseIndex::load`]. The index is an inverted file also if `params` do not ask for one, unless they did when it was saved.
@@ -78,7 +108,7 @@ impl DenseIndex {
         files: Option<&IndexFiles>,
         path: &Path,
         stamp: u64,
-    ) -> Result<Restoring<super::DenseRows>, CheckpointError> {
+    ) -> Result<Restoring<DenseRows>, CheckpointError> {
         let mut index = DenseIndex::inverted_for(slots, params, files);
         let mut input = Input::open(path)?;
         let header = input.header(FileKind::InvertedFile, index.identity(), stamp)?;
@@ -113,11 +143,30 @@ impl DenseIndex {
         let [len, end] = [0, 8].map(|at| u64::from_le_bytes(array(sizes.get(at..).unwrap_or_default())));
         let file = RowFile::open(&beside(path, VECTORS_SUFFIX), len).ok().filter(|_| len > 0);
         let stored = file.map(|file| {
-            index.work.lock().saved.load(written);
+            index.work.lock().saved.load(written.clone());
             index.rows.restore_vectors(file, end as usize)
         });
         linked.keep_only(stored.unwrap_or_default());
+        if let Some(norms) = &index.rows.norms {
+            match index.read_lengths(&written, &beside(path, LENGTHS_SUFFIX), stamp) {
+                Ok(bytes) => written
+                    .iter()
+                    .zip(bytes.as_chunks().0)
+                    .for_each(|(slot, of)| norms.set(slot, f32::from_le_bytes(*of))),
+                Err(_) => index.measure_lengths(norms, &linked),
+            }
+        }
         Ok(Restoring { index, stored: linked })
+    }
+
+    fn measure_lengths(&self, norms: &Norms, stored: &Bitmap) {
+        /// Vectors that are read from the file at once.
+        const READ_AHEAD: usize = 512;
+        let pin = self.slots.pin();
+        for slots in stored.iter().collect::<Vec<Slot>>().chunks(READ_AHEAD) {
+            self.rows.read_ahead(slots);
+            slots.iter().for_each(|slot| norms.set(*slot, length(&self.rows.vector(&pin, *slot))));
+        }
     }
 
     fn identity(&self) -> [u32; 3] {
@@ -140,6 +189,17 @@ impl InvertedFile {
             out.sized_section(&bytes)?;
         }
         Ok(())
+    }
+
+    /// Ends a load, once the vectors have been put back.
+    pub(in super::super) fn finish_loading(&self, rows: &DenseRows) {
+        let Some(lengths) = &self.lengths else { return };
+        let pin = self.centroids.slots.pin();
+        for list in self.all_lists() {
+            let centroid = self.centroid(&pin, list);
+            lengths.add_list(list, &centroid);
+            lengths.update(rows, (list, &centroid), &self.list(&pin, list).lock().entries);
+        }
     }
 
     /// Without the entries of slots that are not `linked`.

@@ -14,9 +14,10 @@
 //!   entry of a slot that was dead before.
 //! - Lock order: `changing`, then one list at a time.
 //!
-//! Reading order: this file (insertion), `probe` (search), `rebalance` (splits and merges), `checkpoint`.
+//! Reading order: this file (insertion), `probe` (search), `lengths` (search under Dot), `rebalance` (splits and merges), `checkpoint`.
 
 mod checkpoint;
+mod lengths;
 mod probe;
 mod rebalance;
 
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use self::lengths::Lengths;
 use super::bitmap::{Bitmap, LiveBits};
 use super::dense_rows::DenseRows;
 use super::rows::Rows;
@@ -41,7 +43,7 @@ use crate::model::{Metric, PointId, Slot};
 
 pub use checkpoint::VECTORS_SUFFIX;
 pub(super) use checkpoint::is_inverted_file;
-pub(super) use probe::{LIST_COST, Probe, SCORED_PER_LIST};
+pub(super) use probe::{Depth, LIST_COST, Probe, SCORED_PER_LIST};
 
 /// Centroids among which a vector's lists are chosen.
 const CANDIDATES: usize = 10;
@@ -58,6 +60,8 @@ pub(super) struct InvertedFile {
     /// Always compared by Euclid, as means are.
     centroids: DenseIndex,
     lists: SlotValues<Mutex<List>>,
+    /// Only under Dot.
+    lengths: Option<Lengths>,
     /// Lists that a sweep has left short. Locked while lists are replaced, swept or saved.
     changing: Mutex<Vec<Slot>>,
     /// Counts the lists that were replaced.
@@ -123,7 +127,15 @@ impl InvertedFile {
     }
 
     fn with(metric: Metric, centroids: DenseIndex, lists: SlotValues<Mutex<List>>) -> InvertedFile {
-        InvertedFile { metric, centroids, lists, changing: Mutex::default(), replaced_count: AtomicU64::new(0) }
+        let lengths = (metric == Metric::Dot).then(|| Lengths::new(centroids.params.dim));
+        InvertedFile {
+            metric,
+            centroids,
+            lists,
+            lengths,
+            changing: Mutex::default(),
+            replaced_count: AtomicU64::new(0),
+        }
     }
 
     /// Adds an encoded slot to its lists, and splits these if they have become too long.
@@ -138,7 +150,7 @@ impl InvertedFile {
                 if entries.is_closed {
                     break;
                 }
-                entries.add(Entry::new(slot, added.is_empty()));
+                self.add_entry((indexed.rows, &pin), (*list, &mut entries), Entry::new(slot, added.is_empty()));
                 added.push(*list);
             }
             if added.len() >= chosen.len().max(1) {
@@ -147,10 +159,24 @@ impl InvertedFile {
             // Waits for the lists that replace the closed one.
             let _changing = self.changing.lock();
             if self.centroids.live_len() == 0 {
-                self.add_list(&vector, Vec::new());
+                self.add_list(indexed.rows, &vector, Vec::new());
             }
         }
         added.into_iter().for_each(|list| self.split_if_long(indexed, (&pin, scratch), list));
+    }
+
+    /// As [`List::add`], for a list that the caller has locked.
+    fn add_entry(&self, of: (&DenseRows, &Pin<'_>), (list, locked): (Slot, &mut List), entry: Entry) -> bool {
+        let was_absent = locked.add(entry);
+        self.note_entries(of, list, &locked.entries);
+        was_absent
+    }
+
+    /// To be called under the lock of a list whose entries have changed.
+    fn note_entries(&self, (rows, pin): (&DenseRows, &Pin<'_>), list: Slot, entries: &[Entry]) {
+        if let Some(lengths) = &self.lengths {
+            lengths.update(rows, (list, &self.centroid(pin, list)), entries);
+        }
     }
 
     /// The nearest centroid, and one that is near, too, but in another direction: queries for which the first is far find the second.
@@ -175,14 +201,20 @@ impl InvertedFile {
         vector: &[f32],
         (k, ef): (usize, usize),
     ) -> Vec<(Slot, f32)> {
-        /// A search may miss both a list that is replaced meanwhile and its successors, and is repeated then.
-        const TRIES: usize = 3;
         let codes = QuantizationParams::default();
         let params = SearchParams { k, ef, exact: false, indexed_only: false, filter: None, codes };
-        let (scratch, mut found) = (scratch.of_centroids(), Vec::new());
+        self.settled(|| {
+            self.centroids.search(pin, scratch.nested(), vector, &params, &Stop::new()).unwrap_or_default().hits
+        })
+    }
+
+    /// Repeats a search for lists if one was replaced meanwhile, because the search may have missed both that list and its successors.
+    fn settled<T>(&self, mut search: impl FnMut() -> Vec<T>) -> Vec<T> {
+        const TRIES: usize = 3;
+        let mut found = Vec::new();
         for _ in 0..TRIES {
             let before = self.replaced_count.load(Ordering::SeqCst);
-            found = self.centroids.search(pin, scratch, vector, &params, &Stop::new()).unwrap_or_default().hits;
+            found = search();
             if self.replaced_count.load(Ordering::SeqCst) == before {
                 break;
             }
@@ -191,20 +223,25 @@ impl InvertedFile {
     }
 
     /// Removes the entries of these dead slots.
-    pub(super) fn sweep(&self, is_swept: &Bitmap) {
+    pub(super) fn sweep(&self, rows: &DenseRows, is_swept: &Bitmap) {
         let (mut short, pin) = (self.changing.lock(), self.centroids.slots.pin());
         short.clear();
         for list in self.all_lists() {
             let entries = &mut self.list(&pin, list).lock().entries;
             entries.retain(|entry| !is_swept.contains(entry.slot()));
             entries.shrink_to(entries.len() + GROWTH);
+            self.note_entries((rows, &pin), list, entries);
             short.extend(rebalance::is_short(entries.len()).then_some(list));
         }
     }
 
     /// For the holder of `changing`.
-    fn add_list(&self, centroid: &[f32], entries: Vec<Entry>) {
+    fn add_list(&self, rows: &DenseRows, centroid: &[f32], entries: Vec<Entry>) {
         let list = self.centroids.slots.allocate(PointId::Num(0), 0).expect("there are fewer lists than slots");
+        if let Some(lengths) = &self.lengths {
+            lengths.add_list(list, centroid);
+            lengths.update(rows, (list, centroid), &entries);
+        }
         self.lists.put(list, Mutex::new(List { entries, is_closed: false }));
         self.centroids.put(list, centroid);
     }
@@ -240,7 +277,9 @@ impl InvertedFile {
     pub(super) fn usage(&self) -> Usage {
         let IndexMemory { vectors, codes, links, slots, lists: _ } = self.centroids.memory();
         let lists = self.lists.usage(|list| list.lock().entries.capacity() * size_of::<Entry>());
-        vectors + codes + links + slots + lists + self.centroids.slots.usage() + self.centroids.slots.id_usage()
+        let of_centroids =
+            vectors + codes + links + slots + self.centroids.slots.usage() + self.centroids.slots.id_usage();
+        of_centroids + lists + self.lengths.as_ref().map(Lengths::usage).unwrap_or_default()
     }
 
     /// The slots in each list. For tests, while no other thread works on the index.

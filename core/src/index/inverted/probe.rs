@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use super::super::codes::dot;
 use super::super::filtered_walk::{Ended, Members, RARE};
+use super::super::nearest::Candidate;
+use super::super::norms::Norms;
 use super::super::rows::Rows;
 use super::super::scratch::Scratch;
 use super::super::search::Cost;
@@ -24,6 +26,16 @@ const OFFERED_AT_ONCE: usize = 64;
 /// Of the search among the centroids, which keeps more for the many that a query needs.
 const EF: usize = 32;
 
+/// How far a probe goes for one ring of hits.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct Depth {
+    /// It probes at least so many lists.
+    pub(in super::super) list_count: usize,
+    /// It probes more while the later half of its lists has brought more than `late_max` of the best `watched` candidates.
+    pub(in super::super) watched: usize,
+    pub(in super::super) late_max: usize,
+}
+
 /// One query in one inverted file.
 pub(in super::super) struct Probe<'a, R: Rows> {
     index: &'a VectorIndex<R>,
@@ -32,8 +44,7 @@ pub(in super::super) struct Probe<'a, R: Rows> {
     stop: &'a Stop,
     inverted: &'a InvertedFile,
     centroids_pin: Pin<'a>,
-    /// What centroids are compared with.
-    target: Cow<'a, [f32]>,
+    vector: &'a [f32],
     /// The lists that were found, nearest first, and how many were asked for.
     ranked: Vec<Slot>,
     asked_count: usize,
@@ -55,7 +66,6 @@ impl<'a, R: Rows> Probe<'a, R> {
     ) -> Probe<'a, R> {
         let has_dead = index.repair_len() > 0;
         let centroids_pin = inverted.centroids.slots.pin();
-        let target = inverted.target(&centroids_pin, vector);
         let (ranked, asked_count, probed_count, entry_count, member_count) = Default::default();
         Probe {
             index,
@@ -64,7 +74,7 @@ impl<'a, R: Rows> Probe<'a, R> {
             stop,
             inverted,
             centroids_pin,
-            target,
+            vector,
             ranked,
             asked_count,
             probed_count,
@@ -86,11 +96,12 @@ impl<'a, R: Rows> Probe<'a, R> {
     pub(in super::super) fn go_on(
         &mut self,
         scratch: &mut Scratch,
-        list_count: usize,
+        depth: Depth,
         (members, are_far): (Option<Members<'_>>, bool),
         cost: &mut Cost,
     ) -> Result<Ended, Stopped> {
-        self.probe_to(scratch, list_count, members, cost)?;
+        let list_count = depth.list_count;
+        self.probe_while_it_pays(scratch, depth, members, cost)?;
         let Some(Members { share, distance_max, .. }) = members else { return Ok(Ended::Nearest) };
         if !are_far && (self.member_count as f64) < self.entry_count as f64 * share * RARE {
             return Ok(Ended::TooSparse);
@@ -106,6 +117,30 @@ impl<'a, R: Rows> Probe<'a, R> {
             self.probe_to(scratch, list_count_now, members, cost)?;
         }
         Ok(Ended::Nearest)
+    }
+
+    /// Where the vectors have no clusters, the nearest lie in many lists. That shows while they are probed: the later lists still bring
+    /// many of the best candidates.
+    fn probe_while_it_pays(
+        &mut self,
+        scratch: &mut Scratch,
+        Depth { list_count, watched, late_max }: Depth,
+        members: Option<Members<'_>>,
+        cost: &mut Cost,
+    ) -> Result<(), Stopped> {
+        /// The lists are doubled at most so many times.
+        const DOUBLINGS_MAX: u32 = 3;
+        self.rank(scratch, list_count);
+        self.probe_to(scratch, list_count / 2, members, cost)?;
+        for doublings in 0..=DOUBLINGS_MAX {
+            let before: Vec<Candidate> = scratch.pool.sorted().iter().take(watched).copied().collect();
+            self.probe_to(scratch, list_count.saturating_mul(1 << doublings), members, cost)?;
+            let Some(last) = scratch.pool.sorted().get(watched - 1) else { break };
+            if watched - before.partition_point(|candidate| candidate <= last) <= late_max {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn probe_to(
@@ -162,16 +197,26 @@ impl<'a, R: Rows> Probe<'a, R> {
         }
         // Each search begins anew, so there should be few.
         self.asked_count = list_count.max(self.asked_count * 2);
-        let found = self.inverted.nearest(&self.centroids_pin, scratch, &self.target, (self.asked_count, EF));
+        let found = self.best_lists(scratch, self.asked_count);
         // Lists may have been replaced since the last time.
         let mut known = self.ranked.clone();
         known.sort_unstable();
-        self.ranked.extend(found.into_iter().map(|(list, _)| list).filter(|list| known.binary_search(list).is_err()));
+        self.ranked.extend(found.into_iter().filter(|list| known.binary_search(list).is_err()));
+    }
+
+    /// The `k` lists that are likeliest to have the best vectors for the query, best first.
+    fn best_lists(&self, scratch: &mut Scratch, k: usize) -> Vec<Slot> {
+        let (inverted, pin) = (self.inverted, &self.centroids_pin);
+        if let Some(lengths) = inverted.lengths.as_ref().filter(|_| self.index.norms().is_some_and(Norms::differ)) {
+            return inverted.settled(|| inverted.most_promising(lengths, (pin, scratch.nested()), self.vector, k));
+        }
+        let nearest = inverted.nearest(pin, scratch, &inverted.target(pin, self.vector), (k, EF));
+        nearest.into_iter().map(|(list, _)| list).collect()
     }
 }
 
 impl InvertedFile {
-    /// The point whose nearest centroids are the best for a query. Under Dot that is one far out in its direction.
+    /// The point whose nearest centroids are the best for a query. Under Dot, with vectors of equal length, that is one far out in its direction.
     fn target<'a>(&self, pin: &Pin<'_>, query: &'a [f32]) -> Cow<'a, [f32]> {
         /// In lengths of a centroid.
         const FAR: f32 = 16.0;

@@ -2,6 +2,7 @@
 //!
 //! Vectors are decoded from their codes for this, so nothing is read from the disk.
 
+use super::super::dense_rows::DenseRows;
 use super::super::rows::Rows;
 use super::super::scratch::Scratch;
 use super::super::slots::Pin;
@@ -52,11 +53,11 @@ impl InvertedFile {
         let mut halves = centroids.map(|centroid| Half { centroid, entries: Vec::new() });
         for ((entry, vector), is_second) in decoded.iter().zip(is_second) {
             let half = &mut halves[usize::from(is_second)];
-            half.entries.extend(self.offer(pin, &near, (*entry, vector), &half.centroid));
+            half.entries.extend(self.offer((indexed.rows, pin), &near, (*entry, vector), &half.centroid));
         }
         for Half { centroid, mut entries } in halves {
             entries.shrink_to_fit();
-            self.add_list(&centroid, entries);
+            self.add_list(indexed.rows, &centroid, entries);
         }
         self.remove_list(list);
         drop(changing);
@@ -74,7 +75,8 @@ impl InvertedFile {
             let near = self.nearest(&pin, scratch, &vector, (3, EF));
             // The nearest one may have the slot already.
             let mut others = near.into_iter().map(|(other, _)| other).filter(|other| *other != list);
-            others.any(|other| self.list(&pin, other).lock().add(entry));
+            others
+                .any(|other| self.add_entry((indexed.rows, &pin), (other, &mut self.list(&pin, other).lock()), entry));
         }
         self.remove_list(list);
         drop(short);
@@ -83,7 +85,7 @@ impl InvertedFile {
     }
 
     fn link_centroids(&self, scratch: &mut Scratch) {
-        self.centroids.work(scratch.of_centroids(), usize::MAX);
+        self.centroids.work(scratch.nested(), usize::MAX);
     }
 
     /// Drops the dead entries of a list that is open. If `is_due` for the number of the others, closes it and returns them.
@@ -160,16 +162,22 @@ impl InvertedFile {
     }
 
     /// Moves a first entry to one of the `near` lists if that is nearer than its `own` centroid. Returns what stays of it.
-    fn offer(&self, pin: &Pin<'_>, near: &[Slot], (entry, vector): (Entry, &[f32]), own: &[f32]) -> Option<Entry> {
+    fn offer(
+        &self,
+        (rows, pin): (&DenseRows, &Pin<'_>),
+        near: &[Slot],
+        (entry, vector): (Entry, &[f32]),
+        own: &[f32],
+    ) -> Option<Entry> {
         if !entry.is_first() {
             return Some(entry);
         }
         let to_own = self.distance(vector, own);
         let distances = near.iter().map(|other| (self.distance(vector, &self.centroid(pin, *other)), *other));
         let nearest = distances.filter(|(distance, _)| *distance < to_own).min_by(|a, b| a.0.total_cmp(&b.0));
-        match nearest.map(|(_, other)| self.list(pin, other).lock()) {
-            Some(mut other) if other.entries.len() < LEN_MAX => {
-                (!other.add(entry)).then(|| Entry::new(entry.slot(), false))
+        match nearest.map(|(_, other)| (other, self.list(pin, other).lock())) {
+            Some((other, mut locked)) if locked.entries.len() < LEN_MAX => {
+                (!self.add_entry((rows, pin), (other, &mut locked), entry)).then(|| Entry::new(entry.slot(), false))
             }
             _ => Some(entry),
         }

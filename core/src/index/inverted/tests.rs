@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
+use super::super::codes::length;
 use super::super::tests::{Fixture, METRICS, SetOnDrop, approximate, check_damage_is_found};
 use super::super::{CheckpointError, IndexFiles, Repairs, Spill, Strategy};
 use super::*;
@@ -242,6 +243,66 @@ fn a_loaded_index_answers_as_the_written_one_with_its_file_of_vectors_and_withou
     check(11_950);
     fs::remove_file(saved.vectors(1)).unwrap();
     check(11_950);
+}
+
+/// A checkpoint of version 0.1.0 has no file of lengths.
+#[test]
+fn long_vectors_are_found_after_a_start_with_the_file_of_lengths_and_without() {
+    let saved = Saved::new(None);
+    let params = params(Metric::Dot, 64, INVERTED);
+    let mut fixture = filled(params, Some(&saved.files), 0);
+    for nth in 0..12_000 {
+        let length = if nth % 300 == 0 { 4.0 } else { 1.0 };
+        let vector: Vec<f32> = fixture.data.vector().iter().map(|x| x * length).collect();
+        fixture.put_vector(&vector);
+    }
+    fixture.settle();
+    saved.write(&fixture, 1);
+    let vectors = vectors_of(&fixture);
+    drop(fixture);
+    let lengths = saved.path(&format!("index{}", checkpoint::LENGTHS_SUFFIX), 1);
+    let check = || {
+        let (mut loaded, needed) = saved.load(params, 1, &vectors).unwrap();
+        let recall = loaded.recall(10, 2 * EF, None);
+        assert!(recall >= 0.95 && needed < 2_000, "{recall}, {needed}");
+        let is_right = |(slot, vector): (u32, &Vec<f32>)| loaded.index.rows.length(Slot(slot)) == length(vector);
+        assert!((0..).zip(&vectors).all(is_right));
+    };
+    check();
+    fs::File::options().write(true).open(&lengths).unwrap().write_all_at(&[0x7f; 64], 30_000).unwrap();
+    check();
+    fs::remove_file(lengths).unwrap();
+    check();
+}
+
+#[test]
+fn recall_is_measured_by_reading_few_vectors_and_a_target_raises_it() {
+    let saved = Saved::new(None);
+    let params = IndexParams { ef_construction: 1, ..params(Metric::Euclid, 64, INVERTED) };
+    let mut fixture = filled(params, Some(&saved.files), 0);
+    fixture.data.spread = 2.0;
+    fixture.put_many(10_000);
+    fixture.settle();
+    let (slots, stop) = (Arc::clone(&fixture.slots), Stop::new());
+    let query = fixture.data.vector();
+    let nearest =
+        fixture.index.true_nearest(&slots.pin(), &mut fixture.scratch, &query, &approximate(10, 1), &stop).unwrap();
+    assert_eq!(nearest.hits, fixture.flat(10, &query, |_| true));
+    assert!((1..2_000).contains(&nearest.cost.rescored), "{:?}", nearest.cost);
+
+    let poor = fixture.recall(10, 1, None);
+    let target = poor + 0.1;
+    for nth in 0..200 {
+        let (query, params) = (fixture.data.vector(), approximate(10, fixture.index.default_ef()));
+        fixture
+            .index
+            .measure_recall(&slots.pin(), &mut fixture.scratch, &query, (&params, Some(target)), &stop)
+            .unwrap();
+        let measured = fixture.index.recall_stats().latest();
+        assert!(nth != 90 || (measured - poor).abs() < 0.1, "{measured}, not {poor}");
+    }
+    let raised = fixture.recall(10, fixture.index.default_ef(), None);
+    assert!(raised > target - 0.05, "{raised} instead of {target}");
 }
 
 /// As when the process is killed.
