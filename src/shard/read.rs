@@ -402,8 +402,8 @@ impl Shard {
             }
             extra_hits = (extra_hits * 8).min(EXTRA_HITS_MAX);
         };
-        // Scans are exact, distances of codes are not, and an exact search would read all vectors on the disk.
-        let is_comparable = found.cost.visited > 0 && query.codes.rescores && !column.is_on_disk();
+        // A scan has no recall to measure, and distances of codes cannot be compared with exact ones.
+        let is_comparable = found.cost.visited > 0 && query.codes.rescores;
         if is_comparable && self.sampling.is_due() {
             self.sampling.put(Sample {
                 using: query.using.to_owned(),

@@ -16,7 +16,7 @@ use crate::model::{Vector, VectorName};
 /// The file beside the checkpoints that has the `ef` of each vector's searches. One that is missing or damaged is found again.
 const EF_FILE: &str = "ef.json";
 
-/// A search through a graph, to be repeated.
+/// A search through a graph or an inverted file, to be repeated.
 pub(super) struct Sample {
     pub(super) using: VectorName,
     pub(super) vector: Vector,
