@@ -5,7 +5,7 @@ replicaCount: 3
 
 image:
   repository: quiver
-  # Without it the chart's appVersion. A digest may follow: 0.1.0@sha256:...
+  # Without it the chart's appVersion. A digest may follow: 0.2.0@sha256:...
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []

@@ -21,7 +21,7 @@ KEYS = {"created": {}, "existing": EXISTING, "none": NO_KEY}
 ALTERNATIVES = {
     "replicaCount": (5, {}),
     "image.repository": ("images.example.com/quiver", {}),
-    "image.tag": ("0.1.0@sha256:" + "0" * 64, {}),
+    "image.tag": ("0.2.0@sha256:" + "0" * 64, {}),
     "image.pullPolicy": ("Always", {}),
     "imagePullSecrets": ([{"name": "pull"}], {}),
     "nameOverride": ("vectors", {}),
