@@ -48,7 +48,7 @@ oracle: ## Compare long random request sequences with the Python client's local 
 	@scripts/setup build python
 	@scripts/oracle
 
-frameworks: ## Run RAG frameworks, unmodified, against a server (LangChain, LlamaIndex, Haystack, mem0, MCP)
+frameworks: ## Run RAG frameworks, unmodified, against a server (LangChain, LlamaIndex, Haystack, mem0, MCP, Open WebUI)
 	@scripts/setup build python node
 	@scripts/framework-tests
 

@@ -22,6 +22,9 @@ os.environ |= {
     "MEM0_TELEMETRY": "False", "HAYSTACK_TELEMETRY_ENABLED": "False", "LANGSMITH_TRACING": "false", "HF_HUB_OFFLINE": "1", "TRANSFORMERS_OFFLINE": "1",
 }
 
+#: These tests have an environment of their own, and run only if their directory is named.
+collect_ignore = ["open-webui"]
+
 LOCAL = os.environ.get("QUIVER_SUITE_LOCAL") == "1"
 _serial = itertools.count()
 
