@@ -36,15 +36,12 @@ fn updates() -> bool {
 }
 
 /// Unpacks the archive: `storage/`, `snapshots/` and `answers.jsonl`.
-fn unpacked(format: u8) -> TempDir {
+fn unpacked(archive: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
     let mut tar = tar.args(["-x", "-C"]).arg(folder.path()).stdin(Stdio::piped()).spawn().unwrap();
-    zstd::stream::copy_decode(
-        File::open(fixture(&format!("format-{format}.tar.zst"))).unwrap(),
-        tar.stdin.take().unwrap(),
-    )
-    .unwrap();
+    zstd::stream::copy_decode(File::open(fixture(&format!("{archive}.tar.zst"))).unwrap(), tar.stdin.take().unwrap())
+        .unwrap();
     assert!(tar.wait().unwrap().success());
     folder
 }
@@ -54,11 +51,17 @@ fn exchanges(path: &Path) -> Vec<Exchange> {
     text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
+/// The file with the right responses to requests that the release answered wrongly. It exists only if there are any.
+fn corrections(archive: &str) -> PathBuf {
+    fixture(&format!("{archive}-corrected.jsonl"))
+}
+
 /// The recorded exchanges. Responses of the release that were wrong are replaced by the corrected ones, unless these
 /// are about to be rewritten.
-fn recorded(folder: &TempDir) -> Vec<Exchange> {
+fn recorded(archive: &str, folder: &TempDir) -> Vec<Exchange> {
     let mut recorded = exchanges(&folder.path().join("answers.jsonl"));
-    let corrected = if updates() { Vec::new() } else { exchanges(&fixture("corrected.jsonl")) };
+    let file = corrections(archive);
+    let corrected = if updates() || !file.exists() { Vec::new() } else { exchanges(&file) };
     for corrected in corrected {
         let is_same = |one: &&mut Exchange| (&one.path, &one.body) == (&corrected.path, &corrected.body);
         let wrong = recorded.iter_mut().find(is_same).expect("a request of the archive");
@@ -129,45 +132,83 @@ fn differing(server: &Server, recorded: Vec<Exchange>) -> (Vec<Exchange>, Vec<St
     recorded.into_iter().filter_map(ask_again).unzip()
 }
 
-#[test]
-fn data_of_format_1_give_the_same_answers() {
-    let folder = unpacked(1);
+/// Starts a server on the data directory of a release, and repeats the `count` requests that were recorded. Returns the
+/// server and its directory.
+fn check_data(archive: &str, count: usize) -> (Server, TempDir) {
+    let folder = unpacked(archive);
     let server = Server::start(&folder.path().join("storage"), &[]);
-    let recorded = recorded(&folder);
-    assert_eq!(recorded.len(), 50);
+    let recorded = recorded(archive, &folder);
+    assert_eq!(recorded.len(), count);
     let (answers, differences) = differing(&server, recorded);
-    if updates() {
+    if updates() && !answers.is_empty() {
         let lines = answers.iter().map(|one| serde_json::to_string(one).unwrap() + "\n");
-        fs::write(fixture("corrected.jsonl"), lines.collect::<String>()).unwrap();
-        return;
+        fs::write(corrections(archive), lines.collect::<String>()).unwrap();
+    } else {
+        assert!(differences.is_empty(), "{differences:#?}");
     }
-    assert!(differences.is_empty(), "{differences:#?}");
+    (server, folder)
 }
 
-#[test]
-fn snapshots_of_format_1_are_recovered() {
-    let folder = unpacked(1);
+/// Recovers all snapshots of a release on an empty server, and repeats the recorded requests. Snapshots of collections
+/// contain no aliases, so these are given, each with its target.
+fn check_snapshots(archive: &str, aliases: &[(&str, &str)]) {
+    let folder = unpacked(archive);
     let snapshots = folder.path().join("snapshots");
     let settings = [("STORAGE__SNAPSHOTS_PATH", snapshots.to_str().unwrap())];
     let server = Server::start(&folder.path().join("empty"), &settings);
-    for name in ["plain", "named", "keys"] {
-        let files = fs::read_dir(snapshots.join(name)).unwrap().map(|entry| entry.unwrap().path());
-        let file = files.into_iter().find(|path| path.extension().is_some_and(|kind| kind == "snapshot")).unwrap();
+    for file in files(&snapshots, "snapshot") {
+        let name = file.parent().and_then(Path::file_name).unwrap().to_str().unwrap();
         let path = format!("/collections/{name}/snapshots/recover");
         assert_eq!(ask(&server, "PUT", &path, &json!({"location": file})).1["result"], true, "{name}");
     }
-    // A collection's snapshot does not contain aliases.
-    let alias = json!({"create_alias": {"collection_name": "plain", "alias_name": "current"}});
-    assert_eq!(ask(&server, "POST", "/collections/aliases", &json!({"actions": [alias]})).0, 200);
-    let mut recorded = recorded(&folder);
+    for (alias, target) in aliases {
+        let action = json!({"create_alias": {"collection_name": target, "alias_name": alias}});
+        assert_eq!(ask(&server, "POST", "/collections/aliases", &json!({"actions": [action]})).0, 200);
+    }
+    let mut recorded = recorded(archive, &folder);
     recorded.iter_mut().for_each(|one| remove_versions(&mut one.answer));
     let (_, differences) = differing(&server, recorded);
     assert!(differences.is_empty(), "{differences:#?}");
 }
 
 #[test]
+fn data_of_format_1_give_the_same_answers() {
+    check_data("format-1", 50);
+}
+
+#[test]
+fn snapshots_of_format_1_are_recovered() {
+    check_snapshots("format-1", &[("current", "plain")]);
+}
+
+#[test]
+fn data_of_release_2_give_the_same_answers() {
+    check_data("release-2", 50);
+}
+
+#[test]
+fn snapshots_of_release_2_are_recovered() {
+    check_snapshots("release-2", &[("current", "plain")]);
+}
+
+#[test]
+fn data_of_release_3_give_the_same_answers_and_keep_their_kind_of_index() {
+    let (server, _folder) = check_data("release-3", 66);
+    for (name, is_inverted) in [("graph", false), ("lists", true)] {
+        let (_, report) = ask(&server, "GET", &format!("/collections/{name}/memory"), &Value::Null);
+        let components = report["result"]["components"].as_array().unwrap();
+        assert_eq!(components.iter().any(|one| one["lists"].is_object()), is_inverted, "{report}");
+    }
+}
+
+#[test]
+fn snapshots_of_release_3_are_recovered() {
+    check_snapshots("release-3", &[("current", "plain"), ("both", "graph|lists")]);
+}
+
+#[test]
 fn data_and_snapshots_of_format_2_give_the_same_answers() {
-    let folder = unpacked(2);
+    let folder = unpacked("format-2");
     let snapshots = folder.path().join("snapshots");
     let settings = [("STORAGE__SNAPSHOTS_PATH", snapshots.to_str().unwrap())];
     let recorded = || exchanges(&folder.path().join("answers.jsonl"));
