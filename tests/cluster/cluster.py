@@ -48,13 +48,15 @@ def supports_cluster(binary):
 class Cluster:
     """`count` nodes with a collection, and a spare node that is not started. A single node runs without `--cluster`."""
 
-    def __init__(self, binary, count, shards, replicas, with_disks=False, settings=None, on_disk=False):
+    def __init__(self, binary, count, shards, replicas, with_disks=False, settings=None, on_disk=False, memory_mib=None):
         if count > 1 and not supports_cluster(binary):
             raise NodeError(f"{binary} does not support --cluster")
         self.shard_count, self.replica_count = shards, min(replicas, count)
         self.binary, self.count, self.with_disks, self.settings = binary, count, with_disks, settings
         #: Whether vectors are in mapped files.
         self.on_disk = on_disk
+        #: The memory that each node believes it has, if not that of the machine.
+        self.memory_mib = memory_mib
         #: Payload of the ballast, if there is some: id to serial.
         self.ballast = {}
         self.probes = 0
@@ -74,6 +76,7 @@ class Cluster:
                 disks = self.with_disks and number <= self.count
                 bootstrap = uris if self.count > 1 else []
                 every.append(Node(number, self.network, folder, self.binary, bootstrap, clocks, disks, self.settings))
+                every[-1].memory_mib = self.memory_mib
                 self._stack.callback(every[-1].close)
             *self.nodes, self.spare = every
         except BaseException:
@@ -138,12 +141,12 @@ class Cluster:
                 return {int(peer) for peer in node.call("GET", "/cluster", timeout=5)["peers"]}
         raise NodeError("no node answers /cluster")
 
-    def shards(self):
+    def shards(self, collection=COLLECTION):
         """The replicas as each node that answers reports them: `{node: (peer_id, [local shards], [remote shards])}`."""
         states = {}
         for node in self.running:
             with contextlib.suppress(CallError):
-                state = node.call("GET", f"/collections/{COLLECTION}/cluster", timeout=2)
+                state = node.call("GET", f"/collections/{collection}/cluster", timeout=2)
                 states[node] = state["peer_id"], state["local_shards"], state["remote_shards"]
         return states
 

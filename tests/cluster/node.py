@@ -142,6 +142,8 @@ class Node:
         self.clock_library = clock_library
         self.process = None
         self.is_paused = False
+        #: If set, the node takes this for the memory of its machine from its next start on. The kernel does not enforce it.
+        self.memory_mib = None
 
     def __repr__(self):
         return f"node {self.number}"
@@ -152,8 +154,13 @@ class Node:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("QUIVER__")} | self.settings
         if self.clock:
             environment |= {"LD_PRELOAD": str(self.clock_library), "QUIVER_TEST_CLOCK": str(self.clock.path)}
-        # Both tools exec the server, so it keeps the pid, and it dies with the harness even if that is killed.
-        command = ["setpriv", "--pdeathsig", "KILL", "nsenter", f"--net={self.network.path(self.number)}", self.binary]
+        # All tools exec the server, so it keeps the pid, and it dies with the harness even if that is killed.
+        command = ["setpriv", "--pdeathsig", "KILL", "nsenter", f"--net={self.network.path(self.number)}"]
+        if self.memory_mib:
+            # The file replaces /proc/meminfo only in the node's own mount namespace.
+            (meminfo := self.folder / "meminfo").write_text(f"MemTotal: {self.memory_mib << 10} kB\n")
+            command += ["unshare", "--mount", "sh", "-c", 'mount --bind "$0" /proc/meminfo && exec "$@"', meminfo]
+        command += [self.binary]
         command += ["serve", "--host", "0.0.0.0", "--http-port", HTTP_PORT, "--grpc-port", GRPC_PORT]
         command += ["--storage-path", self.data / "storage", "--snapshots-path", self.data / "snapshots"]
         command += ["--log-level", LOG_LEVEL]
@@ -183,19 +190,19 @@ class Node:
     def is_alive(self):
         return self.process is not None and self.process.poll() is None
 
-    def _readyz(self):
-        """The status and the text of /readyz; without an answer `None` and an empty one."""
-        connection = http.client.HTTPConnection(self.host, HTTP_PORT, timeout=1)
+    def _get(self, path, timeout=1):
+        """The status and the text of a page; without an answer `None` and an empty one."""
+        connection = http.client.HTTPConnection(self.host, HTTP_PORT, timeout=timeout)
         with contextlib.closing(connection):
             try:
-                connection.request("GET", "/readyz")
+                connection.request("GET", path)
                 answer = connection.getresponse()
                 return answer.status, answer.read().decode(errors="replace")
             except (OSError, http.client.HTTPException):
                 return None, ""
 
     def is_ready(self):
-        return self._readyz()[0] == 200
+        return self._get("/readyz")[0] == 200
 
     def cpu_s(self):
         """The CPU time of the process."""
@@ -204,7 +211,13 @@ class Node:
 
     def readiness(self):
         """The text of /readyz, or an empty one without an answer."""
-        return self._readyz()[1]
+        return self._get("/readyz")[1]
+
+    def metric(self, series: str) -> float:
+        for line in self._get("/metrics", timeout=30)[1].splitlines():
+            if line.startswith(f"{series} "):
+                return float(line.rpartition(" ")[2])
+        raise NodeError(f"{self} does not report {series}")
 
     def has_clock(self):
         """Whether the process uses the clocks of clock.c."""

@@ -9,6 +9,7 @@
     python tests/cluster/run.py split                                      resharding, during which no request may fail
     python tests/cluster/run.py convert                                    copies in place, during each of which a leader is killed
     python tests/cluster/run.py expiry                                     points expire on nodes with wrong clocks
+    python tests/cluster/run.py spill                                      memory runs out, while a replica moves and a node is killed
     python tests/cluster/run.py update --released OLD-BINARY               a rolling update from another version
     python tests/cluster/run.py encrypt                                    node by node to encryption between them, and back
     python tests/cluster/run.py failover | rolling | refill | costs        measurements
@@ -40,11 +41,13 @@ from collections import Counter
 
 import checker
 import expiry
+import spill
 from cluster import Cluster, digest, read_replica
 from faults import BALLAST_COUNT, SCRUB, Faults
 from history import ANY, COLLECTION, DIM, OK, READ, UNKNOWN, Clients, Workload, Op, Connections, save
 from network import NetworkError
 from node import PEER_PORT, SNAPSHOT_INSTALLED, CallError, Node, NodeError
+from upgrade import Upgrade
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "clients"))
 
@@ -85,6 +88,7 @@ class Run:
         self.out = pathlib.Path(arguments.out)
         given = {name: getattr(arguments, name) for name in ("seed", "nodes", "shards", "replicas", "each", "operations")}
         self.replay = f"scripts/cluster-test {self.name} {' '.join(f'--{name} {value}' for name, value in given.items())}"
+        self.replay += " --short" if arguments.short else ""
         self.replay += f" --kinds {','.join(arguments.kinds)}" if arguments.kinds else ""
         if self.name == "stale":
             self.replay += f" --away-s {arguments.away_s} --replace-after-s {arguments.replace_after_s}"
@@ -263,37 +267,38 @@ def expire(run: Run) -> None:
                 run.add_failure(failure)
 
 
-def takes_text_ids(node: Node) -> bool:
-    try:
-        node.call("POST", f"/collections/{COLLECTION}/points/delete?wait=true", {"points": ["a text"]}, timeout=60)
-    except CallError as error:
-        if "has to be running and updated" not in str(error):
-            raise
-        return False
-    return True
+def spill_to_disk(run: Run) -> None:
+    """See spill.py."""
+    with run.cluster(settings=spill.SETTINGS, memory_mib=spill.MEMORY_MIB) as cluster:
+        victims = itertools.cycle(run.random.sample(spill.VICTIMS, len(spill.VICTIMS)))
+        for number in range(1, run.arguments.each + 1):
+            one = spill.Round(cluster, run.random, f"large{number}", run.note)
+            for failure in one.run(victims, run.arguments.short):
+                run.add_failure(failure)
+            run.figures[f"round {number}"] = one.figures()
 
 
 def update(run: Run) -> None:
-    """Updates the nodes from the released binary to the current one, one after the other, while clients run. Between two updates
-    nodes of both versions create, write and read collections."""
-    with run.cluster(binary=run.arguments.released) as cluster, run.clients(cluster, timeouts_s=(10,), repeats_writes=True) as clients:
-        time.sleep(run.random.uniform(*CALM_S))
-        for node in run.random.sample(cluster.nodes, cluster.count):
-            node.terminate()
-            node.binary = run.arguments.binary
-            cluster.start([node])
-            recovery = cluster.recover()
-            for maker, asked in itertools.permutations(cluster.nodes, 2):
-                path = f"/collections/by{maker.number}"
-                maker.call("PUT", path, {"vectors": {"size": 1, "distance": "Dot"}, "replication_factor": cluster.replica_count}, timeout=60)
-                asked.call("PUT", f"{path}/points?wait=true", {"points": [{"id": 1, "vector": [1.0]}]}, timeout=60)
-                if maker.call("POST", f"{path}/points/count", {"exact": True}, timeout=60)["count"] != 1:
-                    run.add_failure(f"{maker} does not read what was written to {asked}, after the update of {node}")
-                asked.call("DELETE", path, timeout=60)
-            if takes_text_ids(node) != all(one.binary == run.arguments.binary for one in cluster.nodes):
-                run.add_failure(f"data format 2 does not begin with the update of the last node: {node}")
-            run.note(f"{node} updated; all nodes accept writes {recovery:.2f} s after it was ready; {clients.acknowledged()} operations")
+    """Updates the nodes from the released binary to the current one, one after the other, while clients run. See upgrade.py."""
+    with run.cluster(binary=run.arguments.released) as cluster:
+        mixed = Upgrade(cluster, run.random, run.note)
+        run.note(f"the release has written data of format {2 if mixed.has_format_2 else 1}")
+        conditional_share = CONDITIONAL_SHARE if mixed.has_format_2 else 0
+        with run.clients(cluster, timeouts_s=(10,), think_s=0.05, repeats_writes=True, conditional_share=conditional_share) as clients:
             time.sleep(run.random.uniform(*CALM_S))
+            for node in run.random.sample(cluster.nodes, cluster.count):
+                node.terminate()
+                node.binary = run.arguments.binary
+                cluster.start([node])
+                recovery = cluster.recover()
+                mixed.updated.append(node)
+                for failure in mixed.check():
+                    run.add_failure(f"after the update of {node}: {failure}")
+                run.note(f"{node} updated; all nodes accept writes {recovery:.2f} s after it was ready; {clients.acknowledged()} operations")
+            while clients.acknowledged() < run.arguments.operations:
+                time.sleep(0.1)
+    run.figures["recall of replicas, lowest"] = round(min(mixed.recalls), 3)
+    run.figures["replicas moved between the versions"] = mixed.moves
     if lost := clients.reads_lost + clients.writes_lost:
         run.add_failure(f"{lost} requests failed on every node")
 
@@ -594,6 +599,7 @@ SCENARIOS = {
     "split": split,
     "convert": convert,
     "expiry": expire,
+    "spill": spill_to_disk,
     "update": update,
     "encrypt": encrypt,
     "failover": failover,
@@ -646,7 +652,7 @@ def main():
     is_long = arguments.scenario == "linearizability" and not arguments.short
     defaults = {
         "seed": secrets.randbits(32),
-        "nodes": 4 if is_long or arguments.scenario in ("damage", "scrub", "stale") else 5 if arguments.scenario == "costs" else 3,
+        "nodes": 4 if is_long or arguments.scenario in ("damage", "scrub", "stale", "spill") else 5 if arguments.scenario == "costs" else 3,
         "shards": 2 if is_soak else 1,
         "each": 1 if arguments.short else 6,
         "operations": 60_000 if is_long and arguments.nodes != 1 else 1_000 if arguments.scenario == "stale" else 2_000,
