@@ -175,6 +175,7 @@ def test_upsert_creates_replaces_and_adds(adapter):
     assert rows(adapter.query(OURS, {"hash": "new"})) == [replaced]
 
 
+@pytest.mark.filterwarnings("ignore:Batch upload failed")
 def test_a_vector_of_other_dimensions_is_refused(store):
     with pytest.raises(Exception, match=f"expected dim: {fakes.SIZE}, got 2"):
         store.upsert(OURS, [item(0) | {"vector": [1.0, 2.0], "text": "changed"}])
