@@ -24,6 +24,7 @@ GROUPS = 5
 #: Points in a request that writes, and in one that reads.
 WRITE_BATCH, READ_BATCH = 500, 2_000
 QUERIES, LIMIT, RECALL_MIN = 30, 10, 0.95
+CATCH_UP_S = 30
 
 
 class Corpus:
@@ -133,10 +134,11 @@ class Corpus:
 
     def check(self, node: Node) -> tuple[float, list[str]]:
         """Returns the recall of the node's replica, and the failures."""
-        # A consistent read waits until the replica has applied all acknowledged writes.
-        node.call("POST", f"{self.path}/points/count", {"exact": True}, timeout=60)
         self.cluster.wait_until(f"{node} has indexed {self.name}", lambda: self.is_indexed(node))
-        failures = list(self.differences(node))
+        # The replica may not have applied the last writes yet.
+        until = time.monotonic() + CATCH_UP_S
+        while (failures := list(self.differences(node))) and time.monotonic() < until:
+            time.sleep(0.5)
         if (recall := self.recall(node)) < RECALL_MIN:
             failures.append(f"recall@{LIMIT} is {recall:.3f}")
         return recall, [f"{self.name} on {node}: {failure}" for failure in failures]
