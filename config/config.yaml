@@ -103,8 +103,8 @@ storage:
   disk_reserve_mb: 512
   quotas:
     # Writes that add or change points are refused while more than so many percent of the memory are in use; deletions and reads go
-    # on. The memory is that of the container (of the process's control group), or of the machine. With 100 the kernel ends the
-    # process instead.
+    # on. The memory is that of the container (memory.max or memory.high of the process's cgroup), or of the machine, and is read
+    # again every second. With 100 the kernel ends the process instead.
     max_resident_memory_percent: 90
     # Whether parts of the largest indexes are moved to disk before that: docs/vectors.md.
     spill_to_disk: true
@@ -114,7 +114,7 @@ storage:
   # Memory of one table of fresh writes, in MiB; a few exist at once. Without it 64, or a thirty-second of the memory if that is
   # less.
   #memtable_mb: 64
-  # Shortest time between two checkpoints of a shard's indexes, in seconds.
+  # Shortest time between two checkpoints of a shard's indexes, in seconds. One that frees disk space after deletions may come sooner.
   checkpoint_interval_s: 60
   # Everything that is stored is read regularly, to find damage (scrubbing): docs/operate.md. How long after one pass the next
   # one begins, in seconds; 0 means never.

@@ -5,6 +5,8 @@
 //! Not here: how much the process may take, and when its use is measured, which is up to `server`. Only memory that the kernel cannot take back
 //! counts: not the cache of files.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -24,9 +26,9 @@ const SMALL_ANSWER_BYTES: u64 = 1 << 20;
 /// How much memory there is, and how much is in use.
 #[derive(Debug)]
 pub struct Memory {
-    limit_bytes: u64,
-    /// From here on memory is short.
-    short_bytes: u64,
+    limit_bytes: AtomicU64,
+    /// From so many percent of the limit on, memory is short.
+    short_percent: u64,
     used_bytes: AtomicU64,
     is_short: AtomicBool,
     /// Of all requests in flight and their answers.
@@ -40,8 +42,8 @@ impl Memory {
     /// Memory is short while more than `short_percent` of `limit_bytes` is in use.
     pub fn new(limit_bytes: u64, short_percent: u64) -> Memory {
         Memory {
-            limit_bytes,
-            short_bytes: limit_bytes / 100 * short_percent,
+            limit_bytes: AtomicU64::new(limit_bytes),
+            short_percent,
             used_bytes: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
             request_bytes: AtomicU64::new(0),
@@ -65,12 +67,22 @@ impl Memory {
         Memory::new(u64::MAX, 100)
     }
 
+    /// What the process may take.
+    pub fn limit_bytes(&self) -> u64 {
+        self.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Changes that, as when a container is resized. What was sized by [`Memory::part`] before stays as it is.
+    pub fn set_limit(&self, limit_bytes: u64) {
+        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+    }
+
     /// Notes how much is in use now. Returns whether memory is short.
     pub fn record(&self, used_bytes: u64) -> bool {
         // Where memory is short early, it could never be released otherwise.
-        let release = (self.limit_bytes / 100 * RELEASE_PERCENT).min(self.short_bytes / 10);
+        let release = (self.limit_bytes() / 100 * RELEASE_PERCENT).min(self.short_bytes() / 10);
         let released = if self.is_short() { release } else { 0 };
-        let is_short = used_bytes > self.short_bytes.saturating_sub(released);
+        let is_short = used_bytes > self.short_bytes().saturating_sub(released);
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
         self.is_short.store(is_short, Ordering::Relaxed);
         is_short
@@ -79,7 +91,7 @@ impl Memory {
     /// Whether something was refused since the last call, or will be with so much in use: then what the allocator keeps for later
     /// should be given back.
     pub fn is_lacking(&self, used_bytes: u64) -> bool {
-        self.has_refused.swap(false, Ordering::Relaxed) || self.is_short() || used_bytes > self.short_bytes
+        self.has_refused.swap(false, Ordering::Relaxed) || self.is_short() || used_bytes > self.short_bytes()
     }
 
     /// Whether there is too little memory for more points.
@@ -90,7 +102,7 @@ impl Memory {
     /// Whether there is too little memory for copies of what other nodes have, too. These may use half of what new points leave:
     /// otherwise no node could take the place of one that was as full.
     pub fn is_short_for_replicas(&self) -> bool {
-        self.used_bytes() > self.short_bytes + (self.limit_bytes - self.short_bytes) / 2
+        self.used_bytes() > self.short_bytes().midpoint(self.limit_bytes())
     }
 
     /// What was in use a moment ago.
@@ -100,12 +112,12 @@ impl Memory {
 
     /// What may be in use before memory is short.
     pub fn short_bytes(&self) -> u64 {
-        self.short_bytes
+        self.limit_bytes() / 100 * self.short_percent
     }
 
     /// One part in `parts` of the limit, but at most `bytes_max`.
     pub fn part(&self, parts: u64, bytes_max: usize) -> usize {
-        usize::try_from(self.limit_bytes / parts).unwrap_or(usize::MAX).min(bytes_max)
+        usize::try_from(self.limit_bytes() / parts).unwrap_or(usize::MAX).min(bytes_max)
     }
 
     /// The largest request that the memory has room for.
@@ -166,7 +178,7 @@ impl RequestMemory {
         let (bytes, memory) = (bytes as u64, &self.memory);
         let own = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let all = memory.request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let free = memory.limit_bytes.saturating_sub(memory.used_bytes());
+        let free = memory.limit_bytes().saturating_sub(memory.used_bytes());
         (own, all, free / REQUEST_COPIES)
     }
 
@@ -189,14 +201,46 @@ pub struct Resident {
     pub anonymous_bytes: u64,
     /// Pages of the program and of mapped files that are in use.
     pub file_bytes: u64,
+    /// The system does not tell the two apart, so all resident memory counts as anonymous.
+    pub is_total: bool,
 }
 
 impl Resident {
     /// `None`: the system does not tell, or not now.
     pub fn now() -> Option<Resident> {
-        let status = std::fs::read_to_string("/proc/self/status").ok()?;
-        let (all, anonymous_bytes) = (kib_line(&status, "VmRSS:")?, kib_line(&status, "RssAnon:")?);
-        Some(Resident { anonymous_bytes, file_bytes: all.saturating_sub(anonymous_bytes) })
+        Resident::read(Path::new("/proc/self"))
+    }
+
+    /// From the directory of a process. The status has no `RssAnon` under gVisor, and before Linux 4.5: then the mappings are added up,
+    /// which takes longer.
+    fn read(process: &Path) -> Option<Resident> {
+        let status = std::fs::read_to_string(process.join("status")).ok()?;
+        let all = kib_line(&status, "VmRSS:")?;
+        let anonymous = match kib_line(&status, "RssAnon:") {
+            Some(bytes) => Some(bytes),
+            None => {
+                let mappings = read_if_present(&process.join("smaps")).ok()?.unwrap_or_default();
+                // Every process has some: zeros are placeholders.
+                Some(mappings.lines().filter_map(|line| kib_line(line, "Anonymous:")).sum::<u64>())
+                    .filter(|bytes| *bytes > 0)
+            }
+        };
+        let anonymous_bytes = anonymous.unwrap_or(all);
+        Some(Resident {
+            anonymous_bytes,
+            file_bytes: all.saturating_sub(anonymous_bytes),
+            is_total: anonymous.is_none(),
+        })
+    }
+}
+
+/// The text of a file of the kernel; `None` if this system does not have it, or does not show it. Fails only for reasons that pass.
+pub(crate) fn read_if_present(path: &Path) -> io::Result<Option<String>> {
+    match std::fs::read(path) {
+        // Names of mapped files may be any bytes.
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)) => Err(error),
+        Err(_) => Ok(None),
     }
 }
 
@@ -252,6 +296,37 @@ mod tests {
         assert!(!Memory::unlimited().record(1 << 60));
         let small_part = Memory::new(1_000, 2);
         assert_eq!([21, 19, 18].map(|used| small_part.record(used)), [true, true, false]);
+    }
+
+    #[test]
+    fn all_thresholds_follow_the_limit() {
+        const MIB: usize = 1 << 20;
+        let memory = Arc::new(Memory::new(100 << 20, 90));
+        let seen = [100, 60, 200].map(|limit_mib| {
+            memory.set_limit(limit_mib << 20);
+            (memory.record(59 << 20), memory.is_short_for_replicas(), memory.request().add(20 * MIB))
+        });
+        assert_eq!(seen, [(false, false, false), (true, true, false), (false, false, true)]);
+    }
+
+    #[test]
+    fn anonymous_memory_is_measured_also_where_the_status_lacks_it() {
+        let read = |status: &str, mappings: Option<&str>| {
+            let process = tempfile::tempdir().unwrap();
+            std::fs::write(process.path().join("status"), status).unwrap();
+            if let Some(text) = mappings {
+                std::fs::write(process.path().join("smaps"), text).unwrap();
+            }
+            Resident::read(process.path()).map(|of| (of.anonymous_bytes >> 10, of.file_bytes >> 10, of.is_total))
+        };
+        let status = "Name:\tquiver\nVmSize:\t900 kB\nVmRSS:\t100 kB\nVmData:\t500 kB\n";
+        let mappings =
+            "Rss:  70 kB\nAnonymous:   0 kB\nRss:  20 kB\nAnonymous:  20 kB\nAnonHugePages:  0 kB\nAnonymous: 10 kB\n";
+        assert_eq!(read(&format!("{status}RssAnon:\t40 kB\n"), Some(mappings)), Some((40, 60, false)));
+        assert_eq!(read(status, Some(mappings)), Some((30, 70, false)));
+        assert_eq!(read(status, Some("Anonymous:   0 kB\n")), Some((100, 0, true)));
+        assert_eq!(read(status, None), Some((100, 0, true)));
+        assert_eq!(read("Name:\tquiver\n", None), None);
     }
 
     #[test]

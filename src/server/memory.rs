@@ -1,8 +1,8 @@
 //! How much memory the process may take, and how much it has taken.
 
-use std::fs;
+use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use metrics::gauge;
@@ -10,71 +10,103 @@ use parking_lot::Mutex;
 
 use super::config::Storage;
 use crate::index::{Part, Spill};
-use crate::memory::{self, Memory, Resident, kib_line};
+use crate::memory::{self, Memory, Resident, kib_line, read_if_present};
 use crate::task;
 
 /// How often the use of memory is measured: in this time a fast upload adds some tens of MiB.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the limit is read: Kubernetes resizes running pods.
+const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two requests to the allocator to give back what it keeps for later, which takes it some milliseconds.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 /// Indexes are moved to disk from so many percent of the memory on at which writes are refused: the rest is for requests, and for the
 /// databases' memtables.
 const SPILL_PERCENT: u64 = 90;
 
-/// Sets up the allocator, and returns the memory of this process. Without a limit where the system does not tell it.
+/// Sets up the allocator, and returns the memory of this process. Without a limit while the system does not tell it.
 pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
     memory::limit_kept();
-    let Some(limit) = limit_bytes() else { return Arc::new(Memory::unlimited()) };
+    let limit = limit_bytes().unwrap_or_else(|| {
+        tracing::warn!("the memory limit is unknown: writes are not refused before the system runs out of memory");
+        u64::MAX
+    });
+    if Resident::now().is_some_and(|resident| resident.is_total) {
+        tracing::warn!(
+            "the system reports only the total resident memory: mapped files count against the memory limit"
+        );
+    }
     let memory = Memory::new(limit, storage.quotas.max_resident_memory_percent);
     if !storage.quotas.spill_to_disk {
         return Arc::new(memory);
     }
-    let room = room_below(memory.short_bytes() / 100 * SPILL_PERCENT);
-    // Twice, so that the database has some left before writes are refused.
-    Arc::new(memory.with_spill(Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20))))
+    Arc::new_cyclic(|own: &Weak<Memory>| {
+        let own = own.clone();
+        let room = room_below(move || own.upgrade().map_or(u64::MAX, |own| own.short_bytes() / 100 * SPILL_PERCENT));
+        // Twice, so that the database has some left before writes are refused.
+        memory.with_spill(Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20)))
+    })
 }
 
-/// The least of the limits of the process's control groups and the memory of the machine, in bytes. `None`: unknown.
+/// The least of the limits of the process's control groups and the memory of the machine, in bytes. `None`: unknown, or not known now.
 fn limit_bytes() -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let of_machine = fs::read_to_string("/proc/meminfo").ok().and_then(|text| kib_line(&text, "MemTotal:"));
-    limit_of_groups(&groups, Path::new("/sys/fs/cgroup")).into_iter().chain(of_machine).min()
+    let read = |path: &str| read_if_present(Path::new(path)).ok().map(Option::unwrap_or_default);
+    let of_groups = limit_of_groups(&read("/proc/self/cgroup")?, Path::new("/sys/fs/cgroup")).ok()?;
+    of_groups.into_iter().chain(kib_line(&read("/proc/meminfo")?, "MemTotal:")).min()
 }
 
 /// The least limit of these control groups and those that they are in. `groups`: as in `/proc/self/cgroup`.
-fn limit_of_groups(groups: &str, mounted_at: &Path) -> Option<u64> {
-    let limits = groups.lines().flat_map(|line| {
-        // `0::/path` in version 2, `4:memory:/path` in version 1.
-        let (folder, file, path) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
-            [_, "", path] => (mounted_at.to_owned(), "memory.max", path),
+fn limit_of_groups(groups: &str, mounted_at: &Path) -> io::Result<Option<u64>> {
+    let mut limits = Vec::new();
+    for line in groups.lines() {
+        // `0::/path` in version 2, `4:memory:/path` in version 1. Above `memory.high` the kernel does not end the process, but slows it
+        // down until it is of no use.
+        let (folder, files, path) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+            [_, "", path] => (mounted_at.to_owned(), vec!["memory.max", "memory.high"], path),
             [_, controllers, path] if controllers.split(',').any(|one| one == "memory") => {
-                (mounted_at.join("memory"), "memory.limit_in_bytes", path)
+                (mounted_at.join("memory"), vec!["memory.limit_in_bytes"], path)
             }
-            _ => return Vec::new(),
+            _ => continue,
         };
         // In a container the path may be that outside of it: then only the last of these files is there.
-        let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
-        let limit = |group: &Path| fs::read_to_string(folder.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
-        ancestors.filter_map(limit).collect()
-    });
-    limits.min()
+        for group in Path::new(path.trim_start_matches('/')).ancestors() {
+            for file in &files {
+                let text = read_if_present(&folder.join(group).join(file))?;
+                limits.extend(text.and_then(|text| text.trim().parse::<u64>().ok()));
+            }
+        }
+    }
+    Ok(limits.into_iter().min())
 }
 
-/// Measures the use of memory as long as the process runs.
+/// Measures the use of memory, and follows its limit, as long as the process runs.
 pub(super) async fn watch(memory: Arc<Memory>) {
-    watch_by(&memory, used_bytes).await;
+    tokio::join!(watch_by(&memory, used_bytes), follow_limit(&memory, limit_bytes));
 }
 
 fn used_bytes() -> Option<u64> {
     Resident::now().map(|resident| resident.anonymous_bytes)
 }
 
+/// `limit`: how many bytes the process may take now.
+async fn follow_limit(memory: &Memory, limit: impl Fn() -> Option<u64>) {
+    loop {
+        if let Some(limit_bytes) = limit().filter(|bytes| *bytes != memory.limit_bytes()) {
+            let (from_mib, to_mib) = (memory.limit_bytes() >> 20, limit_bytes >> 20);
+            tracing::info!(from_mib, to_mib, "the memory limit has changed");
+            memory.set_limit(limit_bytes);
+        }
+        gauge!("quiver_memory_limit_bytes").set(memory.short_bytes() as f64);
+        tokio::time::sleep(LIMIT_INTERVAL).await;
+    }
+}
+
 /// Measures how much is left of `bytes_max`, without what the allocator keeps for later.
-fn room_below(bytes_max: u64) -> impl Fn() -> i64 {
+fn room_below(bytes_max: impl Fn() -> u64) -> impl Fn() -> i64 {
     /// So the allocator blocks others for a hundredth of the time at most.
     const REST_PER_TRIM: u32 = 100;
     let next_trim = Mutex::new(Instant::now());
-    let room = move || i64::try_from(bytes_max).unwrap_or(i64::MAX).saturating_sub_unsigned(used_bytes().unwrap_or(0));
+    let room =
+        move || i64::try_from(bytes_max()).unwrap_or(i64::MAX).saturating_sub_unsigned(used_bytes().unwrap_or(0));
     move || {
         let (before, mut next_trim, began) = (room(), next_trim.lock(), Instant::now());
         if before >= 0 || began < *next_trim {
@@ -106,11 +138,15 @@ async fn make_room(spill: &Arc<Spill>, unmoved: &mut Vec<Part>) {
 
 /// `used`: how many bytes the process uses now.
 async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
-    gauge!("quiver_memory_limit_bytes").set(memory.short_bytes() as f64);
     let (mut was_short, mut trimmed) = (false, None::<Instant>);
     let mut unmoved = Part::ALL.to_vec();
-    // Systems that do not say it have no limit. Others may fail to for a while, as when too many files are open.
+    // A system that says it may fail to for a while, as when too many files are open.
     let mut known = used();
+    if known.is_none() {
+        tracing::warn!(
+            "the memory use cannot be measured: writes are not refused before the system runs out of memory"
+        );
+    }
     while let Some(mut used_bytes) = known {
         // First, so that no write is refused while there is something to move.
         if let Some(spill) = memory.spill().filter(|_| used_bytes > memory.short_bytes() / 2) {
@@ -142,6 +178,8 @@ async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// Limits of control groups, as files below a folder.
@@ -158,18 +196,41 @@ mod tests {
     #[test]
     fn the_least_limit_of_nested_control_groups_counts() {
         let check = |groups: &str, limits: &[(&str, &str)], want: Option<u64>| {
-            assert_eq!(limit_of_groups(groups, mounted(limits).path()), want, "{groups}: {limits:?}");
+            assert_eq!(limit_of_groups(groups, mounted(limits).path()).unwrap(), want, "{groups}: {limits:?}");
         };
         let nested = [("a/b/memory.max", "max"), ("a/memory.max", "2000"), ("memory.max", "3000")];
         check("0::/a/b\n", &nested, Some(2000));
         check("0::/\n", &nested, Some(3000));
         check("0::/a/b\n", &nested[..1], None);
         check("", &nested, None);
+        check("0::/a/b\n", &[("a/b/memory.max", "2000"), ("a/memory.high", "1500")], Some(1500));
+        check("0::/a\n", &[("a/memory.max", "2000"), ("a/memory.high", "max")], Some(2000));
         let first =
             [("memory/a/memory.limit_in_bytes", "9223372036854771712"), ("memory/memory.limit_in_bytes", "500")];
         check("9:cpu,memory:/a\n1:name=systemd:/b\n0::/c\n", &first, Some(500));
         check("9:cpu:/a\n", &first, None);
         check("4:memory:/docker/0123\n", &first, Some(500));
+    }
+
+    #[tokio::test]
+    async fn a_limit_that_is_lowered_makes_memory_short() {
+        let (memory, groups) = (Memory::new(1 << 30, 80), mounted(&[("memory.max", "1073741824")]));
+        let limit = || limit_of_groups("0::/\n", groups.path()).unwrap();
+        let noticed = async {
+            while memory.used_bytes() == 0 {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+            assert!(!memory.is_short());
+            fs::write(groups.path().join("memory.max"), "536870912\n").unwrap();
+            while !memory.is_short() {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::select! {
+            () = watch_by(&memory, || Some(500 << 20)) => panic!("nothing is measured any more"),
+            () = follow_limit(&memory, limit) => panic!("the limit is not read any more"),
+            noticed = tokio::time::timeout(Duration::from_secs(60), noticed) => noticed.unwrap(),
+        }
     }
 
     #[tokio::test]
