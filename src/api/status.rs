@@ -536,6 +536,9 @@ impl From<service::Error> for ApiError {
                 let text = "Insufficient storage: no memory is left to add or change points. Deletions and reads go on";
                 ApiError::refused("memory", Kind::NoRoom, text.to_owned(), None)
             }
+            E::ShardFull { why } => {
+                ApiError::refused("shard", Kind::NoRoom, format!("Insufficient storage: {why}"), None)
+            }
             E::FieldBuilding { key } => {
                 ApiError::new(Kind::Unavailable, format!("Service unavailable: the index of `{key}` is being built"))
             }

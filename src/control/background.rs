@@ -1,5 +1,5 @@
-//! Background threads: they build the indexes, write checkpoints, keep shards and the GPU together, give memory back, and measure
-//! recall.
+//! Background threads: they build the indexes, write checkpoints, keep shards and the GPU together, give memory and disk space back,
+//! and measure recall.
 //!
 //! A failed checkpoint is only logged: it makes the next start slower, and loses no data.
 
@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use metrics::gauge;
 use parking_lot::{Condvar, Mutex};
 
+use super::disk_space::{self, DiskSpace};
 use super::gpu::NodeGpu;
 use super::reclaim::Reclaim;
 use super::shards::{RunningShard, Shards};
@@ -31,6 +32,8 @@ const RECALL_REST: u32 = 49;
 
 /// An index with less work in it has no checkpoint: it is built again within some ten milliseconds.
 pub(super) const CHECKPOINT_UNITS_MIN: u64 = 500;
+/// Shortest time between two checkpoints if the next one frees disk space.
+const OVERSIZED_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 struct Wake {
@@ -46,7 +49,7 @@ struct Signal {
     woken: Condvar,
     /// Notified by the stop only: changes of points wake nobody who waits for a time.
     stopped: Condvar,
-    /// Raised by the stop: it ends an exact search.
+    /// Raised by the stop: it ends an exact search, and the freeing of disk space.
     stop: Stop,
 }
 
@@ -68,6 +71,7 @@ impl Background {
         index_threads: usize,
         shards: &Arc<Shards>,
         upkeep: Upkeep,
+        disk_space: DiskSpace,
         recall: Option<RecallSettings>,
     ) -> std::io::Result<Background> {
         let background = Background { signal: Arc::default(), threads: Mutex::default() };
@@ -79,8 +83,10 @@ impl Background {
             let (signal, shards) = (Arc::clone(&background.signal), Arc::clone(shards));
             background.spawn("recall".to_owned(), move || measure_recall(&signal, &shards, settings))?;
         }
+        let (signal, of_upkeep) = (Arc::clone(&background.signal), Arc::clone(shards));
+        background.spawn("upkeep".to_owned(), move || run_upkeep(&signal, &of_upkeep, upkeep))?;
         let (signal, shards) = (Arc::clone(&background.signal), Arc::clone(shards));
-        background.spawn("upkeep".to_owned(), move || run_upkeep(&signal, &shards, upkeep))?;
+        background.spawn("disk-space".to_owned(), move || free_disk_space(&signal, &shards, disk_space))?;
         Ok(background)
     }
 
@@ -231,23 +237,21 @@ fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gp
     let started = Instant::now();
     while signal.wait_for(UPKEEP_TICK) {
         let table = shards.table();
-        let lacks_copies = gpu.as_ref().is_some_and(|gpu| gpu.keep(&table));
-        if reclaim.tick(&table) || lacks_copies {
-            signal.notify();
-        }
         saved_at.retain(|id, _| table.running.contains_key(id));
         for (id, shard) in table.running.iter().filter(|(_, shard)| shard.may_need_checkpoint()) {
             let last: Instant = saved_at.get(id).copied().unwrap_or(started);
             let generation = shard.work_generation();
             let (unsaved, indexed) = shard.unsaved();
+            let is_idle = !shard.may_have_index_work();
             let due = Due {
                 unsaved,
                 indexed,
-                is_idle: !shard.may_have_index_work(),
+                is_idle,
+                frees_space: is_idle && shard.shard().has_oversized_checkpoint(),
                 elapsed: last.elapsed(),
                 interval: checkpoint_interval,
             };
-            if !due.is_useful() && due.is_idle {
+            if !due.is_useful() && !due.frees_space && due.is_idle {
                 shard.note_saved(generation);
             }
             if !due.is_due() {
@@ -267,6 +271,19 @@ fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gp
             }
             saved_at.insert(*id, Instant::now());
         }
+        // After the checkpoints: a shard that waits for one to free its slots is not idle just after this.
+        let lacks_copies = gpu.as_ref().is_some_and(|gpu| gpu.keep(&table));
+        if reclaim.tick(&table) || lacks_copies {
+            signal.notify();
+        }
+    }
+}
+
+/// Runs the thread that gives disk space back.
+fn free_disk_space(signal: &Signal, shards: &Shards, mut disk_space: DiskSpace) {
+    let mut pause = disk_space::TICK;
+    while signal.wait_for(pause) {
+        pause = disk_space.tick(shards, &signal.stop);
     }
 }
 
@@ -301,6 +318,8 @@ struct Due {
     /// Size of the index in the same units.
     indexed: u64,
     is_idle: bool,
+    /// The last one keeps disk space that a new one gives back.
+    frees_space: bool,
     elapsed: Duration,
     interval: Duration,
 }
@@ -312,9 +331,13 @@ impl Due {
     }
 
     /// The cost of a checkpoint grows with the index, its use with the changes. So it is written when a tenth has changed, when
-    /// a hundredth has changed and the index is idle, or when anything has changed for ten intervals.
+    /// a hundredth has changed and the index is idle, or when anything has changed for ten intervals. One that frees disk
+    /// space does not wait for the interval.
     fn is_due(&self) -> bool {
-        let Due { unsaved, indexed, is_idle, elapsed, interval } = *self;
+        let Due { unsaved, indexed, is_idle, frees_space, elapsed, interval } = *self;
+        if frees_space && elapsed >= interval.min(OVERSIZED_INTERVAL) {
+            return true;
+        }
         self.is_useful()
             && elapsed >= interval
             && (unsaved >= indexed / 10 || (is_idle && unsaved >= indexed / 100) || elapsed >= interval * 10)
@@ -329,7 +352,7 @@ mod tests {
     fn a_checkpoint_is_due_by_changed_share_idleness_and_age() {
         let due = |unsaved, indexed, is_idle, elapsed_s| {
             let (elapsed, interval) = (Duration::from_secs(elapsed_s), Duration::from_secs(30));
-            Due { unsaved, indexed, is_idle, elapsed, interval }.is_due()
+            Due { unsaved, indexed, is_idle, frees_space: false, elapsed, interval }.is_due()
         };
         assert!(!due(0, 0, true, 10_000), "nothing changed");
         assert!(!due(499, 499, true, 10_000), "it is small");
@@ -337,5 +360,10 @@ mod tests {
         assert!(due(100, 1_000, false, 30) && !due(99, 1_000, false, 30), "a tenth, while busy");
         assert!(due(10, 1_000, true, 30) && !due(9, 1_000, true, 30), "a hundredth, at rest");
         assert!(due(1, 1_000_000, false, 300) && !due(1, 1_000_000, true, 299), "anything, at last");
+        let freeing = |elapsed_s| {
+            let (elapsed, interval) = (Duration::from_secs(elapsed_s), Duration::from_secs(30));
+            Due { unsaved: 0, indexed: 0, is_idle: true, frees_space: true, elapsed, interval }.is_due()
+        };
+        assert!(freeing(5) && !freeing(4), "it frees disk space");
     }
 }

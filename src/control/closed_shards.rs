@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::shards::{RunningShard, ShardTable};
 use super::topology::Topology;
-use super::{ControlPlane, Error};
+use super::{ControlPlane, Error, disk_space};
 use crate::cluster::Collection;
 use crate::memory;
 use crate::model::{CollectionConfig, ShardId};
@@ -222,6 +222,7 @@ impl Topology {
             // Nobody would delete its expired points.
             && !(shard.has_expiry() && shard.point_count() > 0)
             && is_small(&shard)
+            && !disk_space::is_being_freed(running)
     }
 
     /// What is to be stored of a shard. `None`: its log has entries that are not applied yet.

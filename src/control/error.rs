@@ -26,6 +26,9 @@ pub(crate) enum Error {
     /// There is no memory for what a change adds.
     #[error("no memory left")]
     OutOfMemory,
+    /// A shard has reached a limit of its size.
+    #[error("{why}")]
+    ShardFull { why: String },
 }
 
 /// What there is too much of, so that a call was refused.
@@ -76,6 +79,7 @@ impl From<ProposeError> for Error {
             ProposeError::Behind { .. } => Error::Overloaded(Overload::Index),
             ProposeError::Storage(source) => Error::Storage(source),
             ProposeError::OutOfMemory { .. } => Error::OutOfMemory,
+            ProposeError::Full { why, .. } => Error::ShardFull { why },
             ProposeError::Unknown { .. } => Error::OutcomeUnknown { why: error.to_string() },
         }
     }

@@ -7,7 +7,7 @@
 //! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
 //! - this node's shards: `topology` (starts and removes them), `shards`, `closed_shards`, `removed_shards`, `background` (builds their
-//!   indexes);
+//!   indexes), `reclaim` and `disk_space` (give back memory and disk space);
 //! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`.
 //!
 //! Invariants:
@@ -24,6 +24,7 @@ mod clock;
 mod closed_shards;
 mod data;
 mod data_format;
+mod disk_space;
 mod error;
 mod expiry;
 mod gate;
@@ -85,6 +86,7 @@ use crate::storage::{LogDb, PointDb};
 use background::{Background, Upkeep};
 use closed_shards::ClosedShards;
 use data::{Damage, Databases};
+use disk_space::DiskSpace;
 use gate::Gate;
 use gpu::NodeGpu;
 #[cfg(not(test))]
@@ -224,7 +226,8 @@ impl ControlPlane {
         let (index_threads, checkpoint_interval) = (settings.index_threads, settings.checkpoint_interval);
         let upkeep =
             Upkeep { checkpoint_interval, gpu: gpu.clone(), reclaim: Reclaim::new(points.clone(), Arc::clone(&logs)) };
-        let background = Background::start(index_threads, &shards, upkeep, settings.recall);
+        let disk_space = DiskSpace::new(points.clone(), Arc::clone(&logs));
+        let background = Background::start(index_threads, &shards, upkeep, disk_space, settings.recall);
         let background = Arc::new(background.map_err(OpenError::Thread)?);
         let meta_lease: Arc<MetaLease> = Arc::default();
         let (removed, known_nodes) = (RemovedShards::read(&node, &points)?, KnownNodes::new(&settings.storage_path));

@@ -61,7 +61,9 @@ impl Reclaim {
         for (id, running) in table.running.iter().filter(|(_, running)| running.shard().has_many_free_slots()) {
             let ticks = before.get(id).map_or(0, |ticks| ticks.saturating_add(1));
             self.free_ticks.insert(*id, ticks);
-            if ticks >= QUIET_TICKS && running.shard().compact() {
+            let shard = running.shard();
+            // Also if slots were only released: then the checkpoint is larger than it need be.
+            if ticks >= QUIET_TICKS && (shard.compact() || !shard.has_many_free_slots()) {
                 running.signal_index_work();
                 has_work = true;
             }

@@ -38,6 +38,8 @@ pub(super) struct Progress {
     applied_end: AtomicU64,
     /// Notified when enough has been applied for another snapshot.
     pub(super) snapshot_due: Notify,
+    /// Set if the next purge is to keep no more than so many bytes of the log for other members. Held briefly.
+    pub(super) shortened_log_bytes: Mutex<Option<u64>>,
     /// The disk is full; proposals are refused until a retry succeeds.
     is_out_of_disk: AtomicBool,
     is_stopping: AtomicBool,
@@ -82,6 +84,7 @@ impl Progress {
             bytes_since_snapshot: AtomicU64::new(0),
             applied_end: AtomicU64::new(0),
             snapshot_due: Notify::new(),
+            shortened_log_bytes: Mutex::new(None),
             is_out_of_disk: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             flushed: Mutex::new(None),

@@ -244,6 +244,7 @@ mod tests {
             "full" => Err(ProposeError::QueueFull { shard }),
             "behind" => Err(ProposeError::Behind { shard }),
             "memory" => Err(ProposeError::OutOfMemory { shard }),
+            "oversized" => Err(ProposeError::Full { shard, why: name.to_owned() }),
             "unreachable" | "gone" => return Err(TransportError::Unreachable { node: LEADER, why: name.to_owned() }),
             _ => return Err(TransportError::NoAnswer { node: LEADER, why: name.to_owned() }),
         };
@@ -259,6 +260,7 @@ mod tests {
             Err(ProposeError::QueueFull { .. }) => "full".to_owned(),
             Err(ProposeError::Behind { .. }) => "behind".to_owned(),
             Err(ProposeError::OutOfMemory { .. }) => "memory".to_owned(),
+            Err(ProposeError::Full { why, .. }) => why,
             Err(ProposeError::Unknown { why, .. }) => why.trim_start_matches("node 9 did not answer: ").to_owned(),
             Err(other) => panic!("{other}"),
         }
@@ -340,6 +342,7 @@ mod tests {
         check("unavailable", "unavailable", 10, &[0]);
         check("behind", "behind", 0, &[0]);
         check("memory", "memory", 0, &[0]);
+        check("oversized", "oversized", 0, &[0]);
     }
 
     #[test]

@@ -496,6 +496,7 @@ impl Group {
         if !self.machine.has_memory(Some(command)) {
             return Err(ProposeError::OutOfMemory { shard: self.shard });
         }
+        self.machine.check_capacity(command).map_err(|why| ProposeError::Full { shard: self.shard, why })?;
         if self.progress.is_out_of_disk() {
             let path = self.logs.folder().to_owned();
             return Err(ProposeError::Storage(Arc::new(StorageError::OutOfDisk { path })));

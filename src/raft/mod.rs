@@ -111,6 +111,10 @@ pub trait StateMachine: Send + Sync + 'static {
     fn has_memory(&self, _command: Option<&[u8]>) -> bool {
         true
     }
+    /// Fails, with the reason, if the state has reached a limit of its size and the command may add to it.
+    fn check_capacity(&self, _command: &[u8]) -> Result<(), String> {
+        Ok(())
+    }
     /// Writes a consistent copy of the state as files into the empty `folder`. Returns its position. May run concurrently
     /// with `apply`.
     fn export(&self, folder: &Path) -> Result<Position, StorageError>;
@@ -158,6 +162,14 @@ pub enum ProposeError {
     OutOfMemory {
         /// The group's shard.
         shard: ShardId,
+    },
+    /// Not accepted, certainly not applied: the shard has reached a limit of its size.
+    #[error("shard {shard} is full: {why}")]
+    Full {
+        /// The group's shard.
+        shard: ShardId,
+        /// Which limit, and what to do.
+        why: String,
     },
     /// The proposal was in flight when the group or the connection failed: it may or may not have been applied.
     #[error("the outcome of a write to shard {shard} is unknown: {why}")]

@@ -44,6 +44,10 @@ impl StateMachine for Replica {
         }
     }
 
+    fn check_capacity(&self, command: &[u8]) -> Result<(), String> {
+        self.shard().check_capacity(command).map_err(|full| full.to_string())
+    }
+
     fn export(&self, folder: &Path) -> Result<Position, StorageError> {
         let empty =
             || StorageError::Failed { path: PathBuf::from("kvdb"), what: "cannot export an empty shard".to_owned() };

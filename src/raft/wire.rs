@@ -29,6 +29,8 @@ const VOTE_BYTES: usize = 17;
 const LOG_ID_BYTES: usize = 16;
 /// In the place of a path in [`RemoteError::OutOfDisk`]: memory has run out. The first version knows no other error for it.
 const MEMORY: &str = "memory";
+/// In the same place, followed by the reason: the shard is full. Earlier versions answer that there is no room.
+const FULL: &str = "a full shard: ";
 
 pub(super) type Append = AppendEntriesRequest<Types>;
 
@@ -91,6 +93,7 @@ impl From<ProposeError> for RemoteError {
                 other => RemoteError::Failed(other.to_string()),
             },
             ProposeError::OutOfMemory { .. } => RemoteError::OutOfDisk(MEMORY.to_owned()),
+            ProposeError::Full { why, .. } => RemoteError::OutOfDisk(format!("{FULL}{why}")),
             ProposeError::Unknown { why, .. } => RemoteError::Unknown(why),
         }
     }
@@ -104,7 +107,10 @@ impl RemoteError {
             RemoteError::QueueFull => ProposeError::QueueFull { shard },
             RemoteError::Behind => ProposeError::Behind { shard },
             RemoteError::OutOfDisk(path) if path == MEMORY => ProposeError::OutOfMemory { shard },
-            RemoteError::OutOfDisk(path) => ProposeError::Storage(StorageError::OutOfDisk { path: path.into() }.into()),
+            RemoteError::OutOfDisk(path) => match path.strip_prefix(FULL) {
+                Some(why) => ProposeError::Full { shard, why: why.to_owned() },
+                None => ProposeError::Storage(StorageError::OutOfDisk { path: path.into() }.into()),
+            },
             RemoteError::Failed(what) => {
                 let path = format!("the leader of shard {shard}").into();
                 ProposeError::Storage(StorageError::Failed { path, what }.into())

@@ -263,6 +263,9 @@ pub enum Error {
     /// No memory left for what a write adds; deletions and reads still work.
     #[error("no memory left")]
     OutOfMemory,
+    /// A shard has reached a limit of its size; deletions and reads still work.
+    #[error("{why}")]
+    ShardFull { why: String },
     /// The process is stopping, or the group has no leader; retry on another node.
     #[error("unavailable: {why}")]
     Unavailable { why: String },

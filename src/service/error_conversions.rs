@@ -19,6 +19,7 @@ impl From<control::Error> for Error {
             control::Error::Refused(refusal) => refusal.into(),
             control::Error::Storage(source) => source.into(),
             control::Error::OutOfMemory => Error::OutOfMemory,
+            control::Error::ShardFull { why } => Error::ShardFull { why },
         }
     }
 }

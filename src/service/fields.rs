@@ -70,12 +70,31 @@ impl Service {
             for shard in route.local() {
                 self.wait_for_field(&route, shard, &path, &kind).await?;
             }
+            if route.local().any(|shard| shard.shard().has_abandoned(&path)) {
+                return Err(self.withdraw_field_index(&route, &path).await);
+            }
             self.wait_for_remote_fields(&route, &path, &kind).await?;
             // The index is there, even if nothing can be said of it now.
             let _ = self.warn_of_empty_index(&route, &path, &kind).await;
             Ok(())
         };
         acknowledge(operation_id, "building a field index", building, options).await
+    }
+
+    /// Gives the field the index that it had in `before`, or none, as a new one is too large for a shard. Returns the error for the
+    /// caller.
+    async fn withdraw_field_index(&self, before: &CollectionRoute, path: &Path) -> Error {
+        let (name, known) = (before.collection.name.clone(), before.collection.config.field_indexes.get(path));
+        let command = match known.cloned() {
+            Some(schema) => MetaCommand::CreateFieldIndex { name, path: path.clone(), schema },
+            None => MetaCommand::DeleteFieldIndex { name, path: path.clone() },
+        };
+        let options = WriteOptions { wait: true, deadline: None };
+        let withdrawn = self.change_schema(&before.collection.name, options, |_| Ok(command)).await;
+        let why = format!(
+            "no index of the field `{path}` was created: it would exceed the size limit of a shard. Use more shards"
+        );
+        withdrawn.err().unwrap_or(Error::ShardFull { why })
     }
 
     /// Warns if the collection has points, and none of them has a value for its new index.
@@ -123,7 +142,7 @@ impl Service {
     ) -> Result<(), Error> {
         self.wait_for_index_work(shard, || {
             // A replaced shard: the new ones build the index, too.
-            let is_built = shard.shard().has_field_index(path, kind) || shard.check_not_removed().is_err();
+            let is_built = is_settled(&shard.shard(), path, kind) || shard.check_not_removed().is_err();
             Ok(is_built || !self.is_field_wanted(route, path, kind)?)
         })
         .await
@@ -202,6 +221,11 @@ impl Service {
     }
 }
 
+/// Whether a shard has built an index, or has abandoned it as too large.
+fn is_settled(shard: &Shard, path: &Path, kind: &FieldIndexKind) -> bool {
+    shard.has_field_index(path, kind) || shard.has_abandoned(path)
+}
+
 /// Asks whether a shard has built an index.
 #[derive(Serialize, Deserialize)]
 pub(super) struct FieldBuilt {
@@ -215,7 +239,7 @@ impl ShardRead for FieldBuilt {
     type Part = bool;
 
     fn part(&self, shard: &Shard, _stop: &Stop) -> Result<bool, ReadError> {
-        Ok(shard.has_field_index(&self.path, &self.kind))
+        Ok(is_settled(shard, &self.path, &self.kind))
     }
 }
 

@@ -405,6 +405,8 @@ async fn with_deadline<T>(
 }
 
 #[cfg(test)]
+mod capacity_tests;
+#[cfg(test)]
 mod closed_tests;
 #[cfg(test)]
 mod cluster_tests;

@@ -14,13 +14,15 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
+use super::capacity::Capacity;
+use super::compact::FREED_SLOTS_MIN;
 use super::dropped::{Dropped, Sweep};
 use super::expiry::expiry_in;
-use super::field_set::FieldSet;
+use super::field_set::{Abandoned, FieldSet};
 use super::lost::LostPoints;
 use super::resharding::ReshardingState;
 use super::saved_vectors::{self, StoredVectors};
@@ -41,6 +43,8 @@ const SEPARATOR: char = '.';
 const PAYLOADS_MAX: usize = 256;
 /// Adding this many points to the field indexes takes about as long as linking one vector.
 const POINTS_PER_UNIT: u64 = 16;
+/// A checkpoint is oversized if a new one frees one slot in so many.
+const OVERSIZED_ONE_IN: usize = 5;
 
 impl Shard {
     /// Opens the shard in `store`. The caller then applies the log entries after [`Shard::position`].
@@ -54,6 +58,7 @@ impl Shard {
             Slots::load(Some(&files), &folder.join(SLOTS_FILE), *stamp).map_err(|error| rebuilt.push(error)).ok()
         });
         let is_restored = slots.is_some();
+        let saved_slots = AtomicUsize::new(slots.as_ref().map_or(0, Slots::bound));
         let slots = Arc::new(slots.unwrap_or_else(|| Slots::with_files(Some(&files))));
         let mut opening = BTreeMap::new();
         for (name, settings) in &settings.vectors {
@@ -82,14 +87,16 @@ impl Shard {
         let has_columns = opening.keys().all(|stored| dropped.is_live(stored));
         let saved =
             newest.filter(|_| has_columns).map_or(0, |(folder, _)| saved_vectors::applied_index(&folder, &opening));
-        let StoredPoints { ids, applied_index, without_column, sweep, payloads_read } =
-            load_points(&store, &slots, (&mut opening, saved), &dropped, &mut fields)?;
+        let capacity = Capacity::of(&dir);
+        let StoredPoints { ids, applied_index, without_column, sweep, payloads_read, abandoned } =
+            load_points(&store, &slots, (&mut opening, saved), &dropped, &mut fields, capacity)?;
         let fields: Vec<FieldIndex> = fields.into_iter().map(RestoringField::finish).collect();
         let present = slots.live().iter().map(|slot| slot.0).collect();
         let columns = opening.into_iter().map(|(name, column)| (name, column.finish())).collect();
         if is_restored {
             slots.finish_loading();
         }
+        let fields = FieldSet::new(present, fields, abandoned, capacity);
         let shard = Shard {
             store,
             applying: Mutex::new(()),
@@ -103,7 +110,9 @@ impl Shard {
             tracked: Mutex::default(),
             without_column: Mutex::new(without_column),
             sweep: Mutex::new(sweep),
-            fields: RwLock::new(FieldSet::new(present, fields)),
+            full_field: fields.full(),
+            capacity,
+            fields: RwLock::new(fields),
             expiry,
             field_builder: Mutex::new(()),
             ids: RwLock::new(ids),
@@ -119,6 +128,7 @@ impl Shard {
             index_dir: dir,
             spill: files.spill,
             last_stamp: Mutex::new(stamps.last().copied().unwrap_or_default()),
+            saved_slots,
             rebuilt,
             removal: Stop::new(),
             displaced: Stop::new(),
@@ -137,9 +147,10 @@ impl Shard {
         let mut last_stamp = self.last_stamp.lock();
         let stamp = *last_stamp + 1;
         let field_changes = self.field_changes.load(Ordering::Acquire);
-        let target = folder(&self.index_dir, stamp);
+        let (target, saved_slots) = (folder(&self.index_dir, stamp), self.slots.used_bound());
         let written = self.write_checkpoint(&target, stamp).and_then(|columns| {
             *last_stamp = stamp;
+            self.saved_slots.store(saved_slots, Ordering::Release);
             self.field_changes.fetch_sub(field_changes, Ordering::AcqRel);
             for old in stamps(&self.index_dir)?.into_iter().filter(|old| *old != stamp) {
                 fs::remove_dir_all(folder(&self.index_dir, old))?;
@@ -154,6 +165,29 @@ impl Shard {
             }
             storage_error(&target, &error)
         })
+    }
+
+    /// Whether a new checkpoint would free much disk space: the last one has far more slots than are in use, or keeps those of deleted
+    /// points from being freed, as that of an inverted file does, or has files of indexes that were removed.
+    pub fn has_oversized_checkpoint(&self) -> bool {
+        let (saved, used) = (self.saved_slots.load(Ordering::Acquire), self.slots.used_bound());
+        let kept = self.all_columns().iter().filter_map(Column::dense).map(|index| index.kept_len()).max().unwrap_or(0);
+        let is_much = |slots: usize| slots >= FREED_SLOTS_MIN.max(saved / OVERSIZED_ONE_IN);
+        // Points that were moved down leave the highest slots: until these are free, no others are released.
+        let blocks = is_much(kept) || (kept > 0 && self.has_many_free_slots() && self.is_linking());
+        saved > 0 && (is_much(saved.saturating_sub(used)) || blocks || self.has_files_of_removed_indexes())
+    }
+
+    fn has_files_of_removed_indexes(&self) -> bool {
+        // Otherwise a new checkpoint is being written.
+        let Some(stamp) = self.last_stamp.try_lock() else { return false };
+        let of_column = |(name, column): (&VectorName, &Column)| Some(file(column.settings().checkpoint_kind()?, name));
+        let mut used: Vec<String> = self.columns.read().iter().filter_map(of_column).collect();
+        used.extend(self.fields.read().ready().map(|index| file("field", &index.spec().path.to_string())));
+        let entries = fs::read_dir(folder(&self.index_dir, *stamp)).into_iter().flatten().flatten();
+        let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+        // Only the names of the files of indexes have a hyphen.
+        names.any(|name| name.contains('-') && !used.iter().any(|used| name.starts_with(used)))
     }
 
     /// Links the files of the newest checkpoint, if there is one, into `target`, for a replica that receives this one's
@@ -193,7 +227,7 @@ impl Shard {
     /// Writes the complete field indexes. Changes are blocked while a piece is copied, for well under a millisecond;
     /// see [`FieldWriter`]. An index that is replaced or dropped meanwhile gets no file.
     fn write_fields(&self, target: &Path, stamp: u64) -> io::Result<()> {
-        let bound = self.slots.bound();
+        let bound = self.slots.used_bound();
         let mut writers: Vec<(Arc<FieldSpec>, FieldWriter)> = Vec::new();
         for index in self.fields.read().ready() {
             let path = target.join(file("field", &index.spec().path.to_string()));
@@ -250,6 +284,8 @@ struct StoredPoints {
     sweep: Sweep,
     /// Points whose payloads had to be read for the field indexes.
     payloads_read: u64,
+    /// The field indexes that have grown too large.
+    abandoned: Vec<Abandoned>,
 }
 
 /// Assigns every stored point its slot in the checkpoint, or a new one. Adds it to the columns and, unless they have
@@ -260,14 +296,20 @@ fn load_points(
     slots: &Arc<Slots>,
     (columns, saved): (&mut BTreeMap<VectorName, RestoringColumn>, PointVersion),
     dropped: &Dropped,
-    fields: &mut [RestoringField],
+    fields: &mut Vec<RestoringField>,
+    capacity: Capacity,
 ) -> Result<StoredPoints, StorageError> {
     let ids = Ids::new(Arc::clone(slots));
     let mut unclaimed = slots.live();
     // Points that were added in the order of their ids are in the next slot, which spares a cache miss in the table.
     let (has_one_slot_each, mut next_slot) = (ids.len() == slots.live_count(), Slot(0));
     let (without_column, sweep) = (BTreeSet::new(), Sweep::default());
-    let mut loaded = StoredPoints { ids, applied_index: 0, without_column, sweep, payloads_read: 0 };
+    let mut loaded =
+        StoredPoints { ids, applied_index: 0, without_column, sweep, payloads_read: 0, abandoned: Vec::new() };
+    let mut abandon_exhausted = |fields: &mut Vec<RestoringField>| {
+        let exhausted = fields.extract_if(.., |field| capacity.is_exhausted(field.index().fill()));
+        loaded.abandoned.extend(exhausted.map(|field| Abandoned::of(field.index())));
+    };
     if saved > 0 && *dropped != Dropped::default() {
         // What is skipped may have some, if a crash has undone their removal.
         loaded.sweep.restart();
@@ -320,6 +362,7 @@ fn load_points(
                 let of_point = fields.iter_mut().zip(&stale).filter(|(_, is_stale)| of == id && **is_stale);
                 of_point.for_each(|(index, _)| index.put(slot, index.spec().select(&payload)));
             }
+            abandon_exhausted(fields);
         } else if is_wanted {
             wanted.push((id.clone(), slot));
         }
@@ -333,6 +376,7 @@ fn load_points(
         for ((_, slot), payload) in wanted.iter().zip(store.payloads(&of)?) {
             let payload = payload.unwrap_or_default();
             fields.iter_mut().for_each(|index| index.put(*slot, index.spec().select(&payload)));
+            abandon_exhausted(fields);
         }
     }
     for slot in unclaimed.iter() {

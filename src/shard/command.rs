@@ -116,6 +116,23 @@ pub fn added_points(command: &[u8]) -> usize {
     }
 }
 
+/// Whether a command may add points, vectors or values of fields.
+pub(super) fn may_add_data(command: &[u8]) -> bool {
+    if upserted_points(command).is_some() {
+        return true;
+    }
+    match decode(unguarded(command)) {
+        Ok(Command::Points(op, _) | Command::Resharding(CopyCommand::Within(_, _, op))) => !matches!(
+            op,
+            PointOp::Delete { .. }
+                | PointOp::DeleteVectors { .. }
+                | PointOp::DeletePayload { .. }
+                | PointOp::ClearPayload { .. }
+        ),
+        _ => added_points(command) > 0,
+    }
+}
+
 /// How many points an upsert brings. `None`: another command, or an upsert with full-text conditions.
 pub fn upserted_points(command: &[u8]) -> Option<usize> {
     // Not decoded, as it may be large: it is the first variant of [`PointOp`], and begins with its points.

@@ -1,4 +1,4 @@
-//! Gives the memory of deleted points back to the system.
+//! Gives the memory of deleted points back to the system, and the disk space of their rows in mapped files.
 //!
 //! Free slots are spread over all pages. So the points of the highest slots are moved to the lowest free ones, in the same way as
 //! when they get new vectors: searches go on, and the index threads link them again. When the graphs have been repaired, the highest
@@ -17,14 +17,17 @@ use crate::storage::StorageError;
 /// Fewer free slots are left to new points: less than so many, or than one in so many.
 const FREE_MIN: usize = 1_024;
 const FREE_ONE_IN: usize = 8;
+/// So many suffice in a shard that has a checkpoint, and fewer points than free slots: its files would be mostly garbage.
+pub(super) const FREED_SLOTS_MIN: usize = 64;
 /// Points that are moved at once, when no more than so many wait for their graphs.
 const MOVED_MAX: usize = 256;
 
 impl Shard {
     /// Whether deleted points have left so much memory that [`Shard::compact`] is worth its work.
     pub fn has_many_free_slots(&self) -> bool {
-        let free = self.slots.unreleased_count();
-        free >= FREE_MIN && free * FREE_ONE_IN >= free + self.slots.live_count()
+        let (free, live) = (self.slots.unreleased_count(), self.slots.live_count());
+        let has_files = self.saved_slots.load(Ordering::Acquire) > 0;
+        (free >= FREE_MIN && free * FREE_ONE_IN >= free + live) || (has_files && free >= FREED_SLOTS_MIN.max(live))
     }
 
     /// Releases the highest slots, as far as they are free. If many others are, lets [`Shard::index_work`] move points there, after
@@ -55,7 +58,7 @@ impl Shard {
     }
 
     /// Whether moved points would be linked again.
-    fn is_linking(&self) -> bool {
+    pub(super) fn is_linking(&self) -> bool {
         self.tuning.lock().values().all(|tuning| tuning.is_linking)
     }
 

@@ -136,7 +136,7 @@ fn the_memory_of_deleted_points_is_given_back_and_the_others_are_found_as_before
         assert!(recall >= 0.98, "{recall}");
         fixture.reopen();
     }
-    assert_eq!(fixture.shard.slots.free_count(), 8_000);
+    assert_eq!(fixture.shard.slots.bound(), 8_000, "the checkpoint has no released slots");
     fixture.add(16_000..24_000, |_| {});
     fixture.shard.validate().unwrap();
     assert_eq!(fixture.shard.slots.bound(), 16_000);
@@ -175,6 +175,51 @@ fn points_of_every_kind_are_whole_and_found_while_they_move() {
     assert_eq!(shard.versions_of(&ids), versions);
     shard.validate().unwrap();
     check_equal(&shard, &fixture.reference, &mut rng);
+}
+
+#[test]
+fn files_of_vectors_and_checkpoints_shrink_after_deletions_and_grow_again() {
+    for is_inverted in [false, true] {
+        let mut fixture = Fixture::new(None);
+        let storage = VectorStorage { vectors_on_disk: true, is_inverted, ..VectorStorage::default() };
+        fixture.settings.vectors.insert("wide".to_owned(), wide(storage));
+        fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+        fixture.reopen();
+        let vectors = |fixture: &Fixture| fixture.shard.vector_memory()["wide"].vectors;
+        fixture.add(0..14_000, |_| {});
+        fixture.shard.checkpoint().unwrap();
+        let full = vectors(&fixture).file_bytes;
+        let ids = (0..14_000).filter(|id| id % 50 != 0).map(PointId::Num).collect();
+        fixture.apply(&PointOp::Delete { select: PointSelector::Ids(ids) });
+        fixture.settle();
+        for _ in 0..4 {
+            if fixture.shard.has_oversized_checkpoint() {
+                fixture.shard.checkpoint().unwrap();
+            }
+            fixture.shard.compact();
+            fixture.settle();
+        }
+        assert!(!fixture.shard.has_oversized_checkpoint() && !fixture.shard.has_many_free_slots());
+        assert!(vectors(&fixture).file_bytes < full / 20, "{:?} of {full}", vectors(&fixture));
+        fixture.add(14_000..18_000, |_| {});
+        assert!(vectors(&fixture).memory_bytes < 1 << 20, "new rows are in files");
+        fixture.shard.validate().unwrap();
+        fixture.reopen();
+        fixture.shard.validate().unwrap();
+    }
+}
+
+#[test]
+fn a_checkpoint_with_the_file_of_a_removed_index_is_oversized() {
+    let mut fixture = Fixture::new(None);
+    fixture.add(0..10, |_| {});
+    fixture.shard.checkpoint().unwrap();
+    assert!(!fixture.shard.has_oversized_checkpoint());
+    fixture.settings.vectors.remove("wide");
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    assert!(fixture.shard.has_oversized_checkpoint());
+    fixture.shard.checkpoint().unwrap();
+    assert!(!fixture.shard.has_oversized_checkpoint());
 }
 
 #[test]

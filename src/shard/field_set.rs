@@ -7,18 +7,22 @@
 //!   point.
 //! - An index that is being built receives every change since it was registered; the builder adds the points stored
 //!   before. It is not used before it is complete.
+//! - An index that grows too large is abandoned (see `capacity`): it is freed, and only its settings stay.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use roaring::RoaringBitmap;
 
 use super::ReadError;
+use super::capacity::{Capacity, Full};
 use crate::filter::TextFields;
 use crate::index::payload::{FieldIndex, FieldSpec, FieldValues};
 use crate::index::{IndexFiles, Placement};
 use crate::model::field_index::FieldIndexKind;
 use crate::model::{Path, PointId, Slot};
+use crate::storage::StorageError;
 
 /// The settings of a field index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,14 +45,30 @@ impl From<FieldIndexKind> for FieldSettings {
 }
 
 /// See the module's documentation.
-#[derive(Default)]
 pub(super) struct FieldSet {
     /// Slots that have a point.
     present: RoaringBitmap,
     ready: BTreeMap<Path, FieldIndex>,
     building: BTreeMap<Path, Building>,
-    /// The ready text indexes; replaced when they change.
+    abandoned: BTreeMap<Path, Abandoned>,
+    /// The ready and the abandoned text indexes; replaced when they change.
     texts: Arc<TextFields>,
+    capacity: Capacity,
+    /// A field whose index is full or abandoned, as of the last change.
+    full: Arc<Mutex<Option<Path>>>,
+}
+
+/// What is left of an index that has grown too large.
+pub(super) struct Abandoned {
+    spec: Arc<FieldSpec>,
+    settings: FieldSettings,
+}
+
+impl Abandoned {
+    pub(super) fn of(index: &FieldIndex) -> Abandoned {
+        let settings = FieldSettings { kind: index.spec().kind.clone(), is_on_disk: index.is_on_disk() };
+        Abandoned { spec: Arc::clone(index.spec()), settings }
+    }
 }
 
 /// An index that does not have all points yet.
@@ -83,12 +103,29 @@ pub(super) struct BuildStep {
 }
 
 impl FieldSet {
-    /// A set with ready indexes.
-    pub(super) fn new(present: RoaringBitmap, ready: Vec<FieldIndex>) -> FieldSet {
+    /// A set in which no index is being built.
+    pub(super) fn new(
+        present: RoaringBitmap,
+        ready: Vec<FieldIndex>,
+        abandoned: Vec<Abandoned>,
+        capacity: Capacity,
+    ) -> FieldSet {
         let ready = ready.into_iter().map(|index| (index.spec().path.clone(), index)).collect();
-        let mut set = FieldSet { present, ready, ..FieldSet::default() };
+        let abandoned = abandoned.into_iter().map(|one| (one.spec.path.clone(), one)).collect();
+        let (building, texts, full) = Default::default();
+        let mut set = FieldSet { present, ready, building, abandoned, texts, capacity, full };
         set.update_texts();
+        set.update_full();
         set
+    }
+
+    /// Has a field whose index is full or abandoned, from now on. It can be read without the lock of the set.
+    pub(super) fn full(&self) -> Arc<Mutex<Option<Path>>> {
+        Arc::clone(&self.full)
+    }
+
+    pub(super) fn is_abandoned(&self, path: &Path) -> bool {
+        self.abandoned.contains_key(path)
     }
 
     /// Slots that have a point.
@@ -111,6 +148,10 @@ impl FieldSet {
     ) -> Result<T, ReadError> {
         if let Some(answer) = self.ready.get(path).and_then(&read) {
             return Ok(answer);
+        }
+        if self.is_abandoned(path) {
+            let what = Full::Field(path.clone()).to_string();
+            return Err(StorageError::Failed { path: "index".into(), what }.into());
         }
         let will_answer = self.building.get(path).is_some_and(|building| read(&building.index).is_some());
         let key = path.clone();
@@ -139,9 +180,14 @@ impl FieldSet {
 
     /// Applies `changes`, which have values for these `specs`. Other indexes are not changed.
     pub(super) fn change(&mut self, specs: &[Arc<FieldSpec>], changes: &mut [FieldChange]) {
+        let capacity = self.capacity;
         for (nth, spec) in specs.iter().enumerate() {
             let Some(index) = self.index_of(spec) else { continue };
             for change in changes.iter_mut() {
+                if capacity.is_exhausted(index.fill()) {
+                    self.abandon(spec);
+                    break;
+                }
                 match change {
                     FieldChange::None => {}
                     FieldChange::Remove(slot) => index.remove(*slot),
@@ -161,6 +207,27 @@ impl FieldSet {
                 }
             }
         }
+        self.update_full();
+    }
+
+    /// Frees the index with this `spec`, ready or not.
+    fn abandon(&mut self, spec: &Arc<FieldSpec>) {
+        let is_ready = self.ready.get(&spec.path).is_some_and(|index| Arc::ptr_eq(index.spec(), spec));
+        let index = match is_ready {
+            true => self.ready.remove(&spec.path),
+            false => self.building.remove(&spec.path).map(|building| building.index),
+        };
+        // One that is being built in its place may be smaller.
+        if let Some(index) = index.filter(|_| !self.building.contains_key(&spec.path)) {
+            self.abandoned.insert(spec.path.clone(), Abandoned::of(&index));
+        }
+        self.update_texts();
+        self.update_full();
+    }
+
+    fn update_full(&self) {
+        let full = self.ready.iter().filter(|(_, index)| self.capacity.is_full(index.fill())).map(|(path, _)| path);
+        *self.full.lock() = self.abandoned.keys().chain(full).next().cloned();
     }
 
     /// Records that a point has moved from slot `old`, unless it is new, to `new`, unless it was deleted.
@@ -190,12 +257,13 @@ impl FieldSet {
             |path: &Path, building: &Building| !wanted.get(path).is_some_and(|of| of.are_of(&building.index));
         let stale = self.building.extract_if(.., |path, building| is_stale(path, building));
         removed.extend(stale.map(|(_, building)| building.index));
+        self.abandoned.retain(|path, abandoned| wanted.get(path) == Some(&abandoned.settings));
         for (path, settings) in wanted {
             let is_ready = self.ready.get(path).is_some_and(|index| settings.are_of(index));
             if is_ready {
                 // Changed back before the other one was complete.
                 removed.extend(self.building.remove(path).map(|building| building.index));
-            } else if !self.building.contains_key(path) {
+            } else if !self.building.contains_key(path) && !self.abandoned.contains_key(path) {
                 let spec = Arc::new(FieldSpec::new(path.clone(), settings.kind.clone()));
                 let index = FieldIndex::new(spec, Placement::of_field(files, settings.is_on_disk));
                 if self.present.is_empty() {
@@ -207,12 +275,15 @@ impl FieldSet {
             }
         }
         self.update_texts();
+        self.update_full();
         removed
     }
 
     /// As [`FieldIndex::compact`].
     pub(super) fn compact(&mut self) -> bool {
-        self.ready.values_mut().any(FieldIndex::compact)
+        let has_more = self.ready.values_mut().any(FieldIndex::compact);
+        self.update_full();
+        has_more
     }
 
     /// The next step of building, if there is one.
@@ -221,7 +292,8 @@ impl FieldSet {
         Some(BuildStep { spec: Arc::clone(building.index.spec()), last: building.last.clone() })
     }
 
-    /// Adds stored points up to `last`, each at its current slot. Returns false if the index is no longer wanted.
+    /// Adds stored points up to `last`, each at its current slot. Returns false if the index is no longer wanted, or was abandoned:
+    /// a new one is as soon as it is full, since the shard could take no more data with it.
     pub(super) fn build(
         &mut self,
         spec: &Arc<FieldSpec>,
@@ -234,6 +306,11 @@ impl FieldSet {
         }
         for (slot, values) in stored {
             building.index.put(slot, values);
+            let fill = building.index.fill();
+            if self.capacity.is_full(fill) || self.capacity.is_exhausted(fill) {
+                self.abandon(spec);
+                return false;
+            }
         }
         building.last = last;
         true
@@ -248,10 +325,14 @@ impl FieldSet {
         let built = self.building.remove(&spec.path)?;
         let replaced = self.ready.insert(spec.path.clone(), built.index);
         self.update_texts();
+        self.update_full();
         replaced
     }
 
     fn update_texts(&mut self) {
-        self.texts = Arc::new(TextFields::new(self.ready.values().map(|index| Arc::clone(index.spec()))));
+        let abandoned =
+            self.abandoned.values().map(|one| &one.spec).filter(|spec| !self.ready.contains_key(&spec.path));
+        let specs = self.ready.values().map(FieldIndex::spec).chain(abandoned);
+        self.texts = Arc::new(TextFields::new(specs.cloned()));
     }
 }

@@ -6,7 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::Shard;
 use crate::index::{Column, IndexFiles, IndexMemory, Usage};
+use crate::model::point::{payload_bytes, vectors_bytes};
 use crate::model::{Path, VectorName};
+use crate::storage::StorageError;
+
+/// The points by whose size that of all is estimated.
+const SAMPLED_POINTS: usize = 16;
 
 /// What the parts of one or more shards take.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,6 +60,16 @@ impl Shard {
             memory.entry(name).and_modify(|old| *old = *old + new);
         }
         memory
+    }
+
+    /// About the size of its payloads and vectors, judged by its first points.
+    pub fn estimated_bytes(&self) -> Result<u64, StorageError> {
+        let (view, mut sizes) = (self.store.view().uncached(), Vec::new());
+        for head in view.iter_heads(None).take(SAMPLED_POINTS) {
+            let point = view.point(&head?.0)?;
+            sizes.extend(point.map(|(payload, vectors)| (payload_bytes(&payload) + vectors_bytes(&vectors)) as u64));
+        }
+        Ok(sizes.iter().sum::<u64>() / sizes.len().max(1) as u64 * self.point_count())
     }
 
     /// Where its indexes may have files.

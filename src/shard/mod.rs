@@ -18,7 +18,7 @@
 //! - reads: `plan` (which slots pass a filter), `read`, `score`, `visit`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`, `expiry`;
 //! - the whole shard: `checkpoint` and `saved_vectors` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`,
-//!   `compact`, `convert`, `memory`.
+//!   `compact`, `convert`, `memory`, `capacity`.
 //!
 //! What it deliberately does not do: know Raft, collections, routing or the wire, and normalise or check vectors
 //! (the service has done both before the command was proposed).
@@ -26,6 +26,7 @@
 mod apply;
 mod batches;
 mod bounds;
+mod capacity;
 mod checkpoint;
 mod command;
 mod compact;
@@ -63,7 +64,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
@@ -75,6 +76,7 @@ use crate::model::vector::split_stored_name;
 use crate::model::{NamedVectors, Path, PointId, Slot, VectorName};
 use crate::storage::{ShardStore, StorageError};
 use batches::Batches;
+use capacity::Capacity;
 use convert::Conversion;
 use dropped::{Dropped, Sweep};
 use field_set::FieldSet;
@@ -87,6 +89,9 @@ pub use crate::filter::has_wide_bounds;
 pub use crate::index::VectorSettings;
 pub use crate::index::payload::TextStats;
 pub use apply::Entry;
+pub use capacity::Full;
+#[cfg(test)]
+pub(crate) use capacity::tests::lower_capacity;
 #[cfg(any(test, fuzzing))]
 pub(crate) use command::decode_command;
 pub(crate) use command::decode_plain_upsert;
@@ -194,6 +199,9 @@ pub struct Shard {
     /// building: for milliseconds at most. One lock for all indexes, so that a filter over several of them is
     /// consistent.
     fields: RwLock<FieldSet>,
+    /// Shared with `fields`, whose lock who proposes a command must not wait for. Locked only briefly.
+    full_field: Arc<Mutex<Option<Path>>>,
+    capacity: Capacity,
     /// As in the settings of the field indexes. Locked only briefly.
     expiry: RwLock<Option<Expiry>>,
     /// Held by the thread that builds a field index.
@@ -220,6 +228,8 @@ pub struct Shard {
     spill: Option<Arc<Spill>>,
     /// Of the newest checkpoint. Locked while one is written.
     last_stamp: Mutex<u64>,
+    /// The slots that the newest checkpoint has room for; 0 if there is none.
+    saved_slots: AtomicUsize,
     rebuilt: Vec<CheckpointError>,
     /// Raised when the replica is about to be removed.
     removal: Stop,

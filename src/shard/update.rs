@@ -185,9 +185,12 @@ impl Shard {
         *current = dropped;
     }
 
-    /// Fails if a batch could need more slots than there are. To be called before it is written.
+    /// Fails if a batch could need more slots than there are, or more room for the texts of ids. To be called before it is written.
+    /// Leaders refuse new points long before (see `capacity`).
     pub(super) fn check_slots(&self, point_count: usize) -> Result<(), StorageError> {
-        if self.slots.bound() + point_count > SLOT_COUNT_MAX as usize {
+        let missing = (self.slots.bound() + point_count).saturating_sub(SLOT_COUNT_MAX as usize);
+        let lacks_texts = point_count > 0 && self.capacity.is_exhausted(self.slots.text_fill());
+        if (missing > 0 && missing > self.slots.free_count()) || lacks_texts {
             return Err(StorageError::Failed {
                 path: self.index_dir.clone(),
                 what: format!("shard {} has no slots left for {point_count} more points", self.store.shard()),

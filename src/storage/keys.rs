@@ -95,6 +95,11 @@ pub(super) fn point_from_key(key: &[u8]) -> Option<PointId> {
     }
 }
 
+/// The shard number in a key of `ids`, `payloads` or `vectors`.
+pub(super) fn prefix_of(key: &[u8]) -> Option<ShardId> {
+    key.first_chunk().map(|prefix| ShardId(u64::from_be_bytes(*prefix)))
+}
+
 /// Key of one vector of a point.
 pub(super) fn vector(shard: ShardId, id: &PointId, name: &str) -> Vec<u8> {
     let mut key = point(shard, id);

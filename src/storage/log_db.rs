@@ -13,6 +13,8 @@
 //!
 //! What it deliberately does not do: know what an entry, a vote or a log id is, or run the thread that syncs.
 
+mod reclaim;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
@@ -23,6 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{Cache, DBCompressionType, DBRecoveryMode, WriteBatch};
 
+use super::erasure;
 use super::error::{Faults, StorageError};
 use super::keys;
 use super::log_file;
@@ -306,7 +309,7 @@ impl LogDb {
         self.write(batch)
     }
 
-    /// Removes a shard's log, vote and purge mark, atomically.
+    /// Removes a shard's log, vote and purge mark, atomically. [`LogDb::erase_removed`] frees their disk space.
     pub fn remove(&self, shard: ShardId) -> Result<(), StorageError> {
         self.check_usable()?;
         let mut batch = WriteBatch::default();
@@ -316,6 +319,8 @@ impl LogDb {
         for record in [RECORD_VOTE, RECORD_PURGED] {
             batch.delete_cf(self.rocks.family(META), keys::log_record(shard, record));
         }
+        let note = keys::log_node_entry(&erasure::new_note(&self.rocks, shard));
+        batch.put_cf(self.rocks.family(META), note, values::encode_checksummed(0, &[]));
         self.write(batch)?;
         self.logs.lock().remove(&shard);
         Ok(())

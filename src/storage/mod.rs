@@ -10,8 +10,10 @@
 //! - Iterators are bounded on both sides, so that a scan of one shard never visits another one's keys or tombstones.
 //!
 //! What it deliberately does not do: know Raft (log entries, votes and positions are opaque bytes), start threads
-//! (RocksDB has its own), or decide when to flush (`raft` does).
+//! (RocksDB has its own), or decide when to flush (`raft` does) and when to free disk space (`control` does).
 
+mod compaction;
+mod erasure;
 pub mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzzing;

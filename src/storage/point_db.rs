@@ -11,12 +11,15 @@
 //!
 //! The points of one shard are in `shard_store`, changes of them in `batch`, consistent scans in `view`, files with a whole
 //! shard in `dump`, what is left of a damaged one in `salvage`, and a database without damaged tables in `renewal`.
+//! `reclaim` frees the disk space of what was deleted.
 //!
 //! What it deliberately does not do: know collections, validate points, or synchronise writers (only one thread
 //! applies).
 
 mod batch;
+mod blob_files;
 mod dump;
+mod reclaim;
 mod renewal;
 mod salvage;
 mod scan;
@@ -26,11 +29,13 @@ mod view;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, RwLock};
 use rocksdb::{Cache, DBCompressionType, Range, WriteBatch};
 
+use super::erasure;
 use super::error::{Faults, StorageError};
 use super::keys;
 use super::rocks::{DB_FOLDER, DbMemory, DbSettings, Rocks, Schema, common_options, family_options, from_io};
@@ -56,7 +61,7 @@ const BLOB_BYTES_MIN: u64 = 1024;
 
 /// Share of the blob files, oldest first, whose live values compactions move to new files. When random points are
 /// updated, 0.1 writes 1.4 bytes per new byte and takes twice the space of the live data; 0.25, RocksDB's default,
-/// writes 2.3 and takes 1.6 times the space.
+/// writes 2.3 and takes 1.6 times the space. It selects nothing among fewer than ten files; `reclaim` does not depend on it.
 const BLOB_GC_AGE_CUTOFF: f64 = 0.1;
 
 /// Share of garbage in the oldest blob files from which on RocksDB compacts the tables that refer to them. Updates hardly leave so
@@ -99,6 +104,12 @@ struct Store {
     copies: Mutex<BTreeMap<ShardId, Weak<ShardCopy>>>,
     /// Notified when an entry is removed.
     copy_removed: Condvar,
+    /// Read-locked by every write, and write-locked while vectors are read and written anew.
+    writing: RwLock<()>,
+    /// About the size of the vectors that were deleted since the last flush.
+    deleted_bytes: AtomicU64,
+    /// Blob files whose vectors were written anew, and that an open view has kept since.
+    rewritten: Mutex<BTreeSet<u64>>,
 }
 
 /// Flushes are numbered by their start. `succeeded` is the highest number of a successful one.
@@ -137,6 +148,9 @@ impl PointDb {
             second_copies: Mutex::default(),
             copies: Mutex::default(),
             copy_removed: Condvar::new(),
+            writing: RwLock::default(),
+            deleted_bytes: AtomicU64::new(0),
+            rewritten: Mutex::default(),
         };
         *store.second_copies.lock() = store.stored_second_copies()?;
         Ok(PointDb { store: Arc::new(store) })
@@ -265,7 +279,7 @@ impl Store {
                 has_keys => has_keys?,
             };
             if has_keys {
-                self.write(self.deletion_of_all(&[other]))?;
+                self.write(self.erasure_of(&[other]))?;
             }
         }
         Ok(())
@@ -291,6 +305,16 @@ impl Store {
             for (start, end) in prefixes.iter().flat_map(|prefix| ranges(*prefix, family)) {
                 batch.delete_range_cf(self.rocks.family(family), start, end);
             }
+        }
+        batch
+    }
+
+    /// As [`Store::deletion_of_all`], with notes for [`PointDb::erase_removed`].
+    fn erasure_of(&self, prefixes: &[ShardId]) -> WriteBatch {
+        let mut batch = self.deletion_of_all(prefixes);
+        for prefix in prefixes {
+            let note = keys::point_node_entry(&erasure::new_note(&self.rocks, *prefix));
+            batch.put_cf(self.rocks.family(META), note, values::encode_bytes(&[]));
         }
         batch
     }
@@ -324,6 +348,7 @@ impl Store {
     }
 
     fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
+        let _writing = self.writing.read();
         self.rocks.db.write_without_wal(batch).map_err(|error| self.rocks.write_error(&error))
     }
 
@@ -344,6 +369,7 @@ impl Store {
         flushes.is_running = true;
         let number = flushes.started;
         drop(flushes);
+        self.deleted_bytes.store(0, Ordering::Relaxed);
         let outcome = self.rocks.flush(&FAMILIES);
         let mut flushes = self.flushes.lock();
         flushes.is_running = false;

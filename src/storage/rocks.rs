@@ -103,7 +103,7 @@ pub(super) fn common_options() -> Options {
     options.set_max_open_files(512);
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(4);
-    options.set_max_log_file_size(4 << 20);
+    options.set_max_log_file_size(256 << 10);
     options.set_stats_dump_period_sec(0);
     options
 }
@@ -160,12 +160,12 @@ impl Rocks {
         // Created only if the version file does not exist yet: a missing CURRENT must not lead to an empty database.
         schema.options.create_if_missing(is_new);
         schema.options.create_missing_column_families(is_new);
-        // RocksDB requires a default family, whose buffer size determines how much it preallocates for the write-ahead
-        // log.
-        let mut unused = Options::default();
-        unused.set_write_buffer_size(settings.memtable_bytes);
-        schema.families.push((DEFAULT_COLUMN_FAMILY_NAME, unused));
-        let db = DB::open_cf_with_opts(&schema.options, &db_folder, schema.families)
+        // Otherwise a nearly empty write-ahead log takes as much disk space as a full memtable.
+        let options = schema.options.get_options_from_string("allow_fallocate=false");
+        // RocksDB requires a default family.
+        schema.families.push((DEFAULT_COLUMN_FAMILY_NAME, Options::default()));
+        let db = options
+            .and_then(|options| DB::open_cf_with_opts(&options, &db_folder, schema.families))
             .map_err(|error| from_open(&db_folder, &error, advice))?;
         #[cfg(all(debug_assertions, target_env = "gnu"))]
         skip_static_destructors();
@@ -293,7 +293,17 @@ impl Rocks {
 
     /// Free bytes on the device beyond the reserve; 0 if nobody knows.
     pub(super) fn spare_bytes(&self) -> u64 {
-        free_bytes(&self.folder).unwrap_or(0).saturating_sub(self.reserve_bytes)
+        self.free_bytes().saturating_sub(self.reserve_bytes)
+    }
+
+    /// Free bytes on the device, the reserve included; 0 if nobody knows.
+    pub(super) fn free_bytes(&self) -> u64 {
+        free_bytes(&self.folder).unwrap_or(0)
+    }
+
+    /// The error for work that the device has no room for.
+    pub(super) fn out_of_disk(&self) -> StorageError {
+        StorageError::OutOfDisk { path: self.folder.clone() }
     }
 
     /// Converts an error of RocksDB.

@@ -13,7 +13,7 @@ use crate::process::{Server, TIMEOUT, client, command};
 
 pub(crate) struct Nodes {
     pub(crate) servers: Vec<Server>,
-    folders: Vec<TempDir>,
+    pub(crate) folders: Vec<TempDir>,
 }
 
 impl Nodes {

@@ -18,6 +18,7 @@ mod cluster;
 mod compat;
 mod connections;
 mod console;
+mod disk_space;
 mod explain;
 mod full_disk;
 mod gpu;

@@ -169,6 +169,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_array_on_disk_gives_its_files_back_and_grows_into_new_ones() {
+        const ROWS: u32 = 1 << 20;
+        let folder = tempfile::tempdir().unwrap();
+        let files = IndexFiles { folder: folder.path().to_owned(), spill: None };
+        let mut array = Array::<u64>::new(1, &Placement::of_field(&files, true));
+        (0..ROWS).step_by(64).for_each(|row| array.set(row, 1));
+        let full = array.usage().file_bytes;
+        array.truncate(1_000);
+        assert!(full > 7 << 20 && array.usage().file_bytes < 1 << 20, "{:?} of {full}", array.usage());
+        (1_024..ROWS).step_by(64).for_each(|row| array.set(row, 2));
+        assert!(array.usage().file_bytes > 7 << 20 && array.usage().memory_bytes < 1 << 20, "{:?}", array.usage());
+        assert!((0..ROWS).step_by(64).all(|row| array.get(row) == Some(if row < 1_000 { 1 } else { 2 })));
+    }
+
+    #[test]
     fn an_item_that_the_device_has_changed_is_neither_read_nor_covered_up_by_a_write_beside_it() {
         const ROWS: u32 = 200_000;
         let folder = tempfile::tempdir().unwrap();

@@ -51,10 +51,10 @@ impl Slots {
     /// If the pin is not one of these slots.
     pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
         assert!(pin.is_of(self));
-        let live = self.live();
-        let entries = || (0..live.bound() as u32).map(Slot).map(|slot| self.get(slot).filter(|_| live.contains(slot)));
+        let (live, bound) = (self.live(), self.used_bound());
+        let entries = || (0..bound as u32).map(Slot).map(|slot| self.get(slot).filter(|_| live.contains(slot)));
         let more = entries().map(|entry| text_of(&entry).len() as u64).sum();
-        let header = Header { kind: FileKind::Slots, identity: [0; 3], bound: live.bound(), stamp, more };
+        let header = Header { kind: FileKind::Slots, identity: [0; 3], bound, stamp, more };
         let mut out = Output::create(path, &header)?;
         for entry in entries() {
             out.write(&encode_slot(entry.as_ref()))?;
@@ -137,6 +137,11 @@ impl DenseIndex {
             Some(inverted) => self.write_inverted(inverted, pin, path, stamp),
             None => self.write_graph(pin, path, stamp),
         }
+    }
+
+    /// Number of removed slots that are freed only by the next checkpoint, as the last one relies on their rows in the file of vectors.
+    pub fn kept_len(&self) -> usize {
+        self.work.lock().saved.kept.len()
     }
 
     /// Reads what that has written, for the slots of the same checkpoint. A graph stays one, also if `params` ask for an inverted file.

@@ -48,6 +48,11 @@ impl Checksums {
         }
     }
 
+    /// Notes that the bytes from `first` on, where a block begins, are zeros.
+    pub(super) fn clear_from(&self, first: usize) {
+        self.0[first / BLOCK_BYTES..].iter().for_each(|checksum| checksum.store(0, Ordering::Relaxed));
+    }
+
     /// Notes that these bytes were written. `blocks` are those in files, from the segment's first on.
     pub(super) fn update(&self, blocks: &[Block], bytes: Range<usize>) {
         self.compute(blocks, bytes).for_each(|(checksum, now)| checksum.store(now, Ordering::Relaxed));

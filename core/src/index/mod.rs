@@ -96,6 +96,7 @@ pub use ids::{Ids, PointLocation};
 pub use inverted::VECTORS_SUFFIX;
 pub use multi_rows::{MultiQuery, MultiRows};
 pub use originals::Originals;
+pub use ragged::Fill;
 pub use recall::RecallStats;
 pub use rows::{QueryBuffer, Rows};
 pub use scratch::Scratch;

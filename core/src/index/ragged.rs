@@ -32,6 +32,21 @@ pub(super) struct Ragged<T: Cell> {
     free: RoaringBitmap,
 }
 
+/// How many rows the largest array of an index has, of at most 2^32.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Fill {
+    /// Without garbage.
+    pub used_rows: u64,
+    /// With garbage.
+    pub all_rows: u64,
+}
+
+impl Fill {
+    pub(super) fn max(self, other: Fill) -> Fill {
+        Fill { used_rows: self.used_rows.max(other.used_rows), all_rows: self.all_rows.max(other.all_rows) }
+    }
+}
+
 #[derive(Debug)]
 struct Heap<T: Cell> {
     items: Array<T>,
@@ -188,6 +203,14 @@ impl<T: Cell + Pod> Ragged<T> {
     /// Notes that all lists from this number on are empty.
     pub(super) fn truncate(&mut self, end: u32) {
         self.spans.truncate(end);
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        let (new, old) = (&self.heap, self.old.as_ref().map(|(old, _)| old));
+        let used = |heap: &Heap<T>| u64::from(heap.items.end()).saturating_sub(heap.garbage_rows as u64);
+        // Lists that were moved still count in the old heap.
+        let of = |heap: &Heap<T>| Fill { used_rows: used(heap), all_rows: heap.items.end().into() };
+        old.map_or(of(new), |old| of(old).max(of(new)))
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -147,6 +147,30 @@ impl Segment {
         }
     }
 
+    /// Gives the disk space after the first `kept` bytes back, in whole huge pages: each cut may add a mapping. Zeros in memory take the
+    /// place of these bytes. Returns whether there were any.
+    ///
+    /// # Safety
+    /// As [`Segment::release`]; and no other thread moves the segment.
+    pub(super) unsafe fn release_files(&self, kept: usize) -> bool {
+        let (first, end) = (kept.next_multiple_of(HUGE_BYTES), self.file_bytes());
+        if first >= end {
+            return false;
+        }
+        self.file_bytes.store(first, Ordering::Release);
+        let (at, bytes) = (self.start.wrapping_add(first).cast(), end - first);
+        // SAFETY: whole pages of our own mapping, whose contents the caller gives up. A refusal costs only disk space.
+        unsafe { libc::madvise(at, bytes, libc::MADV_REMOVE) };
+        let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_FIXED;
+        // SAFETY: replaces the same pages; for other threads, in one step.
+        if unsafe { libc::mmap(at, bytes, libc::PROT_READ | libc::PROT_WRITE, flags, -1, 0) } == libc::MAP_FAILED {
+            // The old pages may be gone.
+            handle_alloc_error(Layout::new::<[u8; HUGE_BYTES]>());
+        }
+        self.checksums.get().iter().for_each(|checksums| checksums.clear_from(first));
+        true
+    }
+
     /// Moves the first `bytes` that are in memory, whole pages of a mapped segment, to `position` of a file, where they are allocated. Only
     /// what is among the first `used` bytes of the segment is copied.
     ///

@@ -111,6 +111,8 @@ struct Movable {
     own_file: OnceLock<OnceLock<RowFile>>,
     /// The offset up to which rows are in that file.
     file_end: AtomicUsize,
+    /// Rows that belong on disk were released, so that files have to grow ahead of the rows as the one file does.
+    has_shrunk: AtomicBool,
 }
 
 impl Segments {
@@ -125,6 +127,7 @@ impl Segments {
             has_spilled: AtomicBool::new(false),
             own_file: OnceLock::new(),
             file_end: AtomicUsize::new(0),
+            has_shrunk: AtomicBool::new(false),
         });
         let writers = (0..lock_count).map(|_| Mutex::new(())).collect();
         Segments { writers, movable: movable.map(Box::new), ..Segments::default() }
@@ -174,7 +177,8 @@ impl Segments {
             self.used.fetch_max(end, Ordering::AcqRel);
         }
         let Some(movable) = self.movable.as_deref() else { return };
-        if movable.own_file.get().is_some() && movable.file_end.load(Ordering::Relaxed) < end {
+        let grows_ahead = movable.own_file.get().is_some() || movable.has_shrunk.load(Ordering::Relaxed);
+        if grows_ahead && movable.file_end.load(Ordering::Relaxed) < end {
             // What the device has no room for stays in memory.
             while self.move_piece(end, 0).is_ok_and(|bytes| bytes > 0) {}
         }
@@ -295,16 +299,29 @@ impl Segments {
         self.used.load(Ordering::Acquire).saturating_sub(offset)
     }
 
-    /// Gives the memory from offset `end` on back to the system.
+    /// Gives the memory and the disk space from offset `end` on back to the system.
     ///
     /// # Safety
     /// No thread writes rows there, or has a reference to any that are not atomics.
     pub(super) unsafe fn release(&self, end: usize) {
         let _writers = self.lock_all();
         self.used.fetch_min(end, Ordering::AcqRel);
-        for (offset, segment) in self.list.read().iter() {
+        let list = self.list.read();
+        for (offset, segment) in list.iter() {
+            let kept = end.saturating_sub(*offset);
             // SAFETY: as the caller says.
-            unsafe { segment.release(end.saturating_sub(*offset)) };
+            unsafe { segment.release(kept) };
+            // SAFETY: the same, and all writers' locks are held.
+            let had_files = unsafe { segment.release_files(kept) };
+            if let Some(movable) = self.movable.as_deref().filter(|_| had_files) {
+                movable.file_end.fetch_min(offset + segment.file_bytes(), Ordering::Relaxed);
+                movable.has_shrunk.store(movable.is_on_disk.load(Ordering::Relaxed), Ordering::Relaxed);
+            }
+        }
+        if let Some(file) = self.own_file() {
+            let last = list.iter().rfind(|(_, segment)| segment.file_bytes() > 0);
+            // No byte beyond is mapped. After an error the file has holes there.
+            let _ = file.file().set_len(last.map_or(0, |(at, segment)| position_of(*at) + segment.file_bytes() as u64));
         }
     }
 

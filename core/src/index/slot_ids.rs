@@ -11,7 +11,7 @@ use uuid::Uuid;
 
 use super::arena::Arena;
 use super::array::Placement;
-use super::ragged::Ragged;
+use super::ragged::{Fill, Ragged};
 use super::segments::Usage;
 use super::slots::Unused;
 use super::spill::IndexFiles;
@@ -72,6 +72,10 @@ impl SlotIds {
         while self.texts.write().compact() {}
         self.entries.release(unused);
         self.first_words.release(unused);
+    }
+
+    pub(super) fn text_fill(&self) -> Fill {
+        self.texts.read().fill()
     }
 
     pub(super) fn usage(&self) -> Usage {

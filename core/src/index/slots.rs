@@ -23,6 +23,7 @@ use roaring::RoaringBitmap;
 
 use super::arena::Arena;
 use super::bitmap::{Bitmap, LiveBits, slots_of_word};
+use super::ragged::Fill;
 use super::segments::Usage;
 use super::slot_ids::SlotIds;
 use super::spill::IndexFiles;
@@ -243,6 +244,11 @@ impl Slots {
         self.entries.usage()
     }
 
+    /// How near the texts of ids are to the largest size that they can have.
+    pub fn text_fill(&self) -> Fill {
+        self.entries.text_fill()
+    }
+
     /// What the rest of the table takes.
     pub fn usage(&self) -> Usage {
         let idle = self.idle.lock();
@@ -264,6 +270,11 @@ impl Slots {
     /// One more than the largest slot ever allocated.
     pub fn bound(&self) -> usize {
         self.next.load(Ordering::SeqCst) as usize
+    }
+
+    /// All slots from this one on are free, and their memory was given back.
+    pub fn used_bound(&self) -> usize {
+        self.idle.lock().used_end as usize
     }
 
     /// Keeps the identity of all slots until the pin is dropped.

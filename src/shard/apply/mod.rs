@@ -555,7 +555,7 @@ impl Edit<'_> {
     fn write(&mut self, position: Option<&[u8]>) -> Result<(), StorageError> {
         let (shard, pending) = (self.shard, std::mem::take(&mut self.pending));
         self.changed_bytes = 0;
-        shard.check_slots(pending.len())?;
+        shard.check_slots(pending.values().filter(|point| matches!(point, Pending::Live(_))).count())?;
         let pin = shard.slots.pin();
         let changed = if shard.tracked.lock().is_active() { pending.keys().cloned().collect() } else { Vec::new() };
         let lost = shard.lost.read().without(pending.keys());

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::shard_store::{ShardStore, payload_from_stored};
 use super::{IDS, META, PAYLOADS, VECTORS, bytes_from_stored};
+use crate::model::point::vectors_bytes;
 use crate::model::{NamedVectors, Payload, PointId, Vector};
 use crate::storage::values::{self, DecodeError, PointHead};
 use crate::storage::{StorageError, keys};
@@ -15,6 +16,8 @@ pub struct ShardBatch {
     pub(super) pending: BTreeMap<(&'static str, Vec<u8>), Option<Vec<u8>>>,
     /// Deleted points whose vectors are damaged, so that nobody knows their names.
     pub(super) unreadable: Vec<PointId>,
+    /// About the size of the vectors of deleted points.
+    pub(super) deleted_bytes: u64,
 }
 
 impl ShardBatch {
@@ -83,7 +86,9 @@ impl ShardBatch {
 
     /// Removes all vectors of a point.
     pub fn delete_vectors(&mut self, id: &PointId) -> Result<(), StorageError> {
-        for name in self.vectors(id)?.into_keys() {
+        let vectors = self.vectors(id)?;
+        self.deleted_bytes += vectors_bytes(&vectors) as u64;
+        for name in vectors.into_keys() {
             self.delete_vector(id, &name);
         }
         Ok(())

@@ -38,7 +38,7 @@ pub(super) struct ShardCopy {
 impl Drop for ShardCopy {
     fn drop(&mut self) {
         if self.is_replaced.load(Ordering::Acquire)
-            && let Err(error) = self.store.write(self.store.deletion_of_all(&[self.prefix]))
+            && let Err(error) = self.store.write(self.store.erasure_of(&[self.prefix]))
         {
             let (shard, _) = keys::shard_of_prefix(self.prefix);
             tracing::warn!(
@@ -189,7 +189,7 @@ impl ShardStore {
 
     /// An empty batch, whose reads include its own writes.
     pub fn batch(&self) -> ShardBatch {
-        ShardBatch { store: self.clone(), pending: BTreeMap::new(), unreadable: Vec::new() }
+        ShardBatch { store: self.clone(), pending: BTreeMap::new(), unreadable: Vec::new(), deleted_bytes: 0 }
     }
 
     /// Writes a batch atomically. Visible on return, durable after the next flush.
@@ -206,6 +206,7 @@ impl ShardStore {
                 None => out.delete_cf(self.store.rocks.family(family), key),
             }
         }
+        self.store.deleted_bytes.fetch_add(batch.deleted_bytes, Ordering::Relaxed);
         self.store.write(out)
     }
 
@@ -262,7 +263,7 @@ impl ShardStore {
     /// Removes all data of the shard, atomically: both copies, with positions and entries. Their room is free soon after.
     pub fn delete_all(&self) -> Result<(), StorageError> {
         let copies = [self.id, keys::second_copy(self.id)];
-        let mut batch = self.store.deletion_of_all(&copies);
+        let mut batch = self.store.erasure_of(&copies);
         batch.delete_cf(self.store.rocks.family(META), keys::second_copy_entry(self.id));
         self.store.write(batch)?;
         self.store.second_copies.lock().remove(&self.id);

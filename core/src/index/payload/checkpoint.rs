@@ -243,6 +243,11 @@ impl RestoringField {
         self.index.spec()
     }
 
+    /// The index, with the points that it has so far.
+    pub fn index(&self) -> &FieldIndex {
+        &self.index
+    }
+
     /// Whether a file was read.
     pub fn is_restored(&self) -> bool {
         self.is_restored

@@ -5,7 +5,7 @@ use roaring::RoaringBitmap;
 
 use super::super::arena::Cell;
 use super::super::array::{Array, Placement};
-use super::super::ragged::Ragged;
+use super::super::ragged::{Fill, Ragged};
 use super::super::segments::Usage;
 use crate::distance::{Loop, widest};
 
@@ -128,6 +128,10 @@ impl<T: Cell + Pod + From<u32> + Into<u64>> Column<T> {
         self.ones.truncate((end as usize).div_ceil(WORD_BITS));
         self.ones.shrink_to(2 * self.ones.len());
         self.lists.compact()
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        self.lists.fill()
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -7,7 +7,7 @@ use roaring::RoaringBitmap;
 
 use super::super::array::Placement;
 use super::super::file::array;
-use super::super::ragged::Ragged;
+use super::super::ragged::{Fill, Ragged};
 use super::super::segments::Usage;
 use super::pairs::{Pair, Pairs, Seek};
 
@@ -245,6 +245,10 @@ impl Dictionary {
     pub(super) fn compact(&mut self) -> bool {
         self.postings.truncate(self.keys.bound());
         self.keys.compact() || self.order.compact() || self.postings.compact()
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        self.keys.fill().max(self.order.fill()).max(self.postings.fill())
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -8,6 +8,7 @@ use roaring::RoaringBitmap;
 use uuid::Uuid;
 
 use super::super::array::Placement;
+use super::super::ragged::Fill;
 use super::super::segments::Usage;
 use super::dictionary::{Posting, union};
 use super::geo_index::GeoIndex;
@@ -624,6 +625,23 @@ impl FieldIndex {
             Kind::Uuid(lookup) => lookup.compact(end),
             Kind::Geo(geo_index) => geo_index.lookup.compact(end),
             Kind::Text(words) => words.compact(end),
+        }
+    }
+
+    /// How near it is to the largest size that it can have. Nothing may be put beyond that.
+    pub fn fill(&self) -> Fill {
+        match &self.kind {
+            Kind::Keyword(lookup) => lookup.fill(),
+            Kind::Integer { lookup, ordered } => lookup
+                .iter()
+                .map(Lookup::fill)
+                .chain(ordered.iter().map(Ordered::fill))
+                .fold(Fill::default(), Fill::max),
+            Kind::Float(ordered) | Kind::Datetime(ordered) => ordered.fill(),
+            Kind::Bool(lookup) => lookup.fill(),
+            Kind::Uuid(lookup) => lookup.fill(),
+            Kind::Geo(geo_index) => geo_index.lookup.fill(),
+            Kind::Text(words) => words.fill(),
         }
     }
 

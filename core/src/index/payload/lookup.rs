@@ -8,6 +8,7 @@ use uuid::Uuid;
 
 use super::super::array::Placement;
 use super::super::file::array;
+use super::super::ragged::Fill;
 use super::super::segments::Usage;
 use super::column::Column;
 use super::dictionary::{Dictionary, Posting, union};
@@ -198,6 +199,10 @@ impl<K: Value> Lookup<K> {
     /// As [`Column::compact`].
     pub(super) fn compact(&mut self, end: u32) -> bool {
         self.column.compact(end) || self.dictionary.compact()
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        self.dictionary.fill().max(self.column.fill())
     }
 
     pub(super) fn usage(&self) -> Usage {

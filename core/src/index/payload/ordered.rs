@@ -7,6 +7,7 @@ use std::ops::RangeInclusive;
 use roaring::RoaringBitmap;
 
 use super::super::array::Placement;
+use super::super::ragged::Fill;
 use super::super::segments::Usage;
 use super::column::Column;
 use super::pairs::{Pair, Pairs};
@@ -232,6 +233,10 @@ impl Ordered {
     /// As [`Column::compact`].
     pub(super) fn compact(&mut self, end: u32) -> bool {
         self.column.compact(end) || self.pairs.compact()
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        self.pairs.fill().max(self.column.fill())
     }
 
     pub(super) fn usage(&self) -> Usage {

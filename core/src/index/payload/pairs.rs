@@ -6,7 +6,7 @@ use bytemuck::{Pod, Zeroable};
 
 use super::super::arena::Cell;
 use super::super::array::Placement;
-use super::super::ragged::Ragged;
+use super::super::ragged::{Fill, Ragged};
 use super::super::segments::Usage;
 
 /// Pairs per block: small enough that insertions are cheap, large enough that there are few blocks.
@@ -157,6 +157,10 @@ impl Pairs {
     pub(super) fn compact(&mut self) -> bool {
         self.blocks.shrink_to(2 * self.blocks.len());
         self.lists.compact()
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        self.lists.fill()
     }
 
     pub(super) fn usage(&self) -> Usage {

@@ -11,7 +11,7 @@ use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
 use super::super::array::Placement;
-use super::super::ragged::Ragged;
+use super::super::ragged::{Fill, Ragged};
 use super::super::segments::Usage;
 use super::dictionary::{Dictionary, Posting, union};
 use super::lookup::Value;
@@ -244,6 +244,10 @@ impl TokenIndex {
     pub(super) fn compact(&mut self, end: u32) -> bool {
         self.texts.truncate(end);
         self.texts.compact() || self.dictionary.compact()
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        self.dictionary.fill().max(self.texts.fill())
     }
 
     pub(super) fn usage(&self) -> Usage {
