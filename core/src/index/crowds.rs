@@ -95,14 +95,22 @@ impl<R: Rows> VectorIndex<R> {
     /// The distance at which a slot's own crowd ends: that before the last wide gap among its candidates, which are sorted. It is
     /// infinite if there is no such gap. `scale` is that of the slot.
     pub(super) fn crowd_edge(&self, pin: &Pin<'_>, candidates: &[Candidate], scale: f32) -> f32 {
+        /// Fewer vectors rule out only some of the candidates beyond them.
+        const SIZE_MIN: usize = 4;
         // Under Dot this takes a candidate to be as long as the slot, which saves computing its length.
-        let guess = |candidate: Candidate| self.separation(candidate.distance(), scale * scale);
-        let is_gap = |inner: Candidate, outer: Candidate| {
-            guess(outer) > guess(inner) * RATIO
-                && self.separation_of(pin, outer, scale) > self.separation_of(pin, inner, scale) * RATIO
-        };
-        let gap = candidates.windows(2).rfind(|pair| R::IS_SYMMETRIC && is_gap(pair[0], pair[1]));
-        gap.map_or(f32::INFINITY, |pair| pair[0].distance())
+        let guess = |candidate: &Candidate| self.separation(candidate.distance(), scale * scale);
+        let mut rest = candidates.get(SIZE_MIN - 1..).filter(|_| R::IS_SYMMETRIC).unwrap_or_default();
+        while let [before @ .., inner, outer] = rest {
+            let limit = guess(outer) / RATIO;
+            if guess(inner) < limit
+                && self.separation_of(pin, *inner, scale) * RATIO < self.separation_of(pin, *outer, scale)
+            {
+                return inner.distance();
+            }
+            // There is no gap among the candidates from this limit on.
+            rest = &rest[..=before.partition_point(|candidate| guess(candidate) < limit)];
+        }
+        f32::INFINITY
     }
 }
 
@@ -125,7 +133,8 @@ impl<R: Rows> Walk<'_, R> {
             let [near, far] = [hits, kept].map(|of| index.separation_of(self.pin, of[of.len() - 1], scale));
             (far / near).powf(FLAT_DIMENSION / 2.0) < kept.len() as f32 / hit_count as f32
         };
-        ratio > CLEAR_RATIO || (ratio > RATIO && is_flat())
+        // Few candidates are often about equally far by chance.
+        ratio > CLEAR_RATIO || (ratio > RATIO && kept.len() >= 3 * hit_count && is_flat())
     }
 
     /// Walks level 0 from the best `ef` candidates of the pool and from the outposts. Returns the nearest slots of which no two are in a
