@@ -30,8 +30,6 @@ def difference(op, oracle, outcome, over_grpc):
         return wrong
     if expected.failed:
         return None
-    if op["op"] == "retrieve":
-        expected.value = without_duplicates(expected.value)
     return value_difference(expected.value, outcome.value, over_grpc, "result")
 
 
@@ -59,11 +57,6 @@ def failure_difference(op, expected, outcome):
     if expected.failed and outcome.error != 0 and (expected.error == 404) != (outcome.error == 404):
         return f"another class of error: oracle {expected.error} ({expected.text}), server {outcome.error} ({outcome.text})"
     return None
-
-
-def without_duplicates(records):
-    """The protocol returns a point that was asked for twice once, local mode twice."""
-    return list({one["id"]: one for one in records}.values())
 
 
 def kind_of(op):
@@ -104,9 +97,11 @@ def shown_difference(op, oracle, hits, over_grpc):
     if not hits:
         return None
     stored = ops.run_local(oracle, op | {"op": "retrieve", "ids": [hit["id"] for hit in hits]})
-    if stored.failed or len(stored.value) != len(hits):
+    # With `order_by` a point may be in the answer several times, but it is retrieved once.
+    by_id = {} if stored.failed else {point["id"]: point for point in stored.value}
+    if any(hit["id"] not in by_id for hit in hits):
         return f"not all of the answer's points exist: {brief(hits)}"
-    return value_difference(stored.value, [without_score(hit) for hit in hits], over_grpc, "points")
+    return value_difference([by_id[hit["id"]] for hit in hits], [without_score(hit) for hit in hits], over_grpc, "points")
 
 
 def without_score(hit):

@@ -779,7 +779,8 @@ class Generator:
                 if "prefetch" in one:
                     one["query"] = {"formula": "$score"}
         if self.chance(0.3):
-            level["query"] = {"fusion": "dbsf"}
+            weights = [self.choice([1.0, 2.0, 0.5, 3.0]) for _ in range(count + (1 if self.chance(0.02) else 0))]
+            level["query"] = self.choice([{"fusion": "dbsf"}, {"dbsf": {"weights": weights}}])
         elif self.chance(0.4):
             level["query"] = {"fusion": "rrf"}
         else:

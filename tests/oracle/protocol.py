@@ -13,7 +13,6 @@ are exact in f32 and in f64.
 """
 
 import contextlib
-import copy
 import re
 import unicodedata
 from uuid import UUID
@@ -345,31 +344,34 @@ class ProtocolCollection(local_collection.LocalCollection):
     def query_points(self, **arguments):
         evaluation.is_exact = False
         self.check_vector_names(arguments.get("with_vectors"))
+        if isinstance(arguments.get("query"), models.SampleQuery):
+            arguments["offset"] = 0  # local mode skips points of a sample with prefetches
         response = super().query_points(**arguments)
         evaluation.is_exact = evaluation.is_exact and not arguments.get("prefetch")
         return response
 
-    def _prefetch(self, prefetch, propagated_filter=None):
+    def _prefetch(self, prefetch, propagated_filter=None, with_prefetch_scores=None):
         self.depth += 1
         try:
-            return super()._prefetch(prefetch, propagated_filter)
+            return super()._prefetch(prefetch, propagated_filter, with_prefetch_scores)
         finally:
             self.depth -= 1
 
     def _merge_sources(self, sources, query, limit, offset, using=None, query_filter=None, score_threshold=None, with_payload=True, with_vectors=False, idf_corpus=None):
         """Does not filter the hits of prefetches again (docs/protocol.md, "Merged filters")."""
         is_rrf = isinstance(query, models.RrfQuery) or getattr(query, "fusion", None) == models.Fusion.RRF
+        is_dbsf = isinstance(query, models.DbsfQuery) or getattr(query, "fusion", None) == models.Fusion.DBSF
         for source in sources:
             listed = source if isinstance(source, Hits) else Hits(source, exact=True)
             if is_rrf:
                 listed.check_neighbors("ranks of a fused list", range(len(listed)))
-            elif isinstance(query, models.FusionQuery) and len(source) > 1:
+            elif is_dbsf and len(source) > 1:
                 scores = [hit.score for hit in source]
                 # Dividing by a small deviation magnifies rounding.
                 spread = max(scores) - min(scores)
                 if spread <= 4e-3 * max(1.0, *map(abs, scores)) and not (spread == 0.0 and is_exact_number(scores[0])):
                     evaluation.add_uncertainty("the deviation of nearly equal scores")
-        is_fused = isinstance(query, (models.FusionQuery, models.RrfQuery, models.FormulaQuery))
+        is_fused = is_rrf or is_dbsf or isinstance(query, models.FormulaQuery)
         if not is_fused:
             if not any(sources):
                 # Local mode would not check the query.
@@ -386,7 +388,7 @@ class ProtocolCollection(local_collection.LocalCollection):
                 evaluation.add_uncertainty(f"threshold {score_threshold}")
             merged = [hit for hit in merged if hit.score >= score_threshold]
         # The normalised scores of a list of two points are always the same, but for rounding.
-        is_exact = getattr(query, "fusion", None) != models.Fusion.DBSF
+        is_exact = not is_dbsf
         merged = Hits(merged, is_exact, constants=(0.5, 1.0))
         if self.depth:
             merged.check_neighbors("the limit of a prefetch", [limit + offset - 1])
@@ -437,49 +439,17 @@ class ProtocolLocal(qdrant_local.QdrantLocal):
         return done
 
     def _resolve_query_input(self, collection_name, query, using, lookup_from):
-        """Resolves aliases in `lookup_from`, and applies it to relevance feedback, too."""
+        """Resolves aliases in `lookup_from`."""
         if lookup_from is not None:
             name = self.aliases.get(lookup_from.collection, lookup_from.collection)
             here = self.aliases.get(collection_name, collection_name)
             lookup_from = lookup_from.model_copy(update={"collection": collection_name if name == here else name})
-        if not isinstance(query, models.RelevanceFeedbackQuery):
-            return super()._resolve_query_input(collection_name, query, using, lookup_from)
-        query, mentioned = copy.deepcopy(query), set()
+        return super()._resolve_query_input(collection_name, query, using, lookup_from)
 
-        def resolved(given):
-            nearest, ids = super(ProtocolLocal, self)._resolve_query_input(collection_name, models.NearestQuery(nearest=given), using, lookup_from)
-            mentioned.update(ids)
-            return nearest.nearest
-
-        query.relevance_feedback.target = resolved(query.relevance_feedback.target)
-        for item in query.relevance_feedback.feedback:
-            item.example = resolved(item.example)
-        return query, mentioned
-
-    def query_points(self, collection_name, query=None, using=None, prefetch=None, query_filter=None, **rest):
-        query_filter = self.without_mentioned(collection_name, prefetch, query_filter)
-        return super().query_points(collection_name, query, using, prefetch, query_filter, **rest)
-
-    def query_points_groups(self, collection_name, group_by, query=None, using=None, prefetch=None, query_filter=None, **rest):
-        query_filter = self.without_mentioned(collection_name, prefetch, query_filter)
-        return super().query_points_groups(collection_name, group_by, query, using, prefetch, query_filter, **rest)
-
-    def without_mentioned(self, collection_name, prefetch, query_filter):
-        """Excludes the points that any level searches by from all levels. Local mode excludes them from their level only.
-
-        Also checks filters before they are merged.
-        """
-        mentioned = []
-
-        def collect(prefetches):
-            for one in prefetches if isinstance(prefetches, list) else [prefetches] if prefetches else []:
-                payload_filters.validate_filter(one.filter)
-                if one.query is not None:
-                    mentioned.extend(self._resolve_query_input(collection_name, one.query, one.using, one.lookup_from)[1])
-                collect(one.prefetch)
-
-        collect(prefetch)
-        return local_collection.ignore_mentioned_ids_filter(query_filter, mentioned)
+    def _resolve_prefetch_input(self, prefetch, collection_name, mentioned_ids):
+        """Checks filters before they are merged."""
+        payload_filters.validate_filter(prefetch.filter)
+        return super()._resolve_prefetch_input(prefetch, collection_name, mentioned_ids)
 
 
 # Numbers

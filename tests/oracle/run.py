@@ -93,10 +93,7 @@ class Local:
         pass
 
     def run(self, op):
-        outcome = (self.mutant or ops.run_local)(self.client, op)
-        if op["op"] == "retrieve" and not outcome.failed:
-            outcome.value = compare.without_duplicates(outcome.value)
-        return outcome
+        return (self.mutant or ops.run_local)(self.client, op)
 
     def restart(self, how):
         pass
