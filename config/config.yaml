@@ -49,7 +49,7 @@ service:
   enable_cors: false
   # Whether the web console is served at /dashboard.
   enable_static_content: true
-  # Whether REST requests with fields or parameters that are not known are refused. Otherwise the answer warns of them.
+  # Whether requests with fields or parameters that are not known are refused. Otherwise the answer warns of them.
   refuse_unknown_fields: false
   # Whether REST and gRPC are encrypted, with the certificate of tls: docs/secure.md.
   enable_tls: false

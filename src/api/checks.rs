@@ -550,6 +550,9 @@ pub fn strict_mode(errors: &mut ValidationErrors, at: At<'_>, config: &StrictMod
     for (name, limit) in limits {
         checks.extend(limit.map(|limit| at_least(errors, at.field(name), limit, 1).map(drop)));
     }
+    if let Some(percent) = config.max_resident_memory_percent {
+        checks.push(within(errors, at.field("max_resident_memory_percent"), percent, 1, 100).map(drop));
+    }
     let (rows, lengths) = (at.field("multivector_config"), at.field("sparse_config"));
     let (rows, lengths) = (rows.member(), lengths.member());
     for limit in config.multivector_config.iter().flatten().filter_map(|(_, limits)| limits.max_vectors) {

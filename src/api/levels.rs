@@ -134,10 +134,23 @@ pub fn relevance_feedback(errors: &mut ValidationErrors, at: At<'_>, feedback: R
 /// Reciprocal rank fusion, at the path `at`.
 pub fn rrf(errors: &mut ValidationErrors, at: At<'_>, k: Option<u64>, weights: Option<Vec<f32>>) -> Checked<Fusion> {
     let k = checks::at_least(errors, at.field("k"), k.unwrap_or(RRF_K_DEFAULT), 1)?;
-    if weights.iter().flatten().any(|weight| !weight.is_finite()) {
-        return errors.add(ApiError::wrong_input("weights must be finite numbers"));
-    }
+    finite_weights(errors, weights.as_deref())?;
     Ok(Fusion::Rrf { k: checks::count_from_u64(k), weights })
+}
+
+/// Distribution-based score fusion, at the path `at`.
+pub fn dbsf(errors: &mut ValidationErrors, at: At<'_>, weights: Option<Vec<f32>>) -> Checked<Fusion> {
+    finite_weights(errors, weights.as_deref())?;
+    let at = at.field("weights");
+    checks::each(weights.iter().flatten(), |i, weight| checks::at_least(errors, at.item(i), *weight, 0.0))?;
+    Ok(Fusion::Dbsf { weights })
+}
+
+fn finite_weights(errors: &mut ValidationErrors, weights: Option<&[f32]>) -> Checked<()> {
+    match weights.unwrap_or_default().iter().all(|weight| weight.is_finite()) {
+        true => Ok(()),
+        false => errors.add(ApiError::wrong_input("weights must be finite numbers")),
+    }
 }
 
 /// A text query.
@@ -222,6 +235,21 @@ pub fn operands(errors: &mut ValidationErrors, name: &str, operands: Vec<Express
 /// The `oversampling` of a search: at least 1.
 pub fn oversampling(errors: &mut ValidationErrors, at: At<'_>, value: Option<f64>) -> Checked<Option<f64>> {
     value.map(|value| checks::at_least(errors, at.field("oversampling"), value, 1.0)).transpose()
+}
+
+/// The `max_sparse_dims` of the `params` at the path `at`: at least 1, and not for an exact search.
+pub fn max_sparse_dims(
+    errors: &mut ValidationErrors,
+    at: At<'_>,
+    value: Option<u64>,
+    exact: Option<bool>,
+) -> Checked<Option<usize>> {
+    let at = at.field("max_sparse_dims");
+    match value {
+        None => Ok(None),
+        Some(_) if exact == Some(true) => errors.invalid(at, "cannot be used together with `exact`"),
+        Some(count) => checks::limit(errors, at, count).map(Some),
+    }
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 pub mod key_set;
 pub mod tokens;
 pub mod auth;
+mod batches;
 pub mod checks;
 pub mod connections;
 mod counts;
@@ -27,7 +28,9 @@ mod traces;
 pub mod responses;
 pub mod rest;
 mod slow_requests;
+mod snapshots;
 mod field_index;
 pub mod status;
 pub mod times;
 mod strict;
+pub mod version;

@@ -30,9 +30,6 @@ pub(super) fn add_warnings(headers: &mut HeaderMap, seen: &CallTrace) {
     }
 }
 
-/// The version that both transports report. Clients 1.18 to 1.20 accept it without a warning.
-pub const PROTOCOL_VERSION: &str = "1.19.0";
-
 /// Keys and tokens that are not valid and are logged per minute: anyone can send them.
 const INVALID_KEYS_LOGGED_MAX: u32 = 10;
 
@@ -400,8 +397,8 @@ impl From<service::Error> for ApiError {
                     "Formula queries need prefetches: there is nothing to rescore without them."
                 }
             }),
-            E::WrongWeightCount { got, expected } => ApiError::bad_request(format_args!(
-                "Number of weights in RRF should match number of pre-fetches: got {got}, expected {expected}"
+            E::WrongWeightCount { fusion, got, expected } => ApiError::bad_request(format_args!(
+                "Number of weights in {fusion} should match number of pre-fetches: got {got}, expected {expected}"
             )),
             E::TextFieldNeeded => {
                 ApiError::bad_request("A text query needs `using` to name a payload field with a text index")

@@ -23,6 +23,13 @@ fn described(violation: Violation) -> (String, Option<String>) {
         V::Above { name, value, limit } => above(name, value, limit),
         V::Oversampling { value, limit } => above("oversampling", value, limit),
         V::Exact => with_help("Exact search disabled!".to_owned(), "Set exact=false."),
+        V::TenantFilter { keys } => {
+            let keys: Vec<String> = keys.iter().map(ToString::to_string).collect();
+            with_help(
+                format!("A tenant filter is required, on one of these keys: [{}]", keys.join(", ")),
+                "Add a `match` with `value` or `any` on such a key to the top-level `must` of the filter.",
+            )
+        }
         V::NoGraph { using, has_tenant_filter } => no_graph(&using, has_tenant_filter),
         V::FilterUnindexed { key, kinds } => with_help(unindexed(key, &kinds), filter_help),
         V::FormulaUnindexed { key, kinds } => with_help(unindexed(key, &kinds), formula_help),
@@ -128,6 +135,11 @@ mod tests {
                  below 1.9.",
             ),
             (Violation::Exact, "Exact search disabled!. Help: Set exact=false."),
+            (
+                Violation::TenantFilter { keys: vec![key(), key()] },
+                "A tenant filter is required, on one of these keys: [a.b, a.b]. Help: Add a `match` with `value` or `any` \
+                 on such a key to the top-level `must` of the filter.",
+            ),
             (
                 Violation::NoGraph { using: String::new(), has_tenant_filter: false },
                 "Request is forbidden because global vector indexing is disabled (hnsw_config.m = 0). Help: Use \

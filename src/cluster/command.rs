@@ -1,13 +1,15 @@
 //! The commands that change the `meta` group's state, and their results.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::layout::LayoutCommand;
 use super::placement::NodeId;
 use super::resharding::ReshardingCommand;
 use crate::model::collection::{
-    AliasAction, CollectionConfig, CollectionConfigDiff, CollectionName, NAME_SEPARATOR, NewVector, ShardKey,
-    VectorConflict,
+    AliasAction, CollectionConfig, CollectionConfigDiff, CollectionName, HnswConfigDiff, NAME_SEPARATOR, NewVector,
+    ShardKey, StrictModeConfig, VectorConflict,
 };
 use crate::model::datetime::Timestamp;
 use crate::model::field_index::FieldIndexSchema;
@@ -92,11 +94,55 @@ pub enum MetaCommand {
         config: CollectionConfig,
         created_at: Timestamp,
     },
+    /// Allows what needs data format 2 or 3. There is no way back.
+    RaiseDataFormatTo3,
 }
 
 impl MetaCommand {
+    /// The data format that it needs, if that is not the first, and what needs it.
+    pub fn needed_data_format(&self) -> Option<(u8, &'static str)> {
+        let strict_mode = match self {
+            MetaCommand::CreateCollection { config, .. } | MetaCommand::CopyCollection { config, .. } => {
+                &config.strict_mode
+            }
+            MetaCommand::UpdateCollection { diff, .. } => &diff.strict_mode,
+            _ => &None,
+        };
+        match strict_mode.as_ref().is_some_and(StrictModeConfig::needs_data_format_3) {
+            true => Some((3, "`require_tenant_filter`")),
+            false => self.needs_data_format_2().map(|what| (2, what)),
+        }
+    }
+
+    /// Removes the settings that versions without data format 3 would drop, except for restrictions. Returns the names of those
+    /// that it had.
+    pub fn remove_tuning_of_data_format_3(&mut self) -> BTreeSet<&'static str> {
+        let (graphs, optimizers, strict_mode): (Vec<&mut HnswConfigDiff>, _, _) = match self {
+            MetaCommand::CreateCollection { config, .. } | MetaCommand::CopyCollection { config, .. } => {
+                let of_vectors = config.vectors.by_name.values_mut().filter_map(|params| params.hnsw.as_mut());
+                (of_vectors.chain([&mut config.hnsw]).collect(), &mut config.optimizers, &mut config.strict_mode)
+            }
+            MetaCommand::UpdateCollection { diff, .. } => {
+                let of_vectors = diff.vectors.values_mut().map(|change| &mut change.hnsw);
+                (of_vectors.chain([&mut diff.hnsw]).collect(), &mut diff.optimizers, &mut diff.strict_mode)
+            }
+            _ => return BTreeSet::new(),
+        };
+        let mut removed = BTreeSet::new();
+        for hnsw in graphs {
+            removed.extend(hnsw.indexing_algorithm.take().map(|_| "indexing_algorithm"));
+            removed.extend(hnsw.indexing_effort.take().map(|_| "indexing_effort"));
+        }
+        removed.extend(optimizers.prevent_unoptimized.take().map(|_| "prevent_unoptimized"));
+        if let Some(strict) = strict_mode {
+            removed.extend(strict.max_resident_memory_percent.take().map(|_| "max_resident_memory_percent"));
+            removed.extend(strict.require_tenant_filter.take_if(|is_on| !*is_on).map(|_| "require_tenant_filter"));
+        }
+        removed
+    }
+
     /// What it brings into use that needs data format 2, if anything.
-    pub fn needs_data_format_2(&self) -> Option<&'static str> {
+    fn needs_data_format_2(&self) -> Option<&'static str> {
         match self {
             MetaCommand::CreateCollection { config: CollectionConfig { expiry: Some(_), .. }, .. }
             | MetaCommand::UpdateCollection { diff: CollectionConfigDiff { expiry: Some(_), .. }, .. } => {

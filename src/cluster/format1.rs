@@ -192,6 +192,8 @@ struct CollectionConfig {
     dropped_vectors: BTreeMap<VectorName, Incarnation>,
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
     expiry: Option<now::Expiry>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
+    rescoring_strategy: Option<now::RescoringStrategy>,
     #[serde(skip_deserializing, skip_serializing_if = "Map::is_empty", serialize_with = "lacking")]
     other: Map<String, Value>,
 }
@@ -223,6 +225,8 @@ struct CollectionConfigDiff {
     quantization: Option<now::QuantizationChange>,
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
     expiry: Option<now::Expiry>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
+    rescoring_strategy: Option<now::RescoringStrategy>,
     #[serde(skip_deserializing, skip_serializing_if = "Map::is_empty", serialize_with = "lacking")]
     other: Map<String, Value>,
 }
@@ -308,6 +312,10 @@ struct HnswConfigDiff {
     inline_storage: Option<bool>,
     #[serde(with = "always")]
     memory: Option<now::Memory>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
+    indexing_algorithm: Option<now::IndexingAlgorithm>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
+    indexing_effort: Option<now::IndexingEffort>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -321,6 +329,8 @@ struct OptimizersConfigDiff {
     indexing_threshold: Option<u64>,
     flush_interval_sec: Option<u64>,
     max_optimization_threads: Option<u64>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
+    prevent_unoptimized: Option<bool>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -416,6 +426,10 @@ struct StrictModeConfig {
     multivector_config: Option<BTreeMap<VectorName, now::StrictModeMultivectorConfig>>,
     #[serde(rename = "sparse_max_length", with = "always")]
     sparse_config: Option<BTreeMap<VectorName, now::StrictModeSparseConfig>>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
+    require_tenant_filter: Option<bool>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none", serialize_with = "lacking")]
+    max_resident_memory_percent: Option<u32>,
 }
 
 #[derive(Serialize, Deserialize)]

@@ -4,7 +4,8 @@
 //! their settings, and in format 2 from then on. So nodes of the first version can be beside newer ones, and an operator can
 //! go back to it, until a setting is used that it lacks.
 //!
-//! Format 3 marks [data format 2](MetaState::data_format). Earlier versions refuse it as too new, and so open none of the data.
+//! Formats 3 and 4 mark the [data formats](MetaState::data_format) 2 and 3. Earlier versions refuse them as too new, and so open
+//! none of the data.
 //!
 //! The state is stored as a whole, which takes longer the more collections there are. So it is not stored with each change, but
 //! with each flush: until then the log has the changes, and a restart applies them again.
@@ -19,7 +20,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
 use super::command::{MetaCommand, MetaOutcome};
-use super::state::{DATA_FORMAT, MetaState};
+use super::state::MetaState;
 use crate::raft::{Committed, Position, StateMachine};
 use crate::storage::{DAMAGED_POINTS_ADVICE, ShardStore, StorageError};
 
@@ -29,6 +30,8 @@ const FORMAT_1: u8 = 1;
 const FORMAT_2: u8 = 2;
 /// The same JSON.
 const FORMAT_3: u8 = 3;
+/// The same JSON, in which strict mode may have `require_tenant_filter`.
+const FORMAT_4: u8 = 4;
 /// Shard-level entry that holds the collections and aliases.
 const STATE_ENTRY: &[u8] = b"meta_state";
 /// Shard-level entry that holds the nodes and the placement of replicas.
@@ -71,7 +74,11 @@ impl Meta {
         let mut unstored = self.unstored.lock();
         let Some(position) = &*unstored else { return Ok(()) };
         let (state, mut batch) = (self.state(), self.store.batch());
-        let encoded = if state.data_format() == DATA_FORMAT { as_json(FORMAT_3, &*state) } else { encode(&*state) };
+        let encoded = match state.data_format() {
+            1 => encode(&*state),
+            2 => as_json(FORMAT_3, &*state),
+            _ => as_json(FORMAT_4, &*state),
+        };
         batch.put_entry(STATE_ENTRY, &encoded?);
         batch.put_entry(LAYOUT_ENTRY, &encode(&**state.layout())?);
         batch.set_position(&position.0);
@@ -85,8 +92,10 @@ fn stored_state(store: &ShardStore) -> Result<MetaState, StorageError> {
     let mut state = MetaState::default();
     if let Some(bytes) = store.entry(STATE_ENTRY)? {
         state = decode(&bytes, "the list of collections")?;
-        if bytes.first() == Some(&FORMAT_3) {
-            state.raise_data_format();
+        match bytes.first() {
+            Some(&FORMAT_3) => state.raise_data_format(2),
+            Some(&FORMAT_4) => state.raise_data_format(3),
+            _ => {}
         }
     }
     if let Some(bytes) = store.entry(LAYOUT_ENTRY)? {
@@ -98,7 +107,11 @@ fn stored_state(store: &ShardStore) -> Result<MetaState, StorageError> {
 impl MetaCommand {
     /// The bytes to propose.
     pub fn encode(&self) -> Result<Vec<u8>, StorageError> {
-        if *self == MetaCommand::RaiseDataFormat { as_json(FORMAT_3, self) } else { encode(self) }
+        match self {
+            MetaCommand::RaiseDataFormat => as_json(FORMAT_3, self),
+            MetaCommand::RaiseDataFormatTo3 => as_json(FORMAT_4, self),
+            _ => encode(self),
+        }
     }
 
     /// Decodes a proposed command.
@@ -191,14 +204,14 @@ fn as_json(format: u8, value: &impl Serialize) -> Result<Vec<u8>, StorageError> 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, StorageError> {
     let decoded = match bytes.split_first() {
         Some((&FORMAT_1, rest)) => postcard::from_bytes(rest).map_err(|error| error.to_string()),
-        Some((&(FORMAT_2 | FORMAT_3), rest)) => {
+        Some((&(FORMAT_2..=FORMAT_4), rest)) => {
             let mut json = serde_json::Deserializer::from_slice(rest);
             // Metadata may nest as deeply as any JSON, and here it is nested itself.
             json.disable_recursion_limit();
             T::deserialize(&mut json).map_err(|error| error.to_string())
         }
-        Some((&found, _)) if found > FORMAT_3 => {
-            return Err(StorageError::FormatVersion { path: PathBuf::from("kvdb"), found, supported: FORMAT_3 });
+        Some((&found, _)) if found > FORMAT_4 => {
+            return Err(StorageError::FormatVersion { path: PathBuf::from("kvdb"), found, supported: FORMAT_4 });
         }
         _ => Err("it has no valid format version".to_owned()),
     };

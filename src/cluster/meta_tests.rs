@@ -98,14 +98,51 @@ fn data_format_2_begins_with_an_entry_that_released_versions_refuse_as_too_new()
 }
 
 #[test]
+fn data_format_3_begins_with_an_entry_that_released_versions_refuse_as_too_new() {
+    let bytes = MetaCommand::RaiseDataFormatTo3.encode().unwrap();
+    assert_eq!(bytes, b"\x04\"RaiseDataFormatTo3\"");
+    let mut state = MetaState::default();
+    state.apply(1, MetaCommand::decode(&bytes).unwrap()).unwrap();
+    // A node may have proposed this before it knew of the later format.
+    state.apply(2, MetaCommand::RaiseDataFormat).unwrap();
+    assert_eq!(state.data_format(), 3);
+}
+
+#[test]
+fn a_tenant_filter_needs_data_format_3_and_tuning_can_be_left_out_for_earlier_versions() {
+    let update = |settings: Value| {
+        let mut diff = json!({"vectors": {}, "sparse_vectors": {}, "hnsw_config": {}, "optimizers_config": {}});
+        diff.as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
+        MetaCommand::UpdateCollection { name: "c".to_owned(), diff: serde_json::from_value(diff).unwrap() }
+    };
+    let mut restricting = update(json!({"strict_mode_config": {"enabled": false, "require_tenant_filter": true}}));
+    assert!(restricting.remove_tuning_of_data_format_3().is_empty());
+    assert_eq!(restricting.needed_data_format(), Some((3, "`require_tenant_filter`")));
+    check(&restricting, false);
+    for (name, settings) in [
+        ("indexing_effort", json!({"vectors": {"v": {"hnsw_config": {"indexing_effort": "xhigh"}}}})),
+        ("indexing_algorithm", json!({"hnsw_config": {"indexing_algorithm": "hnsw"}})),
+        ("prevent_unoptimized", json!({"optimizers_config": {"prevent_unoptimized": true}})),
+        ("max_resident_memory_percent", json!({"strict_mode_config": {"max_resident_memory_percent": 50}})),
+        ("require_tenant_filter", json!({"strict_mode_config": {"require_tenant_filter": false}})),
+    ] {
+        let mut tuning = update(settings);
+        assert_eq!(tuning.needed_data_format(), None);
+        check(&tuning, false);
+        assert_eq!(tuning.remove_tuning_of_data_format_3(), [name].into());
+        check(&tuning, true);
+    }
+}
+
+#[test]
 fn a_command_that_the_first_version_lacks_is_not_in_its_format() {
     check(&MetaCommand::RenameCollection { from: "a".to_owned(), to: "b".to_owned() }, false);
 }
 
 #[test]
 fn a_format_of_a_later_version_is_refused() {
-    let refused = decode::<MetaState>(&[4, 0], "a test").unwrap_err();
-    assert!(matches!(refused, StorageError::FormatVersion { found: 4, supported: 3, .. }), "{refused}");
+    let refused = decode::<MetaState>(&[5, 0], "a test").unwrap_err();
+    assert!(matches!(refused, StorageError::FormatVersion { found: 5, supported: 4, .. }), "{refused}");
     assert!(matches!(decode::<MetaState>(&[0, 0], "a test"), Err(StorageError::Damaged { .. })));
 }
 

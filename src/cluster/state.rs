@@ -20,7 +20,7 @@ use crate::model::field_index::FieldIndexSchema;
 use crate::model::{Path, ShardId, VectorName};
 
 /// The newest data format.
-pub const DATA_FORMAT: u8 = 2;
+pub const DATA_FORMAT: u8 = 3;
 
 /// The metadata of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -34,8 +34,12 @@ pub struct MetaState {
     #[serde(skip)]
     layout: Arc<Layout>,
     /// Stored as the number of the state's own format.
-    #[serde(skip)]
-    has_data_format_2: bool,
+    #[serde(skip, default = "first_data_format")]
+    data_format: u8,
+}
+
+fn first_data_format() -> u8 {
+    1
 }
 
 impl Default for MetaState {
@@ -45,7 +49,7 @@ impl Default for MetaState {
             aliases: BTreeMap::new(),
             next_shard_id: super::META_GROUP.0 + 1,
             layout: Arc::default(),
-            has_data_format_2: false,
+            data_format: first_data_format(),
         }
     }
 }
@@ -94,13 +98,13 @@ impl MetaState {
         self.layout = Arc::new(layout);
     }
 
-    /// What logs and stores may have: 1, which all versions read, until something is first used that needs 2.
+    /// What logs and stores may have: 1, which all versions read, until something is first used that needs a later one.
     pub fn data_format(&self) -> u8 {
-        if self.has_data_format_2 { DATA_FORMAT } else { 1 }
+        self.data_format
     }
 
-    pub(super) fn raise_data_format(&mut self) {
-        self.has_data_format_2 = true;
+    pub(super) fn raise_data_format(&mut self, format: u8) {
+        self.data_format = self.data_format.max(format);
     }
 
     /// Applies the command of log entry `index`.
@@ -183,7 +187,11 @@ impl MetaState {
                 self.start_copy((&from, to.as_str()), config, index, created_at)
             }
             MetaCommand::RaiseDataFormat => {
-                self.raise_data_format();
+                self.raise_data_format(2);
+                Ok(MetaChange::Updated)
+            }
+            MetaCommand::RaiseDataFormatTo3 => {
+                self.raise_data_format(3);
                 Ok(MetaChange::Updated)
             }
         }

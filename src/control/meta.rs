@@ -29,12 +29,12 @@ pub(super) async fn answers(meta_group: &Group) -> bool {
 impl ControlPlane {
     /// Proposes `command`; returns its log index and its result.
     pub(crate) async fn change_meta(&self, command: &MetaCommand) -> Result<(u64, MetaChange), Error> {
-        if let Some(what) = command.needs_data_format_2() {
+        if let Some((format, what)) = command.needed_data_format() {
             // There is no way back, which a command that is going to be refused must not cause.
-            if !self.has_data_format_2() && self.is_meta_current() {
+            if self.meta.state().data_format() < format && self.is_meta_current() {
                 MetaState::clone(&self.meta.state()).apply(self.meta_group.applied_index() + 1, command.clone())?;
             }
-            self.require_data_format_2(what).await?;
+            self.require_data_format(format, what).await?;
         } else if !command.is_in_format_1() {
             self.check_after_first_version("a collection gets settings that its version lacks").await?;
         }

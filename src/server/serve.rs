@@ -141,6 +141,7 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
     router.store(Arc::new(rest::router(service.clone(), settings)));
     let grpc_settings = GrpcSettings {
         keys,
+        refuses_unknown_fields: config.service.refuse_unknown_fields,
         message_bytes_max: config.service.request_bytes_max().max(grpc::MESSAGE_BYTES_MAX).min(memory.request_max()),
         in_flight_max: config.service.calls_in_flight_max(),
         request_timeout: Duration::from_secs(config.service.request_timeout_s),

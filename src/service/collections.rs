@@ -30,7 +30,7 @@ impl Service {
         with_deadline(deadline, "creating a collection", async {
             self.begin_expiry(&mut config.expiry).await?;
             let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };
-            let (created_index, _) = self.control.change_meta(&command).await?;
+            let (created_index, _) = self.change_settings(command).await?;
             let created = self.control.meta.state().collection(name.as_str()).cloned();
             // Another call has deleted it already.
             let Some(collection) = created.filter(|collection| collection.created_index == created_index) else {
@@ -63,7 +63,7 @@ impl Service {
             }
             self.begin_expiry(&mut diff.expiry).await?;
             let (changes_limits, replication_factor) = (diff.strict_mode.is_some(), diff.replication_factor);
-            self.control.change_meta(&MetaCommand::UpdateCollection { name: name.to_owned(), diff }).await?;
+            self.change_settings(MetaCommand::UpdateCollection { name: name.to_owned(), diff }).await?;
             self.warn_of_too_few_nodes(replication_factor.unwrap_or(1));
             if changes_limits && let Ok(collection) = self.collection(name) {
                 self.running.rate_limits.forget(collection.created_index);
@@ -71,6 +71,24 @@ impl Service {
             Ok(self.control.reconcile_all_nodes().await?)
         })
         .await
+    }
+
+    /// Proposes a command that has settings of a collection. Tuning settings that a node of an earlier version would drop are left
+    /// out with a warning, so that all nodes have the same state.
+    pub(super) async fn change_settings(&self, mut command: MetaCommand) -> Result<(u64, MetaChange), Error> {
+        let mut reduced = command.clone();
+        let removed = reduced.remove_tuning_of_data_format_3();
+        if !removed.is_empty()
+            && let Some(node) = self.control.node_without_data_format(3).await
+        {
+            for name in removed {
+                self.warn(format!(
+                    "`{name}` was ignored, because node {node} has to be updated before it can be stored"
+                ));
+            }
+            command = reduced;
+        }
+        Ok(self.control.change_meta(&command).await?)
     }
 
     /// False when there was none. Drops its aliases. Its data is gone when this returns.

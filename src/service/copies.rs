@@ -61,7 +61,7 @@ impl Service {
             self.begin_expiry(&mut config.expiry).await?;
             self.warn_of_too_few_nodes(config.replication_factor);
             let copy = MetaCommand::CopyCollection { from: source.name.clone(), to, config, created_at: own_time() };
-            let (id, _) = self.control.change_meta(&copy).await?;
+            let (id, _) = self.change_settings(copy).await?;
             self.control.reconcile_all_nodes().await?;
             Ok((source, id))
         };

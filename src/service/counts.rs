@@ -119,23 +119,28 @@ impl Service {
     }
 
     /// As [`Service::query_batch`]. `with_totals`: for each request whether the points that pass its filter are counted, too.
+    /// A request has an error of its own only [if the scope allows it](Scope::with_errors_per_query).
     pub async fn query_with_totals(
         &self,
         scope: Scope,
         requests: Vec<QueryRequest>,
         with_totals: &[bool],
         options: ReadOptions,
-    ) -> Result<Vec<HitsAndTotal>, Error> {
+    ) -> Result<Vec<Result<HitsAndTotal, Error>>, Error> {
         let asking = requests.iter().zip(with_totals).enumerate().filter(|(_, (_, with_total))| **with_total);
         let counts: Vec<_> =
             asking.map(|(place, (request, _))| (place, scope.of_request(place), request.root.filter.clone())).collect();
-        let found = self.query_batch(scope, requests, options).await?;
-        let mut answers: Vec<HitsAndTotal> = found.into_iter().map(|hits| (hits, None)).collect();
+        let without_total = |hits| (hits, None);
+        let mut answers: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
+            let outcomes = Box::pin(self.query_each(&scope, requests, options)).await?;
+            outcomes.into_iter().map(|outcome| outcome.map(without_total)).collect()
+        } else {
+            self.query_batch(scope, requests, options).await?.into_iter().map(without_total).map(Ok).collect()
+        };
         for (place, scope, filter) in counts {
-            // Boxed: most queries have no use for this large future.
-            let count = Box::pin(self.count(scope, filter, options)).await?;
-            if let Some((_, total)) = answers.get_mut(place) {
-                *total = Some(count);
+            if let Some(Ok((_, total))) = answers.get_mut(place) {
+                // Boxed: most queries have no use for this large future.
+                *total = Some(Box::pin(self.count(scope, filter, options)).await?);
             }
         }
         Ok(answers)

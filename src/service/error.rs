@@ -119,8 +119,8 @@ pub enum Error {
     #[error("invalid combination of query parts: {clash:?}")]
     InvalidLevel { clash: InvalidLevel },
     /// A fusion needs one weight per prefetch.
-    #[error("{got} fusion weights for {expected} prefetches")]
-    WrongWeightCount { got: usize, expected: usize },
+    #[error("{got} weights of {fusion} for {expected} prefetches")]
+    WrongWeightCount { fusion: &'static str, got: usize, expected: usize },
     /// A text query names its field by `using`.
     #[error("a text query needs a field in `using`")]
     TextFieldNeeded,
@@ -271,4 +271,36 @@ pub enum Error {
     OutcomeUnknown { why: String },
     #[error("storage failed: {source}")]
     Storage { source: Arc<StorageError> },
+}
+
+impl Error {
+    /// Whether a query has caused it by what it asks for, so that the other queries of its batch can be answered. Strict mode,
+    /// rights and the state of the server concern the whole call.
+    pub(super) fn is_of_one_query(&self) -> bool {
+        matches!(
+            self,
+            Error::PointNotFound { .. }
+                | Error::TextNotFound { .. }
+                | Error::VectorNotFound { .. }
+                | Error::LookupNotFound { .. }
+                | Error::SeveralCollections { .. }
+                | Error::ShardKeyNotFound { .. }
+                | Error::ShardKeysNotFound { .. }
+                | Error::VectorNameUnknown { .. }
+                | Error::VectorsDiffer { .. }
+                | Error::WrongDim { .. }
+                | Error::SparseMismatch
+                | Error::MultiMismatch
+                | Error::NotFinite { .. }
+                | Error::NoRangeIndex { .. }
+                | Error::NoScoringIndex { .. }
+                | Error::IdfNotPossible { .. }
+                | Error::InvalidLevel { .. }
+                | Error::WrongWeightCount { .. }
+                | Error::TextFieldNeeded
+                | Error::Formula(_)
+                | Error::ModelUnknown { .. }
+                | Error::Model(quiver_inference::Error::UnknownModel(_) | quiver_inference::Error::Input(_))
+        )
+    }
 }

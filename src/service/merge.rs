@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use super::several::Origins;
 use crate::distance::score_from_distance;
+use crate::model::point::PrefetchResults;
 use crate::model::query::OrderValue;
 use crate::model::{Metric, PointId, ScoredPoint};
 use crate::shard::{Hit, NO_VERSION, hit_order};
@@ -40,6 +41,8 @@ pub(super) struct ScoredHit {
     pub(super) place: usize,
     /// Position of its collection, in a read of several.
     pub(super) origin: usize,
+    /// Empty unless the query asked for it.
+    pub(super) prefetch: PrefetchResults,
 }
 
 /// Score and version of points that are found without a score.
@@ -49,7 +52,15 @@ const VERSION_BY_ID: u64 = NO_VERSION;
 impl ScoredHit {
     /// A point that is found, but not scored.
     pub(super) fn by_id(id: PointId) -> ScoredHit {
-        ScoredHit { id, version: VERSION_BY_ID, score: SCORE_BY_ID, order_value: None, place: 0, origin: 0 }
+        ScoredHit {
+            id,
+            version: VERSION_BY_ID,
+            score: SCORE_BY_ID,
+            order_value: None,
+            place: 0,
+            origin: 0,
+            prefetch: Vec::new(),
+        }
     }
 
     /// The same, in the shard at `place`.
@@ -64,8 +75,18 @@ impl ScoredHit {
 
     /// Without payload and vectors.
     pub(super) fn bare(self) -> ScoredPoint {
-        let ScoredHit { id, version, score, order_value, .. } = self;
-        ScoredPoint { id, version, score, payload: None, vectors: None, order_value, shard_key: None, collection: None }
+        let ScoredHit { id, version, score, order_value, prefetch, .. } = self;
+        ScoredPoint {
+            id,
+            version,
+            score,
+            payload: None,
+            vectors: None,
+            order_value,
+            shard_key: None,
+            collection: None,
+            prefetch,
+        }
     }
 }
 

@@ -206,6 +206,18 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
     warn(optimizers.max_optimization_threads.is_some(), "optimizers_config.max_optimization_threads", segments);
     let every_write = "every write is synced before it is acknowledged";
     warn(optimizers.flush_interval_sec.is_some(), "optimizers_config.flush_interval_sec", every_write);
+    let at_once = "every point is found as soon as it is written";
+    warn(optimizers.prevent_unoptimized == Some(true), "optimizers_config.prevent_unoptimized", at_once);
+    let by_shard = "there are no segments, so candidates are always rescored per shard";
+    warn(config.shown_rescoring_strategy().is_some(), "rescoring_strategy", by_shard);
+    if let Some(strict) = &config.strict_mode {
+        let of_node = "the server's storage.quotas.max_resident_memory_percent applies to all collections";
+        warn(strict.max_resident_memory_percent.is_some(), "strict_mode_config.max_resident_memory_percent", of_node);
+        let (is_required, what) =
+            (strict.require_tenant_filter == Some(true), "strict_mode_config.require_tenant_filter");
+        warn(is_required && config.strict_limits().is_none(), what, "strict mode is not enabled");
+        warn(is_required && config.tenant_keys().next().is_none(), what, "no field index has is_tenant");
+    }
     warn(config.wal != WalConfigDiff::default(), "wal_config", "the Raft log is the write-ahead log");
     warn(config.write_consistency_factor > 1, "write_consistency_factor", "a majority acknowledges every write");
     let asked_anew = "a replica that does not answer soon is not waited for";
@@ -224,6 +236,10 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
 /// `is_coded`: there are codes, which `inline_storage` would keep in the graph.
 fn warn_about_hnsw(warn: &mut impl FnMut(bool, &str, &str), hnsw: HnswConfigDiff, is_coded: bool, of: &str) {
     warn(hnsw.payload_m.is_some(), &format!("hnsw_config.payload_m{of}"), "there are no graphs per tenant");
+    let inserted = "graphs are always built by inserting one vector after the other";
+    warn(hnsw.indexing_algorithm.is_some(), &format!("hnsw_config.indexing_algorithm{of}"), inserted);
+    let effort = format!("apart from setting the default of ef_construct, hnsw_config.indexing_effort{of}");
+    warn(hnsw.indexing_effort.is_some(), &effort, inserted);
     let is_inline = hnsw.inline_storage == Some(true) && !is_coded;
     warn(is_inline, &format!("hnsw_config.inline_storage{of}"), "links are kept apart from vectors");
     warn(

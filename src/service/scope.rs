@@ -16,6 +16,8 @@ pub struct Scope {
     selectors: Vec<Option<ShardKeySelector>>,
     /// Whether a search finds only the best point of an id that is under several keys.
     pub(super) has_ids_once: bool,
+    /// Whether an error that one query of a batch has caused fails only that query.
+    pub(super) has_errors_per_query: bool,
     /// Whether retrieved points come with their versions.
     pub(super) shows_versions: bool,
     /// As `selectors`, for writes.
@@ -34,6 +36,7 @@ impl Scope {
             collection: collection.into(),
             selectors,
             has_ids_once: false,
+            has_errors_per_query: false,
             shows_versions: false,
             preconditions: Vec::new(),
         }
@@ -42,6 +45,11 @@ impl Scope {
     /// For the old searches, which find only the best point of an id that is under several keys.
     pub fn with_ids_once(self) -> Scope {
         Scope { has_ids_once: true, ..self }
+    }
+
+    /// For batches of queries: whether an error that one of them has caused fails only that query.
+    pub fn with_errors_per_query(self, has_errors_per_query: bool) -> Scope {
+        Scope { has_errors_per_query, ..self }
     }
 
     /// For retrievals: whether the points come with their versions.

@@ -189,6 +189,7 @@ fn nearest(target: Target) -> QueryRequest {
         offset: 0,
         with_payload: PayloadSelector::None,
         with_vectors: VectorSelector::None,
+        with_prefetch_scores: false,
     }
 }
 
@@ -1203,6 +1204,7 @@ async fn vectors_of_all_kinds_are_stored_searched_and_survive_a_restart() {
         offset: 0,
         with_payload: PayloadSelector::None,
         with_vectors: VectorSelector::None,
+        with_prefetch_scores: false,
     };
     for _ in 0..2 {
         let found =

@@ -59,8 +59,13 @@ async fn answers(fixture: &Fixture, target: &[f32], options: &SearchOptions) -> 
     let (with_payload, with_vectors) = (PayloadSelector::None, VectorSelector::None);
     let mut answers = Vec::new();
     for root in [search("a"), QueryLevel { filter: Some(filter), ..search("b") }, fusion] {
-        let request =
-            QueryRequest { root, offset: 0, with_payload: with_payload.clone(), with_vectors: with_vectors.clone() };
+        let request = QueryRequest {
+            root,
+            offset: 0,
+            with_payload: with_payload.clone(),
+            with_vectors: with_vectors.clone(),
+            with_prefetch_scores: false,
+        };
         answers.push(ids(fixture.query(request).await));
     }
     let group_by = "k".parse().unwrap();

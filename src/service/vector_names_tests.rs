@@ -61,7 +61,11 @@ impl Fixture {
         let level = QueryLevel::new(Ranking::Nearest(Target::Vector(query)), 1_000);
         let root = QueryLevel { using: using.to_owned(), ..level };
         let (with_payload, with_vectors) = (PayloadSelector::None, VectorSelector::None);
-        Ok(self.service.query("c", QueryRequest { root, offset: 0, with_payload, with_vectors }, READ).await?.len())
+        Ok(self
+            .service
+            .query("c", QueryRequest { root, offset: 0, with_payload, with_vectors, with_prefetch_scores: false }, READ)
+            .await?
+            .len())
     }
 
     /// A snapshot by its path in the snapshots folder.

@@ -1,12 +1,14 @@
 """The official Python client, unmodified, over REST and gRPC."""
 
+import time
 import uuid
 import warnings
+from functools import partial
 
 import grpc
 import numpy as np
 import pytest
-from qdrant_client import models
+from qdrant_client import QdrantClient, models
 from qdrant_client.http.exceptions import UnexpectedResponse
 
 from conftest import connect
@@ -56,7 +58,7 @@ def test_connecting_causes_no_warning(server, transport):
         one.close()
     assert [str(warning.message) for warning in caught if "version" in str(warning.message).lower()] == []
     assert info.title == "qdrant - vector search engine"
-    assert info.version.startswith("1.19.")
+    assert info.version == "1.21.0"
 
 
 def test_life_of_a_collection(client, name):
@@ -398,3 +400,39 @@ def test_quantized_searches_are_rescored_by_vectors_on_disk(client, name, kind, 
     found = client.retrieve(name, [7], with_vectors=True)[0].vector
     assert np.array_equal(np.array(found, np.float32), vectors[7])
     client.delete_collection(name)
+
+
+def test_weighted_dbsf_scores_in_prefetches_and_failed_queries_are_those_of_local_mode(client, cities):
+    local = QdrantClient(":memory:")
+    local.create_collection(cities, models.VectorParams(size=4, distance=models.Distance.DOT))
+    local.upsert(cities, CITIES)
+    inner = [models.Prefetch(query=[1, 0, 0, 0], limit=3), models.Prefetch(limit=2)]
+    prefetch = [models.Prefetch(query=[0, 1, 0, 0], limit=4), models.Prefetch(prefetch=inner, query=[0, 0, 0, 1], limit=3)]
+    weighted = models.DbsfQuery(dbsf=models.Dbsf(weights=[0.5, 2]))
+    requests = [models.QueryRequest(prefetch=prefetch, query=weighted, with_prefetch_scores=True), models.QueryRequest(query=77)]
+
+    def rounded(value):
+        if isinstance(value, dict):
+            return {key: rounded(one) for key, one in value.items() if key not in ("version", "payload")}
+        return [rounded(one) for one in value] if isinstance(value, list) else round(value, 4) if isinstance(value, float) else value
+
+    got, want = ([rounded(one.model_dump()) for one in asked.query_batch_points(cities, requests, on_error="fail_query")] for asked in (client, local))
+    assert got == want and want[0]["points"][0]["prefetch"] and want[1]["error"]
+
+
+def test_snapshots_are_made_and_deleted_without_waiting(client, cities):
+    def until(is_done):
+        deadline = time.monotonic() + 30
+        while not is_done():
+            assert time.monotonic() < deadline
+            time.sleep(0.01)
+
+    for create, listed, delete in [
+        (partial(client.create_snapshot, cities), partial(client.list_snapshots, cities), partial(client.delete_snapshot, cities)),
+        (client.create_full_snapshot, client.list_full_snapshots, client.delete_full_snapshot),
+    ]:
+        assert listed() == [] and create(wait=False) is None
+        until(listed)
+        assert delete(listed()[0].name, wait=False) is None
+        until(lambda: listed() == [])
+    assert_error(lambda: client.create_snapshot("nowhere", wait=False), 404, grpc.StatusCode.NOT_FOUND, "nowhere")

@@ -115,6 +115,12 @@ read-server:
     GET    /snapshots                                   qdrant.Snapshots/ListFull
     GET    /snapshots/*
     GET    /quotas
+    GET    /cluster/settings/shared_indexing
+    GET    /cluster/metadata/keys
+    GET    /cluster/metadata/keys/*
+    POST   /collections/*/shards/*/points
+    POST   /collections/*/shards/*/points/scroll
+    POST   /collections/*/shards/*/points/count
     GET    /backups
     GET    /backups/task
     GET    /logger
@@ -146,6 +152,10 @@ manage:
     POST   /cluster/recover
     POST   /cluster/handover
     PUT    /quotas
+    PUT    /cluster/settings/shared_indexing
+    PUT    /cluster/metadata/keys/*
+    DELETE /cluster/metadata/keys/*
+    POST   /collections/*/shards/*/cleanup
     POST   /backups
     POST   /backups/verify
     POST   /backups/restore

@@ -84,6 +84,7 @@ impl Node {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let settings = GrpcSettings {
+            refuses_unknown_fields: false,
             keys,
             message_bytes_max: MESSAGE_BYTES_MAX,
             in_flight_max: 64,

@@ -690,6 +690,10 @@ async fn unimplemented_routes_are_answered_with_501_and_unknown_ones_with_404() 
     let api = Api::new().await;
     for (method, path, operation) in [
         ("PUT", "/quotas", "update quotas"),
+        ("GET", "/cluster/settings/shared_indexing", "get shared indexing"),
+        ("PUT", "/cluster/settings/shared_indexing", "update shared indexing"),
+        ("DELETE", "/cluster/metadata/keys/k", "delete cluster metadata"),
+        ("POST", "/collections/c/shards/0/points/scroll", "scroll points of a shard"),
         ("POST", "/logger", "update logger configuration"),
         ("PATCH", "/debugger", "update debug state"),
     ] {

@@ -354,6 +354,52 @@ def test_a_threshold_of_0_switches_indexing_off_until_it_is_set_again(wire, make
         time.sleep(0.01)
 
 
+@pytest.mark.parametrize(
+    "setting, body",
+    [
+        ("indexing_effort", {"hnsw_config": {"indexing_effort": "high"}}),
+        ("indexing_algorithm", {"hnsw_config": {"indexing_algorithm": "hnsw"}}),
+        ("prevent_unoptimized", {"optimizers_config": {"prevent_unoptimized": True}}),
+        ("max_resident_memory_percent", {"strict_mode_config": {"max_resident_memory_percent": 50}}),
+        ("rescoring_strategy", {"rescoring_strategy": "by_segment"}),
+    ],
+)
+def test_tuning_settings_are_shown_and_named_in_the_warnings(wire, make, name, setting, body):
+    wire.create(name, {"vectors": {"size": 2, "distance": "Dot"}} | body)
+    changed = make()
+    wire.patch(changed, body)
+    ((member, given),) = body.items()
+    for info in (wire.info(name), wire.info(changed)):
+        shown = info["config"][member.replace("optimizers", "optimizer")]
+        assert shown == given or shown[setting] == given[setting]
+        (warning,) = info["warnings"]
+        assert setting in warning["message"]
+
+
+def test_indexing_effort_is_the_default_of_ef_construct(wire, make):
+    name = make()
+    for given, want in [({"indexing_effort": effort}, ef) for effort, ef in [("low", 64), ("medium", 100), ("high", 200), ("xhigh", 400)]] + [
+        ({"ef_construct": 50}, 50),
+        ({"indexing_effort": "low"}, 50),
+    ]:
+        wire.patch(name, {"hnsw_config": given})
+        assert wire.info(name)["config"]["hnsw_config"]["ef_construct"] == want
+
+
+def test_the_automatic_rescoring_strategy_is_not_shown(wire, make):
+    name = make(rescoring_strategy="by_shard")
+    wire.patch(name, {"rescoring_strategy": "auto"})
+    info = wire.info(name)
+    assert "rescoring_strategy" not in info["config"] and not info.get("warnings")
+
+
+def test_a_collection_may_have_the_name_of_a_route(wire):
+    assert wire.create("aliases", {"vectors": {"size": 1, "distance": "Dot"}})
+    assert wire.patch("aliases", {"metadata": {"a": 1}})
+    assert wire.info("aliases")["config"]["metadata"] == {"a": 1} and wire.count("aliases") == 0
+    assert wire.drop("aliases") and not wire.exists("aliases")
+
+
 # --- Vector names ---
 
 

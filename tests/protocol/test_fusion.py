@@ -6,7 +6,7 @@ import pytest
 from qdrant_client import grpc as pb
 
 from expected import check, check_any_order, ids, pairs, refuses
-from wire import StartsWith, Wire, bad_request, not_found
+from wire import Contains, StartsWith, Wire, bad_request, invalid, not_found
 
 #: Each list with the scores of its points.
 LISTS = {
@@ -160,6 +160,23 @@ def test_dbsf_normalises_by_three_standard_deviations(wire, lists):
     check(fuse(wire, lists, ["a", "b"], {"fusion": "dbsf"}), best_first(both))
 
 
+@pytest.mark.parametrize("weights", [None, [2, 0.5], [0, 1]], ids=str)
+def test_weights_multiply_the_normalised_scores(wire, lists, weights):
+    a, b = dbsf(LISTS["a"]), dbsf(LISTS["b"])
+    of_a, of_b = weights or (1, 1)
+    want = {id: of_a * a.get(id, 0) + of_b * b.get(id, 0) for id in a | b}
+    hits = fuse(wire, lists, ["a", "b"], {"dbsf": {"weights": weights}})
+    check_any_order(hits, want.items())
+    assert ids(hits)[0] == best_first(want)[0][0]
+
+
+def test_dbsf_has_one_weight_per_prefetch_and_none_below_zero(wire, lists):
+    with wire.refuses(bad_request("Number of weights in DBSF should match number of pre-fetches: got 1, expected 2")):
+        fuse(wire, lists, ["a", "b"], {"dbsf": {"weights": [1]}})
+    with wire.refuses(invalid(Contains("dbsf.weights[1]: value -1.0 invalid, must be 0.0 or larger"))):
+        fuse(wire, lists, ["a", "b"], {"dbsf": {"weights": [1, -1]}})
+
+
 def test_dbsf_of_one_element_or_no_spread_is_a_half(wire, lists):
     check(fuse(wire, lists, ["c"], {"fusion": "dbsf"}), [(6, 0.5)])
     check_any_order(fuse(wire, lists, ["same", "c"], {"fusion": "dbsf"}), {1: 0.5, 5: 0.5, 6: 0.5}.items())
@@ -211,3 +228,42 @@ def test_missing_points_are_reported_before_parts_that_do_not_fit(wire: Wire, li
         wire.query_groups(lists, {"prefetch": gone, "group_by": "a"} | root)
     with wire.refuses(not_found("Collection `nowhere` doesn't exist!")):
         wire.query("nowhere", {"prefetch": there} | root)
+
+
+# --- Scores in prefetches ---
+
+
+def scores_in_prefetches(wire, name, prefetch, query, **more):
+    hits = fuse(wire, name, prefetch, query, with_prefetch_scores=True, **more)
+    return {hit["id"]: hit["prefetch"] for hit in hits}
+
+
+@pytest.mark.parametrize(
+    "query, using",
+    [({"fusion": "rrf"}, None), ({"dbsf": {}}, None), ({"formula": "$score"}, None), ([1], "d"), ({"nearest": [1], "mmr": {}}, "d")],
+    ids=str,
+)
+def test_each_hit_has_its_score_in_each_prefetch(wire, lists, query, using):
+    prefetch = [{"query": [2], "using": "d", "limit": 2}, {"query": [10.75], "using": "e", "limit": 2}]
+    assert scores_in_prefetches(wire, lists, prefetch, query, using=using, with_payload=True) == {
+        12: [{"score": 24}, None],
+        11: [{"score": 22}, {"score": 0.25}],
+        10: [None, {"score": 0.75}],
+    }
+
+
+def test_scores_in_prefetches_nest_as_the_request_does(wire, lists):
+    fused = {"prefetch": [source("c"), {"query": [1], "using": "d", "limit": 1}], "query": {"fusion": "rrf"}}
+    sample = {"query": {"sample": "random"}, "filter": {"must": [{"has_id": [6]}]}}
+    # The lowest level of `source` has no query, and so no scores.
+    in_c = {"score": -3, "prefetch": [{"score": None}]}
+    assert scores_in_prefetches(wire, lists, [fused, sample], {"fusion": "rrf"}) == {
+        6: [{"score": 0.5, "prefetch": [in_c, None]}, {"score": None}],
+        12: [{"score": 0.5, "prefetch": [None, {"score": 12}]}, None],
+    }
+
+
+def test_scores_in_prefetches_are_there_only_if_they_are_asked_for(wire, lists):
+    asked = {"prefetch": source("c"), "query": {"fusion": "rrf"}, "with_prefetch_scores": True}
+    bodies = [asked, asked | {"with_prefetch_scores": False}, {"query": [1], "using": "d", "with_prefetch_scores": True}]
+    assert ["prefetch" in hits[0] for hits in wire.query_batch(lists, bodies)] == [True, False, False]

@@ -121,6 +121,15 @@ def test_an_id_without_a_variant_is_an_invalid_argument(grpc, make):
         grpc.send("Upsert", pb.UpsertPoints(collection_name=name, points=[pb.PointStruct(vectors=vector)]))
 
 
+def test_an_id_in_a_path_may_be_the_name_of_a_route(rest, make):
+    name = make(1)
+    words = ["search", "scroll", "count", "query", "payload", "vectors", "delete", "batch", "recommend", "discover"]
+    rest.put(name, *[(word, [1.0]) for word in words])
+    assert [rest.request("GET", name, f"/points/{word}", None, timeout=5)["id"] for word in words] == words
+    assert rest.send("HEAD", f"/collections/{name}//points/count/")[0] == 200
+    assert rest.count(name) == len(words)
+
+
 # --- Order of ids ---
 
 

@@ -6,7 +6,7 @@ import pytest
 from qdrant_client import grpc as pb
 
 from expected import check, check_any_order, ids, invalid_query, pairs, refuses
-from wire import StartsWith, Wire, bad_request, not_found, wrong_input
+from wire import Contains, StartsWith, Wire, bad_request, invalid, not_found, wrong_input
 
 RED = {"must": [{"key": "color", "match": {"value": "red"}}]}
 UUID = "0000000d-0000-0000-0000-000000000000"
@@ -596,6 +596,23 @@ def test_indexed_only_may_skip_points_but_adds_none(wire, line):
     assert some == [pair for pair in everything if pair in some]
 
 
+@pytest.mark.parametrize("modifier, want", [("none", [[2], [1, 2], [1, 3, 2]]), ("idf", [[1], [1, 3], [1, 3, 2]])])
+def test_max_sparse_dims_keeps_the_largest_weights(wire, make, modifier, want):
+    """Index 2 has the largest absolute weight, but after IDF the smallest. Indices 1 and 3 have equal ones."""
+    name = make(sparse_vectors={"s": {"modifier": modifier}})
+    vectors = {1: (1, 2.0), 2: (2, 1.0), 3: (3, 1.0), 4: (2, 1.0), 5: (2, 1.0)}
+    wire.put(name, *[(id, {"s": {"indices": [index], "values": [value]}}) for id, (index, value) in vectors.items()])
+    query = {"query": {"indices": [1, 2, 3], "values": [1, -1.5, 1]}, "using": "s", "filter": {"must": [{"has_id": [1, 2, 3]}]}}
+    assert [ids(wire.query(name, query | {"params": {"max_sparse_dims": count}})) for count in (1, 2, 9)] == want
+
+
+def test_max_sparse_dims_is_at_least_one_not_exact_and_leaves_dense_vectors_alone(wire, line):
+    assert wire.query(line, {"query": [1, 1], "params": {"max_sparse_dims": 1}}) == wire.query(line, {"query": [1, 1]})
+    for params, text in [({"max_sparse_dims": 0}, "value 0 invalid"), ({"max_sparse_dims": 1, "exact": True}, "cannot be used")]:
+        with wire.refuses(invalid(Contains(f"params.max_sparse_dims: {text}"))):
+            wire.query(line, {"query": [1, 1], "params": params})
+
+
 # --- Batches of queries ---
 
 
@@ -618,8 +635,32 @@ def test_a_bad_query_fails_the_whole_batch(wire, line):
         wire.query_batch(line, [{"query": [1, 0]}, {"query": 99}])
 
 
+def test_with_fail_query_a_bad_query_fails_alone(wire, line):
+    good = [{"query": [1, 0], "limit": 2}, {"prefetch": TWO_LISTS, "query": {"fusion": "rrf"}, "with_payload": True}, {"query": 12}]
+    bad = [
+        ({"query": 99}, {"code": "point_not_found", "message": "No point with id 99 found", "point_id": 99}),
+        ({"query": 1, "lookup_from": {"collection": "nowhere"}}, {"code": "not_found", "message": "Collection nowhere not found"}),
+        ({"query": [1, 0, 0]}, {"code": "bad_request", "message": "Vector dimension error: expected dim: 2, got 3"}),
+        (
+            {"prefetch": TWO_LISTS, "query": {"formula": "gone"}},
+            {"code": "bad_request", "message": "No value found for gone in the payload nor the formula defaults"},
+        ),
+    ]
+    cases = bad[:2] + [(body, wire.query(line, body)) for body in good] + bad[2:]
+    # More queries than run at once.
+    assert wire.query_each(line, [body for body, _ in cases] * 6) == [want for _, want in cases] * 6
+    with wire.refuses(not_found("Collection `nowhere` doesn't exist!")):
+        wire.query_each("nowhere", good)
+
+
+def test_a_query_that_fails_alone_has_no_total(rest, line):
+    searches = [{"query": query, "with_total": True} for query in (99, 12)]
+    failed, answered = rest.request("POST", line, "/points/query/batch", {"searches": searches, "on_error": "fail_query"})
+    assert "total" not in failed and answered["total"] == rest.count(line)
+
+
 def test_an_empty_batch_has_no_results(wire, line):
-    assert wire.query_batch(line, []) == []
+    assert wire.query_batch(line, []) == wire.query_each(line, []) == []
 
 
 def test_shapes_of_the_results(rest, line):

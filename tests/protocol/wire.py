@@ -25,7 +25,7 @@ from qdrant_client.conversions.conversion import GrpcToRest, RestToGrpc
 from qdrant_client.http import models as rest
 
 TIMEOUT_S = 30
-POINT_KEYS = ("id", "score", "payload", "vector", "order_value", "shard_key")
+POINT_KEYS = ("id", "score", "payload", "vector", "order_value", "shard_key", "prefetch")
 
 
 class ApiError(Exception):
@@ -128,7 +128,18 @@ def point_json(point):
         kept["vector"] = vector_json(kept["vector"])
     if "score" in kept:
         kept["score"] = shortest(kept["score"])
+    if "prefetch" in kept:
+        kept["prefetch"] = prefetch_json(kept["prefetch"])
     return kept
+
+
+def prefetch_json(results):
+    """The results of a point in prefetches: each is None, or has a score and, if there are any, the results below it."""
+    shaped = []
+    for result in map(to_json, results):
+        one = result and {"score": optional(shortest, result["score"])}
+        shaped.append(one | {"prefetch": prefetch_json(result["prefetch"])} if one and result.get("prefetch") else one)
+    return shaped
 
 
 def points_json(points):
@@ -202,6 +213,7 @@ class Rest(Wire):
 
     def __init__(self, server):
         self.connection = http.client.HTTPConnection("127.0.0.1", server.http_port, timeout=TIMEOUT_S)
+        self.headers = {"Content-Type": "application/json"}
 
     def send(self, method, path, body=None, **parameters):
         """Status, headers and raw body. `body` is bytes as they are, or data to be sent as JSON."""
@@ -209,7 +221,7 @@ class Rest(Wire):
             path += "?" + urllib.parse.urlencode({key: str(one).lower() if isinstance(one, bool) else one for key, one in parameters.items()})
         raw = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
         try:
-            self.connection.request(method, path, raw, {"Content-Type": "application/json"})
+            self.connection.request(method, path, raw, self.headers)
             answer = self.connection.getresponse()
             return answer.status, answer.headers, answer.read()
         except (OSError, http.client.HTTPException):
@@ -324,6 +336,12 @@ class Rest(Wire):
         answers = self.request("POST", name, "/points/query/batch", {"searches": searches}, **parameters)
         return [points_json(one["points"]) for one in answers]
 
+    def query_each(self, name, searches):
+        """A batch with `fail_query`: the hits of each query, or its error."""
+        answers = self.request("POST", name, "/points/query/batch", {"searches": searches, "on_error": "fail_query"})
+        assert all(one["points"] == [] for one in answers if "error" in one)
+        return [one.get("error") or points_json(one["points"]) for one in answers]
+
     def query_groups(self, name, body, **parameters):
         return groups_json(self.request("POST", name, "/points/query/groups", body, **parameters)["groups"])
 
@@ -400,6 +418,7 @@ class Grpc(Wire):
             on_disk_payload=one.on_disk_payload,
             payload=optional(RestToGrpc.convert_payload_storage_params, one.payload),
             metadata=optional(RestToGrpc.convert_payload, one.metadata),
+            rescoring_strategy=optional(RestToGrpc.convert_rescoring_strategy, one.rescoring_strategy),
             **parameters,
         )
         return self.send("Collections/Create", message).result
@@ -416,6 +435,7 @@ class Grpc(Wire):
             quantization_config=optional(RestToGrpc.convert_quantization_config_diff, one.quantization_config),
             strict_mode_config=optional(RestToGrpc.convert_strict_mode_config, one.strict_mode_config),
             metadata=optional(RestToGrpc.convert_payload, one.metadata),
+            rescoring_strategy=optional(RestToGrpc.convert_rescoring_strategy, one.rescoring_strategy),
             **parameters,
         )
         return self.send("Collections/Update", message).result
@@ -639,6 +659,17 @@ class Grpc(Wire):
         converted = [RestToGrpc.convert_query_request(parse(rest.QueryRequest, one), name) for one in searches]
         answer = self.send("QueryBatch", pb.QueryBatchPoints(query_points=converted, **self.read(None, name, parameters)))
         return [[self.hit(each) for each in one.result] for one in answer.result]
+
+    def query_each(self, name, searches):
+        converted = [RestToGrpc.convert_query_request(parse(rest.QueryRequest, one), name) for one in searches]
+        answer = self.send("QueryBatch", pb.QueryBatchPoints(collection_name=name, query_points=converted, on_error=pb.FailQuery))
+        assert not any(one.result for one in answer.result if one.HasField("error"))
+        return [
+            GrpcToRest.convert_query_batch_error(one.error).model_dump(mode="json", exclude_none=True)
+            if one.HasField("error")
+            else [self.hit(each) for each in one.result]
+            for one in answer.result
+        ]
 
     def query_groups(self, name, body, **parameters):
         one = parse(rest.QueryGroupsRequest, body)

@@ -105,6 +105,20 @@ pub struct ScoredPoint {
     pub shard_key: Option<ShardKey>,
     /// Its collection, in a read of several.
     pub collection: Option<Arc<str>>,
+    /// Empty unless the query asked for it.
+    pub prefetch: PrefetchResults,
+}
+
+/// One entry for each prefetch of a level, in their order. `None`: that prefetch did not find the point.
+pub type PrefetchResults = Vec<Option<PrefetchResult>>;
+
+/// A point as a prefetch found it.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PrefetchResult {
+    /// `None`: the prefetch has no scores, because it ranks by id, by a field or by chance.
+    pub score: Option<f32>,
+    /// Empty if the prefetch has no prefetches of its own.
+    pub prefetch: PrefetchResults,
 }
 
 #[cfg(test)]

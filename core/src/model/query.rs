@@ -183,11 +183,25 @@ impl OrderValue {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fusion {
     /// `k` is at least 1 (default 2). Weights, if any, one per prefetch: the service checks their number.
-    Rrf {
-        k: usize,
-        weights: Option<Vec<f32>>,
-    },
-    Dbsf,
+    Rrf { k: usize, weights: Option<Vec<f32>> },
+    /// Weights, if any, are at least 0, and one per prefetch.
+    Dbsf { weights: Option<Vec<f32>> },
+}
+
+impl Fusion {
+    /// What the protocol's errors call it.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Fusion::Rrf { .. } => "RRF",
+            Fusion::Dbsf { .. } => "DBSF",
+        }
+    }
+
+    /// The weights of the prefetches, if they are given.
+    pub fn weights(&self) -> Option<&[f32]> {
+        let (Fusion::Rrf { weights, .. } | Fusion::Dbsf { weights }) = self;
+        weights.as_deref()
+    }
 }
 
 /// How a search is run (the protocol's `params`).
@@ -207,6 +221,9 @@ pub struct SearchOptions {
     pub ignores_quantization: bool,
     /// Whether candidates found by their codes are rescored by their vectors; absent: they are.
     pub rescores: Option<bool>,
+    /// How many dimensions of a sparse query are kept; at least 1. The query is cut before it is sent to other nodes.
+    #[serde(skip)]
+    pub max_sparse_dims: Option<usize>,
 }
 
 /// The points that document frequencies are counted over (docs/protocol.md, "IDF").
@@ -286,6 +303,8 @@ pub struct QueryRequest {
     pub offset: usize,
     pub with_payload: PayloadSelector,
     pub with_vectors: VectorSelector,
+    /// Whether each hit tells what the prefetches made of it.
+    pub with_prefetch_scores: bool,
 }
 
 /// A query whose hits are grouped by a field. The root's `limit` is the number of groups.

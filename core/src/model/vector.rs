@@ -133,6 +133,17 @@ impl SparseVector {
         is_unique.then_some(SparseVector { indices, values })
     }
 
+    /// Keeps the `count` entries with the largest absolute values. Of equal ones it keeps those with the lower indices.
+    pub fn keep_largest(&mut self, count: usize) {
+        if count < self.len() {
+            let mut entries: Vec<(u32, f32)> = self.iter().collect();
+            entries.select_nth_unstable_by(count, |a, b| b.1.abs().total_cmp(&a.1.abs()).then(a.0.cmp(&b.0)));
+            entries.truncate(count);
+            entries.sort_unstable_by_key(|(index, _)| *index);
+            (self.indices, self.values) = entries.into_iter().unzip();
+        }
+    }
+
     /// As [`Vector::is_same`].
     pub fn is_same(&self, other: &SparseVector) -> bool {
         self.indices == other.indices && are_same(&self.values, &other.values)

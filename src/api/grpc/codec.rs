@@ -1,5 +1,5 @@
 //! The protobuf codec: tonic's own, but a message that cannot be decoded is answered with INVALID_ARGUMENT instead of
-//! INTERNAL, because it is the caller's error.
+//! INTERNAL, because it is the caller's error. And fields that are not known do not pass in silence.
 
 use std::marker::PhantomData;
 
@@ -11,6 +11,7 @@ use tonic_prost::ProstEncoder;
 
 use super::limited_body::count_decompressed;
 use super::status::grpc_status;
+use super::unknown_fields;
 use crate::api::status::ApiError;
 
 /// What the two buffers of a call begin with, instead of 8 KiB: up to here the allocator has memory ready for each thread. They
@@ -63,9 +64,11 @@ impl<U: Message + Default> Decoder for StrictDecoder<U> {
         count_decompressed(bytes.remaining())?;
         // From a slice, each number of a vector is read without a call.
         let message = bytes.copy_to_bytes(bytes.remaining());
-        U::decode(&message[..])
-            .map(Some)
-            .map_err(|error| grpc_status(ApiError::malformed(format_args!("Format error in protobuf body: {error}"))))
+        let decoded = U::decode(&message[..]).map_err(|error| {
+            grpc_status(ApiError::malformed(format_args!("Format error in protobuf body: {error}")))
+        })?;
+        unknown_fields::check(&message).map_err(grpc_status)?;
+        Ok(Some(decoded))
     }
 
     fn buffer_settings(&self) -> BufferSettings {

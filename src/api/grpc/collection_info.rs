@@ -12,8 +12,9 @@ use super::strict::wire_from_strict_mode;
 use super::value::wire_from_payload;
 use crate::api::expiry::ExpiryConfig;
 use crate::model::collection::{
-    CollectionConfig, Datatype, HnswConfigDiff, Memory, Modifier, OptimizersConfigDiff, ShardingMethod,
-    SparseVectorParams, VectorParams, VectorsConfig, WalConfigDiff,
+    CollectionConfig, Datatype, HnswConfigDiff, IndexingAlgorithm, IndexingEffort, Memory, Modifier,
+    OptimizersConfigDiff, RescoringStrategy, ShardingMethod, SparseVectorParams, VectorParams, VectorsConfig,
+    WalConfigDiff,
 };
 use crate::model::datetime::Timestamp;
 use crate::model::{Metric, VectorName};
@@ -43,6 +44,11 @@ pub(super) fn wire_from_report(report: CollectionReport) -> pb::CollectionInfo {
             strict_mode_config: config.strict_mode.clone().map(wire_from_strict_mode),
             metadata: wire_from_payload(metadata),
             expiry_config: config.expiry.as_ref().map(|expiry| wire_from_expiry(expiry.into())),
+            rescoring_strategy: config.shown_rescoring_strategy().map(|strategy| match strategy {
+                RescoringStrategy::Auto => pb::RescoringStrategy::RescoringAuto as i32,
+                RescoringStrategy::BySegment => pb::RescoringStrategy::RescoringBySegment as i32,
+                RescoringStrategy::ByShard => pb::RescoringStrategy::RescoringByShard as i32,
+            }),
             params: Some(wire_from_params(config)),
         }),
         payload_schema,
@@ -166,6 +172,16 @@ pub(super) fn wire_from_hnsw(hnsw: HnswConfigDiff) -> pb::HnswConfigDiff {
         payload_m: hnsw.payload_m,
         inline_storage: hnsw.inline_storage,
         memory: hnsw.memory.map(|memory| wire_from_memory(memory) as i32),
+        indexing_algorithm: hnsw.indexing_algorithm.map(|algorithm| match algorithm {
+            IndexingAlgorithm::Auto => pb::IndexingAlgorithm::Auto as i32,
+            IndexingAlgorithm::Hnsw => pb::IndexingAlgorithm::Hnsw as i32,
+        }),
+        indexing_effort: hnsw.indexing_effort.map(|effort| match effort {
+            IndexingEffort::Low => pb::IndexingEffort::Low as i32,
+            IndexingEffort::Medium => pb::IndexingEffort::Medium as i32,
+            IndexingEffort::High => pb::IndexingEffort::High as i32,
+            IndexingEffort::XHigh => pb::IndexingEffort::XHigh as i32,
+        }),
     }
 }
 
@@ -182,7 +198,7 @@ fn wire_from_optimizers(optimizers: OptimizersConfigDiff) -> pb::OptimizersConfi
         max_optimization_threads: optimizers.max_optimization_threads.map(|threads| pb::MaxOptimizationThreads {
             variant: Some(max_optimization_threads::Variant::Value(threads)),
         }),
-        prevent_unoptimized: None,
+        prevent_unoptimized: optimizers.prevent_unoptimized,
     }
 }
 

@@ -17,9 +17,10 @@ use super::write::write_options;
 use crate::api::checks::{self, At, Checked, ValidationErrors, each};
 use crate::api::expiry::ExpiryConfig;
 use crate::model::collection::{
-    CollectionConfig, CollectionConfigDiff, CollectionName, Datatype, Expiry, HnswConfigDiff, Memory, Modifier,
-    NewVector, OptimizersConfigDiff, ShardingMethod, SparseIndexParams, SparseVectorParams, StrictModeConfig,
-    VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
+    CollectionConfig, CollectionConfigDiff, CollectionName, Datatype, Expiry, HnswConfigDiff, IndexingAlgorithm,
+    IndexingEffort, Memory, Modifier, NewVector, OptimizersConfigDiff, RescoringStrategy, ShardingMethod,
+    SparseIndexParams, SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig,
+    WalConfigDiff,
 };
 use crate::model::{Metric, Payload, VectorName};
 use crate::service::WriteOptions;
@@ -130,6 +131,7 @@ pub(super) fn create_for(
         sharding_method: sharding_method?,
         quantization: quantization?,
         expiry: expiry?.filter(|expiry| source.is_some() || !expiry.is_empty()),
+        rescoring_strategy: rescoring_strategy(errors, wire.rescoring_strategy)?,
         ..CollectionConfig::new(vectors?)
     };
     let config = source.into_iter().fold(config, CollectionConfig::or_of);
@@ -167,6 +169,7 @@ pub(super) fn update(errors: &mut ValidationErrors, wire: pb::UpdateCollection, 
         strict_mode: strict_mode?,
         quantization: quantization?,
         expiry: expiry(errors, wire.expiry_config)?,
+        rescoring_strategy: rescoring_strategy(errors, wire.rescoring_strategy)?,
         ..CollectionConfigDiff::default()
     };
     checks::collection_config_diff(errors, &diff)?;
@@ -201,6 +204,15 @@ fn id_tracker_memory(
     wire: Option<pb::IdTrackerParams>,
 ) -> Checked<Option<Memory>> {
     placement(errors, at.field("memory"), wire.and_then(|params| params.memory))
+}
+
+fn rescoring_strategy(errors: &mut ValidationErrors, wire: Option<i32>) -> Checked<Option<RescoringStrategy>> {
+    let Some(wire) = wire else { return Ok(None) };
+    Ok(Some(match choice_from_wire(errors, At::Root.field("rescoring_strategy"), wire)? {
+        pb::RescoringStrategy::RescoringAuto => RescoringStrategy::Auto,
+        pb::RescoringStrategy::RescoringBySegment => RescoringStrategy::BySegment,
+        pb::RescoringStrategy::RescoringByShard => RescoringStrategy::ByShard,
+    }))
 }
 
 fn sharding_method(errors: &mut ValidationErrors, wire: Option<i32>) -> Checked<Option<ShardingMethod>> {
@@ -382,6 +394,20 @@ fn vector_params_diff(
 
 fn hnsw_config(errors: &mut ValidationErrors, at: At<'_>, wire: Option<pb::HnswConfigDiff>) -> Checked<HnswConfigDiff> {
     let wire = wire.unwrap_or_default();
+    let indexing_algorithm =
+        match choice_from_wire(errors, at.field("indexing_algorithm"), wire.indexing_algorithm.unwrap_or(0))? {
+            pb::IndexingAlgorithm::Unknown => None,
+            pb::IndexingAlgorithm::Auto => Some(IndexingAlgorithm::Auto),
+            pb::IndexingAlgorithm::Hnsw => Some(IndexingAlgorithm::Hnsw),
+        };
+    let indexing_effort =
+        match choice_from_wire(errors, at.field("indexing_effort"), wire.indexing_effort.unwrap_or(0))? {
+            pb::IndexingEffort::Unknown => None,
+            pb::IndexingEffort::Low => Some(IndexingEffort::Low),
+            pb::IndexingEffort::Medium => Some(IndexingEffort::Medium),
+            pb::IndexingEffort::High => Some(IndexingEffort::High),
+            pb::IndexingEffort::XHigh => Some(IndexingEffort::XHigh),
+        };
     Ok(HnswConfigDiff {
         memory: placement(errors, at.field("memory"), wire.memory)?,
         m: wire.m,
@@ -391,6 +417,8 @@ fn hnsw_config(errors: &mut ValidationErrors, at: At<'_>, wire: Option<pb::HnswC
         on_disk: wire.on_disk,
         payload_m: wire.payload_m,
         inline_storage: wire.inline_storage,
+        indexing_algorithm,
+        indexing_effort,
     })
 }
 
@@ -410,7 +438,6 @@ fn optimizers_config(
             None
         }
     };
-    // `prevent_unoptimized` is ignored: points are found before they are indexed.
     Ok(OptimizersConfigDiff {
         deleted_threshold: wire.deleted_threshold,
         vacuum_min_vector_number: wire.vacuum_min_vector_number,
@@ -420,6 +447,7 @@ fn optimizers_config(
         indexing_threshold: wire.indexing_threshold,
         flush_interval_sec: wire.flush_interval_sec,
         max_optimization_threads: threads,
+        prevent_unoptimized: wire.prevent_unoptimized,
     })
 }
 

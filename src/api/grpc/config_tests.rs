@@ -58,6 +58,8 @@ fn every_setting_is_read() {
         payload_m: Some(3),
         inline_storage: Some(true),
         memory: Some(pb::Memory::Cached as i32),
+        indexing_algorithm: Some(pb::IndexingAlgorithm::Hnsw as i32),
+        indexing_effort: Some(pb::IndexingEffort::XHigh as i32),
     };
     let want_hnsw = |m| HnswConfigDiff {
         m: Some(m),
@@ -68,6 +70,8 @@ fn every_setting_is_read() {
         payload_m: Some(3),
         inline_storage: Some(true),
         memory: Some(Memory::Cached),
+        indexing_algorithm: Some(IndexingAlgorithm::Hnsw),
+        indexing_effort: Some(IndexingEffort::XHigh),
     };
     let vector = pb::VectorParams {
         hnsw_config: Some(hnsw(8)),
@@ -129,6 +133,7 @@ fn every_setting_is_read() {
             indexing_threshold: Some(6),
             flush_interval_sec: Some(7),
             max_optimization_threads: Some(4),
+            prevent_unoptimized: None,
         },
         wal: WalConfigDiff { wal_capacity_mb: Some(1), wal_segments_ahead: Some(2), wal_retain_closed: Some(3) },
         metadata: Some(Payload(json!({"a": 1}).as_object().unwrap().clone())),

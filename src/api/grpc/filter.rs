@@ -25,8 +25,8 @@ pub(super) fn filter_if_given(
 }
 
 /// The optional filter of a read. Conditions without a kind, like the Rust client's `Condition::default()`, ask for
-/// nothing here. Changes refuse them: a kind that only newer clients know arrives the same way, and would reach every
-/// point.
+/// nothing here. Changes refuse them, as they would reach every point. A kind that only newer clients know has been
+/// refused by `unknown_fields`.
 pub(super) fn filter_of_read(
     errors: &mut ValidationErrors,
     at: At<'_>,

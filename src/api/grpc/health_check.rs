@@ -3,7 +3,8 @@
 use tonic::{Request, Response, Status};
 
 use super::pb::{self, qdrant_server::Qdrant};
-use crate::api::status::{PROTOCOL_VERSION, TITLE};
+use crate::api::status::TITLE;
+use crate::api::version;
 
 /// The `Qdrant` service.
 pub(super) struct HealthCheckRpc {
@@ -14,9 +15,9 @@ pub(super) struct HealthCheckRpc {
 impl Qdrant for HealthCheckRpc {
     async fn health_check(
         &self,
-        _request: Request<pb::HealthCheckRequest>,
+        request: Request<pb::HealthCheckRequest>,
     ) -> Result<Response<pb::HealthCheckReply>, Status> {
-        let (title, version) = (TITLE.to_owned(), PROTOCOL_VERSION.to_owned());
+        let (title, version) = (TITLE.to_owned(), version::for_client(request.metadata().as_ref()).to_owned());
         Ok(Response::new(pb::HealthCheckReply { title, version, commit: self.commit.map(str::to_owned) }))
     }
 }

@@ -62,12 +62,16 @@ fn ranking(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Query) -> Checke
         Variant::OrderBy(wire) => order_by(errors, at.field("order_by"), wire).map(Ranking::OrderBy),
         Variant::Fusion(wire) => match pb::Fusion::try_from(wire) {
             Ok(pb::Fusion::Rrf) => levels::rrf(errors, at.field("fusion"), None, None).map(Ranking::Fusion),
-            Ok(pb::Fusion::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf)),
+            Ok(pb::Fusion::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf { weights: None })),
             Err(_) => errors.invalid(at.field("fusion"), format!("value {wire} invalid, unknown")),
         },
         Variant::Rrf(wire) => {
             let weights = Some(wire.weights).filter(|weights| !weights.is_empty());
             levels::rrf(errors, at.field("rrf"), wire.k.map(u64::from), weights).map(Ranking::Fusion)
+        }
+        Variant::Dbsf(wire) => {
+            let weights = Some(wire.weights).filter(|weights| !weights.is_empty());
+            levels::dbsf(errors, at.field("dbsf"), weights).map(Ranking::Fusion)
         }
         Variant::Sample(wire) => match pb::Sample::try_from(wire) {
             Ok(pb::Sample::Random) => Ok(Ranking::Sample),
@@ -156,6 +160,7 @@ fn options(errors: &mut ValidationErrors, at: At<'_>, wire: Option<pb::SearchPar
         Some(pb::IdfParams { corpus }) => filter_of_read(errors, at.field("idf").field("corpus"), corpus)
             .map(|filter| Some(filter.map_or(IdfCorpus::Global, IdfCorpus::Filter))),
     };
+    let max_sparse_dims = levels::max_sparse_dims(errors, at, wire.max_sparse_dims, wire.exact);
     selectivity?;
     Ok(SearchOptions {
         ef: ef?,
@@ -165,6 +170,7 @@ fn options(errors: &mut ValidationErrors, at: At<'_>, wire: Option<pb::SearchPar
         oversampling: oversampling?,
         ignores_quantization: quantization.ignore.unwrap_or(false),
         rescores: quantization.rescore,
+        max_sparse_dims: max_sparse_dims?,
     })
 }
 
@@ -233,6 +239,7 @@ fn request(errors: &mut ValidationErrors, root: Checked<QueryLevel>, wire: Outpu
         offset: checks::count_from_u64(wire.offset.unwrap_or(0)),
         with_payload: with_payload?,
         with_vectors: with_vectors_from_wire(wire.with_vectors),
+        with_prefetch_scores: false,
     })
 }
 
@@ -251,7 +258,9 @@ pub(super) fn query(errors: &mut ValidationErrors, at: At<'_>, wire: pb::QueryPo
     };
     let root = level(errors, at, root);
     let output = OutputWire { offset: wire.offset, with_payload: wire.with_payload, with_vectors: wire.with_vectors };
-    request(errors, root, output)
+    let selected = wire.with_prefetch_scores.and_then(|selector| selector.selector_options);
+    let with_prefetch_scores = selected == Some(pb::with_prefetch_scores_selector::SelectorOptions::Enable(true));
+    Ok(QueryRequest { with_prefetch_scores, ..request(errors, root, output)? })
 }
 
 /// `Search`.

@@ -17,6 +17,7 @@ use tonic::{Code, Status};
 use super::limited_body::{LimitedBody, counted};
 use super::methods::methods;
 use super::status::grpc_status;
+use super::unknown_fields;
 use crate::api::auth::{self, Keys};
 use crate::api::connections::{self, ConnectionState};
 use crate::api::plan::{self, PLAN_HEADER};
@@ -33,6 +34,7 @@ pub(super) struct Middleware {
 
 struct State {
     keys: Keys,
+    refuses_unknown_fields: bool,
     service: Service,
     methods: HashMap<&'static str, Need>,
     idle_max: Duration,
@@ -45,10 +47,14 @@ impl Middleware {
         routes: Routes,
         service: Service,
         keys: Keys,
+        refuses_unknown_fields: bool,
         idle_max: Duration,
         responses: Responses,
     ) -> Middleware {
-        Middleware { routes, state: Arc::new(State { keys, service, methods: methods(), idle_max, responses }) }
+        Middleware {
+            routes,
+            state: Arc::new(State { keys, refuses_unknown_fields, service, methods: methods(), idle_max, responses }),
+        }
     }
 
     async fn answer(self, request: Request<Body>) -> Response<Body> {
@@ -104,6 +110,9 @@ impl Middleware {
         let (of_body, idle_max) = (Arc::clone(&memory), self.state.idle_max);
         let request = request.map(|body| Body::new(LimitedBody::new(body, of_body, idle_max)));
         let call = counted(memory, tower::Service::call(&mut self.routes, request));
+        // Anyone may call a health check, and must not be able to fill the node's list of warnings with it.
+        let checked = Some(method).filter(|_| need != Need::Nothing);
+        let call = unknown_fields::checking(checked, self.state.refuses_unknown_fields, &self.state.service, call);
         match AssertUnwindSafe(call).catch_unwind().await {
             Ok(Ok(response)) => response,
             Ok(Err(never)) => match never {},
@@ -173,7 +182,8 @@ mod tests {
     use crate::api::grpc::pb::points_server::{Points, PointsServer};
     use crate::api::grpc::pb::qdrant_client::QdrantClient;
     use crate::api::grpc::pb::qdrant_server::QdrantServer;
-    use crate::api::status::{PROTOCOL_VERSION, TITLE};
+    use crate::api::status::TITLE;
+    use crate::api::version::PROTOCOL_VERSION;
     use crate::memory::Memory;
     use crate::service::{Service, ServiceSettings};
 
@@ -215,7 +225,7 @@ mod tests {
             settings.node.memory = Arc::new(memory);
             let service = Service::open(settings).await.unwrap();
             let server = Server::builder().serve_with_incoming_shutdown(
-                Middleware::new(routes, service, keys, Duration::from_secs(60), Responses::default()),
+                Middleware::new(routes, service, keys, false, Duration::from_secs(60), Responses::default()),
                 TcpIncoming::from(listener),
                 async { drop(stopped.await) },
             );

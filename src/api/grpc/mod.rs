@@ -3,7 +3,7 @@
 //! A call passes the middleware (keys and tokens, metrics), is decoded, converted to the model, and run by `service`.
 //! Reading order: `status`, `codec`, conversions (`value`, `vector`, `filter`, `point`, `write`, `formula`, `levels`, `query`,
 //! `fields`, `config`, `strict`, `quantization`, `collection_info`, `aliases`, `shard_key`, `shards`), `call`, the services
-//! (`health_check`, `collections`, `points`, `snapshots`), `methods`, `middleware`, `limited_body`.
+//! (`health_check`, `collections`, `points`, `snapshots`), `methods`, `middleware`, `limited_body`, `unknown_fields`.
 //!
 //! The generated types are used only here and by clients: the load generator, tests and benches.
 
@@ -32,6 +32,7 @@ mod shards;
 mod snapshots;
 mod status;
 mod strict;
+mod unknown_fields;
 mod value;
 mod vector;
 mod write;
@@ -108,6 +109,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 pub struct GrpcSettings {
     /// Who may call.
     pub keys: Keys,
+    /// Whether requests with unknown fields are refused, not answered with a warning.
+    pub refuses_unknown_fields: bool,
     /// Bytes of one request after decompression; see [`MESSAGE_BYTES_MAX`].
     pub message_bytes_max: usize,
     /// Calls in flight over all connections. Further ones are refused with a retry delay.
@@ -145,7 +148,8 @@ where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
     let calls = Calls::new(settings.in_flight_max, settings.request_timeout);
-    let GrpcSettings { keys, message_bytes_max, request_timeout, commit, responses, .. } = settings;
+    let GrpcSettings { keys, refuses_unknown_fields, message_bytes_max, request_timeout, commit, responses, .. } =
+        settings;
     let (routes, mut health) = routes(calls, message_bytes_max, HealthCheckRpc { commit }).await?;
     let stop = async {
         stop.await;
@@ -154,7 +158,7 @@ where
             health.clear_service_status(name).await;
         }
     };
-    let server = Middleware::new(routes, service, keys, request_timeout, responses);
+    let server = Middleware::new(routes, service, keys, refuses_unknown_fields, request_timeout, responses);
     Server::builder()
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -11,6 +11,7 @@ use super::value::{payload_from_wire, wire_from_payload};
 use super::vector::{vectors_from_wire, wire_from_vectors};
 use crate::api::checks::{self, At, Checked, ValidationErrors, each};
 use crate::api::status::ApiError;
+use crate::model::point::{PrefetchResult, PrefetchResults};
 use crate::model::write::PointVectors;
 use crate::model::{PayloadSelector, Point, PointId, PointSelector, Record, ScoredPoint, VectorSelector};
 use crate::service::Consistency;
@@ -178,7 +179,17 @@ pub(super) fn wire_from_hit(hit: ScoredPoint) -> pb::ScoredPoint {
         shard_key: hit.shard_key.map(wire_from_key),
         order_value: hit.order_value.map(wire_from_order_value),
         collection: hit.collection.as_deref().map(str::to_owned),
+        prefetch: wire_from_prefetch_results(hit.prefetch),
     }
+}
+
+fn wire_from_prefetch_results(results: PrefetchResults) -> Vec<pb::PrefetchResult> {
+    use pb::prefetch_result::Kind;
+    let found = |PrefetchResult { score, prefetch }| pb::PrefetchResult {
+        kind: Some(score.map_or(Kind::Unscored(pb::PrefetchResultUnscored {}), Kind::Score)),
+        prefetch: wire_from_prefetch_results(prefetch),
+    };
+    results.into_iter().map(|result| result.map(found).unwrap_or_default()).collect()
 }
 
 #[cfg(test)]
@@ -292,6 +303,7 @@ mod tests {
         let hit = wire_from_hit(ScoredPoint {
             id: PointId::Num(3),
             version: 9,
+            prefetch: Vec::new(),
             score: 0.5,
             payload: Some(payload),
             vectors: None,

@@ -8,14 +8,15 @@ use super::config::{self, CreateVector};
 use super::fields::{self, CreateIndex, DeleteIndex, wire_from_facet_hit};
 use super::levels::{wire_from_groups, wire_from_matrix_offsets, wire_from_matrix_pairs, wire_from_order_value};
 use super::pb::{self, points_server::Points};
-use super::point::{wire_from_hit, wire_from_id, wire_from_record};
+use super::point::{choice_from_wire, wire_from_hit, wire_from_id, wire_from_record};
 use super::query::{self, Get};
 use super::status::{checked, converted, failed, grpc_status, usage};
 use super::write::{self, Write, wire_from_ack, write_options};
-use crate::api::checks::{Checked, ValidationErrors};
+use crate::api::batches::{QueryError, QueryErrorCode};
+use crate::api::checks::{At, Checked, ValidationErrors};
 use crate::api::{counts, headers, preconditions};
 use crate::model::{PointOp, ScoredPoint};
-use crate::service::{Bucket, FieldStats, Service};
+use crate::service::{Bucket, Error, FieldStats, HitsAndTotal, Service};
 
 /// The `Points` service.
 pub(super) struct PointsRpc {
@@ -196,7 +197,8 @@ impl Points for PointsRpc {
         let with_total = [is_on(request.get_ref().with_total, &request, headers::WITH_TOTAL)?];
         let (call, service, read) = self.begin(request, |wire| &wire.collection_name, query::query).await?;
         let found = service.query_with_totals(read.scope, vec![read.request], &with_total, read.options);
-        let (hits, total) = found.await.map_err(failed)?.pop().unwrap_or_default();
+        let (hits, total) =
+            found.await.and_then(|mut found| found.pop().transpose()).map_err(failed)?.unwrap_or_default();
         let result = wire_from_hits(hits);
         Ok(Response::new(pb::QueryResponse { result, total, time: call.elapsed_s(), usage: usage() }))
     }
@@ -205,10 +207,13 @@ impl Points for PointsRpc {
         let by_header = is_on(None, &request, headers::WITH_TOTAL)?;
         let queries = &request.get_ref().query_points;
         let with_totals: Vec<bool> = queries.iter().map(|query| query.with_total.unwrap_or(by_header)).collect();
+        let on_error = request.get_ref().on_error.unwrap_or_default();
         let (call, service, read) = self.begin(request, |wire| &wire.collection_name, query::query_batch).await?;
-        let found = service.query_with_totals(read.scope, read.request, &with_totals, read.options);
-        let batch_result = |(hits, total)| pb::BatchResult { result: wire_from_hits(hits), total };
-        let result = found.await.map_err(failed)?.into_iter().map(batch_result).collect();
+        let on_error: pb::BatchErrorMode =
+            checked(|errors| choice_from_wire(errors, At::Root.field("on_error"), on_error))?;
+        let scope = read.scope.with_errors_per_query(on_error == pb::BatchErrorMode::FailQuery);
+        let found = service.query_with_totals(scope, read.request, &with_totals, read.options);
+        let result = found.await.map_err(failed)?.into_iter().map(wire_from_outcome).collect();
         Ok(Response::new(pb::QueryBatchResponse { result, time: call.elapsed_s(), usage: usage() }))
     }
 
@@ -315,7 +320,23 @@ fn wire_from_hits(hits: Vec<ScoredPoint>) -> Vec<pb::ScoredPoint> {
 }
 
 fn wire_from_lists(lists: Vec<Vec<ScoredPoint>>) -> Vec<pb::BatchResult> {
-    lists.into_iter().map(|hits| pb::BatchResult { result: wire_from_hits(hits), total: None }).collect()
+    lists.into_iter().map(|hits| pb::BatchResult { result: wire_from_hits(hits), total: None, error: None }).collect()
+}
+
+fn wire_from_outcome(outcome: Result<HitsAndTotal, Error>) -> pb::BatchResult {
+    match outcome.map_err(QueryError::from) {
+        Ok((hits, total)) => pb::BatchResult { result: wire_from_hits(hits), total, error: None },
+        Err(QueryError { code, message, point_id }) => {
+            let code = match code {
+                QueryErrorCode::PointNotFound => pb::QueryBatchErrorCode::PointNotFound,
+                QueryErrorCode::NotFound => pb::QueryBatchErrorCode::NotFound,
+                QueryErrorCode::BadRequest => pb::QueryBatchErrorCode::BadRequest,
+                QueryErrorCode::Other => pb::QueryBatchErrorCode::Other,
+            };
+            let error = pb::QueryBatchError { code: code as i32, message, point_id: point_id.map(wire_from_id) };
+            pb::BatchResult { error: Some(error), ..Default::default() }
+        }
+    }
 }
 
 fn is_on<T>(member: Option<bool>, request: &Request<T>, header: &str) -> Result<bool, Status> {

@@ -235,6 +235,7 @@ mod tests {
             offset: 0,
             with_payload: PayloadSelector::None,
             with_vectors: VectorSelector::None,
+            with_prefetch_scores: false,
         }
     }
 
@@ -284,6 +285,7 @@ mod tests {
             offset: usize::MAX,
             with_payload: PayloadSelector::All,
             with_vectors: VectorSelector::All,
+            with_prefetch_scores: false,
         };
         assert_eq!(read(wire), Ok(want));
     }
@@ -354,7 +356,7 @@ mod tests {
             pb::DiscoverInput { target: Some(id(1)), context: Some(pb::ContextInput { pairs: vec![pair()] }) };
         assert_eq!(ranking(Variant::Discover(discover)), Ranking::Discover { target: point(1), context: pairs() });
         assert_eq!(ranking(Variant::Context(pb::ContextInput { pairs: vec![pair()] })), Ranking::Context(pairs()));
-        assert_eq!(ranking(Variant::Fusion(pb::Fusion::Dbsf as i32)), Ranking::Fusion(Fusion::Dbsf));
+        assert_eq!(ranking(Variant::Fusion(pb::Fusion::Dbsf as i32)), Ranking::Fusion(Fusion::Dbsf { weights: None }));
         let rrf = pb::Rrf { k: Some(9), weights: vec![0.5] };
         let want = Fusion::Rrf { k: 9, weights: Some(vec![0.5]) };
         assert_eq!(ranking(Variant::Rrf(rrf)), Ranking::Fusion(want));

@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 use super::call::{Call, Calls};
 use super::pb::{self, snapshots_server::Snapshots};
 use super::status::{failed, grpc_status};
-use crate::api::status::ApiError;
+use crate::api::snapshots;
 use crate::service::{Service, SnapshotDescription, SnapshotsOf};
 
 /// The `Snapshots` service.
@@ -24,9 +24,15 @@ fn wire_from_snapshot(snapshot: SnapshotDescription) -> pb::SnapshotDescription 
 
 type Entered = (Call, Service);
 
-async fn create((call, service): Entered, of: SnapshotsOf) -> Result<Response<pb::CreateSnapshotResponse>, Status> {
-    let snapshot = service.create_snapshot(&of).await.map_err(failed)?;
-    let snapshot_description = Some(wire_from_snapshot(snapshot));
+async fn create(
+    (call, service): Entered,
+    of: SnapshotsOf,
+    wait: Option<bool>,
+) -> Result<Response<pb::CreateSnapshotResponse>, Status> {
+    // An unknown collection is an error without `wait`, too.
+    service.check_snapshots_of(&of).await.map_err(failed)?;
+    let snapshot = snapshots::create(service, of, wait.unwrap_or(true)).await.map_err(grpc_status)?;
+    let snapshot_description = snapshot.map(wire_from_snapshot);
     Ok(Response::new(pb::CreateSnapshotResponse { snapshot_description, time: call.elapsed_s() }))
 }
 
@@ -40,11 +46,11 @@ async fn delete(
     (call, service): Entered,
     of: SnapshotsOf,
     name: &str,
+    wait: Option<bool>,
 ) -> Result<Response<pb::DeleteSnapshotResponse>, Status> {
-    match service.delete_snapshot(&of, name).await.map_err(failed)? {
-        true => Ok(Response::new(pb::DeleteSnapshotResponse { time: call.elapsed_s() })),
-        false => Err(grpc_status(ApiError::not_found(format_args!("Snapshot {name} not found")))),
-    }
+    service.check_snapshots_of(&of).await.map_err(failed)?;
+    snapshots::delete(service, of, name, wait.unwrap_or(true)).await.map_err(grpc_status)?;
+    Ok(Response::new(pb::DeleteSnapshotResponse { time: call.elapsed_s() }))
 }
 
 #[tonic::async_trait]
@@ -54,7 +60,8 @@ impl Snapshots for SnapshotsRpc {
         request: Request<pb::CreateSnapshotRequest>,
     ) -> Result<Response<pb::CreateSnapshotResponse>, Status> {
         let entered = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
-        create(entered, SnapshotsOf::Collection(request.into_inner().collection_name)).await
+        let pb::CreateSnapshotRequest { collection_name, wait } = request.into_inner();
+        create(entered, SnapshotsOf::Collection(collection_name), wait).await
     }
 
     async fn list(
@@ -70,15 +77,15 @@ impl Snapshots for SnapshotsRpc {
         request: Request<pb::DeleteSnapshotRequest>,
     ) -> Result<Response<pb::DeleteSnapshotResponse>, Status> {
         let entered = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
-        let pb::DeleteSnapshotRequest { collection_name, snapshot_name } = request.into_inner();
-        delete(entered, SnapshotsOf::Collection(collection_name), &snapshot_name).await
+        let pb::DeleteSnapshotRequest { collection_name, snapshot_name, wait } = request.into_inner();
+        delete(entered, SnapshotsOf::Collection(collection_name), &snapshot_name, wait).await
     }
 
     async fn create_full(
         &self,
         request: Request<pb::CreateFullSnapshotRequest>,
     ) -> Result<Response<pb::CreateSnapshotResponse>, Status> {
-        create(self.calls.enter(request.extensions())?, SnapshotsOf::Node).await
+        create(self.calls.enter(request.extensions())?, SnapshotsOf::Node, request.get_ref().wait).await
     }
 
     async fn list_full(
@@ -92,6 +99,7 @@ impl Snapshots for SnapshotsRpc {
         &self,
         request: Request<pb::DeleteFullSnapshotRequest>,
     ) -> Result<Response<pb::DeleteSnapshotResponse>, Status> {
-        delete(self.calls.enter(request.extensions())?, SnapshotsOf::Node, &request.get_ref().snapshot_name).await
+        let pb::DeleteFullSnapshotRequest { snapshot_name, wait } = request.get_ref();
+        delete(self.calls.enter(request.extensions())?, SnapshotsOf::Node, snapshot_name, *wait).await
     }
 }

@@ -32,6 +32,8 @@ pub(super) fn strict_mode_from_wire(
         filter_max_conditions: wire.filter_max_conditions,
         condition_max_size: wire.condition_max_size,
         max_payload_index_count: wire.max_payload_index_count,
+        require_tenant_filter: wire.require_tenant_filter,
+        max_resident_memory_percent: wire.max_resident_memory_percent,
         multivector_config: wire.multivector_config.map(|limits| {
             let limit =
                 |limit: pb::StrictModeMultivector| StrictModeMultivectorConfig { max_vectors: limit.max_vectors };
@@ -85,7 +87,8 @@ pub(super) fn wire_from_strict_mode(config: StrictModeConfig) -> pb::StrictModeC
         }),
         max_points_count: config.max_points_count,
         max_payload_index_count: config.max_payload_index_count,
-        max_resident_memory_percent: None,
+        max_resident_memory_percent: config.max_resident_memory_percent,
+        require_tenant_filter: config.require_tenant_filter,
     }
 }
 
@@ -129,7 +132,8 @@ mod tests {
             }),
             max_points_count: Some(13),
             max_payload_index_count: Some(14),
-            max_resident_memory_percent: None,
+            max_resident_memory_percent: Some(15),
+            require_tenant_filter: Some(true),
         }
     }
 

@@ -12,7 +12,7 @@ use crate::api::checks::{self, At, Checked, ValidationErrors};
 use crate::api::expiry::ExpiryConfig;
 use crate::model::collection::{
     CollectionConfig, CollectionConfigDiff, Datatype, HnswConfigDiff, Memory, Modifier, MultivectorConfig, NewVector,
-    OptimizersConfigDiff, QuantizationChange, QuantizationConfig, ShardingMethod, SparseIndexParams,
+    OptimizersConfigDiff, QuantizationChange, QuantizationConfig, RescoringStrategy, ShardingMethod, SparseIndexParams,
     SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
 };
 use crate::model::{Metric, Payload, VectorName};
@@ -42,6 +42,7 @@ pub(super) struct CreateCollection {
     strict_mode_config: Option<StrictModeConfig>,
     pub init_from: Option<InitFromBody>,
     metadata: Option<Map<String, Value>>,
+    rescoring_strategy: Option<RescoringStrategy>,
     /// Also taken from the header `quiver-expiry-config`.
     pub expiry_config: Option<ExpiryConfig>,
 }
@@ -71,6 +72,7 @@ pub(super) struct UpdateCollection {
     quantization_config: Option<QuantizationChange>,
     strict_mode_config: Option<StrictModeConfig>,
     metadata: Option<Map<String, Value>>,
+    rescoring_strategy: Option<RescoringStrategy>,
     /// Also taken from the header `quiver-expiry-config`.
     pub expiry_config: Option<ExpiryConfig>,
 }
@@ -153,6 +155,7 @@ impl CreateCollection {
             sparse_vectors: self.sparse_vectors.filter(|sparse| !sparse.is_empty()),
             sharding_method: self.sharding_method,
             expiry: expiry?.filter(|expiry| source.is_some() || !expiry.is_empty()),
+            rescoring_strategy: self.rescoring_strategy,
             ..CollectionConfig::new(vectors?)
         };
         let config = source.into_iter().fold(config, CollectionConfig::or_of);
@@ -189,6 +192,7 @@ impl UpdateCollection {
             read_fan_out_delay_ms: params.read_fan_out_delay_ms,
             on_disk_payload: params.on_disk_payload,
             expiry: self.expiry_config.map(|expiry| expiry.convert(errors)).transpose()?,
+            rescoring_strategy: self.rescoring_strategy,
             ..CollectionConfigDiff::default()
         };
         checks::collection_config_diff(errors, &diff)?;
@@ -315,6 +319,10 @@ pub(super) struct ConfigOut {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(default, with = "ExpiryConfig")]
     expiry_config: Option<ExpiryConfig>,
+    /// Absent from the info of a collection if it is `auto`. Telemetry always has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(default, with = "RescoringStrategy")]
+    rescoring_strategy: Option<RescoringStrategy>,
 }
 
 fn nullable_quantization(schemas: &mut SchemaGenerator) -> Schema {
@@ -360,7 +368,13 @@ impl ConfigOut {
             strict_mode_config: config.strict_mode.clone(),
             metadata: config.metadata.clone(),
             expiry_config: config.expiry.as_ref().map(ExpiryConfig::from),
+            rescoring_strategy: config.shown_rescoring_strategy(),
         }
+    }
+
+    /// The settings in telemetry, where clients require `rescoring_strategy`.
+    pub(super) fn for_telemetry(config: &CollectionConfig) -> ConfigOut {
+        ConfigOut { rescoring_strategy: Some(config.rescoring_strategy.unwrap_or_default()), ..ConfigOut::new(config) }
     }
 }
 

@@ -82,6 +82,7 @@ impl From<Recommend> for QueryBody {
             with_vector: body.with_vector,
             shard_key: body.shard_key,
             with_total: None,
+            with_prefetch_scores: None,
         }
     }
 }
@@ -128,6 +129,7 @@ impl From<Discover> for QueryBody {
             with_vector: body.with_vector,
             shard_key: body.shard_key,
             with_total: None,
+            with_prefetch_scores: None,
         }
     }
 }
@@ -242,6 +244,7 @@ impl GroupsBody for QueryGroups {
             with_vector: self.with_vector,
             shard_key: self.shard_key,
             with_total: None,
+            with_prefetch_scores: None,
         };
         (body, grouping)
     }

@@ -11,7 +11,7 @@ use std::time::Instant;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Uri, Version, header};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, SizeHint};
@@ -25,6 +25,7 @@ use tower_http::cors::{AllowHeaders, CorsLayer};
 use tower_http::decompression::RequestDecompressionLayer;
 
 use super::call::collection_name;
+use super::paths::Paths;
 use super::{Rest, RestSettings, cross_origin};
 use crate::api::auth;
 use crate::api::connections;
@@ -76,7 +77,7 @@ struct Gate {
 }
 
 /// Wraps `routes` in all layers.
-pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Needs) -> Router {
+pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Needs, paths: Paths) -> Router {
     let settings = Arc::clone(&rest.settings);
     let is_cors_enabled = settings.is_cors_enabled;
     let gate = Arc::new(Gate { settings: Arc::clone(&settings), service, needs });
@@ -96,8 +97,9 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
         // A wildcard, the default, does not stand for `Authorization`.
         routes = routes.layer(CorsLayer::permissive().allow_headers(AllowHeaders::mirror_request()));
     }
-    // Around the router, because it must match the normalised path.
-    Router::new().fallback_service(MapRequestLayer::new(normalise_path).layer(routes))
+    // Around the router, because it must match the rewritten path.
+    let paths = Arc::new(paths);
+    Router::new().fallback_service(MapRequestLayer::new(move |request: Request| paths.rewrite(request)).layer(routes))
 }
 
 /// An HTTP/1 connection is closed after a response that was sent before the whole body was read. Without this header
@@ -227,33 +229,6 @@ fn panic_response(panic: Box<dyn Any + Send>) -> Response {
     ApiError::internal("the request failed unexpectedly; see the server's log").into_response()
 }
 
-fn normalise_path(mut request: Request) -> Request {
-    if let Some(path) = normal_path(request.uri().path()) {
-        let path_and_query = match request.uri().query() {
-            Some(query) => format!("{path}?{query}"),
-            None => path,
-        };
-        if let Ok(uri) = path_and_query.parse::<Uri>() {
-            *request.uri_mut() = uri;
-        }
-    }
-    request
-}
-
-/// `path` without duplicate and trailing slashes; `None` if it has none.
-fn normal_path(path: &str) -> Option<String> {
-    let is_normal = path == "/" || (path.starts_with('/') && !path.ends_with('/') && !path.contains("//"));
-    if is_normal {
-        return None;
-    }
-    let mut normal = String::with_capacity(path.len());
-    for part in path.split('/').filter(|part| !part.is_empty()) {
-        normal.push('/');
-        normal.push_str(part);
-    }
-    Some(if normal.is_empty() { "/".to_owned() } else { normal })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -274,22 +249,6 @@ mod tests {
             "{\"status\":{\"error\":\"Service internal error: the request failed unexpectedly; see the server's log\"},\
              \"time\":0.0}"
         );
-    }
-
-    #[test]
-    fn duplicate_and_trailing_slashes_are_removed() {
-        let cases = [
-            ("/", None),
-            ("/collections/a", None),
-            ("/collections/a/", Some("/collections/a")),
-            ("//collections///a//", Some("/collections/a")),
-            ("//", Some("/")),
-            ("", Some("/")),
-            ("/collections/a%2F%2F", None),
-        ];
-        for (path, want) in cases {
-            assert_eq!(normal_path(path).as_deref(), want, "{path}");
-        }
     }
 
     #[test]

@@ -32,6 +32,7 @@ mod models;
 mod openapi;
 mod operation;
 mod partial_snapshots;
+mod paths;
 mod points;
 mod process;
 mod query;
@@ -64,6 +65,7 @@ use tokio::sync::Semaphore;
 
 use self::layers::Needs;
 use self::operation::Operation;
+use self::paths::Paths;
 use self::table::operations;
 use super::auth::Keys;
 use super::responses::Responses;
@@ -125,11 +127,12 @@ pub fn router(service: Service, settings: RestSettings) -> Router {
 fn router_of(rest: Rest, service: Service) -> Router {
     let operations = operations();
     let needs = operations.iter().map(|one| (one.path, one.method.clone(), one.need));
-    let needs = Needs::new(needs.chain(unimplemented::needs()).chain(console::needs()));
+    let needs: Vec<_> = needs.chain(unimplemented::needs()).chain(console::needs()).collect();
+    let paths = Paths::new(&needs.iter().map(|(path, method, _)| (*path, method.clone())).collect::<Vec<_>>());
     let routes = console::add_routes(unimplemented::add_routes(routes(operations)));
     let routes = routes.route("/mcp", get(mcp::only_post).delete(mcp::only_post));
     let routes = routes.fallback(not_found).method_not_allowed_fallback(not_found);
-    layers::wrap(routes, rest, service, needs)
+    layers::wrap(routes, rest, service, Needs::new(needs.into_iter()), paths)
 }
 
 /// All gRPC methods, with what they need of their callers.

@@ -15,7 +15,8 @@ use super::call::Params;
 use super::envelope::Usage;
 use super::operation::{Answers, Operation, RequestBody};
 use crate::api::plan::PlanOut;
-use crate::api::status::{PROTOCOL_VERSION, TITLE};
+use crate::api::status::TITLE;
+use crate::api::version::PROTOCOL_VERSION;
 
 /// The path of named schemas in the document.
 const SCHEMAS: &str = "/components/schemas";

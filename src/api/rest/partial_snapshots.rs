@@ -9,7 +9,8 @@ use serde::Deserialize;
 
 use super::call::{BodyCall, Call};
 use super::envelope::{Answer, Envelope, accepted, answer, success};
-use super::snapshots::{check_checksum, receive, run, streamed};
+use super::snapshots::{check_checksum, receive, streamed};
+use crate::api::snapshots::run;
 use crate::service::{ShardManifest, SnapshotsOf};
 
 /// A collection and the number of one of its shards.
@@ -35,7 +36,7 @@ pub(super) async fn recover(call: Call<OfShard>, form: Result<Multipart, Multipa
     let source = receive(&call, form).await?;
     let of = SnapshotsOf::Shard(collection.clone(), shard);
     let work = async move { service.recover_partial_snapshot(&collection, shard, source, checksum).await };
-    match run(of, &call.params, "recovering from a partial snapshot", work).await? {
+    match run(of, call.params.wait_for_snapshot(), "recovering from a partial snapshot", work).await? {
         Some(()) => success(call.started, &true),
         None => accepted(call.started),
     }
@@ -56,7 +57,7 @@ pub(super) async fn recover_from(BodyCall { call, body }: BodyCall<OfShard, Reco
     let copy = service.locate_copy(&body.peer_url, body.api_key.as_deref(), &collection, shard)?;
     let of = SnapshotsOf::Shard(collection.clone(), shard);
     let work = async move { service.recover_from_copy(&collection, shard, copy).await };
-    match run(of, &call.params, "recovering what differs from another server", work).await? {
+    match run(of, call.params.wait_for_snapshot(), "recovering what differs from another server", work).await? {
         Some(differed) => success(call.started, &differed),
         None => accepted(call.started),
     }

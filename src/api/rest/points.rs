@@ -2,7 +2,7 @@
 
 use schemars::JsonSchema;
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Map, Value};
 
 use super::call::BodyCall;
@@ -275,14 +275,26 @@ fn named_lists(lists: VectorLists) -> Vec<(String, Vec<OneVector>)> {
     }
 }
 
-/// The points to change. With both ids and a filter, the filter is ignored.
-#[derive(Deserialize, JsonSchema)]
+/// The points to change. With both ids and a filter, the filter is ignored. An unknown member is refused, because it could be a
+/// restriction.
+#[derive(Default, Deserialize, JsonSchema)]
 #[schemars(rename = "PointSelection")]
+#[serde(deny_unknown_fields)]
 struct Selection {
     points: Option<Vec<Id>>,
     filter: Option<FilterBody>,
     shard_key: Option<Keys>,
     only_if: Option<OnlyIf>,
+    // Parameters of the URL restrict nothing. In the body they are ignored with a warning, as in other requests.
+    #[serde(rename = "wait")]
+    #[schemars(skip)]
+    _wait: Option<IgnoredAny>,
+    #[serde(rename = "ordering")]
+    #[schemars(skip)]
+    _ordering: Option<IgnoredAny>,
+    #[serde(rename = "timeout")]
+    #[schemars(skip)]
+    _timeout: Option<IgnoredAny>,
 }
 
 impl Selection {
@@ -376,7 +388,7 @@ impl Change for DeleteVectors {
         if self.vector.is_empty() {
             return errors.invalid(at.field("vector"), "must specify vector names to delete");
         }
-        let selection = Selection { points: self.points, filter: self.filter, shard_key: None, only_if: None };
+        let selection = Selection { points: self.points, filter: self.filter, ..Selection::default() };
         let select = selection.convert(errors, at)?;
         Ok(PointOp::DeleteVectors { select, names: self.vector })
     }
@@ -404,7 +416,7 @@ struct PayloadChange {
 impl PayloadChange {
     fn convert(self, errors: &mut ValidationErrors, at: At<'_>) -> Checked<(PointSelector, Payload, Option<Path>)> {
         let key = self.key.map(|key| checks::path(errors, &key)).transpose();
-        let selection = Selection { points: self.points, filter: self.filter, shard_key: None, only_if: None };
+        let selection = Selection { points: self.points, filter: self.filter, ..Selection::default() };
         let select = selection.convert(errors, at);
         let key = key?;
         let payload = checks::payload(errors, self.payload, key.as_ref())?;
@@ -462,7 +474,7 @@ pub(super) struct DeletePayload {
 impl Change for DeletePayload {
     fn convert(self, errors: &mut ValidationErrors, at: At<'_>) -> Checked<PointOp> {
         let keys = paths(errors, self.keys);
-        let selection = Selection { points: self.points, filter: self.filter, shard_key: None, only_if: None };
+        let selection = Selection { points: self.points, filter: self.filter, ..Selection::default() };
         let select = selection.convert(errors, at);
         Ok(PointOp::DeletePayload { select: select?, keys: keys? })
     }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::IntoResponse;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -14,7 +15,8 @@ use super::config::{ConfigOut, ParamsOut};
 use super::envelope::{Envelope, answer};
 use super::requests::Requests;
 use super::shapes::KeyOut;
-use crate::api::status::{PROTOCOL_VERSION, TITLE};
+use crate::api::status::TITLE;
+use crate::api::version::{self, PROTOCOL_VERSION};
 use crate::model::CollectionConfig;
 use crate::service::{CollectionReport, CollectionStatus, Error};
 
@@ -28,8 +30,9 @@ pub(super) struct VersionInfo {
     commit: Option<&'static str>,
 }
 
-pub(super) async fn version(State(rest): State<Rest>) -> Json<VersionInfo> {
-    Json(VersionInfo { title: TITLE, version: PROTOCOL_VERSION, commit: rest.settings.commit })
+pub(super) async fn version(State(rest): State<Rest>, headers: HeaderMap) -> impl IntoResponse {
+    let info = VersionInfo { title: TITLE, version: version::for_client(&headers), commit: rest.settings.commit };
+    ([(header::VARY, "user-agent")], Json(info))
 }
 
 pub(super) async fn healthz() -> &'static str {
@@ -322,7 +325,7 @@ fn full(report: CollectionReport, node_id: u64) -> FullTelemetry {
     });
     FullTelemetry {
         id: report.name,
-        config: ConfigOut::new(&report.config),
+        config: ConfigOut::for_telemetry(&report.config),
         shards: shards.collect(),
         transfers: [],
         resharding: [],

@@ -21,6 +21,9 @@ use crate::model::query::{
     StartFrom, Target,
 };
 
+/// How much of an unknown kind of query an error quotes.
+const KIND_CHARS_MAX: usize = 64;
+
 /// The `query` of a level.
 #[derive(Debug)]
 pub(super) enum Query {
@@ -33,6 +36,7 @@ pub(super) enum Query {
     OrderBy(OrderByBody),
     Fusion(FusionName),
     Rrf(RrfBody),
+    Dbsf(DbsfBody),
     Sample(SampleName),
     Formula { formula: Value, defaults: Option<Map<String, Value>> },
     Text(TextBody),
@@ -163,6 +167,13 @@ pub(super) struct RrfBody {
     weights: Option<Vec<f32>>,
 }
 
+#[derive(Debug, Deserialize, JsonSchema)]
+#[schemars(rename = "Dbsf")]
+pub(super) struct DbsfBody {
+    /// One for each prefetch, at least 0. The normalised scores of a prefetch are multiplied by its weight.
+    weights: Option<Vec<f32>>,
+}
+
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "Sample")]
 #[serde(rename_all = "snake_case")]
@@ -244,6 +255,7 @@ schema!(Query, "Query", schemas => any_of([
     object([("order_by", schemas.subschema_for::<OrderByBody>())]),
     object([("fusion", schemas.subschema_for::<FusionName>())]),
     object([("rrf", schemas.subschema_for::<RrfBody>())]),
+    object([("dbsf", schemas.subschema_for::<DbsfBody>())]),
     object([("sample", schemas.subschema_for::<SampleName>())]),
     object_with(
         [("formula", schemas.subschema_for::<formula::Shape>())],
@@ -278,12 +290,20 @@ fn query_of(nearest: Option<VectorOrId>, mut others: Map<String, Value>) -> Resu
         "order_by",
         "fusion",
         "rrf",
+        "dbsf",
         "sample",
         "formula",
         "text",
     ];
     let kind = kinds.into_iter().find(|kind| others.contains_key(*kind) && !is_inference);
     let Some((kind, value)) = kind.and_then(|kind| Some((kind, others.remove(kind)?))) else {
+        let is_vector = ["indices", "values", "model", "image", "object"].iter().any(|key| others.contains_key(*key));
+        if let Some(unknown) = others.keys().next().filter(|_| !is_vector) {
+            let (unknown, kinds) = (unknown.chars().take(KIND_CHARS_MAX).collect::<String>(), kinds.join("`, `"));
+            return Err(Error::custom(format_args!(
+                "unknown kind of query `{unknown}`, expected one of `nearest`, `{kinds}`"
+            )));
+        }
         return read(Value::Object(others)).map(|vector| Query::Nearest(VectorOrId::Vector(vector)));
     };
     Ok(match kind {
@@ -294,6 +314,7 @@ fn query_of(nearest: Option<VectorOrId>, mut others: Map<String, Value>) -> Resu
         "order_by" => Query::OrderBy(read(value)?),
         "fusion" => Query::Fusion(read(value)?),
         "rrf" => Query::Rrf(read(value)?),
+        "dbsf" => Query::Dbsf(read(value)?),
         "sample" => Query::Sample(read(value)?),
         "text" => Query::Text(read(value)?),
         _ => Query::Formula { formula: value, defaults: others.remove("defaults").map(read).transpose()? },
@@ -395,8 +416,9 @@ impl Query {
             }
             Query::OrderBy(body) => body.convert(errors).map(Ranking::OrderBy),
             Query::Fusion(FusionName::Rrf) => levels::rrf(errors, at.field("rrf"), None, None).map(Ranking::Fusion),
-            Query::Fusion(FusionName::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf)),
+            Query::Fusion(FusionName::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf { weights: None })),
             Query::Rrf(RrfBody { k, weights }) => levels::rrf(errors, at.field("rrf"), k, weights).map(Ranking::Fusion),
+            Query::Dbsf(DbsfBody { weights }) => levels::dbsf(errors, at.field("dbsf"), weights).map(Ranking::Fusion),
             Query::Sample(SampleName::Random) => Ok(Ranking::Sample),
             Query::Formula { formula, defaults } => {
                 formula::formula(errors, at.field("formula"), formula, defaults).map(Ranking::Formula)
@@ -496,6 +518,8 @@ pub(super) struct QueryBody {
     /// Whether the answer has the number of points that pass `filter`, too.
     /// Also taken from the header `quiver-with-total`.
     pub(super) with_total: Option<bool>,
+    /// Whether each hit has `prefetch`: the score that it had in each prefetch.
+    pub(super) with_prefetch_scores: Option<bool>,
 }
 
 impl QueryBody {
@@ -510,6 +534,7 @@ impl QueryBody {
             offset: checks::count_from_u64(self.offset.unwrap_or(0)),
             with_payload: with_payload?,
             with_vectors: selectors::vectors(self.with_vector),
+            with_prefetch_scores: self.with_prefetch_scores == Some(true),
         })
     }
 }

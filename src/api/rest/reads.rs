@@ -16,6 +16,7 @@ use super::schemas::{any_of, object, schema};
 use super::selectors::{self, SearchParams, WithPayload, WithVector};
 use super::shapes::{Id, Keys, ids, shard_keys};
 use super::vectors::{OneVector, VectorOrId};
+use crate::api::batches::{QueryError, QueryErrorCode};
 use crate::api::checks::{self, At, Checked, ValidationErrors};
 use crate::api::levels::LIMIT_DEFAULT;
 use crate::api::status::ApiError;
@@ -23,7 +24,7 @@ use crate::api::{field_index, headers};
 use crate::model::collection::ShardKeySelector;
 use crate::model::query::ScrollRequest;
 use crate::model::{PayloadSelector, PointId, ScoredPoint, VectorSelector};
-use crate::service::{HitsAndTotal, Scope};
+use crate::service::{Error, HitsAndTotal, Scope};
 
 /// Converts a body to the model.
 pub(super) fn from_body<T>(convert: impl FnOnce(&mut ValidationErrors) -> Checked<T>) -> Result<T, ApiError> {
@@ -204,6 +205,7 @@ impl From<Search> for QueryBody {
             lookup_from: None,
             shard_key: search.shard_key,
             with_total: None,
+            with_prefetch_scores: None,
         }
     }
 }
@@ -215,6 +217,34 @@ pub(super) struct Searches<B> {
     pub(super) searches: Vec<B>,
 }
 
+/// A batch of queries.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "Searches_of_QueryRequest")]
+pub(super) struct QueryBatch {
+    searches: Vec<QueryBody>,
+    on_error: Option<OnError>,
+}
+
+/// What an error that one query has caused makes fail: the whole batch, as by default, or only that query.
+#[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
+#[schemars(rename = "BatchErrorMode")]
+#[serde(rename_all = "snake_case")]
+enum OnError {
+    FailBatch,
+    FailQuery,
+}
+
+/// Why one query of a batch has failed.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "QueryBatchError")]
+struct QueryErrorOut {
+    code: QueryErrorCode,
+    message: String,
+    /// With `point_not_found`: the id of that point.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    point_id: Option<IdOut>,
+}
+
 /// The hits of a query.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "QueryResponse")]
@@ -223,11 +253,24 @@ pub(super) struct Hits {
     /// With `with_total`: the number of points that pass the query's `filter`.
     #[serde(skip_serializing_if = "Option::is_none")]
     total: Option<u64>,
+    /// In a batch with `on_error: fail_query`, if this query has failed. Then it has no points.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<QueryErrorOut>,
 }
 
 impl From<HitsAndTotal> for Hits {
     fn from((points, total): HitsAndTotal) -> Hits {
-        Hits { points: hits(points), total }
+        Hits { points: hits(points), total, error: None }
+    }
+}
+
+impl From<QueryError> for Hits {
+    fn from(QueryError { code, message, point_id }: QueryError) -> Hits {
+        Hits {
+            points: Vec::new(),
+            total: None,
+            error: Some(QueryErrorOut { code, message, point_id: point_id.map(IdOut) }),
+        }
     }
 }
 
@@ -241,12 +284,16 @@ pub(super) async fn query(BodyCall { call, mut body }: BodyCall<String, QueryBod
     call.answer(Hits::from(found))
 }
 
-pub(super) async fn query_batch(
-    BodyCall { call, mut body }: BodyCall<String, Searches<QueryBody>>,
-) -> Envelope<Vec<Hits>> {
-    let scope = Scope::each(&call.path, keys_of(&mut body.searches));
+pub(super) async fn query_batch(BodyCall { call, mut body }: BodyCall<String, QueryBatch>) -> Envelope<Vec<Hits>> {
+    let scope = Scope::each(&call.path, keys_of(&mut body.searches))
+        .with_errors_per_query(body.on_error == Some(OnError::FailQuery));
     let results = run_batch(&call, scope, body.searches, "internal").await?;
-    call.answer(results.into_iter().map(Hits::from).collect())
+    call.answer(
+        results
+            .into_iter()
+            .map(|result| result.map_or_else(|error| QueryError::from(error).into(), Hits::from))
+            .collect(),
+    )
 }
 
 /// The handler of the old search, recommend and discover, whose result is a bare list.
@@ -264,7 +311,7 @@ pub(super) async fn old_batch<B: OldBody>(
     let mut searches: Vec<QueryBody> = body.searches.into_iter().map(Into::into).collect();
     let scope = Scope::each(&call.path, keys_of(&mut searches)).with_ids_once();
     let results = run_batch(&call, scope, searches, B::PLACE).await?;
-    call.answer(results.into_iter().map(|(points, _)| hits(points)).collect())
+    call.answer(results.into_iter().map(|result| result.map(|(points, _)| hits(points))).collect::<Result<_, _>>()?)
 }
 
 /// Takes the shard keys of each search.
@@ -282,7 +329,7 @@ async fn run(
     let with_total = headers::is_on(body.with_total, &call.headers, headers::WITH_TOTAL)?;
     let request = call.converted(move |errors| body.convert(errors, At::Root.field(place))).await?;
     let mut found = call.service.query_with_totals(scope, vec![request], &[with_total], options).await?;
-    Ok(found.pop().unwrap_or_default())
+    Ok(found.pop().transpose()?.unwrap_or_default())
 }
 
 async fn run_batch(
@@ -290,7 +337,7 @@ async fn run_batch(
     scope: Scope,
     bodies: Vec<QueryBody>,
     place: &'static str,
-) -> Result<Vec<HitsAndTotal>, ApiError> {
+) -> Result<Vec<Result<HitsAndTotal, Error>>, ApiError> {
     let options = call.read_options()?;
     let by_header = headers::is_on(None, &call.headers, headers::WITH_TOTAL)?;
     let with_totals: Vec<bool> = bodies.iter().map(|body| body.with_total.unwrap_or(by_header)).collect();

@@ -96,6 +96,7 @@ fn a_query_has_defaults_and_null_is_absent() {
             offset: 0,
             with_payload: PayloadSelector::None,
             with_vectors: VectorSelector::None,
+            with_prefetch_scores: false,
         };
         assert_eq!(read(json).unwrap(), want, "{json}");
     }
@@ -234,7 +235,7 @@ fn every_kind_of_query_is_read() {
     );
     assert_eq!(ranking(r#"{"context": [{"positive": 3, "negative": 4}]}"#), Ranking::Context(pairs));
     assert_eq!(ranking(r#"{"fusion": "rrf"}"#), Ranking::Fusion(Fusion::Rrf { k: 2, weights: None }));
-    assert_eq!(ranking(r#"{"fusion": "dbsf"}"#), Ranking::Fusion(Fusion::Dbsf));
+    assert_eq!(ranking(r#"{"fusion": "dbsf"}"#), Ranking::Fusion(Fusion::Dbsf { weights: None }));
     let rrf = Fusion::Rrf { k: 60, weights: Some(vec![0.5]) };
     assert_eq!(ranking(r#"{"rrf": {"k": 60, "weights": [0.5]}}"#), Ranking::Fusion(rrf));
     assert_eq!(ranking(r#"{"sample": "random"}"#), Ranking::Sample);

@@ -8,6 +8,7 @@ use serde::{Serialize, Serializer};
 
 use super::schemas::{any_of, list, map, object, object_with, schema};
 use super::shapes::{Id, Key, KeyOut};
+use crate::model::point::PrefetchResult;
 use crate::model::query::OrderValue;
 use crate::model::{NamedVectors, Payload, PointId, Record, ScoredPoint, Vector};
 use crate::service::{WriteAck, WriteStatus};
@@ -135,18 +136,45 @@ impl Serialize for ScoredPointOut {
         serialize_if_given::<S>(&mut out, "shard_key", self.0.shard_key.clone().map(KeyOut))?;
         serialize_order_value::<S>(&mut out, self.0.order_value)?;
         serialize_if_given::<S>(&mut out, "collection", self.0.collection.as_deref())?;
+        serialize_if_given::<S>(&mut out, "prefetch", prefetch_results(&self.0.prefetch))?;
         out.end()
     }
 }
 
-schema!(ScoredPointOut, "ScoredPoint", schemas => object_with(
-    [
-        ("id", schemas.subschema_for::<Id>()),
-        ("version", schemas.subschema_for::<u64>()),
-        ("score", schemas.subschema_for::<f32>()),
-    ],
-    selected_schemas(schemas),
-));
+schema!(ScoredPointOut, "ScoredPoint", schemas => {
+    let [payload, vector, shard_key, order_value, collection] = selected_schemas(schemas);
+    let prefetch = ("prefetch", schemas.subschema_for::<PrefetchResultsOut>());
+    object_with(
+        [
+            ("id", schemas.subschema_for::<Id>()),
+            ("version", schemas.subschema_for::<u64>()),
+            ("score", schemas.subschema_for::<f32>()),
+        ],
+        [payload, vector, shard_key, order_value, collection, prefetch],
+    )
+});
+
+/// One entry for each prefetch. It is null if that prefetch did not find the point.
+type PrefetchResultsOut = Vec<Option<PrefetchResultOut>>;
+
+/// A point as a prefetch found it.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "PrefetchResult")]
+struct PrefetchResultOut {
+    /// Null if the prefetch ranks by id, by a field or by chance.
+    score: Option<f32>,
+    /// The same for the prefetches of this prefetch, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prefetch: Option<PrefetchResultsOut>,
+}
+
+fn prefetch_results(results: &[Option<PrefetchResult>]) -> Option<PrefetchResultsOut> {
+    let shown = |result: &PrefetchResult| PrefetchResultOut {
+        score: result.score.map(finite),
+        prefetch: prefetch_results(&result.prefetch),
+    };
+    (!results.is_empty()).then(|| results.iter().map(|result| result.as_ref().map(shown)).collect())
+}
 
 fn serialize_order_value<S: Serializer>(
     out: &mut S::SerializeStruct,

@@ -23,6 +23,7 @@ pub(super) enum WithPayload {
 }
 
 #[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
 struct IncludeExclude {
     include: Option<Vec<String>>,
     exclude: Option<Vec<String>>,
@@ -133,6 +134,9 @@ pub(super) struct SearchParams {
     quantization: Option<QuantizationParams>,
     acorn: Option<AcornParams>,
     idf: Option<IdfBody>,
+    /// Keeps only so many dimensions of a sparse query, those with the largest absolute weights. Not with `exact`.
+    #[schemars(range(min = 1))]
+    max_sparse_dims: Option<u64>,
 }
 
 /// The use of quantization in a search.
@@ -181,6 +185,7 @@ impl SearchParams {
             }
         };
         let ef = checks::hnsw_ef(errors, at.field("hnsw_ef"), self.hnsw_ef);
+        let max_sparse_dims = levels::max_sparse_dims(errors, at, self.max_sparse_dims, self.exact);
         selectivity?;
         Ok(SearchOptions {
             idf: idf?,
@@ -188,6 +193,7 @@ impl SearchParams {
             ignores_quantization: quantization.ignore.unwrap_or(false),
             rescores: quantization.rescore,
             ef: ef?,
+            max_sparse_dims: max_sparse_dims?,
             exact: self.exact.unwrap_or(false),
             indexed_only: self.indexed_only.unwrap_or(false),
         })

@@ -9,7 +9,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Serialize, Serializer};
 
-use super::schemas::{any_of, list, object, schema};
+use super::schemas::{any_of, closed, list, object, schema};
 
 use crate::model::PointId;
 use crate::model::collection::{ShardKey, ShardKeySelector};
@@ -142,7 +142,7 @@ pub(super) struct Keys(ShardKeySelector);
 
 schema!(Keys, "ShardKeySelector", schemas => {
     let key = schemas.subschema_for::<Key>();
-    any_of([key.clone(), list(key.clone()), object([("target", key.clone()), ("fallback", key)])])
+    any_of([key.clone(), list(key.clone()), closed(object([("target", key.clone()), ("fallback", key)]))])
 });
 
 /// Converts the selector; an empty list is the same as none.
@@ -173,6 +173,7 @@ impl<'de> Deserialize<'de> for Keys {
             }
             fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<Keys, A::Error> {
                 #[derive(serde::Deserialize)]
+                #[serde(deny_unknown_fields)]
                 struct WithFallback {
                     target: Key,
                     fallback: Key,

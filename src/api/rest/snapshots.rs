@@ -9,15 +9,15 @@ use futures::StreamExt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::call::{BodyCall, Call, Params, Priority};
+use super::call::{BodyCall, Call, Priority};
 use super::envelope::{Answer, accepted, success};
 use super::reads::from_body;
 use crate::api::checks::{self, At};
+use crate::api::snapshots::{self, missing, run};
 use crate::api::status::{ApiError, Failure};
 use crate::api::times;
 use crate::model::collection::CollectionName;
-use crate::service::{Error, Service, SnapshotBody, SnapshotDescription, SnapshotSource, SnapshotsOf};
-use crate::task;
+use crate::service::{Service, SnapshotBody, SnapshotDescription, SnapshotSource, SnapshotsOf};
 
 /// The parameters of a path: a collection, one of its shards, or neither; and the snapshot's name, if the path has one.
 #[derive(Deserialize)]
@@ -58,39 +58,11 @@ impl From<SnapshotDescription> for SnapshotOut {
     }
 }
 
-/// Runs `work` as a task, so that it continues when the client disconnects. Returns `None` at once with `wait=false`.
-pub(super) async fn run<T, F>(
-    of: SnapshotsOf,
-    params: &Params,
-    what: &'static str,
-    work: F,
-) -> Result<Option<T>, ApiError>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, Error>> + Send + 'static,
-{
-    let task = task::spawn(async move {
-        let outcome = work.await;
-        if let Err(error) = &outcome {
-            tracing::warn!(?of, %error, "{what} failed");
-        }
-        outcome
-    });
-    if !params.wait_for_snapshot() {
-        return Ok(None);
-    }
-    match task.await {
-        Ok(outcome) => Ok(Some(outcome?)),
-        Err(error) => Err(ApiError::internal(error)),
-    }
-}
-
 pub(super) async fn create(call: Call<Named>) -> Answer {
-    let (service, of): (Service, SnapshotsOf) = (call.service.clone(), call.path.of());
+    let of = call.path.of();
     // An unknown collection is answered with 404, also with `wait=false`.
-    service.check_snapshots_of(&of).await?;
-    let create = async move { service.create_snapshot(&of).await };
-    match run(call.path.of(), &call.params, "creating a snapshot", create).await? {
+    call.service.check_snapshots_of(&of).await?;
+    match snapshots::create(call.service.clone(), of, call.params.wait_for_snapshot()).await? {
         Some(snapshot) => success(call.started, &SnapshotOut::from(snapshot)),
         None => accepted(call.started),
     }
@@ -101,17 +73,10 @@ pub(super) async fn list(call: Call<Named>) -> Answer {
     success(call.started, &snapshots.into_iter().map(SnapshotOut::from).collect::<Vec<_>>())
 }
 
-fn missing(name: &str) -> ApiError {
-    ApiError::not_found(format_args!("Snapshot {name} not found"))
-}
-
 pub(super) async fn delete(call: Call<Named>) -> Answer {
-    let (service, of) = (call.service.clone(), call.path.of());
-    let name = call.path.snapshot().to_owned();
-    let delete = async move { service.delete_snapshot(&of, &name).await };
-    match run(call.path.of(), &call.params, "deleting a snapshot", delete).await? {
-        Some(true) => success(call.started, &true),
-        Some(false) => Err(missing(call.path.snapshot())),
+    let wait = call.params.wait_for_snapshot();
+    match snapshots::delete(call.service.clone(), call.path.of(), call.path.snapshot(), wait).await? {
+        Some(()) => success(call.started, &true),
         None => accepted(call.started),
     }
 }
@@ -190,7 +155,7 @@ async fn recover_from(call: &Call<Named>, target: Target, source: SnapshotSource
             Target::Shard(name, shard) => service.recover_shard(&name, shard, source, checksum).await,
         }
     };
-    match run(call.path.of(), &call.params, "recovering from a snapshot", work).await? {
+    match run(call.path.of(), call.params.wait_for_snapshot(), "recovering from a snapshot", work).await? {
         Some(()) => success(call.started, &true),
         None => accepted(call.started),
     }

@@ -15,12 +15,30 @@ const GET: Method = Method::GET;
 const PUT: Method = Method::PUT;
 const POST: Method = Method::POST;
 const PATCH: Method = Method::PATCH;
+const DELETE: Method = Method::DELETE;
 
 const UNIMPLEMENTED: &[UnimplementedRoute] = &[
     ("/quotas", &[(GET, "get quotas", ReadServer), (PUT, "update quotas", Manage)]),
     ("/logger", &[(GET, "get logger configuration", ReadServer), (POST, "update logger configuration", Manage)]),
     ("/stacktrace", &[(GET, "get stack trace", ReadServer)]),
     ("/debugger", &[(GET, "get debug state", ReadServer), (PATCH, "update debug state", Manage)]),
+    (
+        "/cluster/settings/shared_indexing",
+        &[(GET, "get shared indexing", ReadServer), (PUT, "update shared indexing", Manage)],
+    ),
+    ("/cluster/metadata/keys", &[(GET, "list cluster metadata", ReadServer)]),
+    (
+        "/cluster/metadata/keys/{key}",
+        &[
+            (GET, "get cluster metadata", ReadServer),
+            (PUT, "update cluster metadata", Manage),
+            (DELETE, "delete cluster metadata", Manage),
+        ],
+    ),
+    ("/collections/{name}/shards/{shard}/points", &[(POST, "get points of a shard", ReadServer)]),
+    ("/collections/{name}/shards/{shard}/points/scroll", &[(POST, "scroll points of a shard", ReadServer)]),
+    ("/collections/{name}/shards/{shard}/points/count", &[(POST, "count points of a shard", ReadServer)]),
+    ("/collections/{name}/shards/{shard}/cleanup", &[(POST, "clean up a shard", Manage)]),
 ];
 
 /// The path, the method and the need of each operation.

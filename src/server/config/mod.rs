@@ -123,7 +123,7 @@ pub struct Listen {
     pub enable_cors: bool,
     /// Serve the web console at `/dashboard`.
     pub enable_static_content: bool,
-    /// Whether REST requests with fields that their operation does not know are refused. Otherwise the answer warns of them.
+    /// Whether requests with fields that their operation does not know are refused. Otherwise the answer warns of them.
     pub refuse_unknown_fields: bool,
     /// Encrypt REST and gRPC, with the certificate of `tls`.
     pub enable_tls: bool,

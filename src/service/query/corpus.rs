@@ -28,7 +28,7 @@ impl Service {
     pub(super) async fn count_corpora(
         &self,
         route: &CollectionRoute,
-        levels: Vec<&mut Core>,
+        levels: &mut [&mut Core],
         options: ReadOptions,
     ) -> Result<(), Error> {
         let (mut sparse, mut sparse_reads) = (Vec::new(), Vec::new());
@@ -81,7 +81,7 @@ pub(super) fn weighted(vector: &SparseVector, weights: &IdfWeights) -> SparseVec
 }
 
 /// Calls `change` with every sparse vector of a ranking.
-fn for_each_sparse(ranking: &mut Resolved, change: &mut dyn FnMut(&mut SparseVector)) {
+pub(super) fn for_each_sparse(ranking: &mut Resolved, change: &mut dyn FnMut(&mut SparseVector)) {
     let mut each = |vector: &mut Vector| {
         if let Vector::Sparse(vector) = vector {
             change(vector);

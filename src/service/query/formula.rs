@@ -155,10 +155,7 @@ impl Evaluation<'_> {
             Expression::Log10(operand) => self.apply(operand, f64::log10, "log10"),
             Expression::Ln(operand) => self.apply(operand, f64::ln, "ln"),
             Expression::Acosh(operand) => self.apply(operand, f64::acosh, "acosh"),
-            Expression::GeoDistance { origin, to } => {
-                let place = self.payload_value(to, place, |variable| FormulaError::NotAPlace { variable })?;
-                Ok(origin.distance_m(&place))
-            }
+            Expression::GeoDistance { origin, to } => self.distance_to_nearest(origin, to),
             Expression::Datetime(instant) => Ok(seconds(*instant)),
             Expression::DatetimeKey(path) => {
                 let instant = |value: &Value| value.as_str().and_then(Timestamp::parse);
@@ -205,6 +202,24 @@ impl Evaluation<'_> {
         }
     }
 
+    /// The distance to the nearest of the places at `path`. If there is none, to that of the default.
+    fn distance_to_nearest(&self, origin: &GeoPoint, path: &Path) -> Result<f64, FormulaError> {
+        let distances = |value: &Value| {
+            elements(value).iter().filter_map(place).map(|place| origin.distance_m(&place)).reduce(f64::min)
+        };
+        let mut nearest = None;
+        path.any(&self.candidate.payload.0, &mut |value| {
+            nearest = nearest.into_iter().chain(distances(value)).reduce(f64::min);
+            false
+        });
+        if let Some(nearest) = nearest {
+            return Ok(nearest);
+        }
+        let first = self.payload_value(path, place, |variable| FormulaError::NotAPlace { variable })?;
+        let default = self.defaults.get(&Variable::Payload(path.clone()));
+        Ok(default.and_then(|default| distances(default)).unwrap_or_else(|| origin.distance_m(&first)))
+    }
+
     /// The first value at `path`, or element of a list there, that `read` accepts. If there are only nulls, the default.
     fn payload_value<T>(
         &self,
@@ -228,8 +243,12 @@ impl Evaluation<'_> {
 
 /// The value, or the first element of a list, that `read` accepts; `Some(None)`: it accepts none. `None`: there are only nulls.
 fn first<T>(value: &Value, read: impl Fn(&Value) -> Option<T>) -> Option<Option<T>> {
-    let elements = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    elements.iter().filter(|element| !element.is_null()).map(read).reduce(Option::or)
+    elements(value).iter().filter(|element| !element.is_null()).map(read).reduce(Option::or)
+}
+
+/// The elements of a list, or the value itself.
+fn elements(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
 fn finite(value: f64, expression: impl FnOnce() -> String) -> Result<f64, FormulaError> {

@@ -5,7 +5,7 @@
 //!    IDF weights and text queries need to know of the whole collection.
 //! 3. `run`: the tree is answered from its leaves up. A level without prefetches is one read of all shards (`reads`). Others work on
 //!    what their prefetches have found: `reads` ranks it again, `rescoring` by a formula (`formula`), `rerank` by a model, `fusion` and
-//!    `mmr` without the shards.
+//!    `mmr` without the shards. `prefetch_scores` tells for each hit what the prefetches made of it.
 //! 4. `result_fields`: payload and vectors of the hits are fetched.
 //!
 //! `groups` and `matrix` take the same steps for their own requests. How a shard finds points is not known here.
@@ -17,6 +17,7 @@ mod groups;
 mod lookups;
 mod matrix;
 mod mmr;
+mod prefetch_scores;
 mod reads;
 mod rerank;
 mod rescoring;
@@ -44,6 +45,9 @@ use resolve::Level;
 use result_fields::ResultFields;
 use run::{PARTS_AT_ONCE_MAX, run_parts};
 use texts::pending_vectors;
+
+/// The hits of one query of a batch, or the error that it has caused.
+type Outcome = Result<Vec<ScoredPoint>, Error>;
 
 /// A resolved request.
 struct QueryPlan {
@@ -75,6 +79,47 @@ impl Service {
         // Boxed, as every caller has this large future inside its own.
         let answer = |route| Box::pin(self.query_once(route, scope, requests.clone(), options));
         self.read_points(&scope.collection, options, answer).await
+    }
+
+    /// As [`Service::query_batch`], but an error that a query has caused is the result of that query, and the others are answered.
+    pub(super) async fn query_each(
+        &self,
+        scope: &Scope,
+        requests: Vec<QueryRequest>,
+        options: ReadOptions,
+    ) -> Result<Vec<Outcome>, Error> {
+        let answer = |route| Box::pin(self.query_each_once(route, scope, requests.clone(), options));
+        self.read_points(&scope.collection, options, answer).await
+    }
+
+    /// Strict mode checks the batch as a whole. After that the queries share no step, because one of them could fail it.
+    async fn query_each_once(
+        &self,
+        route: CollectionRoute,
+        scope: &Scope,
+        mut requests: Vec<QueryRequest>,
+        options: ReadOptions,
+    ) -> Result<Vec<Outcome>, Error> {
+        let config = &route.collection.config;
+        let interpret = |request: &mut QueryRequest| self.interpret_texts(config, &mut request.root, request.offset);
+        let interpreted: Vec<Result<(), Error>> = requests.iter_mut().map(interpret).collect();
+        self.admit_queries(&route, &requests, options)?;
+        let (route, mut running) = (&route, Vec::with_capacity(requests.len()));
+        for (place, (mut request, interpreted)) in requests.into_iter().zip(interpreted).enumerate() {
+            running.push(async move {
+                let answer = async {
+                    interpreted?;
+                    self.infer_targets(route, pending_vectors([&mut request.root]), options).await?;
+                    self.query_shards(route, scope.selector(place), vec![request], (scope.has_ids_once, 1), options)
+                        .await
+                };
+                match Box::pin(answer).await {
+                    Err(error) if !error.is_of_one_query() => Err(error),
+                    answer => Ok(answer.map(|mut hits| hits.pop().unwrap_or_default())),
+                }
+            });
+        }
+        run_parts(running, PARTS_AT_ONCE_MAX).await
     }
 
     async fn query_once(

@@ -30,10 +30,10 @@ impl Service {
         &self,
         route: &CollectionRoute,
         (level, rerank): (&Level, &Rerank),
-        mut lists: Vec<Vec<ScoredHit>>,
+        lists: &[Vec<ScoredHit>],
         options: ReadOptions,
     ) -> Result<Vec<ScoredHit>, Error> {
-        let hits = if lists.len() == 1 { lists.remove(0) } else { fusion::fuse(&texts::FUSION, &lists) };
+        let hits = if let [only] = lists { only.clone() } else { fusion::fuse(&texts::FUSION, lists) };
         let count = hits.len();
         if count > CANDIDATES_MAX {
             let why = format!("at most {CANDIDATES_MAX} points are reranked, and the prefetches found {count}");

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::QueryPlan;
-use super::corpus::has_idf;
+use super::corpus::{for_each_sparse, has_idf};
 use super::lookups::{Examples, Lookups};
 use super::result_fields::ResultFields;
 use crate::model::formula::Formula;
@@ -32,6 +32,8 @@ const INDICES_PER_TOKEN: usize = 64;
 pub(super) struct Level {
     pub(super) prefetches: Vec<Level>,
     pub(super) core: Arc<Core>,
+    /// Whether its hits tell what its prefetches made of them.
+    pub(super) with_prefetch_scores: bool,
 }
 
 impl Level {
@@ -151,19 +153,19 @@ impl Service {
             let roots: Vec<&QueryLevel> = requests.iter().map(|request| &request.root).collect();
             self.look_up(route, &roots, options).await?
         };
-        let plan = |QueryRequest { root, offset, with_payload, with_vectors }| {
+        let plan = |QueryRequest { root, offset, with_payload, with_vectors, with_prefetch_scores }| {
             route.check_shown(&with_vectors)?;
             // Random points have no order in which others could be skipped.
             let offset = if matches!(root.ranking, Ranking::Sample) { 0 } else { offset };
             let page = Page { offset, limit: root.limit };
-            let root = tree(route, root, lookups.of_next_request()?)?;
+            let root = tree(route, root, lookups.of_next_request()?, with_prefetch_scores)?;
             Ok(QueryPlan { root, page, fields: ResultFields { with_payload, with_vectors } })
         };
         let plans: Result<Vec<QueryPlan>, Error> = requests.into_iter().map(plan).collect();
         self.admit_cost(route, &lookups, plans.iter().flatten().map(|plan| &plan.root))?;
         let mut plans = plans?;
         let cores = plans.iter_mut().flat_map(|plan| plan.root.cores()).collect();
-        self.count_corpora(route, cores, options).await?;
+        self.complete(route, cores, options).await?;
         Ok(plans)
     }
 
@@ -175,11 +177,28 @@ impl Service {
         options: ReadOptions,
     ) -> Result<Level, Error> {
         let mut lookups = self.look_up(route, &[&root], options).await?;
-        let root = lookups.of_next_request().and_then(|examples| tree(route, root, examples));
+        let root = lookups.of_next_request().and_then(|examples| tree(route, root, examples, false));
         self.admit_cost(route, &lookups, root.iter())?;
         let mut root = root?;
-        self.count_corpora(route, root.cores(), options).await?;
+        self.complete(route, root.cores(), options).await?;
         Ok(root)
+    }
+
+    /// Gives levels what they need to know of the whole collection, and then cuts their sparse vectors: IDF has a part in which
+    /// dimensions are the largest.
+    async fn complete(
+        &self,
+        route: &CollectionRoute,
+        mut cores: Vec<&mut Core>,
+        options: ReadOptions,
+    ) -> Result<(), Error> {
+        self.count_corpora(route, &mut cores, options).await?;
+        for core in cores {
+            if let Some(count) = core.options.max_sparse_dims {
+                for_each_sparse(&mut core.ranking, &mut |vector| vector.keep_largest(count));
+            }
+        }
+        Ok(())
     }
 
     /// Takes what queries cost from the rate limits. `roots`: none if one of them could not be resolved. Then what was looked up
@@ -194,11 +213,16 @@ impl Service {
     }
 }
 
-/// The tree under `root`, without what [`Service::count_corpora`] adds.
-fn tree(route: &CollectionRoute, root: QueryLevel, Examples { vectors, excluded }: Examples) -> Result<Level, Error> {
+/// The tree under `root`, without what [`Service::complete`] adds.
+fn tree(
+    route: &CollectionRoute,
+    root: QueryLevel,
+    Examples { vectors, excluded }: Examples,
+    with_prefetch_scores: bool,
+) -> Result<Level, Error> {
     // Points that are searched by are excluded at every level.
     let filter = (!excluded.is_empty()).then(|| Arc::new(Filter::default().excluding(excluded)));
-    Resolving { route, found: vectors.into_iter() }.level(root, filter)
+    Resolving { route, found: vectors.into_iter(), with_prefetch_scores }.level(root, filter)
 }
 
 /// Whether the level compares vectors.
@@ -210,6 +234,7 @@ fn is_of_vector(ranking: &Resolved) -> bool {
 struct Resolving<'a, I> {
     route: &'a CollectionRoute,
     found: I,
+    with_prefetch_scores: bool,
 }
 
 impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
@@ -225,10 +250,15 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
             (above, own) => above.or(own.map(Arc::new)),
         };
         let ranking = self.ranking(ranking, &using)?;
-        if let Resolved::Fusion(Fusion::Rrf { weights: Some(weights), .. }) = &ranking
+        if let Resolved::Fusion(fusion) = &ranking
+            && let Some(weights) = fusion.weights()
             && weights.len() != prefetch.len()
         {
-            return Err(Error::WrongWeightCount { got: weights.len(), expected: prefetch.len() });
+            return Err(Error::WrongWeightCount {
+                fusion: fusion.name(),
+                got: weights.len(),
+                expected: prefetch.len(),
+            });
         }
         if options.idf.is_some() && is_of_vector(&ranking) && !has_idf(&self.route.collection.config, &using) {
             return Err(Error::IdfNotPossible { name: using });
@@ -242,7 +272,7 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
         let core = Core { ranking, using, metric, filter: filter.clone(), options, score_threshold, limit };
         let prefetches: Result<Vec<Level>, Error> =
             prefetch.into_iter().map(|level| self.level(level, filter.clone())).collect();
-        Ok(Level { prefetches: prefetches?, core: Arc::new(core) })
+        Ok(Level { prefetches: prefetches?, core: Arc::new(core), with_prefetch_scores: self.with_prefetch_scores })
     }
 
     fn ranking(&mut self, ranking: Ranking, using: &str) -> Result<Resolved, Error> {

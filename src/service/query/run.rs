@@ -12,13 +12,13 @@ use super::reads::{AmongRead, LevelRead, PlainRead};
 use super::rescoring::RescoringRead;
 use super::resolve::{Level, Resolved};
 use super::result_fields::ResultFieldsRead;
-use super::{QueryPlan, fusion};
+use super::{QueryPlan, fusion, prefetch_scores};
 use crate::model::query::Mmr;
 use crate::model::{Condition, Filter, ScoredPoint, Vector, VectorParams};
 use crate::service::merge::{Page, ScoredHit};
 use crate::service::pool::as_one_call;
 use crate::service::route::CollectionRoute;
-use crate::service::{Error, ReadOptions, Service};
+use crate::service::{Error, ReadOptions, Service, seen};
 
 /// Parts of a batch that run at once: queries for different shard keys, and with prefetches. Each takes a place in the queue of the
 /// search pool, and one call must not take them all.
@@ -84,36 +84,55 @@ impl Service {
         options: ReadOptions,
     ) -> Running<'a> {
         Box::pin(async move {
-            let wanted = page.needed();
-            if let Resolved::Mmr { query, mmr } = &level.core.ranking {
-                return Box::pin(self.run_mmr(route, level, (query, *mmr), page, options)).await;
-            }
-            if level.prefetches.is_empty() {
-                let read = LevelRead { core: Arc::clone(&level.core), among: None, wanted };
+            if level.is_plain() {
+                let read = LevelRead { core: Arc::clone(&level.core), among: None, wanted: page.needed() };
                 return self.gather_one(route, read, options).await;
             }
             let lists = self.run_prefetches(route, level, options).await?;
-            let at_least = |hits: Vec<ScoredHit>| -> Vec<ScoredHit> {
-                let passes = |hit: &ScoredHit| level.core.score_threshold.is_none_or(|least| hit.score >= least);
-                hits.into_iter().filter(passes).take(wanted).collect()
-            };
-            match &level.core.ranking {
-                Resolved::Fusion(fusion) => Ok(at_least(fusion::fuse(fusion, &lists))),
-                Resolved::Formula(formula) => {
-                    let read = RescoringRead::new(formula, &lists, route.shards.len());
-                    let hits = self.gather_one(route, read, options).await?.map_err(Error::Formula)?;
-                    Ok(at_least(hits))
-                }
-                Resolved::Rerank(rerank) => {
-                    let hits = Box::pin(self.run_rerank(route, (level, rerank), lists, options)).await?;
-                    Ok(hits.into_iter().take(wanted).collect())
-                }
-                _ => {
-                    let read = AmongRead::new(&level.core, &lists, route.shards.len(), wanted);
-                    self.gather_one(route, read, options).await
-                }
+            let mut hits = self.rank(route, level, &lists, page, options).await?;
+            if level.with_prefetch_scores && !lists.is_empty() {
+                // Each hit gets an entry for each prefetch, which may be far more than the prefetches have found.
+                let bytes = prefetch_scores::bytes(hits.len(), lists.len());
+                seen::answer_memory(self.memory()).add_answer(bytes)?;
+                prefetch_scores::attach(&mut hits, &level.prefetches, &lists);
             }
+            Ok(hits)
         })
+    }
+
+    /// The best hits of a level that one read does not answer. `lists`: the results of its prefetches.
+    async fn rank(
+        &self,
+        route: &CollectionRoute,
+        level: &Level,
+        lists: &[Vec<ScoredHit>],
+        page: Page,
+        options: ReadOptions,
+    ) -> Result<Vec<ScoredHit>, Error> {
+        let wanted = page.needed();
+        let at_least = |hits: Vec<ScoredHit>| -> Vec<ScoredHit> {
+            let passes = |hit: &ScoredHit| level.core.score_threshold.is_none_or(|least| hit.score >= least);
+            hits.into_iter().filter(passes).take(wanted).collect()
+        };
+        match &level.core.ranking {
+            Resolved::Mmr { query, mmr } => {
+                Box::pin(self.run_mmr(route, (level, lists), (query, *mmr), page, options)).await
+            }
+            Resolved::Fusion(fusion) => Ok(at_least(fusion::fuse(fusion, lists))),
+            Resolved::Formula(formula) => {
+                let read = RescoringRead::new(formula, lists, route.shards.len());
+                let hits = self.gather_one(route, read, options).await?.map_err(Error::Formula)?;
+                Ok(at_least(hits))
+            }
+            Resolved::Rerank(rerank) => {
+                let hits = Box::pin(self.run_rerank(route, (level, rerank), lists, options)).await?;
+                Ok(hits.into_iter().take(wanted).collect())
+            }
+            _ => {
+                let read = AmongRead::new(&level.core, lists, route.shards.len(), wanted);
+                self.gather_one(route, read, options).await
+            }
+        }
     }
 
     /// The results of a level's prefetches, each cut to its own limit.
@@ -133,7 +152,7 @@ impl Service {
     async fn run_mmr(
         &self,
         route: &CollectionRoute,
-        level: &Level,
+        (level, lists): (&Level, &[Vec<ScoredHit>]),
         (query, mmr): (&Vector, Mmr),
         page: Page,
         options: ReadOptions,
@@ -143,8 +162,7 @@ impl Service {
             let read = LevelRead { core: Arc::clone(&level.core), among: None, wanted };
             self.gather_one(route, read, options).await?
         } else {
-            let lists = self.run_prefetches(route, level, options).await?;
-            self.gather_one(route, AmongRead::new(&level.core, &lists, route.shards.len(), wanted), options).await?
+            self.gather_one(route, AmongRead::new(&level.core, lists, route.shards.len(), wanted), options).await?
         };
         // Of an id under several shard keys the best point is the candidate.
         let mut seen = HashSet::new();

@@ -13,7 +13,8 @@
 //!
 //! Headers are JSON. In files of format 2 settings are as the first version has them (`cluster::format1`), in files of
 //! format 3, which are written only if that lacks a setting, as in the `meta` group's state. Format 4 is 3 with the points
-//! of data format 2, whose ids may be texts.
+//! of data format 2, whose ids may be texts. Format 5 is 4 with `require_tenant_filter` in the strict mode of a collection: earlier
+//! versions refuse such a file, instead of recovering the collection without its restriction.
 //!
 //! Files are not trusted: all that [`Reader`] returns is checked against its collection, including the shard that each id
 //! belongs to.
@@ -49,6 +50,7 @@ const MAGIC: &[u8; 7] = b"QVRSNAP";
 const FORMAT_2: u8 = 2;
 const FORMAT_3: u8 = 3;
 const FORMAT_4: u8 = 4;
+const FORMAT_5: u8 = 5;
 
 const KIND_CONTENTS: u8 = 1;
 const KIND_POINTS: u8 = 2;
@@ -265,6 +267,7 @@ impl<W: Write> Writer<W> {
         has_data_format_2: bool,
     ) -> Result<Writer<W>, SnapshotError> {
         let format = match headers.iter().all(|header| header.in_format_2().is_ok()) {
+            _ if headers.iter().any(|header| header.config.needs_data_format_3()) => FORMAT_5,
             _ if has_data_format_2 => FORMAT_4,
             true => FORMAT_2,
             false => FORMAT_3,
@@ -429,7 +432,7 @@ fn read_start(input: &mut impl Read) -> Result<u8, SnapshotError> {
     let mut start = [0; 8];
     input.read_exact(&mut start).map_err(cut_off)?;
     match start.split_last() {
-        Some((&format @ (FORMAT_2..=FORMAT_4), magic)) if magic == MAGIC => Ok(format),
+        Some((&format @ (FORMAT_2..=FORMAT_5), magic)) if magic == MAGIC => Ok(format),
         Some((&format, magic)) if magic == MAGIC => Err(SnapshotError::Format { found: format }),
         _ => Err(SnapshotError::Damaged("it does not begin as one of Quiver's; those of Qdrant are not read")),
     }

@@ -99,7 +99,7 @@ pub(super) enum SnapshotError {
     Bucket(#[from] object_store::Error),
     #[error("the file is no snapshot, or damaged: {0}")]
     Damaged(&'static str),
-    #[error("the snapshot has format {found}; this version reads formats 2 to 4")]
+    #[error("the snapshot has format {found}; this version reads formats 2 to 5")]
     Format { found: u8 },
     #[error("the snapshot is damaged: the vectors of point {id} do not fit its collection")]
     Vectors { id: PointId },

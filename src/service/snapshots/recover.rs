@@ -357,8 +357,7 @@ impl Service {
     async fn create_temporary(&self, config: CollectionConfig, keys: Vec<KeyHeader>) -> Result<CollectionName, Error> {
         let token = format!("{}{}", temporary_prefix(self.control.node_id), Uuid::new_v4().simple());
         let name = CollectionName::restoring(&token);
-        self.control
-            .change_meta(&MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() })
+        self.change_settings(MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() })
             .await?;
         let created = async {
             for KeyHeader { key, shard_count, replication_factor } in keys {

@@ -234,9 +234,9 @@ async fn a_damaged_snapshot_changes_nothing() {
         assert!(is_damage(recover(&[&whole[..], b"more"].concat()).await), "bytes after the end");
         assert!(is_damage(recover(&[&whole[..], &whole[..]].concat()).await), "twice");
         let mut newer = whole.clone();
-        newer[7] = 5;
+        newer[7] = 6;
         let Err(Error::SnapshotDamaged { why }) = recover(&newer).await else { panic!("a newer format was read") };
-        assert_eq!(why, "the snapshot has format 5; this version reads formats 2 to 4");
+        assert_eq!(why, "the snapshot has format 6; this version reads formats 2 to 5");
         // A length of almost 4 GiB is refused without allocating.
         let mut long = whole.clone();
         long[9..13].copy_from_slice(&u32::MAX.to_le_bytes());

@@ -11,6 +11,7 @@
 
 mod indexes;
 mod rate;
+mod tenant_filter;
 mod tenant_sizes;
 #[cfg(test)]
 mod tests;
@@ -119,7 +120,7 @@ impl Service {
             if requests.len() > 1 {
                 strict.at_most("search batch size", requests.len() as u64, strict.limits.search_max_batchsize)?;
             }
-            requests.iter().try_for_each(|request| strict.level(&request.root, request.root.limit))
+            requests.iter().try_for_each(|request| strict.query(&request.root, request.root.limit))
         };
         check_read(route, options, check)
     }
@@ -133,7 +134,7 @@ impl Service {
     ) -> Result<(), Error> {
         self.note_level(route, &request.root);
         let check = |strict: Strict<'_>| {
-            strict.level(&request.root, request.root.limit.saturating_mul(request.group_size))?;
+            strict.query(&request.root, request.root.limit.saturating_mul(request.group_size))?;
             strict.group_by(&request.group_by)
         };
         check_read(route, options, check)
@@ -160,6 +161,7 @@ impl Service {
     ) -> Result<(), Error> {
         self.note_filter(route, filter);
         let check = |strict: Strict<'_>| {
+            strict.tenant_filter(filter)?;
             if let Some(limit) = limit {
                 strict.at_most("limit", limit as u64, strict.limits.max_query_limit)?;
             }
@@ -338,6 +340,12 @@ impl Strict<'_> {
         }
     }
 
+    /// Checks a whole query. `limit`: the number of its results.
+    fn query(&self, root: &QueryLevel, limit: usize) -> Result<(), Violation> {
+        self.tenant_filter_of_query(root)?;
+        self.level(root, limit)
+    }
+
     /// Checks a level of a query and those below. `limit`: the number of its results.
     fn level(&self, level: &QueryLevel, limit: usize) -> Result<(), Violation> {
         level.prefetch.iter().try_for_each(|source| self.level(source, source.limit))?;
@@ -389,11 +397,8 @@ impl Strict<'_> {
         if self.config.hnsw_params(params).m > 0 {
             return Ok(());
         }
-        let is_tenant = |key: &Path| {
-            self.config.field_indexes.get(key).is_some_and(|schema| schema.placement.is_tenant == Some(true))
-        };
         let filters = level.filter.iter().chain(self.tenant);
-        let has_tenant_filter = filters.flat_map(indexes::keys).any(is_tenant);
+        let has_tenant_filter = filters.flat_map(indexes::keys).any(|key| self.config.is_tenant_key(key));
         let payload_m = params.hnsw.and_then(|hnsw| hnsw.payload_m).or(self.config.hnsw.payload_m).unwrap_or(0);
         if has_tenant_filter && payload_m > 0 {
             return Ok(());

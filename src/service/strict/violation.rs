@@ -18,6 +18,10 @@ pub enum Violation {
         limit: f64,
     },
     Exact,
+    /// A read is not restricted to values of one of these fields, whose indexes have `is_tenant`.
+    TenantFilter {
+        keys: Vec<Path>,
+    },
     /// The vector has no graph; with a filter by tenant, it has no graphs per tenant either.
     NoGraph {
         using: VectorName,

@@ -38,6 +38,7 @@ impl CollectionConfig {
             strict_mode: source.strict_mode.into_iter().chain(self.strict_mode).reduce(|old, new| old.merged(new)),
             sharding_method: self.sharding_method.or(source.sharding_method),
             expiry: self.expiry.or(source.expiry),
+            rescoring_strategy: self.rescoring_strategy.or(source.rescoring_strategy),
             ..source
         }
     }

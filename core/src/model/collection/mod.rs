@@ -32,8 +32,8 @@ pub use quantization::{
 pub use sharding::{ShardKey, ShardKeySelector, ShardingMethod};
 pub use strict::{StrictModeConfig, StrictModeMultivectorConfig, StrictModeSparseConfig};
 pub use tuning::{
-    HNSW_EF_CONSTRUCT_MAX, HNSW_M_MAX, HnswConfigDiff, HnswParams, Memory, OptimizersConfigDiff, WalConfigDiff,
-    defaults,
+    HNSW_EF_CONSTRUCT_MAX, HNSW_M_MAX, HnswConfigDiff, HnswParams, IndexingAlgorithm, IndexingEffort, Memory,
+    OptimizersConfigDiff, RescoringStrategy, WalConfigDiff, defaults,
 };
 pub use vectors::{
     DIM_MAX, DIM_MIN, Datatype, Modifier, MultivectorConfig, NewVector, SparseIndexParams, SparseVectorParams,
@@ -78,6 +78,9 @@ pub struct CollectionConfig {
     /// Has a rule. `None`: no point expires.
     #[serde(rename = "expiry_config", default, skip_serializing_if = "Option::is_none")]
     pub expiry: Option<Expiry>,
+    /// Echoed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rescoring_strategy: Option<RescoringStrategy>,
     /// Settings that only later versions know.
     #[serde(flatten)]
     pub other: Map<String, Value>,
@@ -111,6 +114,9 @@ pub struct CollectionConfigDiff {
     /// Replaces all rules.
     #[serde(rename = "expiry_config", default, skip_serializing_if = "Option::is_none")]
     pub expiry: Option<Expiry>,
+    /// Echoed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rescoring_strategy: Option<RescoringStrategy>,
     /// Settings that only later versions know.
     #[serde(flatten)]
     pub other: Map<String, Value>,
@@ -155,6 +161,7 @@ impl CollectionConfig {
             field_indexes: BTreeMap::new(),
             dropped_vectors: BTreeMap::new(),
             expiry: None,
+            rescoring_strategy: None,
             other: Map::new(),
         }
     }
@@ -238,7 +245,7 @@ impl CollectionConfig {
         let diff = self.hnsw.merged(params.hnsw.unwrap_or_default());
         HnswParams {
             m: diff.m.unwrap_or(defaults::HNSW_M) as usize,
-            ef_construction: diff.ef_construct.unwrap_or(defaults::HNSW_EF_CONSTRUCT) as usize,
+            ef_construction: diff.effective_ef_construct() as usize,
             full_scan_bytes: diff
                 .full_scan_threshold
                 .unwrap_or(defaults::HNSW_FULL_SCAN_THRESHOLD_KB)
@@ -260,6 +267,26 @@ impl CollectionConfig {
     /// The limits in force: `None` unless strict mode is enabled.
     pub fn strict_limits(&self) -> Option<&StrictModeConfig> {
         self.strict_mode.as_ref().filter(|strict| strict.enabled == Some(true))
+    }
+
+    /// Whether the field has an index with `is_tenant`.
+    pub fn is_tenant_key(&self, key: &Path) -> bool {
+        self.field_indexes.get(key).is_some_and(|schema| schema.placement.is_tenant == Some(true))
+    }
+
+    /// The fields that have an index with `is_tenant`.
+    pub fn tenant_keys(&self) -> impl Iterator<Item = &Path> {
+        self.field_indexes.keys().filter(|key| self.is_tenant_key(key))
+    }
+
+    /// See [`StrictModeConfig::needs_data_format_3`].
+    pub fn needs_data_format_3(&self) -> bool {
+        self.strict_mode.as_ref().is_some_and(StrictModeConfig::needs_data_format_3)
+    }
+
+    /// The `rescoring_strategy` in the collection's info, where clients expect none for `auto`.
+    pub fn shown_rescoring_strategy(&self) -> Option<RescoringStrategy> {
+        self.rescoring_strategy.filter(|strategy| *strategy != RescoringStrategy::Auto)
     }
 
     /// Applies `diff`. The vectors it names must exist (the caller has checked); others are ignored.
@@ -301,6 +328,7 @@ impl CollectionConfig {
         if let Some(newer) = &diff.expiry {
             self.expiry = newer.replacing(self.expiry.as_ref());
         }
+        self.rescoring_strategy = diff.rescoring_strategy.or(self.rescoring_strategy);
         replace_other(&mut self.other, &diff.other);
     }
 }

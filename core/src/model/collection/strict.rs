@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::VectorName;
 
-/// Limits that a collection enforces. Absent: not set.
+/// Limits that a collection enforces. Absent: not set. An unknown member is refused, because it could be a restriction.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct StrictModeConfig {
     /// Nothing else has an effect unless this is true.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -56,9 +57,16 @@ pub struct StrictModeConfig {
     /// By vector name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sparse_config: Option<BTreeMap<VectorName, StrictModeSparseConfig>>,
+    /// Whether reads by a filter must name their tenants, if a field index has `is_tenant`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub require_tenant_filter: Option<bool>,
+    /// Without effect: the server has one memory limit for all collections.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_resident_memory_percent: Option<u32>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct StrictModeMultivectorConfig {
     /// Rows of a multivector.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,6 +74,7 @@ pub struct StrictModeMultivectorConfig {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct StrictModeSparseConfig {
     /// Entries of a sparse vector.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -73,6 +82,11 @@ pub struct StrictModeSparseConfig {
 }
 
 impl StrictModeConfig {
+    /// Whether it has a restriction that versions without data format 3 would drop, and so not enforce.
+    pub fn needs_data_format_3(&self) -> bool {
+        self.require_tenant_filter == Some(true)
+    }
+
     /// The limit of rows of the multivector `name`.
     pub fn max_vectors(&self, name: &str) -> Option<u64> {
         self.multivector_config.as_ref()?.get(name)?.max_vectors
@@ -114,6 +128,8 @@ impl StrictModeConfig {
             sparse_config: merged_by_name(self.sparse_config, newer.sparse_config, |kept, newer| {
                 kept.max_length = newer.max_length.or(kept.max_length);
             }),
+            require_tenant_filter: newer.require_tenant_filter.or(self.require_tenant_filter),
+            max_resident_memory_percent: newer.max_resident_memory_percent.or(self.max_resident_memory_percent),
         }
     }
 }

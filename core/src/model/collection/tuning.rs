@@ -17,6 +17,34 @@ pub enum Memory {
     Pinned,
 }
 
+/// The algorithm that builds a graph.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum IndexingAlgorithm {
+    Auto,
+    Hnsw,
+}
+
+/// How much work is spent on the quality of a graph.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum IndexingEffort {
+    Low,
+    Medium,
+    High,
+    XHigh,
+}
+
+/// Whether the candidates of a quantized search are rescored per segment or per shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum RescoringStrategy {
+    #[default]
+    Auto,
+    BySegment,
+    ByShard,
+}
+
 /// HNSW settings as given; absent ones fall back to the collection's, then to the defaults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HnswConfigDiff {
@@ -45,6 +73,12 @@ pub struct HnswConfigDiff {
     /// Without effect, as `on_disk`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Memory>,
+    /// Without effect: graphs are always built by inserting one vector after the other.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub indexing_algorithm: Option<IndexingAlgorithm>,
+    /// Sets the default of `ef_construct`: 64, 100, 200 or 400.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub indexing_effort: Option<IndexingEffort>,
 }
 
 /// Optimizer settings as given. Only `indexing_threshold` has an effect.
@@ -72,6 +106,8 @@ pub struct OptimizersConfigDiff {
     #[serde(default, deserialize_with = "thread_count")]
     #[schemars(!default, with = "Option<MaxOptimizationThreads>")]
     pub max_optimization_threads: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prevent_unoptimized: Option<bool>,
 }
 
 /// A number, or `auto`.
@@ -147,14 +183,26 @@ impl HnswConfigDiff {
             payload_m: newer.payload_m.or(self.payload_m),
             inline_storage: newer.inline_storage.or(self.inline_storage),
             memory: newer.memory.or(self.memory),
+            indexing_algorithm: newer.indexing_algorithm.or(self.indexing_algorithm),
+            indexing_effort: newer.indexing_effort.or(self.indexing_effort),
         }
+    }
+
+    /// The beam width while building: `ef_construct` if it is given, and otherwise that of `indexing_effort`.
+    pub fn effective_ef_construct(&self) -> u64 {
+        self.ef_construct.unwrap_or(match self.indexing_effort {
+            Some(IndexingEffort::Low) => 64,
+            Some(IndexingEffort::Medium) | None => defaults::HNSW_EF_CONSTRUCT,
+            Some(IndexingEffort::High) => 200,
+            Some(IndexingEffort::XHigh) => 400,
+        })
     }
 
     /// As clients are shown it, with the defaults.
     pub fn with_defaults(self) -> HnswConfigDiff {
         let defaults = HnswConfigDiff {
             m: Some(defaults::HNSW_M),
-            ef_construct: Some(defaults::HNSW_EF_CONSTRUCT),
+            ef_construct: Some(self.effective_ef_construct()),
             full_scan_threshold: Some(defaults::HNSW_FULL_SCAN_THRESHOLD_KB),
             max_indexing_threads: Some(defaults::HNSW_MAX_INDEXING_THREADS),
             ..HnswConfigDiff::default()
@@ -175,6 +223,7 @@ impl OptimizersConfigDiff {
             indexing_threshold: newer.indexing_threshold.or(self.indexing_threshold),
             flush_interval_sec: newer.flush_interval_sec.or(self.flush_interval_sec),
             max_optimization_threads: newer.max_optimization_threads.or(self.max_optimization_threads),
+            prevent_unoptimized: newer.prevent_unoptimized.or(self.prevent_unoptimized),
         }
     }
 

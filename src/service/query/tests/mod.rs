@@ -130,7 +130,13 @@ impl Fixture {
 }
 
 fn request(root: QueryLevel, offset: usize) -> QueryRequest {
-    QueryRequest { root, offset, with_payload: PayloadSelector::None, with_vectors: VectorSelector::None }
+    QueryRequest {
+        root,
+        offset,
+        with_payload: PayloadSelector::None,
+        with_vectors: VectorSelector::None,
+        with_prefetch_scores: false,
+    }
 }
 
 fn point(id: u64, vectors: &[(&str, Vector)], payload: Value) -> Point {
