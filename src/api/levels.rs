@@ -143,7 +143,7 @@ pub fn dbsf(errors: &mut ValidationErrors, at: At<'_>, weights: Option<Vec<f32>>
     finite_weights(errors, weights.as_deref())?;
     let at = at.field("weights");
     checks::each(weights.iter().flatten(), |i, weight| checks::at_least(errors, at.item(i), *weight, 0.0))?;
-    Ok(Fusion::Dbsf { weights })
+    Ok(weights.map_or(Fusion::Dbsf, |weights| Fusion::WeightedDbsf { weights }))
 }
 
 fn finite_weights(errors: &mut ValidationErrors, weights: Option<&[f32]>) -> Checked<()> {

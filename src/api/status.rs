@@ -6,6 +6,7 @@ use axum::http::{HeaderMap, HeaderValue};
 
 use super::auth::Denied;
 use super::limiter::Limiter;
+pub use super::version::PROTOCOL_VERSION;
 use super::{strict, times};
 use crate::model::collection::NAMES_MAX;
 use crate::model::collection::VectorConflict;
@@ -397,8 +398,11 @@ impl From<service::Error> for ApiError {
                     "Formula queries need prefetches: there is nothing to rescore without them."
                 }
             }),
-            E::WrongWeightCount { fusion, got, expected } => ApiError::bad_request(format_args!(
-                "Number of weights in {fusion} should match number of pre-fetches: got {got}, expected {expected}"
+            E::WrongWeightCount { got, expected } => ApiError::bad_request(format_args!(
+                "Number of weights in RRF should match number of pre-fetches: got {got}, expected {expected}"
+            )),
+            E::WrongDbsfWeightCount { got, expected } => ApiError::bad_request(format_args!(
+                "Number of weights in DBSF should match number of pre-fetches: got {got}, expected {expected}"
             )),
             E::TextFieldNeeded => {
                 ApiError::bad_request("A text query needs `using` to name a payload field with a text index")

@@ -142,7 +142,7 @@ impl MetaCommand {
     }
 
     /// What it brings into use that needs data format 2, if anything.
-    fn needs_data_format_2(&self) -> Option<&'static str> {
+    pub fn needs_data_format_2(&self) -> Option<&'static str> {
         match self {
             MetaCommand::CreateCollection { config: CollectionConfig { expiry: Some(_), .. }, .. }
             | MetaCommand::UpdateCollection { diff: CollectionConfigDiff { expiry: Some(_), .. }, .. } => {

@@ -119,8 +119,18 @@ impl Service {
     }
 
     /// As [`Service::query_batch`]. `with_totals`: for each request whether the points that pass its filter are counted, too.
-    /// A request has an error of its own only [if the scope allows it](Scope::with_errors_per_query).
     pub async fn query_with_totals(
+        &self,
+        scope: Scope,
+        requests: Vec<QueryRequest>,
+        with_totals: &[bool],
+        options: ReadOptions,
+    ) -> Result<Vec<HitsAndTotal>, Error> {
+        self.query_outcomes(scope, requests, with_totals, options).await?.into_iter().collect()
+    }
+
+    /// As [`Service::query_with_totals`], but a request has an error of its own [if the scope allows it](Scope::with_errors_per_query).
+    pub async fn query_outcomes(
         &self,
         scope: Scope,
         requests: Vec<QueryRequest>,

@@ -119,8 +119,11 @@ pub enum Error {
     #[error("invalid combination of query parts: {clash:?}")]
     InvalidLevel { clash: InvalidLevel },
     /// A fusion needs one weight per prefetch.
-    #[error("{got} weights of {fusion} for {expected} prefetches")]
-    WrongWeightCount { fusion: &'static str, got: usize, expected: usize },
+    #[error("{got} fusion weights for {expected} prefetches")]
+    WrongWeightCount { got: usize, expected: usize },
+    /// The same for DBSF.
+    #[error("{got} DBSF weights for {expected} prefetches")]
+    WrongDbsfWeightCount { got: usize, expected: usize },
     /// A text query names its field by `using`.
     #[error("a text query needs a field in `using`")]
     TextFieldNeeded,
@@ -300,6 +303,7 @@ impl Error {
                 | Error::IdfNotPossible { .. }
                 | Error::InvalidLevel { .. }
                 | Error::WrongWeightCount { .. }
+                | Error::WrongDbsfWeightCount { .. }
                 | Error::TextFieldNeeded
                 | Error::Formula(_)
                 | Error::ModelUnknown { .. }

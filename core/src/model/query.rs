@@ -183,24 +183,25 @@ impl OrderValue {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Fusion {
     /// `k` is at least 1 (default 2). Weights, if any, one per prefetch: the service checks their number.
-    Rrf { k: usize, weights: Option<Vec<f32>> },
-    /// Weights, if any, are at least 0, and one per prefetch.
-    Dbsf { weights: Option<Vec<f32>> },
+    Rrf {
+        k: usize,
+        weights: Option<Vec<f32>>,
+    },
+    Dbsf,
+    /// The weights are at least 0, and one per prefetch.
+    WeightedDbsf {
+        weights: Vec<f32>,
+    },
 }
 
 impl Fusion {
-    /// What the protocol's errors call it.
-    pub fn name(&self) -> &'static str {
-        match self {
-            Fusion::Rrf { .. } => "RRF",
-            Fusion::Dbsf { .. } => "DBSF",
-        }
-    }
-
     /// The weights of the prefetches, if they are given.
     pub fn weights(&self) -> Option<&[f32]> {
-        let (Fusion::Rrf { weights, .. } | Fusion::Dbsf { weights }) = self;
-        weights.as_deref()
+        match self {
+            Fusion::Rrf { weights, .. } => weights.as_deref(),
+            Fusion::Dbsf => None,
+            Fusion::WeightedDbsf { weights } => Some(weights),
+        }
     }
 }
 

@@ -62,7 +62,7 @@ fn ranking(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Query) -> Checke
         Variant::OrderBy(wire) => order_by(errors, at.field("order_by"), wire).map(Ranking::OrderBy),
         Variant::Fusion(wire) => match pb::Fusion::try_from(wire) {
             Ok(pb::Fusion::Rrf) => levels::rrf(errors, at.field("fusion"), None, None).map(Ranking::Fusion),
-            Ok(pb::Fusion::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf { weights: None })),
+            Ok(pb::Fusion::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf)),
             Err(_) => errors.invalid(at.field("fusion"), format!("value {wire} invalid, unknown")),
         },
         Variant::Rrf(wire) => {

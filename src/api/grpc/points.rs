@@ -197,8 +197,7 @@ impl Points for PointsRpc {
         let with_total = [is_on(request.get_ref().with_total, &request, headers::WITH_TOTAL)?];
         let (call, service, read) = self.begin(request, |wire| &wire.collection_name, query::query).await?;
         let found = service.query_with_totals(read.scope, vec![read.request], &with_total, read.options);
-        let (hits, total) =
-            found.await.and_then(|mut found| found.pop().transpose()).map_err(failed)?.unwrap_or_default();
+        let (hits, total) = found.await.map_err(failed)?.pop().unwrap_or_default();
         let result = wire_from_hits(hits);
         Ok(Response::new(pb::QueryResponse { result, total, time: call.elapsed_s(), usage: usage() }))
     }
@@ -212,7 +211,7 @@ impl Points for PointsRpc {
         let on_error: pb::BatchErrorMode =
             checked(|errors| choice_from_wire(errors, At::Root.field("on_error"), on_error))?;
         let scope = read.scope.with_errors_per_query(on_error == pb::BatchErrorMode::FailQuery);
-        let found = service.query_with_totals(scope, read.request, &with_totals, read.options);
+        let found = service.query_outcomes(scope, read.request, &with_totals, read.options);
         let result = found.await.map_err(failed)?.into_iter().map(wire_from_outcome).collect();
         Ok(Response::new(pb::QueryBatchResponse { result, time: call.elapsed_s(), usage: usage() }))
     }

@@ -356,7 +356,7 @@ mod tests {
             pb::DiscoverInput { target: Some(id(1)), context: Some(pb::ContextInput { pairs: vec![pair()] }) };
         assert_eq!(ranking(Variant::Discover(discover)), Ranking::Discover { target: point(1), context: pairs() });
         assert_eq!(ranking(Variant::Context(pb::ContextInput { pairs: vec![pair()] })), Ranking::Context(pairs()));
-        assert_eq!(ranking(Variant::Fusion(pb::Fusion::Dbsf as i32)), Ranking::Fusion(Fusion::Dbsf { weights: None }));
+        assert_eq!(ranking(Variant::Fusion(pb::Fusion::Dbsf as i32)), Ranking::Fusion(Fusion::Dbsf));
         let rrf = pb::Rrf { k: Some(9), weights: vec![0.5] };
         let want = Fusion::Rrf { k: 9, weights: Some(vec![0.5]) };
         assert_eq!(ranking(Variant::Rrf(rrf)), Ranking::Fusion(want));

@@ -416,7 +416,7 @@ impl Query {
             }
             Query::OrderBy(body) => body.convert(errors).map(Ranking::OrderBy),
             Query::Fusion(FusionName::Rrf) => levels::rrf(errors, at.field("rrf"), None, None).map(Ranking::Fusion),
-            Query::Fusion(FusionName::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf { weights: None })),
+            Query::Fusion(FusionName::Dbsf) => Ok(Ranking::Fusion(Fusion::Dbsf)),
             Query::Rrf(RrfBody { k, weights }) => levels::rrf(errors, at.field("rrf"), k, weights).map(Ranking::Fusion),
             Query::Dbsf(DbsfBody { weights }) => levels::dbsf(errors, at.field("dbsf"), weights).map(Ranking::Fusion),
             Query::Sample(SampleName::Random) => Ok(Ranking::Sample),

@@ -329,7 +329,7 @@ async fn run(
     let with_total = headers::is_on(body.with_total, &call.headers, headers::WITH_TOTAL)?;
     let request = call.converted(move |errors| body.convert(errors, At::Root.field(place))).await?;
     let mut found = call.service.query_with_totals(scope, vec![request], &[with_total], options).await?;
-    Ok(found.pop().transpose()?.unwrap_or_default())
+    Ok(found.pop().unwrap_or_default())
 }
 
 async fn run_batch(
@@ -347,7 +347,7 @@ async fn run_batch(
         checks::each(bodies, |i, body| body.convert(errors, at.item(i).field(place)))
     };
     let requests = call.converted(convert).await?;
-    Ok(call.service.query_with_totals(scope, requests, &with_totals, options).await?)
+    Ok(call.service.query_outcomes(scope, requests, &with_totals, options).await?)
 }
 
 #[cfg(test)]

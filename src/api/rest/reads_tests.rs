@@ -235,7 +235,7 @@ fn every_kind_of_query_is_read() {
     );
     assert_eq!(ranking(r#"{"context": [{"positive": 3, "negative": 4}]}"#), Ranking::Context(pairs));
     assert_eq!(ranking(r#"{"fusion": "rrf"}"#), Ranking::Fusion(Fusion::Rrf { k: 2, weights: None }));
-    assert_eq!(ranking(r#"{"fusion": "dbsf"}"#), Ranking::Fusion(Fusion::Dbsf { weights: None }));
+    assert_eq!(ranking(r#"{"fusion": "dbsf"}"#), Ranking::Fusion(Fusion::Dbsf));
     let rrf = Fusion::Rrf { k: 60, weights: Some(vec![0.5]) };
     assert_eq!(ranking(r#"{"rrf": {"k": 60, "weights": [0.5]}}"#), Ranking::Fusion(rrf));
     assert_eq!(ranking(r#"{"sample": "random"}"#), Ranking::Sample);

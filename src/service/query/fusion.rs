@@ -19,7 +19,7 @@ pub(super) fn fuse(fusion: &Fusion, lists: &[Vec<ScoredHit>]) -> Vec<ScoredHit> 
         match fusion {
             Fusion::Rrf { k, .. } => (0..list.len()).map(|position| reciprocal_rank(position, *k, weight)).collect(),
             // Each term is finite, so that no sum is NaN.
-            Fusion::Dbsf { .. } => {
+            Fusion::Dbsf | Fusion::WeightedDbsf { .. } => {
                 normalised(list).into_iter().map(|score| (score * weight).clamp(f32::MIN, f32::MAX)).collect()
             }
         }
@@ -106,7 +106,7 @@ mod tests {
         let lists = [vec![hit(1, 7), hit(0, 7)], vec![hit(0, 8), hit(0, 7)]];
         // 7: 1/2 + 1/3 + 1/3.
         check(&Fusion::Rrf { k: 2, weights: None }, &lists, &[(7, 1.166_666_7), (8, 0.5)]);
-        assert_eq!(fuse(&Fusion::Dbsf { weights: None }, &lists)[0].place, 1);
+        assert_eq!(fuse(&Fusion::Dbsf, &lists)[0].place, 1);
     }
 
     #[test]
@@ -120,20 +120,20 @@ mod tests {
     #[test]
     fn a_list_with_an_infinite_score_does_not_spoil_the_others() {
         let lists = [list(&[(1, f32::INFINITY), (2, 2.0), (3, 1.0)]), list(&[(3, 3.0), (2, 2.0), (4, 1.0)])];
-        check(&Fusion::Dbsf { weights: None }, &lists, &[(3, 0.5 + 4.0 / 6.0), (2, 1.0), (1, 0.5), (4, 2.0 / 6.0)]);
+        check(&Fusion::Dbsf, &lists, &[(3, 0.5 + 4.0 / 6.0), (2, 1.0), (1, 0.5), (4, 2.0 / 6.0)]);
     }
 
     /// In 32 bits the sum of three times 0.9 is rounded.
     #[test]
     fn equal_scores_have_no_spread() {
         let lists = [list(&[(1, 0.9), (2, 0.9), (3, 0.9)])];
-        check(&Fusion::Dbsf { weights: None }, &lists, &[(1, 0.5), (2, 0.5), (3, 0.5)]);
+        check(&Fusion::Dbsf, &lists, &[(1, 0.5), (2, 0.5), (3, 0.5)]);
     }
 
     #[test]
     fn dbsf_scales_by_three_deviations() {
         let lists = [list(&[(1, 3.0), (2, 2.0), (3, 1.0)]), list(&[(3, 7.0)]), list(&[(2, 5.0), (1, 5.0)])];
         // Mean 2, deviation 1: 3 becomes (3 + 1) / 6.
-        check(&Fusion::Dbsf { weights: None }, &lists, &[(1, 4.0 / 6.0 + 0.5), (2, 1.0), (3, 2.0 / 6.0 + 0.5)]);
+        check(&Fusion::Dbsf, &lists, &[(1, 4.0 / 6.0 + 0.5), (2, 1.0), (3, 2.0 / 6.0 + 0.5)]);
     }
 }

@@ -254,10 +254,10 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
             && let Some(weights) = fusion.weights()
             && weights.len() != prefetch.len()
         {
-            return Err(Error::WrongWeightCount {
-                fusion: fusion.name(),
-                got: weights.len(),
-                expected: prefetch.len(),
+            let (got, expected) = (weights.len(), prefetch.len());
+            return Err(match fusion {
+                Fusion::Rrf { .. } => Error::WrongWeightCount { got, expected },
+                _ => Error::WrongDbsfWeightCount { got, expected },
             });
         }
         if options.idf.is_some() && is_of_vector(&ranking) && !has_idf(&self.route.collection.config, &using) {

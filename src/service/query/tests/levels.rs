@@ -167,7 +167,7 @@ async fn vectors_of_every_level_are_checked() {
     assert!(matches!(failure(nan).await, Error::NotFinite { name } if name == "s"));
     let unequal = Fusion::Rrf { k: 2, weights: Some(vec![1.0]) };
     let unequal = level(Ranking::Fusion(unequal)).over([upwards(), downwards()]);
-    assert!(matches!(fixture.failure(unequal).await, Error::WrongWeightCount { fusion: "RRF", got: 1, expected: 2 }));
+    assert!(matches!(fixture.failure(unequal).await, Error::WrongWeightCount { got: 1, expected: 2 }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -300,7 +300,7 @@ async fn fusion_merges_the_lists_of_its_prefetches() {
         // Position p of the first list: 1 / ((p + 1) / 2 + 1).
         check(&fixture.run(weighed).await, &[(4, 2.0 / 3.0), (3, 0.5), (2, 0.4), (1, 0.0)]);
         // Means 3 and -2, deviations 1.
-        let dbsf = || level(Ranking::Fusion(Fusion::Dbsf { weights: None }));
+        let dbsf = || level(Ranking::Fusion(Fusion::Dbsf));
         let (two, five) = (2.0 / 3.0, 5.0 / 6.0);
         check(&fixture.run(dbsf().over(lists())).await, &[(3, five), (2, five), (4, two), (1, two)]);
         // As a prefetch, with its own limit.
@@ -319,7 +319,7 @@ async fn dbsf_uses_distances_as_shown() {
     let far = nearest(vector(dense([0.0, 0.0]))).using("e");
     // Distances 1, 2, 3; the largest wins although it is the farthest.
     check(
-        &fixture.run(level(Ranking::Fusion(Fusion::Dbsf { weights: None })).over([far])).await,
+        &fixture.run(level(Ranking::Fusion(Fusion::Dbsf)).over([far])).await,
         &[(3, 2.0 / 3.0), (2, 0.5), (1, 1.0 / 3.0)],
     );
 }

@@ -106,7 +106,7 @@ fn random_ranking(rng: &mut Rng, using: &str, points: &BTreeMap<u64, Point>, sou
             target: random_target(rng, using, points),
             mmr: Mmr { diversity: 0.25, candidates_limit: rng.bool().then(|| rng.usize(1..15)) },
         },
-        10 => Ranking::Fusion(Fusion::Dbsf { weights: None }),
+        10 => Ranking::Fusion(Fusion::Dbsf),
         11 | 12 => {
             let weights = rng.bool().then(|| (0..source_count).map(|_| small(rng)).collect());
             Ranking::Fusion(Fusion::Rrf { k: rng.usize(1..4), weights })
@@ -329,8 +329,9 @@ impl Naive<'_> {
             let deviation = (squares / (list.len() as f64 - 1.0)).sqrt();
             for (position, (id, score)) in list.iter().enumerate() {
                 let gain = match fusion {
-                    Fusion::Dbsf { .. } if list.len() == 1 || deviation == 0.0 => 0.5,
-                    Fusion::Dbsf { .. } => ((f64::from(*score) - (mean - 3.0 * deviation)) / (6.0 * deviation)) as f32,
+                    Fusion::WeightedDbsf { .. } => unreachable!("none is drawn"),
+                    Fusion::Dbsf if list.len() == 1 || deviation == 0.0 => 0.5,
+                    Fusion::Dbsf => ((f64::from(*score) - (mean - 3.0 * deviation)) / (6.0 * deviation)) as f32,
                     Fusion::Rrf { k, weights } => match weights.as_ref().map_or(1.0, |weights| weights[number]) {
                         weight if weight <= 0.0 => 0.0,
                         weight => 1.0 / ((position as f32 + 1.0) / weight + *k as f32 - 1.0),
