@@ -223,6 +223,13 @@ fn data_and_snapshots_of_format_2_give_the_same_answers() {
     assert_eq!(differing(&server, of_texts).1, Vec::<String>::new());
 }
 
+/// Two of its requests are refused, because they name no tenant.
+#[test]
+fn data_and_snapshots_of_format_3_give_the_same_answers() {
+    check_data("format-3", 5);
+    check_snapshots("format-3", &[]);
+}
+
 /// A point's version is a log index, which differs after a recovery.
 fn remove_versions(answer: &mut Value) {
     match answer {
