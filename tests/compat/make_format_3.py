@@ -45,9 +45,12 @@ def fill(server: Server) -> None:
 def exchange(server: Server, method: str, path: str, body: object) -> dict:
     asked = {"method": method, "path": path, "body": body}
     try:
-        return asked | {"status": 200, "answer": {"result": call(server, method, path, body)}}
+        result = call(server, method, path, body)
     except Refused as refused:
         return asked | {"status": refused.status, "answer": {}}
+    # A collection that is recovered from its snapshot is created later.
+    result.pop("created_at", None)
+    return asked | {"status": 200, "answer": {"result": result}}
 
 
 def main() -> None:
