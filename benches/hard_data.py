@@ -13,8 +13,8 @@ import numpy as np
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
 
-from quiver_server import Server  # noqa: E402
-from rest_calls import call, wait_until  # noqa: E402
+from quiver_server import Server
+from rest_calls import call, wait_until
 
 BATCH, QUERY_COUNT = 2_000, 100
 Settings = dict[str, Any]

@@ -10,8 +10,8 @@ import tarfile
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "clients"))
 
-from quiver_server import Server  # noqa: E402
-from rest_calls import Refused, call, wait_until  # noqa: E402
+from quiver_server import Server
+from rest_calls import Refused, call, wait_until
 
 PATH, COUNT, DIM = "/collections/tenants", 1_500, 20
 OF_TENANT = {"filter": {"must": [{"key": "tenant", "match": {"value": "t1"}}]}}
