@@ -519,7 +519,7 @@ mod tests {
 
     #[test]
     fn any_damage_is_found() {
-        let mut fixture = Fixture::new(Metric::Euclid, 4, 2);
+        let mut fixture = Fixture::new(Metric::Euclid, 4, 4);
         fixture.put_many(60);
         fixture.settle();
         let (_folder, slots_path, graph_path) = write(&fixture, 5);
