@@ -8,6 +8,8 @@ export QUIVER_CACHE="${QUIVER_CACHE:-$HOME/.cache/quiver}"
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$QUIVER_CACHE/target}"
 export PATH="${CARGO_HOME:-$HOME/.cargo}/bin:$PATH"
 export PYTHONPYCACHEPREFIX="$QUIVER_CACHE/pycache"
+# The Python suites start servers while gRPC channels are open, and gRPC's fork handlers may abort the child before its exec.
+export GRPC_ENABLE_FORK_SUPPORT=0
 
 # RocksDB is compiled once per version and set of flags, not once per profile and target folder.
 rocksdb_version="$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)"
