@@ -181,7 +181,7 @@ macro_rules! floors {
     };
 }
 
-// The columns are graphs with codes of 8, 4 and 1 bits, then inverted files with codes of 4 and 1 bits. Each floor is about 0.03 below the
+// The columns are graphs with codes of 8, 4 and 1 bits, then inverted files with codes of 4 and 1 bits. Each floor is a little below the
 // measured recall, because the kernels of other CPUs round differently.
 floors! {
     every_tenth_is_long {
