@@ -28,28 +28,29 @@ struct Cli {
 enum Command {
     /// Run the server
     Serve(Flags),
-    /// Load documents, tables and vectors from files
+    /// Import documents, tables and vectors from files
     Import(import::Flags),
-    /// Write a collection's points to a file
+    /// Export the points of a collection to a file
     Export(export::Flags),
     /// Copy collections from another database
     Migrate(migrate::Flags),
-    /// Measure the relevance of queries against judgements
+    /// Measure search relevance against relevance judgments
     Eval(eval::Flags),
-    /// Show a cluster's state and manage its nodes
+    /// Show the status of a cluster and manage its nodes
     Cluster(admin::Flags),
-    /// Make, list, check and restore backups
+    /// Create, list, verify and restore backups
     Backup(admin::BackupFlags),
-    /// Benchmark any server that speaks the protocol
+    /// Benchmark any server that speaks the Qdrant protocol
     Bench(Box<bench::Flags>),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completions {
-        /// The shell
+        /// Shell to generate the script for
         shell: Shell,
     },
-    /// Write the manual pages into a folder
+    /// Write the man pages to a directory
     Man {
-        /// The folder
+        /// Output directory
+        #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
 }

@@ -16,19 +16,19 @@ use crate::Failure;
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct Connection {
-    /// REST address of any node
+    /// REST URL of any node
     #[arg(long, global = true, default_value = "http://127.0.0.1:6333")]
     pub(crate) url: String,
     /// API key with full access [default: the environment variable QUIVER__SERVICE__API_KEY]
     #[arg(long, global = true)]
     pub(crate) api_key: Option<String>,
-    /// PEM file of the authorities to trust for https, instead of the system's
+    /// PEM file with the CA certificates to trust for HTTPS, instead of the system's
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) ca_cert: Option<PathBuf>,
-    /// PEM file with a certificate and its key, for a node that verifies its clients
+    /// PEM file with a client certificate and its private key, for mutual TLS
     #[arg(long, global = true, value_name = "FILE")]
     pub(crate) cert: Option<PathBuf>,
-    /// Timeout of one call in seconds
+    /// Request timeout in seconds
     #[arg(long, global = true, default_value = "30", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) timeout: u64,
 }

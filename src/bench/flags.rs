@@ -19,47 +19,48 @@ pub struct Flags {
 pub(super) enum Command {
     /// Create a collection, upload vectors, and wait until they are indexed
     Load(LoadFlags),
-    /// Measure recall, queries per second and latencies
+    /// Measure recall, throughput (QPS) and latency
     Search(SearchFlags),
-    /// Measure the load generator's own cost, with a server that returns empty results
+    /// Measure the overhead of the load generator, using a server that returns empty results
     Null(NullFlags),
-    /// Plot the records of one or more searches
+    /// Plot the results of one or more search runs
     Plot(PlotFlags),
 }
 
 /// The server, and how to connect to it.
 #[derive(Args, Clone, Debug, Serialize)]
 pub(super) struct Target {
-    /// The server [default: http://127.0.0.1:6334 for gRPC, http://127.0.0.1:6333 for REST]
+    /// Server URL [default: http://127.0.0.1:6334 for gRPC, http://127.0.0.1:6333 for REST]
     #[arg(long)]
     pub(super) url: Option<String>,
-    /// What the server is asked over
+    /// Protocol to send requests with
     #[arg(long, value_enum, default_value_t = Transport::Grpc)]
     pub(super) transport: Transport,
-    /// Key or token that the server asks for
+    /// API key or token, if the server requires one
     #[arg(long)]
     #[serde(skip)]
     pub(super) api_key: Option<String>,
-    /// PEM file of the authorities to trust for https, instead of the system's
+    /// PEM file with the CA certificates to trust for HTTPS, instead of the system's
     #[arg(long, value_name = "FILE")]
     #[serde(skip)]
     pub(super) ca_cert: Option<PathBuf>,
-    /// The collection to load or to search
+    /// Collection to load or search
     #[arg(long, default_value = "bench")]
     pub(super) collection: String,
-    /// gRPC connections, or REST connection pools, that the requests are spread over
+    /// Number of gRPC connections, or REST connection pools, to spread the requests over
     #[arg(long, default_value = "1")]
     pub(super) connections: NonZeroUsize,
-    /// Seconds after which a request has failed
+    /// Request timeout in seconds
     #[arg(long, default_value_t = 60)]
     pub(super) timeout: u64,
-    /// Threads of this generator; 0 means one per core
+    /// Number of load generator threads; 0 means one per core
     #[arg(long, default_value_t = 0)]
     pub(super) threads: usize,
-    /// The server's process id, to report its CPU time and memory
+    /// Process ID of the server, used to report its CPU time and memory
     #[arg(long)]
     pub(super) pid: Option<u32>,
-    /// REST address when --url is for gRPC: CPU time and memory are read from /metrics unless --pid is given
+    /// REST URL of the server when --url is a gRPC URL. Unless --pid is given, CPU time and memory are read from its
+    /// /metrics endpoint
     #[arg(long)]
     pub(super) http_url: Option<String>,
 }
@@ -75,52 +76,53 @@ pub(super) enum Transport {
 pub(super) struct LoadFlags {
     #[command(flatten)]
     pub(super) target: Target,
-    /// Vectors: .npy, .fvecs, .bvecs, or HDF5 (its dataset `train`)
+    /// File with the vectors: .npy, .fvecs, .bvecs, or HDF5 (dataset `train`)
     #[arg(long, required_unless_present = "data", conflicts_with = "data")]
     pub(super) base: Option<PathBuf>,
-    /// HDF5 file of the ann-benchmarks layout
+    /// HDF5 file in the ann-benchmarks layout
     #[arg(long)]
     pub(super) data: Option<PathBuf>,
-    /// Metric of the vectors; by default that of the HDF5 file
+    /// Distance metric [default: the metric named in the HDF5 file]
     #[arg(long, value_enum)]
     pub(super) metric: Option<Metric>,
-    /// Neighbors per point in the graph; the server's default if left out
+    /// Number of edges per point in the HNSW graph [default: the server's default]
     #[arg(long)]
     pub(super) m: Option<u64>,
-    /// Candidates while the graph is built; the server's default if left out
+    /// Size of the candidate list while the HNSW graph is built [default: the server's default]
     #[arg(long)]
     pub(super) ef_construct: Option<u64>,
-    /// Shards of the collection; the server's default if left out
+    /// Number of shards [default: the server's default]
     #[arg(long)]
     pub(super) shards: Option<NonZeroU32>,
-    /// Quantization of the vectors; the server's default if left out
+    /// Vector quantization [default: the server's default]
     #[arg(long, value_enum)]
     pub(super) quantization: Option<Quantization>,
-    /// How the server stores the vectors; its default if left out
+    /// Data type in which the server stores the vectors [default: the server's default]
     #[arg(long, value_enum)]
     pub(super) datatype: Option<Datatype>,
     /// Keep the vectors and their index on disk
     #[arg(long)]
     pub(super) on_disk: bool,
-    /// One JSON object per line, as many as vectors
+    /// File with the payloads: one JSON object per line, one line per vector
     #[arg(long)]
     pub(super) payload: Option<PathBuf>,
-    /// Field index to create before the upload: FIELD:keyword, integer, float or bool; may be repeated
+    /// Payload index to create before the upload; TYPE is keyword, integer, float or bool. May be repeated
     #[arg(long, value_name = "FIELD:TYPE")]
     pub(super) index: Vec<FieldIndex>,
-    /// What to do if the collection exists
+    /// What to do if the collection already exists
     #[arg(long, value_enum, default_value_t = OnExisting::Fail)]
     pub(super) on_existing: OnExisting,
-    /// Points per upsert
+    /// Number of points per upsert
     #[arg(long, default_value = "256")]
     pub(super) batch: NonZeroUsize,
-    /// Concurrent upserts
+    /// Number of concurrent upserts
     #[arg(long, default_value = "4")]
     pub(super) in_flight: NonZeroUsize,
-    /// Afterwards, replace this many random points; with --pid the table has the bytes that the server writes
+    /// Number of random points to overwrite after loading. With --pid, the report includes the bytes that the server
+    /// writes
     #[arg(long, default_value_t = 0)]
     pub(super) updates: usize,
-    /// Whether an upsert is answered after it is applied
+    /// Whether the server applies each upsert before it responds
     #[arg(long, default_value_t = true, action = ArgAction::Set)]
     pub(super) wait: bool,
     /// Write all results to this JSON file
@@ -132,73 +134,74 @@ pub(super) struct LoadFlags {
 pub(super) struct SearchFlags {
     #[command(flatten)]
     pub(super) target: Target,
-    /// Query vectors: .npy, .fvecs, .bvecs, or HDF5 (its dataset `test`)
+    /// File with the query vectors: .npy, .fvecs, .bvecs, or HDF5 (dataset `test`)
     #[arg(long, required_unless_present = "data", conflicts_with = "data")]
     pub(super) query: Option<PathBuf>,
-    /// Ids of the true neighbors, nearest first: .npy of integers, .ivecs, or HDF5 (its dataset `neighbors`). Without
-    /// it, recall is measured against the server's own exact search
+    /// Ground truth file with the IDs of the true neighbors, nearest first: .npy of integers, .ivecs, or HDF5 (dataset
+    /// `neighbors`). Without it, recall is measured against the server's own exact search
     #[arg(long, conflicts_with = "data")]
     pub(super) truth: Option<PathBuf>,
-    /// HDF5 file of the ann-benchmarks layout, for both
+    /// HDF5 file in the ann-benchmarks layout, with both the queries and the ground truth
     #[arg(long)]
     pub(super) data: Option<PathBuf>,
-    /// Neighbors to request and to compare with the truth
+    /// Number of neighbors to request and to compare with the ground truth
     #[arg(long, default_value = "10")]
     pub(super) limit: NonZeroUsize,
-    /// Sizes of the candidate list, measured one after the other; the server's default if left out
+    /// Candidate list sizes to measure, separated by commas [default: the server's default]
     #[arg(long, value_delimiter = ',', conflicts_with = "exact")]
     pub(super) ef: Vec<u64>,
-    /// Use exact search
+    /// Use exact (brute-force) search
     #[arg(long)]
     pub(super) exact: bool,
-    /// Numbers of concurrent requests, measured one after the other
+    /// Numbers of concurrent requests to measure, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "1,8")]
     pub(super) in_flight: Vec<NonZeroUsize>,
-    /// Requests per second, sent whether or not earlier ones are answered, instead of --in-flight; measured one after the other.
-    /// Refused ones (429) are counted
+    /// Request rates per second to measure, separated by commas. Replaces --in-flight: requests are sent without
+    /// waiting for earlier responses. Rejected requests (429) are counted
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["in_flight", "plot"])]
     pub(super) rate: Vec<NonZeroU32>,
-    /// Filter as JSON, as in the REST API. Over gRPC: must, should and must_not with match value, match any and range
+    /// Filter as JSON, as in the REST API. Over gRPC, only must, should and must_not are supported, with match value,
+    /// match any and range conditions
     #[arg(long, value_parser = json)]
     pub(super) filter: Option<Value>,
-    /// Queries per request
+    /// Number of queries per request
     #[arg(long, default_value = "1")]
     pub(super) batch: NonZeroUsize,
-    /// How long each combination is measured, in seconds
+    /// Measurement time for each combination of settings, in seconds
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub(super) seconds: f64,
-    /// Warm-up of each combination before it is measured, in seconds
+    /// Warm-up time before each combination is measured, in seconds
     #[arg(long, default_value_t = 1.0, value_parser = seconds)]
     pub(super) warm_up: f64,
-    /// Name of this run in plots; the collection's name if left out
+    /// Name of this run in plots [default: the collection name]
     #[arg(long)]
     pub(super) label: Option<String>,
     /// Write all results to this JSON file
     #[arg(long)]
     pub(super) json: Option<PathBuf>,
-    /// Plot queries per second over recall to this SVG file
+    /// Plot throughput (QPS) against recall to this SVG file
     #[arg(long)]
     pub(super) plot: Option<PathBuf>,
 }
 
 #[derive(Args, Clone, Debug, Serialize)]
 pub(super) struct NullFlags {
-    /// Both if left out
+    /// Protocol to measure [default: both]
     #[arg(long, value_enum)]
     pub(super) transport: Option<Transport>,
-    /// Numbers per query vector
+    /// Number of dimensions of the query vectors
     #[arg(long, default_value = "128")]
     pub(super) dim: NonZeroUsize,
-    /// Numbers of concurrent requests, measured one after the other
+    /// Numbers of concurrent requests to measure, separated by commas
     #[arg(long, value_delimiter = ',', default_value = "1,8")]
     pub(super) in_flight: Vec<NonZeroUsize>,
-    /// Queries per request
+    /// Number of queries per request
     #[arg(long, default_value = "1")]
     pub(super) batch: NonZeroUsize,
-    /// How long each combination is measured, in seconds
+    /// Measurement time for each combination of settings, in seconds
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub(super) seconds: f64,
-    /// Threads of this generator; 0 means one per core
+    /// Number of load generator threads; 0 means one per core
     #[arg(long, default_value_t = 0)]
     pub(super) threads: usize,
     /// Write all results to this JSON file
@@ -214,10 +217,10 @@ pub(super) struct PlotFlags {
     /// Names of the runs, in the order of the files
     #[arg(long, value_delimiter = ',')]
     pub(super) labels: Vec<String>,
-    /// Title of the picture
+    /// Title of the plot
     #[arg(long)]
     pub(super) title: Option<String>,
-    /// The SVG file
+    /// SVG file to write
     #[arg(long)]
     pub(super) out: PathBuf,
 }

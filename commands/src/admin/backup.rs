@@ -20,47 +20,48 @@ pub struct BackupFlags {
 
 #[derive(Debug, clap::Subcommand)]
 enum BackupCommand {
-    /// Make a backup of all collections
+    /// Back up all collections
     Create,
-    /// Show the backups, and the moments that collections can be restored to
+    /// List the backups and the points in time that collections can be restored to
     List,
-    /// Show or change when backups are made, and how long they are kept
+    /// Show or change the backup schedule and retention
     Schedule {
-        /// Hours between two backups; 0 makes none
+        /// Hours between backups; 0 disables scheduled backups
         #[arg(long, value_name = "HOURS")]
         every: Option<u32>,
-        /// Number of backups that are kept
+        /// Number of backups to keep
         #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
-        /// Days for which any moment can be restored
+        /// Number of days of history to keep for point-in-time recovery
         #[arg(long, value_name = "DAYS", value_parser = clap::value_parser!(u32).range(1..))]
         history: Option<u32>,
     },
-    /// Restore a backup into nothing, and compare it with what there was when it was made
+    /// Verify a backup: rebuild a temporary copy and compare it with the data at the time of the backup
     Verify {
-        /// Its time, as `list` shows it [default: the newest one]
+        /// Time of the backup, as shown by `list` [default: the newest backup]
         time: Option<String>,
-        /// The cluster that made it [default: this one]
+        /// Cluster that created the backup [default: this cluster]
         #[arg(long)]
         cluster: Option<String>,
     },
-    /// Restore a collection as it was, also one that was deleted
+    /// Restore a collection to a point in time, even if it has been deleted
     Restore {
-        /// Its name then
+        /// Name that the collection had at that time
         collection: String,
-        /// A moment, such as 2026-01-31T12:00:00Z [default: now]
+        /// Point in time to restore to, such as 2026-01-31T12:00:00Z [default: now]
         #[arg(long, value_name = "TIME")]
         to: Option<String>,
-        /// Another name for it
+        /// Restore the collection under this name
         #[arg(long = "as", value_name = "NAME")]
         name: Option<String>,
-        /// Replace the collection that has this name now, once it is restored completely
+        /// Replace the existing collection of the same name once the restore is complete
         #[arg(long)]
         replace: bool,
-        /// Put back only the points that the present collection lacks; what was written since stays
+        /// Restore only the points that are missing from the existing collection, and keep all later writes
         #[arg(long, conflicts_with = "replace")]
         missing: bool,
-        /// The cluster that had it; name this one, too, if it has lost shards [default: this one]
+        /// Cluster whose backups to restore from. If this cluster has lost shards, name it
+        /// explicitly [default: this cluster]
         #[arg(long)]
         cluster: Option<String>,
     },

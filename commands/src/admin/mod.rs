@@ -28,52 +28,53 @@ pub struct Flags {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Show the nodes, the leader, and replicas being moved
+    /// Show the nodes, the leader, and the replica transfers in progress
     Status,
-    /// Move all replicas of a node to others, so that it can be removed
+    /// Move all replicas off a node so that it can be removed
     Drain {
-        /// Its id, as `status` shows it
+        /// Node ID, as shown by `status`
         node: u64,
-        /// Do not wait until it holds no replicas
+        /// Return without waiting until the node holds no replicas
         #[arg(long)]
         no_wait: bool,
     },
-    /// Let a drained node hold replicas again
+    /// Allow a drained node to hold replicas again
     Resume {
-        /// Its id
+        /// Node ID, as shown by `status`
         node: u64,
     },
-    /// Remove a node for good; its id can never join again
+    /// Remove a node permanently; its ID can never rejoin the cluster
     Remove {
-        /// Its id
+        /// Node ID, as shown by `status`
         node: u64,
-        /// Remove it even if it holds replicas, or is the other one of two nodes: shards without another replica are lost
+        /// Remove the node even if it holds replicas or is the other node of a two-node cluster. Shards that have no
+        /// other replica are lost
         #[arg(long)]
         force: bool,
     },
-    /// Spread replicas evenly over the nodes
+    /// Spread replicas evenly across the nodes
     Rebalance {
-        /// Do not wait until that is done
+        /// Return without waiting for rebalancing to finish
         #[arg(long)]
         no_wait: bool,
     },
-    /// Change a collection's number of shards while it is in use
+    /// Change the number of shards of a collection while it stays online (resharding)
     Split {
-        /// Its name
+        /// Collection name
         collection: String,
-        /// The new number of shards
+        /// New number of shards
         #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
         shards: u32,
-        /// The shard key to reshard, for a collection with custom sharding; digits are a numeric key
+        /// Shard key to reshard, if the collection uses custom sharding. A value of only digits is a numeric key
         #[arg(long)]
         shard_key: Option<String>,
-        /// Do not wait until that is done
+        /// Return without waiting for resharding to finish
         #[arg(long)]
         no_wait: bool,
     },
-    /// Transfer leadership of all shards away from the asked node, until it is restarted
+    /// Transfer leadership of all shards away from the node at --url until that node restarts
     Handover {
-        /// Seconds to wait afterwards, so that load balancers notice that the node is about to stop
+        /// Seconds to wait after the handover, so that load balancers notice that the node is about to stop
         #[arg(long, default_value_t = 0)]
         linger: u64,
     },

@@ -29,34 +29,36 @@ const PASSAGES_PER_DOCUMENT: usize = 4;
 /// `quiver eval`.
 #[derive(Debug, clap::Args)]
 pub struct Flags {
-    /// The collection that is asked
+    /// Collection to query
     collection: String,
-    /// JSONL, TSV or CSV with an id and a text for each query
+    /// JSONL, TSV or CSV file with an ID and a text for each query
     #[arg(long, value_name = "FILE")]
     queries: PathBuf,
-    /// TREC's qrels, or TSV or CSV with query, document and grade
+    /// Relevance judgments: a TREC qrels file, or a TSV or CSV file with query, document and grade
     #[arg(long, alias = "qrels", value_name = "FILE")]
     judgements: PathBuf,
-    /// words, dense, both, reranked, or a query's body with {{text}} as FILE, NAME=FILE or NAME=JSON. Repeat it to
-    /// compare with the first [default: those of the four that the collection allows]
+    /// Query template: words, dense, both, reranked, or a request body that contains {{text}}, given as FILE, NAME=FILE
+    /// or NAME=JSON. Repeat the flag to compare other templates with the
+    /// first [default: every built-in template that the collection supports]
     #[arg(long)]
     template: Vec<String>,
-    /// Payload field with the id of the judged document, whose best passage counts [default: the point's id]
+    /// Payload field that holds the ID of the judged document. Each document is ranked by its best
+    /// passage [default: the point ID]
     #[arg(long, value_name = "FIELD")]
     id_field: Option<String>,
-    /// Number of documents that count of each answer
+    /// Rank cutoff: the number of top documents to evaluate for each query
     #[arg(long, default_value = "10", value_name = "NUMBER")]
     at: NonZeroUsize,
-    /// Model that reranks [default: the server's first]
+    /// Reranker model [default: the server's first reranker]
     #[arg(long, value_name = "MODEL")]
     reranker: Option<String>,
-    /// Number of passages that are reranked
+    /// Number of passages to rerank
     #[arg(long, default_value = "20", value_name = "NUMBER")]
     candidates: NonZeroUsize,
-    /// Payload field with the text that is reranked
+    /// Payload field that holds the text to rerank
     #[arg(long, default_value = "text", value_name = "FIELD")]
     text_field: String,
-    /// Print JSON, with the measures of each query
+    /// Print the report as JSON, including the metrics of each query
     #[arg(long)]
     json: bool,
     #[command(flatten)]

@@ -25,14 +25,14 @@ const ROW_GROUP: usize = 4096;
 /// `quiver export`.
 #[derive(Debug, clap::Args)]
 pub struct Flags {
-    /// The collection
+    /// Collection to export
     collection: String,
-    /// The file, which ends in .jsonl, .jsonl.gz or .parquet; or - for JSON Lines on stdout
+    /// Output file, ending in .jsonl, .jsonl.gz or .parquet. Use - to write JSON Lines to stdout
     file: PathBuf,
-    /// Only the points that match this filter
+    /// Export only the points that match this filter
     #[arg(long, value_name = "JSON", value_parser = |text: &str| serde_json::from_str::<Value>(text))]
     filter: Option<Value>,
-    /// Leave the vectors out
+    /// Omit the vectors
     #[arg(long)]
     no_vectors: bool,
     #[command(flatten)]

@@ -17,51 +17,54 @@ const VECTOR_COLUMNS: [&str; 4] = ["vector", "embedding", "embeddings", "emb"];
 // The server may have to embed a batch before it answers.
 #[command(mut_arg("timeout", |timeout| timeout.default_value("300")))]
 pub struct Flags {
-    /// The collection, which is created if it does not exist
+    /// Collection to import into; it is created if it does not exist
     pub(super) collection: String,
-    /// Files and folders
+    /// Files and directories to import
     #[arg(required = true, value_name = "PATH")]
     pub(super) paths: Vec<PathBuf>,
-    /// The model that embeds text [default: the collection's, else the server's first]
+    /// Embedding model [default: the collection's model, or else the server's first model]
     #[arg(long)]
     pub(super) model: Option<String>,
-    /// The distance of a new collection for the files' own vectors [default: the file's, else cosine]
+    /// Distance metric of a new collection, when the files contain
+    /// vectors [default: the metric named in the file, or else cosine]
     #[arg(long, ignore_case = true)]
     pub(super) distance: Option<Distance>,
-    /// The most characters in a passage
+    /// Maximum length of a passage (chunk), in characters
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(20..))]
     pub(super) passage_chars: u32,
-    /// What the one PATH is called in the collection, so that it may be somewhere else next time
+    /// Name that identifies PATH in the collection, so that a later import can read the same files from another
+    /// location. Requires a single PATH
     #[arg(long)]
     pub(super) name: Option<PathBuf>,
-    /// Keep the points of passages, rows and files that are gone
+    /// Keep the points of passages, rows and files that have been removed since the last import
     #[arg(long)]
     pub(super) keep: bool,
-    /// The format of all files [default: by their names]
+    /// Format of all files [default: detected from the file names]
     #[arg(long)]
     pub(super) format: Option<Format>,
-    /// The encoding of all text, such as windows-1252 or shift_jis [default: detected]
+    /// Character encoding of all text, such as windows-1252 or shift_jis [default: detected]
     #[arg(long, value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
-    /// The column with the text; repeat it to join several [default: text, content, body, ...]
+    /// Column that holds the text. Repeat the flag to join several columns [default: text, content, body, ...]
     #[arg(long, value_name = "COLUMN", help_heading = "Tables")]
     pub(super) text: Vec<String>,
-    /// The column with the text's heading [default: heading, title]
+    /// Column that holds the heading of the text [default: heading, title]
     #[arg(long, value_name = "COLUMN", help_heading = "Tables")]
     pub(super) heading: Option<String>,
-    /// The column with the vector [default: vector, embedding, ...]
+    /// Column that holds the vector [default: vector, embedding, ...]
     #[arg(long, value_name = "COLUMN", help_heading = "Tables")]
     pub(super) vector: Option<String>,
-    /// The column with the point's id, or `row` for the row's number; a row then stays one point
+    /// Column that holds the point ID, or `row` to use the row number. With this flag, each row becomes exactly one
+    /// point
     #[arg(long, value_name = "COLUMN", help_heading = "Tables")]
     pub(super) id: Option<String>,
-    /// How a date such as 01/02/2024 in CSV is meant
+    /// Order of day and month in CSV dates such as 01/02/2024
     #[arg(long, help_heading = "Tables")]
     pub(super) dates: Option<DateOrder>,
-    /// The decimal mark of numbers in CSV
+    /// Decimal separator of numbers in CSV files
     #[arg(long, help_heading = "Tables")]
     pub(super) decimal: Option<DecimalMark>,
-    /// The dataset of an HDF5 file [default: train, else its only matrix]
+    /// Dataset to read from an HDF5 file [default: train, or else the only matrix in the file]
     #[arg(long, help_heading = "Tables")]
     pub(super) dataset: Option<String>,
     #[command(flatten)]

@@ -28,35 +28,35 @@ use crate::progress::Progress;
 /// `quiver migrate`.
 #[derive(Debug, clap::Args)]
 pub struct Flags {
-    /// http(s)://HOST:6333 of a server of the protocol, postgresql://USER@HOST/DATABASE, a folder of Chroma, or a file
-    /// of FAISS or hnswlib
+    /// Source to copy from: a Qdrant-compatible server as http(s)://HOST:6333, pgvector as
+    /// postgresql://USER@HOST/DATABASE, a Chroma directory, or a FAISS or hnswlib index file
     #[arg(long, value_name = "SOURCE")]
     from: String,
-    /// A collection or table of the source; may be repeated [default: all]
+    /// Source collection or table to copy. May be repeated [default: all]
     #[arg(long, visible_alias = "table", value_name = "NAME")]
     collection: Vec<String>,
-    /// Another name for the copy, if there is only one
+    /// Name of the target collection, when only one collection is copied
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
-    /// Make existing collections and aliases equal to the source's: points that it does not have are deleted
+    /// Overwrite existing collections and aliases to match the source. Points that are not in the source are deleted
     #[arg(long)]
     overwrite: bool,
-    /// Give up if the source has changed before each of this many passes
+    /// Maximum number of passes. The migration fails if every pass finds that the source has changed
     #[arg(long, default_value = "3", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(2..))]
     passes: u32,
-    /// Points in a request [default: by the size of the vectors, at most 2000]
+    /// Number of points per request [default: depends on the vector size, at most 2000]
     #[arg(long, value_name = "NUMBER")]
     batch: Option<NonZeroUsize>,
-    /// The distance, for hnswlib, pgvector and FAISS [default: that of the index, if it tells]
+    /// Distance metric for hnswlib, pgvector and FAISS sources [default: the metric of the index, if known]
     #[arg(long, ignore_case = true)]
     distance: Option<Distance>,
-    /// The column of a table that has the ids [default: its primary key]
+    /// Table column that holds the point IDs [default: the primary key]
     #[arg(long, value_name = "COLUMN")]
     id_column: Option<String>,
     /// API key of the source [default: the environment variable QUIVER_FROM_API_KEY]
     #[arg(long, value_name = "KEY")]
     from_api_key: Option<String>,
-    /// PEM file of the authorities to trust for the source, instead of the system's
+    /// PEM file with the CA certificates to trust for the source, instead of the system's
     #[arg(long, value_name = "FILE")]
     from_ca_cert: Option<PathBuf>,
     #[command(flatten)]

@@ -12,55 +12,57 @@ use crate::service::StartupRecovery;
 /// The flags of `quiver serve`, for the most common settings. The others come from the file or the environment.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Flags {
-    /// YAML file with settings (config/config.yaml shows all of them)
+    /// YAML configuration file (config/config.yaml lists every setting)
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Address to listen on [default: 127.0.0.1]
+    /// IP address to listen on [default: 127.0.0.1]
     #[arg(long, value_parser = ip_address)]
     pub host: Option<IpAddr>,
-    /// REST port, 0 for a free one [default: 6333]
+    /// REST port; 0 picks a free port [default: 6333]
     #[arg(long, value_name = "PORT")]
     pub http_port: Option<u16>,
-    /// gRPC port, 0 for a free one [default: 6334]
+    /// gRPC port; 0 picks a free port [default: 6334]
     #[arg(long, value_name = "PORT")]
     pub grpc_port: Option<u16>,
-    /// Data folder [default: ./storage]
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory [default: ./storage]
+    #[arg(long, value_name = "DIR")]
     pub storage_path: Option<PathBuf>,
-    /// Folder of snapshots [default: ./snapshots]
-    #[arg(long, value_name = "FOLDER")]
+    /// Snapshot directory [default: ./snapshots]
+    #[arg(long, value_name = "DIR")]
     pub snapshots_path: Option<PathBuf>,
-    /// What to log: error, warn, info, debug, trace, or directives [default: info]
+    /// Log level (error, warn, info, debug or trace) or filter directives [default: info]
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
-    /// How to log [default: text]
+    /// Log format [default: text]
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<LogFormat>,
-    /// A model on Hugging Face to serve, which is downloaded once; may be given several times
+    /// Hugging Face model to serve; it is downloaded once. May be repeated
     #[arg(long, value_name = "NAME")]
     pub model: Vec<String>,
     /// Run as a node of a cluster
     #[arg(long)]
     pub cluster: bool,
-    /// Port for the other nodes, 0 for a free one [default: 6335]
+    /// Port for traffic between nodes; 0 picks a free port [default: 6335]
     #[arg(long, value_name = "PORT")]
     pub peer_port: Option<u16>,
-    /// Address of this node for the others, as http://host:port
+    /// Address at which the other nodes reach this node, as http://host:port
     #[arg(long, value_name = "URI")]
     pub uri: Option<String>,
-    /// URIs of all first nodes of a new cluster, or of any nodes of one to join; a damaged node finds the others by it
+    /// URIs of all initial nodes of a new cluster, or of any nodes of the cluster to join. A node with corrupted data
+    /// also uses them to find the other nodes
     #[arg(long, value_name = "URI,...", value_delimiter = ',')]
     pub bootstrap: Vec<String>,
-    /// Zone of this node; replicas are spread over zones
+    /// Availability zone of this node; replicas are spread across zones
     #[arg(long)]
     pub zone: Option<String>,
-    /// Recover a collection from its snapshot before serving; may be given several times
+    /// Restore a collection from a snapshot file at startup. May be repeated
     #[arg(long, value_name = "FILE:NAME", alias = "collection-snapshot", value_parser = collection_snapshot)]
     pub snapshot: Vec<(PathBuf, CollectionName)>,
-    /// Recover all collections from a full snapshot before serving
+    /// Restore all collections from a full snapshot at startup
     #[arg(long, value_name = "FILE", conflicts_with = "snapshot")]
     pub storage_snapshot: Option<PathBuf>,
-    /// Let snapshots replace existing collections; without this flag the server then refuses to start
+    /// Allow snapshots to replace existing collections. Without this flag, the server does not start if a collection to
+    /// be restored already exists
     #[arg(short, long)]
     pub force_snapshot: bool,
 }
