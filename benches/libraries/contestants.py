@@ -28,9 +28,9 @@ def wide(data):
 
 
 CONTESTANTS = [
-    Contestant("quiver", "quiver", "this index: f32, codes of 8 bits"),
-    Contestant("quiver-uint8", "quiver", "this index: bytes", lambda data: data.is_bytes, ("--datatype=uint8",)),
-    Contestant("quiver-4bits", "quiver", "this index: f32, codes of 4 bits", wide, ("--bits=4",)),
+    Contestant("quiver", "quiver", "Quiver, f32 with 8-bit quantization (default)"),
+    Contestant("quiver-uint8", "quiver", "Quiver, uint8", lambda data: data.is_bytes, ("--datatype=uint8",)),
+    Contestant("quiver-4bits", "quiver", "Quiver, f32 with 4-bit quantization", wide, ("--bits=4",)),
     Contestant("hnswlib", "hnswlib", "HNSW, f32"),
     Contestant("faiss", "faiss", "`IndexHNSWFlat`, f32"),
     Contestant("faiss-sq8", "faiss", "`IndexHNSWSQ`, 8 bits, with `IndexRefine` unless the data are bytes", wide),

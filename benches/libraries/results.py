@@ -30,8 +30,6 @@ class Figures:
         if "index_bytes" in raw:
             self.bytes_per_point = raw["index_bytes"] / shape["points"]
             self.beyond_vectors = self.bytes_per_point - 4 * shape["dim"]
-        counted = [raw[part] for part in ("vector_bytes", "code_bytes", "link_bytes") if part in raw]
-        self.counted_per_point = sum(counted) / shape["points"] if counted else None
         # Of ef to recall and queries per second.
         self.sweep = {
             int(ef): (point["recall"], shape["queries"] / statistics.median(point["seconds"]))
@@ -107,7 +105,7 @@ def ratio_text(competition, one, recall):
 
 
 def speeds(competition):
-    header = ["", *(cell for recall in RECALLS for cell in (f"at {recall}", "quiver to it")), "largest recall measured"]
+    header = ["", *(cell for recall in RECALLS for cell in (f"at {recall}", "quiver / this")), "highest recall measured"]
     order = sorted(competition.measured, key=lambda one: -(one.speed_at(RECALLS[-1]) or (0,))[0])
     rows = [
         [
@@ -121,7 +119,7 @@ def speeds(competition):
 
 
 def builds(competition):
-    header = ["", "build, s", "quiver to it", f"recall at ef {EF_OF_BUILD}", "bytes per point", "beyond the f32 vector"]
+    header = ["", "build, s", "quiver / this", f"recall at ef {EF_OF_BUILD}", "bytes per point", "beyond the f32 vector"]
     ours, rows = competition.ours, []
     for one in sorted(competition.measured, key=lambda one: one.build_s):
         ratio = f"{ours.build_s / one.build_s:.2f}" if ours and one is not ours else ""
@@ -153,15 +151,15 @@ def speed_target(competition: Competition, recall: float) -> str:
     if ours is None:
         return marked("not reached", False)
     if best is None:
-        return "no other reached it"
+        return "no other library reached it"
     ratio = ours[0] / best[0]
-    return f"{marked(f'{ratio:.2f}', ratio >= SPEED_WANTED)} ({ours[1].name} to {best[1].name})"
+    return f"{marked(f'{ratio:.2f}', ratio >= SPEED_WANTED)} ({ours[1].name} / {best[1].name})"
 
 
 def build_target(competition: Competition) -> str:
     fastest = competition.fastest_build()
     if fastest is None:
-        return "no other of equal recall"
+        return "no other library of equal recall"
     ratio = competition.ours.build_s / fastest.build_s
     return f"{marked(f'{ratio:.2f}', ratio <= BUILD_WANTED)} ({fastest.name})"
 
@@ -176,13 +174,13 @@ def targets(data_sets: list[list[Competition]]) -> str:
     built = [levels[0] for levels in data_sets if levels[0].ours]
     return "\n".join(
         [
-            f"Bold: missed. Queries per second, our best type to the best of all libraries (at least {SPEED_WANTED}):\n",
+            f"Bold marks a missed target. QPS of Quiver's fastest variant / QPS of the fastest library (at least {SPEED_WANTED}):\n",
             table(
                 ["", "instructions", *(f"at recall {recall}" for recall in RECALLS)],
                 [[one.name, one.level, *(speed_target(one, recall) for recall in RECALLS)] for one in searched],
             ),
             table(
-                ["", f"build time to the fastest of equal recall (at most {BUILD_WANTED})", "bytes per point beyond the f32 vector"],
+                ["", f"build time / fastest library at equal recall (at most {BUILD_WANTED})", "bytes per point beyond the f32 vector"],
                 [[one.name, build_target(one), memory_target(one)] for one in built],
             ),
         ]
@@ -195,7 +193,7 @@ def targets(data_sets: list[list[Competition]]) -> str:
 def machine_table(raw):
     machine = raw["machine"]
     rows = [
-        ["processor", f"{machine['cpu']}, {machine['cores']} cores; {', '.join(machine['simd'])}"],
+        ["CPU", f"{machine['cpu']}, {machine['cores']} cores; {', '.join(machine['simd'])}"],
         ["memory", f"{machine['memory_gib']} GiB"],
         ["system", f"{machine['system']}, Python {machine['python']}"],
         ["date", raw["date"]],
@@ -209,43 +207,42 @@ def method(raw):
     m, alpha = its["m"], its["alpha"]
     rounds = f"{its['rounds']} rounds" if its["rounds"] > 1 else "one round"
     return f"""\
-M={m}, ef_construction={its["ef_construction"]}, k={its["k"]}; Vamana has {2 * m} neighbors per point, as an HNSW has on
-level 0, and an alpha of {alpha["euclid"]} for L2, {alpha["cosine"]} for cosine. Cosine is the inner product of vectors of
-length 1. Each contestant is a process that calls its library directly. Indexes are built one after the other with
-{its["threads"]} threads; then all search with one thread, in turns, ef by ef, {rounds}. Searches are timed by the process's own
-processor time, builds by the clock. Shown are medians of the rounds. For an older level of instructions the later ones are
-hidden from every process; ours is built again, and the libraries load the index that they built at the first level.
+Every index uses M={m}, ef_construction={its["ef_construction"]} and k={its["k"]}. Vamana gets {2 * m} neighbors per point, like level 0 of an
+HNSW graph, and an alpha of {alpha["euclid"]} for L2 and {alpha["cosine"]} for cosine. Cosine is the inner product of normalized vectors.
 
-- Recall is the share of the exact {its["k"]} nearest, by id, the same code for all.
-- Queries per second at a recall lie between the two measured points around it, on a line of their logarithms. Where the
-  smallest ef ({its["ef_min"]}) finds more already, its point stands, with its recall in brackets. Nothing is extrapolated.
-- "quiver to it" is ours divided by theirs: of queries per second above 1 is faster, of seconds below 1 is.
-- A build counts as equal to ours if its recall at ef {EF_OF_BUILD} is at most {RECALL_SLACK} less. For zvec it is the time of
-  `optimize`, which links what was inserted before.
-- Bytes per point are what the process holds more than before it had an index, after one pass of searches. Beyond the f32
-  vector they can be negative: some keep narrower numbers and no f32 beside them.
+Each library runs in its own process. The indexes are built one after the other with {its["threads"]} threads, and timed by the
+wall clock. The libraries then take turns searching on one thread at each ef, timed by the CPU time of the process. The tables
+show medians of {rounds}. To measure an older instruction set, the newer instructions are hidden from every process. Quiver
+then rebuilds its index, and the other libraries load the one that they built first.
+
+- Recall is the share of the exact {its["k"]} nearest neighbors that a search returns, compared by ID in the same way for all.
+- Queries per second (QPS) at a given recall are interpolated logarithmically between the two nearest measurements, and never
+  extrapolated. If the smallest ef ({its["ef_min"]}) already exceeds that recall, its QPS is shown with its recall in parentheses.
+- "quiver / this" is Quiver's figure divided by the figure in that row. Quiver is faster if the ratio is above 1 for QPS, or
+  below 1 for build time.
+- A build has equal recall if its recall at ef {EF_OF_BUILD} is at most {RECALL_SLACK} below Quiver's. The build time of zvec is the time of
+  `optimize`, which indexes the points that were inserted before.
+- Bytes per point are the growth of the process's memory after the build and one pass of searches. "Beyond the f32 vector"
+  subtracts 4 bytes per dimension, so it can be negative for an index that keeps no f32 copy.
 """
 
 
 def build_notes(competition: Competition) -> str:
     lines = [
-        f"- {one.name}: inserting before the build took another {one.insert_s:,.1f} s."
+        f"- {one.name}: inserting the points before the build took another {one.insert_s:,.1f} s."
         for one in competition.measured
         if one.insert_s
     ]
-    ours = competition.ours
-    if ours and ours.counted_per_point:
-        lines.append(f"- quiver counts {ours.counted_per_point:,.0f} bytes per point itself: vectors, codes and links.")
     return "".join(f"{line}\n" for line in lines)
 
 
 def search_notes(competition: Competition) -> str:
-    lines = [f"- {one.name} refused: {one.refused}" for one in competition.all if one.refused]
+    lines = [f"- {one.name} failed: {one.refused}" for one in competition.all if one.refused]
     ours = competition.ours
     for recall in RECALLS if ours else []:
         if ef := min((ef for ef, (found, _) in ours.sweep.items() if found >= recall), default=None):
             distances, each_ns = ours.distances[ef], 1e9 / ours.sweep[ef][1] / ours.distances[ef]
-            lines.append(f"- quiver passes {recall} at ef {ef}: {distances:,.0f} distances per query, {each_ns:.0f} ns of the query for each.")
+            lines.append(f"- quiver reaches recall {recall} at ef {ef}: {distances:,.0f} distances per query, {each_ns:.0f} ns of query time per distance.")
     return "".join(f"{line}\n" for line in lines)
 
 
@@ -254,12 +251,9 @@ def level_section(competition: Competition) -> str:
         [
             f"### {competition.name}, {competition.level}\n",
             f"![recall and queries per second](plots/{competition.name}-{competition.level}.svg)\n",
-            "Queries per second, one thread:\n",
+            "Throughput (QPS) on one thread, by recall:\n",
             speeds(competition),
             search_notes(competition),
-            "<details><summary>recall / queries per second of every ef</summary>\n",
-            sweeps(competition),
-            "</details>\n",
         ]
     )
 
@@ -267,9 +261,10 @@ def level_section(competition: Competition) -> str:
 def section(levels: list[Competition]) -> str:
     built, shape = levels[0], levels[0].shape
     metric = {"euclid": "L2", "cosine": "cosine"}[shape["metric"]]
-    about = f"{shape['points']:,} points of {shape['dim']} dimensions, {metric}; {shape['queries']:,} other vectors as queries."
-    head = [f"## {built.name}\n", f"{about} Build and memory, with {built.level}:\n", builds(built), build_notes(built)]
-    return "\n".join([*head, *map(level_section, levels)])
+    about = f"{shape['points']:,} points of {shape['dim']} dimensions, {metric}; {shape['queries']:,} held-out queries."
+    head = [f"## {built.name}\n", f"{about} Build time and memory with {built.level}:\n", builds(built), build_notes(built)]
+    details = [f"<details><summary>Recall / QPS for each ef, with {built.level}</summary>\n", sweeps(built), "</details>\n"]
+    return "\n".join([*head, *details, *map(level_section, levels)])
 
 
 def contestants_table(competitions):
@@ -298,12 +293,14 @@ def write(raw, folder):
         (plots / f"{competition.name}-{competition.level}.svg").write_text(plot.svg(title, curves))
     text = "\n".join(
         [
-            "# Quiver's index beside other libraries\n",
-            "Written by `make bench` (`benches/libraries/`). What stands beside each other was measured in one run.\n",
+            "# Quiver's index compared with other libraries\n",
+            "This report compares the vector index alone, without the server, with other libraries at equal recall. `make bench`",
+            "generates it (`benches/libraries/`). All figures for a data set come from one run. See",
+            "[Measurements](../docs/measurements.md#index-compared-with-other-libraries) for the limits of the comparison.\n",
             machine_table(raw),
             "## Targets\n",
             targets(data_sets),
-            "## How it was measured\n",
+            "## Method\n",
             method(raw),
             contestants_table(competitions),
             *map(section, data_sets),

@@ -452,10 +452,10 @@ def sparse_cases(points, _db):
         def columns(terms=terms, weights=weights):
             return best(by_term[:, terms.astype(np.int32)] @ weights)
 
-        for what, formulation in [("CSR", rows), ("columns of CSC", columns)]:
+        for what, formulation in [("CSR", rows), ("CSC columns", columns)]:
             yield Case(
                 "sparse, 30 terms, k=10",
-                f"query {number + 1}, beside {what}",
+                f"query {number + 1}, compared with {what}",
                 "query",
                 grpc.QueryPoints(collection_name=COLLECTION, query=query, using="sparse", limit=10, **nothing()),
                 read_hits,
