@@ -7,6 +7,7 @@ import contextlib
 import functools
 import http.server
 import io
+import itertools
 import json
 import os
 import pathlib
@@ -15,6 +16,7 @@ import subprocess
 import threading
 from collections.abc import Iterator
 
+import markdown_it
 import pytest
 import qdrant_client
 import yaml
@@ -32,9 +34,12 @@ pytestmark = [
 ]
 
 
-def run_python(program: str, server: Server) -> tuple[dict[str, object], str]:
-    """Runs a program whose imports may be left to the reader. Returns its variables, and what it prints."""
-    names: dict[str, object] = {}
+def run_python(program: str, server: Server, names: dict[str, object] | None = None) -> tuple[dict[str, object], str]:
+    """Runs a program whose imports may be left to the reader. Returns its variables, and what it prints.
+
+    To continue an earlier program, pass its variables as `names`.
+    """
+    names = {} if names is None else names
     imports = "import ssl\nfrom qdrant_client import QdrantClient\n"
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()) as printed:
         # With other ports where the program names none.
@@ -52,10 +57,47 @@ def shell(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
 
 def test_readme(shell: Shell) -> None:
     commands, (program,) = blocks("README.md"), blocks("README.md", "python")
+    # Nothing is installed on this machine.
+    sudo = shell.folder / "bin" / "sudo"
+    sudo.write_text('#!/usr/bin/env bash\necho "$*" >>left-out\n')
+    sudo.chmod(0o755)
     assert "scripts/demo" in shell.run_all(commands)
+    assert shell.left_out() == [f"install {shell.folder}/.cache/quiver/target/release/quiver /usr/local/bin/"]
     with Server(environment=shell.served()) as server:
         _, printed = run_python(program, server)
-    assert "'title': 'Emma'" in printed and "Dracula" not in printed
+    assert printed == "{'title': 'Dracula', 'year': 1897}\n" and f"# {printed.strip()}" in program
+
+
+def programs_with_outputs(page: str) -> list[tuple[str, str]]:
+    """The Python blocks of a page, each with the `text` block that follows it, or with "" if none does."""
+    tokens = markdown_it.MarkdownIt().parse((REPOSITORY / page).read_text())
+    return [
+        (block.content, following.content if following and following.info == "text" else "")
+        for block, following in itertools.zip_longest(tokens, tokens[1:])
+        if block.info == "python"
+    ]
+
+
+def test_tutorial(shell: Shell) -> None:
+    serve, _install_client = blocks("docs/tutorial.md")
+    steps = programs_with_outputs("docs/tutorial.md")
+    assert steps and [output for _, output in steps if output] == blocks("docs/tutorial.md", "text")
+    shell.run(serve)
+    names: dict[str, object] = {}
+    with Server(environment=shell.served()) as server:
+        for program, output in steps:
+            assert run_python(program, server, names)[1] == output, program
+
+
+def test_tuning(shell: Shell) -> None:
+    """The page's commands are for the collection of the README."""
+    (books,) = blocks("README.md", "python")
+    with Server() as server:
+        client = run_python(books, server)[0]["client"]
+        assert '"plan":' in shell.run_all(blocks("docs/tuning.md"), server)
+        info = client.get_collection("books")
+    assert info.config.hnsw_config.m == 32 and info.config.params.vectors.on_disk
+    assert info.config.quantization_config and "year" in info.payload_schema
 
 
 def test_encryption(shell: Shell) -> None:
@@ -215,5 +257,5 @@ def test_copies(shell: Shell) -> None:
     with Server() as server:
         client = run_python(books, server)[0]["client"]
         shell.run_all(blocks("docs/copy.md"), server)
-        assert run_python(program, server)[1] == "2\n"
+        assert run_python(program, server)[1] == "3\n"
         assert client.get_collection("books_before").config.params.vectors.distance == models.Distance.EUCLID
