@@ -1,74 +1,76 @@
-# Values of the chart, each at its default. One that is not here is refused (values.schema.json).
+# The chart's values, with their defaults. Unknown values are rejected (values.schema.json).
 
-# Pods, and so nodes of the cluster. One is a cluster, too, and can grow. Going down: see the chart's README.
+# Number of pods, each a node of the cluster. A single pod is also a cluster, and can be scaled up later.
+# Before you lower this, read "Scale down" in the chart's README.
 replicaCount: 3
 
 image:
   repository: quiver
-  # Without it the chart's appVersion. A digest may follow: 0.2.0@sha256:...
+  # Defaults to the chart's appVersion. Can include a digest: 0.2.0@sha256:...
   tag: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# In the place of the chart's name, and of the whole name of what is created.
+# Override the chart name, or the full name of the created resources.
 nameOverride: ""
 fullnameOverride: ""
 
-# The keys that callers show; the nodes show each other apiKey. Without a key whoever reaches the ports can read and
-# change everything, so that must be said: enabled: false.
+# API keys for clients. Nodes authenticate to each other with apiKey. Without a key, anyone who can reach the ports can
+# read and change everything, so you must opt out explicitly with enabled: false.
 auth:
   enabled: true
-  # A Secret of the namespace with api-key and, if there are such keys, alt-api-key and read-only-api-key.
+  # A Secret in the namespace with the entry api-key, and optionally alt-api-key and read-only-api-key.
   existingSecret: ""
-  # Or the keys themselves, from which the chart makes a Secret.
+  # Alternatively, set the keys here and the chart creates the Secret.
   apiKey: ""
-  # A second one that may do everything, while the first is replaced on one pod after the other.
+  # A second full-access key, for key rotation.
   altApiKey: ""
-  # One that may only read.
+  # A key with read-only access.
   readOnlyApiKey: ""
-  # The public keys of an issuer whose tokens are accepted, too, if the pods do not reach it: --set-file auth.jwks=jwks.json.
-  # No pod restarts when they change. Where they reach it, config.service.jwt_rbac and jwt_issuer are enough; for tokens signed
-  # with apiKey, jwt_rbac alone.
+  # Public keys (JWKS) of an OIDC issuer that the pods cannot reach: --set-file auth.jwks=jwks.json. Changing them
+  # restarts no pods. If the pods can reach the issuer, config.service.jwt_rbac and jwt_issuer are enough. Tokens signed
+  # with apiKey need only jwt_rbac.
   jwks: ""
 
-# Encryption, with one certificate for all pods. The README has the names that must be in it.
+# TLS, with one certificate for all pods. The README lists the DNS names that it must contain.
 tls:
-  # A Secret of the namespace with tls.crt, tls.key and ca.crt, as cert-manager makes it. "": nothing is encrypted.
+  # A Secret in the namespace with tls.crt, tls.key and ca.crt, as cert-manager creates it. "" turns TLS off.
   secretName: ""
-  # Whether clients have to encrypt, too. Without it only nodes do among each other.
+  # Whether clients must also use TLS. If false, only connections between nodes are encrypted.
   clients: true
-  # Whether nodes may also talk without encryption. For the first of two upgrades that change a running release to it.
+  # Whether nodes also allow plaintext between each other. Set it in the first of the two upgrades that enable TLS between
+  # the nodes of a running release.
   allowPlainNodes: false
 
-# Quiver's settings, as in config/config.yaml. Not here: whatever is secret (keys of a bucket: extraEnv), and what the chart sets:
-# addresses, paths, and of `cluster` all but replace_after_s and replace_damaged.
+# Quiver's settings, as in config/config.yaml. Secrets are not accepted here (put S3 credentials in extraEnv). Neither are
+# the settings that the chart manages: addresses, paths, and all of `cluster` except replace_after_s and replace_damaged.
 config:
   logger:
     format: json
 
-# The address that the pods listen on. "::" takes in IPv6.
+# The address that the pods listen on. Use "::" to include IPv6.
 listenAddress: 0.0.0.0
 
-# Nodes of one zone fail together; replicas are spread over zones. Node labels do not reach a pod, except that
-# Kubernetes 1.35 and later copy topology.kubernetes.io/zone to it: name that label then. Or give all pods of this
-# release one zone, and each zone a release.
+# Availability zone. Replicas are spread over zones, because the nodes of one zone can fail together. Pods cannot see the
+# labels of their machine, but Kubernetes 1.35 and later copy topology.kubernetes.io/zone to the pod: set fromPodLabel to
+# that label. Otherwise, set one value for all pods of this release, and install one release per zone.
 zone:
   value: ""
   fromPodLabel: ""
 
-# A volume for each pod: data, and snapshots unless they have their own. docs/vectors.md says what data take, and the chart's README
-# how to change the size of an installed release.
+# One volume per pod, for data and (without snapshotPersistence) snapshots. See docs/vectors.md for sizing, and "Resize
+# volumes" in the chart's README to change the size of an installed release.
 persistence:
   size: 20Gi
-  # null is the cluster's default class, "" is none: volumes that were made by hand.
+  # null selects the default storage class. "" selects no class, for manually provisioned volumes.
   storageClass: null
   accessMode: ReadWriteOnce
   annotations: {}
-  # Whether volumes go (Delete) when the release does, and when replicaCount is lowered.
+  # Whether to Retain or Delete volumes when the release is deleted, and when replicaCount is lowered.
   whenDeleted: Retain
   whenScaled: Retain
 
-# A second volume for each pod, for snapshots. Kubernetes does not let a release change its mind about that.
+# A second volume per pod, for snapshots. Kubernetes does not allow changing this after the first install.
 snapshotPersistence:
   enabled: false
   size: 20Gi
@@ -76,63 +78,63 @@ snapshotPersistence:
   accessMode: ReadWriteOnce
   annotations: {}
 
-# Where clients go.
+# The Service that clients connect to.
 service:
   type: ClusterIP
   httpPort: 6333
   grpcPort: 6334
   annotations: {}
 
-# One pod at a time may be drained.
+# Allows only one pod to be evicted at a time.
 podDisruptionBudget:
   enabled: true
 
 networkPolicy:
-  # Only the release's own pods reach the peers' port.
+  # Restricts the peer port to the release's own pods.
   enabled: false
-  # Who reaches REST and gRPC, as the `from` of a NetworkPolicy; without any, everybody. Prometheus has to be among them.
+  # Who can reach REST and gRPC, as the `from` of a NetworkPolicy. Empty allows everyone. Remember to include Prometheus.
   clients: []
-  # Where pods connect to beside each other and DNS, as the `egress` of a NetworkPolicy: a bucket for snapshots, for example,
-  # or the issuer of tokens.
-  # null: anywhere.
+  # What pods can connect to besides each other and DNS, as the `egress` of a NetworkPolicy. Examples are an S3 bucket for
+  # snapshots and the token issuer. null allows everything.
   egress: null
 
-# Metrics, alerts and a dashboard: docs/observe.md. The first two need the Prometheus Operator.
+# Metrics, alerts and a Grafana dashboard (docs/observe.md). serviceMonitor and prometheusRule need the Prometheus Operator.
 serviceMonitor:
   enabled: false
-  # What Prometheus selects by, often `release: kube-prometheus-stack`.
+  # Labels that your Prometheus selects by, often `release: kube-prometheus-stack`.
   labels: {}
-  # As `30s`. Empty: that of Prometheus.
+  # Scrape interval, such as `30s`. Empty uses the Prometheus default.
   interval: ""
-  # http or https. Empty: as clients have to.
+  # http or https. Empty uses the same scheme as clients.
   scheme: ""
-  # As the `tlsConfig` of a ServiceMonitor's endpoint. Empty: with the authority in `tls.secretName`.
+  # The `tlsConfig` of the ServiceMonitor endpoint. Empty trusts the certificate authority in `tls.secretName`.
   tlsConfig: {}
-  # The entry of the Secret that Prometheus shows. Empty: read-only-api-key if auth.readOnlyApiKey is set, else api-key.
+  # The Secret entry that Prometheus authenticates with. Empty uses read-only-api-key if auth.readOnlyApiKey is set,
+  # otherwise api-key.
   secretKey: ""
 prometheusRule:
   enabled: false
   labels: {}
-  # Names of alerts that you do not want, or have with other limits.
+  # Names of alerts to leave out, for example because you define them with other thresholds.
   omit: []
-  # Where the pages of docs/ can be read: alerts link to them.
+  # Base URL of the pages in docs/, for the runbook links in alerts.
   docsUrl: docs/
 grafanaDashboard:
   enabled: false
-  # What Grafana's sidecar looks for.
+  # Labels that Grafana's sidecar looks for.
   labels:
     grafana_dashboard: "1"
   annotations: {}
 
 serviceAccount:
   create: true
-  # Without it the release's name, or `default` if none is created.
+  # Defaults to the release's full name, or to `default` if create is false.
   name: ""
   annotations: {}
 
-# docs/vectors.md says what vectors take. Memory is kept for the pod: an index that is swapped against other pods is no index.
-# Points can be deleted, but not added or changed, while 90 % of the limit are in use. No limit of processor time: it would stall
-# searches though cores are idle.
+# See docs/vectors.md for sizing. The memory request equals the limit, so that other pods cannot push the index out of
+# memory. While 90 % of the limit is in use, points can be deleted but not added or changed. There is no CPU limit, because
+# throttling would stall searches even when cores are idle.
 resources:
   requests:
     cpu: "1"
@@ -140,17 +142,17 @@ resources:
   limits:
     memory: 2Gi
 
-# A GPU for each pod, which takes part in building graphs and in searches. config.gpu has its settings.
+# One GPU per pod, to accelerate index builds and searches. Its settings go in config.gpu.
 gpu:
   enabled: false
-  # What the device plugin calls it. Other cards than NVIDIA's need an image with Mesa's drivers: docs/gpu.md.
+  # The device plugin's resource name. GPUs from vendors other than NVIDIA need an image with Mesa drivers (docs/gpu.md).
   resource: nvidia.com/gpu
-  # For clusters where NVIDIA's runtime is not the default: nvidia.
+  # Set this to nvidia if the NVIDIA runtime is not the cluster's default.
   runtimeClassName: ""
 
 podSecurityContext:
   runAsNonRoot: true
-  # As in the Dockerfile.
+  # Matches the user in the Dockerfile.
   runAsUser: 65532
   runAsGroup: 65532
   fsGroup: 65532
@@ -164,8 +166,8 @@ securityContext:
     drop:
       - ALL
 
-# In seconds and tries. A pod lives while it listens, also while data are recovered; it is ready when they are, and the node
-# has caught up.
+# Probe timings in seconds, and thresholds in attempts. A pod is live while it listens, even during data recovery. It is
+# ready once recovery has finished and the node has caught up.
 probes:
   startup:
     periodSeconds: 2
@@ -180,14 +182,14 @@ probes:
     timeoutSeconds: 3
     failureThreshold: 2
 
-# How long a pod may take to stop. null is 65 seconds (leadership goes to other nodes; all is written out) and
-# config.service.drain_timeout_s; less than that is refused. Tens of millions of points may take longer to write out. A pod that is
-# killed before loses nothing, but its next start takes longer.
+# How long a pod may take to stop. null means 65 seconds (to hand over leadership and flush data) plus
+# config.service.drain_timeout_s. Lower values are rejected. Flushing tens of millions of points can take longer. A pod that
+# is killed early loses no data, but its next start is slower.
 terminationGracePeriodSeconds: null
 
-# Further variables of the container, as in a pod; those that the chart sets are refused.
+# Extra environment variables, as in a pod spec. Variables that the chart sets are rejected.
 extraEnv: []
-# Further volumes, as in a pod, each with the mountPath that it has in the container; readOnly and subPath may be beside it.
+# Extra volumes, as in a pod spec. Each also needs a mountPath, and can have readOnly and subPath.
 extraVolumes: []
 
 podAnnotations: {}
@@ -195,6 +197,6 @@ podLabels: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
-# null: pods of the release avoid each other's machines, and spread over zones, as far as possible.
+# With null, pods prefer different machines and are spread over zones where possible.
 affinity: null
 topologySpreadConstraints: null
