@@ -1,90 +1,100 @@
-# Quiver's settings, each at its default. A file needs only what differs.
-# Every setting has an environment variable too: service.http_port is QUIVER__SERVICE__HTTP_PORT.
-# The order is file, environment, command line; later wins. An unknown setting stops the start.
+# Quiver's configuration file. Every setting is shown with its default, except that commented-out settings show an
+# example value. Your own file needs to contain only the settings that you change.
+# Every setting can also be set by an environment variable. For example, service.http_port is
+# QUIVER__SERVICE__HTTP_PORT. Environment variables override this file, and command-line flags override both.
+# The server does not start if a setting is unknown.
 
-# What is logged: error, warn, info, debug, trace, or directives such as info,quiver::raft=debug.
+# Log level: error, warn, info, debug or trace, or filter directives such as info,quiver::raft=debug.
 log_level: info
 
 logger:
-  # text for people, json (one object per line) for collectors.
+  # Log format: text (human-readable) or json (one object per line, for log collectors).
   format: text
 
-# Who has called what, as lines of JSON in files: docs/access.md.
+# The audit log records who sent which request, in JSON Lines files. See docs/access.md.
 audit:
-  # Whether there is such a log.
+  # Enable the audit log.
   enabled: false
-  # The folder of its files. Without it, audit in storage.storage_path.
+  # Directory for the audit log files. The default is the subdirectory audit of storage.storage_path.
   #dir: ./storage/audit
-  # When a new file begins: daily or hourly (UTC).
+  # How often to start a new file: daily or hourly (UTC).
   rotation: daily
-  # Files that are kept; then the oldest is deleted.
+  # Number of files to keep. Beyond this number, the oldest file is deleted.
   max_log_files: 7
-  # The size of all files together in MiB; then the oldest is deleted. 0: any size, so a busy day may fill the disk.
+  # Maximum total size of the files in MiB. Beyond this size, the oldest file is deleted. 0 means unlimited, in which
+  # case a busy day can fill the disk.
   max_size_mb: 0
-  # Whether callers are known by the header x-forwarded-for. Only behind a proxy that sets it: others could write anything there.
+  # Take the client address from the x-forwarded-for header. Enable this only behind a proxy that sets the header,
+  # because otherwise a client can forge it.
   trust_forwarded_headers: false
 
 service:
-  # The address both listeners bind. Set a key before binding anything but loopback.
+  # IP address that the REST and gRPC listeners bind to. Set an API key before you bind to anything but loopback.
   host: 127.0.0.1
-  # REST; 0 takes a free port, and the log says which.
+  # REST port. 0 picks a free port, which the server logs.
   http_port: 6333
-  # gRPC; 0 takes a free port.
+  # gRPC port. 0 picks a free port.
   grpc_port: 6334
-  # The largest REST body in MiB, 1 to 4096. gRPC takes 512 MiB, or this if it is more.
+  # Maximum size of a REST request body in MiB, from 1 to 4096. The gRPC limit is 512 MiB or this value, whichever is
+  # larger.
   max_request_size_mb: 32
-  # Connections served at once on each listener. Calls on further ones wait until one ends or has been idle for 30 s; health
-  # checks do not.
+  # Maximum number of connections that each listener serves concurrently. Requests on additional connections wait until
+  # another connection closes or has been idle for 30 seconds. Health checks do not wait.
   max_connections: 4096
-  # Threads that serve requests; 0 means one per core.
+  # Number of threads that serve requests. 0 means one per core.
   max_workers: 0
-  # How long a request may take to arrive, and to be answered when it names no timeout, in seconds.
+  # Time limit in seconds for receiving a request. It is also the time limit for processing a request that does not
+  # specify its own timeout.
   request_timeout_s: 60
-  # How long a stopping server waits for the requests under way, in seconds.
+  # How long a graceful shutdown waits for requests in progress, in seconds.
   drain_timeout_s: 30
-  # A request about points that takes this long or longer, in seconds, is logged, and is in GET /profiler/slow_requests:
-  # docs/explain.md. 0 means every request.
+  # Slow query threshold in seconds. A request on points that takes at least this long is logged and listed by GET
+  # /profiler/slow_requests. 0 records every request. See docs/explain.md.
   slow_query_secs: 1.2
-  # Whether browsers of any origin may call REST.
+  # Enable CORS, which allows web pages from any origin to use the REST API.
   enable_cors: false
-  # Whether the web console is served at /dashboard.
+  # Serve the web console at /dashboard.
   enable_static_content: true
-  # Whether requests with fields or parameters that are not known are refused. Otherwise the answer warns of them.
+  # Reject requests that contain unknown fields or parameters. If false, the response contains a warning instead.
   refuse_unknown_fields: false
-  # Whether REST and gRPC are encrypted, with the certificate of tls: docs/secure.md.
+  # Enable TLS for REST and gRPC, using the certificate in the tls section. See docs/secure.md.
   enable_tls: false
-  # Whether their clients have to show a certificate of an authority in tls.ca_cert.
+  # Require clients to present a certificate signed by a CA in tls.ca_cert (mutual TLS).
   verify_https_client_certificate: false
-  # Any key switches authentication on. Callers send it as the header api-key or as a bearer token.
-  # The key that may do everything, a second such key for rotation, and the key that may only read.
+  # Setting any API key enables authentication. Clients send the key in the api-key header or as a bearer token.
+  # api_key grants full access, alt_api_key is a second full-access key for key rotation, and read_only_api_key grants
+  # read-only access.
   #api_key: change-me
   #alt_api_key: change-me-too
   #read_only_api_key: look-only
-  # Whether JSON Web Tokens are accepted too (docs/access.md): those signed with api_key or alt_api_key (HS256), and
-  # those of an issuer (RS256, ES256).
+  # Also accept JSON Web Tokens (JWT), signed either with api_key or alt_api_key (HS256) or by an external issuer
+  # (RS256, ES256). See docs/access.md.
   jwt_rbac: false
-  # The issuer, which its tokens must have as iss. Its public keys are found by OpenID Connect discovery.
+  # External token issuer. The iss claim of its tokens must match this value. The server finds the issuer's public keys
+  # through OpenID Connect discovery.
   #jwt_issuer: https://login.example.com
-  # What its tokens must have in aud; without it, anything.
+  # Value that the aud claim of the issuer's tokens must contain. If unset, any audience is accepted.
   #jwt_audience: quiver
-  # What those of its tokens may do that do not say it themselves, as [{claim: sub, value: ann, access: r}]: docs/access.md.
+  # Rules that grant permissions to the issuer's tokens when a token does not specify its own permissions, for example
+  # [{claim: sub, value: ann, access: r}]. See docs/access.md.
   jwt_access: []
-  # Without discovery: the URL of the keys, or a file with them.
+  # Instead of using discovery, read the issuer's public keys (JWKS) from this URL or this file.
   #jwt_jwks_url: https://login.example.com/jwks.json
   #jwt_jwks_file: /etc/quiver/jwks.json
-  # Whether callers may have snapshots recovered from URLs; only from storage.snapshots_config.url_recovery.
+  # Allow clients to restore snapshots from URLs. Only the hosts listed in storage.snapshots_config.url_recovery are
+  # allowed.
   enable_snapshot_url_recovery: false
 
 storage:
-  # The data folder; locked while the server runs.
+  # Data directory. The server locks it while running.
   storage_path: ./storage
-  # Where snapshots are kept.
+  # Snapshot directory.
   snapshots_path: ./snapshots
   snapshots_config:
-    # Where finished snapshots are kept: local (in snapshots_path) or s3.
+    # Where to store completed snapshots: local (in snapshots_path) or s3.
     snapshots_storage: local
-    # A bucket of AWS, or of a service with the same protocol at endpoint_url.
-    # What is left out is taken from AWS_... variables, a profile, or the role of the pod or machine: docs/snapshots.md.
+    # S3 bucket on AWS, or on an S3-compatible service at endpoint_url. Omitted values are taken from the AWS_...
+    # environment variables, an AWS profile, or the role of the pod or machine. See docs/snapshots.md.
     #s3_config:
       #bucket: my-snapshots
       #region: eu-central-1
@@ -92,148 +102,158 @@ storage:
       #secret_key: change-me
       #endpoint_url: https://minio.example.com:9000
     url_recovery:
-      # Hosts that snapshots are recovered from: names, *.domain, addresses, networks such as 10.1.0.0/16.
-      # A name must lead to a public address, unless its address or network is listed too.
+      # Hosts that snapshots may be downloaded from: host names, *.domain patterns, IP addresses, or networks such as
+      # 10.1.0.0/16. A host name must resolve to a public address, unless its address or network is also listed.
       allowed_hosts: []
-      # The largest snapshot in MiB.
+      # Maximum size of a downloaded snapshot in MiB.
       max_size_mb: 102400
-      # How long one may take to arrive, in seconds.
+      # Download timeout in seconds.
       timeout_s: 3600
-  # Writes are refused while the disk has less room than this, in MiB. Reads go on, and so do deletions until half of it is used.
+  # Minimum free disk space in MiB. Below it, the server rejects writes. Reads continue, and deletions are accepted
+  # until half of this reserve is used.
   disk_reserve_mb: 512
   quotas:
-    # Writes that add or change points are refused while more than so many percent of the memory are in use; deletions and reads go
-    # on. The memory is that of the container (memory.max or memory.high of the process's cgroup), or of the machine, and is read
-    # again every second. With 100 the kernel ends the process instead.
+    # While memory usage exceeds this percentage of the memory limit, the server rejects writes that add or change
+    # points. Deletions and reads continue. The limit is the container's (memory.max or memory.high of the process's
+    # cgroup) or else the machine's memory, and is read again every second. With 100, running out of memory causes an
+    # OOM kill instead.
     max_resident_memory_percent: 90
-    # Whether parts of the largest indexes are moved to disk before that: docs/vectors.md.
+    # Move parts of the largest indexes to disk before that threshold is reached. See docs/vectors.md.
     spill_to_disk: true
-  # Memory for blocks read from disk, of each of the two databases, in MiB. Without it 128, or a sixteenth of the memory if that
-  # is less.
+  # Size in MiB of the cache for blocks read from disk. Each of the two RocksDB databases has one. The default is 128 or
+  # 1/16 of the memory, whichever is smaller.
   #block_cache_mb: 128
-  # Memory of one table of fresh writes, in MiB; a few exist at once. Without it 64, or a thirty-second of the memory if that is
-  # less.
+  # Size in MiB of one memtable, which buffers recent writes. A few memtables exist at a time. The default is 64 or 1/32
+  # of the memory, whichever is smaller.
   #memtable_mb: 64
-  # Shortest time between two checkpoints of a shard's indexes, in seconds. One that frees disk space after deletions may come sooner.
+  # Minimum interval between checkpoints of a shard's indexes, in seconds. A checkpoint that frees disk space after
+  # deletions may run sooner.
   checkpoint_interval_s: 60
-  # Everything that is stored is read regularly, to find damage (scrubbing): docs/operate.md. How long after one pass the next
-  # one begins, in seconds; 0 means never.
+  # Scrubbing periodically reads all stored data to detect corruption. This is the interval between the end of one pass
+  # and the start of the next, in seconds. 0 disables scrubbing. See docs/operate.md.
   scrub_interval_s: 604800
-  # How fast it is read at most, in MiB per second.
+  # Maximum read rate of scrubbing, in MiB per second.
   scrub_mb_per_s: 16
   performance:
-    # Threads that search; 0 means one per core.
+    # Number of search threads. 0 means one per core.
     max_search_threads: 0
-    # Requests that may wait for a search thread; further ones are refused (429).
+    # Maximum number of requests that can wait for a search thread. Additional requests are rejected with status 429.
     max_search_queue: 8192
-    # Requests that would have to wait for longer than this, in seconds, are refused, too. How long is foretold by how long
-    # searches take now.
+    # A request is also rejected if it is expected to wait longer than this many seconds for a search thread. The
+    # estimate is based on how long searches currently take.
     max_search_wait_s: 3
-    # Threads that build indexes; 0 means one per core.
+    # Number of threads that build indexes. 0 means one per core.
     max_indexing_threads: 0
-    # Vectors of one shard that may wait for its graphs; beyond that, writes wait for the indexing threads.
+    # Maximum number of vectors per shard that can wait to be added to the HNSW graphs. Above this number, writes wait
+    # for the indexing threads (backpressure).
     max_unindexed_vectors: 100000
-    # The largest share of searches that are answered again, exactly, to measure recall: docs/observe.md. It takes 2 % of one
-    # core at most. 0 means none.
+    # Maximum fraction of searches that are repeated as exact searches to measure recall. The measurement uses at most
+    # 2% of one core. 0 disables it. See docs/observe.md.
     recall_sample: 0.1
-    # The recall that searches without hnsw_ef are to have at least, up to 0.999. They keep up to ten times as many candidates
-    # for it: docs/vectors.md. 0 means as it comes.
+    # Minimum recall to aim for in searches that do not set hnsw_ef, up to 0.999. To reach it, a search keeps up to ten
+    # times as many candidates. 0 means no target. See docs/vectors.md.
     recall_target: 0
-    # The instructions that distances are computed with: avx512_vnni, avx512, avx_vnni, avx2, neon or scalar. Without this, the
-    # first of them that the processor has; the log names it. For measurements, and to rule out a fault. With AVX-512 and
-    # without VNNI, avx2 may be faster for small collections: docs/measurements.md.
+    # SIMD instruction set for distance computations: avx512_vnni, avx512, avx_vnni, avx2, neon or scalar. By default,
+    # the server uses the first one in this list that the CPU supports, and logs its choice. Set this for benchmarks or
+    # to rule out a fault. On a CPU with AVX-512 but without VNNI, avx2 may be faster for small collections. See
+    # docs/measurements.md.
     #simd: avx2
 
-# Where all writes are copied to, and backups are made, so that a collection can be restored as it was at any moment:
-# docs/backups.md. Without a path or a bucket there are none. It must be the same one on all nodes.
+# The archive stores backups and a copy of every write, so that a collection can be restored to any point in time
+# (point-in-time recovery). Backups are disabled unless path or s3_config is set. All nodes must use the same archive.
+# See docs/backups.md.
 backups:
-  # A folder that all nodes share. Create it inside of the mounted file system: the server does not.
+  # Directory shared by all nodes. Create it yourself inside the mounted file system; the server does not create it.
   #path: /mnt/backups/quiver
-  # Or a bucket, as for snapshots.
+  # S3 bucket to use instead of a directory. The settings are the same as for snapshots.
   #s3_config:
     #bucket: my-backups
     #region: eu-central-1
     #access_key: change-me
     #secret_key: change-me
     #endpoint_url: https://minio.example.com:9000
-  # Longest time until a write is copied there, in seconds.
+  # Maximum delay before a write is copied to the archive, in seconds.
   archive_interval_s: 60
-  # Hours between two backups; 0 means that none are made unless somebody asks for one. This and the next two settings have no
-  # effect once `quiver backup schedule` has changed them.
+  # Hours between scheduled backups. With 0, backups are created only on request. This setting, keep and history_days
+  # have no effect once `quiver backup schedule` has changed them.
   every_hours: 24
-  # Backups that are kept; then the oldest is deleted.
+  # Number of backups to keep. Beyond this number, the oldest backup is deleted.
   keep: 14
-  # Days for which any moment can be restored, beside the backups.
+  # Number of days of history to keep for point-in-time recovery, in addition to the backups.
   history_days: 7
 
 cluster:
-  # Whether other nodes may join this one, and this one joins others.
+  # Enable cluster mode, in which this node can join other nodes and they can join it.
   enabled: false
   p2p:
-    # The listener for the other nodes, on the address of service.host.
+    # Port for traffic between nodes. The listener binds to service.host.
     port: 6335
-    # Whether connections between nodes are encrypted. Each node shows the certificate of tls, and verifies the other one.
+    # Enable mutual TLS between nodes. Each node presents the certificate in the tls section and verifies its peer's.
     enable_tls: false
-    # Whether they may be without encryption all the same, while a running cluster changes over to it.
+    # Also allow unencrypted connections between nodes. Use this while you switch a running cluster to TLS.
     allow_plain: false
-  # Where the others find this node. Without it, the address that is listened on.
+  # Address at which the other nodes reach this node. The default is the address that the node listens on.
   #uri: http://node-1.example.com:6335
-  # The nodes that found the cluster together, the same list on all of them: the first founds it once the others answer.
-  # Or some nodes of a cluster that this one joins. Keep it: a node whose data are damaged finds the others by it,
-  # and so do nodes that all have new addresses.
+  # To create a cluster, list all of its initial nodes, and use the same list on each of them. The first node in the
+  # list bootstraps the cluster once the others respond. To join an existing cluster, list some of its nodes.
+  # Keep this setting afterward. A node with corrupted data uses it to find the other nodes, and the nodes use it to
+  # find each other when all of their addresses have changed.
   bootstrap: []
-  # Nodes of one zone fail together: replicas are spread over zones.
+  # Availability zone of this node. Nodes in one zone can fail together, so replicas are spread across zones.
   #zone: eu-central-1a
-  # How long a node may be silent before its replicas are replaced on others, in seconds.
+  # How long a node can be unreachable before its replicas are replaced on other nodes, in seconds.
   replace_after_s: 300
-  # Whether a node whose data are damaged sets them aside and comes back as a new, empty node, which the others fill: once
-  # every shard it has a replica of has a majority elsewhere. What was set aside is removed when all replicas are there again.
+  # If true, a node with corrupted data moves the data aside and rejoins the cluster as a new, empty node, which
+  # receives replicas from the other nodes. It does so only when every shard that it holds has a quorum (majority) on
+  # other nodes. The old data is deleted once all replicas have been restored.
   replace_damaged: true
 
-# Certificates in PEM format, for what is encrypted: docs/secure.md.
+# TLS certificates, in PEM format. See docs/secure.md.
 tls:
-  # This node's certificate, followed by those between it and its authority; and its key.
+  # This node's certificate, followed by any intermediate certificates, and its private key.
   #cert: /etc/quiver/tls/cert.pem
   #key: /etc/quiver/tls/key.pem
-  # The authorities that are trusted: by nodes, for certificates of clients, for buckets, for snapshots from URLs, for jwt_issuer,
-  # and for the collector of traces.
+  # Trusted certificate authorities (CAs). They are used to verify other nodes, client certificates, S3 endpoints,
+  # snapshot URLs, jwt_issuer and the trace collector.
   #ca_cert: /etc/quiver/tls/ca.pem
-  # The files are looked at every 5 seconds, or as often as this says if that is more often. New connections use what has
-  # changed. null: never.
+  # The server checks these files for changes every 5 seconds, or every cert_ttl seconds if that is shorter. New
+  # connections use the changed files. null disables reloading.
   cert_ttl: 3600
 
-# What a GPU takes part in: docs/gpu.md. The log says which one was found, or why there is none.
+# GPU acceleration. The server logs which GPU it found, or why it found none. See docs/gpu.md.
 gpu:
-  # Whether graphs are built with the help of a GPU.
+  # Use a GPU to help build HNSW graphs.
   indexing: false
-  # Whether it answers exact searches, and large batches of others.
+  # Use a GPU for exact searches and for large batches of approximate searches.
   search: false
-  # GPU memory for codes and links, in MiB; what was not used for longest makes room.
+  # GPU memory for quantized vectors and graph edges, in MiB. When it is full, the least recently used data is evicted.
   memory_mb: 8192
-  # Parts of the device's name in any case, with commas between them. Empty: the best device.
+  # Comma-separated substrings of the device name, matched case-insensitively. If empty, the best device is used.
   device_filter: ""
-  # Numbers of devices, from 0 on, among those that the filter leaves. One of them is used.
+  # Zero-based positions in the list of devices that match device_filter. One of these devices is used.
   #devices: [0]
-  # Graphs that are built with it at the same time.
+  # Number of graphs that can be built on the GPU concurrently.
   parallel_indexes: 1
-  # Whether it may be one that shares its memory with the processor.
+  # Allow an integrated GPU, which shares its memory with the CPU.
   allow_integrated: false
-  # Whether it may be a driver that computes on the processor, which is slower than no GPU. For tests.
+  # Allow a software driver that runs on the CPU. This is slower than using no GPU and is meant for tests.
   allow_emulated: false
-  # Settings of Qdrant that are accepted and have no effect.
+  # These two settings are accepted for compatibility with Qdrant and have no effect.
   force_half_precision: false
   groups_count: 512
 
-# Models that make vectors of texts and images, and that rerank: docs/inference.md. Nothing is fetched or called that is not named here.
+# Embedding models for text and images, and reranker models. The server downloads or calls only the models listed here.
+# See docs/inference.md.
 inference:
-  # Each is a name on Hugging Face, or settings:
+  # Each entry is either a Hugging Face model name or a map of settings, for example:
   #   - sentence-transformers/all-MiniLM-L6-v2
   #   - {name: mine, path: /srv/models/mine, quantized: true}
   #   - {name: nomic-embed-text, url: "http://localhost:11434/v1"}
   models: []
-  # Threads that compute what is stored, and as many for queries; 0: one per core. Their priority is below that of searches.
+  # Number of threads that embed the data being written. The same number of threads serves queries. 0 means one per
+  # core. These threads have a lower priority than search threads.
   max_threads: 0
-  # Requests are refused (429) while so many texts and images wait for these threads.
+  # While this many texts and images are waiting for these threads, requests are rejected with status 429.
   max_queue: 4096
-  # Vectors of recent queries that are kept for each model.
+  # Number of recent query embeddings to cache for each model.
   cached_queries: 1024
