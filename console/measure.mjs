@@ -36,7 +36,7 @@ const link = (name) => page.getByRole("link", { name, exact: true });
 await page.goto(`${url}/dashboard#/search?collection=${encodeURIComponent(collection)}`);
 for (let round = 0; round < ROUNDS; round++) {
   await page.getByRole("radio", { name: "Text" }).check();
-  await page.getByLabel("Question").fill(["paris", "violin", "oxygen"][round % 3]);
+  await page.getByLabel("Query").fill(["paris", "violin", "oxygen"][round % 3]);
   await time("search by a word", button("Search"), ".card");
   await time("why this result", button("Why?"), ".standings");
   await page.keyboard.press("Escape");

@@ -35,14 +35,14 @@ test("points are paged, edited and deleted", async ({ page, demo }) => {
   await edit('{"mine": true}');
   await demo.call("PUT", "/collections/edited/points/payload", { points: [1], payload: { theirs: true } });
   await button(page, "Save").click();
-  await expect(page.getByRole("alert")).toContainText("Somebody has changed this point");
+  await expect(page.getByRole("alert")).toContainText("modified after you opened it");
   await submit(page, "Cancel");
 
   await button(page, "Add filter").click();
   await input(page, "Field").selectOption("parity");
   await button(page, "even 22").click();
   await confirm(page, page, "Delete these points", "Delete 22 points");
-  await expect(page.getByText("No point passes the filter")).toBeVisible();
+  await expect(page.getByText("No points match the filter")).toBeVisible();
   await button(page, "Remove parity = even").click();
   await expect(page.getByRole("article")).toHaveCount(20);
   await confirm(page, page.getByRole("article").nth(1), "Delete", "Delete 1 point");
@@ -70,8 +70,8 @@ test("what users have written is shown, and never run", async ({ page, demo }) =
   await expect(card).toContainText("aU+202Egpj.exeU+200B");
   await expect(card.locator("img, script, a")).toHaveCount(0);
   expect(requested).not.toContain(payload.photo);
-  await Promise.all([page.waitForRequest(payload.photo), button(page, /Load pictures/).click()]);
-  const csv = await exported(page, "CSV of the payloads");
+  await Promise.all([page.waitForRequest(payload.photo), button(page, /Load images/).click()]);
+  const csv = await exported(page, "CSV, payloads only");
   expect(csv).toContain(`"'=1+1"`);
   expect(csv).toContain(",-2,");
 });
@@ -96,10 +96,10 @@ test("a spreadsheet's file is mapped, and its wrong rows are named", async ({ pa
   await demo.create("mapped", []);
   await open(page, demo, "data?collection=mapped&tab=import");
   await choose(page, "sheet.xlsx", Buffer.from("PK\x03\x04\0\0"));
-  await expect(page.getByRole("alert")).toContainText("save a spreadsheet as CSV");
+  await expect(page.getByRole("alert")).toContainText("Save a spreadsheet as CSV");
 
   await choose(page, "commas.csv", Buffer.from("name;price\r\na;1,5\nb;2\rc;3"));
-  await expect(page.getByText("The column price is stored as text, since “1,5”")).toBeVisible();
+  await expect(page.getByText("The column price is stored as a string because “1,5”")).toBeVisible();
   await expect(button(page, "Import 3 rows")).toBeVisible();
 
   const lines = [
@@ -113,13 +113,13 @@ test("a spreadsheet's file is mapped, and its wrong rows are named", async ({ pa
     "9;Last;012;n/a;[5, 6]",
   ];
   await choose(page, "stock.csv", Buffer.from(lines.join("\r\n"), "latin1"));
-  await input(page, "Id").selectOption("sku");
+  await input(page, "ID").selectOption("sku");
   await page.getByRole("checkbox", { name: "sku" }).uncheck();
   await button(page, "Import 4 rows").click();
-  await expect(page.getByRole("table", { name: "Rows that were not taken" }).getByRole("row")).toHaveText([
+  await expect(page.getByRole("table", { name: "Rejected rows" }).getByRole("row")).toHaveText([
     /Row/,
     /^5.*dimension/,
-    /^6It has the id of row 4/,
+    /^6The row has the same ID as row 4/,
   ]);
   const { points } = await demo.call("POST", "/collections/mapped/points/scroll", { with_vector: true });
   expect(points).toEqual([
@@ -137,8 +137,8 @@ test("a spreadsheet's file is mapped, and its wrong rows are named", async ({ pa
 
 test("similar points lie together on the map, and a lasso becomes a filter", async ({ page, demo }) => {
   await open(page, demo, `data?collection=${SHOP}&tab=map`);
-  await input(page, "Colour by").selectOption("kind");
-  await expect(page.getByRole("list", { name: "Colours" }).getByRole("listitem").first()).toHaveText("lamp (240)");
+  await input(page, "Color by").selectOption("kind");
+  await expect(page.getByRole("list", { name: "Colors" }).getByRole("listitem").first()).toHaveText("lamp (240)");
   const canvas = page.locator("canvas");
   // Where the first colour is drawn.
   const lamps = await canvas.evaluate(async (element: HTMLCanvasElement) => {
@@ -187,9 +187,9 @@ test("similar points lie together on the map, and a lasso becomes a filter", asy
 
   // By the keyboard alone.
   await page.getByRole("link", { name: "Map" }).press("Enter");
-  await button(page, "Filter by what is in view").press("Enter");
-  await expect(page.getByText("now holds 1,920 points")).toBeVisible();
+  await button(page, "Filter by visible points").press("Enter");
+  await expect(page.getByText("now filtered to 1,920 points")).toBeVisible();
   await canvas.press("+");
-  await button(page, "Filter by what is in view").press("Enter");
-  await expect(page.getByText("now holds 1,920 points")).toBeHidden();
+  await button(page, "Filter by visible points").press("Enter");
+  await expect(page.getByText("now filtered to 1,920 points")).toBeHidden();
 });

@@ -44,8 +44,8 @@ export async function submit(page: Page, action: string | RegExp): Promise<void>
 
 export async function search(page: Page, kind: "Text" | "Point" | "Vector", question: string): Promise<void> {
   await page.getByRole("radio", { name: kind }).check();
-  await input(page, "Question").fill(question);
-  await input(page, "Question").press("Enter");
+  await input(page, "Query").fill(question);
+  await input(page, "Query").press("Enter");
 }
 
 export async function idsOfCards(within: Page | Locator): Promise<number[]> {

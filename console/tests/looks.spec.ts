@@ -16,7 +16,7 @@ const PAGES: [string, string, string | RegExp, ((page: Page) => Promise<unknown>
     "compare",
     "search?",
     /^up \d/,
-    (page) => press("Compare")(page).then(() => button(region(page, "Setting B"), "+ Formula").click()),
+    (page) => press("Compare")(page).then(() => button(region(page, "Variant B"), "+ Formula").click()),
   ],
   ["explain", "explain?", "Graph search", (page) => search(page, "Point", "41")],
   ["data", "data?", "1,920 points"],
@@ -37,7 +37,7 @@ const PAGES: [string, string, string | RegExp, ((page: Page) => Promise<unknown>
   ["slow", "operations?tab=slow&", /PUT|Upsert/],
   ["cluster", "operations?tab=cluster&", "leader"],
   ["backups", "operations?tab=backups&", "Marks are backups"],
-  ["tokens", "operations?tab=tokens&", /Valid until/, press("Make the token")],
+  ["tokens", "operations?tab=tokens&", /Valid until/, press("Create token")],
   ["audit", "operations?tab=audit&", "api_key"],
   ["requests", "requests?", /HTTP 200/, press("Send")],
 ];

@@ -8,17 +8,17 @@ import { freePorts } from "./server";
 test("recall is measured, and quantization tried on a sample", async ({ page, demo }) => {
   await open(page, demo, "quality?collection=glove");
   await button(page, "Measure").click();
-  const cells = page.getByRole("table", { name: "Speed against recall" }).locator("td:nth-child(2)");
+  const cells = page.getByRole("table", { name: "Speed versus recall" }).locator("td:nth-child(2)");
   await expect(cells).toHaveCount(7);
   const recalls = (await cells.allTextContents()).map(Number.parseFloat);
   // Stored vectors as questions would find 99 %.
   expect(recalls[0]).toBeLessThan(94);
   expect(recalls[5]).toBeGreaterThan(96);
-  await expect(region(page, "Recall of live searches")).toContainText(/Recall now\d+\.\d %/);
+  await expect(region(page, "Recall of live searches")).toContainText(/Current recall\d+\.\d %/);
 
   await open(page, demo, `quality?collection=${SHOP}`);
   await button(page, "Try on a sample").click();
-  await confirm(page, page.getByRole("row", { name: "4 bits" }), "Switch on");
+  await confirm(page, page.getByRole("row", { name: "4 bits" }), "Enable");
   expect(
     (await demo.call("GET", `/collections/${SHOP}`)).config.params.vectors.look.quantization_config,
   ).toHaveProperty("turbo");
@@ -37,15 +37,15 @@ test("percentiles are interpolated within buckets", () => {
 
 test("load is charted, and a slow request leads to its missing index", async ({ page, demo }) => {
   await open(page, demo, "operations?collection=glove");
-  await expect(region(page, "Memory of glove")).toContainText(/In files.*Vector index\D*[\d.]+ MB0 B/);
-  await expect(region(page, "Index work of glove")).toContainText("None");
+  await expect(region(page, "Memory of glove")).toContainText(/On disk.*Vector index\D*[\d.]+ MB0 B/);
+  await expect(region(page, "Indexing of glove")).toContainText("All vectors are indexed");
   await demo.count("glove", { must: { key: "word", match: { value: "rome" } } });
   await expect(page.getByRole("img", { name: "Latency" })).toBeVisible();
 
   await page.getByRole("link", { name: "Slow requests" }).click();
   await button(page.getByRole("row", { name: /count.*filtered by word/ }), "Explain").click();
   await expect(
-    page.getByText(/has no index, so 20,000 payloads were read. An index \(keyword\) would take roughly [\d.]+ MB/),
+    page.getByText(/has no index, so 20,000 payloads were read. An index \(keyword\) would use roughly [\d.]+ MB/),
   ).toBeVisible();
 });
 
@@ -62,22 +62,22 @@ test("a collection is restored to a moment, and a snapshot is downloaded", async
   await page.waitForTimeout(before + 1100 - Date.now());
   await server.call("POST", "/collections/notes/points/delete", { points: [1, 2] });
   await page.reload();
-  await input(page, "Time line").fill(String(before));
+  await input(page, "Timeline").fill(String(before));
   await confirm(page, page, "Restore");
   await expect(page.getByRole("option", { name: "notes-restored" })).toBeAttached();
   expect([await server.count("notes"), await server.count("notes-restored")]).toEqual([1, 3]);
-  await input(page, "How").selectOption("Put back missing points");
+  await input(page, "Mode").selectOption("Restore missing points");
   await confirm(page, page, "Restore");
-  await expect(page.getByText("2 points put back")).toBeVisible();
+  await expect(page.getByText("2 points restored")).toBeVisible();
 
-  await confirm(page, page, "Make a snapshot");
+  await confirm(page, page, "Create snapshot");
   const [download] = await Promise.all([page.waitForEvent("download"), button(page, "Download").click()]);
   expect((await stat(await download.path())).size).toBe(
     (await server.call("GET", "/collections/notes/snapshots"))[0].size,
   );
   await button(page, "Recover from a file").click();
   await input(page, "File").setInputFiles(await download.path());
-  await input(page, "As the collection").fill("recovered");
+  await input(page, "Target collection").fill("recovered");
   await submit(page, "Recover");
   expect(await server.count("recovered")).toBe(3);
   await confirm(page, page, "Delete");
@@ -109,18 +109,18 @@ test("a cluster is split, drained and repaired", async ({ page, start }) => {
   await expect(button(page, "Split or merge")).toBeVisible();
 
   await confirm(page, card(3), "Drain");
-  await expect(card(3)).toContainText(/draining.*holds 0/);
+  await expect(card(3)).toContainText(/draining.*replicas: 0/);
   await expect(page.locator(".replica.leader")).toHaveCount(2);
   await expect(page.locator(".replica")).toHaveCount(6);
   await confirm(page, card(3), "Resume");
   await expect(card(3).locator(".badge")).toHaveText("up");
 
   await nodes[1].kill();
-  await expect(card(1)).toContainText("no answer");
+  await expect(card(1)).toContainText("not responding");
   if (process.env.QUIVER_PICTURES) await page.screenshot({ path: `${process.env.QUIVER_PICTURES}/cluster-failed.png` });
   await expect(async () => {
     if (await button(page, "Repair").count()) await confirm(page, page, "Repair");
-    await expect(card(1)).toContainText("holds 0", { timeout: 2000 });
+    await expect(card(1)).toContainText("replicas: 0", { timeout: 2000 });
   }).toPass({ timeout: 40_000 });
   await expect(page.locator(".replica:not(.broken, .arriving)")).toHaveCount(6);
   await confirm(page, card(1), "Remove");
@@ -147,11 +147,11 @@ test("requests are completed, documented, sent and remembered", async ({ page, d
     await page.getByRole("option", { name: offered, exact: true }).click();
   }
   await page.keyboard.press("Control+Enter");
-  await expect(region(page, "Answer")).toContainText(/HTTP 200.*"value": "bamboo"/s);
+  await expect(region(page, "Response")).toContainText(/HTTP 200.*"value": "bamboo"/s);
 
   await line.fill("GET /collections/absent");
   await button(page, "Send").click();
-  await expect(region(page, "Answer")).toContainText("HTTP 404");
+  await expect(region(page, "Response")).toContainText("HTTP 404");
   await button(region(page, "History"), /facet/).click();
   await expect(input(page, "Body")).toHaveText('{"key": "material"}');
 });

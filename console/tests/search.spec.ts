@@ -33,7 +33,7 @@ test("the demo's words are searched by a word, a point and a vector", async ({ p
   await search(page, "Vector", vector.join("\t"));
   await expectHits(page, demo, "glove", { query: vector });
   for (const [kind, question, error] of [
-    ["Vector", "1, x", "A vector is numbers"],
+    ["Vector", "1, x", "A vector must be a list of numbers"],
     ["Vector", "1 2", "dimension"],
     ["Point", "18446744073709551615", "18446744073709551615"],
   ] as const) {
@@ -54,10 +54,10 @@ test("a filter is built of values with their counts, and a score is taken apart"
   await button(page, "Add filter").click();
   await input(page, "Field").selectOption("price");
   await expect(page.getByText(/320 values, from \d+ to/)).toBeVisible();
-  await input(page, "Points").selectOption("must not pass it");
+  await input(page, "Clause").selectOption("must not match");
   await input(page, "From").fill("many");
   await button(page, "Add").click();
-  await expect(page.getByRole("alert")).toContainText("is no integer");
+  await expect(page.getByRole("alert")).toContainText("is not a valid integer");
   await input(page, "From").fill("500");
   await submit(page, "Add");
   const filter = {
@@ -83,12 +83,12 @@ test("stages are edited, and two settings compared", async ({ page, demo }) => {
   await search(page, "Point", "41");
   const nearest = await expectHits(page, demo, SHOP, { query: 41, using: "look" });
   await button(page, "Compare").click();
-  const second = region(page, "Setting B");
+  const second = region(page, "Variant B");
   await button(second, "+ Formula").click();
   await button(second, /^Formula/).click();
   await input(page.getByRole("dialog").locator("form"), "Formula").fill("score + nonsense(1)");
   await button(page, "Apply").click();
-  await expect(page.getByRole("alert")).toContainText("cannot have nonsense(1)");
+  await expect(page.getByRole("alert")).toContainText("cannot contain nonsense(1)");
   await input(page.getByRole("dialog").locator("form"), "Formula").fill(
     'score + 0.1 * rating - (colour == "blue") / 2',
   );

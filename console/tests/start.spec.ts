@@ -16,7 +16,7 @@ test("an empty server offers the sample, and its tour works", async ({ page, sta
   await next();
   await expect(page.getByText("by reading payloads")).toBeVisible();
   await button(page, "Create the index").click();
-  await expect(page.getByText(/The index on in_stock was built in .*, and takes [1-9]/)).toBeVisible();
+  await expect(page.getByText(/The index on in_stock was built in .* and uses [1-9]/)).toBeVisible();
   await expect(page.getByText("in_stock by its index")).toBeVisible();
   expect((await server.call("GET", `/collections/${SHOP}`)).payload_schema.in_stock.data_type).toBe("bool");
   for (const title of ["Data", "Quality", "Operations"]) {
@@ -41,7 +41,7 @@ test("a collection is created and deleted, also with an odd name", async ({ page
   await open(page, demo, "collections");
   await button(page, "New collection").click();
   await input(page, "Name").fill("glove");
-  await input(page, "It searches").selectOption("Vectors that I bring");
+  await input(page, "Search type").selectOption("My own vectors");
   await button(page, "Create").click();
   await expect(page.getByRole("alert")).toContainText("already exists");
   await input(page, "Name").fill(name);
@@ -64,7 +64,7 @@ test("a wrong key is refused, and the right one stays in its tab", async ({ page
   for (const key of ["wrong", KEY]) {
     await input(page, "API key or token").fill(key);
     await page.keyboard.press("Enter");
-    if (key !== KEY) await expect(page.getByRole("alert")).toContainText("refuses this key");
+    if (key !== KEY) await expect(page.getByRole("alert")).toContainText("rejected this key");
   }
   await expect(page.getByRole("link", { name: "glove" })).toBeVisible();
   await button(page, "Dark theme").click();
@@ -77,11 +77,11 @@ test("a wrong key is refused, and the right one stays in its tab", async ({ page
 });
 
 test("a key that reads is offered no change", async ({ page, demo }) => {
-  const changes = /^(New collection|Delete|Edit|Try on a sample|Split or merge|Restore|Back up now|Make a snapshot)$/;
+  const changes = /^(New collection|Delete|Edit|Try on a sample|Split or merge|Restore|Back up now|Create snapshot)$/;
   for (const [route, shown] of [
     ["collections", "ready"],
     ["data", "Similar"],
-    ["quality", "Speed against recall"],
+    ["quality", "Speed versus recall"],
     ["operations?tab=cluster", "leader"],
     ["operations?tab=backups", "the last 14 are kept"],
   ]) {
@@ -97,10 +97,10 @@ test("a key that reads is offered no change", async ({ page, demo }) => {
 
 test("a token made for a tenant sees its points and nothing else", async ({ page, context, demo }) => {
   await open(page, demo, `operations?tab=tokens&collection=${SHOP}`);
-  await input(page, "For whom (in the audit log)").fill("lamp-app");
-  await input(page, /Only points whose field/).fill("kind");
-  await input(page, "has the value").fill("lamp");
-  await button(page, "Make the token").click();
+  await input(page, "Subject (shown in the audit log)").fill("lamp-app");
+  await input(page, /Tenant field/).fill("kind");
+  await input(page, "Tenant value").fill("lamp");
+  await button(page, "Create token").click();
   const token = await page.locator("pre").innerText();
 
   const tenant = await context.newPage();
@@ -117,7 +117,7 @@ test("a token made for a tenant sees its points and nothing else", async ({ page
   ]);
 
   await page.getByRole("link", { name: "Audit log" }).click();
-  await input(page, "By token of").fill("lamp-app");
+  await input(page, "Token subject").fill("lamp-app");
   await input(page, "Operation").fill("query_points");
   await button(page, "Show the newest").click();
   await expect(page.getByRole("row")).toHaveText([/When/, /lamp-app.*query_points.*sample-shop.*ok 200/]);
@@ -133,16 +133,16 @@ test("a server that hangs or is gone is said to, and can be asked again", async 
   server.signal("SIGSTOP");
   await Promise.all([page.waitForRequest(/query/), search(page, "Vector", "1 0.5")]);
   await page.clock.fastForward(71_000);
-  await expect(page.getByRole("alert")).toContainText("did not answer in time");
+  await expect(page.getByRole("alert")).toContainText("did not respond in time");
   await server.kill();
   await button(page, "Try again").click();
-  await expect(page.getByRole("alert")).toContainText("Check that it runs");
+  await expect(page.getByRole("alert")).toContainText("Check that it is running");
   await server.start();
   await button(page, "Try again").click();
   await expect(page.getByRole("article")).toHaveCount(2);
 
   await server.call("DELETE", "/collections/few");
   await open(page, server, "operations?tab=backups");
-  await confirm(page, page, "Make a snapshot", "Cancel");
+  await confirm(page, page, "Create snapshot", "Cancel");
   await expect(page.getByRole("alert")).toContainText("doesn't exist");
 });
