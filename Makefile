@@ -7,7 +7,7 @@ SHELL := /bin/bash
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' Makefile
 
-setup: ## Install what is missing to build and test (Debian and Ubuntu: apt)
+setup: ## Install the missing build and test prerequisites (with apt on Debian and Ubuntu)
 	@scripts/setup build python node
 
 build: ## Build the release binary, with the web console
@@ -18,26 +18,26 @@ package: ## Build a Debian package and a tarball, and print their paths
 	@scripts/setup build package
 	@scripts/package
 
-demo: ## Start a server, load 100,000 word vectors, search them, leave the server running
+demo: ## Start a server, load and search 100,000 word vectors, and leave the server running
 	@scripts/demo
 
-rag: ## Import Debian's FAQ with models in the server, and answer questions about it
+rag: ## Run the RAG example: import Debian's FAQ and answer questions about it
 	@examples/rag/run
 
-stop: ## Stop the demo's server
+stop: ## Stop the demo server
 	@scripts/stop
 
-clean-demo: ## Stop the demo's server and delete its data folder
+clean-demo: ## Stop the demo server and delete its data directory
 	@scripts/stop --delete
 
-test: ## Run everything that gates a change
+test: ## Run every check that a change must pass
 	@scripts/setup build package python node network gpu browser
 	@scripts/test
 
 # Otherwise make would say that there is nothing to do for the folder.
 tests: test
 
-lint: ## Check formatting, lints and doc comments, change nothing
+lint: ## Check formatting, lints and doc comments without changing any file
 	@scripts/setup build
 	@scripts/lint
 
@@ -48,48 +48,48 @@ oracle: ## Compare long random request sequences with the Python client's local 
 	@scripts/setup build python
 	@scripts/oracle
 
-frameworks: ## Run RAG frameworks, unmodified, against a server (LangChain, LlamaIndex, Haystack, mem0, MCP, Open WebUI)
+frameworks: ## Test unmodified RAG frameworks (LangChain, LlamaIndex, Haystack, mem0, MCP, Open WebUI)
 	@scripts/setup build python node
 	@scripts/framework-tests
 
-schemathesis: ## Send random requests made from the OpenAPI document and check every answer
+schemathesis: ## Generate random requests from the OpenAPI document and validate every response
 	@scripts/setup build python
 	@scripts/schemathesis
 
-console-test: ## Try the web console in Chromium, against a server
+console-test: ## Test the web console in Chromium against a server
 	@scripts/setup build python node browser
 	@scripts/console-test
 
-crash: ## Kill the server at random moments under load and check what it acknowledged
+crash: ## Kill the server at random times under load and verify all acknowledged writes
 	@scripts/setup build python
 	@scripts/crash
 
-cluster-test: ## Kill, cut off, pause and wipe the nodes of a cluster under load and check what it answered (needs root)
+cluster-test: ## Kill, partition, pause and wipe cluster nodes under load and check every response (requires root)
 	@scripts/setup build network
 	@scripts/cluster-test
 
-chart: ## Check the Helm chart, and run its pods in a simulated Kubernetes under load (needs root)
+chart: ## Test the Helm chart and run its pods under load in a simulated Kubernetes (requires root)
 	@scripts/setup build python network
 	@scripts/chart-test
 	@scripts/chart-simulate
 
-install-test: ## Install the last commit as a user does, with cargo, and try it (about 40 minutes)
+install-test: ## Install the last commit with cargo, as a user would, and test it (about 40 minutes)
 	@scripts/setup build python
 	@scripts/install-test
 
-fuzz: ## Look for inputs that break what must hold for any input (10 minutes per target, two at a time)
+fuzz: ## Run the fuzz targets (10 minutes per target, two at a time)
 	@scripts/setup build
 	@scripts/fuzz
 
-bench: ## Measure the index beside other libraries (benches/RESULTS.md), then the server beside hnswlib
+bench: ## Benchmark the index against other libraries (benches/RESULTS.md) and the server against hnswlib
 	@scripts/setup build python python-headers
 	@scripts/bench-libraries
 	@scripts/bench
 
-bench-query: ## Measure filters, facets, order_by, sparse search and groups beside numpy and SQLite
+bench-query: ## Benchmark filters, facets, order_by, sparse search and grouping against numpy and SQLite
 	@scripts/setup build python
 	@scripts/bench-query
 
-gpu-bench: ## Measure a GPU beside the processor, and Faiss and cuVS if installed: make gpu-bench ARGS="1000000 128" (vectors, numbers of each)
+gpu-bench: ## Benchmark a GPU against the CPU, and Faiss and cuVS if installed; ARGS="1000000 128" sets vectors and dimensions
 	@scripts/setup build
 	@scripts/gpu-bench $(or $(ARGS),1000000 128)
