@@ -400,7 +400,7 @@ def test_a_collection_may_have_the_name_of_a_route(wire):
     assert wire.drop("aliases") and not wire.exists("aliases")
 
 
-# --- Vector names ---
+# --- Adding and removing named vectors ---
 
 
 def test_a_vector_is_added_and_dropped(wire, make):

@@ -1,4 +1,4 @@
-"""docs/protocol.md, "Counts of values". Over gRPC the client's messages lack these fields: tests/it/grpc.rs has them."""
+"""docs/protocol.md, "Aggregations". Over gRPC the client's messages lack these fields: tests/it/grpc.rs has them."""
 
 import collections
 import math

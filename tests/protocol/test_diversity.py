@@ -1,4 +1,4 @@
-"""docs/protocol.md, "Diversity"."""
+"""docs/protocol.md, "Maximal marginal relevance"."""
 
 import pytest
 

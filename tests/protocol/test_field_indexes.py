@@ -1,4 +1,4 @@
-"""docs/protocol.md, "Field indexes"."""
+"""docs/protocol.md, "Payload indexes"."""
 
 from collections.abc import Callable
 

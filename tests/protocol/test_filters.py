@@ -501,7 +501,7 @@ def test_match_substring_is_case_sensitive(wire, tables):
     check(wire, tables, "substring")
 
 
-# --- Words ---
+# --- Full-text match ---
 
 TEXTS = {
     1: {"t": "The quick brown fox"},
@@ -737,7 +737,7 @@ def test_invalid_geo_shapes_are_refused(wire, numbers, shape):
         wire.count(numbers, {"filter": {"must": [key("g", **BAD_SHAPES[shape])]}})
 
 
-# --- Counts and absence ---
+# --- Missing, null and empty values ---
 
 
 def test_values_count_counts_the_selected_values(wire, tables):

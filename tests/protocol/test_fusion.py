@@ -1,4 +1,4 @@
-"""docs/protocol.md, "Fusion". Formulas over payload values make the lists, so each list has whatever scores a test needs."""
+"""docs/protocol.md, "Hybrid search and fusion". Formulas over payload values make the lists, so each list has whatever scores a test needs."""
 
 import math
 
@@ -84,7 +84,7 @@ def test_hits_have_the_version_of_the_point(wire, lists):
     assert fused == {id: plain[id] for id in (12, 11, 10)} and min(fused.values()) > 0
 
 
-# --- Reciprocal ranks ---
+# --- Reciprocal rank fusion ---
 
 
 def test_the_first_place_counts_one_half(wire, lists):
@@ -137,7 +137,7 @@ def test_there_is_one_weight_per_prefetch(wire, lists):
         refuses(wire, bad_request(text), lists, {"prefetch": body, "query": [1], "using": "d"})
 
 
-# --- Distributions ---
+# --- Distribution-based score fusion ---
 
 
 def dbsf(*lists):

@@ -416,7 +416,7 @@ def test_update_statuses_have_their_numbers(grpc, two):
     assert (status(False), status(True)) == (1, 2)
 
 
-# --- Answers ---
+# --- Responses ---
 
 
 def test_every_body_has_a_time(rest, two):
@@ -426,7 +426,7 @@ def test_every_body_has_a_time(rest, two):
     assert len(times) > 1 and all(0 < one < 30 for one in times)
 
 
-# --- Failed fields ---
+# --- Validation errors ---
 
 
 def test_failed_fields_have_no_root(grpc, two):

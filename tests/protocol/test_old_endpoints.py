@@ -1,4 +1,4 @@
-"""docs/protocol.md, "Old endpoints": they answer like the query that asks the same, which other files test."""
+"""docs/protocol.md, "Legacy endpoints": they answer like the query that asks the same, which other files test."""
 
 import pytest
 from qdrant_client import grpc as pb

@@ -58,7 +58,7 @@ def versions(wire, name, query=None):
     return [point.version for point in wire.send("Query", message).result]
 
 
-# --- Kinds of queries ---
+# --- Query types ---
 
 
 def test_without_a_query_ids_ascend_with_score_one_and_version_zero(wire, line):
@@ -304,7 +304,7 @@ def test_rrf_k_is_at_least_one(wire, line):
     check(wire.query(line, {"prefetch": TWO_LISTS[:1], "query": {"rrf": {"k": 1}}}), [(12, 1), (11, 1 / 2), (10, 1 / 3)])
 
 
-# --- Parts that do not fit ---
+# --- Invalid queries ---
 
 
 def test_prefetches_need_a_query(wire, line):
@@ -353,7 +353,7 @@ def test_an_unknown_vector_is_refused_at_every_level(wire, line):
     )
 
 
-# --- Points in queries ---
+# --- Query by point id ---
 
 
 def queries_of(id, id2):
@@ -613,7 +613,7 @@ def test_max_sparse_dims_is_at_least_one_not_exact_and_leaves_dense_vectors_alon
             wire.query(line, {"query": [1, 1], "params": params})
 
 
-# --- Batches of queries ---
+# --- Batch queries ---
 
 
 def test_a_batch_answers_each_query_in_order(wire, line):

@@ -252,7 +252,7 @@ def test_facets_need_an_index_with_values(wire, make):
     assert wire.facet(name, {"key": "k"}) == [(1, 1)]
 
 
-# --- Matrices ---
+# --- Distance matrix ---
 
 
 @pytest.fixture(scope="module")

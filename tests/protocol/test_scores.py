@@ -195,7 +195,7 @@ def test_the_version_is_the_operation_id_of_the_last_change(rest, grpc, make):
     assert in_rest() == in_grpc() == [second, third] and first < second < third
 
 
-# --- Pages ---
+# --- Pagination ---
 
 
 def test_pages_have_the_points_of_one_long_answer(wire, make):

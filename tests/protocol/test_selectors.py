@@ -171,7 +171,7 @@ def test_vectors_fetched_for_the_query_are_not_shown(wire, shown):
     assert wire.query(shown, body)[0]["vector"] == {"v": [2.0]}
 
 
-# --- Shown by default ---
+# --- Default selectors ---
 
 
 def test_queries_show_no_payload(wire, shown):

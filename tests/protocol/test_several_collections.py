@@ -1,4 +1,4 @@
-"""docs/protocol.md, "Several collections". The oracle is one collection that has the points of all, under ids of their own."""
+"""docs/protocol.md, "Multi-collection queries". The oracle is one collection that has the points of all, under ids of their own."""
 
 import random
 

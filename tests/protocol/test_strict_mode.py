@@ -526,7 +526,7 @@ def test_max_length_limits_sparse_vectors(wire, strict):
     wire.query(name, {"query": sparse(3)["s"], "using": "s"})
 
 
-# --- Strict indexes ---
+# --- Unindexed filtering ---
 
 
 def unindexed(key, *kinds, other="filter"):
@@ -693,7 +693,7 @@ def test_corpus_filters_need_an_index(wire, strict):
         ask({"key": "n", "match": {"value": 1}})
 
 
-# --- Strict rates ---
+# --- Rate limits ---
 
 OVERLOADED = (429, "RESOURCE_EXHAUSTED")
 #: Time limit for a bucket to have a few tokens again.

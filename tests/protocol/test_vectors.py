@@ -27,7 +27,7 @@ def point(vector, at=1):
     return {"points": [{"id": at, "vector": vector}]}
 
 
-# --- Forms of vectors ---
+# --- Vector formats ---
 
 
 def test_every_kind_of_vector_is_stored_and_found(wire, all_kinds):
@@ -201,7 +201,7 @@ def test_sparse_vectors_have_a_name_that_no_dense_one_has(wire, name):
     assert not wire.exists(name)
 
 
-# --- Vector checks ---
+# --- Vector validation ---
 
 WRITES = {
     "upsert": lambda wire, name, vector, wait: wire.upsert(name, point(vector), wait=wait),

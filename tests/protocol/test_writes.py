@@ -156,7 +156,7 @@ def test_update_mode_and_filter_are_combined(wire, three):
     assert wire.ids(three, {"key": "new", "range": {"gt": 0}}) == [2, 4]
 
 
-# --- Changes of points ---
+# --- Updating and deleting points ---
 
 
 def test_delete_by_ids_ignores_unknown_ones(wire, three):
@@ -350,7 +350,7 @@ def test_a_filter_that_matches_nothing_succeeds(wire, three, operation):
     assert wire.scroll(three, {"with_vector": True}) == before
 
 
-# --- Batches of changes ---
+# --- Batch updates ---
 
 #: Each operation in a batch, and what is then left of points 1 and 2.
 OPERATIONS = {
@@ -521,7 +521,7 @@ def test_delete_payload_removes_what_the_path_selects(wire, make, at, in_batch):
     assert wire.payload(name, 1) == after, (before, keys)
 
 
-# --- Waiting ---
+# --- The wait parameter ---
 
 #: Every write: (valid body, invalid body, its error)
 WAITED = {
