@@ -1,4 +1,4 @@
-//! What REST and gRPC share of batches in which a query fails by itself (docs/protocol.md, "Batches of queries").
+//! What REST and gRPC share of batches in which a query fails by itself (docs/protocol.md, "Batch queries").
 
 use schemars::JsonSchema;
 use serde::Serialize;

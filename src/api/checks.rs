@@ -1,4 +1,4 @@
-//! Validation that REST and gRPC share while they convert a request to the model (docs/protocol.md, "Failed fields").
+//! Validation that REST and gRPC share while they convert a request to the model (docs/protocol.md, "Validation errors").
 //!
 //! A conversion goes through the whole request and records every error in [`ValidationErrors`].
 //! [`ValidationErrors::finish`] then returns one error: all failed fields together (422), else the first other error

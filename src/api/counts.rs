@@ -1,4 +1,4 @@
-//! What REST and gRPC share of counts of values (docs/protocol.md, "Counts of values").
+//! What REST and gRPC share of counts of values (docs/protocol.md, "Aggregations").
 
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Validation of field indexes (docs/protocol.md, "Field indexes") that REST and gRPC share.
+//! Validation of field indexes (docs/protocol.md, "Payload indexes") that REST and gRPC share.
 
 use super::checks::{At, Checked, ValidationErrors};
 use super::status::ApiError;

@@ -1,4 +1,4 @@
-//! Traces of calls, for OpenTelemetry (docs/observe.md#traces).
+//! Traces of calls, for OpenTelemetry (docs/observe.md#opentelemetry-traces).
 //!
 //! - They are made once a call has been answered, of its plan: the call's span has one for each stage, and that has one for
 //!   each shard. So a trace tells of the other nodes, too, though these know nothing of it.

@@ -1,4 +1,4 @@
-//! The client of the OpenTelemetry collector that the environment names (docs/observe.md#traces).
+//! The client of the OpenTelemetry collector that the environment names (docs/observe.md#opentelemetry-traces).
 
 use std::env;
 use std::error::Error;

@@ -1,4 +1,4 @@
-//! Sends traces to a collector, if the environment names one (docs/observe.md#traces).
+//! Sends traces to a collector, if the environment names one (docs/observe.md#opentelemetry-traces).
 
 use std::path::Path;
 use std::sync::Arc;

@@ -174,7 +174,7 @@ pub(super) fn name_for_log(config: &CollectionConfig, vectors: &mut NamedVectors
     }
 }
 
-/// Checks vectors to be stored (docs/protocol.md, "Vector checks"), normalises those under Cosine, and rounds them to their
+/// Checks vectors to be stored (docs/protocol.md, "Vector validation"), normalises those under Cosine, and rounds them to their
 /// datatype.
 fn check_vectors(config: &CollectionConfig, vectors: &mut NamedVectors) -> Result<(), Error> {
     for (name, vector) in vectors {

@@ -1,5 +1,5 @@
 //! How many there are: distinct values of a field, statistics of its numbers, and points that pass the filter of a query
-//! (docs/protocol.md, "Counts of values").
+//! (docs/protocol.md, "Aggregations").
 
 use std::sync::Arc;
 

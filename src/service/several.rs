@@ -1,4 +1,4 @@
-//! Reads of several collections (docs/protocol.md, "Several collections"). Their shards make one route, which is read like that of
+//! Reads of several collections (docs/protocol.md, "Multi-collection queries"). Their shards make one route, which is read like that of
 //! one collection. Only, equal ids of different collections are different points.
 
 use std::sync::Arc;

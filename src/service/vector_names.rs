@@ -1,4 +1,4 @@
-//! Adds vectors to a collection with points, and drops them. See docs/protocol.md, "Vector names".
+//! Adds vectors to a collection with points, and drops them. See docs/protocol.md, "Adding and removing named vectors".
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Vectors that are dropped and added again during writes (docs/protocol.md, "Vector names"): the effect of a log must
+//! Vectors that are dropped and added again during writes (docs/protocol.md, "Adding and removing named vectors"): the effect of a log must
 //! not depend on when a replica is reconfigured or restarted.
 
 use std::collections::BTreeMap;

@@ -298,9 +298,10 @@ def test_every_alert_has_a_case() -> None:
 
 
 def anchors(page: pathlib.Path) -> set[str]:
-    """The links to a page's headings, as GitHub makes them."""
+    """The links to a page's headings, as GitHub makes them, and its explicit anchors."""
     headings = re.findall(r"(?m)^#+ (.*)$", page.read_text())
-    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+    explicit = re.findall(r'<a id="([^"]+)">', page.read_text())
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings} | set(explicit)
 
 
 def test_every_alert_links_a_heading_that_helps() -> None:

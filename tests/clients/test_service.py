@@ -1,4 +1,4 @@
-"""Requests that concern no collection, and rules of all requests: docs/protocol.md, "Connecting" and "Answers"."""
+"""Requests that concern no collection, and rules of all requests: docs/protocol.md, "Connecting" and "Responses"."""
 
 import gzip
 import json
@@ -268,7 +268,7 @@ def code_of(call):
 
 @pytest.mark.filterwarnings("ignore:Api key is used with an insecure connection")
 def test_each_key_allows_its_requests(server_with_keys, transport, name):
-    """docs/protocol.md, "Keys"."""
+    """docs/protocol.md, "Authentication"."""
     full, read, wrong, none = (client_with_key(server_with_keys, transport, key) for key in ("full", "read", "wrong", None))
     params = models.VectorParams(size=2, distance=models.Distance.DOT)
     unknown = 401 if transport == "rest" else grpc.StatusCode.UNAUTHENTICATED

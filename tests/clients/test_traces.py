@@ -1,4 +1,4 @@
-"""Traces of searches arrive at a real OpenTelemetry collector: docs/observe.md, "Traces"."""
+"""Traces of searches arrive at a real OpenTelemetry collector: docs/observe.md, "OpenTelemetry traces"."""
 
 import pathlib
 import re

@@ -57,7 +57,7 @@ CALM_S = (1.0, 2.0)
 ONE_NODE = ["kill-all", "pause", "clock"]
 SHORT = ["leader-kill", "partition", "pause", "reshard", "kill-all"]
 LONG = ["leader-kill", "leader-restart", "follower-kill", "partition", "one-way", "slow-link", "pause", "clock", "membership", "catch-up", "reshard", "kill-all", "replace", "damage"]
-#: `enable_tls` and `allow_plain` in each round of a change to encryption and back (docs/secure.md, "Between nodes").
+#: `enable_tls` and `allow_plain` in each round of a change to encryption and back (docs/secure.md, "TLS between nodes").
 ENCRYPT_ROUNDS = [(True, True), (True, False), (True, True), (False, False)]
 #: Of the writes under faults.
 CONDITIONAL_SHARE = 0.3

@@ -1,4 +1,4 @@
-//! Scrubbing by a server that is alone (docs/operate.md, "Damaged disks"). Clusters are in `tests/cluster`.
+//! Scrubbing by a server that is alone (docs/operate.md, "Detecting disk corruption (scrubbing)"). Clusters are in `tests/cluster`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! Traces that servers send to a collector of OpenTelemetry (docs/observe.md#traces).
+//! Traces that servers send to a collector of OpenTelemetry (docs/observe.md#opentelemetry-traces).
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,4 +1,4 @@
-// Makes tokens (docs/access.md#tokens). They are signed here, with the key that has signed in.
+// Makes tokens (docs/access.md#jwt-and-role-based-access-control-rbac). They are signed here, with the key that has signed in.
 
 import { hmac } from "@noble/hashes/hmac.js";
 import { sha256 } from "@noble/hashes/sha2.js";

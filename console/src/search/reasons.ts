@@ -35,7 +35,7 @@ const WORDS_MAX = 24;
 
 const rankIn = (hits: Hit[], id: PointId): number => hits.findIndex((hit) => keyOf(hit.id) === keyOf(id)) + 1;
 
-/** What a list adds to the point at this rank: docs/protocol.md#fusion. */
+/** What a list adds to the point at this rank: docs/protocol.md#hybrid-search-and-fusion. */
 function fused(stage: Stage & { kind: "fusion" }, hits: Hit[], rank: number): Term {
   if (stage.method === "rrf") return { what: `1 / (${rank} + ${stage.k} − 1)`, value: 1 / (rank + stage.k - 1) };
   const scores = hits.map((hit) => hit.score);

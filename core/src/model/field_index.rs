@@ -1,4 +1,4 @@
-//! The kinds of field indexes and their parameters (docs/protocol.md, "Field indexes").
+//! The kinds of field indexes and their parameters (docs/protocol.md, "Payload indexes").
 
 use std::collections::BTreeSet;
 

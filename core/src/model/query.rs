@@ -252,7 +252,7 @@ pub struct QueryLevel {
     pub limit: usize,
 }
 
-/// Why a level is invalid (docs/protocol.md, "Parts that do not fit").
+/// Why a level is invalid (docs/protocol.md, "Invalid queries").
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InvalidLevel {
     /// Prefetches without a query that ranks their results.

@@ -30,7 +30,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} was started {{ $value }} times within an hour"
-          runbook_url: docs/troubleshoot.md#a-node-restarts-again-and-again
+          runbook_url: docs/troubleshoot.md#a-node-keeps-restarting-crash-loop-oom-killed
       - alert: QuiverShardWithoutMajority
         expr: quiver_replicas_without_majority{job="quiver"} > 0
         for: 2m
@@ -38,7 +38,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value }} shards on {{ $labels.instance }} take neither writes nor reads"
-          runbook_url: docs/troubleshoot.md#a-shard-has-no-majority
+          runbook_url: docs/troubleshoot.md#a-shard-has-no-quorum
       - alert: QuiverShardUnreachable
         # Nodes report on their own replicas. Where the only one moves, its old node finds none: hence the highest number. A node
         # that is cut off does not know that the others have lost it.
@@ -50,7 +50,7 @@ groups:
           severity: critical
         annotations:
           summary: No node that has the data of some shard answers
-          runbook_url: docs/troubleshoot.md#a-shard-has-no-majority
+          runbook_url: docs/troubleshoot.md#a-shard-has-no-quorum
       - alert: QuiverReplicasMissing
         # Every node knows of all shards.
         expr: max by (namespace, job) (quiver_shards_short_of_replicas{job="quiver"}) > 0
@@ -83,7 +83,7 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $value | humanizePercentage }} of the writes are refused"
-          runbook_url: docs/troubleshoot.md#writes-are-refused
+          runbook_url: docs/troubleshoot.md#writes-are-rejected
       - alert: QuiverDiskNearlyFull
         # Writes are refused below the reserve.
         expr: quiver_disk_free_bytes{job="quiver"} < 1.5 * 1024 ^ 3 + quiver_disk_reserve_bytes{job="quiver"}
@@ -122,7 +122,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value }} vectors of {{ $labels.collection }} wait for the index on {{ $labels.instance }}"
-          runbook_url: docs/troubleshoot.md#vectors-wait-for-the-index
+          runbook_url: docs/troubleshoot.md#indexing-falls-behind
       - alert: QuiverCallsFail
         # Failures of the server, not of callers. 429 and 507 have alerts of their own.
         expr: |-
@@ -139,7 +139,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $value | humanizePercentage }} of the calls fail"
-          runbook_url: docs/troubleshoot.md#calls-fail
+          runbook_url: docs/troubleshoot.md#requests-fail
       - alert: QuiverSearchesSlow
         expr: |-
           histogram_quantile(0.99, sum by (namespace, job, le) (
@@ -159,7 +159,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} refuses searches: they would wait for too long"
-          runbook_url: docs/troubleshoot.md#searches-are-refused
+          runbook_url: docs/troubleshoot.md#searches-are-rejected
       - alert: QuiverRecallLow
         # The target is 0 if there is none.
         expr: |-
@@ -171,7 +171,7 @@ groups:
           severity: warning
         annotations:
           summary: "Recall in {{ $labels.collection }} on {{ $labels.instance }} is only {{ $value | humanizePercentage }}"
-          runbook_url: docs/troubleshoot.md#searches-miss-points
+          runbook_url: docs/troubleshoot.md#recall-is-low-searches-miss-points
       - alert: QuiverGpuNotReady
         expr: quiver_gpu_ready{job="quiver"} == 0
         for: 10m
@@ -192,7 +192,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has found damaged data: its disk may be failing"
-          runbook_url: docs/troubleshoot.md#data-are-damaged
+          runbook_url: docs/troubleshoot.md#data-is-corrupted
       - alert: QuiverArchiveNotReady
         expr: quiver_archive_ready{job="quiver"} == 0
         for: 10m
@@ -200,7 +200,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} cannot write to the archive: new writes are in no backup"
-          runbook_url: docs/troubleshoot.md#the-archive-takes-nothing
+          runbook_url: docs/troubleshoot.md#archiving-fails
       - alert: QuiverBackupOverdue
         # The interval is 0 if none are made by themselves. Every node knows of all backups.
         expr: |-
@@ -231,4 +231,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has met a bug"
-          runbook_url: docs/troubleshoot.md#the-log-has-a-panic
+          runbook_url: docs/troubleshoot.md#the-log-shows-a-panic

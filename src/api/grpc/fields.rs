@@ -1,4 +1,4 @@
-//! Conversion of field indexes and facets (docs/protocol.md, "Field indexes" and "Facets").
+//! Conversion of field indexes and facets (docs/protocol.md, "Payload indexes" and "Facets").
 
 // `on_disk` is deprecated, and clients still send it.
 #![allow(deprecated)]

@@ -1,4 +1,4 @@
-//! Conversion of vectors (docs/protocol.md, "Forms of vectors").
+//! Conversion of vectors (docs/protocol.md, "Vector formats").
 
 // The flat form of vectors is deprecated, and clients still send it.
 #![allow(deprecated)]

@@ -1,4 +1,4 @@
-//! `GET /access`: what the caller may do, so that a program offers nothing else (docs/access.md#what-a-caller-may-do).
+//! `GET /access`: what the caller may do, so that a program offers nothing else (docs/access.md#check-your-own-permissions).
 
 use schemars::JsonSchema;
 use serde::Serialize;

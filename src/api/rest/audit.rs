@@ -1,4 +1,4 @@
-//! `POST /audit/logs`: entries of this node's audit log (docs/access.md#reading-it).
+//! `POST /audit/logs`: entries of this node's audit log (docs/access.md#search-the-audit-log).
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Counts of points and of values, and statistics (docs/protocol.md, "Count" and "Counts of values").
+//! Counts of points and of values, and statistics (docs/protocol.md, "Count" and "Aggregations").
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

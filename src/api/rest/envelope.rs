@@ -1,4 +1,4 @@
-//! The envelope of responses (docs/protocol.md, "Answers").
+//! The envelope of responses (docs/protocol.md, "Responses").
 
 use std::collections::BTreeMap;
 use std::marker::PhantomData;

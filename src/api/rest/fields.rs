@@ -1,4 +1,4 @@
-//! Field indexes and facets (docs/protocol.md, "Field indexes" and "Facets").
+//! Field indexes and facets (docs/protocol.md, "Payload indexes" and "Facets").
 
 use std::fmt;
 

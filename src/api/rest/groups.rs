@@ -1,4 +1,4 @@
-//! Groups, matrices, and the old recommend and discover (docs/protocol.md, "Groups", "Matrices" and "Old endpoints").
+//! Groups, matrices, and the old recommend and discover (docs/protocol.md, "Groups", "Distance matrix" and "Legacy endpoints").
 
 use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, Serialize, Serializer};

@@ -1,4 +1,4 @@
-//! Partial snapshots of shards (docs/snapshots.md, "Bringing a copy up to date").
+//! Partial snapshots of shards (docs/snapshots.md, "Update a copy with partial snapshots").
 
 use axum::extract::Multipart;
 use axum::extract::multipart::MultipartRejection;

@@ -1,4 +1,4 @@
-//! Parsing of vectors (docs/protocol.md, "Forms of vectors"). Numbers are parsed directly into a `Vec<f32>`.
+//! Parsing of vectors (docs/protocol.md, "Vector formats"). Numbers are parsed directly into a `Vec<f32>`.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Fusion of ranked lists into one (docs/protocol.md, "Fusion"). Pure.
+//! Fusion of ranked lists into one (docs/protocol.md, "Hybrid search and fusion"). Pure.
 //!
 //! Reciprocal rank fusion: Cormack, Clarke, Büttcher, "Reciprocal Rank Fusion outperforms Condorcet and individual Rank
 //! Learning Methods" (SIGIR 2009), with a rank constant and weights per list.

@@ -1,4 +1,4 @@
-//! Distances among a random sample of points (docs/protocol.md, "Matrices").
+//! Distances among a random sample of points (docs/protocol.md, "Distance matrix").
 
 use std::sync::Arc;
 

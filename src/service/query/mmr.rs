@@ -1,4 +1,4 @@
-//! Maximal marginal relevance (docs/protocol.md, "Diversity").
+//! Maximal marginal relevance (docs/protocol.md, "Maximal marginal relevance").
 //!
 //! Carbonell, Goldstein: "The Use of MMR, Diversity-Based Reranking for Reordering Documents and Producing Summaries"
 //! (SIGIR 1998).

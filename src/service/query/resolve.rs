@@ -43,7 +43,7 @@ impl Level {
         std::iter::once(Arc::make_mut(&mut self.core)).chain(below).collect()
     }
 
-    /// What it takes from a rate limit for reads (docs/protocol.md, "Strict rates").
+    /// What it takes from a rate limit for reads (docs/protocol.md, "Rate limits").
     fn cost(&self) -> u64 {
         match self.prefetches.as_slice() {
             [] => self.core.ranking.cost() + condition_count(self.core.filter.as_deref()),

@@ -1,4 +1,4 @@
-//! Field indexes that conditions and expressions need in strict mode (docs/protocol.md, "Strict indexes"). Pure.
+//! Field indexes that conditions and expressions need in strict mode (docs/protocol.md, "Unindexed filtering"). Pure.
 
 use std::collections::BTreeMap;
 

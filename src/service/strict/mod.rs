@@ -1,5 +1,5 @@
 //! Strict mode: checks calls against the limits of their collection before they run (docs/protocol.md, "Strict mode"), and
-//! against those of the caller, if it is a tenant that has some (docs/access.md, "Limits of a tenant").
+//! against those of the caller, if it is a tenant that has some (docs/access.md, "Tenant quotas and rate limits").
 //!
 //! Invariants:
 //! - Nothing of the collection's is checked unless its strict mode is enabled.

@@ -1,5 +1,5 @@
 //! Rate limits: token buckets on this node, for reads and for writes of a collection, and for those of a tenant
-//! (docs/protocol.md, "Strict rates").
+//! (docs/protocol.md, "Rate limits").
 //!
 //! A bucket starts full with as many tokens as the limit, and gains a sixtieth of the limit per second.
 

@@ -1,4 +1,4 @@
-//! How many points a tenant may have, and how large they may be (docs/access.md, "Limits of a tenant").
+//! How many points a tenant may have, and how large they may be (docs/access.md, "Tenant quotas and rate limits").
 
 use std::collections::BTreeSet;
 

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Derived state: an index has what [`FieldSpec::select`] finds in each point's payload, and nothing else.
-//! - An index never changes which points satisfy a condition, except for words of texts (docs/protocol.md, "Words").
+//! - An index never changes which points satisfy a condition, except for words of texts (docs/protocol.md, "Full-text match").
 //!   Slots that it cannot decide are reported as unsure, and their payloads decide.
 //! - All that grows with the points is in arrays, which may be in files ([`super::Placement`]), but for compressed sets of slots.
 //! - Conditions apply to single elements: two elements never satisfy one together.
