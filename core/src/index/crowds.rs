@@ -63,32 +63,14 @@ impl<R: Rows> VectorIndex<R> {
     /// Fills `out` with the separations of `others` from `slot`. All of them are encoded.
     pub(super) fn separations(&self, pin: &Pin<'_>, slot: Slot, others: &[Slot], out: &mut [f32]) {
         self.rows.score(pin, self.rows.slot_query(pin, slot), others, out);
+        self.make_separations(pin, slot, others, out);
+    }
+
+    /// Turns the `distances` from `slot` to `others` into separations.
+    fn make_separations(&self, pin: &Pin<'_>, slot: Slot, others: &[Slot], distances: &mut [f32]) {
         let scale = self.rows.scale(pin, slot);
-        for (other, out) in others.iter().zip(out) {
-            *out = self.separation(*out, scale * self.rows.scale(pin, *other));
-        }
-    }
-
-    /// How many times farther the last of these candidates is from the query than from those before it.
-    fn crowd_ratio(&self, pin: &Pin<'_>, candidates: &[Candidate], scale: f32) -> f32 {
-        let Some([a, b, c, last]) = candidates.last_chunk().filter(|_| R::IS_SYMMETRIC) else { return 0.0 };
-        let mut separations = [0.0; PROBE_COUNT];
-        self.separations(pin, last.slot(), &[a.slot(), b.slot(), c.slot()], &mut separations);
-        separations.sort_unstable_by(f32::total_cmp);
-        self.separation_of(pin, *last, scale) / separations[1]
-    }
-
-    /// Adds the nearest candidates to the `chosen` neighbors of a slot that has hardly any because it lies outside a crowd. The members of
-    /// the crowd rule each other out, so that a single link would lead to the slot. Under Euclid all long vectors are in that position
-    /// if there are much shorter ones.
-    pub(super) fn link_outlier(&self, pin: &Pin<'_>, slot: Slot, candidates: &[Candidate], chosen: &mut Vec<Slot>) {
-        /// Higher than [`RATIO`], because the additional links cost ordinary data some speed.
-        const OUTLIER_RATIO: f32 = 2.0;
-        let count = self.params.m / 2;
-        let nearest = &candidates[..candidates.len().min(count)];
-        if chosen.len() < count / 2 && self.crowd_ratio(pin, nearest, self.rows.scale(pin, slot)) > OUTLIER_RATIO {
-            let more: Vec<Slot> = nearest.iter().map(|of| of.slot()).filter(|other| !chosen.contains(other)).collect();
-            chosen.extend(more);
+        for (other, distance) in others.iter().zip(distances) {
+            *distance = self.separation(*distance, scale * self.rows.scale(pin, *other));
         }
     }
 
@@ -115,6 +97,25 @@ impl<R: Rows> VectorIndex<R> {
 }
 
 impl<R: Rows> Walk<'_, R> {
+    /// As [`VectorIndex::separations`], but relative if the distances of this walk are.
+    fn separations(&self, slot: Slot, others: &[Slot], out: &mut [f32]) {
+        let Walk { index, pin, .. } = *self;
+        index.rows.score(pin, index.rows.slot_query(pin, slot), others, out);
+        if self.linked.is_some() {
+            index.make_relative(slot, others, out);
+        }
+        index.make_separations(pin, slot, others, out);
+    }
+
+    /// How many times farther the last of these candidates is from the query than from those before it.
+    fn crowd_ratio(&self, candidates: &[Candidate], scale: f32) -> f32 {
+        let Some([a, b, c, last]) = candidates.last_chunk().filter(|_| R::IS_SYMMETRIC) else { return 0.0 };
+        let mut separations = [0.0; PROBE_COUNT];
+        self.separations(last.slot(), &[a.slot(), b.slot(), c.slot()], &mut separations);
+        separations.sort_unstable_by(f32::total_cmp);
+        self.index.separation_of(self.pin, *last, scale) / separations[1]
+    }
+
     /// Whether the last of the best `hit_count` candidates are a crowd. The walk has kept `ef` candidates, and `scale` is that of its
     /// query.
     pub(super) fn is_crowded(
@@ -127,7 +128,7 @@ impl<R: Rows> Walk<'_, R> {
         let (index, sorted) = (self.index, scratch.pool.sorted());
         let kept = &sorted[..sorted.len().min(ef)];
         let Some(hits) = kept.get(..hit_count) else { return false };
-        let ratio = index.crowd_ratio(self.pin, hits, scale);
+        let ratio = self.crowd_ratio(hits, scale);
         cost.distances += PROBE_COUNT as u64;
         let is_flat = || {
             let [near, far] = [hits, kept].map(|of| index.separation_of(self.pin, of[of.len() - 1], scale));
@@ -158,7 +159,7 @@ impl<R: Rows> Walk<'_, R> {
         let (mut open, mut leaders, mut slots) = (BinaryHeap::new(), Vec::<Candidate>::new(), Vec::new());
         loop {
             self.stop.poll()?;
-            index.score(self.pin, self.query, fresh, distances);
+            self.distances(fresh, distances);
             cost.distances += fresh.len() as u64;
             open.extend(fresh.drain(..).zip(&*distances).map(|(slot, d)| Reverse(Candidate::new(*d, slot, false))));
             let Some(Reverse(next)) = open.pop() else { return Ok(leaders) };
@@ -169,7 +170,7 @@ impl<R: Rows> Walk<'_, R> {
             let crowd_max = index.separation_of(self.pin, next, scale) / RATIO;
             let mut separate = |others: &[Slot], separations: &mut Vec<f32>| {
                 separations.resize(others.len(), 0.0);
-                index.separations(self.pin, next.slot(), others, separations);
+                self.separations(next.slot(), others, separations);
                 cost.distances += others.len() as u64;
             };
             // If it has a leader, that is probably about as far from the query.

@@ -12,6 +12,7 @@ use super::arena::{Arena, Cell, SCORED_AT_ONCE};
 use super::codes::{CodeBuffer, CodeQuery, Codes, length};
 use super::file::FileKind;
 use super::norms::Norms;
+use super::relative::Spread;
 use super::row_file::RowFile;
 use super::rows::{QueryBuffer, Rows};
 use super::segments::Segments;
@@ -37,6 +38,8 @@ pub struct DenseRows {
     checksums: Option<Arena<AtomicU32>>,
     /// Only under Dot.
     pub(super) norms: Option<Norms>,
+    /// Only for a graph under Euclid or Manhattan.
+    pub(super) spread: Option<Spread>,
 }
 
 /// How vectors are stored.
@@ -230,10 +233,12 @@ impl Rows for DenseRows {
         let IndexParams { dim, metric, m, storage, .. } = *params;
         let checksums = files.map(|_| Arena::new(1));
         let norms = (metric == Metric::Dot && m > 0).then(|| Norms::new(storage.is_inverted));
+        let has_hubs = matches!(metric, Metric::Euclid | Metric::Manhattan) && m > 0 && !storage.is_inverted;
+        let spread = has_hubs.then(Spread::new);
         let is_byte_metric = matches!(metric, Metric::Euclid | Metric::Dot);
         if storage.datatype == Datatype::Uint8 && is_byte_metric && dim <= I32_SUM_DIM_MAX {
             let codes = Some(Codes::of_bytes(dim, metric, files));
-            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms };
+            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms, spread };
             rows.keep_on_disk(storage);
             return rows;
         }
@@ -249,7 +254,7 @@ impl Rows for DenseRows {
             _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
         };
         let codes = is_coded.then(|| Codes::new(dim, metric, storage.code_bits(), files));
-        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms };
+        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms, spread };
         rows.keep_on_disk(storage);
         rows
     }
@@ -286,6 +291,7 @@ impl Rows for DenseRows {
             self.set_checksum(slot, checksum(vector));
         }
         self.norms.iter().for_each(|norms| norms.set(slot, length(vector)));
+        self.spread.iter().for_each(|spread| spread.set(slot, length(vector)));
     }
 
     fn write_placeholder(&self, pin: &Pin<'_>, slot: Slot, neighbor: Option<Slot>) {
@@ -497,6 +503,7 @@ impl Rows for DenseRows {
         self.codes.iter().for_each(|codes| codes.arena().release(unused));
         self.checksums.iter().for_each(|checksums| checksums.release(unused));
         self.norms.iter().for_each(|norms| norms.release(unused));
+        self.spread.iter().for_each(|spread| spread.release(unused));
     }
 
     fn memory(&self) -> IndexMemory {
@@ -504,7 +511,8 @@ impl Rows for DenseRows {
             vectors: self.vector_segments().usage(),
             codes: self.code_segments().map(Segments::usage).unwrap_or_default(),
             slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default()
-                + self.norms.as_ref().map(Norms::usage).unwrap_or_default(),
+                + self.norms.as_ref().map(Norms::usage).unwrap_or_default()
+                + self.spread.as_ref().map(Spread::usage).unwrap_or_default(),
             ..IndexMemory::default()
         }
     }

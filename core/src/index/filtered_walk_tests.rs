@@ -131,7 +131,7 @@ fn walk(
     let (index, scratch, pin, stop) = (&fixture.index, &mut fixture.scratch, fixture.slots.pin(), Stop::new());
     let (mut buffer, mut cost) = (QueryBuffer::default(), Cost::default());
     let query = index.rows.query(query, &mut buffer);
-    let walk = Walk { index, graph: index.graph().unwrap(), pin: &pin, query, stop: &stop };
+    let walk = Walk { index, graph: index.graph().unwrap(), pin: &pin, query, linked: None, stop: &stop };
     scratch.visited.clear();
     let start = walk.descend(scratch, 0, &mut cost).unwrap();
     scratch.visited.insert(start.slot());

@@ -242,6 +242,22 @@ fn the_shortest_vectors_are_found_where_all_products_are_negative() {
     }
 }
 
+#[test]
+fn a_search_that_may_end_in_a_scan_is_not_quick() {
+    let (vectors, _) = log_normal_lengths(&mut Numbers(8), 10_000);
+    let is_quick = |metric| indexed(metric, GRAPH, 16, &vectors).index.is_quick(&approximate(10, 16));
+    assert_eq!([Cosine, Euclid, Dot].map(is_quick), [true, true, false]);
+}
+
+#[test]
+fn a_vector_of_zeros_is_found_among_vectors_of_all_lengths() {
+    let (mut vectors, _) = log_normal_lengths(&mut Numbers(9), 3_000);
+    vectors[100].fill(0.0);
+    for metric in [Euclid, Manhattan] {
+        assert_eq!(lost_count(&mut indexed(metric, GRAPH, EF / 2, &vectors), &vectors[100..101], None), 0);
+    }
+}
+
 /// How many of the chunks are not the best result of a search by their own vector.
 fn lost_count(fixture: &mut Fixture, chunks: &[Vec<f32>], filter: Option<&Bitmap>) -> usize {
     let metric = fixture.index.params().metric;

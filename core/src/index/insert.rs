@@ -121,7 +121,7 @@ impl<R: Rows> VectorIndex<R> {
         let mut buffer = std::mem::take(&mut scratch.code);
         let fine = self.rows.slot_query(pin, slot);
         let coarse = self.rows.coarse_slot_query(pin, slot, &mut buffer);
-        let walk = Walk { index: self, graph, pin, query: coarse.unwrap_or(fine), stop: &stop };
+        let walk = Walk { index: self, graph, pin, query: coarse.unwrap_or(fine), linked: Some(slot), stop: &stop };
         let chosen = self.walk_to_neighbors(&walk, scratch, slot, (coarse.map(|_| fine), found));
         scratch.code = buffer;
         chosen
@@ -129,12 +129,12 @@ impl<R: Rows> VectorIndex<R> {
 
     /// As [`VectorIndex::choose_by_codes`]. If the walk's query is too coarse to choose by, candidates are rescored with
     /// a `fine` one.
-    fn walk_to_neighbors(
+    fn walk_to_neighbors<'a>(
         &self,
-        walk: &Walk<'_, R>,
+        walk: &Walk<'a, R>,
         scratch: &mut Scratch,
         slot: Slot,
-        (fine, found): (Option<R::Query<'_>>, Option<&[Slot]>),
+        (fine, found): (Option<R::Query<'a>>, Option<&[Slot]>),
     ) -> Result<usize, CodesMislead> {
         let mut cost = Cost::default();
         let top = walk.graph.entry().map_or(0, |entry| entry.level).min(walk.graph.level(slot));
@@ -165,7 +165,7 @@ impl<R: Rows> VectorIndex<R> {
             if let Some(fine) = fine {
                 // Whether the walk found the region, then whether its nearest slots can be told apart.
                 self.check_estimates(walk.pin, scratch, slot, scratch.pool.sorted().len() / CHECKED)?;
-                self.refine(walk.pin, scratch, fine);
+                self.refine(&Walk { query: fine, ..*walk }, scratch);
             }
             self.check_estimates(walk.pin, scratch, slot, 1)?;
             let candidates: Vec<Candidate> =
@@ -173,9 +173,6 @@ impl<R: Rows> VectorIndex<R> {
             // On level 0 the paper takes m of the 2 m a row holds. Taking all that are diverse costs a sixth more
             // distances per search and halves what is missed (GloVe 50: recall 0.980 to 0.988 at the same ef).
             self.select(walk.pin, slot, &candidates, walk.graph.degree_max(level), &mut chosen);
-            if level == 0 {
-                self.link_outlier(walk.pin, slot, &candidates, &mut chosen);
-            }
             self.add_copies(walk, scratch, (slot, level), &candidates, &mut chosen);
             scratch.chosen[level] = chosen;
         }
@@ -218,8 +215,7 @@ impl<R: Rows> VectorIndex<R> {
             return;
         }
         let Scratch { fresh, distances, .. } = scratch;
-        let query = self.rows.slot_query(walk.pin, slot);
-        self.score(walk.pin, query, &[slot], distances);
+        self.link_distances(walk.pin, slot, &[slot], distances);
         if distances[0] != nearest.distance() {
             return;
         }
@@ -228,7 +224,7 @@ impl<R: Rows> VectorIndex<R> {
         for _ in 0..MORE {
             fresh.clear();
             fresh.extend(walk.graph.neighbors(at, level).filter(|other| *other != slot && self.live.contains(*other)));
-            self.score(walk.pin, query, fresh, distances);
+            self.link_distances(walk.pin, slot, fresh, distances);
             let scored = fresh.iter().zip(&*distances);
             let copies: Vec<Slot> =
                 scored.filter(|(_, distance)| **distance == nearest.distance()).map(|(copy, _)| *copy).collect();
@@ -257,6 +253,7 @@ impl<R: Rows> VectorIndex<R> {
         fresh.clear();
         fresh.extend(sample().map(|candidate| candidate.slot()));
         self.score(pin, exact, fresh, distances);
+        self.make_relative(slot, fresh, distances);
         let mut errors = Errors::default();
         sample().zip(&*distances).for_each(|(candidate, distance)| errors.add(candidate.distance(), *distance));
         errors.check(SHARE_MAX)
@@ -268,17 +265,17 @@ impl<R: Rows> VectorIndex<R> {
         let before = visited.len();
         found.iter().filter(|other| self.live.contains(**other)).for_each(|other| _ = visited.insert(*other));
         let fresh = visited.since(before);
-        self.score(walk.pin, walk.query, fresh, distances);
+        walk.distances(fresh, distances);
         pool.start(fresh.len());
         pool.offer_all(fresh, distances, |_| true);
     }
 
     /// Sorts the eligible candidates of the pool by the distances of a finer query.
-    pub(super) fn refine(&self, pin: &Pin<'_>, scratch: &mut Scratch, fine: R::Query<'_>) {
+    fn refine(&self, fine: &Walk<'_, R>, scratch: &mut Scratch) {
         let Scratch { pool, fresh, distances, .. } = scratch;
         fresh.clear();
         fresh.extend(pool.sorted().iter().filter(|candidate| candidate.is_eligible()).map(|of| of.slot()));
-        self.score(pin, fine, fresh, distances);
+        fine.distances(fresh, distances);
         pool.start(fresh.len());
         pool.offer_all(fresh, distances, |_| true);
     }
@@ -302,7 +299,7 @@ impl<R: Rows> VectorIndex<R> {
             self.crowd_edge(pin, candidates, scale)
         } else {
             let mut distances = Vec::new();
-            self.score(pin, self.rows.slot_query(pin, slot), chosen, &mut distances);
+            self.link_distances(pin, slot, chosen, &mut distances);
             earlier.extend(chosen.iter().zip(distances).map(|(other, d)| Candidate::new(d, *other, true)));
             let mut all = [&earlier, candidates].concat();
             all.sort_unstable();
@@ -347,7 +344,7 @@ impl<R: Rows> VectorIndex<R> {
         let mut drop_nearer_to = |neighbor: Slot, rest: &mut Vec<Candidate>| {
             slots.clear();
             slots.extend(rest.iter().map(|candidate| candidate.slot()));
-            self.score(pin, self.rows.slot_query(pin, neighbor), &slots, &mut distances);
+            self.link_distances(pin, neighbor, &slots, &mut distances);
             let (of_neighbor, all, mut kept) = (self.rows.scale(pin, neighbor), rest.as_mut_slice(), 0);
             for (at, distance) in distances.iter().enumerate() {
                 let candidate = all[at];
@@ -391,7 +388,7 @@ impl<R: Rows> VectorIndex<R> {
         scratch.fresh.clear();
         scratch.fresh.push(target);
         scratch.fresh.extend(row.neighbors());
-        self.score(pin, self.rows.slot_query(pin, owner), &scratch.fresh, &mut scratch.distances);
+        self.link_distances(pin, owner, &scratch.fresh, &mut scratch.distances);
         let mut candidates: Vec<Candidate> =
             scratch.fresh.iter().zip(&scratch.distances).map(|(slot, d)| Candidate::new(*d, *slot, true)).collect();
         candidates.sort_unstable();

@@ -14,7 +14,7 @@
 //! - numbers of points, and what is stored by them: `slots`, `ids`, `arena`, `slot_values`, `bitmap`;
 //! - memory and files of arenas: `segment`, `segments`, `row_file`, `direct`, `spill`, `checksums`; arenas with one owner: `array`, `ragged`;
 //! - vectors: `rows` (what a graph needs of them), `dense_rows`, `multi_rows`, `storage`, `codes`, `norms`;
-//! - the graph over them: `vector_index`, `work`, `graph`, `link_rows`, `insert`, `walk`, `crowds`, `outposts`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
+//! - the graph over them: `vector_index`, `work`, `graph`, `link_rows`, `insert`, `relative`, `walk`, `crowds`, `outposts`, `filtered_walk`, `plan`, `search`, `ranking`, `repair`;
 //! - an inverted file in its place: `inverted`, `convert`;
 //! - sparse vectors: `sparse`, `postings`, `sparse_search`;
 //! - files of all these: `file`, `checkpoint`, `sparse_checkpoint`;
@@ -62,6 +62,7 @@ mod postings;
 mod ragged;
 mod ranking;
 mod recall;
+mod relative;
 mod repair;
 mod rotation;
 mod row_file;

@@ -9,6 +9,8 @@ use crate::model::Slot;
 
 /// Up to this ratio of the longest vector to the shortest, Dot ranks vectors about as Cosine does.
 const EQUAL_RATIO_MAX: f32 = 1.1;
+/// A vector counts as much shorter than another from this ratio on.
+pub(super) const SHORTER_BY: f32 = 2.0;
 
 /// All lengths are stored as their bits, which are ordered as the lengths are.
 #[derive(Debug)]
@@ -50,6 +52,11 @@ impl Norms {
     /// Whether the vectors differ in length.
     pub(super) fn differ(&self) -> bool {
         f32::from_bits(self.longest.load(Ordering::Relaxed)) > self.shortest() * EQUAL_RATIO_MAX
+    }
+
+    /// Whether a vector is much shorter than the longest.
+    pub(super) fn has_short_vectors(&self) -> bool {
+        f32::from_bits(self.longest.load(Ordering::Relaxed)) > self.shortest() * SHORTER_BY
     }
 
     pub(super) fn release(&self, unused: &Unused) {

@@ -160,7 +160,7 @@ impl<R: Rows> VectorIndex<R> {
             }
             step += 1;
         }
-        self.score(pin, self.rows.slot_query(pin, owner), &scratch.fresh, &mut scratch.distances);
+        self.link_distances(pin, owner, &scratch.fresh, &mut scratch.distances);
         let scored = scratch.fresh.iter().zip(&scratch.distances);
         let mut candidates: Vec<Candidate> = scored.map(|(slot, d)| Candidate::new(*d, *slot, true)).collect();
         candidates.sort_unstable();

@@ -15,6 +15,7 @@ use super::estimates::{CodesMislead, Errors};
 use super::filtered_walk::{Ended, Members};
 use super::inverted::Probe;
 use super::nearest::{Candidate, Nearest};
+use super::norms::{Norms, SHORTER_BY};
 use super::plan::Planner;
 use super::ranking::Ring;
 use super::rows::Rows;
@@ -114,8 +115,12 @@ impl<R: Rows> VectorIndex<R> {
         const BYTES_MAX: usize = 512 << 10;
         let ef = params.candidates();
         let is_scanned = !params.exact && self.is_scanned(self.live_len());
+        // See `may_miss_short_vectors`.
+        let may_scan = self.norms().is_some_and(Norms::has_short_vectors);
         let scored = match self.graph() {
-            Some(_) if !params.exact && !is_scanned => ef.saturating_mul(self.params.m).min(self.indexed_len()),
+            Some(_) if !params.exact && !is_scanned && !may_scan => {
+                ef.saturating_mul(self.params.m).min(self.indexed_len())
+            }
             _ => self.live_len(),
         };
         let distances_max = if is_scanned { DISTANCES_MAX * R::SCANNED_PER_WALKED as usize } else { DISTANCES_MAX };
@@ -331,7 +336,7 @@ impl<'a, R: Rows> Search<'a, R> {
         let query = self.index.rows.code_query(self.query, has_codes, buffer);
         let Search { index, pin, stop, .. } = *self;
         let mut source = match &index.structure {
-            Structure::Graph(graph) => Source::Graph(Walk { index, graph, pin, query, stop }),
+            Structure::Graph(graph) => Source::Graph(Walk { index, graph, pin, query, linked: None, stop }),
             Structure::Inverted(inverted) => {
                 Source::Lists(Probe::new((index, inverted), pin, (self.numbers, query), stop))
             }
@@ -423,7 +428,6 @@ impl<'a, R: Rows> Search<'a, R> {
     /// Under Dot, links and lists lead to long vectors. If even a hit has a negative product with the query, much shorter vectors are
     /// better than it, wherever they are.
     fn may_miss_short_vectors(&self, hit: Candidate) -> bool {
-        const SHORTER_BY: f32 = 2.0;
         let Some(norms) = self.index.norms().filter(|_| hit.distance() > 0.0 && !self.is_scanned) else { return false };
         length(R::numbers(&self.index.rows.vector(self.pin, hit.slot()))) > norms.shortest() * SHORTER_BY
     }

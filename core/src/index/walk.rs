@@ -25,6 +25,8 @@ pub(super) struct Walk<'a, R: Rows> {
     pub(super) graph: &'a Graph,
     pub(super) pin: &'a Pin<'a>,
     pub(super) query: R::Query<'a>,
+    /// The slot that is being linked, if the walk is for one. Then distances may be [relative](super::relative).
+    pub(super) linked: Option<Slot>,
     pub(super) stop: &'a Stop,
 }
 
@@ -104,7 +106,7 @@ impl<R: Rows> Walk<'_, R> {
         let Scratch { visited, pool, distances, .. } = scratch;
         let fresh = visited.since(before);
         pool.upcoming(rows_ahead).for_each(|slot| self.graph.prefetch(slot));
-        self.index.score(self.pin, self.query, fresh, distances);
+        self.distances(fresh, distances);
         cost.distances += fresh.len() as u64;
         pool.offer_all(fresh, distances, is_eligible);
     }
@@ -112,13 +114,28 @@ impl<R: Rows> Walk<'_, R> {
     /// Scores `scratch.fresh`.
     #[inline]
     pub(super) fn score(&self, scratch: &mut Scratch, cost: &mut Cost) {
-        self.index.score(self.pin, self.query, &scratch.fresh, &mut scratch.distances);
+        self.distances(&scratch.fresh, &mut scratch.distances);
         cost.distances += scratch.fresh.len() as u64;
+    }
+
+    /// Fills `out` with the distances from the query to `slots`.
+    #[inline(always)]
+    pub(super) fn distances(&self, slots: &[Slot], out: &mut Vec<f32>) {
+        self.index.score(self.pin, self.query, slots, out);
+        self.make_relative(slots, out);
+    }
+
+    #[inline(always)]
+    fn make_relative(&self, slots: &[Slot], distances: &mut [f32]) {
+        if let Some(linked) = self.linked {
+            self.index.make_relative(linked, slots, distances);
+        }
     }
 
     pub(super) fn distance(&self, slot: Slot) -> f32 {
         let mut distance = [0.0];
         self.index.rows.score(self.pin, self.query, &[slot], &mut distance);
+        self.make_relative(&[slot], &mut distance);
         distance[0]
     }
 }
