@@ -1,4 +1,4 @@
-// Books in Quiver: stored with a payload, found by a vector and a filter, then by a vector and words.
+// Stores books with payloads in Quiver, then runs a filtered vector search and a hybrid search.
 //
 //     npm install @qdrant/js-client-rest
 //     node books.mjs
@@ -9,7 +9,7 @@ import { QdrantClient } from "@qdrant/js-client-rest";
 
 const COLLECTION = "example-books";
 const BM25 = "qdrant/bm25"; // the server computes it
-// The vectors are made up: sea, love, fear. Usually an embedding model makes them of the texts.
+// The vectors are made up, with the dimensions sea, love and fear. Usually an embedding model computes them.
 const BOOKS = [
   [1, [0.8, 0.0, 0.5], 1851, "Moby-Dick", "A captain hunts the white whale that took his leg."],
   [2, [0.9, 0.1, 0.3], 1870, "Twenty Thousand Leagues Under the Seas", "Three men cross the oceans in a submarine."],

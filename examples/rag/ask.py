@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Answers questions from a collection that `quiver import` has made: passages with their sources, and a sentence by a small model."""
+"""Answers questions from a collection created by `quiver import`. Prints passages, their sources and a small model's answer."""
 
 import argparse
 import textwrap
@@ -12,14 +12,14 @@ WRITER = "google/flan-t5-small"
 
 
 def passages(client: QdrantClient, collection: str, question: str) -> list[dict[str, str]]:
-    """The three best: 20 are found by meaning and by words, and the reranker orders them."""
+    """Finds 20 passages with a hybrid search, reranks them, and returns the best three."""
     found = models.Prefetch(query=models.Document(text=question, model=""), limit=20)
     reranked = models.Document(text=question, model=RERANKER, options={"timeout_ms": 10_000})
     return [hit.payload or {} for hit in client.query_points(collection, reranked, prefetch=found, limit=3).points]
 
 
 def writer() -> Callable[[str, str], str]:
-    """Answers a question from a text. Put a larger model here for better sentences."""
+    """Answers a question from a text. Put a larger model here for better answers."""
     from transformers import AutoModelForSeq2SeqLM, AutoTokenizer, logging
 
     logging.set_verbosity_error()

@@ -29,7 +29,7 @@ VARIABLES = {"$job": "quiver", "$namespace": "", "$__rate_interval": "5s"}
 OF_THE_MACHINE = {"QuiverDiskNearlyFull", "QuiverDiskFills", "QuiverSearchesSlow"}
 
 #: Panels about searches through a graph, for which these collections are too small.
-OF_GRAPHS = {"Recall of searches", "Candidates of searches"}
+OF_GRAPHS = {"Search recall", "Default hnsw_ef"}
 
 
 @pytest.fixture

@@ -219,7 +219,7 @@ def test_moving_from_qdrant(shell: Shell) -> None:
 
 
 def test_the_tests_that_the_promises_name_are_there() -> None:
-    section = (REPOSITORY / "docs" / "promises.md").read_text().split("## Hostile callers")[1].split("\n## ")[0]
+    section = (REPOSITORY / "docs" / "promises.md").read_text().split("## Security")[1].split("\n## ")[0]
     named = set(re.findall(r"`(\w+)`", section))
     sources = [*(REPOSITORY / "src").rglob("*.rs"), *(REPOSITORY / "tests").glob("*/*.*")]
     functions = re.compile(r"(?:def|fn) (\w+)\(")

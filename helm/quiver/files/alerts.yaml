@@ -11,10 +11,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No node answers calls
+          summary: No node is serving requests
           runbook_url: docs/troubleshoot.md#a-node-is-not-ready
       - alert: QuiverNodeNotReady
-        # A node that is recovering its data answers Prometheus with 503.
+        # A node that is recovering its data returns 503 to Prometheus.
         expr: |-
           up{job="quiver"} == 0
           or quiver_ready{job="quiver"} == 0
@@ -37,7 +37,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value }} shards on {{ $labels.instance }} take neither writes nor reads"
+          summary: "{{ $value }} shards on {{ $labels.instance }} have no quorum, and reject reads and writes"
           runbook_url: docs/troubleshoot.md#a-shard-has-no-quorum
       - alert: QuiverShardUnreachable
         # Nodes report on their own replicas. Where the only one moves, its old node finds none: hence the highest number. A node
@@ -49,7 +49,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No node that has the data of some shard answers
+          summary: All replicas of a shard are unreachable
           runbook_url: docs/troubleshoot.md#a-shard-has-no-quorum
       - alert: QuiverReplicasMissing
         # Every node knows of all shards.
@@ -58,7 +58,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} shards have fewer replicas than asked for"
+          summary: "{{ $value }} shards have fewer replicas than configured"
           runbook_url: docs/troubleshoot.md#replicas-are-missing
       - alert: QuiverReplicaFailed
         expr: quiver_replicas_failed{job="quiver"} > 0
@@ -82,7 +82,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the writes are refused"
+          summary: "{{ $value | humanizePercentage }} of writes are rejected"
           runbook_url: docs/troubleshoot.md#writes-are-rejected
       - alert: QuiverDiskNearlyFull
         # Writes are refused below the reserve.
@@ -96,7 +96,7 @@ groups:
       - alert: QuiverDiskFills
         expr: |-
           predict_linear(quiver_disk_free_bytes{job="quiver"}[1h], 24 * 3600) < quiver_disk_reserve_bytes{job="quiver"}
-        # Longer than the time that is looked at: one large upload is no trend.
+        # This exceeds the range of the query, so that one large upload does not count as a trend.
         for: 70m
         labels:
           severity: warning
@@ -110,10 +110,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory, and will soon refuse writes"
+          summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory, and will soon reject writes"
           runbook_url: docs/troubleshoot.md#memory-is-nearly-full
       - alert: QuiverIndexBehind
-        # Many vectors, and not a tenth fewer than half an hour ago.
+        # The backlog is large, and has shrunk by less than a tenth in half an hour.
         expr: |-
           min_over_time(quiver_tail_vectors{job="quiver"}[30m]) > 10000
           and quiver_tail_vectors{job="quiver"} > 0.9 * quiver_tail_vectors{job="quiver"} offset 30m
@@ -121,10 +121,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value }} vectors of {{ $labels.collection }} wait for the index on {{ $labels.instance }}"
+          summary: "{{ $value }} vectors of {{ $labels.collection }} are waiting to be indexed on {{ $labels.instance }}"
           runbook_url: docs/troubleshoot.md#indexing-falls-behind
       - alert: QuiverCallsFail
-        # Failures of the server, not of callers. 429 and 507 have alerts of their own.
+        # Only server errors count. 429 and 507 have their own alerts.
         expr: |-
           sum by (namespace, job) (
             rate(rest_responses_total{job="quiver",endpoint=~"/collections.*",status=~"408|500|503"}[5m])
@@ -138,7 +138,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls fail"
+          summary: "{{ $value | humanizePercentage }} of requests fail"
           runbook_url: docs/troubleshoot.md#requests-fail
       - alert: QuiverSearchesSlow
         expr: |-
@@ -150,7 +150,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "One search in a hundred takes {{ $value | humanizeDuration }} or longer"
+          summary: "The p99 search latency is {{ $value | humanizeDuration }}"
           runbook_url: docs/troubleshoot.md#searches-are-slow
       - alert: QuiverSearchesRefused
         expr: rate(quiver_search_refused_total{job="quiver"}[5m]) > 0
@@ -158,7 +158,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} refuses searches: they would wait for too long"
+          summary: "{{ $labels.instance }} is overloaded and rejects searches"
           runbook_url: docs/troubleshoot.md#searches-are-rejected
       - alert: QuiverRecallLow
         # The target is 0 if there is none.
@@ -178,10 +178,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} does not use the GPU that its settings ask for"
+          summary: "{{ $labels.instance }} is not using its configured GPU"
           runbook_url: docs/troubleshoot.md#the-gpu-is-not-used
       - alert: QuiverDamageFound
-        # For a day after each. The first one of a process makes the series, and may give it the value that it had before.
+        # This fires for a day after each event. A process's first event creates the series, possibly with its value from before the restart.
         expr: |-
           quiver_damage_found_total{job="quiver"}
           unless (
@@ -191,7 +191,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has found damaged data: its disk may be failing"
+          summary: "{{ $labels.instance }} has found corrupted data: its disk may be failing"
           runbook_url: docs/troubleshoot.md#data-is-corrupted
       - alert: QuiverArchiveNotReady
         expr: quiver_archive_ready{job="quiver"} == 0
@@ -199,10 +199,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} cannot write to the archive: new writes are in no backup"
+          summary: "{{ $labels.instance }} cannot write to the archive: new writes are not backed up"
           runbook_url: docs/troubleshoot.md#archiving-fails
       - alert: QuiverBackupOverdue
-        # The interval is 0 if none are made by themselves. Every node knows of all backups.
+        # The interval is 0 if scheduled backups are off. Every node knows of all backups.
         expr: |-
           time() - max by (namespace, job) (quiver_last_backup_timestamp_seconds{job="quiver"})
           > max by (namespace, job) (quiver_backup_interval_seconds{job="quiver"} > 0)
@@ -210,7 +210,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: No backup of all collections was made when one was due
+          summary: A backup of all collections is overdue
           runbook_url: docs/troubleshoot.md#a-backup-is-overdue
       - alert: QuiverCertificateExpires
         expr: quiver_certificate_expiry_timestamp_seconds{job="quiver"} - time() < 14 * 24 * 3600
@@ -220,7 +220,7 @@ groups:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           runbook_url: docs/troubleshoot.md#a-certificate-expires
       - alert: QuiverPanicked
-        # For an hour after each, as with damage.
+        # This fires for an hour after each panic, and detects new series in the same way as QuiverDamageFound.
         expr: |-
           panics_total{job="quiver"}
           unless (
@@ -230,5 +230,5 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has met a bug"
+          summary: "{{ $labels.instance }} had a panic, which is a bug"
           runbook_url: docs/troubleshoot.md#the-log-shows-a-panic
