@@ -310,6 +310,17 @@ def test_every_alert_links_a_heading_that_helps() -> None:
         assert page.startswith("docs/") and heading in anchors(chart.REPOSITORY / page), link
 
 
+def test_the_links_of_released_alerts_still_work() -> None:
+    """Installed rules keep linking to the headings of their release, so a renamed heading keeps an explicit anchor."""
+    released = """
+        a-backup-is-overdue a-certificate-expires a-node-is-not-ready a-node-restarts-again-and-again
+        a-replica-cannot-be-opened a-shard-has-no-majority calls-fail data-are-damaged memory-is-nearly-full
+        replicas-are-missing searches-are-refused searches-are-slow searches-miss-points the-archive-takes-nothing
+        the-disk-is-nearly-full the-gpu-is-not-used the-log-has-a-panic vectors-wait-for-the-index writes-are-refused
+    """
+    assert set(released.split()) - anchors(chart.REPOSITORY / "docs" / "troubleshoot.md") == set()
+
+
 def test_links_between_pages_lead_somewhere() -> None:
     listed = subprocess.check_output(["git", "ls-files", "*.md"], cwd=chart.REPOSITORY, text=True).splitlines()
     lost = []
