@@ -1,4 +1,4 @@
-"""docs/promises.md, "Hostile callers and files": what no other suite tests of it, against a server with keys."""
+"""docs/promises.md, "Security": what no other suite tests of it, against a server with keys."""
 
 import contextlib
 import io
