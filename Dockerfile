@@ -29,10 +29,8 @@ COPY proto proto
 # Cargo.toml names targets in these: cargo wants them to exist, and builds none of them.
 COPY benches benches
 COPY tests/it tests/it
-COPY patches patches
-COPY core core
-COPY inference inference
-COPY commands commands
+COPY tests/features tests/features
+COPY crates crates
 COPY src src
 COPY --from=console /out/console.tar.gz ./
 # RocksDB's checksums by the processor's own instructions, as in scripts/rocksdb.

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Faiss and cuVS beside a GPU of ours: gpu.py [FOLDER [--exact]]
 
-`FOLDER` has what `core/benches/gpu.rs --data=FOLDER` wrote. Each library that is installed answers the same batch of
+`FOLDER` has what `crates/core/benches/gpu.rs --data=FOLDER` wrote. Each library that is installed answers the same batch of
 queries, exactly and by a graph (not with `--exact`): Faiss on the cards that its build knows, or else on all cores.
 Without a folder it only says whether one of them is installed.
 """
@@ -12,7 +12,7 @@ import sys
 import time
 
 K, QUERIES = 10, 1024
-# Candidates that a search keeps, as in core/benches/gpu.rs.
+# Candidates that a search keeps, as in crates/core/benches/gpu.rs.
 WIDTHS = [16, 32, 64, 128, 256, 512]
 SECONDS = 2
 

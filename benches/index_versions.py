@@ -31,7 +31,7 @@ class Index:
 
     def __init__(self, program: pathlib.Path, directory: pathlib.Path) -> None:
         metric = json.loads((directory / "shape.json").read_text())["metric"]
-        command = [program, "--lines", directory / "base.npy", directory / "queries.npy", metric, "1"]
+        command: list[str | pathlib.Path] = [program, "--lines", directory / "base.npy", directory / "queries.npy", metric, "1"]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.neighbors = np.load(directory / "neighbors.npy")
 

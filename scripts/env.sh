@@ -35,10 +35,20 @@ before_build() {
 before_linking() {
     scripts/mtimes
     # For `GET /`: the last commit that changed what is compiled. So other commits compile nothing anew.
-    local compiled=(Cargo.toml Cargo.lock build.rs proto patches core inference commands src)
+    local compiled=(Cargo.toml Cargo.lock build.rs proto crates src)
     QUIVER_COMMIT="${QUIVER_COMMIT-$(git log -1 --format=%H -- "${compiled[@]}" 2>/dev/null || true)}"
     export QUIVER_COMMIT
 }
+
+# Clippy's driver is a compiler that also lints. With it, the code is compiled once for both the lints and the tests.
+lint_while_compiling() {
+    RUSTC_WORKSPACE_WRAPPER="$(rustc --print sysroot)/bin/clippy-driver"
+    export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-Dwarnings
+}
+
+has_nextest() { cargo nextest --version >/dev/null 2>&1; }
+# Many tests wait for a timer or a disk, so more of them run at once than there are cores.
+export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) * 2))}"
 
 # Suites test the program $QUIVER_BINARY, or else a new build.
 build_tested() {

@@ -1,20 +1,17 @@
-//! Quiver, a vector database. Modules are in reading order, and each uses only those above it (see ARCHITECTURE.md).
+//! Quiver, a vector database. This crate is the server program. It also re-exports the libraries in `crates/`, which are listed in
+//! ARCHITECTURE.md.
 
-pub use quiver_core::{distance, filter, index, model, text};
+pub use quiver_api as api;
+pub use quiver_bench as bench;
+pub use quiver_cluster as cluster;
+pub use quiver_core::{distance, filter, index, memory, model, text};
+pub use quiver_peer as peer;
+pub use quiver_raft as raft;
+pub use quiver_service as service;
+pub use quiver_shard as shard;
+pub use quiver_storage as storage;
+pub use quiver_tls as tls;
 
-pub mod memory;
-pub mod storage;
-pub mod shard;
-mod task;
-mod timing;
-pub mod tls;
-pub mod raft;
-pub mod peer;
-pub mod cluster;
-pub(crate) mod control;
-pub mod service;
-pub mod api;
 pub mod server;
-pub mod bench;
-#[cfg(any(test, fuzzing))]
+#[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;

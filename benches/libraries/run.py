@@ -136,7 +136,7 @@ def parse():
     cache = os.environ.get("QUIVER_CACHE", pathlib.Path.home() / ".cache" / "quiver")
     names = sorted({name for one in CONTESTANTS for name in (one.name, one.library)})
     parser.add_argument("--cache", type=pathlib.Path, default=cache, help="where data sets and raw results are kept")
-    parser.add_argument("--index-binary", type=pathlib.Path, help="core/benches/index.rs, built; Quiver takes part with it")
+    parser.add_argument("--index-binary", type=pathlib.Path, help="crates/core/benches/index.rs, built; Quiver takes part with it")
     parser.add_argument("--hnsw-rs-binary", type=pathlib.Path, help="benches/hnsw_rs, built")
     parser.add_argument("--data", default=",".join(data.SOURCES), help=f"of {', '.join(data.SOURCES)}")
     parser.add_argument("--only", default="", help=f"beside Quiver only these, of {', '.join(names)}")

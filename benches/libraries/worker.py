@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """One library in a process of its own: worker.py CONTESTANT BASE.npy QUERIES.npy METRIC THREADS FOLDER [bytes]
 
-It speaks as `core/benches/index.rs --lines` does: a line of JSON once the index is built, and for every line `EF` that it
+It speaks as `crates/core/benches/index.rs --lines` does: a line of JSON once the index is built, and for every line `EF` that it
 reads a line with the seconds that all queries took, one thread, and the rows they found. Only the library's own calls
 are timed. `resident_before` is what the process held before it had an index; the points are mapped and let go again
 before it is asked for more, so what it holds beyond is the index.

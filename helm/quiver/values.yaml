@@ -42,7 +42,7 @@ tls:
   # the nodes of a running release.
   allowPlainNodes: false
 
-# Quiver's settings, as in config/config.yaml. Secrets are not accepted here (put S3 credentials in extraEnv). Neither are
+# Quiver's settings, as in packaging/config.yaml. Secrets are not accepted here (put S3 credentials in extraEnv). Neither are
 # the settings that the chart manages: addresses, paths, and all of `cluster` except replace_after_s and replace_damaged.
 config:
   logger:

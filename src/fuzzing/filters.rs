@@ -1,14 +1,14 @@
 //! Filters: from JSON to the result for a point, with and without field indexes.
 
+use quiver_api as api;
+use quiver_core::filter::{CompiledFilter, PointView};
+use quiver_core::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams, TokenizerKind};
+use quiver_core::model::filter::MinShould;
+use quiver_core::model::{Condition, Filter, Payload, PointId, PointOp, PointSelector};
+use quiver_shard::{self as shard, encode_command};
 use uuid::Uuid;
 
 use super::{payloads, split};
-use crate::api;
-use crate::filter::{CompiledFilter, PointView};
-use crate::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams, TokenizerKind};
-use crate::model::filter::MinShould;
-use crate::model::{Condition, Filter, Payload, PointId, PointOp, PointSelector};
-use crate::shard::{self, encode_command};
 
 /// Conditions that are tested separately, each with an index of every kind.
 const CONDITIONS_MAX: usize = 6;

@@ -1,11 +1,12 @@
 //! Formulas: from JSON to a score.
 
+use quiver_api as api;
+use quiver_core::filter::{CompiledFilter, PointView};
+use quiver_core::model::formula::{Expression, Formula};
+use quiver_core::model::{Condition, Filter, Payload, PointId};
+use quiver_engine::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
+
 use super::{payload, split};
-use crate::api;
-use crate::filter::{CompiledFilter, PointView};
-use crate::model::formula::{Expression, Formula};
-use crate::model::{Condition, Filter, Payload, PointId};
-use crate::service::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
 
 /// Input: `{"formula": .., "defaults": ..}` in the format of REST, and a payload.
 pub fn formulas(data: &[u8]) {

@@ -1,7 +1,7 @@
-//! Properties that must hold for any input, which `fuzz/` tests.
+//! Properties that must hold for any input, which `tests/fuzz/` tests.
 //!
 //! Each property takes bytes and panics if it does not hold. libFuzzer calls them with generated inputs; the tests
-//! below call them with the seeds in `fuzz/seeds/`, including past findings, so that every test run repeats those. Only
+//! below call them with the seeds in `tests/fuzz/seeds/`, including past findings, so that every test run repeats those. Only
 //! compiled for tests and fuzzing.
 //!
 //! Beyond not panicking, results are compared wherever there are two ways to compute them.
@@ -26,9 +26,8 @@ pub use stored::stored;
 pub use texts::texts;
 pub use wire::{grpc, rest};
 
+use quiver_core::model::Payload;
 use serde_json::{Map, Value};
-
-use crate::model::Payload;
 
 /// Separates the parts of a text input: the record separator of RFC 7464, which JSON texts never contain.
 const SEPARATOR: u8 = 0x1E;
@@ -91,7 +90,7 @@ mod tests {
     #[test]
     fn properties_hold_for_all_seeds() {
         for (name, property) in TARGETS {
-            let seeds = files(&Path::new("fuzz/seeds").join(name));
+            let seeds = files(&Path::new("tests/fuzz/seeds").join(name));
             assert!(!seeds.is_empty(), "{name} has no seeds");
             for seed in seeds {
                 // Names the file of a failure, whatever the panic says.
@@ -106,7 +105,7 @@ mod tests {
     #[test]
     fn properties_hold_for_changed_seeds() {
         for (name, property) in TARGETS {
-            for seed in files(&Path::new("fuzz/seeds").join(name)) {
+            for seed in files(&Path::new("tests/fuzz/seeds").join(name)) {
                 let bytes = fs::read(&seed).unwrap();
                 for at in (0..bytes.len()).step_by(bytes.len() / 16 + 1) {
                     property(&bytes[..at]);
@@ -137,7 +136,7 @@ mod tests {
 
     #[test]
     fn every_target_has_a_property_and_seeds() {
-        let root = Path::new("fuzz");
+        let root = Path::new("tests/fuzz");
         let mut listed: Vec<_> = TARGETS.iter().map(|(name, _)| (*name).to_owned()).collect();
         listed.sort();
         let stems = |folder: &str| -> Vec<String> {

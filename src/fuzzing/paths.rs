@@ -2,11 +2,11 @@
 
 use std::slice;
 
+use quiver_core::model::payload::Segment;
+use quiver_core::model::{Path, Payload, PayloadSelector};
 use serde_json::Value;
 
 use super::{payload, split};
-use crate::model::payload::Segment;
-use crate::model::{Path, Payload, PayloadSelector};
 
 /// Stored JSON with more levels cannot be parsed; requests have a much lower limit.
 const DEPTH_MAX: usize = 100;

@@ -1,12 +1,11 @@
 //! Geo points, and the shapes they are tested against.
 
+use quiver_core::model::field_index::FieldIndexKind;
+use quiver_core::model::filter::{FieldCondition, Predicate};
+use quiver_core::model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
+use quiver_core::model::{Condition, Path, Payload};
+use quiver_shard as shard;
 use serde_json::json;
-
-use crate::model::field_index::FieldIndexKind;
-use crate::model::filter::{FieldCondition, Predicate};
-use crate::model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
-use crate::model::{Condition, Path, Payload};
-use crate::shard;
 
 const PROBES_MAX: usize = 8;
 

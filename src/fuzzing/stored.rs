@@ -1,9 +1,10 @@
 //! Data that is read from disk, and from snapshots that clients upload.
 
-use crate::cluster::MetaCommand;
-use crate::model::{CollectionConfig, NamedVectors, PointOp, Vector};
-use crate::shard::{decode_command, encode_command};
-use crate::{raft, storage};
+use quiver_cluster::MetaCommand;
+use quiver_core::model::{CollectionConfig, NamedVectors, PointOp, Vector};
+use quiver_raft as raft;
+use quiver_shard::{decode_command, encode_command};
+use quiver_storage as storage;
 
 /// Input: a byte for the kind of data, and the data.
 pub fn stored(data: &[u8]) {

@@ -1,13 +1,13 @@
 //! Texts: tokens for any parameters, weights of BM25, and text indexes.
 
+use quiver_core::model::field_index::{FieldIndexKind, Stemmer, Stopwords, TextParams, TokenizerKind};
+use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+use quiver_core::model::{Condition, Path, Payload};
+use quiver_core::text::{Bm25, Bm25Options, Tokenizer};
+use quiver_shard as shard;
 use serde_json::json;
 
 use super::split;
-use crate::model::field_index::{FieldIndexKind, Stemmer, Stopwords, TextParams, TokenizerKind};
-use crate::model::filter::{FieldCondition, Match, Predicate};
-use crate::model::{Condition, Path, Payload};
-use crate::shard;
-use crate::text::{Bm25, Bm25Options, Tokenizer};
 
 /// Languages with a stemmer, with a list of stopwords, or with neither.
 const LANGUAGES: [&str; 32] = [

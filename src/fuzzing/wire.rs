@@ -1,10 +1,10 @@
 //! Requests: bodies of REST, messages of gRPC.
 
-use crate::api;
-use crate::filter::{CompiledFilter, PointView};
-use crate::model::write::PointSelector;
-use crate::model::{Filter, Payload, PointId, PointOp};
-use crate::shard::{decode_command, encode_command};
+use quiver_api as api;
+use quiver_core::filter::{CompiledFilter, PointView};
+use quiver_core::model::write::PointSelector;
+use quiver_core::model::{Filter, Payload, PointId, PointOp};
+use quiver_shard::{decode_command, encode_command};
 
 /// Input: a byte for the operation, and its body.
 pub fn rest(data: &[u8]) {

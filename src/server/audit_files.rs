@@ -15,12 +15,12 @@ use std::thread;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use quiver_api::limiter::Limiter;
+use quiver_api::rest::AuditReader;
+use quiver_storage::free_bytes;
 
 use super::audit_reader::read_backwards;
 use super::config::{AuditRotation, Config};
-use crate::api::limiter::Limiter;
-use crate::api::rest::AuditReader;
-use crate::storage::free_bytes;
 
 /// Lines that may wait for the thread: some 20 MiB.
 const WAITING_MAX: usize = 1 << 16;

@@ -8,9 +8,9 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use jiff::{SignedDuration, Timestamp};
+use quiver_api::rest::TakeLine;
 
 use super::audit_files::{TIME_FORMAT, file_path, file_times};
-use crate::api::rest::TakeLine;
 
 /// Bytes that are read at once. Longer lines may be left out.
 const BLOCK_BYTES: u64 = 64 << 10;

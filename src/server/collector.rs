@@ -11,11 +11,10 @@ use opentelemetry_otlp::{
     OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_TRACES_TIMEOUT, SpanExporter, WithHttpConfig,
     WithTonicConfig,
 };
+use quiver_runtime::task;
+use quiver_tls::{http_client, scheme_of};
 use reqwest::blocking;
 use tonic::transport::{Certificate, ClientTlsConfig};
-
-use crate::task;
-use crate::tls::{http_client, scheme_of};
 
 /// Where the collector is, the more special variable first.
 const ENDPOINTS: [&str; 2] = [OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT];

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::storage::free_bytes;
+use quiver_storage::free_bytes;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(5);
 

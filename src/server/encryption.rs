@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use quiver_peer::PeerTls;
+use quiver_runtime::task;
+use quiver_tls::{Acceptor, Certificates, TlsError, TlsSettings};
+
 use super::config::Config;
-use crate::peer::PeerTls;
-use crate::task;
-use crate::tls::{Acceptor, Certificates, TlsError, TlsSettings};
 
 /// Encryption by port; `None`: there is none.
 #[derive(Default)]

@@ -3,12 +3,12 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::api::grpc;
-use crate::index::DamagedFile;
-use crate::raft::StartError;
-use crate::service::{self, OpenError};
-use crate::storage::StorageError;
-use crate::tls::TlsError;
+use quiver_api::grpc;
+use quiver_core::index::DamagedFile;
+use quiver_raft::StartError;
+use quiver_service::{self as service, OpenError};
+use quiver_storage::StorageError;
+use quiver_tls::TlsError;
 
 use super::config::ConfigError;
 

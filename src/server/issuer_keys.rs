@@ -7,12 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quiver_api::key_set::{CurrentKeys, KeySet, KeySetError, discovery_url, key_set_url};
+use quiver_runtime::task;
+use quiver_tls::{Followed, LOOK_INTERVAL, http_client, root_cause, scheme_of};
 use reqwest::redirect::Policy;
 use reqwest::{Client, StatusCode};
-
-use crate::api::key_set::{CurrentKeys, KeySet, KeySetError, discovery_url, key_set_url};
-use crate::task;
-use crate::tls::{Followed, LOOK_INTERVAL, http_client, root_cause, scheme_of};
 
 /// Timeout of reading the keys, with the discovery document before them.
 const ANSWER_MAX: Duration = Duration::from_secs(10);

@@ -14,15 +14,15 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
+use quiver_api::connections::{ConnectionLimit, ConnectionState};
+use quiver_runtime::task;
+use quiver_tls::{Accepted, Acceptor, Incoming};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tonic::transport::server::Connected;
 use tower::ServiceExt;
 
 use super::Failure;
-use crate::api::connections::{ConnectionLimit, ConnectionState};
-use crate::task;
-use crate::tls::{Accepted, Acceptor, Incoming};
 
 /// An HTTP/1 connection without a request is closed after this time. Load balancers reuse idle connections for up to 60
 /// s (AWS, nginx) or 600 s (Google Cloud), and a request is lost if the server closes the connection at that moment.
@@ -213,14 +213,14 @@ mod tests {
     use axum::middleware::{Next, from_fn};
     use axum::response::{IntoResponse, Response};
     use axum::routing::get;
+    use quiver_api::connections::admit;
+    use quiver_service::Need;
+    use quiver_tls::Certificates;
+    use quiver_tls::testing::self_signed;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::sync::Notify;
 
     use super::*;
-    use crate::api::connections::admit;
-    use crate::service::Need;
-    use crate::tls::Certificates;
-    use crate::tls::tests::self_signed;
 
     /// A listener that serves one connection, without a minimum idle time, and may have four more. `/slow` answers once
     /// it is notified, `/health` on every connection.

@@ -3,20 +3,33 @@
 use std::backtrace::Backtrace;
 use std::panic;
 
-use tracing_subscriber::EnvFilter;
+use quiver_core::index::DamagedFile;
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt;
+use tracing_subscriber::{EnvFilter, fmt};
 
 use super::config::{Config, LogFormat};
 use super::{Failure, fail};
-use crate::index::DamagedFile;
 
 /// What is logged. Of openraft only errors, unless `log_level` names it: it warns at every normal start of a single node. And not
 /// those that its callers are told, too: that a group has stopped or another node leads, as after every move of a replica.
 fn filter(log_level: &str) -> EnvFilter {
     let log_level = directives(log_level).unwrap_or("info");
     let told = if log_level.contains("openraft") { "" } else { "openraft::raft=off,openraft::core::heartbeat=off," };
-    EnvFilter::new(format!("openraft=error,{told}{log_level}"))
+    EnvFilter::new(format!("openraft=error,{told}{}", with_crate_targets(log_level)))
+}
+
+/// Adds the targets of the crates for each directive that names a path in the `quiver` library. For example, `quiver::raft=debug`
+/// also stands for `quiver_raft=debug`.
+fn with_crate_targets(log_level: &str) -> String {
+    let mut all = log_level.to_owned();
+    for path in log_level.split(',').filter_map(|directive| directive.trim().strip_prefix("quiver::")) {
+        let (crates, rest) = match path.strip_prefix("service") {
+            Some(rest) => (&["service", "engine", "admin", "backup"][..], rest),
+            None => (&[""][..], path),
+        };
+        all.extend(crates.iter().map(|name| format!(",quiver_{name}{rest}")));
+    }
+    all
 }
 
 /// Installs the global subscriber and the panic hook. The directives of a checked `config` are valid.
@@ -74,6 +87,22 @@ mod tests {
         };
         assert_eq!(logged("info"), [false, true, true]);
         assert_eq!(logged("warn,openraft=error"), [true, true, false]);
+    }
+
+    #[test]
+    fn paths_in_the_library_select_the_logs_of_their_crates() {
+        let enabled = |log_level: &str| {
+            tracing::subscriber::with_default(fmt().with_env_filter(filter(log_level)).finish(), || {
+                [
+                    tracing::enabled!(target: "quiver_raft::group", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "quiver_backup::scrub", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "quiver::server::serve", tracing::Level::DEBUG),
+                ]
+            })
+        };
+        assert_eq!(enabled("info,quiver::raft=debug"), [true, false, false]);
+        assert_eq!(enabled("quiver::service::scrub,quiver::server=debug"), [false, true, true]);
+        assert_eq!(enabled("quiver=debug,quiver::raft::group=warn"), [false, true, true]);
     }
 
     #[test]

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 
 use metrics::gauge;
 use parking_lot::Mutex;
+use quiver_core::index::{Part, Spill};
+use quiver_core::memory::{self, Memory, Resident, kib_line, read_if_present};
+use quiver_runtime::task;
 
 use super::config::Storage;
-use crate::index::{Part, Spill};
-use crate::memory::{self, Memory, Resident, kib_line, read_if_present};
-use crate::task;
 
 /// How often the use of memory is measured: in this time a fast upload adds some tens of MiB.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);

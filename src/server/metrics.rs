@@ -3,8 +3,7 @@
 use metrics::{counter, describe_counter, describe_gauge, gauge};
 use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
 use metrics_process::Collector;
-
-use crate::memory::kib_line;
+use quiver_core::memory::kib_line;
 
 /// Renders all metrics.
 pub(super) struct Exporter {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quiver_inference::{HubSettings, Models, Settings};
+use quiver_tls::{http_client, root_cause};
 
 use super::Failure;
 use super::config::Config;
 use super::settings::threads;
-use crate::tls::{http_client, root_cause};
 
 /// Until Hugging Face or an endpoint accepts a connection, and between the parts of its answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

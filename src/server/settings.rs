@@ -4,15 +4,15 @@ use std::num::NonZero;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quiver_core::index::gpu::GpuSettings;
+use quiver_core::memory::Memory;
 use quiver_inference::Models;
-
-use super::config::{Backups, Config, Gpu, Performance, S3, SnapshotsStorage, Storage, Tls};
-use crate::index::gpu::GpuSettings;
-use crate::memory::Memory;
-use crate::service::{
+use quiver_service::{
     AllowedHost, BackupPlace, BackupSchedule, BackupSettings, NodeSettings, RecallSettings, S3Settings, ScrubSettings,
     ServiceSettings, SnapshotPlace, UrlRules,
 };
+
+use super::config::{Backups, Config, Gpu, Performance, S3, SnapshotsStorage, Storage, Tls};
 
 /// Longest wait for a driver that computes on the processor.
 const EMULATED_WAIT_MAX: Duration = Duration::from_secs(60);

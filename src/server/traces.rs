@@ -13,9 +13,9 @@ use opentelemetry_sdk::trace::{
     Config, Sampler, SamplingDecision, SamplingResult, SdkTracer, SdkTracerProvider, ShouldSample, SpanData,
     SpanExporter,
 };
+use quiver_api::limiter::Limiter;
 
 use super::collector::{self, variable};
-use crate::api::limiter::Limiter;
 
 /// Calls per second that have a trace: so traces cost little however many calls there are.
 const CALLS_MAX: u32 = 1_000;

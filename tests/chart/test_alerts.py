@@ -339,7 +339,7 @@ def test_the_docs_list_every_alert() -> None:
 
 
 def test_the_docs_quote_what_the_server_says() -> None:
-    paths = [path for folder in ("src", "core/src") for path in (chart.REPOSITORY / folder).rglob("*.rs")]
+    paths = [path for folder in ("src", "crates") for path in (chart.REPOSITORY / folder).rglob("*.rs")]
     # Long texts go on in the next line after a backslash.
     said = re.sub(r"\\\n\s*", "", "".join(path.read_text() for path in paths)).replace("`", "")
     page = (chart.REPOSITORY / "docs" / "troubleshoot.md").read_text()

@@ -110,13 +110,13 @@ def test_cargo_finds_every_target():
         path = target.get("path", f"{folders[kind]}/{target['name']}.rs")
         assert (ROOT / path).is_file() and is_copied(path), f"{kind} {target['name']}: {path} is not in the image"
     assert is_copied("build.rs") and is_copied("Cargo.lock")
-    for folder in re.findall(r'rerun-if-changed=([\w/.]+)', (ROOT / "build.rs").read_text()):
-        assert is_copied(folder), f"build.rs reads {folder}"
+    members = [folder for pattern in manifest["workspace"]["members"] for folder in ROOT.glob(pattern)]
+    assert all(is_copied(str(folder.relative_to(ROOT))) for folder in members) and is_copied("proto")
 
 
 def test_included_files_are_copied():
     missing = []
-    for path in (ROOT / "src").rglob("*.rs"):
+    for path in [*ROOT.glob("src/**/*.rs"), *ROOT.glob("crates/*/src/**/*.rs")]:
         # Without the tests at the end, which the image does not need.
         shipped = path.read_text().split("#[cfg(test)]\nmod tests {")[0]
         if re.search(r"tests?(/|\.rs$|_)|_tests\.rs$|fuzzing", str(path.relative_to(ROOT))):
@@ -131,13 +131,14 @@ def test_included_files_are_copied():
 def test_the_binary_runs_on_the_debian_that_it_is_built_on():
     manifest = tomllib.loads((ROOT / "Cargo.toml").read_text())
     version, release = re.fullmatch(r"rust:([\d.]+)-(\w+) AS build", only(BUILD, "FROM")).groups()
-    assert version == manifest["package"]["rust-version"]
+    assert version == manifest["workspace"]["package"]["rust-version"]
     assert only(RUN, "FROM") == f"debian:{release}-slim"
 
 
 def test_the_chart_has_the_version_of_the_program():
-    manifests = [tomllib.loads((ROOT / folder / "Cargo.toml").read_text()) for folder in (".", "core", "inference", "commands")]
-    versions = {manifest["package"]["version"] for manifest in manifests}
+    manifests = [tomllib.loads(path.read_text()) for path in [ROOT / "Cargo.toml", *ROOT.glob("crates/*/Cargo.toml")]]
+    assert all(manifest["package"]["version"] == {"workspace": True} for manifest in manifests)
+    versions = {manifests[0]["workspace"]["package"]["version"]}
     assert versions == {yaml.safe_load((chart.CHART / "Chart.yaml").read_text())["appVersion"]}
 
 

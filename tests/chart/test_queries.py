@@ -102,7 +102,7 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Series:
     for metric, labels in re.findall(r"(?m)^(\w+)(?:\{(.*)\})? \S+$", exposition):
         series[metric].append({name: value for name, _, value in MATCHER.findall(labels)})
     # Those that begin with the first event.
-    sources = "".join(path.read_text() for path in (chart.REPOSITORY / "src").rglob("*.rs"))
+    sources = "".join(path.read_text() for folder in ("src", "crates") for path in (chart.REPOSITORY / folder).rglob("*.rs"))
     for metric, label in re.findall(r'counter!\("(\w+)"(?:, "(\w+)" => \w+)?\)', sources):
         series[metric] = series[metric] or [{label: ""} if label else {}]
     series["up"] = [{}]

@@ -169,8 +169,8 @@ def settings_of(schema, prefix=""):
 
 
 def sample_settings():
-    """Every setting of config/config.yaml with its default, including those in comments."""
-    lines = (chart.REPOSITORY / "config" / "config.yaml").read_text().splitlines()
+    """Every setting of packaging/config.yaml with its default, including those in comments."""
+    lines = (chart.REPOSITORY / "packaging" / "config.yaml").read_text().splitlines()
     text = "\n".join(line.replace("#", "", 1) for line in lines if not line.lstrip().startswith("# "))
 
     def walk(values, prefix=""):
@@ -186,7 +186,7 @@ def sample_settings():
 def test_the_schema_has_every_setting():
     known, sample = dict(settings_of(SCHEMA["properties"]["config"])), sample_settings()
     assert SET_BY_THE_CHART <= set(sample)
-    # A new setting of config/config.yaml must be added to values.schema.json, or above.
+    # A new setting of packaging/config.yaml must be added to values.schema.json, or above.
     assert set(known) == set(sample) - SET_BY_THE_CHART
     for name, schema in known.items():
         jsonschema.validate(sample[name], schema)

@@ -221,7 +221,7 @@ def test_moving_from_qdrant(shell: Shell) -> None:
 def test_the_tests_that_the_promises_name_are_there() -> None:
     section = (REPOSITORY / "docs" / "promises.md").read_text().split("## Security")[1].split("\n## ")[0]
     named = set(re.findall(r"`(\w+)`", section))
-    sources = [*(REPOSITORY / "src").rglob("*.rs"), *(REPOSITORY / "tests").glob("*/*.*")]
+    sources = [*(REPOSITORY / "src").rglob("*.rs"), *(REPOSITORY / "crates").rglob("*.rs"), *(REPOSITORY / "tests").glob("*/*.*")]
     functions = re.compile(r"(?:def|fn) (\w+)\(")
     there = {name for path in sources if path.suffix in (".py", ".rs") for name in functions.findall(path.read_text())}
     assert len(named) > 10 and named - there == set()

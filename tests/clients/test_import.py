@@ -239,7 +239,7 @@ def test_vectors_in_their_variants_give_the_same_points(importer: Importer) -> N
 
 def test_a_dataset_of_hdf5_is_chosen_and_rows_may_be_ids(importer: Importer) -> None:
     # With the file's distance, not cosine, vectors keep their lengths.
-    content = (REPOSITORY / "commands/src/matrices/ann.hdf5").read_bytes().replace(b"angular", b"dot\0\0\0\0")
+    content = (REPOSITORY / "crates/commands/src/matrices/ann.hdf5").read_bytes().replace(b"angular", b"dot\0\0\0\0")
     path = importer.write("ann.h5.gz", gzip.compress(content))
     assert "60 points written" in importer.run(path, "--id", "row")
     importer.run(path, "--id", "row", "--dataset", "test")

@@ -204,9 +204,9 @@ async fn the_recall_of_searches_is_measured() {
 /// Those of rare events are not exported before the first one, so names are looked up in the code.
 #[test]
 fn the_docs_list_the_metrics_that_exist() {
-    // With two underscores it is the variable of a setting.
-    let is_own = |name: &&str| name.starts_with("quiver_") && !name.starts_with("quiver__");
-    let sources = ["src", "inference/src"].into_iter().flat_map(|folder| files(Path::new(folder), "rs"));
+    // With two underscores it is the variable of a setting, and with colons it is a log target.
+    let is_own = |name: &&str| name.starts_with("quiver_") && !name.starts_with("quiver__") && !name.contains("::");
+    let sources = ["src", "crates"].into_iter().flat_map(|folder| files(Path::new(folder), "rs"));
     let code: String = sources.map(|path| fs::read_to_string(path).unwrap()).collect();
     let literals = code.split('"').filter_map(|literal| literal.split(' ').next());
     let existing: BTreeSet<&str> = literals.filter(is_own).collect();

@@ -1,29 +1,46 @@
 //! Checks the rules of ARCHITECTURE.md that the compiler does not: which modules and crates a module may use, what pure
 //! modules must not do, and what no file may contain.
 //!
-//! It searches the text of source files, without comments, string literals and the tests at a file's end. A new
-//! dependency, or a new module that uses one, needs a line in [`CRATES`], so that reviewers see this change of the
-//! design.
+//! It searches the text of source files, without comments, string literals and the tests at a file's end.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The modules of `core/src/` and `src/`. A module may use itself and those before it.
-const MODULES: [&str; 19] = [
-    "model", "distance", "text", "index", "filter", "memory", "storage", "shard", "task", "timing", "tls", "raft",
-    "peer", "cluster", "control", "service", "api", "server", "bench",
+/// The crates in `crates/`. A crate may depend only on those before it.
+const CRATES: [&str; 18] = [
+    "core",
+    "inference",
+    "commands",
+    "proto",
+    "bench",
+    "storage",
+    "shard",
+    "cluster",
+    "runtime",
+    "tls",
+    "raft",
+    "peer",
+    "control",
+    "engine",
+    "admin",
+    "backup",
+    "service",
+    "api",
 ];
+
+/// A crate has at most this many lines, without its tests.
+const CRATE_LINES_MAX: usize = 25_000;
+
+/// The modules of `quiver-core`. A module may use itself and those before it.
+const CORE_MODULES: [&str; 6] = ["model", "distance", "text", "index", "filter", "memory"];
 
 /// Modules without side effects other than on storage: no clock, no threads of their own, no randomness.
 const PURE_MODULES: [&str; 8] = ["model", "distance", "text", "index", "filter", "memory", "storage", "shard"];
 
-/// The folders of the modules.
-const PACKAGES: [&str; 2] = ["core/src", "src"];
-
-/// The folders of all code. The packages `inference` and `commands` know nothing of the modules.
-const ALL_CODE: [&str; 6] = ["core/src", "inference/src", "commands/src", "src", "tests", "benches"];
+/// The directories of all code.
+const ALL_CODE: [&str; 4] = ["crates", "src", "tests", "benches"];
 
 /// Words that pure modules must not contain, with the reason.
 const IMPURE: [(&str, &str); 10] = [
@@ -40,95 +57,41 @@ const IMPURE: [(&str, &str); 10] = [
 ];
 
 /// The one exception. Callers choose ids, so their table has a random seed, as a `HashMap` has; nothing depends on its order.
-const IMPURE_IN: (&str, &str) = ("core/src/index/ids.rs", "RandomState");
+const IMPURE_IN: (&str, &str) = ("crates/core/src/index/slots/ids.rs", "RandomState");
 
-/// Every dependency, with the modules that may use it; `main` is main.rs.
-const CRATES: &[(&str, &[&str])] = &[
-    (
-        "serde",
-        &["model", "distance", "index", "shard", "raft", "cluster", "control", "service", "api", "server", "bench"],
-    ),
-    ("quiver_core", &["lib"]),
-    ("quiver_inference", &["service", "api", "server"]),
-    ("quiver_commands", &["bench", "main"]),
-    ("serde_json", &["model", "index", "filter", "shard", "cluster", "control", "service", "api", "bench"]),
-    ("uuid", &["model", "index", "storage", "shard", "peer", "cluster", "control", "service", "api", "server"]),
-    ("jiff", &["model", "api", "server"]),
+/// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
+const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("serde", &["model", "distance", "index"]),
+    ("serde_json", &["model", "index", "filter"]),
+    ("uuid", &["model", "index"]),
+    ("jiff", &["model"]),
     ("robust", &["model"]),
     ("siphasher", &["model"]),
-    ("postcard", &["shard", "raft", "cluster", "control", "service"]),
-    ("crc32fast", &["index", "storage", "shard", "peer", "control", "service"]),
+    ("crc32fast", &["index"]),
     ("simsimd", &["distance"]),
-    ("bytemuck", &["model", "distance", "index", "storage", "shard"]),
-    ("libc", &["index", "storage", "memory", "server"]),
-    ("parking_lot", &["index", "storage", "shard", "raft", "peer", "cluster", "control", "service", "api", "server"]),
-    (
-        "thiserror",
-        &[
-            "model", "distance", "text", "index", "storage", "shard", "tls", "raft", "peer", "cluster", "control",
-            "service", "api", "server", "bench",
-        ],
-    ),
-    ("roaring", &["index", "shard"]),
-    ("half", &["model", "index", "storage", "bench"]),
+    ("bytemuck", &["model", "distance", "index"]),
+    ("libc", &["index", "memory"]),
+    ("parking_lot", &["index"]),
+    ("thiserror", &["model", "distance", "text", "index"]),
+    ("roaring", &["index"]),
+    ("half", &["model", "index"]),
     ("memmap2", &["index"]),
     ("io_uring", &["index"]),
-    ("tempfile", &["index", "raft", "peer", "service"]),
+    ("tempfile", &["index"]),
     ("hashbrown", &["index"]),
-    ("fastrand", &["index", "control", "service", "bench"]),
+    ("fastrand", &["index"]),
     ("rust_stemmers", &["text"]),
     ("stop_words", &["text"]),
     ("unicode_normalization", &["text"]),
     ("unicode_script", &["text"]),
     ("wgpu", &["index"]),
-    ("rocksdb", &["storage"]),
-    ("crc_fast", &["storage"]),
-    ("openraft", &["raft"]),
-    ("imbl", &["cluster"]),
-    ("memchr", &["api"]),
-    ("strsim", &["api", "server"]),
-    ("futures", &["tls", "raft", "peer", "cluster", "control", "service", "api", "server", "bench"]),
-    ("tokio", &["task", "tls", "raft", "peer", "cluster", "control", "service", "api", "server", "bench"]),
-    ("arc_swap", &["shard", "tls", "cluster", "control", "service", "api", "server"]),
-    ("sha2", &["service"]),
-    ("tokio_util", &["tls", "service", "api"]),
-    ("object_store", &["service"]),
-    ("reqwest", &["tls", "service", "bench", "server"]),
-    ("rustls", &["tls", "service", "bench"]),
-    ("tokio_rustls", &["tls"]),
-    ("axum", &["api", "server", "bench"]),
-    ("hyper", &["api", "server"]),
-    ("hyper_util", &["peer", "api", "server"]),
-    ("tower", &["peer", "api", "server"]),
-    ("tower_http", &["api"]),
-    ("tonic", &["peer", "api", "server", "bench"]),
-    ("tonic_prost", &["api"]),
-    ("tonic_health", &["api"]),
-    ("tonic_reflection", &["api"]),
-    ("prost", &["api"]),
-    ("prost_types", &["api"]),
-    ("metrics", &["storage", "tls", "raft", "cluster", "control", "service", "api", "server"]),
-    ("metrics_exporter_prometheus", &["server"]),
-    ("metrics_process", &["server"]),
-    ("tracing", &["storage", "tls", "raft", "peer", "cluster", "control", "service", "api", "server"]),
-    ("tracing_subscriber", &["server"]),
-    ("opentelemetry", &["api", "server"]),
-    ("opentelemetry_sdk", &["api", "server"]),
-    ("opentelemetry_otlp", &["server"]),
-    ("clap", &["server", "bench", "main"]),
-    ("clap_complete", &["main"]),
-    ("clap_mangen", &["main"]),
-    ("figment", &["server"]),
-    ("subtle", &["peer", "api"]),
-    ("ring", &["api"]),
-    ("base64", &["api"]),
-    ("schemars", &["model", "api"]),
-    ("flate2", &["api"]),
-    ("tar", &["api"]),
-    ("indicatif", &["bench"]),
+    ("schemars", &["model"]),
 ];
 
-/// Functions of tokio that are compiled again for each future or closure. `src/task.rs` has others.
+/// Dependencies that one crate hides from all others.
+const CONFINED: [(&str, &str); 3] = [("rocksdb", "storage"), ("openraft", "raft"), ("object_store", "backup")];
+
+/// Functions of tokio that are compiled again for each future or closure. `quiver_runtime::task` has others.
 const COMPILED_PER_CALL: [&str; 2] = ["tokio::spawn", "tokio::task::spawn_blocking"];
 
 /// Macros for unfinished work and debugging.
@@ -162,10 +125,10 @@ impl Source {
         Source { path, text, code, shipped }
     }
 
-    /// The top-level module of the file, or `main` or `lib`.
+    /// The crate of the file. In `quiver-core` and in `src/` it is the top-level module, or `main` or `lib`.
     fn module(&self) -> &str {
-        let inside =
-            PACKAGES.iter().find_map(|package| self.path.strip_prefix(package)?.strip_prefix('/')).unwrap_or("");
+        let inside = ["crates/core/src/", "crates/", "src/"].iter().find_map(|start| self.path.strip_prefix(start));
+        let inside = inside.unwrap_or("");
         inside.split('/').next().unwrap_or("").trim_end_matches(".rs")
     }
 }
@@ -210,7 +173,12 @@ fn sources(folder: &str) -> Vec<Source> {
 }
 
 fn shipped_sources() -> Vec<Source> {
-    PACKAGES.into_iter().flat_map(sources).collect()
+    packages().flat_map(|package| sources(&format!("{package}src"))).collect()
+}
+
+/// The directories of the server and of its crates, as prefixes of paths.
+fn packages() -> impl Iterator<Item = String> {
+    CRATES.iter().map(|name| format!("crates/{name}/")).chain([String::new()])
 }
 
 /// Fails with a list of all complaints.
@@ -330,8 +298,8 @@ fn modules_used(code: &str) -> Vec<(usize, String)> {
 #[test]
 fn a_module_uses_only_modules_before_it() {
     let mut complaints = Vec::new();
-    let position = |module: &str| MODULES.iter().position(|known| *known == module);
-    for source in shipped_sources() {
+    let position = |module: &str| CORE_MODULES.iter().position(|known| *known == module);
+    for source in sources("crates/core/src") {
         let Some(own) = position(source.module()) else { continue };
         for (line, used) in modules_used(&source.shipped) {
             match position(&used) {
@@ -344,67 +312,74 @@ fn a_module_uses_only_modules_before_it() {
     assert_none(&complaints);
 }
 
+#[test]
+fn a_crate_depends_only_on_crates_before_it() {
+    let mut complaints = Vec::new();
+    for (position, name) in CRATES.into_iter().enumerate() {
+        for dependency in dependencies(&format!("crates/{name}/Cargo.toml")) {
+            let is_later = dependency.strip_prefix("quiver_").is_some_and(|own| !CRATES[..position].contains(&own));
+            let is_hidden = CONFINED.iter().any(|(confined, owner)| *confined == dependency && *owner != name);
+            let is_impure = PURE_MODULES.contains(&name) && ["tokio", "futures", "fastrand"].contains(&&*dependency);
+            if is_later || is_hidden || is_impure {
+                complaints.push(format!("{name} must not depend on {dependency}"));
+            }
+        }
+    }
+    assert_none(&complaints);
+}
+
 /// Otherwise the benchmark could share code, and its cost, with the server that it measures.
 #[test]
 fn the_load_generator_uses_only_the_grpc_messages_of_the_server() {
+    let mut own = dependencies("crates/bench/Cargo.toml");
+    own.retain(|name| name.starts_with("quiver_"));
+    assert_eq!(own, ["quiver_commands", "quiver_proto"]);
+}
+
+#[test]
+fn every_file_belongs_to_a_listed_crate_or_module() {
+    let others = ["server", "main", "lib", "fuzzing", "patches"];
+    let listed: BTreeSet<&str> = CRATES.into_iter().chain(CORE_MODULES).chain(others).collect();
+    let strays = ["crates", "src"].into_iter().flat_map(sources).filter(|source| !listed.contains(source.module()));
+    assert_none(&strays.map(|source| format!("{} is not in a listed module", source.path)).collect::<Vec<_>>());
+}
+
+/// With `--nocapture` this prints the size of each crate.
+#[test]
+fn no_crate_is_too_large() {
+    for package in packages() {
+        let lines: usize = sources(&format!("{package}src")).iter().map(|source| source.shipped.lines().count()).sum();
+        println!("{lines:>6} {package}src");
+        assert!(lines <= CRATE_LINES_MAX, "{package}src has {lines} lines without its tests: split it");
+    }
+}
+
+#[test]
+fn every_dependency_is_used_and_only_in_its_modules() {
+    let allowed: BTreeMap<&str, &[&str]> = CORE_DEPENDENCIES.iter().copied().collect();
     let mut complaints = Vec::new();
-    for source in shipped_sources().iter().filter(|source| source.module() == "bench") {
-        for (number, line) in source.shipped.lines().enumerate() {
-            let foreign = line.match_indices("crate::").map(|(at, _)| &line[at + "crate::".len()..]);
-            for path in foreign.filter(|path| !path.starts_with("bench") && !path.starts_with("api::grpc::pb")) {
-                complaints.push(format!("{}:{}: {path}", source.path, number + 1));
+    // The generated code of `quiver-proto` is not among the sources.
+    for package in packages().filter(|package| package != "crates/proto/") {
+        let sources = sources(&format!("{package}src"));
+        for dependency in dependencies(&format!("{package}Cargo.toml")) {
+            let mut users = sources.iter().filter(|source| names_crate(&source.shipped, &dependency)).peekable();
+            if users.peek().is_none() {
+                complaints.push(format!("{package}Cargo.toml: {dependency} is not used"));
+            }
+            if package == "crates/core/" {
+                let modules = allowed.get(dependency.as_str()).copied().unwrap_or_default();
+                let strangers = users.filter(|source| !modules.contains(&source.module()));
+                complaints.extend(strangers.map(|source| format!("{} must not use {dependency}", source.path)));
             }
         }
     }
     assert_none(&complaints);
 }
 
-#[test]
-fn every_file_of_src_belongs_to_a_module() {
-    let listed: BTreeSet<&str> = MODULES.into_iter().chain(["main", "lib", "fuzzing"]).collect();
-    let strays: Vec<String> = shipped_sources()
-        .iter()
-        .filter(|source| !listed.contains(source.module()))
-        .map(|source| format!("{} is not in a module", source.path))
-        .collect();
-    assert_none(&strays);
-}
-
-#[test]
-fn dependencies_are_used_only_in_their_modules() {
-    let rows: BTreeMap<&str, &[&str]> = CRATES.iter().copied().collect();
-    let mut complaints = Vec::new();
-    let mut named: BTreeSet<&str> = BTreeSet::new();
-    for source in shipped_sources() {
-        for (krate, modules) in &rows {
-            let path = format!("{krate}::");
-            for (number, line) in source.shipped.lines().enumerate() {
-                let is_named = line.match_indices(&path).any(|(at, _)| {
-                    // `axum::`, but neither `my_axum::` nor `super::axum::`.
-                    !line[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == ':')
-                }) || has_word(line, &format!("use {krate};"));
-                if is_named {
-                    named.insert(krate);
-                    if !modules.contains(&source.module()) {
-                        complaints.push(format!(
-                            "{}:{}: {} must not use {krate}",
-                            source.path,
-                            number + 1,
-                            source.module()
-                        ));
-                    }
-                }
-            }
-        }
-    }
-    for krate in ["Cargo.toml", "core/Cargo.toml"].into_iter().flat_map(dependencies) {
-        match rows.get(krate.as_str()) {
-            None => complaints.push(format!("Cargo.toml: {krate} has no line in CRATES")),
-            Some(_) if !named.contains(krate.as_str()) => complaints.push(format!("Cargo.toml: {krate} is not used")),
-            Some(_) => {}
-        }
-    }
-    assert_none(&complaints);
+/// Whether the code has `axum::` or `use axum`, for example. Neither `my_axum::` nor `super::axum::` counts.
+fn names_crate(code: &str, name: &str) -> bool {
+    let begins_path = |at: usize| !code[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_' || c == ':');
+    code.match_indices(&format!("{name}::")).any(|(at, _)| begins_path(at)) || has_word(code, &format!("use {name}"))
 }
 
 /// The crates under `[dependencies]`, by their names in code.
@@ -434,12 +409,12 @@ fn pure_modules_have_no_runtime_clock_environment_or_thread() {
 #[test]
 fn tasks_are_compiled_once_per_type_of_result() {
     let mut complaints = Vec::new();
-    // The load generator uses nothing of the crate.
-    let may_call = |source: &Source| ["task", "bench"].contains(&source.module());
+    // The last three do not depend on `quiver-runtime`.
+    let may_call = |source: &Source| ["runtime", "bench", "commands", "inference"].contains(&source.module());
     for source in shipped_sources().iter().filter(|source| !may_call(source)) {
         for (number, line) in source.shipped.lines().enumerate() {
             for word in COMPILED_PER_CALL.iter().filter(|word| has_word(line, word)) {
-                complaints.push(format!("{}:{}: {word}: call that of crate::task", source.path, number + 1));
+                complaints.push(format!("{}:{}: {word}: call that of quiver_runtime::task", source.path, number + 1));
             }
         }
     }
@@ -499,7 +474,7 @@ fn ends_open(line: &str) -> bool {
 #[test]
 fn no_file_has_unfinished_code_or_debug_output() {
     let mut complaints = Vec::new();
-    for source in ALL_CODE[..4].iter().flat_map(|folder| sources(folder)).filter(|source| source.module() != "main") {
+    for source in shipped_sources().iter().filter(|source| source.module() != "main") {
         for (number, line) in source.shipped.lines().enumerate() {
             for word in LEFTOVERS.iter().filter(|word| has_word(line, word)) {
                 complaints.push(format!("{}:{}: {word}", source.path, number + 1));
@@ -563,21 +538,7 @@ fn no_file_contains_a_local_path() {
     // Split, so that this file does not contain them.
     let paths = [concat!("/ro", "ot/"), concat!("/wo", "rk/"), concat!("/ho", "me/")];
     let mut complaints = Vec::new();
-    for folder in [
-        "core",
-        "inference",
-        "commands",
-        "patches",
-        "console",
-        "src",
-        "tests",
-        "benches",
-        "scripts",
-        "proto",
-        "config",
-        "helm",
-        ".ci",
-    ] {
+    for folder in ["crates", "console", "src", "tests", "benches", "scripts", "proto", "packaging", "helm", ".ci"] {
         for extension in ["rs", "py", "sh", "js", "mjs", "ts", "tsx", "json", "proto", "toml", "yaml", "md", "txt", ""]
         {
             for path in own_files(&root().join(folder), extension) {

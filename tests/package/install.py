@@ -13,4 +13,4 @@ def test_cargo_installs_from_an_address(tmp_path: pathlib.Path) -> None:
     environment = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
     command = ["cargo", "install", "--locked", "--git", ROOT.as_uri(), "--root", tmp_path, "quiver"]
     subprocess.run(command, check=True, cwd=tmp_path, env=environment)
-    check_server(tmp_path / "bin" / "quiver", ROOT / "config" / "config.yaml")
+    check_server(tmp_path / "bin" / "quiver", ROOT / "packaging" / "config.yaml")

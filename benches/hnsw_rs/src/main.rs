@@ -1,4 +1,4 @@
-//! The crate `hnsw_rs` in a process of its own, for `make bench`: built and searched as `core/benches/index.rs` is.
+//! The crate `hnsw_rs` in a process of its own, for `make bench`: built and searched as `crates/core/benches/index.rs` is.
 //!
 //! `hnsw_rs-bench --lines BASE.npy QUERY.npy METRIC [THREADS]`, where the files are two-dimensional little-endian f32 arrays
 //! and METRIC is cosine (unit vectors) or euclid. It prints a line of JSON once it is built, and for every line `EF` that it

@@ -1,11 +1,11 @@
 //! Checks what the types of settings do not: ranges, and settings that need or exclude each other.
 
+use quiver_service::AllowedHost;
+use quiver_tls::is_http;
 use tracing_subscriber::EnvFilter;
 
 use super::{Backups, Config, Listen, S3, SnapshotsStorage, peer_address};
 use crate::server::issuer_keys::{self, KeySource};
-use crate::service::AllowedHost;
-use crate::tls::is_http;
 
 /// Checks everything that the types do not. The error has the key and the reason.
 pub(super) fn check(config: &Config) -> Result<(), (&'static str, String)> {

@@ -4,15 +4,15 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use figment::value::Value;
+use quiver_core::model::collection::CollectionName;
+use quiver_service::StartupRecovery;
 
 use super::LogFormat;
-use crate::model::collection::CollectionName;
-use crate::service::StartupRecovery;
 
 /// The flags of `quiver serve`, for the most common settings. The others come from the file or the environment.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Flags {
-    /// YAML configuration file (config/config.yaml lists every setting)
+    /// YAML configuration file (packaging/config.yaml lists every setting)
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// IP address to listen on [default: 127.0.0.1]

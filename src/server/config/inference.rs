@@ -3,13 +3,12 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use quiver_core::model::inference::is_bm25;
 use quiver_inference::{ModelSettings, Source};
+use quiver_tls::is_http;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::model::inference::is_bm25;
-use crate::tls::is_http;
 
 /// `inference`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

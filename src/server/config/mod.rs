@@ -13,12 +13,12 @@ mod names;
 use std::net::{IpAddr, Ipv6Addr};
 use std::path::PathBuf;
 
+use quiver_api::tokens::AccessRule;
+use quiver_core::distance::Simd;
+use quiver_tls::is_http;
 use serde::{Deserialize, Serialize};
 
 use super::issuer_keys::KeySource;
-use crate::api::tokens::AccessRule;
-use crate::distance::Simd;
-use crate::tls::is_http;
 
 pub use flags::Flags;
 pub use inference::Inference;
@@ -107,7 +107,7 @@ pub struct Listen {
     pub http_port: u16,
     /// The gRPC port. 0 chooses a free port.
     pub grpc_port: u16,
-    /// Largest REST request body, in MiB; gRPC accepts at least [`crate::api::grpc::MESSAGE_BYTES_MAX`].
+    /// Largest REST request body, in MiB; gRPC accepts at least [`quiver_api::grpc::MESSAGE_BYTES_MAX`].
     pub max_request_size_mb: usize,
     /// Connections that each listener serves at once. Calls on further ones wait, except health checks.
     pub max_connections: usize,

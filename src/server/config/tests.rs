@@ -3,11 +3,11 @@
 use figment::Figment;
 use figment::providers::{Format, Serialized, Yaml};
 use figment::value::Value;
+use quiver_core::model::collection::CollectionName;
+use quiver_service::StartupRecovery;
 
 use super::names::names_in;
 use super::*;
-use crate::model::collection::CollectionName;
-use crate::service::StartupRecovery;
 
 /// Loads `yaml` (if not empty), `env` (`NAME=value` words) and `flags`.
 fn load_from(yaml: &str, env: &str, flags: Flags) -> Result<Config, String> {
@@ -218,7 +218,7 @@ fn a_recall_target_needs_samples() {
 #[test]
 fn only_instructions_of_this_processor_are_pinned() {
     let load = |simd: &str| load_from(&format!("storage: {{performance: {{simd: {simd}}}}}"), "", Flags::default());
-    assert_eq!(load("scalar").unwrap().storage.performance.simd, Some(crate::distance::Simd::Scalar));
+    assert_eq!(load("scalar").unwrap().storage.performance.simd, Some(quiver_core::distance::Simd::Scalar));
     let foreign = load(if cfg!(target_arch = "x86_64") { "neon" } else { "avx2" }).unwrap_err();
     assert!(foreign.contains("storage.performance.simd") && foreign.contains("it has `scalar`"), "{foreign}");
     assert!(load("sse").unwrap_err().contains("storage.performance.simd"));
@@ -478,7 +478,7 @@ fn errors_do_not_show_keys() {
 
 #[test]
 fn the_sample_file_shows_every_setting_at_its_default() {
-    let sample = include_str!("../../../config/config.yaml");
+    let sample = include_str!("../../../packaging/config.yaml");
     assert_eq!(load_from(sample, "", Flags::default()), Ok(Config::default()));
     let uncommented: String = sample
         .lines()

@@ -1,0 +1,131 @@
+//! Copies of collections (docs/copy.md): begun, awaited, reported and aborted here. `control::resharding` carries them out.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quiver_cluster::{Collection, MetaCommand, ReshardingCommand};
+use quiver_control::{self as control, own_time};
+use quiver_core::model::{CollectionConfig, CollectionName};
+use quiver_engine::read::{ANY_REPLICA, Count};
+use quiver_engine::route::CollectionRoute;
+use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+
+use crate::Admin;
+
+/// How often a call that waits for a copy looks whether its node is stopping.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Where the points of a new collection come from.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InitFrom {
+    /// A name or an alias. If the new name leads to the same collection, that gets the new settings.
+    pub collection: String,
+    /// Whether the call returns only when the copy is complete.
+    pub wait: bool,
+}
+
+/// A copy that is being made of a collection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CopyReport {
+    /// The name of the new collection; the source's own, if it is made in place.
+    pub to: String,
+    /// The points that it has so far.
+    pub point_count: u64,
+}
+
+impl Admin {
+    /// The settings of a collection.
+    pub async fn collection_config(&self, name: &str) -> Result<CollectionConfig, Error> {
+        Ok(self.engine.collection_now(name).await?.config.clone())
+    }
+
+    /// Makes a collection with these settings of the points of another one, which is read and written meanwhile.
+    ///
+    /// Cancel safe: the copy goes on, also over restarts.
+    pub async fn copy_collection(
+        &self,
+        from: InitFrom,
+        to: CollectionName,
+        mut config: CollectionConfig,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        let begin = async {
+            let _call = self.engine.control.gate.enter()?;
+            let source = self.engine.collection_now(&from.collection).await?;
+            let changes_count = config.shard_number != source.config.shard_number;
+            if changes_count
+                && source.shard_keys.len() * config.shard_number as usize > SHARDS_PER_COLLECTION_MAX as usize
+            {
+                let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one collection");
+                return Err(Error::Unimplemented { what });
+            }
+            self.begin_expiry(&mut config.expiry).await?;
+            self.engine.warn_of_too_few_nodes(config.replication_factor);
+            let copy = MetaCommand::CopyCollection { from: source.name.clone(), to, config, created_at: own_time() };
+            let (id, _) = self.engine.control.change_settings(copy, &|text| self.engine.warn(text)).await?;
+            self.engine.control.reconcile_all_nodes().await?;
+            Ok((source, id))
+        };
+        let (source, id) = with_deadline(deadline, "starting a copy", begin).await?;
+        match from.wait {
+            true => with_deadline(deadline, "copying a collection; it goes on", self.wait_for_copy(&source, id)).await,
+            false => Ok(()),
+        }
+    }
+
+    /// Not counted as a call under way: a node that stops does not wait for the copy.
+    async fn wait_for_copy(&self, source: &Collection, id: u64) -> Result<(), Error> {
+        let goes_on = || {
+            self.engine
+                .control
+                .meta
+                .state()
+                .resharded()
+                .any(|one| one.resharding.as_ref().is_some_and(|one| one.id == id))
+        };
+        let mut changes = self.engine.control.meta.changes();
+        while goes_on() {
+            self.engine.control.gate.check()?;
+            if let Ok(changed) = tokio::time::timeout(STOP_CHECK_INTERVAL, changes.changed()).await {
+                changed.map_err(|_| control::Error::stopping())?;
+            }
+        }
+        self.engine.control.reconcile_all_nodes().await?;
+        let has_new_shards = |now: Arc<Collection>| now.shards != source.shards || source.shards.is_empty();
+        let is_done = self.engine.control.collection_created_at(id).is_some()
+            || self.engine.control.collection_created_at(source.created_index).is_some_and(has_new_shards);
+        if is_done { Ok(()) } else { Err(Error::CopyAborted) }
+    }
+
+    /// Aborts the copy that is going to be a collection of this name. Returns whether there is one.
+    pub(crate) async fn abort_copy_to(&self, name: &str) -> Result<bool, Error> {
+        let state = self.engine.control.meta.state();
+        let Some(copy) = state.source_of_copy(name).and_then(|source| source.resharding.as_ref()) else {
+            return Ok(false);
+        };
+        match self
+            .engine
+            .control
+            .change_meta(&MetaCommand::Reshard(ReshardingCommand::Abort { id: copy.id }))
+            .await
+            .map_err(Error::from)
+        {
+            Err(Error::NoResharding) => {
+                Err(Error::Unavailable { why: format!("the copy to {name} has just ended; repeat the call") })
+            }
+            aborted => aborted.map(|_| true),
+        }
+    }
+
+    /// The copy that is being made of the route's collection, if there is one.
+    pub(crate) async fn copy_report(&self, route: &CollectionRoute) -> Option<CopyReport> {
+        let (source, copy) = (&route.collection, route.collection.copy()?);
+        // Shards that do not run or answer yet have no points.
+        let shards = copy.collection.shards.iter().filter_map(|id| self.engine.control.shard_route(source, *id).ok());
+        let children = CollectionRoute { shards: shards.collect(), ..route.clone() };
+        let counts =
+            self.engine.read_all_shards(&children, Count { filter: None }, ANY_REPLICA).await.unwrap_or_default();
+        let to = if copy.is_in_place { &source.name } else { &copy.collection.name };
+        Some(CopyReport { to: to.clone(), point_count: counts.into_iter().sum() })
+    }
+}

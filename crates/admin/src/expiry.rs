@@ -1,0 +1,54 @@
+//! Points that expire (docs/expiry.md): since when their age counts, and how many wait to be deleted.
+//!
+//! Reads leave them out in `fan_out`, writes are timed in `guards`, and `control::expiry` deletes them.
+
+use quiver_control::ReadKind;
+use quiver_core::index::Stop;
+use quiver_core::model::collection::Expiry;
+use quiver_core::model::datetime::Timestamp;
+use quiver_engine::Error;
+use quiver_engine::fan_out::ShardRead;
+use quiver_engine::read::ANY_REPLICA;
+use quiver_engine::route::CollectionRoute;
+use quiver_shard::{ReadError, Shard};
+use serde::{Deserialize, Serialize};
+
+use crate::Admin;
+
+impl Admin {
+    /// Lets the rules of a request, if it has any, count from now.
+    pub(crate) async fn begin_expiry(&self, expiry: &mut Option<Expiry>) -> Result<(), Error> {
+        // Until then no collection has rules that none could replace.
+        expiry.take_if(|rules| rules.is_empty() && !self.engine.control.has_data_format_2());
+        if let Some(expiry) = expiry {
+            // Only nodes that know it tell their time.
+            self.engine.control.require_data_format_2("expiry").await?;
+            expiry.since = self.engine.control.write_time().await?.latest;
+        }
+        Ok(())
+    }
+
+    /// The points that have expired and are not deleted yet. `None`: those of this collection do not expire.
+    pub(crate) async fn expired_count(&self, route: &CollectionRoute) -> Result<Option<u64>, Error> {
+        if route.collection.config.expiry.is_none() {
+            return Ok(None);
+        }
+        let counts =
+            self.engine.read_all_shards(route, ExpiredCount(self.engine.control.read_time()), ANY_REPLICA).await?;
+        Ok(Some(counts.into_iter().sum()))
+    }
+}
+
+/// The number of a shard's points that have expired by this time.
+#[derive(Serialize, Deserialize)]
+pub struct ExpiredCount(Timestamp);
+
+impl ShardRead for ExpiredCount {
+    const WHAT: &'static str = "counting";
+    const KIND: ReadKind = ReadKind::ExpiredCount;
+    type Part = u64;
+
+    fn part(&self, shard: &Shard, stop: &Stop) -> Result<u64, ReadError> {
+        shard.expired_count(self.0, stop)
+    }
+}

@@ -1,0 +1,68 @@
+//! Administration: the operations that create, change and inspect collections and the cluster.
+//!
+//! Reading order:
+//!
+//! - the schema: `collections`, `index_work`, `fields`, `vector_names`, `shard_keys`, `expiry`;
+//! - moving data: `copies`, `replicate_points`, `resharding`, `nodes`;
+//! - reports: `reports`, `memory`, `recall`, `telemetry`.
+//!
+//! A change is proposed to the `meta` group, and the control plane carries it out. Collections are looked up through the engine,
+//! which checks the rights of the caller.
+
+mod collections;
+mod copies;
+pub mod expiry;
+pub mod fields;
+mod index_work;
+pub mod memory;
+mod nodes;
+mod recall;
+mod replicate_points;
+pub mod reports;
+mod resharding;
+mod shard_keys;
+mod telemetry;
+pub mod vector_names;
+
+pub use collections::Alias;
+pub use copies::{CopyReport, InitFrom};
+pub use memory::{MemoryUsage, NodeMemory};
+pub use nodes::{
+    ClusterReport, LocalReplica, MissedShards, NodeReport, ReplicaReport, ReplicaState, ShardLayout, StuckReplicas,
+    TransferReport,
+};
+pub use recall::{RecallReport, VectorRecall};
+pub use replicate_points::PointCopy;
+pub use reports::{CollectionReport, CollectionStatus, FieldReport, ShardReport};
+pub use resharding::{ReshardingReport, ShardCount};
+pub use shard_keys::NewShardKey;
+pub use telemetry::{ClusterTelemetry, CollectionTelemetry, NodeStatus};
+
+use std::sync::Arc;
+
+use quiver_engine::Engine;
+use tokio::sync::Semaphore;
+
+use memory::LastNodeMemory;
+use replicate_points::COPIES_MAX;
+
+/// Administers collections and the cluster with the rights of one caller. It is cheap to clone.
+#[derive(Clone)]
+pub struct Admin {
+    last_memory: Arc<LastNodeMemory>,
+    /// Limits concurrent copies of points between shard keys.
+    copy_permits: Arc<Semaphore>,
+    engine: Engine,
+}
+
+impl Admin {
+    /// Creates the administration of a node.
+    pub fn new(engine: Engine) -> Admin {
+        Admin { last_memory: Arc::default(), copy_permits: Arc::new(Semaphore::new(COPIES_MAX)), engine }
+    }
+
+    /// Returns a handle that has the rights of this engine's caller.
+    pub fn with_engine(&self, engine: &Engine) -> Admin {
+        Admin { engine: engine.clone(), ..self.clone() }
+    }
+}

@@ -1,0 +1,147 @@
+//! Copies points from one shard key to another of the same collection, while both are read and written.
+//!
+//! Guarantees for the points of the source key that match during the whole call:
+//! - After success each is in the target key, as it was at some moment of the call.
+//! - A point whose id the target has already is not changed there: newer writes are never replaced by an older copy. So the
+//!   call can be repeated, and copies the rest.
+//! - Changes in the source after a point was copied are not copied. Clients that migrate write to the target from the start. A
+//!   point that they delete there before it was copied reappears.
+//!
+//! What it deliberately does not do: survive a restart of its node. Points that were copied before stay.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use quiver_control::Overload;
+use quiver_core::model::collection::{ShardKey, ShardKeySelector};
+use quiver_core::model::query::ScrollRequest;
+use quiver_core::model::write::UpsertMode;
+use quiver_core::model::{Filter, PayloadSelector, Point, PointId, PointOp, Record, VectorSelector};
+use quiver_engine::read::{LINEARIZABLE, Scroll};
+use quiver_engine::route::CollectionRoute;
+use quiver_engine::write::plan_write;
+use quiver_engine::{Error, WriteOptions, with_deadline};
+use quiver_runtime::task;
+
+use crate::Admin;
+
+/// Points per page that is read and written.
+const PAGE_POINTS_MAX: usize = 256;
+/// Concurrent copies on one node: each writes as fast as it can.
+pub(crate) const COPIES_MAX: usize = 4;
+
+/// A copy from one shard key to another.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PointCopy {
+    /// The source.
+    pub from: ShardKey,
+    /// The target; another key.
+    pub to: ShardKey,
+    /// Which points; `None`: all.
+    pub filter: Option<Filter>,
+}
+
+impl Admin {
+    /// Copies points from one shard key to another. Returns when all are copied; past `deadline` it fails, and the copy goes
+    /// on.
+    ///
+    /// Cancel safe: the copy runs in a task of its own.
+    ///
+    /// # Errors
+    /// A key does not exist; too many copies are running; the collection or a key was deleted during the copy.
+    pub async fn replicate_points(
+        &self,
+        collection: &str,
+        copy: PointCopy,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        let created_index = with_deadline(deadline, "replicating points", async {
+            let known = self.engine.collection_now(collection).await?;
+            let missing = [&copy.from, &copy.to].into_iter().find(|key| !known.shard_keys.contains_key(key));
+            missing.map_or(Ok(known.created_index), |key| Err(Error::ShardKeyNotFound { key: key.clone() }))
+        })
+        .await?;
+        let busy = |_| Error::Overloaded(Overload::Copies);
+        let permit = Arc::clone(&self.copy_permits).try_acquire_owned().map_err(busy)?;
+        let (admin, name) = (self.clone(), collection.to_owned());
+        let copying = task::spawn(async move {
+            let (copied, outcome) = admin.copy_points(&name, created_index, &copy).await;
+            let (from, to) = (&copy.from, &copy.to);
+            match &outcome {
+                Ok(()) => tracing::info!(collection = name, %from, %to, copied, "copied points to another shard key"),
+                Err(error) => {
+                    tracing::warn!(collection = name, %from, %to, copied, %error, "copying points failed; repeat the call");
+                }
+            }
+            drop(permit);
+            outcome
+        });
+        with_deadline(deadline, "replicating points; it goes on", async {
+            copying.await.map_err(|stopped| Error::OutcomeUnknown { why: stopped.to_string() })?
+        })
+        .await
+    }
+
+    /// The number of points that were written to the target, including those it had, and the outcome.
+    async fn copy_points(&self, name: &str, created_index: u64, copy: &PointCopy) -> (u64, Result<(), Error>) {
+        let (mut copied, mut offset) = (0, None);
+        loop {
+            match self.copy_page(name, created_index, copy, offset).await {
+                Ok((count, next)) => {
+                    copied += count;
+                    offset = next;
+                    if offset.is_none() {
+                        return (copied, Ok(()));
+                    }
+                }
+                Err(error) => return (copied, Err(error)),
+            }
+        }
+    }
+
+    /// Copies the page from `offset` on. Returns its number of points, and the offset of the next page.
+    async fn copy_page(
+        &self,
+        name: &str,
+        created_index: u64,
+        copy: &PointCopy,
+        offset: Option<PointId>,
+    ) -> Result<(u64, Option<PointId>), Error> {
+        let _call = self.engine.control.gate.enter()?;
+        let checked = |route: CollectionRoute| match route.collection.created_index == created_index {
+            true => Ok(route),
+            false => Err(Error::CollectionNotFound { name: name.to_owned() }),
+        };
+        let request = ScrollRequest {
+            offset,
+            limit: PAGE_POINTS_MAX,
+            filter: copy.filter.clone(),
+            order_by: None,
+            with_payload: PayloadSelector::All,
+            with_vectors: VectorSelector::All,
+        };
+        let from = ShardKeySelector::Keys(vec![copy.from.clone()]);
+        let (checked, source, request) = (&checked, &from, &request);
+        let page = self.engine.read(name, LINEARIZABLE, |route| async move {
+            let route = checked(route)?.read_by(Some(source))?;
+            let route = self.engine.barrier(route, LINEARIZABLE).await?;
+            self.engine.gather_one(&route, Scroll::new(request.clone()), LINEARIZABLE).await
+        });
+        let page = page.await?;
+        let count = page.points.len() as u64;
+        let points = page.points.into_iter().map(whole).collect();
+        let insert = PointOp::Upsert { points, mode: UpsertMode::InsertOnly, update_filter: None };
+        let to = ShardKeySelector::Keys(vec![copy.to.clone()]);
+        for (route, plan) in plan_write(checked(self.engine.route(name).await?)?.written_by(Some(&to))?, insert, None)?
+        {
+            self.engine.apply(name, &route, &plan, WriteOptions { wait: true, deadline: None }).await?;
+        }
+        Ok((count, page.next_offset))
+    }
+}
+
+/// The point of a record that was read with payload and vectors.
+fn whole(record: Record) -> Point {
+    let Record { id, payload, vectors, .. } = record;
+    Point { id, vectors: vectors.unwrap_or_default(), payload: payload.unwrap_or_default() }
+}

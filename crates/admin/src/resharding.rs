@@ -1,0 +1,136 @@
+//! Changes the number of shards of a collection, or of one shard key, on request. `control::resharding` carries it out.
+
+use std::time::Instant;
+
+use quiver_cluster::{Collection, MetaCommand, ReshardingCommand};
+use quiver_control as control;
+use quiver_core::model::ShardId;
+use quiver_core::model::collection::ShardKey;
+use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+
+use crate::Admin;
+
+/// The wanted number of shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShardCount {
+    /// One more.
+    Up,
+    /// One less.
+    Down,
+    /// This number.
+    To(u32),
+}
+
+/// A resharding in progress.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReshardingReport {
+    /// The shard key; `None`: the collection has no keys.
+    pub key: Option<ShardKey>,
+    /// How many shards are replaced.
+    pub from: usize,
+    /// The numbers of the new shards.
+    pub to: Vec<u64>,
+    /// The node that should lead the first new shard.
+    pub node: Option<u64>,
+    /// How many of the old shards have been copied.
+    pub copied: usize,
+    /// How many of the old shards have been fenced and handed off.
+    pub handed_off: usize,
+}
+
+impl Admin {
+    /// Changes the number of shards of a collection, or of one shard key. Returns when the resharding is committed; it runs in
+    /// the background.
+    ///
+    /// # Errors
+    /// Another resharding is in progress; the number is the current one, 0 or too large; the key does not fit the collection.
+    pub async fn start_resharding(
+        &self,
+        collection: &str,
+        key: Option<ShardKey>,
+        count: ShardCount,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        let _call = self.engine.control.gate.enter()?;
+        with_deadline(deadline, "starting a resharding", async {
+            let known = self.engine.collection_now(collection).await?;
+            let is_custom = known.is_custom_sharded();
+            if key.is_some() != is_custom {
+                return Err(Error::ReshardingKey { is_custom });
+            }
+            let shards = match &key {
+                None => known.shards.len(),
+                Some(key) => known.shard_keys.get(key).ok_or(Error::ShardKeyNotFound { key: key.clone() })?.len(),
+            };
+            // Fewer than `SHARDS_PER_COLLECTION_MAX`.
+            let now = shards as u32;
+            let shard_count = match count {
+                ShardCount::Up => now + 1,
+                ShardCount::Down => now.saturating_sub(1),
+                ShardCount::To(count) => count,
+            };
+            if shard_count == 0 {
+                return Err(Error::NoShardsLeft);
+            }
+            let others = known.shards.len().saturating_sub(shards);
+            if others.saturating_add(shard_count as usize) > SHARDS_PER_COLLECTION_MAX as usize {
+                let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one collection");
+                return Err(Error::Unimplemented { what });
+            }
+            let start = ReshardingCommand::Start { collection: known.name.clone(), key, shard_count };
+            self.engine.control.change_meta(&MetaCommand::Reshard(start)).await?;
+            Ok(self.engine.control.reconcile_all_nodes().await?)
+        })
+        .await
+    }
+
+    /// Aborts a resharding: the collection keeps its shards.
+    pub async fn abort_resharding(&self, collection: &str, deadline: Option<Instant>) -> Result<(), Error> {
+        let _call = self.engine.control.gate.enter()?;
+        with_deadline(deadline, "aborting a resharding", async {
+            let known = self.engine.collection_now(collection).await?;
+            let id = known.resharding.as_ref().ok_or(Error::NoResharding)?.id;
+            self.engine.control.change_meta(&MetaCommand::Reshard(ReshardingCommand::Abort { id })).await?;
+            Ok(self.engine.control.reconcile_all_nodes().await?)
+        })
+        .await
+    }
+
+    /// Waits for the end of the resharding in progress.
+    pub async fn finish_resharding(&self, collection: &str, deadline: Option<Instant>) -> Result<(), Error> {
+        let _call = self.engine.control.gate.enter()?;
+        with_deadline(deadline, "waiting for a resharding", async {
+            let known = self.engine.collection_now(collection).await?;
+            let resharding = known.resharding.as_ref().ok_or(Error::NoResharding)?;
+            let now = || {
+                let state = self.engine.control.meta.state();
+                state.collections().find(|one| one.created_index == known.created_index).cloned()
+            };
+            let goes_on = |one: &Collection| one.resharding.as_ref().is_some_and(|other| other.id == resharding.id);
+            let mut changes = self.engine.control.meta.changes();
+            while now().is_some_and(|one| goes_on(&one)) {
+                changes.changed().await.map_err(|_| control::Error::stopping())?;
+            }
+            let is_done = now().is_some_and(|one| resharding.children.iter().all(|child| one.shards.contains(child)));
+            self.engine.control.reconcile().await?;
+            if is_done { Ok(()) } else { Err(Error::NoResharding) }
+        })
+        .await
+    }
+
+    /// The collection's resharding in progress.
+    pub fn resharding(&self, collection: &str) -> Result<Option<ReshardingReport>, Error> {
+        let known = self.engine.collection(collection)?;
+        let state = self.engine.control.meta.state();
+        let node =
+            |shards: &[ShardId]| shards.first().and_then(|first| state.layout().replicas(*first).first()).copied();
+        Ok(known.resharding.as_ref().map(|one| ReshardingReport {
+            key: one.key.clone(),
+            from: one.parents.len(),
+            to: one.children.iter().map(|child| known.shard_number(*child)).collect(),
+            node: node(&one.children),
+            copied: one.ready.len(),
+            handed_off: one.handed_off.len(),
+        }))
+    }
+}

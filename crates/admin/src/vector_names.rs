@@ -1,0 +1,130 @@
+//! Adds vectors to a collection with points, and drops them. See docs/protocol.md, "Adding and removing named vectors".
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quiver_cluster::MetaCommand;
+use quiver_control::{ReadKind, RunningShard};
+use quiver_core::index::Stop;
+use quiver_core::model::VectorName;
+use quiver_core::model::collection::NewVector;
+use quiver_core::model::vector::Incarnation;
+use quiver_engine::fan_out::ShardRead;
+use quiver_engine::read::ANY_REPLICA;
+use quiver_engine::route::CollectionRoute;
+use quiver_engine::write::TIMED_OUT;
+use quiver_engine::{Error, WriteAck, WriteOptions, WriteStatus};
+use quiver_shard::{ReadError, Shard};
+use serde::{Deserialize, Serialize};
+
+use crate::Admin;
+use crate::index_work::acknowledge;
+
+/// How often other nodes are asked whether they have removed a vector's data.
+const WAIT_STEP: Duration = Duration::from_millis(200);
+
+impl Admin {
+    /// Adds a vector; points can be written with it when this returns. If it exists with the same configuration, nothing
+    /// changes.
+    ///
+    /// Cancel safe: a vector that was proposed is added.
+    pub async fn create_vector(
+        &self,
+        collection: &str,
+        name: VectorName,
+        vector: NewVector,
+        options: WriteOptions,
+    ) -> Result<WriteAck, Error> {
+        let _call = self.engine.control.gate.enter()?;
+        let changed = self.change_schema(collection, options, |route| {
+            Ok(MetaCommand::CreateVector { collection: route.collection.name.clone(), name, vector })
+        });
+        let Some((_, operation_id)) = changed.await? else { return Ok(TIMED_OUT) };
+        let status = if options.wait { WriteStatus::Completed } else { WriteStatus::Acknowledged };
+        Ok(WriteAck { operation_id, status })
+    }
+
+    /// Drops the vector of this name, if there is one, from the collection and all points: no read finds it when this returns.
+    /// Its data are deleted in the background; with `wait` this returns after that.
+    ///
+    /// Cancel safe: a drop that was proposed is completed.
+    pub async fn delete_vector(
+        &self,
+        collection: &str,
+        name: VectorName,
+        options: WriteOptions,
+    ) -> Result<WriteAck, Error> {
+        let _call = self.engine.control.gate.enter()?;
+        let changed = self.change_schema(collection, options, |route| {
+            Ok(MetaCommand::DropVector { collection: route.collection.name.clone(), name })
+        });
+        let Some((before, operation_id)) = changed.await? else { return Ok(TIMED_OUT) };
+        let removing = async {
+            let route = self.engine.route(&before.collection.name).await?;
+            for shard in route.local() {
+                self.wait_for_removal(&route, shard).await?;
+            }
+            self.wait_for_remote_removal(&route).await
+        };
+        acknowledge(operation_id, "removing a vector", removing, options).await
+    }
+
+    /// Waits until the shard has no data of dropped vectors.
+    async fn wait_for_removal(&self, route: &CollectionRoute, shard: &RunningShard) -> Result<(), Error> {
+        if shard.shard().is_missing_drops(&route.collection.config.dropped_vectors) {
+            return Err(not_removed());
+        }
+        let is_over = || {
+            Ok(!shard.shard().has_dropped_bytes()
+                || self.engine.is_deleted(route)
+                || shard.check_not_removed().is_err())
+        };
+        self.wait_for_index_work(shard, is_over).await
+    }
+
+    /// As [`Admin::wait_for_removal`], for the shards on other nodes.
+    async fn wait_for_remote_removal(&self, route: &CollectionRoute) -> Result<(), Error> {
+        while route.local().count() < route.shards.len() && !self.engine.is_deleted(route) {
+            let dropped = route.collection.config.dropped_vectors.clone();
+            match self.engine.read_all_shards(route, DroppedLeft { dropped }, ANY_REPLICA).await?.into_iter().max() {
+                None | Some(Left::Nothing) => break,
+                Some(Left::Bytes) => tokio::time::sleep(WAIT_STEP).await,
+                Some(Left::NotLogged) => return Err(not_removed()),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn not_removed() -> Error {
+    let why = "the vector is dropped, but its data could not be deleted yet: see the server's log".to_owned();
+    Error::Unavailable { why }
+}
+
+/// Asks what is left of dropped vectors in a shard.
+#[derive(Serialize, Deserialize)]
+pub struct DroppedLeft {
+    dropped: BTreeMap<VectorName, Incarnation>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Left {
+    Nothing,
+    Bytes,
+    /// The drop is not in the shard's log yet.
+    NotLogged,
+}
+
+impl ShardRead for DroppedLeft {
+    const WHAT: &'static str = "removing a vector";
+    const KIND: ReadKind = ReadKind::Dropped;
+    type Part = Left;
+
+    fn part(&self, shard: &Shard, _stop: &Stop) -> Result<Left, ReadError> {
+        Ok(match (shard.is_missing_drops(&self.dropped), shard.has_dropped_bytes()) {
+            (true, _) => Left::NotLogged,
+            (false, true) => Left::Bytes,
+            (false, false) => Left::Nothing,
+        })
+    }
+}

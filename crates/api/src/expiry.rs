@@ -1,0 +1,53 @@
+//! What REST and gRPC share of the settings for points that expire (docs/expiry.md).
+
+use quiver_core::model::collection::Expiry;
+use quiver_core::model::datetime::Timestamp;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::checks::{self, At, Checked, ValidationErrors};
+
+/// When points expire. The first of these rules counts that gives a point a time; without any the point stays. A change replaces
+/// all of them.
+#[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ExpiryConfig {
+    /// The field with the time at which a point expires: a datetime, or seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_at_key: Option<String>,
+    /// The field with the seconds that a point lasts after its last write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub ttl_key: Option<String>,
+    /// The seconds that a point lasts after its last write.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 1))]
+    pub ttl_seconds: Option<u64>,
+}
+
+impl ExpiryConfig {
+    /// The service decides since when they count.
+    pub(crate) fn convert(self, errors: &mut ValidationErrors) -> Checked<Expiry> {
+        let root = At::Root;
+        let at = root.field("expiry_config");
+        let ttl_seconds =
+            self.ttl_seconds.map(|ttl| checks::at_least(errors, at.field("ttl_seconds"), ttl, 1)).transpose();
+        let mut path = |key: Option<String>| key.map(|key| checks::path(errors, &key)).transpose();
+        let (expires_at_key, ttl_key) = (path(self.expires_at_key), path(self.ttl_key));
+        Ok(Expiry {
+            expires_at_key: expires_at_key?,
+            ttl_key: ttl_key?,
+            ttl_seconds: ttl_seconds?,
+            since: Timestamp(0),
+        })
+    }
+}
+
+impl From<&Expiry> for ExpiryConfig {
+    fn from(expiry: &Expiry) -> ExpiryConfig {
+        ExpiryConfig {
+            expires_at_key: expiry.expires_at_key.as_ref().map(ToString::to_string),
+            ttl_key: expiry.ttl_key.as_ref().map(ToString::to_string),
+            ttl_seconds: expiry.ttl_seconds,
+        }
+    }
+}

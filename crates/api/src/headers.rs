@@ -1,0 +1,63 @@
+//! Headers, and metadata of gRPC, that stand for members of requests which the clients of the protocol do not send
+//! (docs/compatibility.md, "What Quiver adds").
+
+use axum::http::HeaderMap;
+use quiver_core::model::collection::AliasAction;
+use quiver_service::InitFrom;
+use serde::de::DeserializeOwned;
+
+use crate::status::ApiError;
+
+/// `distinct` and `stats` of a count.
+pub(crate) const DISTINCT: &str = "quiver-distinct";
+pub(crate) const STATS: &str = "quiver-stats";
+/// `with_total` of a facet or a query, and of each query in a batch.
+pub(crate) const WITH_TOTAL: &str = "quiver-with-total";
+/// `with_version` of a retrieval.
+pub(crate) const WITH_VERSION: &str = "quiver-with-version";
+/// `only_if.version` and `only_if.exists` of a write.
+pub(crate) const IF_VERSION: &str = "quiver-if-version";
+pub(crate) const IF_EXISTS: &str = "quiver-if-exists";
+/// `expiry_config` of a collection.
+pub(crate) const EXPIRY_CONFIG: &str = "quiver-expiry-config";
+/// `init_from.collection` of a new collection.
+pub(crate) const INIT_FROM: &str = "quiver-init-from";
+/// With `true`, each `rename_alias` stands for a `rename_collection`.
+pub(crate) const RENAME_COLLECTION: &str = "quiver-rename-collection";
+
+/// Those of a request's headers that are Quiver's own. Most requests have none.
+pub(crate) fn own(headers: &HeaderMap) -> HeaderMap {
+    let own = headers.iter().filter(|(name, _)| name.as_str().starts_with("quiver-"));
+    own.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// The value of a header, if it is there.
+pub(crate) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
+    headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+}
+
+/// The same, of one that has the JSON of its member.
+pub(crate) fn json<T: DeserializeOwned>(headers: &HeaderMap, name: &str) -> Result<Option<T>, ApiError> {
+    let parsed = headers.get(name).map(|value| serde_json::from_slice(value.as_bytes())).transpose();
+    parsed.map_err(|error| ApiError::malformed(format_args!("Format error in header {name}: {error}")))
+}
+
+/// Whether a switch is on: by its member in the request, or else by its header.
+pub(crate) fn is_on(member: Option<bool>, headers: &HeaderMap, name: &str) -> Result<bool, ApiError> {
+    Ok(member.or(json(headers, name)?) == Some(true))
+}
+
+/// The collection to copy, if the headers name one.
+pub(crate) fn init_from(headers: &HeaderMap) -> Option<InitFrom> {
+    text(headers, INIT_FROM).map(|collection| InitFrom { collection, wait: true })
+}
+
+/// The actions on aliases, as the headers mean them.
+pub(crate) fn alias_actions(headers: &HeaderMap, actions: Vec<AliasAction>) -> Result<Vec<AliasAction>, ApiError> {
+    let is_of_collections = is_on(None, headers, RENAME_COLLECTION)?;
+    let meant = |action| match action {
+        AliasAction::Rename { from, to } if is_of_collections => AliasAction::RenameCollection { from, to },
+        other => other,
+    };
+    Ok(actions.into_iter().map(meant).collect())
+}

@@ -1,0 +1,211 @@
+//! Backups, and what is restored of them (docs/backups.md).
+
+use std::collections::BTreeMap;
+
+use quiver_service::{
+    ArchivedCluster, ArchivedCollection, Backup, BackupSchedule, BackupScheduleDiff, BackupTask, BegunTask, Existing,
+    Gap, Restore,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::call::{BodyCall, Call};
+use super::envelope::{Answer, Envelope, accepted_as, answer, success};
+use super::reads::from_body;
+use crate::checks::{self, At};
+use crate::status::ApiError;
+use crate::times::with_zone;
+
+/// The archive of a cluster. Only that of the server's own has a schedule, and the present collections.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BackupArchive")]
+pub(super) struct ArchiveOut {
+    cluster: String,
+    backups: Vec<BackupOut>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schedule: Option<Schedule>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    collections: Option<Vec<ReachOut>>,
+}
+
+/// Hours between two backups (0: none are made), the number of backups that are kept, and the days for which any moment can be
+/// restored. In a request, what is left out stays as it is.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "BackupSchedule")]
+pub(super) struct Schedule {
+    every_hours: Option<u32>,
+    #[schemars(range(min = 1))]
+    keep: Option<u32>,
+    #[schemars(range(min = 1))]
+    history_days: Option<u32>,
+}
+
+/// A backup, which is named by its time, and the number of points of each collection. `missing`: the collections that could not
+/// be backed up, and why.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BackupDescription")]
+pub(super) struct BackupOut {
+    time: String,
+    collections: BTreeMap<String, u64>,
+    missing: BTreeMap<String, String>,
+}
+
+/// The moments that a collection can be restored to: since this time, but for the gaps.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BackupReach")]
+struct ReachOut {
+    name: String,
+    since: String,
+    gaps: Vec<GapOut>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BackupGap")]
+struct GapOut {
+    from: String,
+    to: String,
+}
+
+/// What a node does with backups, or did last. `id` is what the call that began it answered as `task`. `total` is 0 until it is
+/// known. `put_back`: the points that a restore of what is `missing` has written.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "BackupTask")]
+pub(super) struct TaskOut {
+    id: String,
+    what: &'static str,
+    done: u64,
+    total: u64,
+    is_over: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    put_back: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+impl From<ArchivedCluster> for ArchiveOut {
+    fn from(archived: ArchivedCluster) -> ArchiveOut {
+        let schedule = archived.own.as_ref().map(|own| Schedule::from(own.schedule));
+        ArchiveOut {
+            cluster: archived.name,
+            backups: archived.backups.into_iter().map(BackupOut::from).collect(),
+            schedule,
+            collections: archived.own.map(|own| own.collections.into_iter().map(ReachOut::from).collect()),
+        }
+    }
+}
+
+impl From<BackupSchedule> for Schedule {
+    fn from(schedule: BackupSchedule) -> Schedule {
+        let BackupSchedule { every_hours, keep, history_days } = schedule;
+        Schedule { every_hours: Some(every_hours), keep: Some(keep), history_days: Some(history_days) }
+    }
+}
+
+impl From<Backup> for BackupOut {
+    fn from(backup: Backup) -> BackupOut {
+        BackupOut { time: shown(backup.at), collections: backup.collections, missing: backup.missing }
+    }
+}
+
+impl From<ArchivedCollection> for ReachOut {
+    fn from(collection: ArchivedCollection) -> ReachOut {
+        let gap = |gap: Gap| GapOut { from: shown(gap.from), to: shown(gap.to) };
+        let gaps = collection.gaps.into_iter().map(gap).collect();
+        ReachOut { name: collection.name, since: shown(collection.since), gaps }
+    }
+}
+
+impl From<BackupTask> for TaskOut {
+    fn from(task: BackupTask) -> TaskOut {
+        let BackupTask { id, what, done, total, put_back, outcome } = task;
+        let is_over = outcome.is_some();
+        let error = outcome.and_then(Result::err).map(|error| ApiError::from(error).text);
+        TaskOut { id: id.to_string(), what, done, total, is_over, put_back, error }
+    }
+}
+
+fn shown(at: quiver_core::model::datetime::Timestamp) -> String {
+    with_zone(at).unwrap_or_default()
+}
+
+pub(super) async fn list(call: Call<()>) -> Envelope<Vec<ArchiveOut>> {
+    let clusters = call.service.archived_clusters().await?;
+    answer(call.started, clusters.into_iter().map(ArchiveOut::from).collect())
+}
+
+pub(super) async fn task(call: Call<()>) -> Envelope<Option<TaskOut>> {
+    answer(call.started, call.service.backup_task()?.map(TaskOut::from))
+}
+
+pub(super) async fn schedule(BodyCall { call, body }: BodyCall<(), Schedule>) -> Envelope<Schedule> {
+    let Schedule { every_hours, keep, history_days } = body;
+    let diff = from_body(|errors| {
+        let mut at_least_one = |name, number: Option<u32>| {
+            number.map(|number| checks::at_least(errors, At::Root.field(name), number, 1)).transpose()
+        };
+        let (keep, history_days) = (at_least_one("keep", keep)?, at_least_one("history_days", history_days)?);
+        Ok(BackupScheduleDiff { every_hours, keep, history_days })
+    })?;
+    answer(call.started, call.service.set_backup_schedule(diff).await?.into())
+}
+
+/// Answers with the result of `task`, as `shown`; with `wait=false` at once, with its id. It goes on when the client disconnects.
+async fn finished<T, O: Serialize>(call: &Call<()>, task: BegunTask<T>, shown: fn(T) -> O) -> Answer {
+    if !call.params.wait_for_snapshot() {
+        return accepted_as(call.started, Some(task.id));
+    }
+    match task.outcome.await {
+        Ok(outcome) => success(call.started, &shown(outcome?)),
+        Err(error) => Err(ApiError::internal(error)),
+    }
+}
+
+pub(super) async fn create(call: Call<()>) -> Answer {
+    finished(&call, call.service.create_backup()?, BackupOut::from).await
+}
+
+/// Which backup is checked: that of a time, or else the newest one.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "BackupVerify")]
+pub(super) struct Verify {
+    time: Option<String>,
+    cluster: Option<String>,
+}
+
+pub(super) async fn verify(BodyCall { call, body }: BodyCall<(), Verify>) -> Answer {
+    let at = from_body(|errors| body.time.map(|time| checks::datetime(errors, &time)).transpose())?;
+    finished(&call, call.service.verify_backup(body.cluster, at)?, BackupOut::from).await
+}
+
+/// The collection is restored as it was at `to`, or else as it is now, under `name` or its own. `replace`: in the place of the
+/// collection that has this name. `missing`: that one gets the points that it lacks, and nothing else changes.
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "BackupRestore")]
+pub(super) struct RestoreBody {
+    collection: String,
+    to: Option<String>,
+    name: Option<String>,
+    #[serde(default)]
+    replace: bool,
+    #[serde(default)]
+    missing: bool,
+    cluster: Option<String>,
+}
+
+pub(super) async fn restore(BodyCall { call, body }: BodyCall<(), RestoreBody>) -> Answer {
+    let restore = from_body(|errors| {
+        Ok(Restore {
+            to: body.to.map(|time| checks::datetime(errors, &time)).transpose()?,
+            name: body.name.map(|name| checks::name(errors, At::Root.field("name"), &name)).transpose()?,
+            collection: body.collection,
+            existing: match (body.replace, body.missing) {
+                (false, false) => Existing::Kept,
+                (true, false) => Existing::Replaced,
+                (false, true) => Existing::Completed,
+                (true, true) => errors.invalid(At::Root.field("missing"), "must be false with `replace`")?,
+            },
+            cluster: body.cluster,
+        })
+    })?;
+    finished(&call, call.service.restore(restore)?, |()| true).await
+}

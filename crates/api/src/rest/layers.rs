@@ -1,0 +1,270 @@
+//! The tower layers around all routes.
+
+use std::any::Any;
+use std::collections::HashMap;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use axum::Router;
+use axum::body::{Body, Bytes, HttpBody};
+use axum::extract::{MatchedPath, Request, State};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use hyper::body::{Frame, SizeHint};
+use quiver_service::{CallTrace, Need, Service, with_trace_or};
+use tower::Layer;
+use tower::util::MapRequestLayer;
+use tower_http::CompressionLevel;
+use tower_http::catch_panic::CatchPanicLayer;
+use tower_http::compression::CompressionLayer;
+use tower_http::compression::predicate::{NotForContentType, Predicate as _, SizeAbove};
+use tower_http::cors::{AllowHeaders, CorsLayer};
+use tower_http::decompression::RequestDecompressionLayer;
+
+use super::call::collection_name;
+use super::paths::Paths;
+use super::{Rest, RestSettings, cross_origin};
+use crate::responses::{CLIENT_GONE, NO_ROUTE, ResponseEvent};
+use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
+use crate::{auth, connections};
+
+const APPLIED_INDEX: HeaderName = HeaderName::from_static(APPLIED_INDEX_HEADER);
+
+/// The prefix of the routes of a collection.
+const OF_A_COLLECTION: &str = "/collections/{name}";
+
+/// Smaller responses fit one packet. Compressing them saves nothing, and takes longer than a search.
+const ONE_PACKET_BYTES: u64 = 1400;
+
+/// Snapshots hardly get smaller, and a compressed response has no `Content-Length`: clients could neither show progress nor notice
+/// that a download was cut off.
+const NOT_FOR_FILES: NotForContentType = NotForContentType::const_new("application/octet-stream");
+
+/// What operations need of their callers, by path and method.
+pub(super) struct Needs(HashMap<&'static str, Vec<(Method, Need)>>);
+
+impl Needs {
+    pub(super) fn new(operations: impl Iterator<Item = (&'static str, Method, Need)>) -> Needs {
+        let mut needs: HashMap<&'static str, Vec<(Method, Need)>> = HashMap::new();
+        operations.for_each(|(path, method, need)| needs.entry(path).or_default().push((method, need)));
+        Needs(needs)
+    }
+
+    /// `endpoint`: the path of the matched route, if there is one.
+    fn of(&self, method: &Method, endpoint: Option<&str>) -> Need {
+        let is_get = method == Method::GET || method == Method::HEAD;
+        let is_meant = |other: &Method| if is_get { other == Method::GET } else { other == method };
+        let known = endpoint.and_then(|endpoint| self.0.get(endpoint)?.iter().find(|(other, _)| is_meant(other)));
+        match known {
+            Some((_, need)) => *need,
+            // Answered with 404, to those who could do such a thing if there was one.
+            None if is_get => Need::AnyRight,
+            None => Need::Manage,
+        }
+    }
+}
+
+/// What [`check_caller`] needs.
+struct Gate {
+    settings: Arc<RestSettings>,
+    service: Service,
+    needs: Needs,
+}
+
+/// Wraps `routes` in all layers.
+pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Needs, paths: Paths) -> Router {
+    let settings = Arc::clone(&rest.settings);
+    let is_cors_enabled = settings.is_cors_enabled;
+    let gate = Arc::new(Gate { settings: Arc::clone(&settings), service, needs });
+    let mut routes = routes
+        .with_state(rest)
+        .layer(middleware::from_fn_with_state(gate, check_caller))
+        .layer(CatchPanicLayer::custom(panic_response))
+        .layer(middleware::from_fn_with_state(settings, observe))
+        .layer(RequestDecompressionLayer::new().pass_through_unaccepted(true))
+        .layer(
+            CompressionLayer::new()
+                .quality(CompressionLevel::Fastest)
+                .compress_when(SizeAbove::new(ONE_PACKET_BYTES).and(NOT_FOR_FILES)),
+        )
+        .layer(middleware::from_fn(announce_close));
+    if is_cors_enabled {
+        // A wildcard, the default, does not stand for `Authorization`.
+        routes = routes.layer(CorsLayer::permissive().allow_headers(AllowHeaders::mirror_request()));
+    }
+    // Around the router, because it must match the rewritten path.
+    let paths = Arc::new(paths);
+    Router::new().fallback_service(MapRequestLayer::new(move |request: Request| paths.rewrite(request)).layer(routes))
+}
+
+/// An HTTP/1 connection is closed after a response that was sent before the whole body was read. Without this header
+/// the client would send its next request on that connection.
+async fn announce_close(request: Request, next: Next) -> Response {
+    if request.version() > Version::HTTP_11 || request.body().is_end_stream() {
+        return next.run(request).await;
+    }
+    let is_read = Arc::new(AtomicBool::new(false));
+    let watched = |body| Body::new(WatchedBody { body, is_read: Arc::clone(&is_read) });
+    let mut response = next.run(request.map(watched)).await;
+    if !is_read.load(Ordering::Relaxed) {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// A body that sets a flag when it has been read completely.
+struct WatchedBody {
+    body: Body,
+    is_read: Arc<AtomicBool>,
+}
+
+impl HttpBody for WatchedBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(context);
+        if matches!(polled, Poll::Ready(None)) || self.body.is_end_stream() {
+            self.is_read.store(true, Ordering::Relaxed);
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// Checks the key or token against the matched route, before the body is read. The request goes on with the service as
+/// its caller may use it: handlers get it from nowhere else.
+async fn check_caller(State(gate): State<Arc<Gate>>, mut request: Request, next: Next) -> Response {
+    let endpoint = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
+    let need = gate.needs.of(request.method(), endpoint);
+    let key = auth::presented_key(
+        text(request.headers(), "api-key"),
+        text(request.headers(), header::AUTHORIZATION.as_str()),
+    );
+    let extensions = request.extensions();
+    let checked_origin = cross_origin::check(&gate.settings, need, &request);
+    let service = async {
+        let caller = gate.settings.keys.caller(key, need)?;
+        checked_origin?;
+        connections::admit(extensions, need).await?;
+        Ok::<_, ApiError>(gate.service.for_caller(caller).await?)
+    };
+    match service.await {
+        Ok(service) => {
+            request.extensions_mut().insert(service);
+            next.run(request).await
+        }
+        Err(refused) => {
+            // The handler would have noted which collection it is about.
+            let (mut parts, _) = request.into_parts();
+            if let Some(name) = collection_name(&mut parts).await {
+                gate.service.note_refused(&name);
+            }
+            refused.into_response()
+        }
+    }
+}
+
+fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    headers.get(name)?.to_str().ok()
+}
+
+/// Records every response by its route, and adds the header with the applied log entries to responses of reads.
+async fn observe(State(settings): State<Arc<RestSettings>>, request: Request, next: Next) -> Response {
+    let started = Instant::now();
+    let method = method_label(request.method());
+    let matched = request.extensions().get::<MatchedPath>().cloned();
+    let route = matched.as_ref().map_or(NO_ROUTE, MatchedPath::as_str);
+    let origin = settings.responses.origin(&request);
+    let event = |status, collection| ResponseEvent { method, route, status, started, collection };
+    let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
+    let (mut response, seen) = with_trace_or(started, next.run(request), given_up).await;
+    // Requests for all collections are not counted for any.
+    let collection = seen.collection_id().filter(|_| route.starts_with(OF_A_COLLECTION));
+    settings.responses.note(event(response.status().as_u16(), collection), origin.as_ref(), &seen);
+    if let Some(value) = seen.applied_indexes.as_deref().and_then(|indexes| HeaderValue::from_str(indexes).ok()) {
+        response.headers_mut().insert(APPLIED_INDEX, value);
+    }
+    add_warnings(response.headers_mut(), &seen);
+    response
+}
+
+/// The label of a method. Callers can send any text, so unknown ones share a label.
+fn method_label(method: &Method) -> &'static str {
+    match *method {
+        Method::GET => "GET",
+        Method::PUT => "PUT",
+        Method::POST => "POST",
+        Method::PATCH => "PATCH",
+        Method::DELETE => "DELETE",
+        Method::HEAD => "HEAD",
+        Method::OPTIONS => "OPTIONS",
+        _ => "OTHER",
+    }
+}
+
+/// The response to a request whose handler panicked.
+fn panic_response(panic: Box<dyn Any + Send>) -> Response {
+    let what = match (panic.downcast_ref::<&str>(), panic.downcast_ref::<String>()) {
+        (Some(text), _) => text,
+        (None, Some(text)) => text.as_str(),
+        (None, None) => "unknown",
+    };
+    tracing::error!(panic = what, "a REST request panicked and was answered with 500: this is a bug");
+    ApiError::internal("the request failed unexpectedly; see the server's log").into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_panic_is_answered_with_500() {
+        use axum::body::{Body, to_bytes};
+        use tower::ServiceExt;
+        async fn broken() -> &'static str {
+            std::panic::resume_unwind(Box::new("a broken invariant"))
+        }
+        let routes =
+            Router::new().route("/", axum::routing::get(broken)).layer(CatchPanicLayer::custom(panic_response));
+        let answer = routes.oneshot(Request::new(Body::empty())).await.unwrap();
+        assert_eq!(answer.status(), 500);
+        assert_eq!(
+            to_bytes(answer.into_body(), 1_000).await.unwrap(),
+            "{\"status\":{\"error\":\"Service internal error: the request failed unexpectedly; see the server's log\"},\
+             \"time\":0.0}"
+        );
+    }
+
+    #[test]
+    fn needs_are_those_of_the_matched_route() {
+        let path = "/collections/{name}/points";
+        let rows = [(path, Method::PUT, Need::WritePoints), (path, Method::GET, Need::ReadPoints)];
+        let needs = Needs::new(rows.into_iter());
+        for (method, endpoint, want) in [
+            (Method::PUT, Some(path), Need::WritePoints),
+            (Method::GET, Some(path), Need::ReadPoints),
+            (Method::HEAD, Some(path), Need::ReadPoints),
+            (Method::POST, Some(path), Need::Manage),
+            (Method::GET, Some("/collections"), Need::AnyRight),
+            (Method::GET, None, Need::AnyRight),
+            (Method::POST, None, Need::Manage),
+        ] {
+            assert_eq!(needs.of(&method, endpoint), want, "{method} {endpoint:?}");
+        }
+    }
+}

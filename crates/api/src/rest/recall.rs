@@ -1,0 +1,70 @@
+//! `GET /collections/{name}/recall`: the measured recall of searches, now and over time (docs/observe.md#recall).
+
+use quiver_service::{RecallReport, VectorRecall};
+use quiver_shard::RecallMinute;
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::call::Call;
+use super::envelope::{Envelope, answer};
+
+/// The recall of a collection's searches in the replicas on this node.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "CollectionRecall")]
+pub(super) struct RecallOut {
+    /// The largest share of searches that are measured. 0: none.
+    sample: f64,
+    /// The recall that searches without `hnsw_ef` are to have, if one is set.
+    target: Option<f64>,
+    /// Without sparse vectors, whose searches are exact.
+    vectors: Vec<VectorOut>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "VectorRecall")]
+struct VectorOut {
+    name: String,
+    /// The mean of the latest 1,000 or so measured searches. Null if there are none.
+    recall: Option<f64>,
+    /// That of searches that name none. Null if no replica is open on this node.
+    hnsw_ef: Option<usize>,
+    /// The latest 360 minutes in which searches were measured, oldest first.
+    history: Vec<MinuteOut>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "RecallMinute")]
+struct MinuteOut {
+    /// Its beginning, in seconds since 1970.
+    time: i64,
+    /// The mean of its searches.
+    recall: f64,
+    /// How many were measured.
+    searches: u64,
+}
+
+impl VectorOut {
+    fn new((name, VectorRecall { stats, history }): (String, VectorRecall)) -> VectorOut {
+        let minute = |RecallMinute { began_s, search_count, recall }| MinuteOut {
+            time: began_s,
+            recall,
+            searches: search_count,
+        };
+        VectorOut {
+            name,
+            recall: (stats.count > 0).then(|| stats.latest()),
+            hnsw_ef: Some(stats.ef).filter(|ef| *ef > 0),
+            history: history.minutes().map(minute).collect(),
+        }
+    }
+}
+
+pub(super) async fn show(call: Call<String>) -> Envelope<RecallOut> {
+    let RecallReport { settings, vectors } = call.service.recall_report(&call.path).await?;
+    let shown = RecallOut {
+        sample: settings.map_or(0.0, |settings| 1.0 / f64::from(settings.one_in)),
+        target: settings.map(|settings| settings.target).filter(|target| *target > 0.0),
+        vectors: vectors.into_iter().map(VectorOut::new).collect(),
+    };
+    answer(call.started, shown)
+}

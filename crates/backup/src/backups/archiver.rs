@@ -1,0 +1,531 @@
+//! Copies the logs of the groups that this node leads to the archive, and their states where the log alone is not enough.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::future::join_all;
+use quiver_cluster::{META_GROUP, Meta};
+use quiver_control::{PeerRequest, RunningShard, ask, own_time};
+use quiver_core::model::ShardId;
+use quiver_core::model::datetime::Timestamp;
+use quiver_engine::Error;
+use quiver_raft::{Group, Position, StateMachine};
+use quiver_runtime::timing::LEADER_TIMEOUT;
+use quiver_storage::DUMP_FILE;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::archive::{Archive, Archived, Removed, SEGMENT_BYTES_MAX};
+use super::plan::Until;
+use super::{Archiving, blocking, failed};
+use crate::Backups;
+
+/// How often it is looked at which groups are due, also after a failure.
+const TICK: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How often it is looked at whether the archive still has what it was given.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
+/// Groups whose logs are archived at once, and whose states are.
+const LOGS_AT_ONCE_MAX: usize = 4;
+const STATES_AT_ONCE_MAX: usize = 2;
+/// A new state is archived once the log since the last one is so many times larger, and at least this large, or in so many
+/// objects: this bounds how long it takes to replay.
+const LOG_PER_STATE: u64 = 4;
+const LOG_BYTES_MIN: u64 = 256 << 20;
+const SEGMENTS_MAX: u64 = 10_000;
+
+/// How long it is waited between two looks at what is archived: a quarter of the wait so far, but at least and at most this.
+const POLL_MIN: Duration = Duration::from_millis(50);
+const POLL_MAX: Duration = Duration::from_secs(5);
+/// How long another node may take to say what it has archived.
+const REPORT_MAX: Duration = Duration::from_secs(5);
+/// How long an archive may fail while somebody waits for it.
+const FAILING_MAX: Duration = Duration::from_secs(10);
+
+/// What this node knows of the archive of a group that it leads.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Led {
+    log: ArchivedLog,
+    state: ArchivedState,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct ArchivedLog {
+    /// One past the last entry.
+    end: u64,
+    /// Entries before this one are missing, so those from there on need a state.
+    gap_end: u64,
+    /// Bytes and segments since the state that there was when this node began to lead.
+    bytes: u64,
+    segment_count: u64,
+    last_at: Instant,
+}
+
+/// The last state.
+#[derive(Clone, Copy, Debug)]
+struct ArchivedState {
+    /// One past the last entry that it includes. 0: there is none.
+    end: u64,
+    bytes: u64,
+    /// Those of [`ArchivedLog`] when it was made.
+    log_bytes: u64,
+    segment_count: u64,
+}
+
+impl Led {
+    fn new(archived: &Archived) -> Led {
+        let last = archived.states.last();
+        let state_end = last.map_or(0, |state| state.index + 1);
+        let (mut end, mut gap_end) = (0, 0);
+        for segment in &archived.segments {
+            if segment.first > end {
+                gap_end = segment.first;
+            }
+            end = end.max(segment.last + 1);
+        }
+        let since = || archived.segments.iter().filter(|segment| segment.last >= state_end);
+        let (bytes, segment_count) = (since().map(|segment| segment.size).sum(), since().count() as u64);
+        Led {
+            log: ArchivedLog { end, gap_end, bytes, segment_count, last_at: Instant::now() },
+            state: ArchivedState {
+                end: state_end,
+                bytes: last.map_or(0, |state| state.size),
+                log_bytes: 0,
+                segment_count: 0,
+            },
+        }
+    }
+
+    /// The disk has damaged points that the archive still has. So what comes now has to be restored from a new state.
+    fn forget_states(&mut self) {
+        self.state.end = 0;
+        self.log.gap_end = self.log.gap_end.max(1);
+    }
+
+    /// Whether the group cannot be restored from the archive as it is now.
+    fn lacks_state(&self) -> bool {
+        self.log.gap_end > self.state.end
+    }
+
+    fn needs_state(&self) -> bool {
+        let Led { log, state } = self;
+        // Less than at the state, if this node has begun to lead the group anew meanwhile.
+        let is_long = log.bytes.saturating_sub(state.log_bytes) > LOG_BYTES_MIN.max(LOG_PER_STATE * state.bytes);
+        self.lacks_state() || is_long || log.segment_count.saturating_sub(state.segment_count) > SEGMENTS_MAX
+    }
+}
+
+/// Groups of which the archive lacks something, and why.
+pub(super) type Lacking = BTreeMap<ShardId, String>;
+
+/// How far the groups that a node leads are archived.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct ArchiveReport {
+    /// One past the last entry that can be restored, and one past the last committed one.
+    groups: BTreeMap<ShardId, (u64, u64)>,
+    /// Why something could not be archived in the last round.
+    failure: Option<String>,
+}
+
+/// A group that this node leads, and its state.
+enum Source {
+    Meta(Box<Group>, Arc<Meta>),
+    Shard(Arc<RunningShard>),
+}
+
+impl Source {
+    fn group(&self) -> &Group {
+        match self {
+            Source::Meta(group, _) => group,
+            Source::Shard(running) => &running.group,
+        }
+    }
+
+    /// Writes the state into `folder`. Returns the index of the last entry that it includes.
+    fn export(&self, folder: &Path) -> Result<u64, Error> {
+        let position = match self {
+            Source::Meta(_, meta) => Some(StateMachine::export(&**meta, folder)?),
+            Source::Shard(running) => {
+                let position = running.replica.export_points(folder)?;
+                // A shard that was removed meanwhile reads as empty.
+                running.check_not_removed()?;
+                position.map(Position)
+            }
+        };
+        position.and_then(|position| position.index()).ok_or_else(|| failed("a shard has no state yet"))
+    }
+}
+
+/// Archives logs until the service is dropped. `wake`: begins at once.
+pub(super) async fn archive_logs(backups: Weak<Backups>, wake: Arc<Notify>) {
+    let mut pause = Duration::ZERO;
+    loop {
+        let is_urgent = tokio::time::timeout(pause, wake.notified()).await.is_ok();
+        let Some(backups) = backups.upgrade() else { return };
+        if !backups.engine.control.gate.is_open() {
+            return;
+        }
+        pause = backups.archive_due_logs(is_urgent).await;
+    }
+}
+
+/// Archives states until the service is dropped. That may take long, and the logs must not wait for it.
+pub(super) async fn archive_states(backups: Weak<Backups>) {
+    let (mut pause, mut checked_at) = (TICK, Instant::now());
+    loop {
+        tokio::time::sleep(pause).await;
+        let Some(backups) = backups.upgrade() else { return };
+        if !backups.engine.control.gate.is_open() {
+            return;
+        }
+        if checked_at.elapsed() >= CHECK_INTERVAL {
+            if let Err(error) = backups.check_archived_groups().await {
+                tracing::warn!(%error, "cannot look whether the archive is whole; trying again in an hour");
+            }
+            checked_at = Instant::now();
+        }
+        pause = backups.archive_due_states().await;
+    }
+}
+
+/// With groups that this node does not lead any more another one goes on: that is no failure.
+fn of_led(group: &Group, outcome: Result<(), Error>) -> Result<(), Error> {
+    outcome.or_else(|error| if group.status().is_leader { Err(error) } else { Ok(()) })
+}
+
+impl Archiving {
+    /// `None`: this node does not lead the group, or has not found yet that its log continues that in the archive.
+    pub(super) fn known(&self, shard: ShardId) -> Option<Led> {
+        self.led.lock().get(&shard).copied()
+    }
+
+    /// The state may be archived meanwhile.
+    fn note_log(&self, shard: ShardId, log: ArchivedLog) {
+        if let Some(led) = self.led.lock().get_mut(&shard) {
+            led.log = log;
+        }
+    }
+
+    /// Notes how a round has ended. Returns when the next one begins. `what`: a log or a state.
+    fn note_round(&self, what: &'static str, outcomes: Vec<Result<(), Error>>) -> Duration {
+        let text = |error: Error| match error {
+            Error::BackupFailed { why } => why,
+            error => error.to_string(),
+        };
+        let failure = outcomes.into_iter().find_map(Result::err).map(text);
+        let mut failures = self.failures.lock();
+        let is_new = failure.as_ref() != failures.get(what);
+        failures.remove(what);
+        if let Some(error) = &failure {
+            if is_new {
+                tracing::warn!(error, "cannot archive the {what} of a shard; retrying");
+            }
+            failures.insert(what, error.clone());
+        }
+        metrics::gauge!("quiver_archive_ready").set(f64::from(u8::from(failures.is_empty())));
+        if failure.is_some() { RETRY_AFTER } else { TICK }
+    }
+}
+
+impl Backups {
+    /// Archives the logs that this node leads and that are due; if it is urgent, all that have new entries. Returns when to go on.
+    pub async fn archive_due_logs(&self, is_urgent: bool) -> Duration {
+        let Some(archiving) = &self.state else { return RETRY_AFTER };
+        let groups: Vec<Group> = self.led_groups().iter().map(|source| source.group().clone()).collect();
+        // Read after that: what this node leads and the cluster does not have was removed.
+        let existing = self.all_groups();
+        let shards: BTreeSet<ShardId> = groups.iter().map(Group::shard).collect();
+        archiving.led.lock().retain(|shard, _| shards.contains(shard));
+        let mut jobs = Vec::new();
+        for group in groups {
+            let (lacking, is_removed) = (group.unarchived_bytes(), !existing.contains(&group.shard()));
+            let is_due = match archiving.known(group.shard()) {
+                // It has just begun to lead it.
+                None => true,
+                Some(_) if is_removed => group.is_archived(),
+                Some(led) => {
+                    // What fills a segment does not wait.
+                    let is_awaited = is_urgent || lacking >= SEGMENT_BYTES_MAX;
+                    lacking > 0 && (is_awaited || led.log.last_at.elapsed() >= archiving.interval)
+                }
+            };
+            if is_due {
+                jobs.push(self.archive_log(archiving, group, is_removed));
+            }
+        }
+        let outcomes = futures::stream::iter(jobs).buffer_unordered(LOGS_AT_ONCE_MAX).collect().await;
+        archiving.note_round("log", outcomes)
+    }
+
+    /// Archives the states that are due, of groups that this node leads. Returns when to go on.
+    async fn archive_due_states(&self) -> Duration {
+        let Some(archiving) = &self.state else { return RETRY_AFTER };
+        let mut jobs = Vec::new();
+        for source in self.led_groups() {
+            let known = archiving.known(source.group().shard());
+            if source.group().is_archived() && known.is_some_and(|led| led.needs_state()) {
+                jobs.push(self.archive_state(archiving, source));
+            }
+        }
+        let outcomes = futures::stream::iter(jobs).buffer_unordered(STATES_AT_ONCE_MAX).collect().await;
+        archiving.note_round("state", outcomes)
+    }
+
+    /// Looks whether the groups that this node leads can still be restored as they are. Others may have deleted objects, such as a
+    /// rule of the bucket all that are old. Then the group is archived as if this node had just begun to lead it.
+    pub async fn check_archived_groups(&self) -> Result<(), Error> {
+        let (archiving, cluster) = (self.archiving()?, self.archive_name());
+        let shards: Vec<ShardId> = self.led_groups().iter().map(|source| source.group().shard()).collect();
+        for shard in shards {
+            // Read before the archive, which may get more meanwhile.
+            let Some(led) = archiving.known(shard).filter(|led| !led.lacks_state()) else { continue };
+            let Some(last) = led.log.end.max(led.state.end).checked_sub(1) else { continue };
+            if archiving.archive.of_group(&cluster, shard).await?.plan(Until::Index(last), 0).is_err() {
+                tracing::warn!(%shard, "somebody has deleted a part of a shard's archive; archiving the shard anew");
+                archiving.led.lock().remove(&shard);
+            }
+        }
+        Ok(())
+    }
+
+    fn led_groups(&self) -> Vec<Source> {
+        let table = self.engine.control.shards.table();
+        let shards = table.running.values().map(|running| Source::Shard(Arc::clone(running)));
+        let meta =
+            Source::Meta(Box::new(self.engine.control.meta_group.clone()), Arc::clone(&self.engine.control.meta));
+        shards.chain([meta]).filter(|source| source.group().status().is_leader).collect()
+    }
+
+    /// The groups that the cluster should have.
+    pub(super) fn all_groups(&self) -> BTreeSet<ShardId> {
+        let state = self.engine.control.meta.state();
+        state.collections().flat_map(|collection| collection.all_shards()).chain([META_GROUP]).collect()
+    }
+
+    /// Archives what a group has committed by now. `is_removed`: that is all of it.
+    async fn archive_log(&self, archiving: &Archiving, group: Group, is_removed: bool) -> Result<(), Error> {
+        let outcome = self.copy_log(archiving, &group, is_removed).await;
+        of_led(&group, outcome)
+    }
+
+    async fn copy_log(&self, archiving: &Archiving, group: &Group, is_removed: bool) -> Result<(), Error> {
+        let (cluster, shard, committed_end) = (self.archive_name(), group.shard(), group.committed_end());
+        let mut log = match archiving.known(shard) {
+            Some(led) => led.log,
+            None => {
+                let archived = archiving.archive.of_group(&cluster, shard).await?;
+                check_history(&archiving.archive, &cluster, group, &archived).await?;
+                let mut led = Led::new(&archived);
+                if self.has_lost_points(shard) {
+                    led.forget_states();
+                }
+                archiving.led.lock().insert(shard, led);
+                led.log
+            }
+        };
+        while log.end < committed_end {
+            // Another node may lead by now, and acknowledge more. Looked at before the log is read: the segment has all that was
+            // acknowledged by then, unless it is full.
+            let present = own_time();
+            let Some(ago) = group.last_sure_lead() else { return Ok(()) };
+            let (at, from, reading) = (Timestamp(present.0 - ago.as_micros() as i64), log.end, group.clone());
+            let entries = blocking(move || Ok(reading.committed_entries(from, SEGMENT_BYTES_MAX)?)).await?;
+            // The log begins later if the archive has taken nothing for long, or there was none.
+            let first = entries.first().map_or(committed_end, |first| first.index);
+            if first > from {
+                log.gap_end = first;
+            }
+            log.end = first;
+            if !entries.is_empty() {
+                let segment = archiving.archive.put_segment(&cluster, shard, at, &entries).await?;
+                log.end = segment.last + 1;
+                log.bytes += segment.size;
+                log.segment_count += 1;
+            }
+            archiving.note_log(shard, log);
+            group.set_archived(log.end);
+        }
+        archiving.note_log(shard, ArchivedLog { last_at: Instant::now(), ..log });
+        group.set_archived(log.end);
+        if is_removed && archiving.known(shard).is_some_and(|led| !led.lacks_state()) {
+            archiving.archive.put_removed(&cluster, shard, Removed::new(log.end, own_time())).await?;
+            group.close_archive();
+        }
+        Ok(())
+    }
+
+    fn has_lost_points(&self, shard: ShardId) -> bool {
+        let table = self.engine.control.shards.table();
+        table.running.get(&shard).is_some_and(|running| !running.shard().lost_points().is_empty())
+    }
+
+    async fn archive_state(&self, archiving: &Archiving, source: Source) -> Result<(), Error> {
+        let group = source.group().clone();
+        let outcome = self.copy_state(archiving, source).await;
+        of_led(&group, outcome)
+    }
+
+    async fn copy_state(&self, archiving: &Archiving, source: Source) -> Result<(), Error> {
+        let shard = source.group().shard();
+        let Some(Led { log, state: last }) = archiving.known(shard) else { return Ok(()) };
+        let folder = Arc::new(self.snapshots.store.new_folder(last.bytes)?);
+        let (into, call) = (Arc::clone(&folder), self.engine.control.gate.enter()?);
+        let index = blocking(move || {
+            // A shutdown waits for this, for a while.
+            let _call = call;
+            source.export(into.path())
+        })
+        .await?;
+        // Read after the export: all that is in the state was sent before.
+        let (at, file) = (own_time(), folder.path().join(DUMP_FILE));
+        let state = archiving.archive.put_state(&self.archive_name(), shard, (at, index), &file).await?;
+        if let Some(led) = archiving.led.lock().get_mut(&shard) {
+            let (log_bytes, segment_count) = (log.bytes, log.segment_count);
+            led.state = ArchivedState { end: index + 1, bytes: state.size, log_bytes, segment_count };
+        }
+        Ok(())
+    }
+
+    /// How far the groups that this node leads are archived. Begins to archive the rest at once.
+    pub fn archive_report(&self) -> Result<ArchiveReport, Error> {
+        let archiving = self.archiving()?;
+        archiving.wake.notify_one();
+        let ends = |source: &Source| {
+            let group = source.group();
+            let known = archiving.known(group.shard()).filter(|led| !led.lacks_state());
+            (group.shard(), (known.map_or(0, |led| led.log.end), group.committed_end()))
+        };
+        let groups = self.led_groups().iter().map(ends).collect();
+        Ok(ArchiveReport { groups, failure: archiving.failures.lock().values().next().cloned() })
+    }
+
+    /// The reports of all nodes, in one. Nodes that do not answer lead nothing for long.
+    async fn archive_reports(&self) -> Result<ArchiveReport, Error> {
+        let mut whole = self.archive_report()?;
+        let Some(clients) = self.engine.control.clients() else { return Ok(whole) };
+        let state = self.engine.control.meta.state();
+        let nodes = state.layout().nodes().iter();
+        let others = nodes.filter(|(id, node)| **id != self.engine.control.node_id && node.site.state.is_there());
+        let request = PeerRequest::ArchiveReport;
+        let asked = others.map(|(id, _)| ask::<Result<ArchiveReport, String>>(clients, *id, &request, REPORT_MAX));
+        for report in join_all(asked).await.into_iter().flatten() {
+            let report = report.unwrap_or_else(|why| ArchiveReport {
+                groups: BTreeMap::new(),
+                failure: Some(format!("on another node: {why}")),
+            });
+            for (shard, (archived, committed)) in report.groups {
+                // Two nodes may take themselves for the leader.
+                let known = whole.groups.entry(shard).or_default();
+                *known = (known.0.max(archived), known.1.max(committed));
+            }
+            whole.failure = whole.failure.or(report.failure);
+        }
+        Ok(whole)
+    }
+
+    /// As [`Backups::archive_reports`], once each of these groups has a leader or was removed. Also returns those that get none.
+    async fn archive_report_of(&self, groups: &BTreeSet<ShardId>) -> Result<(ArchiveReport, Lacking), Error> {
+        let begin = Instant::now();
+        loop {
+            let (existing, report) = (self.all_groups(), self.archive_reports().await?);
+            let leaderless = existing.intersection(groups).filter(|shard| !report.groups.contains_key(*shard));
+            let state = self.engine.control.meta.state();
+            let name = |shard: ShardId| {
+                state.collection_of(shard).map_or_else(|| format!("shard {shard}"), |one| one.shard_name(shard))
+            };
+            let why = |shard: &ShardId| (*shard, format!("{} has no leader that archives its log", name(*shard)));
+            let lacking: Lacking = leaderless.map(why).collect();
+            if lacking.is_empty() || begin.elapsed() >= LEADER_TIMEOUT {
+                return Ok((report, lacking));
+            }
+            self.pause(begin).await?;
+        }
+    }
+
+    /// Waits until these groups can be restored as they are at the given ends. Returns those that cannot. Of groups that were removed
+    /// the archive says itself what it has.
+    pub(super) async fn wait_until_archived(&self, mut ends: BTreeMap<ShardId, u64>) -> Result<Lacking, Error> {
+        let (begin, total, mut lacking) = (Instant::now(), ends.len(), Lacking::new());
+        loop {
+            let groups: BTreeSet<ShardId> = ends.keys().copied().collect();
+            let (report, leaderless) = self.archive_report_of(&groups).await?;
+            lacking.extend(leaderless);
+            ends.retain(|shard, end| report.groups.get(shard).is_some_and(|(archived, _)| *archived < *end));
+            self.archiving()?.note_progress((total - ends.len()) as u64, total as u64);
+            if ends.is_empty() {
+                return Ok(lacking);
+            }
+            if let Some(why) = report.failure.filter(|_| begin.elapsed() >= FAILING_MAX) {
+                lacking.extend(ends.into_keys().map(|shard| (shard, format!("shard {shard} is not archived: {why}"))));
+                return Ok(lacking);
+            }
+            self.pause(begin).await?;
+        }
+    }
+
+    /// One past the last committed entry of each of these groups that is there, once the archive has all of them. Also returns the
+    /// groups of which it does not get all.
+    pub(super) async fn archived_ends(
+        &self,
+        groups: BTreeSet<ShardId>,
+    ) -> Result<(BTreeMap<ShardId, u64>, Lacking), Error> {
+        let (report, mut lacking) = self.archive_report_of(&groups).await?;
+        let known = report.groups.into_iter().filter(|(shard, _)| groups.contains(shard));
+        let mut ends: BTreeMap<ShardId, u64> = known.map(|(shard, (_, end))| (shard, end)).collect();
+        lacking.extend(self.wait_until_archived(ends.clone()).await?);
+        ends.retain(|shard, _| !lacking.contains_key(shard));
+        Ok((ends, lacking))
+    }
+
+    /// `begin`: of the wait.
+    async fn pause(&self, begin: Instant) -> Result<(), Error> {
+        self.engine.control.gate.check()?;
+        tokio::time::sleep((begin.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
+        Ok(())
+    }
+}
+
+/// Fails if the archive has another log than the group: then its data were replaced by older ones.
+async fn check_history(archive: &Archive, cluster: &str, group: &Group, archived: &Archived) -> Result<(), Error> {
+    let last_state = archived.states.last().map(|state| state.index);
+    let last_segment = archived.segments.iter().max_by_key(|segment| segment.last).copied();
+    let is_longer = last_state.max(last_segment.map(|segment| segment.last)) > group.status().last_log_index;
+    let has_other = match last_segment {
+        Some(segment) if !is_longer => {
+            let reading = group.clone();
+            let own = blocking(move || Ok(reading.committed_entries(segment.last, 1)?)).await?;
+            // It may have been purged. A segment that cannot be read is none of the archiver's business.
+            match own.first().filter(|own| own.index == segment.last) {
+                Some(own) => {
+                    let entries = archive.segment(cluster, group.shard(), segment).await;
+                    entries.is_ok_and(|entries| entries.last() != Some(own))
+                }
+                None => false,
+            }
+        }
+        _ => false,
+    };
+    match is_longer || has_other {
+        true => {
+            let what = "the archive has another log, so the data were replaced by older ones";
+            Err(failed(format_args!("shard {}: {what}: give `backups` another place", group.shard())))
+        }
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_damage_has_left_is_restored_from_a_state_of_its_own() {
+        let mut led = Led::new(&Archived::default());
+        assert!(!led.lacks_state(), "the log has everything");
+        led.forget_states();
+        assert!(led.lacks_state() && led.needs_state());
+    }
+}

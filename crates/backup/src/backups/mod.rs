@@ -1,0 +1,252 @@
+//! Backups of all collections, and their logs between them, so that a collection can be restored as it was at any moment. See
+//! docs/backups.md.
+//!
+//! Reading order: `archive` (the objects in a folder or bucket), `archiver` (what brings them there), `plan` (which of them give
+//! a moment), `replay` (makes a group's state of them), `create`, `restore`, `put_back`, `schedule`.
+//!
+//! Invariants:
+//! - An archive is fed as a follower is: with committed entries of each Raft group, and with the whole state where the log does
+//!   not reach back far enough. So a backup costs what was written since the last one.
+//! - The leader of a group archives it. Two nodes that both do so for a moment write the same entries.
+//! - A moment includes what had been sent by then, by the clocks of the nodes that sent it. The `meta` group is archived as well,
+//!   so a moment has the collections and shards that there were.
+//! - The archive says where the log of a removed group ends, so that one that lacks the end is not taken for a whole one.
+//! - A collection that does not answer keeps no other one from being backed up. Backups name it.
+//! - Nothing of a damaged archive is restored.
+
+mod archive;
+mod archiver;
+pub mod create;
+mod plan;
+mod put_back;
+mod replay;
+pub mod restore;
+mod schedule;
+
+pub use archive::Backup;
+pub use create::{ArchivedCluster, ArchivedCollection, OwnArchive};
+use quiver_engine::Engine;
+pub use restore::{Existing, Restore};
+pub use schedule::{BackupSchedule, BackupScheduleDiff};
+
+pub use create::VersionsRead;
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::future::Future;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use quiver_control::{OpenError, Overload};
+use quiver_core::model::ShardId;
+use quiver_engine::Error;
+use quiver_runtime::task;
+use tokio::sync::Notify;
+use tokio::task::JoinHandle;
+use uuid::Uuid;
+
+use crate::{S3Settings, Snapshots};
+use archive::Archive;
+use archiver::Led;
+
+/// Settings of backups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupSettings {
+    /// Where they are kept.
+    pub place: BackupPlace,
+    /// Longest time until a write is in the archive.
+    pub interval: Duration,
+    /// Unless another one was set over the API.
+    pub schedule: BackupSchedule,
+}
+
+/// Where backups are kept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum BackupPlace {
+    /// In a folder, which all nodes of the cluster share. It is not created.
+    Folder(PathBuf),
+    /// In a bucket.
+    S3(S3Settings),
+}
+
+/// What is being done with backups on this node, or was done last.
+#[derive(Clone, Debug)]
+pub struct BackupTask {
+    /// Tells it from all others, also from those of other nodes.
+    pub id: Uuid,
+    /// Names it.
+    pub what: &'static str,
+    /// How much of `total` is done.
+    pub done: u64,
+    /// 0: not known yet.
+    pub total: u64,
+    /// Points that it has put back into a collection. `None`: that is not what it does.
+    pub put_back: Option<u64>,
+    /// `None`: it is being done.
+    pub outcome: Option<Result<(), Error>>,
+}
+
+impl BackupTask {
+    fn is_under_way(&self) -> bool {
+        self.outcome.is_none()
+    }
+}
+
+/// A task that has begun. It goes on if this is dropped.
+#[derive(Debug)]
+pub struct BegunTask<T> {
+    /// That of the [`BackupTask`].
+    pub id: Uuid,
+    /// Ends with the task.
+    pub outcome: JoinHandle<Result<T, Error>>,
+}
+
+/// The archive, and what this node does for it.
+pub struct Archiving {
+    pub archive: Archive,
+    interval: Duration,
+    schedule: BackupSchedule,
+    /// Held from reading the stored schedule until its change is stored.
+    schedule_change: tokio::sync::Mutex<()>,
+    /// Begins the next round of logs.
+    wake: Arc<Notify>,
+    /// Locked briefly, as are the others.
+    led: Mutex<BTreeMap<ShardId, Led>>,
+    /// Why logs or states could not be archived in the last round.
+    pub failures: Mutex<BTreeMap<&'static str, String>>,
+    task: Mutex<Option<BackupTask>>,
+    /// The archiver, and what follows the schedule.
+    background: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Archiving {
+    pub(crate) fn open(settings: BackupSettings) -> Result<Archiving, OpenError> {
+        let path = match &settings.place {
+            BackupPlace::Folder(path) => path.clone(),
+            BackupPlace::S3(bucket) => PathBuf::from(format!("s3://{}", bucket.bucket)),
+        };
+        Ok(Archiving {
+            archive: Archive::open(&settings.place).map_err(|source| OpenError::Folder { path, source })?,
+            interval: settings.interval,
+            schedule: settings.schedule,
+            schedule_change: tokio::sync::Mutex::default(),
+            wake: Arc::default(),
+            led: Mutex::default(),
+            failures: Mutex::default(),
+            task: Mutex::default(),
+            background: Mutex::default(),
+        })
+    }
+
+    fn note_progress(&self, done: u64, total: u64) {
+        if let Some(task) = &mut *self.task.lock() {
+            (task.done, task.total) = (done, total);
+        }
+    }
+
+    fn note_put_back(&self, count: u64) {
+        if let Some(task) = &mut *self.task.lock() {
+            task.put_back = Some(count);
+        }
+    }
+}
+
+/// Archives the logs of this node, and creates and restores backups with the rights of one caller. It is cheap to clone.
+#[derive(Clone)]
+pub struct Backups {
+    /// This is `None` if no archive is configured.
+    state: Option<Arc<Archiving>>,
+    snapshots: Snapshots,
+    engine: Engine,
+}
+
+impl Backups {
+    /// Opens the archive that the settings name. Without one, all operations fail with [`Error::NoArchive`].
+    pub fn open(snapshots: &Snapshots, settings: Option<BackupSettings>) -> Result<Backups, OpenError> {
+        let state = settings.map(Archiving::open).transpose()?.map(Arc::new);
+        Ok(Backups { state, snapshots: snapshots.clone(), engine: snapshots.engine.clone() })
+    }
+
+    /// Returns a handle that has the rights of this engine's caller.
+    pub fn with_engine(&self, engine: &Engine) -> Backups {
+        Backups { state: self.state.clone(), snapshots: self.snapshots.with_engine(engine), engine: engine.clone() }
+    }
+
+    /// Starts what is done for the archive, if there is one.
+    pub fn start_backups(self: &Arc<Self>) {
+        if let Some(archiving) = &self.state {
+            // Until the archive has been read.
+            schedule::report(archiving.schedule, 0);
+            archiving.background.lock().extend([
+                task::spawn(archiver::archive_logs(Arc::downgrade(self), Arc::clone(&archiving.wake))),
+                task::spawn(archiver::archive_states(Arc::downgrade(self))),
+                task::spawn(schedule::run(Arc::downgrade(self))),
+            ]);
+        }
+    }
+
+    /// Ends that. What is not archived yet is so by the next leaders, or after the next start.
+    pub async fn stop_backups(&self) {
+        let Some(archiving) = &self.state else { return };
+        let tasks = std::mem::take(&mut *archiving.background.lock());
+        for task in tasks {
+            task.abort();
+            let _ = task.await;
+        }
+    }
+
+    /// What is being done with backups on this node, or was done last.
+    pub fn backup_task(&self) -> Result<Option<BackupTask>, Error> {
+        Ok(self.archiving()?.task.lock().clone())
+    }
+
+    /// Whether the settings name an archive for backups.
+    pub fn has_archive(&self) -> bool {
+        self.state.is_some()
+    }
+
+    pub fn archiving(&self) -> Result<&Archiving, Error> {
+        self.state.as_deref().ok_or(Error::NoArchive)
+    }
+
+    /// The folder of this cluster in the archive.
+    pub fn archive_name(&self) -> String {
+        let state = self.engine.control.meta.state();
+        state.layout().cluster().map_or_else(|| format!("{:016x}", self.engine.control.node_id), str::to_owned)
+    }
+
+    /// Does `work` in a task of its own. Refused while there is another one.
+    fn begin_task<T: Send + 'static>(
+        &self,
+        what: &'static str,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<BegunTask<T>, Error> {
+        let call = self.engine.control.gate.enter()?;
+        let mut task = self.archiving()?.task.lock();
+        if task.as_ref().is_some_and(BackupTask::is_under_way) {
+            return Err(Error::Overloaded(Overload::Backups));
+        }
+        let id = Uuid::new_v4();
+        *task = Some(BackupTask { id, what, done: 0, total: 0, put_back: None, outcome: None });
+        let backups = self.clone();
+        let outcome = task::spawn(async move {
+            let outcome = task::spawn(work).await.unwrap_or_else(|panic| Err(failed(panic)));
+            if let Some(task) = &mut *backups.archiving()?.task.lock() {
+                task.outcome = Some(outcome.as_ref().map(|_| ()).map_err(Error::clone));
+            }
+            drop(call);
+            outcome
+        });
+        Ok(BegunTask { id, outcome })
+    }
+}
+
+fn failed(why: impl Display) -> Error {
+    Error::BackupFailed { why: why.to_string() }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Error> {
+    task::spawn_blocking(work).await.unwrap_or_else(|panic| Err(failed(panic)))
+}

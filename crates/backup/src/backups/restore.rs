@@ -1,0 +1,307 @@
+//! Restores a collection as it was at a moment, and checks backups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quiver_cluster::{Collection, META_GROUP, MetaCommand, MetaState};
+use quiver_control::own_time;
+use quiver_core::index::Stop;
+use quiver_core::model::ShardId;
+use quiver_core::model::collection::{AliasAction, CollectionName, NAME_SEPARATOR};
+use quiver_core::model::datetime::Timestamp;
+use quiver_engine::error_conversions::from_read;
+use quiver_engine::{Error, note_name};
+use tokio::runtime::Handle;
+
+use super::archive::{Backup, Segment};
+use super::create::Versions;
+use super::plan::{END_OF_TIME, Plan, Until};
+use super::replay::Replay;
+use super::{BegunTask, blocking, failed};
+use crate::Backups;
+use crate::snapshots::{CollectionHeader, Item, SnapshotError, blocks_of};
+
+/// What is to be restored.
+#[derive(Clone, Debug)]
+pub struct Restore {
+    /// The collection's name, or an alias of it, at that moment.
+    pub collection: String,
+    /// The moment. `None`: now.
+    pub to: Option<Timestamp>,
+    /// The name that it gets. `None`: its own.
+    pub name: Option<CollectionName>,
+    /// What becomes of a collection that has this name.
+    pub existing: Existing,
+    /// The cluster whose archive has it. `None`: this one, whose shards are asked for what the archive lacks.
+    pub cluster: Option<String>,
+}
+
+/// What becomes of a collection that has the name of the restored one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Existing {
+    /// It stays, and nothing is restored.
+    Kept,
+    /// The restored one takes its place.
+    Replaced,
+    /// It gets the points that it lacks. Without it nothing is restored.
+    Completed,
+}
+
+/// A moment of a cluster's archive.
+#[derive(Clone)]
+pub(super) struct Moment {
+    backups: Backups,
+    pub(super) runtime: Handle,
+    cluster: String,
+    at: Timestamp,
+    /// All of the cluster, the oldest first.
+    listed: Arc<Vec<Backup>>,
+    /// If this cluster is asked, too: one past the last entry that each group is known to have had.
+    ends: Option<BTreeMap<ShardId, u64>>,
+}
+
+impl Moment {
+    /// That of this moment, if there is one.
+    fn backup(&self) -> Option<&Backup> {
+        self.listed.iter().find(|backup| backup.at == self.at)
+    }
+
+    /// A backup says by itself where each log ends, and of the present it is known. So no clock matters there.
+    fn until(&self, group: ShardId) -> Until {
+        let backed_up = self.backup().and_then(|backup| backup.groups.get(&group)).map(|known| known.index);
+        let present = self.ends.as_ref().filter(|_| self.at == END_OF_TIME).and_then(|ends| ends.get(&group));
+        backed_up.or(present.map(|end| end.saturating_sub(1))).map_or(Until::Time(self.at), Until::Index)
+    }
+
+    /// Asks the cluster for what the archive may lack of these groups. Those are not asked of which it has later entries, or a later
+    /// backup: they may have no leader any more.
+    async fn ask_cluster(&mut self, groups: &[ShardId]) -> Result<(), Error> {
+        let Some(mut ends) = self.ends.take() else { return Ok(()) };
+        let archived = self.backups.archiving()?.archive.of_groups(&self.cluster, groups).await?;
+        // A backup whose time is still to come was made by a clock that was ahead, and may lack what was written since.
+        let (mut asked, since_then) = (BTreeSet::new(), self.at..=own_time());
+        for (group, archived) in &archived {
+            let mut later = self.listed.iter().filter(|backup| since_then.contains(&backup.at));
+            if let Some(known) = later.find_map(|backup| backup.groups.get(group)) {
+                ends.insert(*group, known.index + 1);
+            } else if archived.plan(self.until(*group), u64::MAX).is_err() {
+                asked.insert(*group);
+            }
+        }
+        let (present, lacking) = self.backups.archived_ends(asked).await?;
+        ends.extend(present);
+        self.ends = Some(ends);
+        let Some(why) = lacking.values().next().cloned() else { return Ok(()) };
+        let complete_until = |group: &ShardId| {
+            let backed_up =
+                self.listed.iter().rfind(|backup| backup.groups.contains_key(group)).map(|backup| backup.at);
+            let segments = archived.get(group).into_iter().flat_map(|archived| &archived.segments);
+            backed_up.max(segments.filter_map(Segment::complete_until).max())
+        };
+        Err(match lacking.keys().map(complete_until).min().flatten() {
+            Some(until) => Error::ArchiveBehind { why, until },
+            None => Error::Unavailable { why },
+        })
+    }
+
+    fn replay(&self) -> Result<Replay<'_>, Error> {
+        Ok(Replay {
+            backups: &self.backups,
+            archive: &self.backups.archiving()?.archive,
+            cluster: &self.cluster,
+            ends: self.ends.as_ref(),
+            runtime: self.runtime.clone(),
+        })
+    }
+
+    /// The collections that there were.
+    async fn state(&self) -> Result<Arc<MetaState>, Error> {
+        let moment = self.clone();
+        blocking(move || moment.replay()?.meta(moment.until(META_GROUP))).await
+    }
+
+    /// Passes a collection to `show`, as a snapshot would. Fails if a shard differs from what the backup had. `done` of `total`
+    /// bytes have been read before.
+    pub(super) fn read(
+        &self,
+        collection: &Collection,
+        (mut done, total): (u64, u64),
+        show: &mut dyn FnMut(Item) -> Result<(), SnapshotError>,
+    ) -> Result<(), SnapshotError> {
+        let (replay, archiving, names) = (self.replay()?, self.backups.archiving()?, collection.config.stored_names());
+        show(Item::Collection(Box::new(CollectionHeader::new(collection))))?;
+        for (place, (shard, plan)) in self.plans(collection)?.into_iter().enumerate() {
+            show(Item::Shard(place))?;
+            let replayed = replay.shard(shard, &plan, self.until(shard))?;
+            let points = replayed.machine.shard();
+            let versions = Versions::of(&points, &Stop::default()).map_err(|error| from_read(error, "a backup"))?;
+            let known = self.backup().and_then(|backup| backup.groups.get(&shard)?.digest.as_ref());
+            if known.is_some_and(|digest| *digest != versions.digest) {
+                let what = "is not as it was when the backup was made: the archive is damaged";
+                return Err(failed(format_args!("shard {shard} of {} {what}", collection.name)).into());
+            }
+            let mut shown = 0;
+            blocks_of(&points, &names, &mut |command, count| {
+                shown += count;
+                let share = shown as f64 / versions.point_count.max(1) as f64;
+                archiving.note_progress(done + (plan.size() as f64 * share) as u64, total);
+                show(Item::Points(command))
+            })?;
+            done += plan.size();
+        }
+        Ok(())
+    }
+
+    /// What gives the collection's shards. Fails if one is missing.
+    fn plans(&self, collection: &Collection) -> Result<Vec<(ShardId, Plan)>, Error> {
+        let replay = self.replay()?;
+        let plan = |shard: &ShardId| {
+            let plan = replay.plan(*shard, self.until(*shard))?;
+            // Its log begins with entries of Raft's own, so there is something even of an empty one.
+            if plan.state.is_none() && plan.segments.is_empty() {
+                let why = format!("the archive has nothing of {}", collection.shard_name(*shard));
+                return Err(Error::BackupMissing { why });
+            }
+            Ok((*shard, plan))
+        };
+        collection.shards.iter().map(plan).collect()
+    }
+
+    /// Bytes of the archive that the collection is made of.
+    pub(super) fn size(&self, collection: &Collection) -> Result<u64, Error> {
+        Ok(self.plans(collection)?.iter().map(|(_, plan)| plan.size()).sum())
+    }
+}
+
+impl Backups {
+    /// Begins to restore a collection. Until it is complete, a collection that it replaces answers.
+    pub fn restore(&self, restore: Restore) -> Result<BegunTask<()>, Error> {
+        // The audit log tells which one it is by this alone.
+        note_name(restore.name.as_ref().map_or(restore.collection.as_str(), CollectionName::as_str));
+        let backups = self.clone();
+        self.begin_task("restoring a collection", async move {
+            backups.restore_one(restore).await.map_err(|error| match error {
+                Error::CollectionExists { name } => Error::RestoredExists { name },
+                error => error,
+            })
+        })
+    }
+
+    async fn restore_one(&self, restore: Restore) -> Result<(), Error> {
+        // Without a leader of the `meta` group there can be no further collection.
+        self.engine.control.sync_meta().await?;
+        let ends = restore.cluster.is_none().then(BTreeMap::new);
+        let moment = self.moment(restore.cluster, Some(restore.to.unwrap_or(END_OF_TIME))).await?;
+        // A local time without its zone, most likely. What is there now would be taken for what was there then.
+        if moment.backup().is_none() && restore.to.is_some_and(|to| to > own_time()) {
+            let why = "this moment is still to come: a time without a zone is UTC".to_owned();
+            return Err(Error::BackupMissing { why });
+        }
+        let mut moment = Moment { ends, ..moment };
+        moment.ask_cluster(&[META_GROUP]).await?;
+        let state = moment.state().await?;
+        let Some(collection) = state.collection(&restore.collection).cloned() else {
+            return Err(self.not_there_then(moment, &state, restore.collection).await);
+        };
+        let name = restore.name.as_ref().map_or(collection.name.as_str(), CollectionName::as_str);
+        if restore.existing == Existing::Completed {
+            let why = || format!("there is no collection {name} now: restore it without `missing` (--missing)");
+            let present = self.engine.collection(name).map_err(|_| Error::BackupMissing { why: why() })?;
+            moment.ask_cluster(&collection.shards).await?;
+            return self.put_back(moment, collection, present).await;
+        }
+        let replaces = restore.existing == Existing::Replaced;
+        let target = self.snapshots.check_name_free(name, replaces)?;
+        // After the `meta` group: then the shards have what a resharding has copied to them.
+        moment.ask_cluster(&collection.shards).await?;
+        let header = CollectionHeader::new(&collection);
+        let (sized, of) = (moment.clone(), Arc::clone(&collection));
+        let total = blocking(move || sized.size(&of)).await?;
+        let has_own_name = target == collection.name;
+        self.snapshots
+            .recover_items(
+                &header,
+                target.clone(),
+                replaces,
+                Box::new(move |show| moment.read(&collection, (0, total), show)),
+            )
+            .await?;
+        // A copy beside the collection is to be found by its own name only.
+        if has_own_name { self.restore_aliases(&state, &target).await } else { Ok(()) }
+    }
+
+    /// Why a collection cannot be restored that is not in the `state` of the moment, and when there was one of the name.
+    async fn not_there_then(&self, moment: Moment, state: &MetaState, name: String) -> Error {
+        let names = state.collections().map(|collection| collection.name.clone());
+        let others = names.filter(|name| !CollectionName::is_restoring(name)).collect();
+        let present = self.engine.collection(&name).ok();
+        let present = present.filter(|one| one.name == name && moment.cluster == self.archive_name());
+        let since = present.map(|collection| collection.created_at);
+        let deleted = name.clone();
+        // If this fails, the rest is true all the same.
+        let deleted_at = blocking(move || moment.replay()?.deleted_at(&deleted)).await.unwrap_or_default();
+        let until = deleted_at.map(|at| Timestamp(at.0 - 1));
+        Error::NotThere { name, others, since, until }
+    }
+
+    /// Makes the aliases that the collection had `then`, but for those whose names are taken. An alias of several collections that
+    /// has lost this one gets it back.
+    async fn restore_aliases(&self, then: &MetaState, collection: &str) -> Result<(), Error> {
+        let now = self.engine.control.meta.state();
+        let restored = |(alias, _): (&str, &str)| {
+            let (mut names, present) = (then.own_names(alias), now.own_names(alias));
+            let is_part = !present.contains(&collection) && present.iter().all(|name| names.contains(name));
+            names.retain(|name| *name == collection || present.contains(name));
+            let collection = names.join(&NAME_SEPARATOR.to_string());
+            (is_part || !now.has_name(alias)).then(|| AliasAction::Create { alias: alias.to_owned(), collection })
+        };
+        let actions: Vec<AliasAction> =
+            then.aliases().filter(|(_, of)| *of == collection).filter_map(restored).collect();
+        if !actions.is_empty() {
+            self.engine.control.change_meta(&MetaCommand::UpdateAliases { actions }).await?;
+            self.engine.control.wait_for_other_nodes().await;
+        }
+        Ok(())
+    }
+
+    /// Begins to check a backup, or the newest one: it is restored into nothing, and compared with what there was. Returns it.
+    pub fn verify_backup(&self, cluster: Option<String>, at: Option<Timestamp>) -> Result<BegunTask<Backup>, Error> {
+        let backups = self.clone();
+        self.begin_task("checking a backup", async move {
+            let moment = backups.moment(cluster, at).await?;
+            let backup = moment.backup().cloned().ok_or_else(|| no_backup("of this time"))?;
+            let state = moment.state().await?;
+            blocking(move || {
+                let collections = || backup.collections.keys().filter_map(|name| state.collection(name));
+                let sizes: Vec<u64> = collections().map(|one| moment.size(one)).collect::<Result<_, _>>()?;
+                let (mut done, total) = (0, sizes.iter().sum());
+                for (collection, size) in collections().zip(sizes) {
+                    moment.read(collection, (done, total), &mut |_| Ok(()))?;
+                    done += size;
+                }
+                Ok(backup)
+            })
+            .await
+        })
+    }
+
+    /// `at`: `None`: that of the newest backup.
+    async fn moment(&self, cluster: Option<String>, at: Option<Timestamp>) -> Result<Moment, Error> {
+        let archive = &self.archiving()?.archive;
+        // That of this cluster may be about to begin.
+        if let Some(cluster) = &cluster
+            && !archive.clusters().await?.contains(cluster)
+        {
+            return Err(no_backup(&format!("of cluster {cluster}")));
+        }
+        let cluster = cluster.unwrap_or_else(|| self.archive_name());
+        let backups = archive.backups(&cluster).await?;
+        let at = at.or_else(|| Some(backups.last()?.at)).ok_or_else(|| no_backup("yet"))?;
+        let (backups, runtime, listed) = (self.clone(), Handle::current(), Arc::new(backups));
+        Ok(Moment { backups, runtime, cluster, at, listed, ends: None })
+    }
+}
+
+fn no_backup(which: &str) -> Error {
+    Error::BackupMissing { why: format!("there is no backup {which}: `quiver backup list` (GET /backups) shows all") }
+}

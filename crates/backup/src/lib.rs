@@ -1,0 +1,19 @@
+//! Protection against the loss of data: [`Snapshots`] are single files, [`Backups`] archive the logs for point-in-time recovery, and
+//! the [`Scrubber`] finds corruption while it can still be repaired.
+
+pub mod snapshots;
+pub mod backups;
+pub mod scrub;
+
+pub use backups::Backups;
+pub use backups::{
+    ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings,
+    BackupTask, BegunTask, Existing, OwnArchive, Restore,
+};
+pub use scrub::ScrubSettings;
+pub use scrub::Scrubber;
+pub use snapshots::Snapshots;
+pub use snapshots::{
+    AllowedHost, AllowedHostError, OtherCopy, Receiving, S3Settings, ShardManifest, SnapshotBody, SnapshotCounts,
+    SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
+};

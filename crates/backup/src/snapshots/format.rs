@@ -1,0 +1,686 @@
+//! The file format of snapshots, which are written and read in one pass, block by block.
+//!
+//! Layout: `QVRSNAP` and a format version (8 bytes), then blocks: kind (1 byte), length and CRC-32 (4 bytes each,
+//! little-endian), content. The CRC covers kind and content. Blocks come in this order:
+//!
+//! 1. the kind of snapshot ([`Contents`], JSON); a partial one of a shard says which ranges of ids it has;
+//! 2. per collection: its name, configuration and shards ([`CollectionHeader`], JSON);
+//! 3. per shard of it: its position in that list (4 bytes), then its points as upserts, encoded as in a shard's log;
+//! 4. at the end the number of points (8 bytes). A file without it is truncated; data after it are an error.
+//!
+//! A shard on another node is sent as a *part*: the same first 8 bytes, its blocks of points, and the number of points. Its
+//! blocks are copied into the file unchanged.
+//!
+//! Headers are JSON. In files of format 2 settings are as the first version has them (`cluster::format1`), in files of
+//! format 3, which are written only if that lacks a setting, as in the `meta` group's state. Format 4 is 3 with the points
+//! of data format 2, whose ids may be texts. Format 5 is 4 with `require_tenant_filter` in the strict mode of a collection: earlier
+//! versions refuse such a file, instead of recovering the collection without its restriction.
+//!
+//! Files are not trusted: all that [`Reader`] returns is checked against its collection, including the shard that each id
+//! belongs to.
+//!
+//! Vectors have their plain names here, not the stored ones. These depend on how often a name was dropped before, which may
+//! differ in the collection that the snapshot is recovered to.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read, Write};
+
+use quiver_cluster::{Collection, ShardPlace, format1, shard_of_slot};
+use quiver_core::index::Stop;
+use quiver_core::model::collection::{
+    CollectionConfig, CollectionName, DIM_MAX, DIM_MIN, HNSW_EF_CONSTRUCT_MAX, HNSW_M_MAX, HnswConfigDiff, ShardKey,
+    ShardingMethod,
+};
+use quiver_core::model::field_index::FieldIndexSchema;
+use quiver_core::model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
+use quiver_core::model::vector::split_stored_name;
+use quiver_core::model::write::UpsertMode;
+use quiver_core::model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
+use quiver_engine::SHARDS_PER_COLLECTION_MAX;
+use quiver_engine::checks::check_stored;
+use quiver_shard::{Shard, decode_plain_upsert, encode_command};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use super::SnapshotError;
+use super::ranges::Ranges;
+
+const MAGIC: &[u8; 7] = b"QVRSNAP";
+/// The format that the first version reads. Before it there were no snapshots of shards and nodes.
+const FORMAT_2: u8 = 2;
+const FORMAT_3: u8 = 3;
+const FORMAT_4: u8 = 4;
+const FORMAT_5: u8 = 5;
+
+const KIND_CONTENTS: u8 = 1;
+const KIND_POINTS: u8 = 2;
+const KIND_END: u8 = 3;
+const KIND_COLLECTION: u8 = 4;
+const KIND_SHARD: u8 = 5;
+
+/// Points per block, and their bytes unless a single one is larger, which has no limit: each change may add to its payload. A block
+/// becomes a log entry at the recovery, behind which others wait.
+const BLOCK_POINTS_MAX: usize = 128;
+const BLOCK_POINT_BYTES_MAX: usize = 1 << 20;
+
+/// The kind of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Contents {
+    Collection,
+    /// One shard of a collection.
+    Shard {
+        /// Its number in the collection, as the protocol shows it.
+        number: u64,
+    },
+    /// The points of a shard where they differ from those of another copy of it.
+    PartialShard {
+        /// As above.
+        number: u64,
+        ranges: Ranges,
+    },
+    /// All collections.
+    Node {
+        /// Collection by alias.
+        aliases: BTreeMap<String, String>,
+    },
+}
+
+/// A collection without its points.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct CollectionHeader {
+    pub(super) name: String,
+    config: CollectionConfig,
+    shards: Vec<ShardHeader>,
+}
+
+/// A [`CollectionHeader`] in files of [`FORMAT_2`].
+#[derive(Serialize, Deserialize)]
+struct Format2Header {
+    name: String,
+    /// Without the field indexes.
+    #[serde(with = "format1::always")]
+    config: CollectionConfig,
+    #[serde(with = "format1::always")]
+    field_indexes: BTreeMap<Path, FieldIndexSchema>,
+    shards: Vec<ShardHeader>,
+}
+
+/// A shard's key and range of hash slots.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct ShardHeader {
+    key: Option<ShardKey>,
+    range: u32,
+    range_count: u32,
+    /// That of its key, if it differs from the collection's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replication_factor: Option<u32>,
+}
+
+/// A shard key to be created.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct KeyHeader {
+    pub(super) key: ShardKey,
+    pub(super) shard_count: u32,
+    /// `None`: the collection's.
+    pub(super) replication_factor: Option<u32>,
+}
+
+impl CollectionHeader {
+    pub fn new(collection: &Collection) -> CollectionHeader {
+        let mut config = collection.config.clone();
+        config.dropped_vectors.clear();
+        let shard = |ShardPlace { key, range, range_count }| ShardHeader {
+            replication_factor: key.as_ref().and_then(|key| collection.key_factors.get(key)).copied(),
+            key,
+            range: range as u32,
+            range_count: range_count as u32,
+        };
+        let places = collection.shards.iter().filter_map(|id| collection.place(*id));
+        CollectionHeader { name: collection.name.clone(), config, shards: places.map(shard).collect() }
+    }
+
+    /// In [`FORMAT_2`]. Fails if that lacks a setting.
+    fn in_format_2(&self) -> Result<Vec<u8>, SnapshotError> {
+        let CollectionHeader { name, mut config, shards } = self.clone();
+        let field_indexes = std::mem::take(&mut config.field_indexes);
+        json(&Format2Header { name, config, field_indexes, shards })
+    }
+
+    /// In the order of the shards, so that the new shards get their numbers in that order.
+    pub(super) fn keys(&self) -> Vec<KeyHeader> {
+        let mut keys: Vec<KeyHeader> = Vec::new();
+        for ShardHeader { key, range_count, replication_factor, .. } in &self.shards {
+            if let Some(key) = key.as_ref().filter(|key| keys.iter().all(|known| known.key != **key)) {
+                let (shard_count, replication_factor) = (*range_count, *replication_factor);
+                keys.push(KeyHeader { key: key.clone(), shard_count, replication_factor });
+            }
+        }
+        keys
+    }
+
+    /// The shards' places, in the collection's order.
+    pub(super) fn places(&self) -> impl Iterator<Item = ShardPlace> + '_ {
+        self.shards.iter().map(|shard| ShardPlace {
+            key: shard.key.clone(),
+            range: shard.range as usize,
+            range_count: shard.range_count as usize,
+        })
+    }
+
+    pub(super) fn config(&self) -> &CollectionConfig {
+        &self.config
+    }
+
+    /// Decodes and checks the header.
+    fn parse(json: &[u8], format: u8) -> Result<CollectionHeader, SnapshotError> {
+        let header = match format {
+            FORMAT_2 => serde_json::from_slice(json).map(|Format2Header { name, config, field_indexes, shards }| {
+                CollectionHeader { name, config: CollectionConfig { field_indexes, ..config }, shards }
+            }),
+            _ => serde_json::from_slice(json),
+        };
+        let mut header = header.map_err(|_| SnapshotError::Damaged("the header of a collection is not readable"))?;
+        header.config.dropped_vectors.clear();
+        header.check().map_err(SnapshotError::Damaged)?;
+        Ok(header)
+    }
+
+    /// Repeats the checks of `api` for new collections that the server depends on.
+    fn check(&self) -> Result<(), &'static str> {
+        if CollectionName::new(&self.name).is_err() {
+            return Err("a collection's name is none");
+        }
+        let counts = [self.config.shard_number, self.config.replication_factor, self.config.write_consistency_factor];
+        let of_keys = self.shards.iter().filter_map(|shard| shard.replication_factor);
+        if counts.into_iter().chain(of_keys).any(|count| count == 0)
+            || self.config.shard_number > SHARDS_PER_COLLECTION_MAX
+        {
+            return Err("a collection's number of shards or replicas is out of range");
+        }
+        let hnsw_fits = |hnsw: &HnswConfigDiff| {
+            hnsw.m.is_none_or(|m| m <= HNSW_M_MAX)
+                && hnsw.ef_construct.is_none_or(|ef| (4..=HNSW_EF_CONSTRUCT_MAX).contains(&ef))
+        };
+        let vectors = &self.config.vectors.by_name;
+        if self.config.vectors.is_single && !vectors.keys().eq([""]) {
+            return Err("a collection's only vector has a name");
+        }
+        if !vectors.values().all(|vector| (DIM_MIN..=DIM_MAX).contains(&vector.dim))
+            || !vectors.values().filter_map(|vector| vector.hnsw.as_ref()).all(hnsw_fits)
+            || !hnsw_fits(&self.config.hnsw)
+        {
+            return Err("a collection's vectors are out of range");
+        }
+        if self.config.sparse_vectors.iter().flatten().any(|(name, _)| name.is_empty() || vectors.contains_key(name)) {
+            return Err("two vectors of a collection have one name");
+        }
+        let mut objects = [&self.config.other].into_iter().chain(vectors.values().map(|vector| &vector.other));
+        if objects.any(|object| object.values().any(|value| depth_of(value) >= PAYLOAD_DEPTH_MAX)) {
+            return Err("a collection's settings nest too deeply");
+        }
+        self.check_places()
+    }
+
+    /// Each key has all its ranges, in order; without custom sharding there is one set of ranges.
+    fn check_places(&self) -> Result<(), &'static str> {
+        if self.shards.len() > SHARDS_PER_COLLECTION_MAX as usize {
+            return Err("a collection has too many shards");
+        }
+        let mut sets: BTreeMap<&Option<ShardKey>, (u32, u32)> = BTreeMap::new();
+        for shard in &self.shards {
+            let (next, count) = sets.entry(&shard.key).or_insert((0, shard.range_count));
+            if (shard.range, shard.range_count) != (*next, *count) {
+                return Err("a collection's shards are not in order");
+            }
+            *next += 1;
+        }
+        let is_custom = self.config.sharding_method == Some(ShardingMethod::Custom);
+        let is_whole = sets.values().all(|(next, count)| next == count);
+        let is_keyed = sets.keys().all(|key| key.is_some() == is_custom);
+        let is_counted = is_custom || self.shards.len() == self.config.shard_number as usize;
+        if is_whole && is_keyed && is_counted { Ok(()) } else { Err("a collection's shards are not all there") }
+    }
+}
+
+/// Writes a snapshot; calls must be in the order of the blocks, as the module's documentation has it.
+pub struct Writer<W> {
+    out: Hashing<W>,
+    format: u8,
+    point_count: u64,
+}
+
+/// A snapshot that was written.
+pub struct Written<W> {
+    pub out: W,
+    pub(super) size: u64,
+    /// SHA-256, lowercase hexadecimal.
+    pub(super) checksum: String,
+}
+
+impl<W: Write> Writer<W> {
+    /// `headers`: those of all collections of the snapshot.
+    pub fn new(
+        out: W,
+        contents: &Contents,
+        headers: &[CollectionHeader],
+        has_data_format_2: bool,
+    ) -> Result<Writer<W>, SnapshotError> {
+        let format = match headers.iter().all(|header| header.in_format_2().is_ok()) {
+            _ if headers.iter().any(|header| header.config.needs_data_format_3()) => FORMAT_5,
+            _ if has_data_format_2 => FORMAT_4,
+            true => FORMAT_2,
+            false => FORMAT_3,
+        };
+        let mut writer = Writer::begin(out, format)?;
+        write_block(&mut writer.out, KIND_CONTENTS, &[&json(contents)?])?;
+        Ok(writer)
+    }
+
+    /// Begins a part: the points of one shard, for a snapshot that another node makes.
+    pub(super) fn part(out: W) -> Result<Writer<W>, SnapshotError> {
+        Writer::begin(out, FORMAT_2)
+    }
+
+    fn begin(out: W, format: u8) -> Result<Writer<W>, SnapshotError> {
+        let mut out = Hashing { inner: out, digest: Sha256::new(), size: 0 };
+        out.write_all(MAGIC)?;
+        out.write_all(&[format])?;
+        Ok(Writer { out, format, point_count: 0 })
+    }
+
+    pub fn collection(&mut self, header: &CollectionHeader) -> Result<(), SnapshotError> {
+        let header = if self.format == FORMAT_2 { header.in_format_2()? } else { json(header)? };
+        Ok(write_block(&mut self.out, KIND_COLLECTION, &[&header])?)
+    }
+
+    /// Begins the points of the collection's shard at position `place`.
+    pub fn shard(&mut self, place: usize) -> Result<(), SnapshotError> {
+        let place = u32::try_from(place).map_err(io::Error::other)?;
+        Ok(write_block(&mut self.out, KIND_SHARD, &[&place.to_le_bytes()])?)
+    }
+
+    /// Writes the points of a shard from a read view. `stored`: the stored names of the collection's vectors.
+    pub(super) fn points_of(&mut self, shard: &Shard, stored: &BTreeSet<VectorName>) -> Result<(), SnapshotError> {
+        blocks_of(shard, stored, &mut |command, point_count| self.points(&command, point_count))
+    }
+
+    /// Writes points, as [`Upserts`] puts them together.
+    pub fn points(&mut self, command: &[u8], point_count: u64) -> Result<(), SnapshotError> {
+        self.point_count += point_count;
+        Ok(write_block(&mut self.out, KIND_POINTS, &[command])?)
+    }
+
+    /// Copies the points of a part.
+    pub(super) fn points_in(&mut self, part: impl Read) -> Result<(), SnapshotError> {
+        self.point_count += read_part(part, |points| Ok(write_block(&mut self.out, KIND_POINTS, &[points])?))?;
+        Ok(())
+    }
+
+    pub fn finish(mut self) -> Result<Written<W>, SnapshotError> {
+        write_block(&mut self.out, KIND_END, &[&self.point_count.to_le_bytes()])?;
+        self.out.flush()?;
+        let Hashing { inner, digest, size } = self.out;
+        Ok(Written { out: inner, size, checksum: hex(&digest.finalize()) })
+    }
+}
+
+/// Passes the points of a shard to `show`, from a read view, as commands for another shard's log, each with its number of
+/// points. `stored`: the stored names of the collection's vectors.
+pub fn blocks_of(
+    shard: &Shard,
+    stored: &BTreeSet<VectorName>,
+    show: &mut dyn FnMut(Vec<u8>, u64) -> Result<(), SnapshotError>,
+) -> Result<(), SnapshotError> {
+    let mut upserts = Upserts::new(show);
+    shard.dump::<SnapshotError>(stored, &Stop::default(), &mut |mut point| {
+        point.vectors = plain_names(point.vectors);
+        upserts.push(point)
+    })?;
+    upserts.finish()
+}
+
+/// Puts points together to upserts, each of which fits a log entry, and passes these on with their number of points.
+pub struct Upserts<F> {
+    points: Vec<Point>,
+    /// Approximate size of the points.
+    bytes: usize,
+    show: F,
+}
+
+impl<F: FnMut(Vec<u8>, u64) -> Result<(), SnapshotError>> Upserts<F> {
+    pub fn new(show: F) -> Upserts<F> {
+        Upserts { points: Vec::new(), bytes: 0, show }
+    }
+
+    pub fn push(&mut self, point: Point) -> Result<(), SnapshotError> {
+        let weight = weight(&point);
+        if self.points.len() == BLOCK_POINTS_MAX || self.bytes + weight > BLOCK_POINT_BYTES_MAX {
+            self.show_points()?;
+        }
+        self.bytes += weight;
+        self.points.push(point);
+        Ok(())
+    }
+
+    /// Passes on the remaining points.
+    pub fn finish(mut self) -> Result<(), SnapshotError> {
+        self.show_points()
+    }
+
+    fn show_points(&mut self) -> Result<(), SnapshotError> {
+        let points = std::mem::take(&mut self.points);
+        self.bytes = 0;
+        if points.is_empty() {
+            return Ok(());
+        }
+        let point_count = points.len() as u64;
+        let upsert = PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None };
+        (self.show)(encode_command(&upsert), point_count)
+    }
+}
+
+/// Replaces the stored names of the shard's log by the collection's.
+pub(super) fn plain_names(vectors: NamedVectors) -> NamedVectors {
+    vectors.into_iter().map(|(stored, vector)| (split_stored_name(&stored).0.to_owned(), vector)).collect()
+}
+
+/// An item of a snapshot.
+#[derive(Debug)]
+pub enum Item {
+    Collection(Box<CollectionHeader>),
+    /// The begin of a shard: its position in the collection's list.
+    Shard(usize),
+    /// Points of the shard, as a command for its log.
+    Points(Vec<u8>),
+}
+
+/// Reads a snapshot, and returns only items that [`Writer`] could have written.
+pub struct Reader<R> {
+    input: R,
+    format: u8,
+    contents: Contents,
+    collection: Option<CollectionHeader>,
+    /// Number of the collection's shards so far, including the one that is being read.
+    begun: usize,
+    place: Option<ShardPlace>,
+    point_count: u64,
+    /// The last point so far.
+    last: Option<PointId>,
+}
+
+/// Passes the blocks of a part to `show`; returns the number of points. Fails if the part is incomplete.
+pub(super) fn read_part(
+    mut input: impl Read,
+    mut show: impl FnMut(&[u8]) -> Result<(), SnapshotError>,
+) -> Result<u64, SnapshotError> {
+    read_start(&mut input)?;
+    loop {
+        match read_block(&mut input)? {
+            (KIND_POINTS, points) => show(&points)?,
+            (KIND_END, count) => {
+                let count = <[u8; 8]>::try_from(count.as_slice());
+                return count.map(u64::from_le_bytes).map_err(|_| SnapshotError::Damaged("the end is not readable"));
+            }
+            _ => return Err(SnapshotError::Damaged("a block of unknown kind")),
+        }
+    }
+}
+
+/// The format of what follows.
+fn read_start(input: &mut impl Read) -> Result<u8, SnapshotError> {
+    let mut start = [0; 8];
+    input.read_exact(&mut start).map_err(cut_off)?;
+    match start.split_last() {
+        Some((&format @ (FORMAT_2..=FORMAT_5), magic)) if magic == MAGIC => Ok(format),
+        Some((&format, magic)) if magic == MAGIC => Err(SnapshotError::Format { found: format }),
+        _ => Err(SnapshotError::Damaged("it does not begin as one of Quiver's; those of Qdrant are not read")),
+    }
+}
+
+impl<R: Read> Reader<R> {
+    pub fn new(mut input: R) -> Result<Reader<R>, SnapshotError> {
+        let format = read_start(&mut input)?;
+        let (KIND_CONTENTS, contents) = read_block(&mut input)? else {
+            return Err(SnapshotError::Damaged("it does not say what it holds"));
+        };
+        let contents = serde_json::from_slice(&contents)
+            .map_err(|_| SnapshotError::Damaged("what it holds is not known to this version"))?;
+        Ok(Reader { input, format, contents, collection: None, begun: 0, place: None, point_count: 0, last: None })
+    }
+
+    pub(super) fn contents(&self) -> &Contents {
+        &self.contents
+    }
+
+    /// The next item; `None`: the snapshot has ended and was complete.
+    pub fn next(&mut self) -> Result<Option<Item>, SnapshotError> {
+        let (kind, content) = read_block(&mut self.input)?;
+        match kind {
+            KIND_COLLECTION => self.begin_collection(&content).map(|header| Some(Item::Collection(Box::new(header)))),
+            KIND_SHARD => self.begin_shard(&content).map(|place| Some(Item::Shard(place))),
+            KIND_POINTS => {
+                self.check_points(&content)?;
+                Ok(Some(Item::Points(content)))
+            }
+            KIND_END => self.end(&content).map(|()| None),
+            _ => Err(SnapshotError::Damaged("a block of unknown kind")),
+        }
+    }
+
+    fn begin_collection(&mut self, content: &[u8]) -> Result<CollectionHeader, SnapshotError> {
+        self.end_collection()?;
+        if self.collection.is_some() && !matches!(self.contents, Contents::Node { .. }) {
+            return Err(SnapshotError::Damaged("it holds a second collection"));
+        }
+        let header = CollectionHeader::parse(content, self.format)?;
+        self.collection = Some(header.clone());
+        (self.begun, self.place) = (0, None);
+        Ok(header)
+    }
+
+    fn begin_shard(&mut self, content: &[u8]) -> Result<usize, SnapshotError> {
+        let place = content.try_into().map(u32::from_le_bytes);
+        let place = place.map_err(|_| SnapshotError::Damaged("the begin of a shard is not readable"))? as usize;
+        let is_next = match self.contents {
+            Contents::Shard { .. } | Contents::PartialShard { .. } => self.begun == 0,
+            _ => self.begun == place,
+        };
+        let found = self.collection.as_ref().and_then(|header| header.places().nth(place)).filter(|_| is_next);
+        self.place = Some(found.ok_or(SnapshotError::Damaged("a shard where none can be"))?);
+        self.begun += 1;
+        Ok(place)
+    }
+
+    fn check_points(&mut self, command: &[u8]) -> Result<(), SnapshotError> {
+        let (Some(header), Some(place)) = (&self.collection, &self.place) else {
+            return Err(SnapshotError::Damaged("points of no shard"));
+        };
+        let points = decode_plain_upsert(command).ok_or(SnapshotError::Damaged("a block holds no points"))?;
+        self.point_count += points.len() as u64;
+        for mut point in points {
+            if shard_of_slot(point.id.hash_slot(), place.range_count) != place.range {
+                return Err(SnapshotError::Damaged("a point is of another shard"));
+            }
+            // A partial snapshot is compared with the shard point by point.
+            if let Contents::PartialShard { ranges, .. } = &self.contents
+                && (self.last.as_ref() >= Some(&point.id) || !ranges.has(&point.id))
+            {
+                return Err(SnapshotError::Damaged("a point is out of place"));
+            }
+            self.last = Some(point.id.clone());
+            check_stored(&header.config, &mut point.vectors).map_err(|_| SnapshotError::Vectors { id: point.id })?;
+        }
+        Ok(())
+    }
+
+    /// Fails if shards of the last collection are missing.
+    fn end_collection(&self) -> Result<(), SnapshotError> {
+        let wanted = match (&self.contents, &self.collection) {
+            (_, None) => 0,
+            (Contents::Shard { .. } | Contents::PartialShard { .. }, Some(_)) => 1,
+            (_, Some(header)) => header.shards.len(),
+        };
+        if self.begun == wanted { Ok(()) } else { Err(SnapshotError::Damaged("shards are missing")) }
+    }
+
+    fn end(&mut self, content: &[u8]) -> Result<(), SnapshotError> {
+        self.end_collection()?;
+        if self.collection.is_none() && !matches!(self.contents, Contents::Node { .. }) {
+            return Err(SnapshotError::Damaged("it holds no collection"));
+        }
+        if *content != self.point_count.to_le_bytes() {
+            return Err(SnapshotError::Damaged("points are missing"));
+        }
+        match self.input.read(&mut [0])? {
+            0 => Ok(()),
+            _ => Err(SnapshotError::Damaged("it goes on after its end")),
+        }
+    }
+}
+
+/// Computes the size and SHA-256 of what is written.
+struct Hashing<W> {
+    inner: W,
+    digest: Sha256,
+    size: u64,
+}
+
+impl<W: Write> Write for Hashing<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.inner.write(bytes)?;
+        self.digest.update(bytes.get(..written).unwrap_or_default());
+        self.size += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush()
+    }
+}
+
+/// Lowercase hexadecimal.
+pub fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn json(value: &impl Serialize) -> Result<Vec<u8>, SnapshotError> {
+    serde_json::to_vec(value).map_err(|error| SnapshotError::Io(error.into()))
+}
+
+/// Approximate size of the point in a command.
+fn weight(point: &Point) -> usize {
+    fn of_json(value: &serde_json::Value) -> usize {
+        match value {
+            serde_json::Value::String(text) => text.len() + 2,
+            serde_json::Value::Array(items) => items.iter().map(|item| of_json(item) + 1).sum::<usize>() + 2,
+            serde_json::Value::Object(map) => map.iter().map(|(key, item)| key.len() + of_json(item) + 4).sum(),
+            _ => 8,
+        }
+    }
+    let vectors = point.vectors.values().map(|vector| match vector {
+        Vector::Dense(values) => values.len() * 4,
+        Vector::Sparse(sparse) => sparse.len() * 8,
+        Vector::Multi(multi) => multi.values().len() * 4,
+        Vector::Pending(_) => 0,
+    });
+    let payload = point.payload.0.iter().map(|(key, value)| key.len() + of_json(value) + 4);
+    vectors.sum::<usize>() + payload.sum::<usize>() + 32
+}
+
+fn write_block(out: &mut impl Write, kind: u8, parts: &[&[u8]]) -> io::Result<()> {
+    let length: usize = parts.iter().map(|part| part.len()).sum();
+    let length = u32::try_from(length).map_err(|_| io::Error::other("a block is too long"))?;
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&[kind]);
+    parts.iter().for_each(|part| crc.update(part));
+    out.write_all(&[kind])?;
+    out.write_all(&length.to_le_bytes())?;
+    out.write_all(&crc.finalize().to_le_bytes())?;
+    parts.iter().try_for_each(|part| out.write_all(part))
+}
+
+/// The next block's kind and content.
+fn read_block(input: &mut impl Read) -> Result<(u8, Vec<u8>), SnapshotError> {
+    let mut kind = [0];
+    let (mut length, mut crc) = ([0; 4], [0; 4]);
+    input.read_exact(&mut kind).map_err(cut_off)?;
+    input.read_exact(&mut length).map_err(cut_off)?;
+    input.read_exact(&mut crc).map_err(cut_off)?;
+    let length = u32::from_le_bytes(length);
+    // Allocates for the bytes that are there, not for the length that a damaged file claims.
+    let mut content = Vec::new();
+    input.take(u64::from(length)).read_to_end(&mut content).map_err(cut_off)?;
+    if content.len() != length as usize {
+        return Err(SnapshotError::Damaged("it ends too early"));
+    }
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(&kind);
+    hasher.update(&content);
+    if hasher.finalize() != u32::from_le_bytes(crc) {
+        return Err(SnapshotError::Damaged("a block's checksum is wrong"));
+    }
+    Ok((kind[0], content))
+}
+
+fn cut_off(error: io::Error) -> SnapshotError {
+    match error.kind() {
+        io::ErrorKind::UnexpectedEof => SnapshotError::Damaged("it ends too early"),
+        _ => SnapshotError::Io(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    /// What the first version wrote (tests/compat/format-1.tar.zst).
+    const HEADER: &str = r#"
+        {"name":"named","config":{"vectors":{"is_single":false,"by_name":{"bytes":{"dim":6,"metric":"Manhattan",
+        "hnsw":null,"on_disk":null,"datatype":"Uint8","is_multi":false,"quantization":null,"memory":null},"dot":{"dim":8,
+        "metric":"Dot","hnsw":null,"on_disk":null,"datatype":"Float16","is_multi":false,"quantization":null,
+        "memory":null},"far":{"dim":40,"metric":"Euclid","hnsw":{"m":8,"ef_construct":null,"full_scan_threshold":null,
+        "max_indexing_threads":null,"on_disk":null,"payload_m":null,"inline_storage":null,"memory":null},"on_disk":true,
+        "datatype":null,"is_multi":false,"quantization":{"Binary":{"always_ram":true,"encoding":null,
+        "query_encoding":null,"memory":null}},"memory":null},"late":{"dim":4,"metric":"Cosine","hnsw":null,"on_disk":null,
+        "datatype":null,"is_multi":true,"quantization":null,"memory":null}}},"shard_number":1,"replication_factor":1,
+        "write_consistency_factor":1,"read_fan_out_factor":null,"read_fan_out_delay_ms":null,"on_disk_payload":true,
+        "payload_memory":null,"id_tracker_memory":null,"hnsw":{"m":null,"ef_construct":null,"full_scan_threshold":null,
+        "max_indexing_threads":null,"on_disk":null,"payload_m":null,"inline_storage":null,"memory":null},
+        "optimizers":{"deleted_threshold":null,"vacuum_min_vector_number":null,"default_segment_number":null,
+        "max_segment_size":null,"memmap_threshold":null,"indexing_threshold":null,"flush_interval_sec":null,
+        "max_optimization_threads":null},"wal":{"wal_capacity_mb":null,"wal_segments_ahead":null,
+        "wal_retain_closed":null},"metadata":null,"sparse_vectors":{"bm":{"modifier":"Idf","index":null}},
+        "quantization":{"Scalar":{"quantile":0.99,"always_ram":null,"memory":null}},"strict_mode":{"enabled":true,
+        "max_query_limit":500,"max_timeout":null,"unindexed_filtering_retrieve":null,"unindexed_filtering_update":null,
+        "search_max_hnsw_ef":null,"search_allow_exact":null,"search_max_oversampling":null,"upsert_max_batchsize":null,
+        "search_max_batchsize":null,"max_collection_vector_size_bytes":null,"max_collection_payload_size_bytes":null,
+        "read_rate_limit":null,"write_rate_limit":null,"max_points_count":null,"filter_max_conditions":null,
+        "condition_max_size":null,"max_payload_index_count":null,"multivector_max_vectors":null,"sparse_max_length":null},
+        "sharding_method":null,"field_indexes":{},"dropped_vectors":{}},
+        "field_indexes":{"parts[].name":{"kind":{"Keyword":{"prefix":null}},"is_object":false,
+        "placement":{"is_tenant":null,"is_principal":null,"on_disk":null,"memory":null,"enable_hnsw":null}}},
+        "shards":[{"key":null,"range":0,"range_count":1}]}"#;
+
+    #[test]
+    fn a_header_is_written_as_the_first_version_reads_it() {
+        let header = CollectionHeader::parse(HEADER.as_bytes(), FORMAT_2).unwrap();
+        assert_eq!(header.config.vectors.by_name.len(), 4);
+        let written: Value = serde_json::from_slice(&header.in_format_2().unwrap()).unwrap();
+        assert_eq!(written, serde_json::from_str::<Value>(HEADER).unwrap());
+        let newer = json(&header).unwrap();
+        assert_eq!(CollectionHeader::parse(&newer, FORMAT_3).unwrap(), header);
+    }
+
+    #[test]
+    fn settings_that_nest_too_deeply_are_refused() {
+        let mut header = CollectionHeader::parse(HEADER.as_bytes(), FORMAT_2).unwrap();
+        let nested = |depth: usize| serde_json::from_str(&("[".repeat(depth) + &"]".repeat(depth))).unwrap();
+        header.config.other.insert("later".to_owned(), nested(99));
+        header.check().unwrap();
+        header.config.other.insert("later".to_owned(), nested(100));
+        header.check().unwrap_err();
+    }
+}

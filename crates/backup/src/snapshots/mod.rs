@@ -1,0 +1,209 @@
+//! Snapshots of collections, single shards and the whole node, each in one file. See docs/snapshots.md and docs/protocol.md,
+//! "Snapshots".
+//!
+//! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `s3`, `s3_settings`, `create`,
+//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`. Of partial snapshots: `ranges`,
+//! `one_shard`, `partial`, `merge`.
+//!
+//! Invariants:
+//! - A snapshot has each shard at one log index; writes continue while it is made.
+//! - It is listed once it is complete and synced. Unfinished files of a crash are deleted at the next start.
+//! - Names and locations cannot lead outside the snapshots folder or bucket.
+//! - A file is read and checked completely before anything of it is recovered.
+//! - Recovery goes through the log like every write: the points are proposed to a temporary collection, and one entry of the
+//!   `meta` group replaces the old collection, or one shard of it. Until then the old one answers. The temporary collection of
+//!   an interrupted recovery is deleted at the next start. Only a partial snapshot is recovered in place (`merge`).
+//! - The use of memory does not depend on the size of a snapshot: it passes in blocks through short queues. Only the parts of
+//!   an upload to a bucket grow, after the first 156 GiB.
+//! - Any node can make and recover any snapshot. In a folder a snapshot belongs to the node that made it, and is listed,
+//!   downloaded and deleted there; a bucket is shared by all nodes.
+
+pub mod create;
+pub mod format;
+mod merge;
+mod one_shard;
+mod partial;
+pub mod parts;
+pub mod ranges;
+pub mod recover;
+mod s3;
+mod s3_settings;
+mod store;
+mod tally;
+pub mod url;
+
+pub use merge::OtherCopy;
+pub use ranges::ShardManifest;
+pub use recover::{SnapshotSource, StartupRecovery};
+pub use s3_settings::S3Settings;
+pub use store::{Receiving, SnapshotBody, SnapshotPlace};
+pub use tally::SnapshotCounts;
+pub use url::{AllowedHost, AllowedHostError, UrlRules};
+
+pub use format::{CollectionHeader, Item, blocks_of, hex};
+pub use partial::ManifestRead;
+#[cfg(test)]
+pub(crate) use s3::tests::{bucket_of, bucket_with};
+pub use s3::{found, in_parts, open_bucket};
+pub use store::SnapshotStore;
+pub(crate) use tally::Tally;
+
+use std::io;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use quiver_core::model::PointId;
+use quiver_engine::error_conversions::from_read;
+use quiver_engine::{Engine, Error};
+use quiver_shard::ReadError;
+use quiver_storage::StorageError;
+
+use store::SnapshotOwner;
+
+/// A finished snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SnapshotDescription {
+    /// Name of the file.
+    pub name: String,
+    /// Modification time of the file.
+    pub created_at: Option<SystemTime>,
+    /// Bytes.
+    pub size: u64,
+    /// SHA-256, lowercase hexadecimal.
+    pub checksum: Option<String>,
+}
+
+/// The subject of snapshots. Collections may be given by an alias.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotsOf {
+    /// A collection.
+    Collection(String),
+    /// One shard of a collection, by its number there.
+    Shard(String, u64),
+    /// The node: all collections and aliases.
+    Node,
+}
+
+/// Why a snapshot cannot be written or read.
+#[derive(Debug, thiserror::Error)]
+pub enum SnapshotError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Bucket(#[from] object_store::Error),
+    #[error("the file is no snapshot, or damaged: {0}")]
+    Damaged(&'static str),
+    #[error("the snapshot has format {found}; this version reads formats 2 to 5")]
+    Format { found: u8 },
+    #[error("the snapshot is damaged: the vectors of point {id} do not fit its collection")]
+    Vectors { id: PointId },
+    /// A shard on another node, or one that was removed from this node.
+    #[error(transparent)]
+    Shard(#[from] Error),
+    #[error("collection {name} was changed or deleted while its snapshot was made; try again")]
+    Gone { name: String },
+}
+
+impl From<SnapshotError> for Error {
+    fn from(error: SnapshotError) -> Error {
+        match error {
+            SnapshotError::Shard(error) => error,
+            SnapshotError::Read(error) => from_read(error, "a snapshot"),
+            SnapshotError::Io(error) => failed(error),
+            SnapshotError::Bucket(_) => Error::SnapshotFailed { why: error.to_string() },
+            SnapshotError::Damaged(_) | SnapshotError::Format { .. } | SnapshotError::Vectors { .. } => {
+                Error::SnapshotDamaged { why: error.to_string() }
+            }
+            SnapshotError::Gone { .. } => Error::Unavailable { why: error.to_string() },
+        }
+    }
+}
+
+/// Converts an I/O error; a full disk has an error of its own.
+fn failed(error: io::Error) -> Error {
+    let full = error.get_ref().and_then(|inner| inner.downcast_ref::<StorageError>());
+    match full {
+        Some(StorageError::OutOfDisk { path }) => out_of_disk(path),
+        _ if error.kind() == io::ErrorKind::StorageFull => out_of_disk(std::path::Path::new("the snapshots")),
+        _ => Error::SnapshotFailed { why: error.to_string() },
+    }
+}
+
+fn out_of_disk(path: &std::path::Path) -> Error {
+    Error::OutOfDisk { source: Arc::new(StorageError::OutOfDisk { path: path.to_owned() }) }
+}
+
+/// The result of a joined thread or task.
+fn joined<T, E>(outcome: Result<Result<T, E>, tokio::task::JoinError>) -> Result<T, Error>
+where
+    Error: From<E>,
+{
+    outcome.map_err(|panic| Error::SnapshotFailed { why: panic.to_string() })?.map_err(Error::from)
+}
+
+/// Creates, lists and recovers snapshots with the rights of one caller. It is cheap to clone.
+#[derive(Clone)]
+pub struct Snapshots {
+    /// The directory or bucket of the snapshots.
+    pub store: Arc<SnapshotStore>,
+    /// Counts snapshots and recoveries for the metrics.
+    pub tally: Arc<Tally>,
+    pub(crate) engine: Engine,
+}
+
+impl Snapshots {
+    /// Serves the snapshots in this store.
+    pub fn new(engine: Engine, store: SnapshotStore) -> Snapshots {
+        Snapshots { store: Arc::new(store), tally: Arc::default(), engine }
+    }
+
+    /// Returns a handle that has the rights of this engine's caller.
+    pub fn with_engine(&self, engine: &Engine) -> Snapshots {
+        Snapshots { engine: engine.clone(), ..self.clone() }
+    }
+
+    /// The snapshots, by name.
+    pub async fn snapshots(&self, of: &SnapshotsOf) -> Result<Vec<SnapshotDescription>, Error> {
+        self.store.list(&self.owner(of).await?).await
+    }
+
+    /// False: there was none of this name.
+    pub async fn delete_snapshot(&self, of: &SnapshotsOf, name: &str) -> Result<bool, Error> {
+        self.store.delete(&self.owner(of).await?, name).await
+    }
+
+    /// The snapshot of this name, if there is one.
+    pub async fn open_snapshot(&self, of: &SnapshotsOf, name: &str) -> Result<Option<SnapshotBody>, Error> {
+        self.store.open_one(&self.owner(of).await?, name).await
+    }
+
+    /// Fails unless the collection and shard exist.
+    pub async fn check_snapshots_of(&self, of: &SnapshotsOf) -> Result<(), Error> {
+        self.owner(of).await.map(|_| ())
+    }
+
+    /// Asks the cluster only if this node does not know the collection or shard: snapshots are there without a majority, too.
+    async fn owner(&self, of: &SnapshotsOf) -> Result<SnapshotOwner, Error> {
+        match self.known_owner(of) {
+            Err(Error::CollectionNotFound { .. } | Error::ShardNotFound { .. }) => {
+                self.engine.control.sync_meta().await?;
+                self.known_owner(of)
+            }
+            known => known,
+        }
+    }
+
+    fn known_owner(&self, of: &SnapshotsOf) -> Result<SnapshotOwner, Error> {
+        match of {
+            SnapshotsOf::Collection(name) => Ok(SnapshotOwner::collection(&self.engine.collection(name)?.name)),
+            SnapshotsOf::Shard(name, number) => {
+                let collection = self.engine.collection(name)?;
+                collection.shard_numbered(*number).ok_or(Error::ShardNotFound { number: *number })?;
+                Ok(SnapshotOwner::shard(&collection.name, *number))
+            }
+            SnapshotsOf::Node => Ok(SnapshotOwner::node()),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! One shard, and its points as of one moment: in this node's replica, or in a part from another node.
+
+use std::io;
+use std::sync::Arc;
+
+use quiver_control::{RunningShard, ShardRoute};
+use quiver_core::index::Stop;
+use quiver_core::model::{Point, ShardId};
+use quiver_engine::Error;
+use quiver_engine::route::CollectionRoute;
+use quiver_shard::{PointsView, decode_plain_upsert};
+
+use super::SnapshotError;
+use super::format::{plain_names, read_part};
+use super::ranges::{Digests, Ranges};
+use super::store::Part;
+use crate::Snapshots;
+
+/// A shard of a collection.
+pub(super) struct OneShard {
+    pub(super) route: CollectionRoute,
+    /// Its position in the collection.
+    pub(super) place: usize,
+    pub(super) id: ShardId,
+    points: Points,
+}
+
+enum Points {
+    Here(Arc<RunningShard>),
+    Fetched(Part),
+}
+
+/// The points of a shard as of one moment, however often they are read.
+pub(super) enum Moment<'a> {
+    Here(PointsView<'a>),
+    Fetched(&'a Part),
+}
+
+impl Snapshots {
+    /// Opens a shard with every write acknowledged before the call. Its points are fetched if it is on other nodes.
+    pub(super) async fn open_shard(&self, collection: &str, number: u64) -> Result<OneShard, Error> {
+        let (route, place) = self.one_shard(collection, number).await?;
+        let shard_route = route.shards.get(place).ok_or(Error::ShardNotFound { number })?;
+        let points = match shard_route {
+            ShardRoute::Local(running) => Points::Here(Arc::clone(running)),
+            ShardRoute::Remote(shard) => Points::Fetched(self.fetch_part(&route, shard).await?),
+        };
+        Ok(OneShard { place, id: shard_route.id(), points, route })
+    }
+}
+
+impl OneShard {
+    /// Runs `work` with the points as they are now. Blocks.
+    pub(super) fn now<T>(
+        &self,
+        work: impl FnOnce(&Moment<'_>) -> Result<T, SnapshotError>,
+    ) -> Result<T, SnapshotError> {
+        match &self.points {
+            Points::Fetched(part) => work(&Moment::Fetched(part)),
+            Points::Here(running) => {
+                let shard = running.shard();
+                let moment = Moment::Here(shard.points_view(&self.route.collection.config.stored_names()));
+                // A shard that was removed before reads as empty.
+                running.check_not_removed().map_err(Error::from)?;
+                work(&moment)
+            }
+        }
+    }
+}
+
+impl Moment<'_> {
+    /// Passes the points to `show` that are in ranges that differ, ascending by id, with the vectors' own names.
+    pub(super) fn read(
+        &self,
+        ranges: &Ranges,
+        show: &mut dyn FnMut(Point) -> Result<(), SnapshotError>,
+    ) -> Result<(), SnapshotError> {
+        match self {
+            Moment::Here(view) => {
+                let mut show = |mut point: Point| {
+                    point.vectors = plain_names(point.vectors);
+                    show(point)
+                };
+                ranges.spans().try_for_each(|span| view.read::<SnapshotError>(span, &Stop::default(), &mut show))
+            }
+            Moment::Fetched(part) => {
+                let unreadable = || SnapshotError::Damaged("a block holds no points");
+                let shown = read_part(part.open()?, |command| {
+                    let points = decode_plain_upsert(command).ok_or_else(unreadable)?;
+                    points.into_iter().filter(|point| ranges.has(&point.id)).try_for_each(&mut *show)
+                });
+                shown.map(drop)
+            }
+        }
+    }
+
+    /// `ranges`, compared with this shard. Reads all of it, and ends early once `check` fails.
+    pub(super) fn compare(&self, ranges: Ranges, check: &dyn Fn() -> io::Result<()>) -> Result<Ranges, SnapshotError> {
+        let mut digests = Digests::new(ranges.starts());
+        self.read(&Ranges::all(), &mut |point| {
+            check()?;
+            digests.add(point);
+            Ok(())
+        })?;
+        Ok(ranges.compared(&digests.finish()))
+    }
+}

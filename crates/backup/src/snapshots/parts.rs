@@ -1,0 +1,149 @@
+//! Parts: shards of a snapshot that are on other nodes. A replica sends them, and they are kept in a temporary file until they
+//! are complete.
+//!
+//! Invariants:
+//! - A part has a shard at one log index that is not older than the call: the replica has applied that index, and the shard has
+//!   not been replaced by a resharding.
+//! - Only complete parts are written into a snapshot, as data that were sent to a bucket or client cannot be taken back. So
+//!   if a replica fails midway, the shard is fetched again from another one. One part at a time is on disk.
+//! - Parts are sent with flow control, and no faster than the snapshots of Raft groups.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use quiver_control::{RemoteShard, decode, encode, holders};
+use quiver_core::model::{ShardId, VectorName};
+use quiver_engine::Error;
+use quiver_engine::route::CollectionRoute;
+use quiver_peer::{AnswerStream, PeerClients};
+use quiver_raft::Peer;
+use quiver_runtime::task;
+use serde::{Deserialize, Serialize};
+
+use super::create::streamed;
+use super::format::{Writer, read_part};
+use super::store::{ChunkWriter, Part};
+use super::{SnapshotError, joined};
+use crate::Snapshots;
+
+/// Timeout between two chunks of a part: twice what a busy disk needs to read the next points.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// How often all replicas are tried before the snapshot fails, and the pause between: a node may be restarting.
+const ROUNDS_MAX: u32 = 5;
+const ROUND_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A request for a part.
+#[derive(Serialize, Deserialize)]
+struct PartRequest {
+    shard: ShardId,
+    /// Log index that the replica must have applied.
+    at_least: u64,
+    /// Index of the `meta` state that the node must have applied.
+    meta_index: u64,
+    /// The stored names of the collection's vectors.
+    names: BTreeSet<VectorName>,
+}
+
+/// Why a part could not be fetched.
+enum PartFailure {
+    /// Another replica may succeed.
+    TryAnother(String),
+    /// Every replica would fail.
+    Final(Error),
+}
+
+impl Snapshots {
+    /// Fetches a shard of `route` from other nodes. Tries one replica after the other.
+    pub(super) async fn fetch_part(&self, route: &CollectionRoute, shard: &RemoteShard) -> Result<Part, Error> {
+        let unavailable =
+            |why: String| Error::Unavailable { why: format!("shard {} on other nodes: {why}", shard.number) };
+        let clients =
+            self.engine.control.clients().ok_or_else(|| unavailable("this node belongs to no cluster".to_owned()))?;
+        let request = encode(&PartRequest {
+            shard: shard.id,
+            at_least: shard.at_least.load(std::sync::atomic::Ordering::Acquire),
+            meta_index: self.engine.control.meta_group.applied_index(),
+            names: route.collection.config.stored_names(),
+        });
+        let mut last = "no replica is known".to_owned();
+        for round in 0..ROUNDS_MAX {
+            if round > 0 {
+                tokio::time::sleep(ROUND_INTERVAL).await;
+            }
+            // Looked up in each round, as replicas may have moved.
+            for replica in holders(&self.engine.control.meta.state(), shard.id, self.engine.control.node_id) {
+                self.check_unchanged(route)?;
+                tracing::info!(shard = %shard.id, node = replica.id, "fetching a shard for a snapshot from another node");
+                match self.fetch_from(clients, &replica, request.clone()).await {
+                    Ok(part) => return Ok(part),
+                    Err(PartFailure::Final(error)) => return Err(error),
+                    Err(PartFailure::TryAnother(why)) => {
+                        tracing::warn!(
+                            collection = route.collection.name,
+                            shard = shard.number,
+                            node = replica.id,
+                            why,
+                            "cannot fetch a shard for a snapshot; retrying"
+                        );
+                        last = why;
+                    }
+                }
+            }
+        }
+        Err(unavailable(last))
+    }
+
+    async fn fetch_from(&self, clients: &PeerClients, replica: &Peer, request: Vec<u8>) -> Result<Part, PartFailure> {
+        let try_another = |error: &dyn std::fmt::Display| PartFailure::TryAnother(error.to_string());
+        let mut pieces = clients.fetch(replica, request, SILENCE_MAX).await.map_err(|error| try_another(&error))?;
+        let mut receiving = self.store.receive().map_err(PartFailure::Final)?;
+        while let Some(piece) = pieces.next().await {
+            self.engine.control.gate.check().map_err(|error| PartFailure::Final(error.into()))?;
+            receiving.write(piece.map_err(|error| try_another(&error))?).await.map_err(PartFailure::Final)?;
+        }
+        let part = receiving.finish().await.map_err(PartFailure::Final)?;
+        let whole = task::spawn_blocking(move || {
+            read_part(part.open()?, |_| Ok(()))?;
+            Ok::<_, SnapshotError>(part)
+        });
+        joined(whole.await).map_err(|error| try_another(&error))
+    }
+
+    /// Sends a shard to another node that makes a snapshot, in chunks.
+    pub async fn send_part(&self, request: &[u8], within: Duration) -> Result<AnswerStream, String> {
+        let PartRequest { shard, at_least, meta_index, names } = decode(request)?;
+        let begin = async {
+            let _call = self.engine.control.gate.enter()?;
+            self.engine.control.catch_up_to(meta_index).await?;
+            let replica = self.engine.replica(shard, at_least).await?;
+            self.engine.check_not_replaced([&replica].into_iter()).await?;
+            Ok::<_, Error>(replica)
+        };
+        let begin = async {
+            let permit = Arc::clone(&self.store.sending).acquire_owned().await;
+            let permit = permit.map_err(|closed| closed.to_string())?;
+            Ok::<_, String>((begin.await.map_err(|error| error.to_string())?, permit))
+        };
+        let begun = tokio::time::timeout(within, begin).await;
+        let (replica, permit) = begun.map_err(|_| "too many shards are being sent for snapshots".to_owned())??;
+        let pieces = streamed(move |out| {
+            let mut writer = Writer::part(out)?;
+            writer.points_of(&replica.shard(), &names)?;
+            // A shard that was removed meanwhile reads as empty.
+            replica.check_not_removed().map_err(Error::from)?;
+            let written = writer.finish().and_then(ChunkWriter::finish);
+            drop(permit);
+            written
+        });
+        let control = Arc::downgrade(&self.engine.control);
+        let is_open = move || control.upgrade().is_some_and(|control| control.gate.is_open());
+        Ok(pieces
+            .map(move |piece| match is_open() {
+                true => piece.map_err(|error| error.to_string()),
+                false => Err("the server is shutting down".to_owned()),
+            })
+            .boxed())
+    }
+}

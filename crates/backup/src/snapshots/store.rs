@@ -1,0 +1,737 @@
+//! Stores snapshots in a local folder or a bucket, and manages unfinished files.
+//!
+//! The layout is the same for files and for keys of a bucket: snapshots of a collection are in `<collection>/`, of a shard in
+//! `<collection>/shards/<number>/`, and of the node at the top, each with a `.checksum` beside it. Unfinished files are in
+//! `tmp/<node id>/`, which is emptied at start; it has the node's id, as several servers may share the folder.
+
+use std::fs::{self, File};
+use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use futures::StreamExt;
+use futures::stream::BoxStream;
+use quiver_control::Overload;
+use quiver_engine::Error;
+use quiver_runtime::task;
+use quiver_storage::{StorageError, free_bytes};
+use sha2::{Digest, Sha256};
+use tempfile::TempDir;
+use tokio::runtime::Handle;
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::task::JoinHandle;
+use tokio_util::io::ReaderStream;
+use uuid::Uuid;
+
+use super::create::Source;
+use super::format::{Written, hex};
+use super::s3::Bucket;
+use super::s3_settings::S3Settings;
+use super::url::UrlRules;
+use super::{SnapshotDescription, SnapshotError, joined};
+
+pub(super) const SUFFIX: &str = ".snapshot";
+pub(super) const CHECKSUM_SUFFIX: &str = ".checksum";
+const PART_SUFFIX: &str = ".part";
+/// Folder of unfinished files; no collection's folder has this name.
+const WORK_FOLDER: &str = "tmp";
+/// The snapshots folder of Qdrant's container. Some clients name it whatever the server's is.
+const FOLDER_OF_QDRANT: &str = "/qdrant/snapshots";
+
+/// Longest file name that file systems allow.
+const NAME_BYTES_MAX: usize = 255;
+/// Characters of a collection's name that a snapshot's name has.
+const READABLE_CHARS_MAX: usize = 100;
+/// The folder of a collection with a longer name is named by a hash.
+const FOLDER_BYTES_MAX: usize = 200;
+
+/// Snapshots that are made or recovered at once, and as many that are downloaded while they are made: each uses a thread, and most
+/// a read view of the database.
+const AT_ONCE_MAX: usize = 4;
+/// Calls that may wait for their turn; further ones are refused.
+const WAITING_MAX: usize = 64;
+
+/// Size of the chunks in which snapshots are passed on.
+const CHUNK_BYTES: usize = 256 << 10;
+/// Chunks in a queue.
+const CHUNKS_MAX: usize = 4;
+/// A download is aborted when its client takes nothing for this long, as it keeps a read view open.
+pub(super) const IDLE_MAX: Duration = Duration::from_secs(60);
+/// A client that takes longer for a chunk, 64 KiB per second, is slow.
+const CHUNK_TIME_MAX: Duration = Duration::from_secs(4);
+/// Bytes written between two checks of the free disk space.
+const ROOM_CHECK_BYTES: u64 = 32 << 20;
+
+/// Where finished snapshots are kept.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotPlace {
+    /// In the snapshots folder.
+    Local,
+    /// In a bucket.
+    S3(S3Settings),
+}
+
+/// A snapshot as a stream.
+pub struct SnapshotBody {
+    /// Name of the file.
+    pub name: String,
+    /// `None`: the snapshot is made while it is read.
+    pub size: Option<u64>,
+    /// After an error the data so far are not a snapshot.
+    pub chunks: BoxStream<'static, io::Result<Vec<u8>>>,
+}
+
+/// The collection, shard or node that snapshots belong to, as their folder.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct SnapshotOwner {
+    /// Names of the nested folders below the root.
+    pub(super) folders: Vec<String>,
+    /// Prefix of its snapshots' names.
+    name_prefix: String,
+}
+
+impl SnapshotOwner {
+    pub(super) fn collection(name: &str) -> SnapshotOwner {
+        SnapshotOwner { folders: vec![folder_name(name)], name_prefix: name_prefix(name) }
+    }
+
+    pub(super) fn shard(collection: &str, number: u64) -> SnapshotOwner {
+        let folders = vec![folder_name(collection), "shards".to_owned(), number.to_string()];
+        SnapshotOwner { folders, name_prefix: format!("{}-shard-{number}", name_prefix(collection)) }
+    }
+
+    pub(super) fn node() -> SnapshotOwner {
+        SnapshotOwner { folders: Vec::new(), name_prefix: "full-snapshot".to_owned() }
+    }
+
+    /// A unique name for a new snapshot.
+    pub(super) fn new_name(&self) -> String {
+        let seconds = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
+        format!("{}-{seconds}-{}{SUFFIX}", self.name_prefix, Uuid::new_v4().simple())
+    }
+}
+
+/// A collection's name with the characters that are safe in every file system, key and header.
+fn name_prefix(name: &str) -> String {
+    let safe = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '_' { c } else { '_' };
+    name.chars().take(READABLE_CHARS_MAX).map(safe).collect()
+}
+
+/// The folder of a collection: its name, or a hash of it if the name is reserved or not valid for a folder.
+fn folder_name(collection: &str) -> String {
+    let is_taken = collection.starts_with(['.', '~']) || collection == WORK_FOLDER;
+    if is_taken || collection.len() > FOLDER_BYTES_MAX || collection.contains(['/', '\\', '\0']) {
+        return format!("~{}", hex(&Sha256::digest(collection)));
+    }
+    collection.to_owned()
+}
+
+/// Whether a caller's text is a valid snapshot name, without parts of a path.
+pub(super) fn is_name(name: &str) -> bool {
+    let is_plain = !name.contains(['/', '\\']) && !name.contains(char::is_control) && !name.starts_with('.');
+    is_plain && name.ends_with(SUFFIX) && name.len() <= NAME_BYTES_MAX
+}
+
+/// Finished and unfinished snapshots, and the limits of concurrent work on them.
+pub struct SnapshotStore {
+    root: PathBuf,
+    work: PathBuf,
+    place: Backend,
+    /// `None`: snapshots are not recovered from URLs.
+    pub(super) url_rules: Option<UrlRules>,
+    /// Free disk space that must remain.
+    reserve_bytes: u64,
+    turns: Turns,
+    /// Of snapshots that are made while they are downloaded: others do not wait for slow clients.
+    pub(super) downloads: Arc<Turns>,
+    /// Limits parts that are sent to other nodes. Separate from `turns`: two nodes that wait for each other's parts would
+    /// deadlock.
+    pub sending: Arc<Semaphore>,
+    /// Held while a partial snapshot is recovered: two into one shard at once would leave it with some of each.
+    pub(super) merging: Mutex<()>,
+}
+
+enum Backend {
+    Local,
+    S3(Bucket),
+}
+
+/// Limits how many calls work at once.
+pub(super) struct Turns {
+    permits: Arc<Semaphore>,
+    waiting: Arc<Semaphore>,
+}
+
+impl Turns {
+    fn new() -> Turns {
+        Turns { permits: Arc::new(Semaphore::new(AT_ONCE_MAX)), waiting: Arc::new(Semaphore::new(WAITING_MAX)) }
+    }
+
+    /// Waits for a permit, which is returned when dropped.
+    pub(super) async fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        let busy = || Error::Overloaded(Overload::Snapshots);
+        let _waiting = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| busy())?;
+        Arc::clone(&self.permits).acquire_owned().await.map_err(|_| busy())
+    }
+
+    fn are_awaited(&self) -> bool {
+        self.waiting.available_permits() < WAITING_MAX
+    }
+}
+
+impl SnapshotStore {
+    /// Opens the store and deletes this node's unfinished files.
+    pub fn open(
+        root: PathBuf,
+        place: SnapshotPlace,
+        url_rules: Option<UrlRules>,
+        reserve_bytes: u64,
+        node_id: u64,
+    ) -> io::Result<SnapshotStore> {
+        let work = root.join(WORK_FOLDER).join(node_id.to_string());
+        match fs::remove_dir_all(&work) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+        // The HTTP clients need a TLS provider to be installed. A second installation fails and changes nothing.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let place = match place {
+            SnapshotPlace::Local => Backend::Local,
+            SnapshotPlace::S3(settings) => Backend::S3(Bucket::open(&settings).map_err(io::Error::other)?),
+        };
+        let (turns, downloads) = (Turns::new(), Arc::new(Turns::new()));
+        let sending = Arc::new(Semaphore::new(AT_ONCE_MAX));
+        let merging = Mutex::default();
+        Ok(SnapshotStore { root, work, place, url_rules, reserve_bytes, turns, downloads, sending, merging })
+    }
+
+    /// Waits for a permit to work on a snapshot, which is returned when dropped.
+    pub async fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
+        self.turns.permit().await
+    }
+
+    /// Writes a snapshot of `source`.
+    pub(super) async fn save(&self, owner: &SnapshotOwner, source: Source) -> Result<SnapshotDescription, Error> {
+        let name = owner.new_name();
+        match &self.place {
+            Backend::Local => {
+                let folder = self.folder(owner);
+                let part = self.new_part().map_err(super::failed)?;
+                joined(task::spawn_blocking(move || save_in_folder(source, part, &folder, name)).await)
+            }
+            Backend::S3(bucket) => {
+                // No idle timeout: the upload has its own, and takes no chunks while it sends large parts.
+                let (out, mut chunks) = ChunkWriter::new(Duration::MAX);
+                let writing = task::spawn_blocking(move || source.write(out).and_then(ChunkWriter::finish));
+                let checksum = async move { Ok(joined(writing.await)?.checksum) };
+                bucket.save(owner, &name, &mut chunks, checksum).await
+            }
+        }
+    }
+
+    pub(super) async fn list(&self, owner: &SnapshotOwner) -> Result<Vec<SnapshotDescription>, Error> {
+        match &self.place {
+            Backend::Local => {
+                let folder = self.folder(owner);
+                joined(task::spawn_blocking(move || list(&folder).map_err(SnapshotError::from)).await)
+            }
+            Backend::S3(bucket) => Ok(bucket.list(owner).await?),
+        }
+    }
+
+    /// False: there is none of this name.
+    pub(super) async fn delete(&self, owner: &SnapshotOwner, name: &str) -> Result<bool, Error> {
+        match &self.place {
+            Backend::Local => {
+                let Some(path) = self.path(owner, name) else { return Ok(false) };
+                let delete = move || {
+                    let is_deleted = found(fs::remove_file(&path))?.is_some();
+                    found(fs::remove_file(checksum_path(&path)))?;
+                    Ok::<_, SnapshotError>(is_deleted)
+                };
+                joined(task::spawn_blocking(delete).await)
+            }
+            Backend::S3(bucket) => Ok(bucket.delete(owner, name).await?),
+        }
+    }
+
+    pub(super) async fn open_one(&self, owner: &SnapshotOwner, name: &str) -> Result<Option<SnapshotBody>, Error> {
+        match &self.place {
+            Backend::Local => {
+                let Some(path) = self.path(owner, name) else { return Ok(None) };
+                let opened = found(tokio::fs::File::open(&path).await).map_err(super::failed)?;
+                let Some(file) = opened else { return Ok(None) };
+                let size = file.metadata().await.map_err(super::failed)?.len();
+                let chunks = ReaderStream::with_capacity(file, CHUNK_BYTES).map(|chunk| chunk.map(Vec::from)).boxed();
+                Ok(Some(SnapshotBody { name: name.to_owned(), size: Some(size), chunks }))
+            }
+            Backend::S3(bucket) => Ok(bucket.open_one(owner, name).await?),
+        }
+    }
+
+    /// Compares the snapshots in the folder with their checksums. Returns those that do not match or cannot be read. `read` is
+    /// told how many bytes were read, and returns whether to go on.
+    pub fn damaged_files(&self, read: &mut dyn FnMut(u64) -> bool) -> Vec<PathBuf> {
+        let (mut damaged, mut folders) = (Vec::new(), vec![self.root.clone()]);
+        while let Some(folder) = folders.pop() {
+            for entry in fs::read_dir(&folder).into_iter().flatten().flatten() {
+                let path = entry.path();
+                if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                    folders.extend((path != self.root.join(WORK_FOLDER)).then_some(path));
+                } else if path.to_str().is_some_and(|name| name.ends_with(SUFFIX)) && is_damaged(&path, read) {
+                    damaged.push(path);
+                }
+            }
+        }
+        damaged
+    }
+
+    fn folder(&self, owner: &SnapshotOwner) -> PathBuf {
+        owner.folders.iter().fold(self.root.clone(), |path, part| path.join(part))
+    }
+
+    /// The path of the snapshot with this name, if there is one.
+    fn path(&self, owner: &SnapshotOwner, name: &str) -> Option<PathBuf> {
+        let path = self.folder(owner).join(name);
+        // Symbolic links are refused: they could lead out of the folder.
+        (is_name(name) && fs::symlink_metadata(&path).is_ok_and(|found| found.is_file())).then_some(path)
+    }
+
+    /// Finds a file by its path, which may begin in the snapshots folder, or by its `file://` address. With a bucket these, or
+    /// `s3://BUCKET/KEY`, give the key of the object.
+    pub(super) fn locate(&self, location: &str) -> Result<Located, Error> {
+        let outside = || Error::SnapshotOutside { location: location.to_owned(), place: self.shown_place() };
+        match &self.place {
+            Backend::Local => {
+                let root = fs::canonicalize(&self.root).map_err(|_| outside())?;
+                // A relative path may begin in the working directory, also behind `file://`.
+                let as_it_is = fs::canonicalize(location.strip_prefix("file://").unwrap_or(location));
+                let path = match as_it_is.ok().filter(|path| path.starts_with(&root)) {
+                    Some(path) => path,
+                    None => self.own_path(local_path(location)?.ok_or_else(outside)?),
+                };
+                // A missing file is judged by its nearest existing folder, so that the answer does not reveal which files exist
+                // outside of the snapshots folder.
+                let found = path.ancestors().find_map(|part| Some((part == path, fs::canonicalize(part).ok()?)));
+                let (is_whole, found) = found.ok_or_else(outside)?;
+                if !found.starts_with(&root) || found.starts_with(root.join(WORK_FOLDER)) {
+                    return Err(outside());
+                }
+                match is_whole && found.is_file() {
+                    true => Ok(Located::File(found)),
+                    false => Err(self.missing(location)),
+                }
+            }
+            Backend::S3(bucket) => {
+                let path = self.own_path(PathBuf::from(location.strip_prefix("file://").unwrap_or(location)));
+                let inside = || path.strip_prefix(&self.root).ok()?.to_str();
+                let key = bucket.key_of_address(location).or_else(inside).ok_or_else(outside)?;
+                let is_snapshot = key.rsplit('/').next().is_some_and(is_name);
+                let is_plain = key.split('/').all(|part| !part.is_empty() && part != "." && part != "..");
+                match is_plain {
+                    true if is_snapshot => Ok(Located::Object(key.to_owned())),
+                    true => Err(self.missing(location)),
+                    false => Err(outside()),
+                }
+            }
+        }
+    }
+
+    /// `path`, in the snapshots folder if it is in [`FOLDER_OF_QDRANT`], or relative and does not begin with the folder.
+    fn own_path(&self, path: PathBuf) -> PathBuf {
+        let inside = path.strip_prefix(&self.root).or_else(|_| path.strip_prefix(FOLDER_OF_QDRANT));
+        self.root.join(inside.unwrap_or(&path))
+    }
+
+    /// The folder or bucket, for errors.
+    fn shown_place(&self) -> String {
+        match &self.place {
+            Backend::Local => self.root.display().to_string(),
+            Backend::S3(bucket) => bucket.address(),
+        }
+    }
+
+    fn missing(&self, location: &str) -> Error {
+        Error::SnapshotMissing { location: location.to_owned(), place: self.shown_place() }
+    }
+
+    /// Downloads an object of the bucket into an unfinished file.
+    pub(super) async fn fetch(&self, key: &str) -> Result<Part, Error> {
+        let missing = || self.missing(key);
+        let Backend::S3(bucket) = &self.place else { return Err(missing()) };
+        let mut chunks = bucket.open_object(key).await?.ok_or_else(missing)?.chunks;
+        let mut receiving = self.receive()?;
+        while let Some(chunk) = chunks.next().await {
+            receiving.write(chunk.map_err(super::failed)?).await?;
+        }
+        receiving.finish().await
+    }
+
+    /// A new unfinished file for an upload or download.
+    pub(super) fn receive(&self) -> Result<Receiving, Error> {
+        let mut part = self.new_part().map_err(super::failed)?;
+        let (sender, mut chunks) = mpsc::channel::<Vec<u8>>(CHUNKS_MAX);
+        let writing = task::spawn_blocking(move || {
+            while let Some(chunk) = chunks.blocking_recv() {
+                part.write_all(&chunk)?;
+            }
+            Ok(part)
+        });
+        Ok(Receiving { chunks: sender, writing })
+    }
+
+    /// A new folder for unfinished files of about this size; deleted when it is dropped.
+    pub(crate) fn new_folder(&self, bytes: u64) -> Result<TempDir, Error> {
+        fs::create_dir_all(&self.work).map_err(super::failed)?;
+        if free_bytes(&self.work).map_err(super::failed)? < self.reserve_bytes.saturating_add(bytes) {
+            return Err(super::out_of_disk(&self.work));
+        }
+        tempfile::tempdir_in(&self.work).map_err(super::failed)
+    }
+
+    fn new_part(&self) -> io::Result<Part> {
+        fs::create_dir_all(&self.work)?;
+        let path = self.work.join(format!("{}{PART_SUFFIX}", Uuid::new_v4()));
+        let mut part = Part { file: File::create(&path)?, path, reserve_bytes: self.reserve_bytes, unchecked_bytes: 0 };
+        part.check_free_space()?;
+        Ok(part)
+    }
+}
+
+/// The path that a path or `file://` address stands for; `None`: it is another address. Clients may or may not percent-encode it.
+fn local_path(location: &str) -> Result<Option<PathBuf>, Error> {
+    let Some(url) = reqwest::Url::parse(location).ok().filter(|url| url.scheme() == "file") else {
+        return Ok((!location.contains("://")).then(|| PathBuf::from(location)));
+    };
+    let why = "a file's address has its whole path behind `file://`, as in file:///folder/name";
+    let decoded = url.to_file_path().map_err(|()| Error::SnapshotUrl { why: why.to_owned() })?;
+    let plain = location.strip_prefix("file://").map(PathBuf::from);
+    Ok(Some(plain.filter(|path| path.exists()).unwrap_or(decoded)))
+}
+
+/// A file or an object that a location stands for.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Located {
+    File(PathBuf),
+    Object(String),
+}
+
+/// An unfinished file; deleted when dropped, unless it was renamed.
+pub(super) struct Part {
+    file: File,
+    pub(super) path: PathBuf,
+    reserve_bytes: u64,
+    /// Bytes written since the free disk space was last checked.
+    unchecked_bytes: u64,
+}
+
+impl Part {
+    /// Opens the file for reading.
+    pub(super) fn open(&self) -> io::Result<BufReader<File>> {
+        Ok(BufReader::with_capacity(CHUNK_BYTES, File::open(&self.path)?))
+    }
+
+    fn check_free_space(&mut self) -> io::Result<()> {
+        self.unchecked_bytes = 0;
+        if free_bytes(&self.path)? < self.reserve_bytes {
+            return Err(io::Error::other(StorageError::OutOfDisk { path: self.path.clone() }));
+        }
+        Ok(())
+    }
+}
+
+impl Write for Part {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.unchecked_bytes >= ROOM_CHECK_BYTES {
+            self.check_free_space()?;
+        }
+        let written = self.file.write(bytes)?;
+        self.unchecked_bytes += written as u64;
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl Drop for Part {
+    fn drop(&mut self) {
+        // Fails if the file was renamed. On other errors the next start deletes it.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+/// A snapshot that is being received. Its file is deleted if this is dropped before it is finished.
+pub struct Receiving {
+    chunks: mpsc::Sender<Vec<u8>>,
+    writing: JoinHandle<io::Result<Part>>,
+}
+
+impl Receiving {
+    /// Appends a chunk; waits while the disk is slower than the sender.
+    pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), Error> {
+        if self.chunks.send(chunk).await.is_ok() {
+            return Ok(());
+        }
+        // The writer has ended: its error says why.
+        match (&mut self.writing).await {
+            Ok(Err(error)) => Err(super::failed(error)),
+            _ => Err(Error::SnapshotFailed { why: "the file cannot be written".to_owned() }),
+        }
+    }
+
+    pub(super) async fn finish(self) -> Result<Part, Error> {
+        let Receiving { chunks, writing } = self;
+        drop(chunks);
+        joined(writing.await.map(|outcome| outcome.map_err(SnapshotError::from)))
+    }
+}
+
+/// Sends what is written through a channel, in chunks.
+pub(super) struct ChunkWriter {
+    buffer: Vec<u8>,
+    chunks: mpsc::Sender<Vec<u8>>,
+    idle_max: Duration,
+    runtime: Handle,
+    /// How much longer the receiver has taken than [`CHUNK_TIME_MAX`] for each chunk.
+    lag: Duration,
+    /// Those that a slow receiver gives way to.
+    turns: Option<Arc<Turns>>,
+}
+
+impl ChunkWriter {
+    /// Must be written to on a thread that may block. Dropping it ends the chunks. Writes fail when no chunk is taken for
+    /// `idle_max`.
+    pub(super) fn new(idle_max: Duration) -> (ChunkWriter, mpsc::Receiver<Vec<u8>>) {
+        let (chunks, receiver) = mpsc::channel(CHUNKS_MAX);
+        let (buffer, runtime) = (Vec::new(), Handle::current());
+        (ChunkWriter { buffer, chunks, idle_max, runtime, lag: Duration::ZERO, turns: None }, receiver)
+    }
+
+    /// Writes fail, too, if the receiver is slow while others wait for their turn.
+    pub(super) fn giving_way_in(self, turns: Arc<Turns>) -> ChunkWriter {
+        ChunkWriter { turns: Some(turns), ..self }
+    }
+
+    /// Fails if nobody takes the chunks any more.
+    pub(super) fn check_receiver(&self) -> io::Result<()> {
+        if self.chunks.is_closed() { Err(disconnected()) } else { Ok(()) }
+    }
+
+    /// Sends the remaining bytes.
+    pub(super) fn finish(mut written: Written<ChunkWriter>) -> Result<Written<()>, SnapshotError> {
+        written.out.send_chunk()?;
+        Ok(Written { out: (), size: written.size, checksum: written.checksum })
+    }
+
+    fn send_chunk(&mut self) -> io::Result<()> {
+        if self.buffer.is_empty() {
+            return Ok(());
+        }
+        let chunk = std::mem::take(&mut self.buffer);
+        let began = Instant::now();
+        match self.runtime.block_on(tokio::time::timeout(self.idle_max, self.chunks.send(chunk))) {
+            Ok(Ok(())) => self.give_way(began.elapsed()),
+            Ok(Err(_)) => Err(disconnected()),
+            Err(_) => {
+                Err(io::Error::new(io::ErrorKind::TimedOut, "the receiver of the snapshot took no data for too long"))
+            }
+        }
+    }
+
+    /// Fails if the receiver, which has `taken` so long for a chunk, is slow and others wait.
+    fn give_way(&mut self, taken: Duration) -> io::Result<()> {
+        self.lag = (self.lag + taken).saturating_sub(CHUNK_TIME_MAX);
+        match &self.turns {
+            Some(turns) if self.lag > IDLE_MAX && turns.are_awaited() => {
+                let what = "the receiver of the snapshot is slow, and others wait for their turn";
+                Err(io::Error::new(io::ErrorKind::TimedOut, what))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Write for ChunkWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let taken = bytes.get(..CHUNK_BYTES.saturating_sub(self.buffer.len())).unwrap_or(bytes);
+        self.buffer.extend_from_slice(taken);
+        if self.buffer.len() >= CHUNK_BYTES {
+            self.send_chunk()?;
+        }
+        Ok(taken.len())
+    }
+
+    /// Does nothing: chunks have a fixed size.
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn disconnected() -> io::Error {
+    io::Error::new(io::ErrorKind::BrokenPipe, "the receiver of the snapshot has disconnected")
+}
+
+fn checksum_path(path: &Path) -> PathBuf {
+    let mut name = path.as_os_str().to_owned();
+    name.push(CHECKSUM_SUFFIX);
+    PathBuf::from(name)
+}
+
+/// The checksum beside a snapshot. It is not synced, so after a power failure the file may be empty: then there is none.
+fn stored_checksum(path: &Path) -> io::Result<String> {
+    match fs::read_to_string(checksum_path(path))?.trim() {
+        "" => Err(io::ErrorKind::NotFound.into()),
+        checksum => Ok(checksum.to_owned()),
+    }
+}
+
+fn is_damaged(path: &Path, read: &mut dyn FnMut(u64) -> bool) -> bool {
+    let mut compare = || -> io::Result<bool> {
+        let checksum = stored_checksum(path)?;
+        let (mut file, mut chunk, mut hash) = (File::open(path)?, vec![0; CHUNK_BYTES], Sha256::new());
+        loop {
+            let length = file.read(&mut chunk)?;
+            if length == 0 {
+                return Ok(hex(&hash.finalize()) != checksum);
+            }
+            hash.update(&chunk[..length]);
+            if !read(length as u64) {
+                return Ok(false);
+            }
+        }
+    };
+    // One without a checksum is checked when it is recovered, and one that has been deleted is no damage.
+    compare().unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound)
+}
+
+fn save_in_folder(
+    source: Source,
+    part: Part,
+    folder: &Path,
+    name: String,
+) -> Result<SnapshotDescription, SnapshotError> {
+    let Written { out, checksum, .. } = source.write(BufWriter::with_capacity(CHUNK_BYTES, part))?;
+    let part = out.into_inner().map_err(io::IntoInnerError::into_error)?;
+    part.file.sync_all()?;
+    fs::create_dir_all(folder)?;
+    let path = folder.join(&name);
+    let finish = || {
+        fs::write(checksum_path(&path), &checksum)?;
+        fs::rename(&part.path, &path)?;
+        File::open(folder)?.sync_all()
+    };
+    if let Err(error) = finish() {
+        let _ = fs::remove_file(checksum_path(&path));
+        return Err(error.into());
+    }
+    Ok(describe(&path, name)?)
+}
+
+fn list(folder: &Path) -> io::Result<Vec<SnapshotDescription>> {
+    let Some(entries) = found(fs::read_dir(folder))? else { return Ok(Vec::new()) };
+    let mut snapshots = Vec::new();
+    for entry in entries {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if is_name(&name) && found(entry.file_type())?.is_some_and(|kind| kind.is_file()) {
+            snapshots.extend(found(describe(&entry.path(), name))?);
+        }
+    }
+    snapshots.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(snapshots)
+}
+
+/// `None`: there is no such file, or another call has deleted it meanwhile.
+fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
+    match outcome {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        outcome => outcome.map(Some),
+    }
+}
+
+fn describe(path: &Path, name: String) -> io::Result<SnapshotDescription> {
+    let metadata = fs::metadata(path)?;
+    let (created_at, checksum) = (metadata.modified().ok(), stored_checksum(path).ok());
+    Ok(SnapshotDescription { name, created_at, size: metadata.len(), checksum })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// The only thread for files is busy, so that all calls have looked for the snapshot before the first one deletes it.
+    #[test]
+    fn a_snapshot_that_another_call_deletes_meanwhile_is_not_found() {
+        let (root, name) = (tempfile::tempdir().unwrap(), "a.snapshot");
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            let store = SnapshotStore::open(root.path().to_owned(), SnapshotPlace::Local, None, 0, 1).unwrap();
+            fs::write(root.path().join(name), b"whole").unwrap();
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            let busy = tokio::task::spawn_blocking(move || released.recv().is_err());
+            let node = SnapshotOwner::node();
+            let mut first = pin!(store.delete(&node, name));
+            let mut second = pin!(store.delete(&node, name));
+            let mut opening = pin!(store.open_one(&node, name));
+            assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
+            assert!(opening.as_mut().now_or_never().is_none());
+            drop(release);
+            assert!(busy.await.unwrap());
+            assert_eq!((first.await.unwrap(), second.await.unwrap()), (true, false));
+            assert!(opening.await.unwrap().is_none());
+        });
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_long_block_is_sent_in_chunks() {
+        let (mut writer, mut chunks) = ChunkWriter::new(IDLE_MAX);
+        let writing = tokio::task::spawn_blocking(move || writer.write_all(&vec![7; 3 * CHUNK_BYTES]));
+        for _ in 0..3 {
+            assert_eq!(chunks.recv().await.unwrap().len(), CHUNK_BYTES);
+        }
+        assert!(chunks.recv().await.is_none());
+        writing.await.unwrap().unwrap();
+    }
+
+    #[test]
+    fn a_snapshot_whose_checksum_a_power_failure_has_emptied_is_not_damaged() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("a.snapshot");
+        let store = SnapshotStore::open(root.path().to_owned(), SnapshotPlace::Local, None, 0, 1).unwrap();
+        fs::write(&path, b"whole").unwrap();
+        for (checksum, is_damaged) in [("", false), ("00", true)] {
+            fs::write(checksum_path(&path), checksum).unwrap();
+            assert_eq!(store.damaged_files(&mut |_| true).contains(&path), is_damaged, "{checksum:?}");
+            assert_eq!(list(root.path()).unwrap()[0].checksum.is_some(), is_damaged);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_slow_download_gives_way_to_those_that_wait() {
+        let turns = Arc::new(Turns::new());
+        let [mut slow, mut fast] = [(); 2].map(|()| ChunkWriter::new(IDLE_MAX).0.giving_way_in(Arc::clone(&turns)));
+        let mut held = Vec::new();
+        for _ in 0..AT_ONCE_MAX {
+            held.push(turns.permit().await.unwrap());
+        }
+        for _ in 0..100 {
+            slow.give_way(2 * CHUNK_TIME_MAX).unwrap();
+        }
+        let mut waiting = std::pin::pin!(turns.permit());
+        assert!(waiting.as_mut().now_or_never().is_none());
+        for _ in 0..100 {
+            fast.give_way(CHUNK_TIME_MAX).unwrap();
+        }
+        slow.give_way(Duration::ZERO).unwrap_err();
+        held.pop();
+        drop(waiting.await.unwrap());
+        slow.give_way(Duration::ZERO).unwrap();
+    }
+}

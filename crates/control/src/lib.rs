@@ -1,0 +1,328 @@
+//! The control plane: makes a process a node of a cluster, and keeps its shards where the `meta` group says they should be.
+//!
+//! Reading order:
+//!
+//! - how a node starts: `settings`, `data` (the databases, and what happens if they are damaged), `replacement` (what others do
+//!   then), `known_nodes`, `identity`, `address`, `membership` (how it joins) and `moved_nodes` (how it finds the others);
+//! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
+//!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
+//! - this node's shards: `topology` (starts and removes them), `shards`, `closed_shards`, `removed_shards`, `background` (builds their
+//!   indexes), `reclaim` and `disk_space` (give back memory and disk space);
+//! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`.
+//!
+//! Invariants:
+//! - One thread (`topology`) starts and removes this node's shards.
+//! - What should be is decided in the `meta` group's log; every node and every leader takes the steps towards it by itself, and
+//!   repeats those that failed.
+//! - No lock is held across an await.
+//!
+//! Not here: what the points of a shard are asked for; that is `service`.
+
+mod address;
+mod background;
+mod clock;
+mod closed_shards;
+mod data;
+mod data_format;
+mod disk_space;
+mod error;
+mod expiry;
+mod gate;
+mod gpu;
+mod health;
+mod identity;
+mod known_nodes;
+mod leader_tasks;
+mod listener;
+mod lock;
+mod mean_time;
+mod membership;
+mod meta;
+mod meta_lease;
+mod missing_room;
+mod moved_nodes;
+mod peer_requests;
+mod reclaim;
+mod removed_shards;
+mod replacement;
+mod resharding;
+mod route;
+mod settings;
+mod shard_settings;
+mod shards;
+mod topology;
+mod turns;
+
+pub use clock::own_time;
+pub use data::open as open_databases;
+pub use error::Error;
+pub use error::Overload;
+pub use gpu::GpuReport;
+pub use identity::ClusterIdentity;
+pub use listener::PeerListener;
+pub use mean_time::MeanTime;
+pub use missing_room::waiting_replicas;
+pub use peer_requests::{MembersReport, PeerRequest, ReadKind, ask, decode, encode};
+pub use route::{ALL_LOST, RemoteShard, ShardRoute, holders, slot_range};
+pub use settings::{ClusterSettings, NodeSettings, OpenError, RecallSettings};
+pub use shard_settings::unquantized_reason;
+pub use shards::{NotRunning, RunningShard, ShardTable, Shards};
+pub use turns::Turn;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, RwLock};
+use quiver_cluster::{META_GROUP, Meta, NodeId};
+use quiver_core::memory::Memory;
+use quiver_core::model::ShardId;
+use quiver_peer::{PeerClients, RequestHandler};
+use quiver_raft::{self as raft, Group, LeaderHint, Node};
+use quiver_storage::{LogDb, PointDb};
+
+use background::{Background, Upkeep};
+use closed_shards::ClosedShards;
+use data::{Damage, Databases};
+use disk_space::DiskSpace;
+use gate::Gate;
+use gpu::NodeGpu;
+use known_nodes::KnownNodes;
+use lock::FolderLock;
+use membership::Membership;
+use meta_lease::MetaLease;
+use reclaim::Reclaim;
+use removed_shards::RemovedShards;
+use topology::{Pauses, Topology, TopologyHandle};
+
+/// Largest command of a caller: a single point, which is never split. Where several writes have made a point larger, the command
+/// that recovers it from a snapshot, or copies it to another shard, is larger, too.
+pub const COMMAND_BYTES_MAX: usize = 128 << 20;
+/// The queue of each Raft group has room for the largest command, but for no more than one part in so many of the memory: while a
+/// command is stored and applied there are several copies of it.
+const QUEUE_MEMORY_PARTS: u64 = 16;
+/// How long a shutdown waits for calls under way.
+pub const DRAIN_MAX: Duration = Duration::from_secs(10);
+
+/// Settings of every Raft group.
+const GROUP_SETTINGS: raft::Settings = raft::Settings {
+    queue_entries_max: 1_024,
+    queue_bytes_max: COMMAND_BYTES_MAX,
+    // Bound what a restart applies again: about a second of work.
+    snapshot_entries: 10_000,
+    snapshot_bytes: 32 << 20,
+    log_kept_bytes: 64 << 20,
+    archive_log_bytes: 0,
+    start_timeout: Duration::from_secs(600),
+    lingers_for: Duration::from_secs(5),
+    // Under 2 % of a core.
+    lingering_max: 16,
+    turns_max: 32,
+};
+/// Log that a node keeps for an archive that takes nothing: enough for an hour of 600 KiB/s.
+const ARCHIVE_LOG_BYTES: u64 = 2 << 30;
+
+/// This node's part of the control plane.
+pub struct ControlPlane {
+    /// Counts the calls under way.
+    pub gate: Arc<Gate>,
+    pub meta: Arc<Meta>,
+    pub meta_group: Group,
+    /// Unique in the cluster and kept over restarts.
+    pub node_id: NodeId,
+    pub shards: Arc<Shards>,
+    pub background: Arc<Background>,
+    /// If the settings ask for one.
+    pub gpu: Option<Arc<NodeGpu>>,
+    pub node: Arc<Node>,
+    /// The databases. Who changes a shard goes through its replica.
+    pub logs: Arc<LogDb>,
+    pub points: PointDb,
+    /// Last known leaders of shards on other nodes. Locked briefly.
+    leader_hints: Mutex<BTreeMap<ShardId, LeaderHint>>,
+    /// Nodes known to run a later version than the first. Locked briefly.
+    after_first_version: Mutex<BTreeSet<NodeId>>,
+    /// `None`: the nodes have not been asked for their time, or there is no cluster. Locked briefly.
+    clock: RwLock<Option<clock::Reading>>,
+    topology: TopologyHandle,
+    membership: Arc<Membership>,
+    meta_lease: Arc<MetaLease>,
+    pub memory: Arc<Memory>,
+    /// `None`: the recall of searches is not measured.
+    pub recall: Option<RecallSettings>,
+    tail_vectors_max: u64,
+    disk_reserve_bytes: u64,
+    /// This node's replicas have caught up once since the start.
+    caught_up: AtomicBool,
+    damage: Arc<Damage>,
+    /// Dropped last: the databases are closed by then.
+    _lock: FolderLock,
+}
+
+impl ControlPlane {
+    /// Opens the node's data and joins its cluster, which is founded if there is none. `requests` answers what other nodes ask of
+    /// this one. `has_archive`: the logs are kept for an archive that lacks them. Must be called on a multi-thread runtime, and be
+    /// followed by [`ControlPlane::run`].
+    pub async fn open(
+        settings: NodeSettings,
+        cluster: Option<ClusterSettings>,
+        requests: Arc<dyn RequestHandler>,
+        has_archive: bool,
+    ) -> Result<Arc<ControlPlane>, OpenError> {
+        let cluster = cluster.map(|cluster| known_nodes::complete(cluster, &settings.storage_path));
+        let databases = data::open(&settings, cluster.as_ref()).await?;
+        let (_, logs, points) = &databases;
+        let damage = Arc::new(Damage::watch(&settings.storage_path, (logs, points), cluster.as_ref()));
+        let points = points.clone();
+        let archive_log_bytes = if has_archive { ARCHIVE_LOG_BYTES } else { 0 };
+        let queue_bytes_max = settings.memory.part(QUEUE_MEMORY_PARTS, COMMAND_BYTES_MAX);
+        let settings = (settings, raft::Settings { queue_bytes_max, archive_log_bytes, ..GROUP_SETTINGS });
+        let opened = ControlPlane::open_in(settings, cluster, databases, requests, Arc::clone(&damage)).await;
+        opened.map_err(|error| damage.cause_of(error, &points))
+    }
+
+    async fn open_in(
+        (settings, group_settings): (NodeSettings, raft::Settings),
+        cluster: Option<ClusterSettings>,
+        (lock, logs, points): Databases,
+        requests: Arc<dyn RequestHandler>,
+        damage: Arc<Damage>,
+    ) -> Result<Arc<ControlPlane>, OpenError> {
+        let node_id = raft::node_id(&logs)?;
+        let cluster = match cluster {
+            None => None,
+            Some(cluster) => {
+                let identity = ClusterIdentity::get(&logs, node_id, &cluster).await?;
+                Some((cluster, identity))
+            }
+        };
+        let node = Arc::new(match &cluster {
+            None => Node::new(Arc::clone(&logs), group_settings),
+            Some((_, identity)) => {
+                Node::connected(Arc::clone(&logs), group_settings, Arc::clone(&identity.clients) as _)
+            }
+        });
+        let meta = Arc::new(Meta::open(points.shard(META_GROUP))?);
+        if let Some((settings, identity)) = &cluster {
+            let single = address::check_single(&meta, &identity.clients, node_id, &settings.address).await;
+            single.map_err(|why| OpenError::NotAdmitted { why })?;
+        }
+        let meta_group = match cluster.as_ref().is_some_and(|(_, identity)| identity.is_joining) {
+            true => node.join_group(META_GROUP, Arc::clone(&meta) as _).await?,
+            false => node.start_group(META_GROUP, Arc::clone(&meta) as _).await?,
+        };
+        let is_of_cluster = cluster.is_some();
+        let membership = Membership::begin(&node, node_id, (&meta, &meta_group), cluster, requests).await?;
+        let closed = match is_of_cluster || group_settings.archive_log_bytes > 0 {
+            true => ClosedShards::default(),
+            false => ClosedShards::read(&points, &logs)?,
+        };
+        let shards = Arc::new(Shards::new(closed));
+        let gpu = settings.gpu.map(NodeGpu::open);
+        let (index_threads, checkpoint_interval) = (settings.index_threads, settings.checkpoint_interval);
+        let upkeep =
+            Upkeep { checkpoint_interval, gpu: gpu.clone(), reclaim: Reclaim::new(points.clone(), Arc::clone(&logs)) };
+        let disk_space = DiskSpace::new(points.clone(), Arc::clone(&logs));
+        let background = Background::start(index_threads, &shards, upkeep, disk_space, settings.recall);
+        let background = Arc::new(background.map_err(OpenError::Thread)?);
+        let meta_lease: Arc<MetaLease> = Arc::default();
+        let (removed, known_nodes) = (RemovedShards::read(&node, &points)?, KnownNodes::new(&settings.storage_path));
+        let topology = TopologyHandle::start(Topology {
+            runtime: tokio::runtime::Handle::current(),
+            node: Arc::clone(&node),
+            node_id,
+            meta_group: meta_group.clone(),
+            is_standalone: !is_of_cluster,
+            logs: Arc::clone(&logs),
+            points: points.clone(),
+            storage_path: settings.storage_path,
+            meta: Arc::clone(&meta),
+            meta_lease: Arc::clone(&meta_lease),
+            shards: Arc::clone(&shards),
+            background: Arc::clone(&background),
+            tail_vectors_max: settings.tail_vectors_max,
+            memory: Arc::clone(&settings.memory),
+            start_pauses: Pauses::default(),
+            leave_pauses: Pauses::default(),
+            retired: Mutex::default(),
+            removed,
+            reconciled: Mutex::default(),
+            known_nodes,
+        });
+        Ok(Arc::new(ControlPlane {
+            gate: Arc::default(),
+            meta,
+            meta_group,
+            node_id,
+            shards,
+            background,
+            gpu,
+            node,
+            logs,
+            points,
+            leader_hints: Mutex::default(),
+            after_first_version: Mutex::default(),
+            clock: RwLock::default(),
+            topology: topology.map_err(OpenError::Thread)?,
+            membership,
+            meta_lease,
+            memory: settings.memory,
+            recall: settings.recall,
+            tail_vectors_max: settings.tail_vectors_max,
+            disk_reserve_bytes: settings.disk_reserve_bytes,
+            caught_up: AtomicBool::new(!is_of_cluster),
+            damage,
+            _lock: lock,
+        }))
+    }
+
+    /// Starts this node's shards, and the tasks that keep the cluster as it should be. Returns once every collection is served.
+    pub async fn run(self: &Arc<ControlPlane>) -> Result<(), OpenError> {
+        self.membership.set_control(self);
+        let started = self.reconcile().await.map_err(|error| OpenError::Thread(std::io::Error::other(error)));
+        started.map_err(|error| self.damage.cause_of(error, &self.points))?;
+        self.membership.follow(&self.shards, &self.topology);
+        self.spawn_resharding_tasks();
+        self.spawn_expiry();
+        if self.is_of_cluster() {
+            self.membership.spawn(Arc::clone(&self.meta_lease).keep(self.meta_group.clone()));
+            self.spawn_readiness_check();
+            self.spawn_lost_voter_check();
+            self.spawn_set_aside_cleanup();
+        } else {
+            self.spawn_closing();
+        }
+        Ok(())
+    }
+
+    /// Refuses new calls, waits for those under way, and hands over what this node leads.
+    pub async fn drain(&self) {
+        let calls = self.gate.close(Instant::now() + DRAIN_MAX).await;
+        if calls > 0 {
+            tracing::warn!(calls, "shutting down before all calls have ended: they fail");
+        }
+        self.transfer_leadership().await;
+        self.membership.stop().await;
+    }
+
+    /// Writes every index's checkpoint, flushes and closes the shards. Idempotent.
+    pub async fn shutdown(&self) -> Result<(), Error> {
+        self.topology.shutdown().await
+    }
+
+    /// Whether this node was started with [`ClusterSettings`].
+    pub fn is_of_cluster(&self) -> bool {
+        self.membership.is_of_cluster()
+    }
+
+    /// For calls to other nodes; `None` without a cluster.
+    pub fn clients(&self) -> Option<&PeerClients> {
+        self.membership.clients()
+    }
+
+    /// Transfers this node's leaderships to other nodes until it starts again. Returns how many groups it still leads.
+    pub async fn transfer_leadership(&self) -> usize {
+        self.membership.transfer_leadership(&self.shards).await
+    }
+}

@@ -1,0 +1,65 @@
+//! A lease on this node's copy of the `meta` state: while it is valid, names are looked up without asking the group's leader.
+//!
+//! Each node regularly passes a read barrier of the group, and its lease lasts a second from when the barrier was requested. A
+//! change is acknowledged only after every other node has applied it, or a second has passed
+//! ([`ControlPlane::wait_for_other_nodes`](crate::ControlPlane::wait_for_other_nodes)). So no lookup misses an acknowledged change.
+//! Nobody waits for a node that is away, and one that is back has no lease until its own copy says so.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+use quiver_cluster::{MetaState, NodeId};
+use quiver_raft::Group;
+use quiver_runtime::timing::{META_LEASE, META_LEASE_RENEWAL};
+
+/// The lease on this node's copy of the `meta` state.
+#[derive(Default)]
+pub(crate) struct MetaLease {
+    /// When the last successful barrier was requested.
+    asked_at: Mutex<Option<Instant>>,
+}
+
+impl MetaLease {
+    /// Whether `state`, the copy of the node `own`, misses no acknowledged change.
+    pub(crate) fn is_trusted(&self, state: &MetaState, own: NodeId) -> bool {
+        let is_waited_for = state.layout().nodes().get(&own).is_some_and(|node| node.site.state.is_there());
+        is_waited_for && self.asked_at.lock().is_some_and(|at| at.elapsed() < META_LEASE)
+    }
+
+    /// Whether this node has passed a barrier since it started. Its state never becomes older than that.
+    pub(crate) fn has_asked(&self) -> bool {
+        self.asked_at.lock().is_some()
+    }
+
+    /// Renews the lease for as long as it is polled.
+    pub(crate) async fn keep(self: Arc<MetaLease>, meta_group: Group) {
+        loop {
+            let began = Instant::now();
+            if meta_group.read_barrier().await.is_ok() {
+                *self.asked_at.lock() = Some(began);
+            }
+            tokio::time::sleep(META_LEASE_RENEWAL).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quiver_cluster::{LayoutCommand, MetaCommand, NodeState};
+
+    use super::*;
+
+    #[test]
+    fn a_node_that_is_back_trusts_its_copy_once_others_wait_for_it_again() {
+        let (lease, mut state) = (MetaLease { asked_at: Mutex::new(Some(Instant::now())) }, MetaState::default());
+        let set_state = |from, state| LayoutCommand::SetState { id: 1, from, state };
+        let join = LayoutCommand::Join { id: 1, address: String::new(), zone: None };
+        let changes = [join, set_state(NodeState::Up, NodeState::Away), set_state(NodeState::Away, NodeState::Up)];
+        let trusted = changes.map(|change| {
+            state.apply(1, MetaCommand::Layout(change)).unwrap();
+            lease.is_trusted(&state, 1)
+        });
+        assert_eq!(trusted, [true, false, true]);
+    }
+}

@@ -1,0 +1,11 @@
+//! Defines what the checkpoints of all indexes have in common.
+//!
+//! `file` is the container format, and `slot_table` stores the slots to which the other files refer. Each index defines the
+//! contents of its own file in its own folder.
+
+mod file;
+mod slot_table;
+
+pub use file::{CheckpointError, FileKind};
+
+pub(super) use file::{CRC_BYTES, HEADER_BYTES, Header, Input, Output, array, beside, fingerprint};

@@ -1,0 +1,511 @@
+//! The vectors of one name in a shard, of any kind.
+//!
+//! What a shard calls. None of it is generic, so the graphs over dense vectors and multivectors are compiled in this
+//! package, with its optimisation, and not in those that use it.
+//!
+//! A column ignores vectors of another kind or size. The service ensures that there are none: they have another stored
+//! name.
+
+use std::borrow::Cow;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::distance::sparse_dot;
+use crate::index::checkpoint::CheckpointError;
+use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning};
+use crate::index::pager::IndexFiles;
+use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
+use crate::index::slots::{Pin, Slots, Unused};
+use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
+use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals};
+use crate::model::vector::{are_same, normalize_rows};
+use crate::model::{Metric, Slot, Vector};
+
+/// The settings of a named vector.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VectorSettings {
+    Dense(IndexParams),
+    Multi(IndexParams),
+    Sparse,
+    /// Normalised for comparison, but stored unchanged.
+    UnscaledDense(IndexParams),
+    /// As [`VectorSettings::UnscaledDense`], row by row.
+    UnscaledMulti(IndexParams),
+}
+
+impl VectorSettings {
+    /// The kind of file that a checkpoint has of such a column. Normalised vectors have none: they are rebuilt from the
+    /// store.
+    pub fn checkpoint_kind(&self) -> Option<&'static str> {
+        match self {
+            VectorSettings::Dense(_) | VectorSettings::Multi(_) => Some("graph"),
+            VectorSettings::Sparse => Some("sparse"),
+            VectorSettings::UnscaledDense(_) | VectorSettings::UnscaledMulti(_) => None,
+        }
+    }
+}
+
+/// The vectors of one name, and their index.
+#[derive(Clone, Debug)]
+pub enum Column {
+    Dense(Arc<DenseIndex>),
+    Sparse(Arc<SparseIndex>),
+    Multi(Arc<MultiIndex>),
+    /// Normalised vectors, which are searched, and the original ones.
+    Unscaled(Box<Column>, Arc<Originals>),
+}
+
+impl Column {
+    /// An empty column for the shard's slots.
+    pub fn new(slots: &Arc<Slots>, settings: &VectorSettings, files: &IndexFiles) -> Column {
+        let unscaled = |scaled: VectorSettings| {
+            Column::Unscaled(Box::new(Column::new(slots, &scaled, files)), Arc::new(Originals::new(Arc::clone(slots))))
+        };
+        let slots = Arc::clone(slots);
+        match settings {
+            VectorSettings::UnscaledDense(params) => unscaled(VectorSettings::Dense(*params)),
+            VectorSettings::UnscaledMulti(params) => unscaled(VectorSettings::Multi(*params)),
+            VectorSettings::Dense(params) => Column::Dense(Arc::new(DenseIndex::new(slots, *params, Some(files)))),
+            VectorSettings::Multi(params) => Column::Multi(Arc::new(MultiIndex::new(slots, *params, None))),
+            VectorSettings::Sparse => Column::Sparse(Arc::new(SparseIndex::new(slots))),
+        }
+    }
+
+    /// The settings of the column.
+    pub fn settings(&self) -> VectorSettings {
+        match self {
+            Column::Dense(index) => VectorSettings::Dense(index.current_params()),
+            Column::Multi(index) => VectorSettings::Multi(*index.params()),
+            Column::Sparse(_) => VectorSettings::Sparse,
+            Column::Unscaled(scaled, _) => match scaled.settings() {
+                VectorSettings::Dense(params) => VectorSettings::UnscaledDense(params),
+                VectorSettings::Multi(params) => VectorSettings::UnscaledMulti(params),
+                other => other,
+            },
+        }
+    }
+
+    /// Takes these settings, if they differ from its own by no more than what else is on disk. Returns whether it has. For the
+    /// writer only.
+    pub fn adopt(&self, settings: &VectorSettings) -> bool {
+        match (self.dense(), self.settings(), *settings) {
+            (Some(index), VectorSettings::Dense(own), VectorSettings::Dense(new))
+            | (Some(index), VectorSettings::UnscaledDense(own), VectorSettings::UnscaledDense(new))
+                if IndexParams { storage: own.storage.also_on_disk(new.storage), ..own } == new =>
+            {
+                index.keep_on_disk(new.storage);
+                true
+            }
+            (_, own, new) => own == new,
+        }
+    }
+
+    /// Sets when removed slots are freed. Posting lists hold none.
+    pub fn set_repairs(&self, repairs: Repairs) {
+        match self {
+            Column::Dense(index) => index.set_repairs(repairs),
+            Column::Multi(index) => index.set_repairs(repairs),
+            Column::Sparse(_) => {}
+            Column::Unscaled(scaled, _) => scaled.set_repairs(repairs),
+        }
+    }
+
+    /// Gives back the memory of these slots.
+    pub fn release(&self, unused: &Unused) {
+        match self {
+            Column::Dense(index) => index.release(unused),
+            Column::Multi(index) => index.release(unused),
+            Column::Sparse(index) => index.release(unused),
+            Column::Unscaled(scaled, originals) => {
+                scaled.release(unused);
+                originals.release(unused);
+            }
+        }
+    }
+
+    /// Sets how its index is used. Has no effect on sparse vectors.
+    pub fn tune(&self, tuning: Tuning) {
+        match self {
+            Column::Dense(index) => index.tune(tuning),
+            Column::Multi(index) => index.tune(tuning),
+            Column::Sparse(_) => {}
+            Column::Unscaled(scaled, _) => scaled.tune(tuning),
+        }
+    }
+
+    /// The index, if it is one of dense vectors: only those may use a GPU, or be in files.
+    pub fn dense(&self) -> Option<&Arc<DenseIndex>> {
+        match self {
+            Column::Dense(index) => Some(index),
+            Column::Multi(_) | Column::Sparse(_) => None,
+            Column::Unscaled(scaled, _) => scaled.dense(),
+        }
+    }
+
+    /// Whether `vector` is of the column's kind and size.
+    pub fn fits(&self, vector: &Vector) -> bool {
+        match (self, vector) {
+            (Column::Dense(index), Vector::Dense(values)) => values.len() == index.params().dim,
+            (Column::Multi(index), Vector::Multi(vector)) => vector.dim() == index.params().dim,
+            (Column::Sparse(_), Vector::Sparse(_)) => true,
+            (Column::Unscaled(scaled, _), vector) => scaled.fits(vector),
+            _ => false,
+        }
+    }
+
+    /// Stores the vector of a newly allocated slot, if it fits. Later searches find it.
+    pub fn put(&self, slot: Slot, vector: &Vector) {
+        if !self.fits(vector) {
+            return;
+        }
+        match (self, vector) {
+            (Column::Dense(index), Vector::Dense(values)) => index.put(slot, values),
+            (Column::Multi(index), Vector::Multi(vector)) => index.put(slot, vector),
+            (Column::Sparse(index), Vector::Sparse(vector)) => index.put(slot, vector.clone()),
+            (Column::Unscaled(scaled, originals), vector) => {
+                originals.put(slot, vector.clone());
+                scaled.put(slot, &self.scaled(vector));
+            }
+            _ => {}
+        }
+    }
+
+    /// A stored vector as queries are compared with it.
+    pub fn scaled<'a>(&self, stored: &'a Vector) -> Cow<'a, Vector> {
+        let mut vector = Cow::Borrowed(stored);
+        if matches!(self, Column::Unscaled(..)) {
+            normalize_rows(vector.to_mut());
+        }
+        vector
+    }
+
+    /// Removes the slot's vector: later searches do not find it. Returns whether there was one.
+    pub fn remove(&self, slot: Slot) -> bool {
+        match self {
+            Column::Dense(index) => index.remove(slot),
+            Column::Sparse(index) => index.remove(slot),
+            Column::Multi(index) => index.remove(slot),
+            Column::Unscaled(scaled, originals) => {
+                let was_there = scaled.remove(slot);
+                originals.remove(slot);
+                was_there
+            }
+        }
+    }
+
+    /// Whether the slot has a vector here.
+    pub fn has(&self, slot: Slot) -> bool {
+        match self {
+            Column::Dense(index) => index.has(slot),
+            Column::Sparse(index) => index.has(slot),
+            Column::Multi(index) => index.has(slot),
+            Column::Unscaled(scaled, _) => scaled.has(slot),
+        }
+    }
+
+    /// The vector of a slot.
+    pub fn vector(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vector> {
+        match self {
+            Column::Dense(index) => index.vector(pin, slot).map(|values| Vector::Dense(values.into_owned())),
+            Column::Sparse(index) => index.vector(pin, slot).cloned().map(Vector::Sparse),
+            Column::Multi(index) => index.vector(pin, slot).map(|vector| Vector::Multi(vector.into_owned())),
+            Column::Unscaled(_, originals) => originals.vector(pin, slot).cloned(),
+        }
+    }
+
+    /// Whether its vectors are in mapped files, which a faulty device may change.
+    pub fn is_on_disk(&self) -> bool {
+        self.dense().is_some_and(|index| index.has_vectors_in_files())
+    }
+
+    /// Whether the slot's vector, if it has one, is unchanged.
+    pub fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
+        self.dense().is_none_or(|index| index.is_intact(pin, slot))
+    }
+
+    /// Whether the slot's vector is `vector`, bit for bit.
+    pub fn holds(&self, pin: &Pin<'_>, slot: Slot, vector: &Vector) -> bool {
+        match (self, vector) {
+            (Column::Dense(index), Vector::Dense(values)) => {
+                index.vector(pin, slot).is_some_and(|held| are_same(&held, values))
+            }
+            (Column::Sparse(index), Vector::Sparse(vector)) => {
+                index.vector(pin, slot).is_some_and(|held| held.is_same(vector))
+            }
+            (Column::Unscaled(_, originals), vector) => {
+                originals.vector(pin, slot).is_some_and(|held| held.is_same(vector))
+            }
+            _ => self.vector(pin, slot).is_some_and(|held| held.is_same(vector)),
+        }
+    }
+
+    /// The similarity between `query` and the vector of a slot as in docs/protocol.md, "Similarity": larger is closer
+    /// for every metric; sparse vectors without a common index have 0. `None` if the slot has no vector here, or the
+    /// query is of another kind or size.
+    pub fn similarity(&self, pin: &Pin<'_>, query: &Vector, slot: Slot) -> Option<f32> {
+        if !self.fits(query) {
+            return None;
+        }
+        match (self, query) {
+            (Column::Dense(index), Vector::Dense(query)) => index.distance(pin, query, slot).map(similarity),
+            (Column::Sparse(index), Vector::Sparse(query)) => {
+                index.vector(pin, slot).map(|vector| sparse_dot(query, vector).unwrap_or(0.0))
+            }
+            (Column::Multi(index), Vector::Multi(query)) => index.distance(pin, query, slot).map(similarity),
+            (Column::Unscaled(scaled, _), query) => scaled.similarity(pin, query, slot),
+            _ => None,
+        }
+    }
+
+    /// The nearest vectors to `query`, as distances (the similarity with its sign turned). A query of another kind or
+    /// size finds nothing. Sparse vectors are only found if they share an index with the query, and `indexed_only` hides none
+    /// of them: a few may never enter a posting list.
+    pub fn search(
+        &self,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        query: &Vector,
+        params: &SearchParams<'_>,
+        stop: &Stop,
+    ) -> Result<SlotHits, Stopped> {
+        if !self.fits(query) {
+            return Ok(SlotHits::default());
+        }
+        match (self, query) {
+            (Column::Dense(index), Vector::Dense(query)) => index.search(pin, scratch, query, params, stop),
+            (Column::Multi(index), Vector::Multi(query)) => index.search(pin, scratch, query, params, stop),
+            (Column::Sparse(index), Vector::Sparse(query)) => {
+                index.search(pin, scratch, query, &SparseParams { k: params.k, filter: params.filter }, stop)
+            }
+            (Column::Unscaled(scaled, _), query) => scaled.search(pin, scratch, query, params, stop),
+            _ => Ok(SlotHits::default()),
+        }
+    }
+
+    /// Repeats a search to measure its recall, as the index does. Those of sparse vectors are exact.
+    pub fn measure_recall(
+        &self,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        query: &Vector,
+        (params, target): (&SearchParams<'_>, Option<f64>),
+        stop: &Stop,
+    ) -> Result<Option<f64>, Stopped> {
+        if !self.fits(query) {
+            return Ok(None);
+        }
+        match (self, query) {
+            (Column::Dense(index), Vector::Dense(query)) => {
+                index.measure_recall(pin, scratch, query, (params, target), stop)
+            }
+            (Column::Multi(index), Vector::Multi(query)) => {
+                index.measure_recall(pin, scratch, query, (params, target), stop)
+            }
+            (Column::Unscaled(scaled, _), query) => scaled.measure_recall(pin, scratch, query, (params, target), stop),
+            _ => Ok(None),
+        }
+    }
+
+    /// Begins with a beam width that was the default before a restart.
+    pub fn restore_ef(&self, ef: usize) {
+        match self {
+            Column::Dense(index) => index.restore_ef(ef),
+            Column::Multi(index) => index.restore_ef(ef),
+            Column::Sparse(_) => {}
+            Column::Unscaled(scaled, _) => scaled.restore_ef(ef),
+        }
+    }
+
+    /// The recall of searches, as far as it was measured.
+    pub fn recall_stats(&self) -> RecallStats {
+        match self {
+            Column::Dense(index) => index.recall_stats(),
+            Column::Multi(index) => index.recall_stats(),
+            Column::Sparse(_) => RecallStats::default(),
+            Column::Unscaled(scaled, _) => scaled.recall_stats(),
+        }
+    }
+
+    /// Whether such a search takes less time than starting it on another thread.
+    pub fn is_quick(&self, params: &SearchParams<'_>) -> bool {
+        match self {
+            Column::Dense(index) => index.is_quick(params) && !index.is_paging(),
+            Column::Multi(_) | Column::Sparse(_) => false,
+            Column::Unscaled(scaled, _) => scaled.is_quick(params),
+        }
+    }
+
+    /// The distance by which [`Column::search`] would find the slot; `None` if it would not.
+    pub fn distance(&self, pin: &Pin<'_>, query: &Vector, slot: Slot) -> Option<f32> {
+        match (self, query) {
+            (Column::Sparse(index), Vector::Sparse(query)) => {
+                index.vector(pin, slot).and_then(|vector| sparse_dot(query, vector)).map(|product| 0.0 - product)
+            }
+            _ => self.similarity(pin, query, slot).map(|similarity| 0.0 - similarity),
+        }
+    }
+
+    /// Memory of its vectors and its index.
+    pub fn memory(&self) -> IndexMemory {
+        match self {
+            Column::Dense(index) => index.memory(),
+            Column::Sparse(index) => index.memory(),
+            Column::Multi(index) => index.memory(),
+            Column::Unscaled(scaled, originals) => {
+                scaled.memory() + IndexMemory { vectors: originals.usage(), ..IndexMemory::default() }
+            }
+        }
+    }
+
+    /// Works on the index for about `budget` units. Returns how many were done.
+    pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
+        match self {
+            Column::Dense(index) => index.work_on_gpu(scratch, &Stop::new()) + index.work(scratch, budget),
+            Column::Sparse(index) => index.work(budget),
+            Column::Multi(index) => index.work(scratch, budget),
+            Column::Unscaled(scaled, _) => scaled.work(scratch, budget),
+        }
+    }
+
+    /// The default beam width of searches.
+    pub fn default_ef(&self) -> usize {
+        match self {
+            Column::Dense(index) => index.default_ef(),
+            Column::Multi(index) => index.default_ef(),
+            Column::Sparse(_) => 0,
+            Column::Unscaled(scaled, _) => scaled.default_ef(),
+        }
+    }
+
+    /// Determines how distances are converted to scores and how ties are ordered. For sparse vectors, that is the dot
+    /// product.
+    pub fn metric(&self) -> Metric {
+        match self {
+            Column::Dense(index) => index.params().metric,
+            Column::Multi(index) => index.params().metric,
+            Column::Sparse(_) => Metric::Dot,
+            Column::Unscaled(scaled, _) => scaled.metric(),
+        }
+    }
+
+    /// All vectors.
+    pub fn live_len(&self) -> usize {
+        match self {
+            Column::Dense(index) => index.live_len(),
+            Column::Multi(index) => index.live_len(),
+            Column::Sparse(index) => index.live_len(),
+            Column::Unscaled(scaled, _) => scaled.live_len(),
+        }
+    }
+
+    /// Vectors that are found without a scan. Without a graph, none is indexed and none is waiting.
+    pub fn indexed_len(&self) -> usize {
+        match self {
+            Column::Dense(index) if index.params().m == 0 => 0,
+            Column::Multi(index) if index.params().m == 0 => 0,
+            Column::Dense(index) => index.indexed_len(),
+            Column::Multi(index) => index.indexed_len(),
+            Column::Sparse(index) => index.indexed_len(),
+            Column::Unscaled(scaled, _) => scaled.indexed_len(),
+        }
+    }
+
+    /// Vectors that are not indexed yet. Searches scan them.
+    pub fn tail_len(&self) -> usize {
+        match self {
+            Column::Dense(index) => index.waiting_len(),
+            Column::Multi(index) => index.waiting_len(),
+            Column::Sparse(index) => index.waiting_len(),
+            Column::Unscaled(scaled, _) => scaled.tail_len(),
+        }
+    }
+
+    /// Writes its file of a checkpoint, if it has one ([`VectorSettings::checkpoint_kind`]).
+    pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64, name: &str) -> io::Result<()> {
+        match self {
+            Column::Dense(index) => index.write_checkpoint(pin, path, stamp),
+            Column::Multi(index) => index.write_checkpoint(pin, path, stamp),
+            Column::Sparse(index) => index.write_checkpoint(pin, path, stamp, name),
+            Column::Unscaled(..) => Ok(()),
+        }
+    }
+}
+
+/// A column while its shard is being opened.
+pub enum RestoringColumn {
+    Dense(Box<Restoring<DenseRows>>),
+    Multi(Box<Restoring<MultiRows>>),
+    Sparse(Box<RestoringSparse>),
+    /// Without a checkpoint.
+    New(Column),
+}
+
+impl RestoringColumn {
+    /// Reads the column's file of a checkpoint.
+    pub fn load(
+        slots: &Arc<Slots>,
+        settings: &VectorSettings,
+        files: &IndexFiles,
+        path: &Path,
+        (stamp, name): (u64, &str),
+    ) -> Result<RestoringColumn, CheckpointError> {
+        let slots_of = || Arc::clone(slots);
+        Ok(match settings {
+            VectorSettings::Dense(params) => {
+                RestoringColumn::Dense(Box::new(DenseIndex::load(slots_of(), *params, Some(files), path, stamp)?))
+            }
+            VectorSettings::Multi(params) => {
+                RestoringColumn::Multi(Box::new(MultiIndex::load(slots_of(), *params, path, stamp)?))
+            }
+            VectorSettings::Sparse => {
+                RestoringColumn::Sparse(Box::new(SparseIndex::load(slots_of(), path, stamp, name)?))
+            }
+            VectorSettings::UnscaledDense(_) | VectorSettings::UnscaledMulti(_) => {
+                RestoringColumn::New(Column::new(slots, settings, files))
+            }
+        })
+    }
+
+    /// Puts the vector of a slot back, or adds it.
+    pub fn put(&mut self, slot: Slot, vector: Vector) {
+        match (self, vector) {
+            (RestoringColumn::Dense(index), Vector::Dense(values)) if values.len() == index.params().dim => {
+                index.put(slot, &values);
+            }
+            (RestoringColumn::Multi(index), Vector::Multi(vector)) if vector.dim() == index.params().dim => {
+                index.put(slot, &vector);
+            }
+            (RestoringColumn::Sparse(index), Vector::Sparse(vector)) => index.put(slot, vector),
+            (RestoringColumn::New(column), vector) => column.put(slot, &vector),
+            // From a dropped vector of the same name.
+            _ => {}
+        }
+    }
+
+    /// Whether the checkpoint has the vector of a slot, so that it need not be read.
+    pub fn has(&self, slot: Slot) -> bool {
+        matches!(self, RestoringColumn::Dense(index) if index.has(slot))
+    }
+
+    /// Puts back a vector that it [has](RestoringColumn::has).
+    pub fn keep(&self, slot: Slot) {
+        if let RestoringColumn::Dense(index) = self {
+            index.keep(slot);
+        }
+    }
+
+    /// To be called when every vector that still exists has been put back.
+    pub fn finish(self) -> Column {
+        match self {
+            RestoringColumn::Dense(index) => Column::Dense(Arc::new(index.finish())),
+            RestoringColumn::Multi(index) => Column::Multi(Arc::new(index.finish())),
+            RestoringColumn::Sparse(index) => Column::Sparse(Arc::new(index.finish())),
+            RestoringColumn::New(column) => column,
+        }
+    }
+}
+
+fn similarity(distance: f32) -> f32 {
+    0.0 - distance
+}

@@ -1,0 +1,502 @@
+//! Checkpoints of the graph, so that a restart does not link everything again.
+//!
+//! A file ([`crate::index::checkpoint::file`]) has the point at each slot, which slots were linked, the links, and the entry point.
+//! Vectors are not in it: the shard reads them from its storage and puts them back. All files of one checkpoint are
+//! written under one [`Pin`], so that no slot changes its identity between the first file and the last. Insertions and
+//! removals continue meanwhile; the load drops links to slots that were not linked yet.
+//!
+//! The load: [`Slots::load`]; then for each vector name [`DenseIndex::load`], [`Restoring::put`] for every point that
+//! is still the one in the table, and [`Restoring::finish`]; then [`Slots::finish_loading`]. Linked slots whose vectors
+//! were put back are linked again; the others are dead and repaired like any removed slot.
+//!
+//! Format 1. Graph: its header has dim, metric, m, and the entry point with [`IS_SOUND`]; section of a bit per slot, linked or not;
+//! section of the level 0 rows of all slots; section of the upper rows of linked slots in their order. A row is `u32`
+//! cells: slot + 1, or 0.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::ivf::is_inverted_file;
+use super::vector_index::{DenseIndex, MultiIndex, Structure, VectorIndex};
+use crate::index::checkpoint::{CRC_BYTES, CheckpointError, HEADER_BYTES, Header, Input, Output, array};
+use crate::index::graph::{Entry, Graph};
+use crate::index::pager::IndexFiles;
+use crate::index::slots::{Bitmap, Pin, Slots};
+use crate::index::vectors::{DenseRows, IndexParams, MultiRows, Rows};
+use crate::model::{Metric, Slot};
+
+/// Set beside a graph's entry point if its links need no check. The first version, which never sets it, takes that for a
+/// wrong entry point, and uses another slot of the highest level.
+const IS_SOUND: u64 = 1 << 63;
+/// The first version let copies of a vector fill each other's rows, and had few links to short vectors under the dot
+/// product. So its graphs are checked, and linked once more if no link leads to one in this many slots. Without such
+/// vectors there are far fewer.
+const MISSED_ONE_IN: usize = 20;
+
+impl<R: Rows> VectorIndex<R> {
+    /// Without a graph only a header is written.
+    fn write_graph(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
+        assert!(pin.is_of(&self.slots));
+        let (linked, soundness) = match &self.structure {
+            // Before the rows are read: slots that are linked now have complete rows then.
+            Structure::Graph(_) => {
+                let work = self.work.lock();
+                (work.linked_where(|_| true), if work.to_relink.is_empty() { IS_SOUND } else { 0 })
+            }
+            Structure::Flat => (Bitmap::new(0), 0),
+            Structure::Inverted(_) => unreachable!("an inverted file has a format of its own"),
+        };
+        let more = encode_entry(self.graph().and_then(Graph::entry)) | soundness;
+        let header =
+            Header { kind: R::FILE, identity: encode_params(&self.params), bound: linked.bound(), stamp, more };
+        let mut out = Output::create(path, &header)?;
+        let Some(graph) = self.graph() else { return out.finish() };
+        out.bitmap(&linked)?;
+        for slot in (0..linked.bound() as u32).map(Slot) {
+            self.write_row(&mut out, graph, slot, 0)?;
+        }
+        out.end_section()?;
+        for slot in linked.iter() {
+            for level in 1..=graph.level(slot) {
+                self.write_row(&mut out, graph, slot, level)?;
+            }
+        }
+        out.end_section()?;
+        out.finish()
+    }
+
+    fn write_row(&self, out: &mut Output, graph: &Graph, slot: Slot, level: usize) -> io::Result<()> {
+        // Copied under the row's lock, so that no neighbor is copied twice.
+        let cells: Vec<u32> = graph.edit(slot, level, &self.live).neighbors().map(|slot| slot.0 + 1).collect();
+        for cell in cells.iter().copied().chain(std::iter::repeat(0)).take(graph.degree_max(level)) {
+            out.write(&cell.to_le_bytes())?;
+        }
+        Ok(())
+    }
+
+    /// Reads a graph into an empty index for the slots of the same checkpoint.
+    fn read_graph(self, path: &Path, stamp: u64) -> Result<Restoring<R>, CheckpointError> {
+        let mut input = Input::open(path)?;
+        let header = input.header(R::FILE, encode_params(&self.params), stamp)?;
+        if let Some(graph) = self.graph() {
+            input.graph(graph, &header, &self)?;
+        } else {
+            input.check_len(HEADER_BYTES + CRC_BYTES)?;
+        }
+        Ok(Restoring { index: self, stored: Bitmap::default() })
+    }
+}
+
+impl DenseIndex {
+    /// Writes the graph or the inverted file, as [`MultiIndex::write_checkpoint`] does.
+    pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
+        match self.inverted() {
+            Some(inverted) => self.write_inverted(inverted, pin, path, stamp),
+            None => self.write_graph(pin, path, stamp),
+        }
+    }
+
+    /// Number of removed slots that are freed only by the next checkpoint, as the last one relies on their rows in the file of vectors.
+    pub fn kept_len(&self) -> usize {
+        self.work.lock().saved.kept.len()
+    }
+
+    /// Reads what that has written, for the slots of the same checkpoint. A graph stays one, also if `params` ask for an inverted file.
+    /// `files` is as in [`VectorIndex::new`].
+    pub fn load(
+        slots: Arc<Slots>,
+        params: IndexParams,
+        files: Option<&IndexFiles>,
+        path: &Path,
+        stamp: u64,
+    ) -> Result<Restoring<DenseRows>, CheckpointError> {
+        if is_inverted_file(path) {
+            return DenseIndex::load_inverted(slots, params, files, path, stamp);
+        }
+        DenseIndex::with_structure(slots, params, false, files).read_graph(path, stamp)
+    }
+}
+
+impl MultiIndex {
+    /// Writes the graph while the index is in use. `pin` is shared by all files of the checkpoint, `stamp` is its number.
+    ///
+    /// # Panics
+    /// If the pin is not one of this shard's slots.
+    pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
+        self.write_graph(pin, path, stamp)
+    }
+
+    /// Reads what that has written, for the slots of the same checkpoint.
+    pub fn load(
+        slots: Arc<Slots>,
+        params: IndexParams,
+        path: &Path,
+        stamp: u64,
+    ) -> Result<Restoring<MultiRows>, CheckpointError> {
+        MultiIndex::new(slots, params, None).read_graph(path, stamp)
+    }
+}
+
+/// An index whose graph was loaded and whose vectors are being put back. It cannot be searched before
+/// [`Restoring::finish`].
+#[derive(Debug)]
+pub struct Restoring<R> {
+    pub(super) index: VectorIndex<R>,
+    /// The slots whose vectors were loaded, too.
+    pub(super) stored: Bitmap,
+}
+
+impl<R: Rows> Restoring<R> {
+    /// What the index was made for.
+    pub fn params(&self) -> &IndexParams {
+        self.index.params()
+    }
+
+    /// Puts back the vector of a slot. If the slot was linked, it is linked again; otherwise it goes to the tail.
+    ///
+    /// # Panics
+    /// As [`VectorIndex::put`].
+    pub fn put(&self, slot: Slot, vector: &R::Vector) {
+        if self.has(slot) { self.keep(slot) } else { self.index.put(slot, vector) }
+    }
+
+    /// Whether the checkpoint has the vector of a slot.
+    pub fn has(&self, slot: Slot) -> bool {
+        self.stored.contains(slot)
+    }
+
+    /// As [`Restoring::put`], for a slot that it [has](Restoring::has).
+    pub fn keep(&self, slot: Slot) {
+        assert!(self.has(slot));
+        self.index.put_unless_stored(slot, None);
+    }
+
+    /// To be called when every vector that still exists has been put back. The other slots of the graph are dead.
+    pub fn finish(self) -> VectorIndex<R> {
+        self.index.mark_lost_dead();
+        self.index.encode_linked();
+        if let (Some(inverted), Some(rows)) = (self.index.inverted(), self.index.rows.dense()) {
+            inverted.finish_loading(rows);
+        }
+        self.index
+    }
+}
+
+/// dim, metric, m. `ef_construction` may change between checkpoints.
+pub(super) fn encode_params(params: &IndexParams) -> [u32; 3] {
+    let metric = match params.metric {
+        Metric::Cosine => 1,
+        Metric::Dot => 2,
+        Metric::Euclid => 3,
+        Metric::Manhattan => 4,
+    };
+    [params.dim as u32, metric, params.m as u32]
+}
+
+fn encode_entry(entry: Option<Entry>) -> u64 {
+    entry.map_or(0, |entry| (entry.level as u64 + 1) << 32 | u64::from(entry.slot.0))
+}
+
+fn decode_entry(bits: u64) -> Option<Entry> {
+    let level = (bits >> 32).checked_sub(1)?;
+    Some(Entry { slot: Slot(bits as u32), level: level as usize })
+}
+
+/// Whether there are too many slots that no link leads to. Reads the graph once, in the order of memory.
+fn misses_many(graph: &Graph, linked: &Bitmap) -> bool {
+    let mut found = Bitmap::new(linked.bound());
+    for slot in linked.iter() {
+        graph.neighbors(slot, 0).for_each(|neighbor| _ = found.set(neighbor));
+    }
+    (linked.count() - found.count()) * MISSED_ONE_IN > linked.count()
+}
+
+impl Input<'_> {
+    fn graph<R: Rows>(
+        &mut self,
+        graph: &Graph,
+        header: &Header,
+        index: &VectorIndex<R>,
+    ) -> Result<(), CheckpointError> {
+        let mut linked = self.bitmap(header.bound, "linked")?;
+        let upper_rows: usize = linked.iter().map(|slot| graph.level(slot)).sum();
+        let cells = header.bound * graph.degree_max(0) + upper_rows * graph.degree_max(1);
+        let linked_bytes = header.bound.div_ceil(64) * 8;
+        self.check_len(HEADER_BYTES + linked_bytes + cells * 4 + 4 * CRC_BYTES)?;
+        let written = linked.clone();
+        // Slots beyond the table were allocated after it was written.
+        linked.cut(index.slots.bound());
+        graph.widen_for(linked.bound() as u32);
+        let mut neighbors = Vec::new();
+        for slot in (0..header.bound as u32).map(Slot) {
+            self.row(graph.degree_max(0), &linked, &mut neighbors, "level 0")?;
+            if linked.contains(slot) {
+                graph.grow_to(slot);
+                graph.restore(slot, 0, &neighbors);
+            }
+        }
+        self.end_section("level 0")?;
+        for slot in written.iter() {
+            for level in 1..=graph.level(slot) {
+                self.row(graph.degree_max(level), &linked, &mut neighbors, "upper levels")?;
+                if linked.contains(slot) {
+                    graph.restore(slot, level, &neighbors);
+                }
+            }
+        }
+        self.end_section("upper levels")?;
+        index.claim_linked(&linked, decode_entry(header.more & !IS_SOUND));
+        if header.more & IS_SOUND == 0 && misses_many(graph, &linked) {
+            let mut work = index.work.lock();
+            work.to_relink = 0..work.bound() as u32;
+        }
+        Ok(())
+    }
+
+    /// The neighbors of a row that are linked.
+    fn row(
+        &mut self,
+        cells: usize,
+        linked: &Bitmap,
+        neighbors: &mut Vec<Slot>,
+        section: &'static str,
+    ) -> Result<(), CheckpointError> {
+        neighbors.clear();
+        let mut bytes = [0; 256];
+        let mut left = cells * 4;
+        while left > 0 {
+            let part = left.min(bytes.len());
+            self.read(&mut bytes[..part], section)?;
+            let cells = bytes[..part].chunks_exact(4).map(|cell| u32::from_le_bytes(array(cell)));
+            neighbors
+                .extend(cells.filter_map(|cell| cell.checked_sub(1)).map(Slot).filter(|slot| linked.contains(*slot)));
+            left -= part;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::path::PathBuf;
+
+    use uuid::Uuid;
+
+    use crate::index::dense::tests::{Fixture, METRICS, approximate};
+    use crate::index::tests::check_damage_is_found;
+    use crate::model::PointId;
+
+    /// Slot table and graph, written into a fresh folder.
+    fn write(fixture: &Fixture, stamp: u64) -> (tempfile::TempDir, PathBuf, PathBuf) {
+        let folder = tempfile::tempdir().unwrap();
+        let (slots, graph) = (folder.path().join("slots"), folder.path().join("graph"));
+        let pin = fixture.slots.pin();
+        fixture.slots.write_checkpoint(&pin, &slots, stamp).unwrap();
+        fixture.index.write_checkpoint(&pin, &graph, stamp).unwrap();
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "nothing unfinished is left");
+        (folder, slots, graph)
+    }
+
+    /// Loads as a shard does when it is opened; `keeps` says which points its storage still has.
+    fn load(fixture: &Fixture, files: &(tempfile::TempDir, PathBuf, PathBuf), keeps: impl Fn(Slot) -> bool) -> Fixture {
+        let slots = Arc::new(Slots::load(None, &files.1, 5).unwrap());
+        let restoring = DenseIndex::load(slots.clone(), *fixture.index.params(), None, &files.2, 5).unwrap();
+        for slot in slots.live().iter() {
+            if !keeps(slot) {
+                slots.retire(slot);
+            }
+        }
+        let pin = fixture.slots.pin();
+        for slot in slots.live().iter() {
+            assert_eq!(slots.get(slot), fixture.slots.get(slot));
+            restoring.put(slot, &fixture.index.vector(&pin, slot).unwrap());
+        }
+        let index = restoring.finish();
+        slots.finish_loading();
+        Fixture::over(slots, index)
+    }
+
+    #[test]
+    fn a_loaded_index_answers_as_the_written_one() {
+        for metric in METRICS {
+            let scalar = Fixture::new(metric, 12, 8);
+            let params = *scalar.index.params();
+            let mut fixture = Fixture::over(scalar.slots.clone(), DenseIndex::new(scalar.slots, params, None));
+            let slots = fixture.put_many(3_000);
+            fixture.settle();
+            for slot in &slots[..60] {
+                fixture.remove(*slot);
+            }
+            let tail = fixture.put_many(10);
+            let files = write(&fixture, 5);
+            let mut loaded = load(&fixture, &files, |_| true);
+            assert_eq!(loaded.slots.live(), fixture.slots.live());
+            assert_eq!((loaded.index.indexed_len(), loaded.index.tail_len()), (2_940, tail.len()));
+            for _ in 0..30 {
+                let query = fixture.data.vector();
+                for params in [approximate(10, 30), approximate(10, 200)] {
+                    assert_eq!(loaded.search(&query, &params).hits, fixture.search(&query, &params).hits);
+                }
+            }
+            loaded.settle();
+            loaded.put_many(100);
+            loaded.settle();
+            assert!(loaded.slots.bound() <= 3_060, "slots that were dead are used again");
+        }
+    }
+
+    /// Which codes are too coarse to choose links by is not stored.
+    #[test]
+    fn distant_regions_grow_on_after_a_load() {
+        let mut fixture = Fixture::new(Metric::Euclid, 24, 8);
+        fixture.put_many(2_000);
+        fixture.settle();
+        fixture.data.shift = 50.0;
+        fixture.put_many(1_000);
+        fixture.settle();
+        let files = write(&fixture, 5);
+        let mut loaded = load(&fixture, &files, |_| true);
+        loaded.data.shift = 50.0;
+        loaded.put_many(2_000);
+        loaded.settle();
+        let recall = loaded.recall(10, 100, None);
+        assert!(recall >= 0.97, "{recall}");
+    }
+
+    #[test]
+    fn points_that_are_gone_are_removed_from_the_graph() {
+        let mut fixture = Fixture::new(Metric::Euclid, 12, 8);
+        fixture.put_many(3_000);
+        fixture.settle();
+        let files = write(&fixture, 5);
+        let mut loaded = load(&fixture, &files, |slot| slot.0 % 4 != 0);
+        assert_eq!(
+            (loaded.index.live_len(), loaded.index.indexed_len(), loaded.index.repair_len()),
+            (2_250, 2_250, 750)
+        );
+        let recall = loaded.recall(10, 100, None);
+        assert!(recall >= 0.97, "before repair: {recall}");
+        loaded.settle();
+        assert_eq!(loaded.index.repair_len(), 0);
+        let recall = loaded.recall(10, 100, None);
+        assert!(recall >= 0.97, "after repair: {recall}");
+        loaded.put_many(750);
+        assert_eq!(loaded.slots.bound(), 3_000);
+    }
+
+    #[test]
+    fn checkpoints_may_be_written_while_the_index_changes() {
+        let mut fixture = Fixture::new(Metric::Euclid, 8, 6);
+        fixture.put_many(2_000);
+        fixture.settle();
+        let slots = fixture.put_many(2_000);
+        let files = std::thread::scope(|scope| {
+            let index = &fixture.index;
+            let worker = scope.spawn(move || {
+                let mut scratch = crate::index::Scratch::new();
+                while index.work(&mut scratch, 8) > 0 {}
+            });
+            let files = write(&fixture, 5);
+            for slot in &slots[..500] {
+                fixture.remove(*slot);
+            }
+            worker.join().unwrap();
+            files
+        });
+        let mut loaded = load(&fixture, &files, |slot| fixture.slots.is_live(slot));
+        loaded.settle();
+        let recall = loaded.recall(10, 100, None);
+        assert!(recall >= 0.97, "{recall}");
+        assert_eq!(loaded.index.live_len(), 3_500);
+    }
+
+    /// As the first version linked short vectors under the dot product, and copies.
+    #[test]
+    fn a_graph_in_which_no_link_leads_to_many_slots_is_linked_once_more() {
+        let mut fixture = Fixture::new(Metric::Euclid, 16, 8);
+        let slots = fixture.put_many(3_000);
+        fixture.settle();
+        // Not marked as sound.
+        fixture.index.work.lock().to_relink = 0..1;
+        let mut sound = load(&fixture, &write(&fixture, 5), |_| true);
+        assert_eq!(sound.index.work(&mut sound.scratch, 1), 0, "there is nothing to mend");
+
+        let graph = fixture.index.graph().unwrap();
+        for slot in slots {
+            for level in 0..=graph.level(slot) {
+                graph.edit(slot, level, &fixture.index.live).drop_where(|neighbor| neighbor.0 % 3 == 0);
+            }
+        }
+        let mut loaded = load(&fixture, &write(&fixture, 5), |_| true);
+        let recall = loaded.recall(10, 80, None);
+        assert!(recall < 0.8, "{recall}");
+        assert_eq!(loaded.index.tail_len(), 0, "searches go on as before");
+        while loaded.index.work(&mut loaded.scratch, 100) > 0 {}
+        let recall = loaded.recall(10, 80, None);
+        assert!(recall >= 0.95, "{recall}");
+        let mut again = load(&loaded, &write(&loaded, 5), |_| true);
+        assert_eq!(again.index.work(&mut again.scratch, 1), 0, "once is enough");
+    }
+
+    #[test]
+    fn any_damage_is_found() {
+        let mut fixture = Fixture::new(Metric::Euclid, 4, 4);
+        fixture.put_many(60);
+        fixture.settle();
+        let (_folder, slots_path, graph_path) = write(&fixture, 5);
+        check_damage_is_found(&slots_path, || Slots::load(None, &slots_path, 5).map(|_| ()));
+        check_damage_is_found(&graph_path, || {
+            DenseIndex::load(fixture.slots.clone(), *fixture.index.params(), None, &graph_path, 5).map(|_| ())
+        });
+    }
+
+    #[test]
+    fn files_of_another_index_or_checkpoint_are_refused() {
+        let mut fixture = Fixture::new(Metric::Euclid, 4, 4);
+        fixture.put_many(10);
+        let (folder, slots_path, graph_path) = write(&fixture, 5);
+        let load = |params: IndexParams, path: &Path, stamp| {
+            DenseIndex::load(fixture.slots.clone(), params, None, path, stamp)
+        };
+        let params = *fixture.index.params();
+        for other in [
+            IndexParams { dim: 5, ..params },
+            IndexParams { m: 5, ..params },
+            IndexParams { m: 0, ..params },
+            IndexParams { metric: Metric::Dot, ..params },
+        ] {
+            assert!(matches!(load(other, &graph_path, 5), Err(CheckpointError::Foreign { what: "index", .. })));
+        }
+        assert!(matches!(load(params, &graph_path, 6), Err(CheckpointError::Foreign { what: "checkpoint", .. })));
+        assert!(matches!(load(params, &slots_path, 5), Err(CheckpointError::Foreign { what: "format", .. })));
+        assert!(matches!(Slots::load(None, &slots_path, 4), Err(CheckpointError::Foreign { what: "checkpoint", .. })));
+        assert!(matches!(Slots::load(None, &folder.path().join("none"), 5), Err(CheckpointError::Io { .. })));
+    }
+
+    #[test]
+    fn indexes_without_a_graph_have_checkpoints_too() {
+        let mut fixture = Fixture::new(Metric::Dot, 4, 0);
+        fixture.put_many(10);
+        let files = write(&fixture, 5);
+        let mut loaded = load(&fixture, &files, |slot| slot.0 != 3);
+        assert_eq!(loaded.search(&[1.0; 4], &approximate(20, 20)).hits.len(), 9);
+    }
+
+    /// The bytes of format 1. If the first version cannot read them any more, the format version must change, too.
+    #[test]
+    fn the_formats_bytes_are_golden() {
+        let fixture = Fixture::new(Metric::Euclid, 1, 1);
+        for id in [PointId::Num(258), PointId::Uuid(Uuid::from_u128(1 << 127))] {
+            let slot = fixture.slots.allocate(id, 772).unwrap();
+            fixture.index.put(slot, &[slot.0 as f32]);
+        }
+        while fixture.index.work(&mut crate::index::Scratch::new(), 1) > 0 {}
+        let (_folder, slots_path, graph_path) = write(&fixture, 5);
+        let hex = |path: &Path| fs::read(path).unwrap().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let got = format!("slots {}\ngraph {}\n", hex(&slots_path), hex(&graph_path));
+        crate::index::tests::check_golden("dense/golden_checkpoint.txt", &got);
+    }
+}

@@ -1,0 +1,201 @@
+//! Keeps a large cluster of near-duplicates from hiding the rest of a graph.
+//!
+//! A walk finds its way because it keeps many different candidates. A *crowd* is a group of vectors that are much closer to each
+//! other than to the query, such as the chunks of one long document. If a crowd fills the pool, the walk has in effect one candidate,
+//! and all links of that candidate lead back into the crowd. Three things prevent this:
+//!
+//! - After a walk, a few distances show whether its best candidates are a crowd ([`Walk::is_crowded`]).
+//! - If they are, a second walk keeps one candidate per crowd, its *leader* ([`Walk::leaders`]). That walk also starts from the
+//!   [outposts](super::outposts), because no link may lead out of the crowd. The first walk then continues from the leaders.
+//! - The neighbors that a vector has in its own crowd do not displace its links to other crowds ([`VectorIndex::crowd_edge`]).
+//!
+//! Data without such clusters pays only for the check. Multivectors are left out, because their distances are not symmetric.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+use super::walk::Walk;
+use crate::index::dense::vector_index::VectorIndex;
+use crate::index::search::{Candidate, Cost, Scratch, Stopped};
+use crate::index::slots::Pin;
+use crate::index::vectors::Rows;
+use crate::model::{Metric, Slot};
+
+/// Two vectors are in a crowd if their [separation](VectorIndex::separation) from the query is this many times that between them.
+const RATIO: f32 = 1.5;
+/// Ordinary data has many such groups, too: on fashion-mnist the best candidates of 7 % of the queries are one. So they count only if
+/// all candidates are about equally far from the query, or if the ratio is as high as this.
+const CLEAR_RATIO: f32 = 5.0;
+/// Candidates are about equally far if their number grows with this power of the distance (the local intrinsic dimension). For 99 % of
+/// the queries on GloVe and fashion-mnist it is below 45.
+const FLAT_DIMENSION: f32 = 50.0;
+/// Candidates that are compared to find a crowd. Two of them have to be in it.
+const PROBE_COUNT: usize = 3;
+/// The walk for leaders keeps one for this many candidates of the first walk, and at least [`LEADERS_MIN`].
+const CANDIDATES_PER_LEADER: usize = 4;
+const LEADERS_MIN: usize = 8;
+
+impl<R: Rows> VectorIndex<R> {
+    /// How far apart two vectors are, in a form that can be compared by ratios under every metric: it is 0 for equal vectors, and it
+    /// grows with the square of their distance. Under Dot it depends on their angle alone. `scales` is the product of their
+    /// [scales](Rows::scale).
+    #[inline]
+    fn separation(&self, distance: f32, scales: f32) -> f32 {
+        let separation = match self.params.metric {
+            Metric::Euclid => distance,
+            Metric::Manhattan => distance * distance,
+            Metric::Cosine => 1.0 + distance,
+            Metric::Dot => 1.0 + distance / scales,
+        };
+        // An estimate may be below 0, and a vector of zeros has no angle.
+        separation.max(0.0)
+    }
+
+    /// The separation of a candidate from a query that has this scale.
+    #[inline]
+    fn separation_of(&self, pin: &Pin<'_>, candidate: Candidate, scale: f32) -> f32 {
+        self.separation(candidate.distance(), scale * self.rows.scale(pin, candidate.slot()))
+    }
+
+    /// Fills `out` with the separations of `others` from `slot`. All of them are encoded.
+    pub(super) fn separations(&self, pin: &Pin<'_>, slot: Slot, others: &[Slot], out: &mut [f32]) {
+        self.rows.score(pin, self.rows.slot_query(pin, slot), others, out);
+        self.make_separations(pin, slot, others, out);
+    }
+
+    /// Turns the `distances` from `slot` to `others` into separations.
+    fn make_separations(&self, pin: &Pin<'_>, slot: Slot, others: &[Slot], distances: &mut [f32]) {
+        let scale = self.rows.scale(pin, slot);
+        for (other, distance) in others.iter().zip(distances) {
+            *distance = self.separation(*distance, scale * self.rows.scale(pin, *other));
+        }
+    }
+
+    /// The distance at which a slot's own crowd ends: that before the last wide gap among its candidates, which are sorted. It is
+    /// infinite if there is no such gap. `scale` is that of the slot.
+    pub(super) fn crowd_edge(&self, pin: &Pin<'_>, candidates: &[Candidate], scale: f32) -> f32 {
+        /// Fewer vectors rule out only some of the candidates beyond them.
+        const SIZE_MIN: usize = 4;
+        // Under Dot this takes a candidate to be as long as the slot, which saves computing its length.
+        let guess = |candidate: &Candidate| self.separation(candidate.distance(), scale * scale);
+        let mut rest = candidates.get(SIZE_MIN - 1..).filter(|_| R::IS_SYMMETRIC).unwrap_or_default();
+        while let [before @ .., inner, outer] = rest {
+            let limit = guess(outer) / RATIO;
+            if guess(inner) < limit
+                && self.separation_of(pin, *inner, scale) * RATIO < self.separation_of(pin, *outer, scale)
+            {
+                return inner.distance();
+            }
+            // There is no gap among the candidates from this limit on.
+            rest = &rest[..=before.partition_point(|candidate| guess(candidate) < limit)];
+        }
+        f32::INFINITY
+    }
+}
+
+impl<R: Rows> Walk<'_, R> {
+    /// As [`VectorIndex::separations`], but relative if the distances of this walk are.
+    fn separations(&self, slot: Slot, others: &[Slot], out: &mut [f32]) {
+        let Walk { index, pin, .. } = *self;
+        index.rows.score(pin, index.rows.slot_query(pin, slot), others, out);
+        if self.linked.is_some() {
+            index.make_relative(slot, others, out);
+        }
+        index.make_separations(pin, slot, others, out);
+    }
+
+    /// How many times farther the last of these candidates is from the query than from those before it.
+    fn crowd_ratio(&self, candidates: &[Candidate], scale: f32) -> f32 {
+        let Some([a, b, c, last]) = candidates.last_chunk().filter(|_| R::IS_SYMMETRIC) else { return 0.0 };
+        let mut separations = [0.0; PROBE_COUNT];
+        self.separations(last.slot(), &[a.slot(), b.slot(), c.slot()], &mut separations);
+        separations.sort_unstable_by(f32::total_cmp);
+        self.index.separation_of(self.pin, *last, scale) / separations[1]
+    }
+
+    /// Whether the last of the best `hit_count` candidates are a crowd. The walk has kept `ef` candidates, and `scale` is that of its
+    /// query.
+    pub(in crate::index::dense) fn is_crowded(
+        &self,
+        scratch: &Scratch,
+        (hit_count, ef): (usize, usize),
+        scale: f32,
+        cost: &mut Cost,
+    ) -> bool {
+        let (index, sorted) = (self.index, scratch.pool.sorted());
+        let kept = &sorted[..sorted.len().min(ef)];
+        let Some(hits) = kept.get(..hit_count) else { return false };
+        let ratio = self.crowd_ratio(hits, scale);
+        cost.distances += PROBE_COUNT as u64;
+        let is_flat = || {
+            let [near, far] = [hits, kept].map(|of| index.separation_of(self.pin, of[of.len() - 1], scale));
+            (far / near).powf(FLAT_DIMENSION / 2.0) < kept.len() as f32 / hit_count as f32
+        };
+        // Few candidates are often about equally far by chance.
+        ratio > CLEAR_RATIO || (ratio > RATIO && kept.len() >= 3 * hit_count && is_flat())
+    }
+
+    /// Walks level 0 from the best `ef` candidates of the pool and from the outposts. Returns the nearest slots of which no two are in a
+    /// crowd, nearest first.
+    pub(in crate::index::dense) fn leaders(
+        &self,
+        scratch: &mut Scratch,
+        ef: usize,
+        scale: f32,
+        cost: &mut Cost,
+    ) -> Result<Vec<Candidate>, Stopped> {
+        /// Leaders that a candidate is compared with at once.
+        const AT_ONCE: usize = 4;
+        let (index, count_max) = (self.index, (ef / CANDIDATES_PER_LEADER).max(LEADERS_MIN));
+        let mut starts: Vec<Slot> = scratch.pool.sorted().iter().take(ef).map(|of| of.slot()).collect();
+        starts.extend(self.graph.outposts.usable(index).filter(|slot| !index.tail.contains(*slot)));
+        let Scratch { visited, fresh, distances, .. } = scratch.nested();
+        visited.clear();
+        fresh.clear();
+        fresh.extend(starts.into_iter().filter(|slot| visited.insert(*slot)));
+        let (mut open, mut leaders, mut slots) = (BinaryHeap::new(), Vec::<Candidate>::new(), Vec::new());
+        loop {
+            self.stop.poll()?;
+            self.distances(fresh, distances);
+            cost.distances += fresh.len() as u64;
+            open.extend(fresh.drain(..).zip(&*distances).map(|(slot, d)| Reverse(Candidate::new(*d, slot, false))));
+            let Some(Reverse(next)) = open.pop() else { return Ok(leaders) };
+            let rank = leaders.partition_point(|leader| *leader < next);
+            if rank == count_max {
+                return Ok(leaders);
+            }
+            let crowd_max = index.separation_of(self.pin, next, scale) / RATIO;
+            let mut separate = |others: &[Slot], separations: &mut Vec<f32>| {
+                separations.resize(others.len(), 0.0);
+                self.separations(next.slot(), others, separations);
+                cost.distances += others.len() as u64;
+            };
+            // If it has a leader, that is probably about as far from the query.
+            let has_leader = slots[..rank].rchunks(AT_ONCE).chain(slots[rank..].chunks(AT_ONCE)).any(|leaders| {
+                separate(leaders, distances);
+                distances.iter().any(|separation| *separation < crowd_max)
+            });
+            if has_leader {
+                continue;
+            }
+            leaders.insert(rank, next);
+            slots.insert(rank, next.slot());
+            leaders.truncate(count_max);
+            slots.truncate(count_max);
+            fresh.extend(self.graph.neighbors(next.slot(), 0).filter(|slot| visited.insert(*slot)));
+            separate(fresh, distances);
+            let mut separations = distances.iter();
+            fresh.retain(|_| separations.next().is_some_and(|separation| *separation >= crowd_max));
+            cost.visited += 1;
+        }
+    }
+}
+
+impl Scratch {
+    /// Offers the leaders that a walk has not seen to its pool, so that it continues from them.
+    pub(in crate::index::dense) fn offer_leaders(&mut self, leaders: &[Candidate], is_eligible: impl Fn(Slot) -> bool) {
+        for leader in leaders.iter().filter(|leader| self.visited.insert(leader.slot())) {
+            self.pool.offer(Candidate::new(leader.distance(), leader.slot(), is_eligible(leader.slot())));
+        }
+    }
+}

@@ -1,0 +1,394 @@
+//! Linking slots into the graph (algorithms 1 and 4 of arXiv 1603.09320), by any number of threads at once.
+//!
+//! The neighbors of all levels are chosen first, then the rows are written from level 0 upwards. So a search that
+//! reaches the slot on some level finds complete rows below.
+
+use super::walk::Walk;
+use crate::index::dense::vector_index::VectorIndex;
+use crate::index::graph::{Entry, Graph};
+use crate::index::quantization::{CodesMislead, Errors};
+use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
+use crate::index::slots::{Pin, slots_of_word};
+use crate::index::vectors::Rows;
+use crate::model::Slot;
+
+/// Candidates that are compared exactly to check the estimated distances of all.
+const CHECKED: usize = 8;
+
+impl<R: Rows> VectorIndex<R> {
+    /// Encodes and links `slot`, which was never linked in this generation.
+    pub(in crate::index::dense) fn link_first(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
+        self.encode(pin, slot, &mut scratch.code);
+        self.link(graph, pin, scratch, slot);
+    }
+
+    /// Up to 1,024 live slots, evenly spread.
+    pub(in crate::index::dense) fn sample(&self) -> Vec<Slot> {
+        const SAMPLE_MAX: usize = 1_024;
+        let live = self.live.words(self.slots.bound()).flat_map(|(i, word)| slots_of_word(i, word));
+        live.step_by(self.live.count().div_ceil(SAMPLE_MAX).max(1)).collect()
+    }
+
+    /// Links `slot`, which is encoded. Rows that it has already are replaced.
+    pub(in crate::index::dense) fn link(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
+        self.link_among(graph, pin, scratch, slot, None);
+    }
+
+    /// As [`VectorIndex::link`]. If there are `candidates`, neighbors on level 0 are chosen among them, without a walk.
+    /// They are encoded, and linked or being linked.
+    pub(in crate::index::dense) fn link_among(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        slot: Slot,
+        candidates: Option<&[Slot]>,
+    ) {
+        let (level, entry) = (graph.level(slot), graph.entry());
+        let level_count = self.choose_neighbors(graph, pin, scratch, slot, candidates);
+        let chosen = std::mem::take(&mut scratch.chosen);
+        for (level, neighbors) in chosen.iter().enumerate().take(level_count) {
+            graph.edit(slot, level, &self.live).replace(neighbors);
+            for neighbor in neighbors {
+                self.link_back(graph, pin, scratch, (*neighbor, level), slot);
+            }
+        }
+        let is_alone = level_count == 0 || chosen[0].is_empty();
+        scratch.chosen = chosen;
+        let mut is_outdated = false;
+        graph.move_entry(|now| match now {
+            Some(now) if !is_alone && now.level >= level => Some(now),
+            // Others were linked meanwhile, or all candidates removed: the graph is not to be replaced.
+            Some(_) if is_alone && (now != entry || candidates.is_some()) => {
+                is_outdated = true;
+                now
+            }
+            // No live slot can be reached from the entry point, so it is replaced.
+            _ => Some(Entry { slot, level }),
+        });
+        if is_outdated {
+            self.link(graph, pin, scratch, slot);
+        }
+    }
+
+    /// Links a slot of a graph whose links were chosen badly once more: adds those that are chosen now, in both directions. After
+    /// that was done with all slots, the graph is about as good as a new one. Meanwhile it can be searched as before.
+    pub(in crate::index::dense) fn relink(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
+        let level_count = self.choose_neighbors(graph, pin, scratch, slot, None);
+        let chosen = std::mem::take(&mut scratch.chosen);
+        for (level, neighbors) in chosen.iter().enumerate().take(level_count) {
+            for neighbor in neighbors {
+                self.link_back(graph, pin, scratch, (slot, level), *neighbor);
+                self.link_back(graph, pin, scratch, (*neighbor, level), slot);
+            }
+        }
+        scratch.chosen = chosen;
+    }
+
+    /// Chooses the neighbors of `slot` on its levels, into `scratch.chosen`, and returns the number of levels. Candidates
+    /// for level 0 may have been `found` already.
+    fn choose_neighbors(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        slot: Slot,
+        found: Option<&[Slot]>,
+    ) -> usize {
+        let chosen = self.choose_by_codes(graph, pin, scratch, slot, found);
+        chosen.unwrap_or_else(|_: CodesMislead| {
+            self.rows.mark_too_coarse(slot);
+            let chosen = self.choose_by_codes(graph, pin, scratch, slot, None);
+            chosen.unwrap_or_else(|_| unreachable!("all queries of the slot are exact"))
+        })
+    }
+
+    /// As [`VectorIndex::choose_neighbors`], unless estimated distances are mostly error.
+    fn choose_by_codes(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        slot: Slot,
+        found: Option<&[Slot]>,
+    ) -> Result<usize, CodesMislead> {
+        let stop = Stop::new();
+        let mut buffer = std::mem::take(&mut scratch.code);
+        let fine = self.rows.slot_query(pin, slot);
+        let coarse = self.rows.coarse_slot_query(pin, slot, &mut buffer);
+        let walk = Walk { index: self, graph, pin, query: coarse.unwrap_or(fine), linked: Some(slot), stop: &stop };
+        let chosen = self.walk_to_neighbors(&walk, scratch, slot, (coarse.map(|_| fine), found));
+        scratch.code = buffer;
+        chosen
+    }
+
+    /// As [`VectorIndex::choose_by_codes`]. If the walk's query is too coarse to choose by, candidates are rescored with
+    /// a `fine` one.
+    fn walk_to_neighbors<'a>(
+        &self,
+        walk: &Walk<'a, R>,
+        scratch: &mut Scratch,
+        slot: Slot,
+        (fine, found): (Option<R::Query<'a>>, Option<&[Slot]>),
+    ) -> Result<usize, CodesMislead> {
+        let mut cost = Cost::default();
+        let top = walk.graph.entry().map_or(0, |entry| entry.level).min(walk.graph.level(slot));
+        let Some(mut start) = walk.descend(scratch, top, &mut cost) else { return Ok(0) };
+        scratch.chosen.resize_with(scratch.chosen.len().max(top + 1), Vec::new);
+        for level in (0..=top).rev() {
+            scratch.visited.clear();
+            scratch.visited.insert(slot);
+            if let Some(found) = found.filter(|_| level == 0) {
+                self.gather(walk, scratch, found);
+            } else {
+                scratch.pool.start(self.params.ef_construction);
+                // A slot that is linked again may be the start itself: it is expanded, but is no neighbor of itself.
+                scratch.visited.insert(start.slot());
+                let is_candidate = |other: Slot| other != slot && self.live.contains(other);
+                scratch.pool.offer(Candidate::new(start.distance(), start.slot(), is_candidate(start.slot())));
+                let ended = walk.walk_level(scratch, level, is_candidate, &mut cost);
+                debug_assert!(ended.is_ok(), "nothing raises this stop flag");
+                if let Some(nearest) = scratch.pool.sorted().first() {
+                    start = *nearest;
+                }
+            }
+            if level == 0 {
+                self.look_beyond_crowd(walk, scratch, slot);
+            }
+            let mut chosen = std::mem::take(&mut scratch.chosen[level]);
+            chosen.clear();
+            if let Some(fine) = fine {
+                // Whether the walk found the region, then whether its nearest slots can be told apart.
+                self.check_estimates(walk.pin, scratch, slot, scratch.pool.sorted().len() / CHECKED)?;
+                self.refine(&Walk { query: fine, ..*walk }, scratch);
+            }
+            self.check_estimates(walk.pin, scratch, slot, 1)?;
+            let candidates: Vec<Candidate> =
+                scratch.pool.sorted().iter().filter(|candidate| candidate.is_eligible()).copied().collect();
+            // On level 0 the paper takes m of the 2 m a row holds. Taking all that are diverse costs a sixth more
+            // distances per search and halves what is missed (GloVe 50: recall 0.980 to 0.988 at the same ef).
+            self.select(walk.pin, slot, &candidates, walk.graph.degree_max(level), &mut chosen);
+            self.add_copies(walk, scratch, (slot, level), &candidates, &mut chosen);
+            scratch.chosen[level] = chosen;
+        }
+        Ok(top + 1)
+    }
+
+    /// If the best candidates on level 0 are a [crowd](super::crowds), continues the walk from the leaders of other crowds. These become
+    /// candidates too, however far they are, so that the crowds are linked to each other.
+    fn look_beyond_crowd(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot) {
+        let (ef, scale, mut cost) = (self.params.ef_construction, self.rows.scale(walk.pin, slot), Cost::default());
+        if !walk.is_crowded(scratch, (Ring::of(1).end(), ef), scale, &mut cost) {
+            return;
+        }
+        let is_candidate = |other: Slot| other != slot && self.live.contains(other);
+        let leaders = walk.leaders(scratch, ef, scale, &mut cost).unwrap_or_default();
+        scratch.offer_leaders(&leaders, is_candidate);
+        let ended = walk.walk_level(scratch, 0, is_candidate, &mut cost);
+        debug_assert!(ended.is_ok(), "nothing raises this stop flag");
+        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(&leaders).map(|of| of.slot()).collect();
+        scratch.visited.clear();
+        scratch.visited.insert(slot);
+        self.gather(walk, scratch, &found);
+    }
+
+    /// If all candidates are copies of the slot's vector, chooses some more, a few random links away from them. Every walk
+    /// keeps the same copies, those of the lowest slots, so otherwise no link would lead to most of the others.
+    fn add_copies(
+        &self,
+        walk: &Walk<'_, R>,
+        scratch: &mut Scratch,
+        (slot, level): (Slot, usize),
+        candidates: &[Candidate],
+        chosen: &mut Vec<Slot>,
+    ) {
+        /// With half as many, one copy in twenty cannot be reached.
+        const MORE: usize = 4;
+        let count_max = walk.graph.degree_max(level);
+        let (Some(nearest), Some(farthest)) = (candidates.first(), candidates.last()) else { return };
+        if candidates.len() <= count_max || nearest.distance() != farthest.distance() {
+            return;
+        }
+        let Scratch { fresh, distances, .. } = scratch;
+        self.link_distances(walk.pin, slot, &[slot], distances);
+        if distances[0] != nearest.distance() {
+            return;
+        }
+        let mut random = fastrand::Rng::with_seed(u64::from(slot.0));
+        let mut at = candidates[random.usize(..candidates.len())].slot();
+        for _ in 0..MORE {
+            fresh.clear();
+            fresh.extend(walk.graph.neighbors(at, level).filter(|other| *other != slot && self.live.contains(*other)));
+            self.link_distances(walk.pin, slot, fresh, distances);
+            let scored = fresh.iter().zip(&*distances);
+            let copies: Vec<Slot> =
+                scored.filter(|(_, distance)| **distance == nearest.distance()).map(|(copy, _)| *copy).collect();
+            let Some(copy) = random.choice(copies) else { return };
+            at = copy;
+            if chosen.len() < count_max && !chosen.contains(&copy) {
+                chosen.push(copy);
+            }
+        }
+    }
+
+    /// Compares one in `every` candidates of the pool exactly, nearest first, if their distances from `slot` are
+    /// estimates.
+    fn check_estimates(
+        &self,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        slot: Slot,
+        every: usize,
+    ) -> Result<(), CodesMislead> {
+        /// With codes of 8 bits and 4 this share is at most 0.4 where codes serve well.
+        const SHARE_MAX: f64 = 0.5;
+        let Some(exact) = self.rows.exact_slot_query(pin, slot) else { return Ok(()) };
+        let Scratch { pool, fresh, distances, .. } = scratch;
+        let sample = || pool.sorted().iter().step_by(every.max(1)).take(CHECKED);
+        fresh.clear();
+        fresh.extend(sample().map(|candidate| candidate.slot()));
+        self.score(pin, exact, fresh, distances);
+        self.make_relative(slot, fresh, distances);
+        let mut errors = Errors::default();
+        sample().zip(&*distances).for_each(|(candidate, distance)| errors.add(candidate.distance(), *distance));
+        errors.check(SHARE_MAX)
+    }
+
+    /// Fills the pool with the live slots among `found` that were not visited.
+    fn gather(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, found: &[Slot]) {
+        let Scratch { visited, pool, distances, .. } = scratch;
+        let before = visited.len();
+        found.iter().filter(|other| self.live.contains(**other)).for_each(|other| _ = visited.insert(*other));
+        let fresh = visited.since(before);
+        walk.distances(fresh, distances);
+        pool.start(fresh.len());
+        pool.offer_all(fresh, distances, |_| true);
+    }
+
+    /// Sorts the eligible candidates of the pool by the distances of a finer query.
+    fn refine(&self, fine: &Walk<'_, R>, scratch: &mut Scratch) {
+        let Scratch { pool, fresh, distances, .. } = scratch;
+        fresh.clear();
+        fresh.extend(pool.sorted().iter().filter(|candidate| candidate.is_eligible()).map(|of| of.slot()));
+        fine.distances(fresh, distances);
+        pool.start(fresh.len());
+        pool.offer_all(fresh, distances, |_| true);
+    }
+
+    /// Adds some of the sorted candidates to the neighbors of `slot` in `chosen`, until there are `count`.
+    ///
+    /// Candidates in the slot's own [crowd](super::crowds) and those outside it are chosen separately, and the latter get up to half of
+    /// the places. Otherwise the crowd would fill the row, or one of its many vectors would be slightly nearer to each outside candidate
+    /// and rule that out.
+    pub(in crate::index::dense) fn select(
+        &self,
+        pin: &Pin<'_>,
+        slot: Slot,
+        candidates: &[Candidate],
+        count: usize,
+        chosen: &mut Vec<Slot>,
+    ) {
+        let scale = self.rows.scale(pin, slot);
+        let mut earlier = Vec::new();
+        let edge = if chosen.is_empty() {
+            self.crowd_edge(pin, candidates, scale)
+        } else {
+            let mut distances = Vec::new();
+            self.link_distances(pin, slot, chosen, &mut distances);
+            earlier.extend(chosen.iter().zip(distances).map(|(other, d)| Candidate::new(d, *other, true)));
+            let mut all = [&earlier, candidates].concat();
+            all.sort_unstable();
+            self.crowd_edge(pin, &all, scale)
+        };
+        if edge == f32::INFINITY {
+            return self.select_diverse(pin, (slot, scale), candidates, count, chosen);
+        }
+        let (inside, outside) = candidates.split_at(candidates.partition_point(|of| of.distance() <= edge));
+        let mut far: Vec<Slot> = earlier.iter().filter(|of| of.distance() > edge).map(|of| of.slot()).collect();
+        chosen.retain(|other| !far.contains(other));
+        let far_count = count.saturating_sub(chosen.len()).min(count - inside.len().min(count / 2));
+        self.select_diverse(pin, (slot, scale), outside, far_count, &mut far);
+        self.select(pin, slot, inside, count.saturating_sub(far.len()), chosen);
+        chosen.extend(far);
+    }
+
+    /// The paper's heuristic: chooses candidates, nearest first, that are nearer to `slot` than to every neighbor in
+    /// `chosen`, until there are `count`.
+    ///
+    /// Copies of a vector are nearer to each other than to anything else. If they took all places, no link would lead
+    /// away from them. So candidates of one distance take up to a quarter of the free places; which ones depends on the
+    /// slot, or links would lead to few of them.
+    ///
+    /// By dot product, any candidate is nearer to a long neighbor than to a short slot. So products are compared as if
+    /// these two had the same length ([`Rows::scale`]), or few links would lead to short vectors.
+    fn select_diverse(
+        &self,
+        pin: &Pin<'_>,
+        (slot, scale): (Slot, f32),
+        candidates: &[Candidate],
+        count: usize,
+        chosen: &mut Vec<Slot>,
+    ) {
+        let equal_max = count.saturating_sub(chosen.len()).div_ceil(4);
+        let mut rest = candidates.to_vec();
+        for equal in rest.chunk_by_mut(|a, b| a.distance() == b.distance()).filter(|equal| equal.len() > equal_max) {
+            equal.rotate_left(slot.index() % equal.len());
+        }
+        let (mut slots, mut distances) = (Vec::with_capacity(rest.len()), Vec::with_capacity(rest.len()));
+        // Each neighbor is compared with all candidates that are left: few large batches, and no branch on a distance.
+        let mut drop_nearer_to = |neighbor: Slot, rest: &mut Vec<Candidate>| {
+            slots.clear();
+            slots.extend(rest.iter().map(|candidate| candidate.slot()));
+            self.link_distances(pin, neighbor, &slots, &mut distances);
+            let (of_neighbor, all, mut kept) = (self.rows.scale(pin, neighbor), rest.as_mut_slice(), 0);
+            for (at, distance) in distances.iter().enumerate() {
+                let candidate = all[at];
+                all[kept] = candidate;
+                // Multiplied, not divided, as a length may be 0.
+                kept += usize::from(distance * scale >= candidate.distance() * of_neighbor);
+            }
+            rest.truncate(kept);
+        };
+        chosen.iter().for_each(|neighbor| drop_nearer_to(*neighbor, &mut rest));
+        let (mut last, mut equal_count) = (f32::NAN, 0);
+        while chosen.len() < count
+            && let Some(&next) = rest.first()
+        {
+            chosen.push(next.slot());
+            equal_count = if next.distance() == last { equal_count + 1 } else { 1 };
+            last = next.distance();
+            let done = if equal_count < equal_max { 1 } else { rest.partition_point(|of| of.distance() <= last) };
+            rest.drain(..done);
+            if chosen.len() < count && !rest.is_empty() {
+                drop_nearer_to(next.slot(), &mut rest);
+            }
+        }
+    }
+
+    /// Adds `target` to the neighbors of `owner` on `level`, unless one of them is dead. If the row is full, the heuristic
+    /// chooses among all of them.
+    pub(in crate::index::dense) fn link_back(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        (owner, level): (Slot, usize),
+        target: Slot,
+    ) {
+        let row = graph.edit(owner, level, &self.live);
+        // The owner may have been removed and swept since it was chosen: its next vector would begin with this link.
+        if !self.live.contains(owner) || row.push(target) {
+            return;
+        }
+        scratch.fresh.clear();
+        scratch.fresh.push(target);
+        scratch.fresh.extend(row.neighbors());
+        self.link_distances(pin, owner, &scratch.fresh, &mut scratch.distances);
+        let mut candidates: Vec<Candidate> =
+            scratch.fresh.iter().zip(&scratch.distances).map(|(slot, d)| Candidate::new(*d, *slot, true)).collect();
+        candidates.sort_unstable();
+        let mut kept = Vec::with_capacity(graph.degree_max(level));
+        self.select(pin, owner, &candidates, graph.degree_max(level), &mut kept);
+        row.replace(&kept);
+    }
+}

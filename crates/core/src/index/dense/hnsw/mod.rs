@@ -1,0 +1,17 @@
+//! Searches and builds the HNSW [graph](crate::index::graph) of an index.
+//!
+//! `walk` is the beam search, `filtered_walk` restricts it to a filter, and `insert` links new vectors. The other modules preserve
+//! recall on hard data: `relative` handles widely differing lengths, and `crowds` and `outposts` handle near-duplicates.
+
+mod crowds;
+mod filtered_walk;
+mod insert;
+mod outposts;
+mod relative;
+mod walk;
+
+pub(super) use filtered_walk::{Ended, Members, RARE};
+pub(super) use walk::Walk;
+
+#[cfg(test)]
+mod filtered_walk_tests;

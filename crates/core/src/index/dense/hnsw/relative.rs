@@ -1,0 +1,44 @@
+//! Relative distances, by which links are chosen under Euclid and Manhattan if some vectors are much shorter than most.
+//!
+//! Short vectors are hubs: they are near to all others. With plain distances, every vector would link only to a few shorter ones, whose
+//! rows have no room for the links back. A relative distance is the distance divided by the geometric mean of the two lengths. It depends
+//! only on the angle and on the ratio of the lengths, so a vector is linked to others of about its own length and direction, and there
+//! are no hubs. Searches compare plain distances in every case.
+
+use std::sync::atomic::Ordering;
+
+use crate::index::dense::vector_index::VectorIndex;
+use crate::index::slots::Pin;
+use crate::index::vectors::Rows;
+use crate::model::{Metric, Slot};
+
+impl<R: Rows> VectorIndex<R> {
+    /// Fills `out` with the distances from `slot` to `others` by which links are chosen. All of them are encoded.
+    #[inline]
+    pub(in crate::index::dense) fn link_distances(
+        &self,
+        pin: &Pin<'_>,
+        slot: Slot,
+        others: &[Slot],
+        out: &mut Vec<f32>,
+    ) {
+        self.score(pin, self.rows.slot_query(pin, slot), others, out);
+        self.make_relative(slot, others, out);
+    }
+
+    /// Turns the plain `distances` from `slot` to `others` into those by which links are chosen.
+    #[inline]
+    pub(super) fn make_relative(&self, slot: Slot, others: &[Slot], distances: &mut [f32]) {
+        let Some(spread) = self.rows.dense().and_then(|rows| rows.spread.as_ref()) else { return };
+        let offset = f32::from_bits(spread.offset.load(Ordering::Relaxed));
+        if offset == 0.0 {
+            return;
+        }
+        let own = spread.length(slot) + offset;
+        for (other, distance) in others.iter().zip(distances) {
+            let product = (own * (spread.length(*other) + offset)).clamp(f32::MIN_POSITIVE, f32::MAX);
+            // Euclidean distances are squared.
+            *distance /= if self.params.metric == Metric::Euclid { product } else { product.sqrt() };
+        }
+    }
+}

@@ -1,0 +1,33 @@
+//! Finds the nearest dense vectors or multivectors, with an HNSW graph, an inverted file or an exact scan.
+//!
+//! - `vector_index` defines the index, and `work` is its queue of pending insertions and removals.
+//! - `hnsw` and `ivf` implement the two structures, and `convert` replaces the first by the second.
+//! - `plan` chooses the strategy of a query, `search` runs it, and `recall` measures the quality of the results.
+//! - `repair` cleans up after removals, `checkpoint` saves and loads the index, and `validate` checks its invariants.
+//! - `offload` hands work to a GPU.
+//!
+//! These modules share a folder because the index is recursive: an inverted file keeps its centroids in another [`DenseIndex`].
+
+mod checkpoint;
+mod convert;
+mod hnsw;
+mod ivf;
+#[cfg_attr(not(feature = "gpu"), path = "offload/disabled.rs")]
+mod offload;
+mod plan;
+mod recall;
+mod repair;
+mod search;
+mod validate;
+mod vector_index;
+mod work;
+
+pub use checkpoint::Restoring;
+pub use ivf::VECTORS_SUFFIX;
+pub use recall::RecallStats;
+pub use validate::BrokenIndex;
+pub use vector_index::{DenseIndex, MultiIndex, Tuning, VectorIndex};
+pub use work::Repairs;
+
+#[cfg(test)]
+pub(super) mod tests;

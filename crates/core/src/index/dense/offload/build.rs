@@ -1,0 +1,95 @@
+//! Linking many vectors: the device finds the candidates for their neighbors, by scanning, and the processor chooses
+//! among them and writes the rows, as it does when it links a single one.
+//!
+//! The graph is the index's own at all times. So searches go on, any number of threads may take part, and what changes
+//! meanwhile is treated as always. The candidates of a piece are found together: the nearest that are linked, and the
+//! nearest that are being linked. Of the latter those count that have neighbors by then. So the graph is as if one vector
+//! was linked after the other; otherwise the first ones of a new region would not connect it to the rest.
+//!
+//! The time grows with the square of the number of vectors: beyond some millions a walk costs less than a scan.
+
+use std::sync::atomic::Ordering;
+
+use crate::index::dense::vector_index::DenseIndex;
+use crate::index::dense::work::Stage;
+use crate::index::gpu::{Attached, EncoderBuffer, GpuError, LENGTH_MAX, NONE, QUERIES_MAX, Resident};
+use crate::index::search::{Candidate, Scratch, Stop};
+use crate::index::slots::Pin;
+use crate::index::vectors::Rows;
+use crate::model::Slot;
+
+/// Vectors of the largest index that is built by scans.
+const BUILD_MAX: usize = 4 << 20;
+/// Vectors that the processor links first.
+const LINKED_MIN: usize = 256;
+
+impl DenseIndex {
+    /// Whether enough vectors wait to be linked, and neither too few nor too many are linked.
+    pub(super) fn is_build_due(&self, build_min: usize) -> bool {
+        self.waiting_len() >= build_min && (LINKED_MIN..BUILD_MAX).contains(&self.indexed_len())
+    }
+
+    /// Links a piece of the vectors that wait for it, and returns how many. After an error the processor does it alone.
+    pub(super) fn link_many(
+        &self,
+        attached: &Attached,
+        resident: &Resident,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        stop: &Stop,
+    ) -> usize {
+        let Some(graph) = self.graph() else { return 0 };
+        // Most neighbors of a piece have to be linked before.
+        let taken = self.take_links(QUERIES_MAX.min(self.indexed_len() / 4));
+        if taken.is_empty() {
+            return 0;
+        }
+        for (slot, _) in taken.iter().filter(|(_, stage)| *stage == Stage::Tail) {
+            self.encode(pin, *slot, &mut scratch.code);
+        }
+        let found = self.candidates(resident, pin, &taken, stop);
+        if found.is_ok() {
+            attached.gpu.counts.linked.fetch_add(taken.len() as u64, Ordering::Relaxed);
+        }
+        let is_linked = |slot: &Slot| !self.tail.contains(*slot) || graph.neighbors(*slot, 0).next().is_some();
+        let mut found = found.unwrap_or_default().into_iter();
+        for (slot, _) in &taken {
+            let mut candidates = found.next().unwrap_or_default();
+            candidates.retain(is_linked);
+            let candidates = Some(candidates.as_slice()).filter(|candidates| !candidates.is_empty());
+            self.link_among(graph, pin, scratch, *slot, candidates);
+        }
+        taken.iter().for_each(|(slot, _)| self.finish_link(*slot));
+        taken.len()
+    }
+
+    /// The nearest encoded slots to each of `taken`; none where there are no bounds.
+    fn candidates(
+        &self,
+        resident: &Resident,
+        pin: &Pin<'_>,
+        taken: &[(Slot, Stage)],
+        stop: &Stop,
+    ) -> Result<Vec<Vec<Slot>>, GpuError> {
+        let length = self.params.ef_construction.clamp(32, LENGTH_MAX);
+        let (mut buffer, mut codes, mut found) = (EncoderBuffer::default(), Vec::new(), vec![Vec::new(); taken.len()]);
+        let vectors = taken.iter().map(|(slot, _)| self.rows.vector(pin, *slot));
+        let is_bounded: Vec<bool> =
+            vectors.map(|vector| resident.encoder.encode_query(&vector, &mut buffer, &mut codes)).collect();
+        // Read once, so that no slot is missing in both sets.
+        let words = 0..self.slots.bound().div_ceil(64);
+        let tail: Vec<u64> = words.clone().map(|i| self.tail.word(i)).collect();
+        let encoded: Vec<u64> = words.map(|i| self.encoded.word(i) & self.live.word(i)).collect();
+        let linked: Vec<u64> = encoded.iter().zip(&tail).map(|(encoded, tail)| encoded & !tail).collect();
+        let linking: Vec<u64> = encoded.iter().zip(&tail).map(|(encoded, tail)| encoded & tail).collect();
+        for members in [linked, linking] {
+            let lists = resident.scan(&codes, &members, length, stop)?;
+            for (found, list) in found.iter_mut().zip(lists.chunks(length)) {
+                let candidates = list.iter().filter(|candidate| **candidate != NONE);
+                found.extend(candidates.map(|candidate| Candidate::from_bits(*candidate).slot()));
+            }
+        }
+        found.iter_mut().zip(is_bounded).filter(|(_, is_bounded)| !is_bounded).for_each(|(found, _)| found.clear());
+        Ok(found)
+    }
+}

@@ -1,0 +1,585 @@
+//! One named vector of one shard: its vectors, their graph or inverted file, and the pending work on it.
+//!
+//! The stages of a slot: absent; in the tail (put, and scanned by searches); being linked; linked (found through the
+//! graph); absent again after removal, once the repair has removed all links to it. Whether the slot may be found is a
+//! separate bit, which `put` sets and `remove` clears immediately. In an inverted file, a slot's entries in lists are its links.
+//!
+//! Invariants:
+//! - A live slot is in the tail, or linked, or both: it leaves the tail after it was linked. A search reads the tail
+//!   before it walks the graph, so it does not miss a slot that moves meanwhile.
+//! - A vector is written once per generation of its slot, before the slot's live bit is set; a slot begins a new
+//!   generation only after all pins that can know the old one were dropped. So vectors are read without locks.
+//! - `put` and `remove` are called by one thread at a time, the writer of the slots; everything else by any.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+
+use super::ivf::{Indexed, InvertedFile};
+use super::recall::Recall;
+use super::repair::Sweep;
+use super::work::{Repairs, SlotState, Stage, WorkQueue};
+use crate::distance::Distances;
+#[cfg(feature = "gpu")]
+use crate::index::gpu::Attachment;
+use crate::index::graph::{Entry, Graph};
+use crate::index::pager::{IndexFiles, Segments, Usage};
+use crate::index::quantization::CodeBuffer;
+use crate::index::search::Scratch;
+use crate::index::slots::{Bitmap, LiveBits, Pin, Slots, Unused};
+use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Norms, Rows, VectorStorage};
+use crate::model::Slot;
+
+/// Settings of an index that may change while it is used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Tuning {
+    /// Searches scan, and find the true nearest, if the eligible vectors take fewer bytes than this, as f32.
+    pub scan_bytes: u64,
+    /// Whether new vectors are linked into the graph. If not, they stay in the tail.
+    pub is_linking: bool,
+}
+
+impl Default for Tuning {
+    fn default() -> Tuning {
+        Tuning { scan_bytes: 0, is_linking: true }
+    }
+}
+
+/// The index of one dense vector of one shard.
+pub type DenseIndex = VectorIndex<DenseRows>;
+
+/// The index of one multivector of one shard.
+pub type MultiIndex = VectorIndex<MultiRows>;
+
+/// The index of one named vector of one shard.
+#[derive(Debug)]
+pub struct VectorIndex<R> {
+    pub(super) slots: Arc<Slots>,
+    pub(super) params: IndexParams,
+    /// As the settings say by now, which may be more on disk than in `params`, and a graph where that has an inverted file or the
+    /// other way round. Locked briefly.
+    pub(super) storage: Mutex<VectorStorage>,
+    pub(super) rows: R,
+    pub(super) structure: Structure,
+    /// Slots that may be found.
+    pub(super) live: LiveBits,
+    /// Slots that were encoded in this generation; unused if there are no codes. Cleared before the slot is live again.
+    pub(super) encoded: LiveBits,
+    /// Slots that searches scan, since they are not linked yet, or unreachable. Some may be dead for a moment.
+    pub(super) tail: LiveBits,
+    /// Number of dead slots that are linked or being linked, so that walks may still pass through them.
+    dead_len: AtomicUsize,
+    /// Locked briefly once per put, remove and unit of work, never by a search; by a put also while it makes room in
+    /// memory. Lock order: this one, then the graph's entry lock, or the slot table's, or those of rows.
+    pub(super) work: Mutex<WorkQueue>,
+    /// As in [`Tuning`].
+    scan_bytes: AtomicU64,
+    /// As in [`Tuning`]. Changed while `work` is locked, as slots are only queued if it is set.
+    is_linking: AtomicBool,
+    pub(super) recall: Recall,
+    #[cfg(feature = "gpu")]
+    pub(in crate::index) gpu: Attachment,
+}
+
+/// What leads a search to the nearest vectors.
+#[derive(Debug)]
+pub(super) enum Structure {
+    /// Nothing, as `m` is 0.
+    Flat,
+    Graph(Box<Graph>),
+    Inverted(Box<InvertedFile>),
+}
+
+/// One unit of work.
+enum Task {
+    /// With its previous stage.
+    Link(Slot, Stage),
+    Sweep(Arc<Sweep>),
+}
+
+impl<R: Rows> VectorIndex<R> {
+    /// An empty index for the slots of its shard. Without `files`, or if their device is full, all of it is in memory.
+    pub fn new(slots: Arc<Slots>, params: IndexParams, files: Option<&IndexFiles>) -> VectorIndex<R> {
+        VectorIndex::with_kernel(slots, params, Distances::new(params.metric), files)
+    }
+
+    /// # Panics
+    /// If the kernel is not one of the parameters' metric.
+    pub(super) fn with_kernel(
+        slots: Arc<Slots>,
+        params: IndexParams,
+        kernel: Distances,
+        files: Option<&IndexFiles>,
+    ) -> VectorIndex<R> {
+        assert_eq!(kernel.metric(), params.metric);
+        let rows = R::new(&slots, &params, kernel, files);
+        let structure = match params.m {
+            0 => Structure::Flat,
+            _ if params.storage.is_inverted && rows.dense().is_some() => {
+                Structure::Inverted(Box::new(InvertedFile::new(&params)))
+            }
+            m => Structure::Graph(Box::new(Graph::new(m, files))),
+        };
+        let index = VectorIndex {
+            storage: Mutex::new(params.storage),
+            rows,
+            slots,
+            params,
+            structure,
+            live: LiveBits::new(),
+            encoded: LiveBits::new(),
+            tail: LiveBits::new(),
+            dead_len: AtomicUsize::new(0),
+            work: Mutex::new(WorkQueue::default()),
+            scan_bytes: AtomicU64::new(Tuning::default().scan_bytes),
+            is_linking: AtomicBool::new(Tuning::default().is_linking),
+            recall: Recall::new(params.ef_construction),
+            #[cfg(feature = "gpu")]
+            gpu: Attachment::new(),
+        };
+        index.keep_links_on_disk(params.storage);
+        index
+    }
+
+    fn keep_links_on_disk(&self, storage: VectorStorage) {
+        if let Some(graph) = self.graph().filter(|_| storage.links_on_disk) {
+            graph.segments().keep_on_disk();
+        }
+    }
+
+    #[inline]
+    pub(super) fn graph(&self) -> Option<&Graph> {
+        if let Structure::Graph(graph) = &self.structure { Some(graph) } else { None }
+    }
+
+    #[inline]
+    pub(super) fn inverted(&self) -> Option<&InvertedFile> {
+        if let Structure::Inverted(inverted) = &self.structure { Some(inverted) } else { None }
+    }
+
+    /// The lengths of dense vectors under Dot.
+    pub(super) fn norms(&self) -> Option<&Norms> {
+        self.rows.dense()?.norms.as_ref()
+    }
+
+    /// Whether every search scans.
+    pub(super) fn is_flat(&self) -> bool {
+        matches!(self.structure, Structure::Flat)
+    }
+
+    /// The vectors as an inverted file takes them.
+    fn indexed<'a>(&'a self, pin: &'a Pin<'a>) -> Indexed<'a> {
+        Indexed { rows: self.rows.dense().expect("only dense vectors have inverted files"), live: &self.live, pin }
+    }
+
+    /// Changes the settings.
+    pub fn tune(&self, tuning: Tuning) {
+        self.scan_bytes.store(tuning.scan_bytes, Ordering::Relaxed);
+        let mut work = self.work.lock();
+        if self.is_linking.swap(tuning.is_linking, Ordering::Relaxed) != tuning.is_linking {
+            work.to_link.clear();
+            if tuning.is_linking {
+                work.to_link.extend(self.tail.snapshot(self.slots.bound()).iter());
+            }
+        }
+    }
+
+    /// Whether a search among this many vectors scans them.
+    pub(super) fn is_scanned(&self, vector_count: usize) -> bool {
+        (vector_count as u64).saturating_mul(self.rows.vector_bytes()) < self.scan_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The parameters of the index.
+    pub fn params(&self) -> &IndexParams {
+        &self.params
+    }
+
+    /// What its parts take.
+    pub fn memory(&self) -> IndexMemory {
+        /// Live, encoded, in the tail.
+        const BITS_PER_SLOT: usize = 3;
+        let work = self.work.lock();
+        let queued = work.to_link.capacity() + work.to_repair.len();
+        let bytes = size_of_val(work.stages.as_slice()) + work.bound() * BITS_PER_SLOT / 8 + queued * size_of::<Slot>();
+        drop(work);
+        let links = self.graph().map(Graph::usage).unwrap_or_default();
+        let lists = self.inverted().map(InvertedFile::usage).unwrap_or_default();
+        self.rows.memory() + IndexMemory { links, lists, slots: Usage::in_heap(bytes), ..IndexMemory::default() }
+    }
+
+    /// Gives back the memory of these slots.
+    pub fn release(&self, unused: &Unused) {
+        let mut work = self.work.lock();
+        work.stages.truncate(unused.first().index());
+        work.stages.shrink_to_fit();
+        work.to_link.shrink_to_fit();
+        drop(work);
+        self.rows.release(unused);
+        self.graph().iter().for_each(|graph| graph.release(unused));
+    }
+
+    /// Sets when removed slots are freed.
+    pub fn set_repairs(&self, repairs: Repairs) {
+        self.work.lock().repairs = repairs;
+    }
+
+    /// Stores the vector of a slot that was just allocated. Searches that begin after the return find it.
+    ///
+    /// # Panics
+    /// If the vector, or a row of it, has another length than `dim`, or the slot has a vector already.
+    pub fn put(&self, slot: Slot, vector: &R::Vector) {
+        assert!(self.rows.fits(vector));
+        self.put_unless_stored(slot, Some(vector));
+    }
+
+    /// As [`VectorIndex::put`]; without a vector for a slot whose row was loaded.
+    pub(super) fn put_unless_stored(&self, slot: Slot, vector: Option<&R::Vector>) {
+        let mut work = self.work.lock();
+        let generation = self.slots.generation(slot);
+        let state = work.state(slot);
+        assert_ne!(
+            { state.generation },
+            generation,
+            "slot {} already has a vector in its generation {generation}",
+            slot.0
+        );
+        // A slot whose links were loaded from a checkpoint is linked and held before it has its vector.
+        let is_linked = state.stage == Stage::Linked;
+        if !is_linked {
+            self.slots.hold(slot);
+            self.encoded.grow_to(slot);
+            self.encoded.clear(slot);
+        }
+        self.live.grow_to(slot);
+        self.tail.grow_to(slot);
+        if let Some(vector) = vector {
+            self.rows.write(slot, vector);
+        }
+        #[cfg(feature = "gpu")]
+        self.gpu.note_put(slot);
+        self.live.set(slot);
+        let stage = if is_linked || self.is_flat() { Stage::Linked } else { Stage::Tail };
+        if stage == Stage::Tail {
+            self.graph().iter().for_each(|graph| graph.grow_to(slot));
+            self.tail.set(slot);
+            self.plan_link(&mut work, slot);
+        }
+        *work.state(slot) = SlotState { stage, generation };
+    }
+
+    fn plan_link(&self, work: &mut WorkQueue, slot: Slot) {
+        if self.is_linking.load(Ordering::Relaxed) {
+            work.to_link.push_back(slot);
+        }
+    }
+
+    /// Removes `slot`: searches that begin after the return do not find it. Queues the repair of its links. Returns
+    /// whether it was live.
+    pub fn remove(&self, slot: Slot) -> bool {
+        let mut work = self.work.lock();
+        if !self.live.clear(slot) {
+            return false;
+        }
+        if self.is_flat() {
+            work.state(slot).stage = Stage::Absent;
+            self.slots.release(slot);
+            return true;
+        }
+        self.tail.clear(slot);
+        match work.state(slot).stage {
+            Stage::Absent => {}
+            Stage::Tail => {
+                work.state(slot).stage = Stage::Absent;
+                self.slots.release(slot);
+            }
+            Stage::TailAgain | Stage::Linked => {
+                work.state(slot).stage = Stage::Linked;
+                self.dead_len.fetch_add(1, Ordering::SeqCst);
+                work.to_repair.push(slot);
+            }
+            // The thread that links it will find it dead and queue it.
+            Stage::Linking => {
+                self.dead_len.fetch_add(1, Ordering::SeqCst);
+            }
+        }
+        true
+    }
+
+    /// Does up to `budget` units of work (a unit links one slot, or repairs some rows) and returns how many were done;
+    /// 0 means that there is nothing to do. Any number of threads may call it at once.
+    pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
+        let mut done = 0;
+        while done < budget && !self.is_flat() {
+            // Linking and repairing alternate, so that neither waits for the other.
+            let task = self.next_task(done % 2 == 0);
+            let pin = self.slots.pin();
+            match (task, &self.structure) {
+                (Some(Task::Link(slot, stage)), Structure::Graph(graph)) => {
+                    match stage {
+                        Stage::TailAgain => self.link(graph, &pin, scratch, slot),
+                        Stage::Linked => self.relink(graph, &pin, scratch, slot),
+                        _ => self.link_first(graph, &pin, scratch, slot),
+                    }
+                    self.finish_link(slot);
+                }
+                (Some(Task::Link(slot, _)), Structure::Inverted(inverted)) => {
+                    self.encode(&pin, slot, &mut scratch.code);
+                    inverted.insert(self.indexed(&pin), scratch, slot);
+                    self.finish_link(slot);
+                }
+                (Some(Task::Sweep(sweep)), Structure::Graph(graph)) => self.sweep_some(graph, &pin, scratch, &sweep),
+                // Each slot counts, so that the checkpoint that frees them is due.
+                (Some(Task::Sweep(sweep)), Structure::Inverted(inverted)) => {
+                    done += self.sweep_lists(inverted, self.indexed(&pin).rows, &sweep)
+                }
+                (None, Structure::Inverted(inverted)) if inverted.merge_one(self.indexed(&pin), scratch) => {}
+                _ => break,
+            }
+            done += 1;
+        }
+        done
+    }
+
+    fn next_task(&self, prefers_link: bool) -> Option<Task> {
+        let mut work = self.work.lock();
+        if work.sweep.is_none() && self.is_repair_due(&work) {
+            work.repairs = Repairs::WhenMany;
+            work.sweep = Some(Arc::new(self.start_sweep(&mut work)));
+        }
+        let sweep = work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned();
+        if let Some(sweep) = sweep.filter(|_| !prefers_link || work.to_link.is_empty()) {
+            return Some(Task::Sweep(sweep));
+        }
+        if let Some((slot, stage)) = work.next_link() {
+            return Some(Task::Link(slot, stage));
+        }
+        match work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned() {
+            Some(sweep) => Some(Task::Sweep(sweep)),
+            None if self.is_linking.load(Ordering::Relaxed) => {
+                work.next_relink(&self.live).map(|slot| Task::Link(slot, Stage::Linked))
+            }
+            None => None,
+        }
+    }
+
+    /// Takes up to `count` slots that are to be linked, with their previous stages. Each has to be linked, and then
+    /// passed to [`VectorIndex::finish_link`].
+    #[cfg(feature = "gpu")]
+    pub(super) fn take_links(&self, count: usize) -> Vec<(Slot, Stage)> {
+        let mut work = self.work.lock();
+        std::iter::from_fn(|| work.next_link()).take(count).collect()
+    }
+
+    pub(super) fn finish_link(&self, slot: Slot) {
+        let mut work = self.work.lock();
+        work.state(slot).stage = Stage::Linked;
+        self.tail.clear(slot);
+        if !self.live.contains(slot) {
+            work.to_repair.push(slot);
+        }
+    }
+
+    fn is_repair_due(&self, work: &WorkQueue) -> bool {
+        !work.to_repair.is_empty()
+            && match work.repairs {
+                Repairs::WhenMany => work.to_repair.len() * 64 >= self.live.count(),
+                Repairs::Deferred => false,
+                Repairs::Now => true,
+            }
+    }
+
+    /// Releases repaired slots, which no link leads to any more, and puts unreachable ones into the tail.
+    pub(super) fn finish_repair(&self, repaired: &[Slot], unreachable: impl Iterator<Item = Slot>) {
+        let mut work = self.work.lock();
+        for slot in repaired {
+            work.state(*slot).stage = Stage::Absent;
+            if !work.saved.keep(*slot) {
+                self.slots.release(*slot);
+            }
+        }
+        self.dead_len.fetch_sub(repaired.len(), Ordering::SeqCst);
+        for slot in unreachable {
+            if work.state(slot).stage == Stage::Linked && self.live.contains(slot) {
+                work.state(slot).stage = Stage::TailAgain;
+                self.tail.set(slot);
+                self.plan_link(&mut work, slot);
+            }
+        }
+        work.sweep = None;
+    }
+
+    /// Marks the slots of a loaded graph as linked, before their vectors are put back.
+    pub(super) fn claim_linked(&self, linked: &Bitmap, entry: Option<Entry>) {
+        let mut work = self.work.lock();
+        work.stages.reserve_exact(linked.bound());
+        for slot in linked.iter() {
+            self.slots.hold(slot);
+            work.state(slot).stage = Stage::Linked;
+        }
+        let Some(graph) = self.graph() else { return };
+        let is_good = |entry: &Entry| linked.contains(entry.slot) && entry.level == graph.level(entry.slot);
+        let highest = || {
+            let entries = linked.iter().map(|slot| Entry { slot, level: graph.level(slot) });
+            entries.max_by_key(|entry| entry.level)
+        };
+        graph.move_entry(|_| entry.filter(is_good).or_else(highest));
+    }
+
+    /// Encodes a slot that no link names in this generation yet.
+    pub(super) fn encode(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
+        self.rows.encode(pin, slot, || self.sample(), buffer);
+        self.encoded.grow_to(slot);
+        self.encoded.set(slot);
+        self.graph().iter().for_each(|graph| graph.outposts.offer(self, pin, slot));
+    }
+
+    /// Encodes the slots of a loaded graph, once their vectors were put back.
+    pub(super) fn encode_linked(&self) {
+        /// Vectors that are read from files at once.
+        const READ_AHEAD: usize = 512;
+        let mut buffer = CodeBuffer::default();
+        let pin = self.slots.pin();
+        let work = self.work.lock();
+        let (mut linked, mut batch) =
+            (work.linked().filter(|slot| !self.encoded.contains(*slot)).peekable(), Vec::new());
+        while linked.peek().is_some() {
+            batch.clear();
+            batch.extend(linked.by_ref().take(READ_AHEAD));
+            self.rows.read_ahead(&batch);
+            batch.iter().for_each(|slot| self.encode(&pin, *slot, &mut buffer));
+        }
+    }
+
+    /// Ends a load: linked slots without a vector are dead, and queued for repair like removed ones. Until then walks
+    /// pass through them, so each gets the vector of a neighbor.
+    pub(super) fn mark_lost_dead(&self) {
+        let mut work = self.work.lock();
+        let lost: Vec<Slot> = work.linked().filter(|slot| !self.live.contains(*slot)).collect();
+        let pin = self.slots.pin();
+        for slot in &lost {
+            if let Some(graph) = self.graph() {
+                let neighbor = graph.neighbors(*slot, 0).find(|neighbor| self.live.contains(*neighbor));
+                self.rows.write_placeholder(&pin, *slot, neighbor);
+            }
+            work.state(*slot).generation = self.slots.generation(*slot);
+        }
+        self.dead_len.fetch_add(lost.len(), Ordering::SeqCst);
+        work.to_repair.extend(lost);
+    }
+
+    /// Number of live vectors.
+    pub fn live_len(&self) -> usize {
+        self.live.count()
+    }
+
+    /// Number of vectors that searches scan because they are not linked yet.
+    pub fn tail_len(&self) -> usize {
+        self.tail.count()
+    }
+
+    /// Number of vectors that are to be linked: those of the tail, or none while linking is off.
+    pub fn waiting_len(&self) -> usize {
+        if self.is_linking.load(Ordering::Relaxed) { self.tail_len() } else { 0 }
+    }
+
+    /// Number of vectors that are found through the graph, or of all if there is no graph.
+    pub fn indexed_len(&self) -> usize {
+        self.live.count().saturating_sub(self.tail.count())
+    }
+
+    /// Number of removed vectors that walks may still pass through.
+    pub fn repair_len(&self) -> usize {
+        self.dead_len.load(Ordering::SeqCst)
+    }
+
+    /// The vector of a slot; none if the slot is dead or has no vector here.
+    ///
+    /// # Panics
+    /// If the pin is not one of this shard's slots.
+    pub fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Cow<'a, R::Vector>> {
+        assert!(pin.is_of(&self.slots));
+        self.live.contains(slot).then(|| self.rows.vector(pin, slot))
+    }
+
+    /// Whether the slot's vector, if it has one here, is undamaged: the device may have changed what is in a file.
+    pub fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
+        !self.live.contains(slot) || self.rows.is_intact(pin, slot)
+    }
+
+    /// The distance from `query` to the vector of a slot; none if the slot is dead or has no vector here.
+    ///
+    /// # Panics
+    /// If the query, or a row of it, has another length than `dim`, or the pin is not one of this shard's slots.
+    pub fn distance(&self, pin: &Pin<'_>, query: &R::Vector, slot: Slot) -> Option<f32> {
+        self.vector(pin, slot).map(|vector| self.rows.distance(query, &vector))
+    }
+
+    /// Whether the slot has a vector here and is live.
+    pub fn has(&self, slot: Slot) -> bool {
+        self.live.contains(slot)
+    }
+
+    /// Distances from `query` to `slots`, into `out`.
+    #[inline]
+    pub(super) fn score(&self, pin: &Pin<'_>, query: R::Query<'_>, slots: &[Slot], out: &mut Vec<f32>) {
+        out.resize(slots.len(), 0.0);
+        self.rows.score(pin, query, slots, out);
+    }
+}
+
+impl DenseIndex {
+    /// Moves to files what `storage` keeps on disk, while the index is in use. For the writer only.
+    pub fn keep_on_disk(&self, storage: VectorStorage) {
+        let mut stored = self.storage.lock();
+        *stored = stored.also_on_disk(storage);
+        drop(stored);
+        self.rows.keep_on_disk(storage);
+        self.keep_links_on_disk(storage);
+    }
+
+    /// To be called when the checkpoint that it last wrote to has replaced all others.
+    pub fn note_checkpoint_complete(&self) {
+        let mut work = self.work.lock();
+        work.saved.complete().into_iter().for_each(|slot| self.slots.release(slot));
+    }
+
+    /// Its parameters, with what [`DenseIndex::keep_on_disk`] has changed.
+    pub fn current_params(&self) -> IndexParams {
+        IndexParams { storage: *self.storage.lock(), ..self.params }
+    }
+
+    /// Whether vectors may be in files.
+    pub fn has_vectors_in_files(&self) -> bool {
+        self.rows.has_files()
+    }
+
+    /// Whether searches have lately waited for the device.
+    pub fn is_paging(&self) -> bool {
+        self.segments().any(Segments::is_paging)
+    }
+
+    /// The memory that can be moved to files. Waits for no writer.
+    pub fn mapped_bytes(&self) -> u64 {
+        self.segments().map(|segments| segments.usage().mapped_bytes).sum()
+    }
+
+    fn segments(&self) -> impl Iterator<Item = &Segments> {
+        let links = self.graph().map(Graph::segments);
+        [Some(self.rows.vector_segments()), self.rows.code_segments(), links].into_iter().flatten()
+    }
+}
+
+impl<R> Drop for VectorIndex<R> {
+    /// Releases the slots that the index still holds: its shard goes on without it, or with another one.
+    fn drop(&mut self) {
+        let work = self.work.get_mut();
+        work.saved.kept.iter().for_each(|slot| self.slots.release(*slot));
+        for (slot, state) in (0u32..).zip(&work.stages) {
+            if state.stage != Stage::Absent {
+                self.slots.release(Slot(slot));
+            }
+        }
+    }
+}

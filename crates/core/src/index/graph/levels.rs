@@ -1,0 +1,262 @@
+//! The links of the HNSW graph (Malkov and Yashunin, arXiv 1603.09320).
+//!
+//! A row holds the neighbors of one slot on one level, `2 m` on level 0 and `m` above. A cell is the slot plus one, or
+//! zero if it is empty ([`super::link_rows`]); empty cells may be anywhere. Writers of a row take its lock; readers take none.
+//!
+//! Why readers need no lock: each cell is in an atomic, and each of its values names a slot that was linked when it was
+//! written. So a reader that sees a mixture of an old and a new row sees valid neighbors only. Rewrites leave retained
+//! neighbors in their cells, so no reader misses one. A slot that was read from a cell stays valid while the reader
+//! holds its pin ([`crate::index::slots::table`]). Cells are written with release and read with acquire order, so a reader of a cell
+//! also sees the vector and the rows of the slot in it.
+//!
+//! Invariants:
+//! - A link is written under its row's lock after its target was seen live under that lock. So a pass over all rows
+//!   that takes each lock finds every link to a slot that was dead before ([`crate::index::dense::repair`]).
+//! - A slot that is not linked has empty rows: a sweep empties them under their lock, and links back are added only to rows whose
+//!   owner was seen live under it. Otherwise a sweep would repair the row of a slot in the tail, and make links to that.
+//! - A slot's level is a function of the slot, so a reused slot reuses its rows.
+//! - Rows of level 0 may be in files, where a faulty device may change them. Then a cell names a slot that has rows, but perhaps no
+//!   linked or live one.
+
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+
+use parking_lot::{Mutex, MutexGuard};
+
+use super::link_rows::{LinkRows, Row};
+use super::outposts::Outposts;
+use crate::index::pager::{Arena, IndexFiles, Segments, Usage};
+use crate::index::slots::{LiveBits, Unused};
+use crate::model::Slot;
+
+/// Higher levels would have less than one slot in any shard. Keeps the rows of a slot few.
+const LEVEL_MAX: usize = 15;
+const LEVEL_SEED: u64 = 0x5175_6976_6572_0001;
+
+#[derive(Debug)]
+pub(in crate::index) struct Graph {
+    /// Neighbors per level above 0: the paper's M. Level 0 has twice as many.
+    pub(in crate::index) m: usize,
+    /// The lock of a slot's row here is that of its rows on all levels.
+    level_0: LinkRows,
+    /// One more than the largest slot that has rows.
+    bound: AtomicU32,
+    /// Per slot: one more than the number of its first row in `upper`; zero for slots of level 0.
+    upper_at: Arena<AtomicU32>,
+    /// Rows of level 1, 2, ... of one slot follow each other.
+    upper: Arena<AtomicU64>,
+    upper_len: AtomicU32,
+    /// Level + 1 in the upper half, slot in the lower; zero while the graph is empty.
+    entry: AtomicU64,
+    entry_lock: Mutex<()>,
+    pub(in crate::index) outposts: Outposts,
+}
+
+/// The entry point of searches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::index) struct Entry {
+    pub(in crate::index) slot: Slot,
+    pub(in crate::index) level: usize,
+}
+
+impl Graph {
+    /// # Panics
+    /// If `m` is 0: such an index has no graph.
+    pub(in crate::index) fn new(m: usize, files: Option<&IndexFiles>) -> Graph {
+        assert_ne!(m, 0);
+        Graph {
+            m,
+            level_0: LinkRows::new(2 * m, files),
+            bound: AtomicU32::new(0),
+            upper_at: Arena::new(1),
+            upper: Arena::new(Row::wide_words(m)),
+            upper_len: AtomicU32::new(0),
+            entry: AtomicU64::new(0),
+            entry_lock: Mutex::new(()),
+            outposts: Outposts::default(),
+        }
+    }
+
+    /// Lets links name the slots below `end`. Called as [`Graph::grow_to`].
+    pub(in crate::index) fn widen_for(&self, end: u32) {
+        self.level_0.widen_for(end, self.bound.load(Ordering::Acquire));
+    }
+
+    /// Creates the empty rows of `slot`. Called by one thread at a time, before any other knows the slot.
+    pub(in crate::index) fn grow_to(&self, slot: Slot) {
+        self.widen_for(slot.0 + 1);
+        self.level_0.grow_to(slot);
+        self.upper_at.grow_to(slot.0);
+        self.bound.fetch_max(slot.0 + 1, Ordering::Release);
+        let level = self.level(slot);
+        let at = &self.upper_at.grown(slot.0)[0];
+        if level > 0 && at.load(Ordering::Acquire) == 0 {
+            let first = self.upper_len.fetch_add(level as u32, Ordering::Relaxed);
+            self.upper.grow_to(first + level as u32 - 1);
+            at.store(first + 1, Ordering::Release);
+        }
+    }
+
+    pub(in crate::index) fn usage(&self) -> Usage {
+        self.level_0.usage() + self.upper_at.usage() + self.upper.usage()
+    }
+
+    /// Where the rows of level 0 are.
+    #[inline]
+    pub(in crate::index) fn segments(&self) -> &Segments {
+        self.level_0.segments()
+    }
+
+    /// Gives back the memory of rows on level 0, which are empty.
+    pub(in crate::index) fn release(&self, unused: &Unused) {
+        self.level_0.release(unused);
+    }
+
+    /// The highest level of `slot`: geometric with factor 1/m as in the paper, drawn from a hash of the slot.
+    pub(in crate::index) fn level(&self, slot: Slot) -> usize {
+        let mut hash = (u64::from(slot.0) ^ LEVEL_SEED).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        hash = (hash ^ (hash >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        hash = (hash ^ (hash >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+        hash ^= hash >> 31;
+        let uniform = ((hash >> 11) as f64 + 1.0) / (1u64 << 53) as f64;
+        let level = -uniform.ln() / (self.m.max(2) as f64).ln();
+        (level as usize).min(LEVEL_MAX)
+    }
+
+    /// Most neighbors of a row on `level`.
+    #[inline]
+    pub(in crate::index) fn degree_max(&self, level: usize) -> usize {
+        if level == 0 { 2 * self.m } else { self.m }
+    }
+
+    /// The cells of `slot` on `level`.
+    #[inline]
+    pub(in crate::index) fn row(&self, slot: Slot, level: usize) -> Row<'_> {
+        if level == 0 {
+            let row = self.level_0.row(slot);
+            return if !self.has_files() || self.is_in_bound(row) { row } else { Row::default() };
+        }
+        let first = self.upper_at.row(slot.0).and_then(|at| at[0].load(Ordering::Acquire).checked_sub(1));
+        let row =
+            first.filter(|_| level <= self.level(slot)).and_then(|first| self.upper.row(first + level as u32 - 1));
+        Row::wide(row.unwrap_or_default())
+    }
+
+    /// Whether rows may be in files.
+    #[inline]
+    pub(in crate::index) fn has_files(&self) -> bool {
+        self.level_0.has_files()
+    }
+
+    #[inline(never)]
+    fn is_in_bound(&self, row: Row<'_>) -> bool {
+        let mut largest = 0;
+        row.each(|cell| largest = largest.max(cell));
+        // The bound is read last: it grows before a link names the slot.
+        largest <= self.bound.load(Ordering::Acquire)
+    }
+
+    /// The neighbors of `slot` on `level` as they are now.
+    #[inline]
+    pub(in crate::index) fn neighbors(&self, slot: Slot, level: usize) -> impl Iterator<Item = Slot> + '_ {
+        self.row(slot, level).slots()
+    }
+
+    /// Prefetches the level 0 row of `slot`.
+    #[inline]
+    pub(in crate::index) fn prefetch(&self, slot: Slot) {
+        self.level_0.prefetch(slot);
+    }
+
+    /// Locks the row of `slot` on `level` for writing.
+    pub(in crate::index) fn edit<'a>(&'a self, slot: Slot, level: usize, live: &'a LiveBits) -> RowEdit<'a> {
+        let (lock, row) = (self.level_0.lock(slot), self.row(slot, level));
+        RowEdit { lock, row, len: row.len().min(self.degree_max(level)), live }
+    }
+
+    /// Fills a row of a graph that is being loaded. Neighbors beyond the row's length are dropped.
+    pub(in crate::index) fn restore(&self, slot: Slot, level: usize, neighbors: &[Slot]) {
+        let (_lock, row) = (self.level_0.lock(slot), self.row(slot, level));
+        let others = neighbors.iter().filter(|other| **other != slot).take(row.len().min(self.degree_max(level)));
+        others.enumerate().for_each(|(at, neighbor)| row.set(at, neighbor.0 + 1));
+    }
+
+    /// Empties every row of `slot`.
+    pub(in crate::index) fn clear(&self, slot: Slot) {
+        let _lock = self.level_0.lock(slot);
+        for row in (0..=self.level(slot)).map(|level| self.row(slot, level)) {
+            (0..row.len()).for_each(|at| row.set(at, 0));
+        }
+    }
+
+    pub(in crate::index) fn entry(&self) -> Option<Entry> {
+        let packed = self.entry.load(Ordering::Acquire);
+        let level = (packed >> 32).checked_sub(1)?;
+        Some(Entry { slot: Slot(packed as u32), level: level as usize })
+    }
+
+    /// Replaces the entry point by what `choose` returns for the current one. One caller at a time.
+    pub(in crate::index) fn move_entry(&self, choose: impl FnOnce(Option<Entry>) -> Option<Entry>) {
+        let _lock = self.entry_lock.lock();
+        let packed = choose(self.entry()).map_or(0, |entry| (entry.level as u64 + 1) << 32 | u64::from(entry.slot.0));
+        self.entry.store(packed, Ordering::Release);
+    }
+}
+
+/// A row locked for writing.
+pub(in crate::index) struct RowEdit<'a> {
+    #[expect(dead_code, reason = "held, not read")]
+    lock: MutexGuard<'a, ()>,
+    row: Row<'a>,
+    /// The cells that may be used.
+    len: usize,
+    live: &'a LiveBits,
+}
+
+impl RowEdit<'_> {
+    pub(in crate::index) fn neighbors(&self) -> impl Iterator<Item = Slot> + '_ {
+        self.row.slots().take(self.len)
+    }
+
+    /// Adds `target`, unless it is there already or dead. Returns false if the row is full.
+    pub(in crate::index) fn push(&self, target: Slot) -> bool {
+        let (mut is_there, mut at, mut first_empty) = (false, 0, self.len);
+        self.row.each(|cell| {
+            is_there |= cell == target.0 + 1;
+            first_empty = first_empty.min(if cell == 0 { at } else { usize::MAX });
+            at += 1;
+        });
+        if is_there || !self.live.contains(target) {
+            return true;
+        }
+        if first_empty < self.len {
+            self.row.set(first_empty, target.0 + 1);
+        }
+        first_empty < self.len
+    }
+
+    /// Removes the neighbors for which `is_dropped`.
+    pub(in crate::index) fn drop_where(&self, is_dropped: impl Fn(Slot) -> bool) {
+        for at in 0..self.row.len() {
+            if self.row.get(at).checked_sub(1).is_some_and(|slot| is_dropped(Slot(slot))) {
+                self.row.set(at, 0);
+            }
+        }
+    }
+
+    /// Replaces the neighbors by `targets`. Retained neighbors stay in their cells; new ones must be live.
+    pub(in crate::index) fn replace(&self, targets: &[Slot]) {
+        // `Slot(u32::MAX)` in empty cells.
+        let mut old = Vec::with_capacity(self.row.len());
+        self.row.each(|cell| old.push(Slot(cell.wrapping_sub(1))));
+        let mut added = targets.iter().filter(|target| !has(&old, **target) && self.live.contains(**target));
+        for (at, _) in old[..self.len].iter().enumerate().filter(|(_, neighbor)| !has(targets, **neighbor)) {
+            self.row.set(at, added.next().map_or(0, |slot| slot.0 + 1));
+        }
+    }
+}
+
+/// Compares all, without a branch, which the compiler does in wide registers.
+#[inline]
+fn has(slots: &[Slot], slot: Slot) -> bool {
+    slots.iter().fold(false, |has, other| has | (*other == slot))
+}

@@ -1,0 +1,69 @@
+//! The indexes of one shard: HNSW graphs over dense vectors and multivectors, inverted files for dense vectors on disk, exact
+//! scans, posting lists of sparse vectors, and field indexes.
+//!
+//! Invariants:
+//! - Derived state: it can always be rebuilt from `storage`, and no acknowledgement depends on it.
+//! - Readers are never blocked by insertions, removals or checkpoints, but for the moment that a list of an inverted file changes.
+//! - A vector is found from the moment [`VectorIndex::put`] returns: until it is linked into the graph it is in the
+//!   *tail*, which every search scans.
+//! - Smaller distance is closer, everywhere.
+//! - No threads of its own: the owner of the index calls [`VectorIndex::work`] from its threads.
+//!
+//! The modules are listed in reading order, and each uses only those before it:
+//!
+//! - `pager` provides arrays whose pages are in memory or in files.
+//! - `slots` numbers the points of a shard.
+//! - `checkpoint` defines the file format in which indexes are saved.
+//! - `quantization` compresses vectors into codes.
+//! - `vectors` stores vectors and computes distances to them.
+//! - `graph` stores the adjacency lists of an HNSW graph.
+//! - `search` defines the parameters, results and working memory of searches.
+//! - [`gpu`] manages a GPU, its memory and its kernels.
+//! - `dense` indexes dense vectors and multivectors, with HNSW or an inverted file.
+//! - `sparse` indexes sparse vectors.
+//! - `column` gives a shard one interface to all kinds of vector index.
+//! - [`payload`] indexes the fields of payloads.
+//!
+//! What it deliberately does not do: know payloads or filters (it takes a bitmap of slots), or the disk layout of
+//! points.
+
+// An `expect` in this module states an invariant between arenas, which no input and no file can break.
+#![allow(clippy::expect_used)]
+
+// `layer_tests` takes the order of the layers from these declarations.
+mod pager;
+mod slots;
+mod checkpoint;
+mod quantization;
+mod vectors;
+mod graph;
+mod search;
+#[cfg_attr(not(feature = "gpu"), path = "gpu/disabled.rs")]
+pub mod gpu;
+mod dense;
+mod sparse;
+mod column;
+pub mod payload;
+
+pub use checkpoint::{CheckpointError, FileKind};
+pub use column::{Column, RestoringColumn, VectorSettings};
+pub use dense::{
+    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, VECTORS_SUFFIX, VectorIndex,
+};
+pub use pager::{DamagedFile, Fill, IndexFiles, Part, Placement, Spill, Usage};
+pub use quantization::{CodeBuffer, CodeQuery};
+pub use search::{
+    Cost, ExpectedDistances, QuantizationParams, Reason, Scratch, SearchParams, SlotHits, Steps, Stop, Stopped,
+    Strategy,
+};
+pub use slots::{Bitmap, Ids, Pin, PointLocation, SLOT_COUNT_MAX, Slots, SlotsFull, Unused};
+pub use sparse::{RestoringSparse, SparseCounts, SparseIndex, SparseParams};
+pub use vectors::{
+    DenseQuery, DenseRows, IndexMemory, IndexParams, MultiQuery, MultiRows, Originals, QueryBuffer, Rows,
+    UNCODED_DIM_MAX, VectorStorage,
+};
+
+#[cfg(test)]
+mod layer_tests;
+#[cfg(test)]
+mod tests;

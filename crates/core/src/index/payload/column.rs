@@ -1,0 +1,183 @@
+//! The values of each slot.
+
+use bytemuck::Pod;
+use roaring::RoaringBitmap;
+
+use crate::distance::{Loop, widest};
+use crate::index::pager::{Array, Cell, Fill, Placement, Ragged, Usage};
+
+const WORD_BITS: usize = 64;
+
+/// Distinct values per slot.
+#[derive(Debug)]
+pub(super) struct Column<T: Cell> {
+    /// By slot: its one value, or the number of its list.
+    values: Array<T>,
+    /// A bit per slot: whether it has exactly one value.
+    ones: Vec<u64>,
+    /// Slots with at least two values.
+    several: RoaringBitmap,
+    lists: Ragged<T>,
+}
+
+impl<T: Cell + Pod + From<u32> + Into<u64>> Column<T> {
+    pub(super) fn new(placement: &Placement) -> Column<T> {
+        let (values, lists) = (Array::new(1, placement), Ragged::new(2, placement));
+        Column { values, ones: Vec::new(), several: RoaringBitmap::new(), lists }
+    }
+
+    pub(super) fn placement(&self) -> &Placement {
+        self.values.placement()
+    }
+
+    /// Sets the distinct values of `slot`, which has none yet.
+    pub(super) fn put(&mut self, slot: u32, values: &[T]) {
+        match values {
+            [] => {}
+            [value] => {
+                let word = slot as usize / WORD_BITS;
+                self.ones.resize(self.ones.len().max(word + 1), 0);
+                self.ones[word] |= 1 << (slot as usize % WORD_BITS);
+                self.values.set(slot, *value);
+            }
+            several => {
+                self.several.insert(slot);
+                self.values.set(slot, self.lists.add(several).into());
+            }
+        }
+    }
+
+    /// Removes and returns the values of `slot`.
+    pub(super) fn take(&mut self, slot: u32) -> Vec<T> {
+        let values = self.get(slot).to_vec();
+        if self.several.remove(slot) {
+            self.lists.remove(self.list_of(slot));
+        } else if let Some(word) = self.ones.get_mut(slot as usize / WORD_BITS) {
+            *word &= !(1 << (slot as usize % WORD_BITS));
+        }
+        values
+    }
+
+    /// The values of `slot`, in the order they were given.
+    #[inline]
+    pub(super) fn get(&self, slot: u32) -> &[T] {
+        let at = slot as usize;
+        if self.ones.get(at / WORD_BITS).is_some_and(|word| word >> (at % WORD_BITS) & 1 == 1) {
+            self.values.items(slot, 1)
+        } else if self.several.contains(slot) {
+            self.lists.get(self.list_of(slot))
+        } else {
+            &[]
+        }
+    }
+
+    fn list_of(&self, slot: u32) -> u32 {
+        self.values.get(slot).map_or(0, |number| number.into() as u32)
+    }
+
+    /// For each 64 slots: which have one value, and the values.
+    #[inline(always)]
+    fn words(&self) -> impl Iterator<Item = (u64, &[T])> {
+        let values = |nth: usize| self.values.items((nth * WORD_BITS) as u32, WORD_BITS);
+        self.ones.iter().enumerate().map(move |(nth, ones)| (*ones, values(nth)))
+    }
+
+    /// Calls `show` with every value of every slot.
+    pub(super) fn each(&self, mut show: impl FnMut(T)) {
+        for (ones, values) in self.words() {
+            for (bit, value) in values.iter().enumerate() {
+                if ones >> bit & 1 == 1 {
+                    show(*value);
+                }
+            }
+        }
+        self.several().flat_map(|(_, values)| values).for_each(|value| show(*value));
+    }
+
+    /// Slots with values, ascending.
+    pub(super) fn slots(&self) -> impl Iterator<Item = u32> {
+        (0..self.values.end()).filter(|slot| !self.get(*slot).is_empty())
+    }
+
+    /// Slots with several values.
+    pub(super) fn several(&self) -> impl Iterator<Item = (u32, &[T])> {
+        self.several.iter().map(|slot| (slot, self.lists.get(self.list_of(slot))))
+    }
+
+    /// About how many slots a scan reads.
+    pub(super) fn len(&self) -> usize {
+        self.values.end() as usize
+    }
+
+    /// Slots with some value that passes.
+    pub(super) fn scan(&self, passes: impl Fn(T) -> bool) -> RoaringBitmap {
+        self.values.read_ahead();
+        let bytes = widest(Scan { column: self, passes: &passes });
+        let mut found = RoaringBitmap::from_lsb0_bytes(0, &bytes);
+        let several = self.several().filter(|(_, values)| values.iter().any(|value| passes(*value)));
+        found.extend(several.map(|(slot, _)| slot));
+        found
+    }
+
+    /// Gives back some of what removed values have left. No slot from `end` on has any. Returns whether there is more.
+    pub(super) fn compact(&mut self, end: u32) -> bool {
+        self.values.truncate(end);
+        self.ones.truncate((end as usize).div_ceil(WORD_BITS));
+        self.ones.shrink_to(2 * self.ones.len());
+        self.lists.compact()
+    }
+
+    pub(super) fn fill(&self) -> Fill {
+        self.lists.fill()
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        let sets = Usage::in_heap(size_of_val(&*self.ones)) + Usage::of_set(&self.several);
+        self.values.usage() + self.lists.usage() + sets
+    }
+}
+
+/// The slots with a single value that passes, as the bytes of a bitmap.
+struct Scan<'a, T: Cell, F> {
+    column: &'a Column<T>,
+    passes: &'a F,
+}
+
+impl<T: Cell + Pod + From<u32> + Into<u64>, F: Fn(T) -> bool> Loop for Scan<'_, T, F> {
+    type Output = Vec<u8>;
+
+    #[inline(always)]
+    fn run(self) -> Vec<u8> {
+        let Scan { column, passes } = self;
+        let mut bytes = Vec::with_capacity(column.ones.len() * size_of::<u64>());
+        for (ones, values) in column.words() {
+            let mut word = 0;
+            if ones != 0 {
+                for (bit, value) in values.iter().enumerate() {
+                    word |= u64::from(passes(*value)) << bit;
+                }
+            }
+            bytes.extend((word & ones).to_le_bytes());
+        }
+        bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_stored_removed_and_scanned() {
+        let mut column = Column::new(&Placement::default());
+        column.put(3, &[7_u64]);
+        column.put(70, &[1, 9]);
+        column.put(200, &[8]);
+        column.put(5, &[]);
+        assert_eq!((column.get(3), column.get(70), column.get(4)), ([7].as_slice(), [1, 9].as_slice(), [].as_slice()));
+        assert_eq!(column.scan(|value| value >= 8).iter().collect::<Vec<_>>(), [70, 200]);
+        assert_eq!(column.scan(|value| value < 8).iter().collect::<Vec<_>>(), [3, 70]);
+        assert_eq!((column.take(200), column.take(70), column.take(1)), (vec![8], vec![1, 9], vec![]));
+        assert_eq!(column.scan(|_| true).iter().collect::<Vec<_>>(), [3]);
+    }
+}

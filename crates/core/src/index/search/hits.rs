@@ -1,0 +1,42 @@
+//! The results of a search, and the work that it took.
+
+use serde::{Deserialize, Serialize};
+
+use super::steps::Steps;
+use crate::model::Slot;
+
+/// The result of a search.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct SlotHits {
+    /// At most `k`, nearest first; equal distances by slot.
+    pub hits: Vec<(Slot, f32)>,
+    /// The cost of the search.
+    pub cost: Cost,
+    /// Slots whose vectors are known to be [intact](crate::index::VectorIndex::is_intact), ascending. To check these again would read them again.
+    pub intact: Vec<Slot>,
+}
+
+/// The cost of a search.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cost {
+    /// Slots whose neighbors were visited.
+    pub visited: u64,
+    /// Distances computed.
+    pub distances: u64,
+    /// Of these, from vectors that were found, or not excluded, by their codes.
+    pub rescored: u64,
+    /// Of these, from vectors that were scanned because they are not linked yet.
+    pub unlinked: u64,
+    /// How the search was done.
+    pub steps: Steps,
+}
+
+impl Cost {
+    /// Adds what another search cost, but not its steps.
+    pub fn count(&mut self, other: &Cost) {
+        self.visited += other.visited;
+        self.distances += other.distances;
+        self.rescored += other.rescored;
+        self.unlinked += other.unlinked;
+    }
+}

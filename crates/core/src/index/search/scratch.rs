@@ -1,0 +1,49 @@
+//! Working memory of searches and index building, reused so that neither allocates.
+
+use super::nearest::{Nearest, Pool};
+use super::ranking::Ranking;
+use super::window::SparseScratch;
+use crate::index::graph::Visited;
+use crate::index::quantization::CodeBuffer;
+use crate::index::vectors::QueryBuffer;
+use crate::model::Slot;
+
+/// One thread's working memory, for any index. It grows as needed.
+#[derive(Debug, Default)]
+pub struct Scratch {
+    /// For queries.
+    pub(in crate::index) query: QueryBuffer,
+    /// For codes.
+    pub(in crate::index) code: CodeBuffer,
+    pub(in crate::index) visited: Visited,
+    pub(in crate::index) pool: Pool,
+    pub(in crate::index) nearest: Nearest,
+    pub(in crate::index) ranking: Ranking,
+    /// The nearest by estimated distance.
+    pub(in crate::index) estimated: Nearest,
+    pub(in crate::index) sparse: SparseScratch,
+    /// Slots to be scored together, and their distances.
+    pub(in crate::index) fresh: Vec<Slot>,
+    /// Neighbors of a slot that pass the filter.
+    pub(in crate::index) members: Vec<Slot>,
+    /// Neighbors of a slot that do not, whose own neighbors may be visited.
+    pub(in crate::index) bridges: Vec<Slot>,
+    pub(in crate::index) distances: Vec<f32>,
+    /// Neighbors chosen for each level of a slot being inserted.
+    pub(in crate::index) chosen: Vec<Vec<Slot>>,
+    /// Slots whose vectors the search has read and found intact.
+    pub(in crate::index) intact: Vec<Slot>,
+    nested: Option<Box<Scratch>>,
+}
+
+impl Scratch {
+    /// Working memory that has not grown yet.
+    pub fn new() -> Scratch {
+        Scratch::default()
+    }
+
+    /// For a search that runs while this is in use: among the centroids of an inverted file, or for the leaders of crowds.
+    pub(in crate::index) fn nested(&mut self) -> &mut Scratch {
+        self.nested.get_or_insert_default()
+    }
+}

@@ -1,0 +1,522 @@
+//! Dense vectors as rows of an index.
+
+use std::borrow::Cow;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use half::f16;
+use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
+
+use super::memory::IndexMemory;
+use super::norms::Norms;
+use super::params::IndexParams;
+use super::rows::{QueryBuffer, Rows};
+use super::spread::Spread;
+use super::storage::VectorStorage;
+use crate::distance::{CodeBits, Distances, I32_SUM_DIM_MAX};
+use crate::index::checkpoint::FileKind;
+use crate::index::pager::{Arena, Cell, IndexFiles, Part, RowFile, SCORED_AT_ONCE, Segments};
+use crate::index::quantization::{CodeBuffer, CodeQuery, Codes, length};
+use crate::index::slots::{Pin, Slots, Unused};
+use crate::model::collection::Datatype;
+use crate::model::{Metric, Slot};
+
+/// Vectors of up to this dimension have no codes: a row is one cache line, as its code would be.
+pub const UNCODED_DIM_MAX: usize = 16;
+
+/// Vectors in rows of an arena, and their codes, if the metric allows any and they are shorter.
+#[derive(Debug)]
+pub struct DenseRows {
+    dim: usize,
+    kernel: Distances,
+    vectors: Vectors,
+    codes: Option<Codes>,
+    /// Checksums, in memory, of vectors that may be in files.
+    checksums: Option<Arena<AtomicU32>>,
+    /// Only under Dot.
+    pub(in crate::index) norms: Option<Norms>,
+    /// Only for a graph under Euclid or Manhattan.
+    pub(in crate::index) spread: Option<Spread>,
+}
+
+/// How vectors are stored.
+#[derive(Debug)]
+enum Vectors {
+    /// Without codes, walks read these rows: then they are padded with zeros to whole cache lines.
+    Numbers(Arena<f32>),
+    Halves(Arena<f16>),
+    /// The codes are the vectors, of uint8.
+    Codes,
+}
+
+/// A query that dense vectors are compared with.
+#[derive(Clone, Copy, Debug)]
+pub enum DenseQuery<'a> {
+    /// A vector as long as a row.
+    Numbers(&'a [f32]),
+    /// A stored row.
+    Halves(&'a [f16]),
+    /// To be compared with codes.
+    Code(CodeQuery<'a>),
+}
+
+impl DenseRows {
+    /// A row of an arena of vectors.
+    #[inline]
+    fn row<'a, T: Cell>(vectors: &'a Arena<T>, _pin: &'a Pin<'_>, slot: Slot) -> &'a [T] {
+        let row = vectors.grown_ptr(slot.0);
+        // SAFETY: the row is an allocated, initialised run of `width` numbers. It is written once per generation of its
+        // slot, before a live bit or a link (which are read in acquire order) names the slot, and the next generation
+        // does not begin while the pin lives.
+        unsafe { std::slice::from_raw_parts(row, vectors.width()) }
+    }
+
+    /// Writes a row of an arena of vectors.
+    fn write_row<T: Cell + Copy>(vectors: &Arena<T>, slot: Slot, numbers: &[T]) {
+        // SAFETY: readers know a slot through its live bit or a link while they hold a pin, both were removed before the slot's last
+        // generation ended, and `Slots` began this one after the pins of that time were dropped.
+        unsafe { vectors.write(slot.0, numbers) };
+    }
+
+    /// Moves to files what `storage` keeps on disk.
+    pub(in crate::index) fn keep_on_disk(&self, storage: VectorStorage) {
+        if storage.vectors_on_disk {
+            self.vector_segments().keep_on_disk();
+        }
+        self.code_segments().into_iter().filter(|_| storage.codes_on_disk).for_each(Segments::keep_on_disk);
+    }
+
+    /// Where the vectors are.
+    pub(in crate::index) fn vector_segments(&self) -> &Segments {
+        match (&self.vectors, &self.codes) {
+            (Vectors::Numbers(vectors), _) => vectors.segments(),
+            (Vectors::Halves(vectors), _) => vectors.segments(),
+            (Vectors::Codes, Some(codes)) => codes.arena().segments(),
+            (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+        }
+    }
+
+    /// Where the codes are, if there are any beside the vectors.
+    pub(in crate::index) fn code_segments(&self) -> Option<&Segments> {
+        self.codes().map(|codes| codes.arena().segments())
+    }
+
+    /// The codes, if there are any beside the vectors.
+    pub(in crate::index) fn codes(&self) -> Option<&Codes> {
+        self.codes.as_ref().filter(|codes| !codes.is_exact())
+    }
+
+    /// The vector that the code of an encoded slot stands for, if it can be decoded.
+    pub(in crate::index) fn decoded(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vec<f32>> {
+        self.codes()?.decode(pin, slot)
+    }
+
+    /// Of a vector as it is stored.
+    pub(in crate::index) fn number_bytes(&self) -> usize {
+        match self.vectors {
+            Vectors::Numbers(_) => size_of::<f32>(),
+            Vectors::Halves(_) => size_of::<f16>(),
+            Vectors::Codes => 1,
+        }
+    }
+
+    /// That of the vector that was written to a slot; 0 if there can be no files.
+    pub(in crate::index) fn checksum(&self, slot: Slot) -> u32 {
+        self.checksums.as_ref().map_or(0, |checksums| checksums.grown(slot.0)[0].load(Ordering::Relaxed))
+    }
+
+    pub(in crate::index) fn set_checksum(&self, slot: Slot, checksum: u32) {
+        if let Some(checksums) = &self.checksums {
+            checksums.grow_to(slot.0);
+            checksums.grown(slot.0)[0].store(checksum, Ordering::Relaxed);
+        }
+    }
+
+    /// As [`Norms::get`].
+    #[inline]
+    pub(in crate::index) fn length(&self, slot: Slot) -> f32 {
+        self.norms.as_ref().map_or(0.0, |norms| norms.get(slot))
+    }
+
+    /// As [`Arena::restore`], of the vectors.
+    pub(in crate::index) fn restore_vectors(&self, file: RowFile, end: usize) -> Range<usize> {
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.restore(file, end),
+            Vectors::Halves(vectors) => vectors.restore(file, end),
+            Vectors::Codes => 0..0,
+        }
+    }
+
+    /// The vector of a slot as a query, as it is stored.
+    #[inline]
+    fn stored_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> DenseQuery<'a> {
+        match (&self.vectors, &self.codes) {
+            (Vectors::Numbers(vectors), _) => DenseQuery::Numbers(Self::row(vectors, pin, slot)),
+            (Vectors::Halves(vectors), _) => DenseQuery::Halves(Self::row(vectors, pin, slot)),
+            (Vectors::Codes, _) => unreachable!("codes of bytes are queries"),
+        }
+    }
+
+    /// Fills `out` with the numbers of a slot's vector from `from` on.
+    fn decode(&self, pin: &Pin<'_>, slot: Slot, from: usize, out: &mut [f32]) {
+        let range = from..from + out.len();
+        match (&self.vectors, &self.codes) {
+            (Vectors::Numbers(vectors), _) => out.copy_from_slice(&Self::row(vectors, pin, slot)[range]),
+            (Vectors::Halves(vectors), _) => Self::row(vectors, pin, slot)[range].convert_to_f32_slice(out),
+            (Vectors::Codes, Some(codes)) => {
+                out.iter_mut().zip(&codes.bytes(pin, slot)[range]).for_each(|(x, byte)| *x = f32::from(*byte));
+            }
+            (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+        }
+    }
+
+    #[inline]
+    fn score_numbers(&self, vectors: &Arena<f32>, _pin: &Pin<'_>, query: &[f32], slots: &[Slot], out: &mut [f32]) {
+        vectors.score_rows(slots, size_of_val(query), out, |starts, out| {
+            let mut rows: [&[f32]; SCORED_AT_ONCE] = [&[]; SCORED_AT_ONCE];
+            for (row, start) in rows.iter_mut().zip(starts) {
+                // SAFETY: as in `row`.
+                *row = unsafe { std::slice::from_raw_parts(*start, vectors.width()) };
+            }
+            self.kernel.distances(query, &rows[..starts.len()], out);
+        });
+    }
+
+    /// Compares vectors that are not stored as f32: decodes some rows at a time, 256 numbers of each, and adds up the
+    /// distances of these parts.
+    #[cold]
+    fn score_decoded(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32]) {
+        const ROWS: usize = 8;
+        const PART: usize = 256;
+        let (mut of_query, mut of_rows) = ([0.0; PART], [[0.0; PART]; ROWS]);
+        for (slots, out) in slots.chunks(ROWS).zip(out.chunks_mut(ROWS)) {
+            let ahead = self.dim.min(2 * PART);
+            slots.iter().for_each(|slot| match (&self.vectors, &self.codes) {
+                (Vectors::Halves(vectors), _) => vectors.prefetch(slot.0, ahead * size_of::<f16>()),
+                (Vectors::Codes, Some(codes)) => codes.prefetch(*slot, ahead),
+                _ => {}
+            });
+            out.fill(0.0);
+            for from in (0..self.dim).step_by(PART) {
+                let len = PART.min(self.dim - from);
+                let of_query = &mut of_query[..len];
+                match query {
+                    DenseQuery::Numbers(query) => of_query.copy_from_slice(&query[from..from + len]),
+                    DenseQuery::Halves(query) => query[from..from + len].convert_to_f32_slice(of_query),
+                    DenseQuery::Code(_) => unreachable!("codes are compared with codes"),
+                }
+                for (buffer, slot) in of_rows.iter_mut().zip(slots) {
+                    self.decode(pin, *slot, from, &mut buffer[..len]);
+                }
+                let mut rows: [&[f32]; ROWS] = [&[]; ROWS];
+                rows.iter_mut().zip(&of_rows).for_each(|(row, buffer)| *row = &buffer[..len]);
+                let mut of_part = [0.0; ROWS];
+                self.kernel.distances(of_query, &rows[..slots.len()], &mut of_part[..slots.len()]);
+                out.iter_mut().zip(of_part).for_each(|(sum, distance)| *sum += distance);
+            }
+        }
+    }
+}
+
+impl Rows for DenseRows {
+    type Vector = [f32];
+    type Query<'a> = DenseQuery<'a>;
+
+    const IS_SYMMETRIC: bool = true;
+    const SCANNED_PER_WALKED: f64 = 4.0;
+    const FILE: FileKind = FileKind::Graph;
+
+    fn new(_slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, files: Option<&IndexFiles>) -> DenseRows {
+        let IndexParams { dim, metric, m, storage, .. } = *params;
+        let checksums = files.map(|_| Arena::new(1));
+        let norms = (metric == Metric::Dot && m > 0).then(|| Norms::new(storage.is_inverted));
+        let has_hubs = matches!(metric, Metric::Euclid | Metric::Manhattan) && m > 0 && !storage.is_inverted;
+        let spread = has_hubs.then(Spread::new);
+        let is_byte_metric = matches!(metric, Metric::Euclid | Metric::Dot);
+        if storage.datatype == Datatype::Uint8 && is_byte_metric && dim <= I32_SUM_DIM_MAX {
+            let codes = Some(Codes::of_bytes(dim, metric, files));
+            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms, spread };
+            rows.keep_on_disk(storage);
+            return rows;
+        }
+        let is_coded = m > 0 && dim > UNCODED_DIM_MAX && metric != Metric::Manhattan;
+        // Without codes, the vectors are read as often as codes would be.
+        let segments = Segments::shared(1, files, if is_coded { Part::Vectors } else { Part::Codes });
+        if is_coded && storage.is_inverted {
+            segments.keep_in_one_file();
+        }
+        let vectors = match storage.datatype {
+            Datatype::Float16 => Vectors::Halves(Arena::packed(dim).with(segments)),
+            _ if is_coded => Vectors::Numbers(Arena::packed(dim).with(segments)),
+            _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
+        };
+        let codes = is_coded.then(|| Codes::new(dim, metric, storage.code_bits(), files));
+        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms, spread };
+        rows.keep_on_disk(storage);
+        rows
+    }
+
+    fn dense(&self) -> Option<&DenseRows> {
+        Some(self)
+    }
+
+    fn numbers(vector: &[f32]) -> &[f32] {
+        vector
+    }
+
+    fn fits(&self, vector: &[f32]) -> bool {
+        vector.len() == self.dim
+    }
+
+    fn write(&self, slot: Slot, vector: &[f32]) {
+        assert!(self.fits(vector));
+        match (&self.vectors, &self.codes) {
+            (Vectors::Numbers(vectors), _) => Self::write_row(vectors, slot, vector),
+            (Vectors::Halves(vectors), _) => {
+                let mut halves = vec![f16::ZERO; self.dim];
+                halves.convert_from_f32_slice(vector);
+                Self::write_row(vectors, slot, &halves);
+            }
+            (Vectors::Codes, Some(codes)) => codes.write(slot, vector, &mut CodeBuffer::default()),
+            (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+        }
+        if let Some(codes) = &self.codes {
+            // A damaged link may lead here before the slot is encoded.
+            codes.arena().reserve(slot.0);
+        }
+        if self.checksums.is_some() {
+            self.set_checksum(slot, checksum(vector));
+        }
+        self.norms.iter().for_each(|norms| norms.set(slot, length(vector)));
+        self.spread.iter().for_each(|spread| spread.set(slot, length(vector)));
+    }
+
+    fn write_placeholder(&self, pin: &Pin<'_>, slot: Slot, neighbor: Option<Slot>) {
+        match neighbor {
+            Some(neighbor) => self.write(slot, &self.vector(pin, neighbor)),
+            None => self.write(slot, &vec![0.0; self.dim]),
+        }
+    }
+
+    #[inline]
+    fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, [f32]> {
+        if let Vectors::Numbers(vectors) = &self.vectors {
+            return Cow::Borrowed(&Self::row(vectors, pin, slot)[..self.dim]);
+        }
+        let mut vector = vec![0.0; self.dim];
+        self.decode(pin, slot, 0, &mut vector);
+        Cow::Owned(vector)
+    }
+
+    fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
+        !self.has_files() || checksum(&self.vector(pin, slot)) == self.checksum(slot)
+    }
+
+    fn query<'a>(&'a self, vector: &'a [f32], buffer: &'a mut QueryBuffer) -> DenseQuery<'a> {
+        let QueryBuffer { padded, code } = buffer;
+        let width = match (&self.vectors, &self.codes) {
+            (Vectors::Codes, Some(codes)) if vector.iter().all(|x| f32::from(*x as u8) == *x) => {
+                return DenseQuery::Code(codes.code_query(vector, code));
+            }
+            (Vectors::Numbers(vectors), _) => vectors.width(),
+            _ => self.dim,
+        };
+        padded.clear();
+        padded.extend_from_slice(vector);
+        padded.resize(width, 0.0);
+        DenseQuery::Numbers(padded)
+    }
+
+    fn encode(&self, pin: &Pin<'_>, slot: Slot, sample: impl FnOnce() -> Vec<Slot>, buffer: &mut CodeBuffer) {
+        let Some(codes) = self.codes() else { return };
+        codes.center_on(|| sample().into_iter().map(|slot| self.vector(pin, slot)));
+        codes.write(slot, &self.vector(pin, slot), buffer);
+    }
+
+    fn has_codes(&self) -> bool {
+        self.codes().is_some()
+    }
+
+    fn code_query<'a: 'b, 'b>(
+        &'a self,
+        query: DenseQuery<'a>,
+        by_codes: bool,
+        buffer: &'b mut CodeBuffer,
+    ) -> DenseQuery<'b> {
+        match (query, &self.codes) {
+            (DenseQuery::Numbers(numbers), Some(codes)) if by_codes && codes.has_center() => {
+                DenseQuery::Code(codes.code_query(&numbers[..self.dim], buffer))
+            }
+            _ => query,
+        }
+    }
+
+    fn lower_bound_query<'a: 'b, 'b>(&'a self, query: DenseQuery<'a>, buffer: &'b mut CodeBuffer) -> DenseQuery<'b> {
+        match (query, &self.codes) {
+            (DenseQuery::Numbers(numbers), Some(codes)) if codes.has_center() => {
+                DenseQuery::Code(codes.lower_bound_query(&numbers[..self.dim], buffer))
+            }
+            _ => query,
+        }
+    }
+
+    #[inline]
+    fn slot_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> DenseQuery<'a> {
+        match self.codes.as_ref().and_then(|codes| codes.row(pin, slot)) {
+            Some(code) => DenseQuery::Code(CodeQuery::Row(code)),
+            None => self.stored_query(pin, slot),
+        }
+    }
+
+    fn coarse_slot_query<'a>(
+        &'a self,
+        pin: &'a Pin<'_>,
+        slot: Slot,
+        buffer: &'a mut CodeBuffer,
+    ) -> Option<DenseQuery<'a>> {
+        let codes = self.codes.as_ref().filter(|codes| codes.is_coarse() && !codes.is_too_coarse(slot))?;
+        Some(DenseQuery::Code(codes.code_query(&self.vector(pin, slot), buffer)))
+    }
+
+    fn exact_slot_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<DenseQuery<'a>> {
+        let codes = self.codes()?;
+        (!codes.is_too_coarse(slot)).then(|| self.stored_query(pin, slot))
+    }
+
+    fn mark_too_coarse(&self, slot: Slot) {
+        if let Some(codes) = &self.codes {
+            codes.mark_too_coarse(slot);
+        }
+    }
+
+    fn fine_query<'a>(&'a self, query_code: DenseQuery<'a>) -> Option<DenseQuery<'a>> {
+        match (query_code, &self.codes) {
+            (DenseQuery::Code(query_code), Some(codes)) => codes.fine(query_code).map(DenseQuery::Code),
+            _ => None,
+        }
+    }
+
+    fn candidates_per_hit(&self) -> usize {
+        match self.codes() {
+            None => 1,
+            Some(codes) => match codes.bits() {
+                CodeBits::One => 16,
+                _ if codes.is_coarse() => 4,
+                _ => 2,
+            },
+        }
+    }
+
+    fn vector_bytes(&self) -> u64 {
+        (self.dim * size_of::<f32>()) as u64
+    }
+
+    fn walked_bytes(&self) -> usize {
+        match (&self.codes, &self.vectors) {
+            (Some(codes), _) => codes.walk_bytes(),
+            (None, Vectors::Halves(vectors)) => vectors.width() * size_of::<f16>(),
+            (None, _) => self.dim * size_of::<f32>(),
+        }
+    }
+
+    fn scanned_per_row_of_links(&self) -> f64 {
+        1.0 + 1024.0 / self.walked_bytes() as f64
+    }
+
+    #[inline]
+    fn score(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32]) {
+        match (query, &self.codes, &self.vectors) {
+            (DenseQuery::Code(code), Some(codes), _) => codes.estimate(pin, code, slots, out),
+            (DenseQuery::Code(_), None, _) => unreachable!("a code is made by codes"),
+            (DenseQuery::Numbers(query), _, Vectors::Numbers(vectors)) => {
+                self.score_numbers(vectors, pin, query, slots, out)
+            }
+            _ => self.score_decoded(pin, query, slots, out),
+        }
+    }
+
+    fn rescore(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32], intact: &mut Vec<Slot>) {
+        let (DenseQuery::Numbers(numbers), true) = (query, self.has_files()) else {
+            return self.score(pin, query, slots, out);
+        };
+        let (before, mut vector) = (intact.len(), Vec::new());
+        let mut take = |nth: usize, vector: &[f32]| {
+            if checksum(vector) == self.checksum(slots[nth]) {
+                self.kernel.distances(numbers, &[vector], &mut out[nth..=nth]);
+                intact.push(slots[nth]);
+            }
+        };
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.read_directly(slots, |nth, row| take(nth, bytemuck::cast_slice(row))),
+            Vectors::Halves(vectors) => vectors.read_directly(slots, |nth, row| {
+                vector.resize(self.dim, 0.0);
+                bytemuck::cast_slice::<u8, u16>(row).reinterpret_cast::<f16>().convert_to_f32_slice(&mut vector);
+                take(nth, &vector);
+            }),
+            Vectors::Codes => {}
+        }
+        if intact.len() == before {
+            return self.score(pin, query, slots, out);
+        }
+        for (slot, out) in slots.iter().zip(out).filter(|(slot, _)| !intact[before..].contains(slot)) {
+            self.score(pin, query, &[*slot], std::slice::from_mut(out));
+        }
+    }
+
+    /// The length of the vector where distances grow with it.
+    #[inline]
+    fn scale(&self, pin: &Pin<'_>, slot: Slot) -> f32 {
+        if self.kernel.metric() != Metric::Dot {
+            return 1.0;
+        }
+        let mut distance = [0.0];
+        self.score(pin, self.slot_query(pin, slot), &[slot], &mut distance);
+        (-distance[0]).max(0.0).sqrt()
+    }
+
+    #[inline]
+    fn distance(&self, query: &[f32], vector: &[f32]) -> f32 {
+        self.kernel.distance(query, vector)
+    }
+
+    fn has_files(&self) -> bool {
+        self.vector_segments().has_files()
+    }
+
+    fn read_ahead(&self, slots: &[Slot]) {
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.read_ahead(slots),
+            Vectors::Halves(vectors) => vectors.read_ahead(slots),
+            Vectors::Codes => {}
+        }
+    }
+
+    fn release(&self, unused: &Unused) {
+        match &self.vectors {
+            Vectors::Numbers(vectors) => vectors.release(unused),
+            Vectors::Halves(vectors) => vectors.release(unused),
+            Vectors::Codes => {}
+        }
+        self.codes.iter().for_each(|codes| codes.arena().release(unused));
+        self.checksums.iter().for_each(|checksums| checksums.release(unused));
+        self.norms.iter().for_each(|norms| norms.release(unused));
+        self.spread.iter().for_each(|spread| spread.release(unused));
+    }
+
+    fn memory(&self) -> IndexMemory {
+        IndexMemory {
+            vectors: self.vector_segments().usage(),
+            codes: self.code_segments().map(Segments::usage).unwrap_or_default(),
+            slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default()
+                + self.norms.as_ref().map(Norms::usage).unwrap_or_default()
+                + self.spread.as_ref().map(Spread::usage).unwrap_or_default(),
+            ..IndexMemory::default()
+        }
+    }
+}
+
+/// The checksum of a vector as it is stored: decoding loses nothing.
+fn checksum(vector: &[f32]) -> u32 {
+    crc32fast::hash(bytemuck::cast_slice(vector))
+}

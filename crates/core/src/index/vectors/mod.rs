@@ -1,0 +1,24 @@
+//! Stores vectors by slot and computes distances to them, independently of the structure that indexes them.
+//!
+//! `params` and `storage` configure a store, and `memory` reports its size. `rows` defines the interface, which `dense_rows` and
+//! `multi_rows` implement. `norms` and `spread` track the lengths of vectors, and `originals` keeps unscaled copies.
+
+mod dense_rows;
+mod memory;
+mod multi_rows;
+mod norms;
+mod originals;
+mod params;
+mod rows;
+mod spread;
+mod storage;
+
+pub use dense_rows::{DenseQuery, DenseRows, UNCODED_DIM_MAX};
+pub use memory::IndexMemory;
+pub use multi_rows::{MultiQuery, MultiRows};
+pub use originals::Originals;
+pub use params::IndexParams;
+pub use rows::{QueryBuffer, Rows};
+pub use storage::VectorStorage;
+
+pub(super) use norms::{Norms, SHORTER_BY};

@@ -1,0 +1,55 @@
+//! Unscaled vectors, for an index that holds them scaled: bytes scaled to length 1 would all be 0.
+
+use std::sync::Arc;
+
+use crate::index::pager::Usage;
+use crate::index::slots::{Pin, SlotValues, Slots, Unused};
+use crate::model::{Slot, Vector};
+
+/// At most one vector per slot. The index decides which slots are live: a vector is put here before it is put there,
+/// and removed after.
+#[derive(Debug)]
+pub struct Originals {
+    vectors: SlotValues<Vector>,
+}
+
+impl Originals {
+    /// No vectors yet, for the slots of a shard.
+    pub fn new(slots: Arc<Slots>) -> Originals {
+        Originals { vectors: SlotValues::new(slots) }
+    }
+
+    /// Stores the vector of a slot that was just allocated.
+    ///
+    /// # Panics
+    /// If the slot has a vector already.
+    pub fn put(&self, slot: Slot, vector: Vector) {
+        self.vectors.put(slot, vector);
+    }
+
+    /// Removes the vector of a slot.
+    pub fn remove(&self, slot: Slot) {
+        self.vectors.remove(slot);
+    }
+
+    /// Gives back the memory of these slots.
+    pub fn release(&self, unused: &Unused) {
+        self.vectors.release(unused);
+    }
+
+    /// Reads the length of every vector.
+    pub fn usage(&self) -> Usage {
+        let of_vector = |vector: &Vector| match vector {
+            Vector::Dense(values) => size_of_val(values.as_slice()),
+            Vector::Multi(vector) => size_of_val(vector.values()),
+            Vector::Sparse(vector) => size_of_val(vector.indices()) + size_of_val(vector.values()),
+            Vector::Pending(_) => 0,
+        };
+        self.vectors.usage(of_vector)
+    }
+
+    /// The vector of a slot.
+    pub fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<&'a Vector> {
+        self.vectors.get(pin, slot)
+    }
+}

@@ -1,0 +1,387 @@
+//! The memory of this process. The kernel ends a process that takes more than it may have, so what would need too much is refused
+//! before: commands that add or change points by the leader of their shard, requests by the transports, and answers while their
+//! points are read. Before it comes to that, indexes are moved to files ([`Spill`]).
+//!
+//! Not here: how much the process may take, and when its use is measured, which is up to `server`. Only memory that the kernel cannot take back
+//! counts: not the cache of files.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use crate::index::Spill;
+
+/// Once memory was short, so many percent of the limit must be free again before it no longer is: otherwise this would change with
+/// every request. Not more: what is in use at rest may be little less than what makes memory short.
+const RELEASE_PERCENT: u64 = 2;
+
+/// A request takes up to so many times its size while it is handled, and an answer until it is encoded.
+const REQUEST_COPIES: u64 = 4;
+/// Smaller requests are never refused.
+const SMALL_REQUEST_BYTES: u64 = 64 << 10;
+/// Smaller answers are never refused.
+const SMALL_ANSWER_BYTES: u64 = 1 << 20;
+
+/// How much memory there is, and how much is in use.
+#[derive(Debug)]
+pub struct Memory {
+    limit_bytes: AtomicU64,
+    /// From so many percent of the limit on, memory is short.
+    short_percent: u64,
+    used_bytes: AtomicU64,
+    is_short: AtomicBool,
+    /// Of all requests in flight and their answers.
+    request_bytes: AtomicU64,
+    /// A request was refused since [`Memory::is_lacking`] was asked.
+    has_refused: AtomicBool,
+    spill: Option<Arc<Spill>>,
+}
+
+impl Memory {
+    /// Memory is short while more than `short_percent` of `limit_bytes` is in use.
+    pub fn new(limit_bytes: u64, short_percent: u64) -> Memory {
+        Memory {
+            limit_bytes: AtomicU64::new(limit_bytes),
+            short_percent,
+            used_bytes: AtomicU64::new(0),
+            is_short: AtomicBool::new(false),
+            request_bytes: AtomicU64::new(0),
+            has_refused: AtomicBool::new(false),
+            spill: None,
+        }
+    }
+
+    /// With something that makes room before memory is short.
+    pub fn with_spill(self, spill: Spill) -> Memory {
+        Memory { spill: Some(Arc::new(spill)), ..self }
+    }
+
+    /// What makes room, if anything does.
+    pub fn spill(&self) -> Option<&Arc<Spill>> {
+        self.spill.as_ref()
+    }
+
+    /// Without a limit.
+    pub fn unlimited() -> Memory {
+        Memory::new(u64::MAX, 100)
+    }
+
+    /// What the process may take.
+    pub fn limit_bytes(&self) -> u64 {
+        self.limit_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Changes that, as when a container is resized. What was sized by [`Memory::part`] before stays as it is.
+    pub fn set_limit(&self, limit_bytes: u64) {
+        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+    }
+
+    /// Notes how much is in use now. Returns whether memory is short.
+    pub fn record(&self, used_bytes: u64) -> bool {
+        // Where memory is short early, it could never be released otherwise.
+        let release = (self.limit_bytes() / 100 * RELEASE_PERCENT).min(self.short_bytes() / 10);
+        let released = if self.is_short() { release } else { 0 };
+        let is_short = used_bytes > self.short_bytes().saturating_sub(released);
+        self.used_bytes.store(used_bytes, Ordering::Relaxed);
+        self.is_short.store(is_short, Ordering::Relaxed);
+        is_short
+    }
+
+    /// Whether something was refused since the last call, or will be with so much in use: then what the allocator keeps for later
+    /// should be given back.
+    pub fn is_lacking(&self, used_bytes: u64) -> bool {
+        self.has_refused.swap(false, Ordering::Relaxed) || self.is_short() || used_bytes > self.short_bytes()
+    }
+
+    /// Whether there is too little memory for more points.
+    pub fn is_short(&self) -> bool {
+        self.is_short.load(Ordering::Relaxed)
+    }
+
+    /// Whether there is too little memory for copies of what other nodes have, too. These may use half of what new points leave:
+    /// otherwise no node could take the place of one that was as full.
+    pub fn is_short_for_replicas(&self) -> bool {
+        self.used_bytes() > self.short_bytes().midpoint(self.limit_bytes())
+    }
+
+    /// What was in use a moment ago.
+    pub fn used_bytes(&self) -> u64 {
+        self.used_bytes.load(Ordering::Relaxed)
+    }
+
+    /// What may be in use before memory is short.
+    pub fn short_bytes(&self) -> u64 {
+        self.limit_bytes() / 100 * self.short_percent
+    }
+
+    /// One part in `parts` of the limit, but at most `bytes_max`.
+    pub fn part(&self, parts: u64, bytes_max: usize) -> usize {
+        usize::try_from(self.limit_bytes() / parts).unwrap_or(usize::MAX).min(bytes_max)
+    }
+
+    /// The largest request that the memory has room for.
+    pub fn request_max(&self) -> usize {
+        self.part(REQUEST_COPIES, usize::MAX)
+    }
+
+    /// Begins a request, or an answer.
+    pub fn request(self: &Arc<Memory>) -> RequestMemory {
+        RequestMemory { memory: Arc::clone(self), bytes: AtomicU64::new(0) }
+    }
+}
+
+/// The memory of a request in flight, or of its answer, which is given back when this is dropped.
+#[derive(Debug)]
+pub struct RequestMemory {
+    memory: Arc<Memory>,
+    bytes: AtomicU64,
+}
+
+/// Why there is too little memory for an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AnswerRefusal {
+    /// It would be refused also if it was the only one.
+    TooLarge {
+        /// What an answer may have now.
+        bytes_max: u64,
+    },
+    /// The other requests and answers leave too little.
+    Others,
+}
+
+impl RequestMemory {
+    /// Counts `bytes` of the request that have arrived. False: there is too little memory for all requests in flight.
+    pub fn add(&self, bytes: usize) -> bool {
+        let (own, all, all_max) = self.count(bytes);
+        let has_room = own <= SMALL_REQUEST_BYTES || all <= all_max;
+        if !has_room {
+            self.memory.has_refused.store(true, Ordering::Relaxed);
+        }
+        has_room
+    }
+
+    /// Counts `bytes` of the answer that have been read.
+    pub fn add_answer(&self, bytes: usize) -> Result<(), AnswerRefusal> {
+        let (own, all, all_max) = self.count(bytes);
+        // The largest one leaves room for others.
+        let bytes_max = (all_max / 2).max(SMALL_ANSWER_BYTES);
+        if own <= SMALL_ANSWER_BYTES || (own <= bytes_max && all <= all_max) {
+            return Ok(());
+        }
+        self.memory.has_refused.store(true, Ordering::Relaxed);
+        Err(if own > bytes_max { AnswerRefusal::TooLarge { bytes_max } } else { AnswerRefusal::Others })
+    }
+
+    /// Returns what this has with `bytes` more, what all requests and answers have, and what these may have.
+    fn count(&self, bytes: usize) -> (u64, u64, u64) {
+        let (bytes, memory) = (bytes as u64, &self.memory);
+        let own = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let all = memory.request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let free = memory.limit_bytes().saturating_sub(memory.used_bytes());
+        (own, all, free / REQUEST_COPIES)
+    }
+
+    /// The size of the request.
+    pub fn bytes(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed) as usize
+    }
+}
+
+impl Drop for RequestMemory {
+    fn drop(&mut self) {
+        self.memory.request_bytes.fetch_sub(self.bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+    }
+}
+
+/// What the system counts for this process.
+#[derive(Clone, Copy, Debug)]
+pub struct Resident {
+    /// What it cannot take back.
+    pub anonymous_bytes: u64,
+    /// Pages of the program and of mapped files that are in use.
+    pub file_bytes: u64,
+    /// The system does not tell the two apart, so all resident memory counts as anonymous.
+    pub is_total: bool,
+}
+
+impl Resident {
+    /// `None`: the system does not tell, or not now.
+    pub fn now() -> Option<Resident> {
+        Resident::read(Path::new("/proc/self"))
+    }
+
+    /// From the directory of a process. The status has no `RssAnon` under gVisor, and before Linux 4.5: then the mappings are added up,
+    /// which takes longer.
+    fn read(process: &Path) -> Option<Resident> {
+        let status = std::fs::read_to_string(process.join("status")).ok()?;
+        let all = kib_line(&status, "VmRSS:")?;
+        let anonymous = match kib_line(&status, "RssAnon:") {
+            Some(bytes) => Some(bytes),
+            None => {
+                let mappings = read_if_present(&process.join("smaps")).ok()?.unwrap_or_default();
+                // Every process has some: zeros are placeholders.
+                Some(mappings.lines().filter_map(|line| kib_line(line, "Anonymous:")).sum::<u64>())
+                    .filter(|bytes| *bytes > 0)
+            }
+        };
+        let anonymous_bytes = anonymous.unwrap_or(all);
+        Some(Resident {
+            anonymous_bytes,
+            file_bytes: all.saturating_sub(anonymous_bytes),
+            is_total: anonymous.is_none(),
+        })
+    }
+}
+
+/// The text of a file of the kernel; `None` if this system does not have it, or does not show it. Fails only for reasons that pass.
+pub fn read_if_present(path: &Path) -> io::Result<Option<String>> {
+    match std::fs::read(path) {
+        // Names of mapped files may be any bytes.
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE | libc::ENOMEM)) => Err(error),
+        Err(_) => Ok(None),
+    }
+}
+
+/// The value of a line such as `RssAnon:   12 kB`, in bytes.
+pub fn kib_line(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(line.trim().strip_suffix(" kB")?.parse::<u64>().ok()? << 10)
+}
+
+/// The bytes that are allocated in the heap. `None`: the C library does not tell. Blocks allocations for a moment.
+pub fn heap_bytes() -> Option<u64> {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    {
+        // SAFETY: only looks the name up. It is not linked, as glibc lacks it before 2.33.
+        let found = unsafe { libc::dlsym(libc::RTLD_DEFAULT, c"mallinfo2".as_ptr()) };
+        // SAFETY: null, or the function as glibc declares it.
+        let mallinfo2: Option<extern "C" fn() -> libc::mallinfo2> = unsafe { std::mem::transmute(found) };
+        mallinfo2.map(|mallinfo2| mallinfo2()).map(|info| (info.uordblks + info.hblkhd) as u64)
+    }
+    #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+    None
+}
+
+/// Keeps the allocator from holding much at the end of each thread's heap, which [`trim`] cannot give back: by itself up to 64 MiB.
+pub fn limit_kept() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: these only set numbers, at any time.
+    unsafe {
+        libc::mallopt(libc::M_TRIM_THRESHOLD, 1 << 20);
+        // As far as it would grow by itself, which it no longer does after the call above.
+        libc::mallopt(libc::M_MMAP_THRESHOLD, 32 << 20);
+    }
+}
+
+/// Lets the allocator give back what it keeps for later. Blocks for as long as it takes.
+pub fn trim() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    // SAFETY: it may be called at any time, from any thread.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn memory_is_short_until_clearly_less_is_in_use() {
+        let memory = Memory::new(1_000, 90);
+        let seen = [0, 900, 901, 890, 881, 880, 890, 2_000].map(|used| memory.record(used));
+        assert_eq!(seen, [false, false, true, true, true, false, false, true]);
+        assert!(!Memory::unlimited().record(1 << 60));
+        let small_part = Memory::new(1_000, 2);
+        assert_eq!([21, 19, 18].map(|used| small_part.record(used)), [true, true, false]);
+    }
+
+    #[test]
+    fn all_thresholds_follow_the_limit() {
+        const MIB: usize = 1 << 20;
+        let memory = Arc::new(Memory::new(100 << 20, 90));
+        let seen = [100, 60, 200].map(|limit_mib| {
+            memory.set_limit(limit_mib << 20);
+            (memory.record(59 << 20), memory.is_short_for_replicas(), memory.request().add(20 * MIB))
+        });
+        assert_eq!(seen, [(false, false, false), (true, true, false), (false, false, true)]);
+    }
+
+    #[test]
+    fn anonymous_memory_is_measured_also_where_the_status_lacks_it() {
+        let read = |status: &str, mappings: Option<&str>| {
+            let process = tempfile::tempdir().unwrap();
+            std::fs::write(process.path().join("status"), status).unwrap();
+            if let Some(text) = mappings {
+                std::fs::write(process.path().join("smaps"), text).unwrap();
+            }
+            Resident::read(process.path()).map(|of| (of.anonymous_bytes >> 10, of.file_bytes >> 10, of.is_total))
+        };
+        let status = "Name:\tquiver\nVmSize:\t900 kB\nVmRSS:\t100 kB\nVmData:\t500 kB\n";
+        let mappings =
+            "Rss:  70 kB\nAnonymous:   0 kB\nRss:  20 kB\nAnonymous:  20 kB\nAnonHugePages:  0 kB\nAnonymous: 10 kB\n";
+        assert_eq!(read(&format!("{status}RssAnon:\t40 kB\n"), Some(mappings)), Some((40, 60, false)));
+        assert_eq!(read(status, Some(mappings)), Some((30, 70, false)));
+        assert_eq!(read(status, Some("Anonymous:   0 kB\n")), Some((100, 0, true)));
+        assert_eq!(read(status, None), Some((100, 0, true)));
+        assert_eq!(read("Name:\tquiver\n", None), None);
+    }
+
+    #[test]
+    fn replicas_may_use_more_memory_than_new_points() {
+        let memory = Memory::new(1_000, 90);
+        let seen = [0, 901, 950, 951].map(|used| (memory.record(used), memory.is_short_for_replicas()));
+        assert_eq!(seen, [(false, false), (true, false), (true, false), (true, true)]);
+        assert!(!Memory::unlimited().is_short_for_replicas());
+    }
+
+    #[test]
+    fn memory_is_lacking_while_it_is_short_and_after_refusals() {
+        let memory = Arc::new(Memory::new(100 << 20, 90));
+        assert!(!memory.is_lacking(90 << 20) && memory.is_lacking(91 << 20));
+        memory.record(91 << 20);
+        assert!(memory.is_lacking(0));
+        memory.record(0);
+        assert!(!memory.is_lacking(0));
+        assert!(!memory.request().add(50 << 20));
+        assert!(memory.is_lacking(0) && !memory.is_lacking(0));
+    }
+
+    #[test]
+    fn requests_may_take_a_quarter_of_what_is_free() {
+        const MIB: usize = 1 << 20;
+        let memory = Arc::new(Memory::new(100 << 20, 90));
+        memory.record(20 << 20);
+        let (first, second) = (memory.request(), memory.request());
+        assert!(first.add(10 * MIB) && second.add(10 * MIB));
+        assert!(!second.add(1), "a quarter of 80 MiB is taken");
+        assert!(memory.request().add(10_000), "small requests are served all the same");
+        drop(first);
+        assert!(second.add(5 * MIB));
+        drop(second);
+        assert_eq!(memory.request_bytes.load(Ordering::Relaxed), 0);
+        memory.record(100 << 20);
+        assert!(!memory.request().add(MIB));
+        assert!(Arc::new(Memory::unlimited()).request().add(1 << 60));
+    }
+
+    #[test]
+    fn an_answer_may_take_half_of_what_all_requests_may() {
+        const MIB: usize = 1 << 20;
+        let memory = Arc::new(Memory::new(100 << 20, 90));
+        memory.record(20 << 20);
+        let (first, second) = (memory.request(), memory.request());
+        assert_eq!(first.add_answer(10 * MIB), Ok(()));
+        assert!(!memory.is_lacking(0));
+        assert_eq!(first.add_answer(1), Err(AnswerRefusal::TooLarge { bytes_max: 10 << 20 }));
+        assert_eq!(second.add_answer(10 * MIB), Err(AnswerRefusal::Others), "together a quarter of 80 MiB");
+        assert!(memory.is_lacking(0));
+        assert!(!memory.request().add(MIB));
+        assert_eq!(memory.request().add_answer(MIB), Ok(()), "small answers are given all the same");
+        drop(first);
+        assert_eq!(memory.request().add_answer(5 * MIB), Ok(()));
+        assert_eq!(Arc::new(Memory::unlimited()).request().add_answer(1 << 60), Ok(()));
+    }
+}

@@ -1,0 +1,112 @@
+//! Conversions from the errors of the modules below to [`Error`].
+
+use std::sync::Arc;
+
+use quiver_cluster::{ChangeError, Collection};
+use quiver_control::{self as control, Overload};
+use quiver_core::memory::AnswerRefusal;
+use quiver_raft::ProposeError;
+use quiver_shard::ReadError;
+use quiver_storage::StorageError;
+
+use crate::Error;
+
+impl From<control::Error> for Error {
+    fn from(error: control::Error) -> Error {
+        match error {
+            control::Error::Unavailable { why } => Error::Unavailable { why },
+            control::Error::OutcomeUnknown { why } => Error::OutcomeUnknown { why },
+            control::Error::Overloaded(by) => Error::Overloaded(by),
+            control::Error::Refused(refusal) => refusal.into(),
+            control::Error::Storage(source) => source.into(),
+            control::Error::OutOfMemory => Error::OutOfMemory,
+            control::Error::ShardFull { why } => Error::ShardFull { why },
+        }
+    }
+}
+
+impl From<ProposeError> for Error {
+    fn from(error: ProposeError) -> Error {
+        control::Error::from(error).into()
+    }
+}
+
+impl From<StorageError> for Error {
+    fn from(error: StorageError) -> Error {
+        Arc::new(error).into()
+    }
+}
+
+impl From<Arc<StorageError>> for Error {
+    fn from(source: Arc<StorageError>) -> Error {
+        match *source {
+            StorageError::OutOfDisk { .. } => Error::OutOfDisk { source },
+            _ => Error::Storage { source },
+        }
+    }
+}
+
+impl From<AnswerRefusal> for Error {
+    fn from(refusal: AnswerRefusal) -> Error {
+        match refusal {
+            AnswerRefusal::TooLarge { bytes_max } => Error::AnswerTooLarge { bytes_max },
+            AnswerRefusal::Others => Error::Overloaded(Overload::Answers),
+        }
+    }
+}
+
+/// The error of a shard's group, with the shard's name.
+pub(crate) fn from_group(error: ProposeError, collection: &Collection) -> Error {
+    let name = |shard| collection.shard_name(shard);
+    match error {
+        ProposeError::NoLeader { shard } => Error::Unavailable { why: format!("{} has no leader", name(shard)) },
+        ProposeError::Unavailable { shard, why } => {
+            Error::Unavailable { why: format!("{} is unavailable: {why}", name(shard)) }
+        }
+        ProposeError::Unknown { shard, why } => Error::OutcomeUnknown { why: format!("{}: {why}", name(shard)) },
+        other => other.into(),
+    }
+}
+
+/// `what` names the read.
+pub fn from_read(error: ReadError, what: &'static str) -> Error {
+    match error {
+        ReadError::Stopped => Error::Timeout { what },
+        ReadError::Replaced => Error::Unavailable { why: error.to_string() },
+        ReadError::NoRangeIndex { key } => Error::NoRangeIndex { key },
+        ReadError::NoFacetIndex { key } => Error::NoFacetIndex { key },
+        ReadError::NoScoringIndex { key } => Error::NoScoringIndex { key },
+        ReadError::FieldBuilding { key } => Error::FieldBuilding { key },
+        ReadError::Storage(error) => error.into(),
+    }
+}
+
+impl From<ChangeError> for Error {
+    fn from(refusal: ChangeError) -> Error {
+        match refusal {
+            ChangeError::CollectionExists { name } => Error::CollectionExists { name },
+            ChangeError::NameTaken { name } => Error::NameTaken { name },
+            ChangeError::CollectionNotFound { name } => Error::CollectionNotFound { name },
+            ChangeError::AliasNotFound { alias } => Error::AliasNotFound { alias },
+            ChangeError::VectorNameUnknown { name } => Error::VectorNameUnknown { name },
+            ChangeError::VectorExists { name, clash } => Error::VectorExists { name, clash },
+            ChangeError::VectorIsOnlyOne => Error::VectorIsOnlyOne,
+            ChangeError::ShardKeyExists { key } => Error::ShardKeyExists { key },
+            ChangeError::ShardKeyNotFound { key } => Error::ShardKeyNotFound { key },
+            ChangeError::NoShardKeys { key, is_delete } => Error::NoShardKeys { key, is_delete },
+            ChangeError::NodeUnknown { id } => Error::NodeNotFound { id },
+            ChangeError::NodeHoldsShard { id, .. } => Error::NodeHoldsReplicas { id },
+            ChangeError::ReshardingUnderWay { name } => Error::ReshardingUnderWay { name },
+            ChangeError::ReshardingKey { is_custom } => Error::ReshardingKey { is_custom },
+            ChangeError::ShardCountUnchanged { count } => Error::ShardCountUnchanged { count },
+            ChangeError::ReshardingChanged { .. } => Error::NoResharding,
+            ChangeError::CopyMisfit { why } => Error::CopyMisfit { why },
+            ChangeError::CopyUnderWay { name } => Error::CopyUnderWay { name },
+            ChangeError::TooManyCollections => Error::TooManyCollections,
+            ChangeError::NodeRemoved { .. }
+            | ChangeError::NodeChanged { .. }
+            | ChangeError::PlanOutdated { .. }
+            | ChangeError::CollectionChanged { .. } => Error::Unavailable { why: refusal.to_string() },
+        }
+    }
+}

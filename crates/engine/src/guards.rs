@@ -1,0 +1,61 @@
+//! What the entries of a write say beside its change (`shard::guard`): its precondition (docs/protocol.md, "Conditional writes"), and
+//! its time, if points expire.
+
+use std::sync::Arc;
+
+use quiver_cluster::shard_of;
+use quiver_core::model::PointOp;
+use quiver_core::model::write::Precondition;
+use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
+
+use crate::checks::WritePlan;
+use crate::dispatch::SharedCommand;
+use crate::route::CollectionRoute;
+use crate::{Engine, Error};
+
+impl Engine {
+    /// The guard of `op`, which goes to these shard keys of a collection. `None`: it needs none.
+    pub(crate) async fn guard(
+        &self,
+        targets: &[CollectionRoute],
+        op: &PointOp,
+        precondition: Option<&Precondition>,
+    ) -> Result<Option<Guard>, Error> {
+        let only_if = precondition.map(|precondition| only_if(targets, op, precondition)).transpose()?;
+        let time = match targets.first().and_then(|route| route.collection.config.expiry.clone()) {
+            Some(expiry) => {
+                let now = self.control.write_time().await?;
+                Some(WriteTime { expiry, earliest: now.earliest, latest: now.latest })
+            }
+            None => None,
+        };
+        Ok((only_if.is_some() || time.is_some()).then_some(Guard { only_if, time }))
+    }
+}
+
+/// Fails unless the change is of one point: several may be in several shards, which cannot decide together.
+fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Precondition) -> Result<OnlyIf, Error> {
+    let mut ids = op.named_ids();
+    let (Some(id), None, [route]) = (ids.next(), ids.next(), targets) else { return Err(Error::NotOnePoint) };
+    let mut precondition = precondition.clone();
+    if let Precondition::Present { version: Some(version), .. } = &mut precondition {
+        let shard = route.shards.get(shard_of(id, route.shards.len()));
+        let base = shard.map_or(0, |shard| route.collection.index_base(shard.id(), true));
+        *version = version.checked_sub(base).unwrap_or(NO_VERSION);
+    }
+    let within = route.tenant.as_ref().map(|tenant| tenant.filter().clone());
+    Ok(OnlyIf { id: id.clone(), precondition, within, texts: route.collection.config.text_indexes() })
+}
+
+impl WritePlan {
+    /// Puts all commands under the guard. Those that shards share stay shared.
+    pub(crate) fn guard(&mut self, guard: &Guard) {
+        let mut last: Option<(SharedCommand, SharedCommand)> = None;
+        for command in self.commands.values_mut().flatten() {
+            let known = last.take().filter(|(plain, _)| Arc::ptr_eq(plain, command));
+            let (_, with_guard) =
+                last.insert(known.unwrap_or_else(|| (Arc::clone(command), Arc::new(guarded(guard, command)))));
+            *command = Arc::clone(with_guard);
+        }
+    }
+}

@@ -1,0 +1,493 @@
+//! Groups hits by a field (docs/protocol.md, "Groups").
+//!
+//! A query without prefetches is run with a growing limit until there are enough groups. If its best hits are of few groups, the
+//! others are found by the same query among points with other values. Groups that lack hits are then filled, by a filter on the
+//! field, too. A query with prefetches is run once, as its candidates are bounded.
+
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+
+use quiver_core::index::Stop;
+use quiver_core::model::field_index::FieldIndexKind;
+use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+use quiver_core::model::payload::Segment;
+use quiver_core::model::query::{Group, GroupId, GroupsRequest, QueryLevel, Ranking, WithLookup};
+use quiver_core::model::{Condition, Filter, Path, PayloadSelector, PointId, Record, ScoredPoint, VectorSelector};
+use quiver_shard::ReadError;
+use serde_json::Value;
+
+use super::resolve::{Level, Resolved};
+use super::result_fields::ResultFields;
+use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
+use crate::merge::{Page, ScoredHit};
+use crate::read::RecordsRead;
+use crate::route::CollectionRoute;
+use crate::{Engine, Error, ReadOptions, Scope};
+
+/// Candidates of each prefetch of a grouped query: its own limit would leave most groups empty.
+const PREFETCH_CANDIDATES_MIN: usize = 10_000;
+/// First limit of a query without prefetches.
+const HITS_FIRST: usize = 64;
+/// Factor by which the limit grows.
+const GROWTH: usize = 4;
+/// Hits that are looked through for groups before a filter leaves out the known ones, if there is no index of the field: then it
+/// reads all payloads.
+const HITS_UNFILTERED_MAX: usize = 4_096;
+/// Hits that grouping asks of MMR, which compares each candidate with all picked ones.
+const MMR_HITS_MAX: usize = 1_000;
+/// Points whose groups are read at once. Each read prepares the query's filter, which may be long.
+const KEYS_POINTS_MAX: usize = 16_384;
+
+/// A group with its hits, best first.
+type HitsOfGroup = (GroupId, Vec<ScoredHit>);
+/// Hits, each with its groups; hits without a group are left out.
+type Keyed = Vec<(ScoredHit, Vec<GroupId>)>;
+
+impl Engine {
+    /// At most as many groups as the root's limit, ordered by their best hits.
+    pub async fn query_groups(
+        &self,
+        scope: impl Into<Scope>,
+        request: GroupsRequest,
+        options: ReadOptions,
+    ) -> Result<Vec<Group>, Error> {
+        let scope = &scope.into();
+        self.read_points(&scope.collection, options, |route| self.groups_once(route, scope, request.clone(), options))
+            .await
+    }
+
+    async fn groups_once(
+        &self,
+        route: CollectionRoute,
+        scope: &Scope,
+        mut request: GroupsRequest,
+        options: ReadOptions,
+    ) -> Result<Vec<Group>, Error> {
+        let route = route.read_by(scope.selector(0))?;
+        self.interpret_texts(&route.collection.config, &mut request.root, 0)?;
+        if has_rerank(&request.root) {
+            // Groups are filled by several searches, and each would be reranked.
+            return Err(Error::Unimplemented { what: "reranking in a query of groups".to_owned() });
+        }
+        self.admit_groups(&route, &request, options)?;
+        self.infer_targets(&route, super::pending_vectors([&mut request.root]), options).await?;
+        route.check_shown(&request.with_vectors)?;
+        let lookup = match &request.with_lookup {
+            Some(lookup) => {
+                let elsewhere = self.lookup_route(&lookup.collection, options).await?;
+                elsewhere.check_shown(&lookup.with_vectors)?;
+                Some((elsewhere, lookup.clone()))
+            }
+            None => None,
+        };
+        let route = self.barrier(route, options).await?;
+        let group_count = request.root.limit;
+        request.root.prefetch.iter_mut().for_each(widen);
+        let level = self.resolved(&route, request.root, options).await?;
+        let grouping = Grouping { path: request.group_by, group_count, group_size: request.group_size };
+        let filter = level.passed();
+        let groups = self.grouped(&route, level, &grouping, options).await?;
+
+        let fields = ResultFields { with_payload: request.with_payload, with_vectors: request.with_vectors };
+        let groups = self.gather_one(&route, GroupFieldsRead { groups, filter, fields }, options).await?;
+        let lookups = match lookup {
+            Some((elsewhere, lookup)) => {
+                let mut ids: BTreeSet<PointId> = groups.iter().filter_map(|(id, _)| point_of(id)).collect();
+                // Until then no point has such an id, and other nodes may not know them.
+                ids.retain(|id| id.as_text().is_none() || self.control.has_data_format_2());
+                if elsewhere.collection.created_index != route.collection.created_index {
+                    self.take_for_read(&elsewhere, || ids.len() as u64)?;
+                }
+                self.look_up_groups(elsewhere, lookup, ids, options).await?
+            }
+            None => HashMap::new(),
+        };
+        let groups = groups.into_iter().map(|(id, hits)| {
+            let lookup = point_of(&id).and_then(|point| lookups.get(&point).cloned());
+            Group { id, hits, lookup }
+        });
+        Ok(groups.collect())
+    }
+
+    /// The groups with their hits.
+    async fn grouped(
+        &self,
+        route: &CollectionRoute,
+        mut level: Level,
+        grouping: &Grouping,
+        options: ReadOptions,
+    ) -> Result<Vec<HitsOfGroup>, Error> {
+        let wanted = grouping.group_count.saturating_mul(grouping.group_size);
+        let is_growing =
+            level.prefetches.is_empty() && !matches!(level.core.ranking, Resolved::Mmr { .. } | Resolved::Sample);
+        if !is_growing {
+            let take = if matches!(level.core.ranking, Resolved::Mmr { .. }) {
+                wanted.saturating_mul(GROWTH).min(MMR_HITS_MAX)
+            } else {
+                usize::MAX
+            };
+            let found = self.keyed(route, &level, take, grouping, options).await?;
+            return Ok(grouping.groups(&found.hits));
+        }
+        let unfiltered_max = if is_indexed(route, &grouping.path) { 0 } else { HITS_UNFILTERED_MAX };
+        let mut take = wanted.max(HITS_FIRST);
+        let mut groups = loop {
+            let found = self.keyed(route, &level, take, grouping, options).await?;
+            let groups = grouping.groups(&found.hits);
+            if found.count < take {
+                return Ok(groups);
+            }
+            if groups.len() >= grouping.group_count || take >= unfiltered_max {
+                break groups;
+            }
+            take = take.saturating_mul(GROWTH);
+        };
+        let own = level.core.filter.as_deref().cloned().unwrap_or_default();
+        // Often there are no others, and all hits would have to be read to find that out.
+        let mut is_last = false;
+        while groups.len() < grouping.group_count && !is_last {
+            let outside = outside_groups(&grouping.path, &groups);
+            Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(outside)));
+            let found = self.keyed(route, &level, take, grouping, options).await?;
+            is_last = found.count < take;
+            let others = grouping.others(found.hits, &groups);
+            groups.extend(others);
+            take = take.saturating_mul(GROWTH);
+        }
+        groups.truncate(grouping.group_count);
+        // The groups are final; those that lack hits are filled with hits further down the ranking.
+        loop {
+            let short: Vec<GroupId> =
+                groups.iter().filter(|(_, hits)| hits.len() < grouping.group_size).map(|(id, _)| id.clone()).collect();
+            if short.is_empty() {
+                return Ok(groups);
+            }
+            let inside = in_groups(&grouping.path, &short);
+            Arc::make_mut(&mut level.core).filter = Some(Arc::new(own.clone().merged(inside)));
+            let found = self.keyed(route, &level, take, grouping, options).await?;
+            grouping.fill(&mut groups, &short, &found.hits);
+            if found.count < take {
+                return Ok(groups);
+            }
+            take = take.saturating_mul(GROWTH);
+        }
+    }
+
+    async fn keyed(
+        &self,
+        route: &CollectionRoute,
+        level: &Level,
+        take: usize,
+        grouping: &Grouping,
+        options: ReadOptions,
+    ) -> Result<Keys, Error> {
+        let hits = self.run_level(route, level, Page { offset: 0, limit: take }, options).await?;
+        let (count, filter) = (hits.len(), level.passed());
+        let mut keyed = Vec::new();
+        for chunk in hits.chunks(KEYS_POINTS_MAX) {
+            let read = KeysRead { hits: chunk.to_vec(), filter: filter.clone(), path: grouping.path.clone() };
+            keyed.extend(self.gather_one(route, read, options).await?);
+        }
+        Ok(Keys { hits: keyed, count })
+    }
+
+    async fn look_up_groups(
+        &self,
+        route: CollectionRoute,
+        lookup: WithLookup,
+        ids: BTreeSet<PointId>,
+        options: ReadOptions,
+    ) -> Result<HashMap<PointId, Record>, Error> {
+        let route = self.barrier(route, options).await?;
+        let ids = ids.into_iter().collect();
+        let (with_payload, with_vectors) = (lookup.with_payload, lookup.with_vectors);
+        let records = self.gather_one(&route, RecordsRead { ids, with_payload, with_vectors }, options).await?;
+        Ok(records.into_iter().map(|record| (record.id.clone(), record)).collect())
+    }
+}
+
+/// Whether an index tells which points have other values than those of some groups.
+fn is_indexed(route: &CollectionRoute, path: &Path) -> bool {
+    match route.collection.config.field_indexes.get(path).map(|schema| &schema.kind) {
+        Some(FieldIndexKind::Keyword(_) | FieldIndexKind::Uuid) => true,
+        Some(FieldIndexKind::Integer(params)) => params.lookup != Some(false),
+        _ => false,
+    }
+}
+
+fn has_rerank(level: &QueryLevel) -> bool {
+    matches!(level.ranking, Ranking::Rerank(_)) || level.prefetch.iter().any(has_rerank)
+}
+
+/// Raises the limits of a level and its prefetches.
+fn widen(level: &mut QueryLevel) {
+    let least = if matches!(level.ranking, Ranking::Mmr { .. }) { MMR_HITS_MAX } else { PREFETCH_CANDIDATES_MIN };
+    level.limit = level.limit.max(least);
+    level.prefetch.iter_mut().for_each(widen);
+}
+
+/// The group's id as a point's id, if it is one.
+fn point_of(id: &GroupId) -> Option<PointId> {
+    match id {
+        GroupId::Unsigned(num) => Some(PointId::Num(*num)),
+        GroupId::Negative(_) => None,
+        GroupId::Text(text) => PointId::from_text(text).ok(),
+    }
+}
+
+/// The integers and texts of groups, and whether these are all of them: conditions have signed 64-bit integers only.
+fn values_of<'g>(ids: impl Iterator<Item = &'g GroupId>) -> (Vec<i64>, Vec<String>, bool) {
+    let (mut integers, mut texts) = (Vec::new(), Vec::new());
+    let mut are_all = true;
+    for id in ids {
+        match id {
+            GroupId::Negative(value) => integers.push(*value),
+            GroupId::Unsigned(value) => match i64::try_from(*value) {
+                Ok(value) => integers.push(value),
+                Err(_) => are_all = false,
+            },
+            GroupId::Text(text) => texts.push(text.clone()),
+        }
+    }
+    (integers, texts, are_all)
+}
+
+fn matching(path: &Path, operand: Match) -> Condition {
+    Condition::Field(FieldCondition { key: path.clone(), predicates: vec![Predicate::Match(operand)] })
+}
+
+/// Points whose field has one of these values.
+fn in_groups(path: &Path, ids: &[GroupId]) -> Filter {
+    let (integers, texts, are_all) = values_of(ids.iter());
+    if !are_all {
+        return Filter::default();
+    }
+    let alternatives = vec![matching(path, Match::AnyInteger(integers)), matching(path, Match::AnyKeyword(texts))];
+    // Nested, as merged `should` clauses would widen each other.
+    let inside = Filter { should: alternatives, ..Filter::default() };
+    Filter { must: vec![Condition::Filter(Box::new(inside))], ..Filter::default() }
+}
+
+/// All points whose field has a value that is none of these groups', and some others.
+fn outside_groups(path: &Path, groups: &[HitsOfGroup]) -> Filter {
+    let (integers, texts, _) = values_of(groups.iter().map(|(id, _)| id));
+    let others = vec![matching(path, Match::ExceptInteger(integers)), matching(path, Match::ExceptKeyword(texts))];
+    Filter { must: others, ..Filter::default() }
+}
+
+struct Keys {
+    hits: Keyed,
+    /// Number of hits, including those without a group.
+    count: usize,
+}
+
+struct Grouping {
+    path: Path,
+    group_count: usize,
+    group_size: usize,
+}
+
+impl Grouping {
+    /// The groups of `hits` in the order of their best hits.
+    fn groups(&self, hits: &Keyed) -> Vec<HitsOfGroup> {
+        let mut places: HashMap<&GroupId, usize> = HashMap::new();
+        let mut groups: Vec<HitsOfGroup> = Vec::new();
+        for (hit, ids) in hits {
+            for id in ids {
+                let next = groups.len();
+                let place = *places.entry(id).or_insert(next);
+                if place == next && next < self.group_count {
+                    groups.push((id.clone(), Vec::new()));
+                }
+                if let Some((_, members)) = groups.get_mut(place) {
+                    self.add(members, hit);
+                }
+            }
+        }
+        groups
+    }
+
+    /// As [`Grouping::groups`], without those that are known.
+    fn others(&self, mut hits: Keyed, known: &[HitsOfGroup]) -> Vec<HitsOfGroup> {
+        let known: HashSet<&GroupId> = known.iter().map(|(id, _)| id).collect();
+        hits.iter_mut().for_each(|(_, ids)| ids.retain(|id| !known.contains(id)));
+        self.groups(&hits)
+    }
+
+    /// Replaces the hits of the groups `short` by those among `hits`, which are all in one of these groups.
+    fn fill(&self, groups: &mut [HitsOfGroup], short: &[GroupId], hits: &Keyed) {
+        let short: HashSet<&GroupId> = short.iter().collect();
+        let mut members_of: HashMap<&GroupId, Vec<ScoredHit>> = HashMap::new();
+        for (hit, ids) in hits {
+            for id in ids.iter().filter(|id| short.contains(id)) {
+                self.add(members_of.entry(id).or_default(), hit);
+            }
+        }
+        for (id, members) in groups {
+            // Keeps the earlier hits if points have left the group since.
+            if let Some(found) = members_of.remove(id).filter(|found| found.len() > members.len()) {
+                *members = found;
+            }
+        }
+    }
+
+    /// Adds a hit, unless the group is full or has its id: with `order_by` a point may occur more than once, and an id may be
+    /// under several shard keys.
+    fn add(&self, members: &mut Vec<ScoredHit>, hit: &ScoredHit) {
+        if members.len() < self.group_size && members.iter().all(|member| member.point() != hit.point()) {
+            members.push(hit.clone());
+        }
+    }
+}
+
+/// The groups of a point with this payload, each once. None if one of the values is neither a string nor an integer.
+fn groups_of(path: &Path, payload: &serde_json::Map<String, Value>) -> Vec<GroupId> {
+    let (mut groups, mut seen) = (Vec::new(), HashSet::new());
+    let mut take = |value: &Value| -> bool {
+        let id = match value {
+            Value::String(text) => GroupId::Text(text.clone()),
+            Value::Number(number) => match (number.as_u64(), number.as_i64()) {
+                (Some(value), _) => GroupId::Unsigned(value),
+                (None, Some(value)) => GroupId::Negative(value),
+                (None, None) => return false,
+            },
+            _ => return false,
+        };
+        if seen.insert(id.clone()) {
+            groups.push(id);
+        }
+        true
+    };
+    // Stops at the first value that cannot be a group id.
+    let is_other = path.any(payload, &mut |value| match value {
+        Value::Array(elements) => !elements.iter().all(&mut take),
+        value => !take(value),
+    });
+    if is_other { Vec::new() } else { groups }
+}
+
+/// Reads the groups of hits from their payloads.
+pub struct KeysRead {
+    pub hits: Vec<ScoredHit>,
+    /// What the hits have passed. The groups of others are not for the caller to see.
+    pub filter: Option<Arc<Filter>>,
+    pub path: Path,
+}
+
+impl FetchRead for KeysRead {
+    const WHAT: &'static str = "grouping";
+    type Output = Keyed;
+    const SHOWS_POINTS: bool = false;
+
+    fn fetch(&self) -> Option<Fetch> {
+        // Only the field is kept of a payload. A selector cannot name a single element of a list, so that is kept whole.
+        let steps = self.path.rest.iter().take_while(|step| !matches!(step, Segment::Index(_)));
+        let field = Path { first: self.path.first.clone(), rest: steps.cloned().collect() };
+        let with_payload = PayloadSelector::Include(vec![field]);
+        let fields = ResultFields { with_payload, with_vectors: VectorSelector::None };
+        fields.fetch(&self.hits, self.filter.as_ref())
+    }
+
+    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Keyed, ReadError> {
+        // With `order_by` a point may occur more than once.
+        let mut known: HashMap<(usize, PointId), Vec<GroupId>> = HashMap::new();
+        let groups = |hit: &ScoredHit| {
+            let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?;
+            Some(groups_of(&self.path, &payload.0)).filter(|groups| !groups.is_empty())
+        };
+        let keyed = self.hits.iter().filter_map(|hit| {
+            let groups = match known.entry((hit.place, hit.id.clone())) {
+                Entry::Occupied(known) => known.get().clone(),
+                Entry::Vacant(new) => new.insert(groups(hit)?).clone(),
+            };
+            Some((hit.clone(), groups))
+        });
+        Ok(keyed.collect())
+    }
+}
+
+/// Fetches payload and vectors of grouped hits.
+pub struct GroupFieldsRead {
+    pub groups: Vec<HitsOfGroup>,
+    /// What the hits have passed.
+    pub filter: Option<Arc<Filter>>,
+    pub fields: ResultFields,
+}
+
+impl FetchRead for GroupFieldsRead {
+    const WHAT: &'static str = "search";
+    type Output = Vec<(GroupId, Vec<ScoredPoint>)>;
+
+    fn fetch(&self) -> Option<Fetch> {
+        let hits: Vec<ScoredHit> = self.groups.iter().flat_map(|(_, hits)| hits.iter().cloned()).collect();
+        self.fields.fetch(&hits, self.filter.as_ref())
+    }
+
+    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
+        let with_fields = |(id, hits): &HitsOfGroup| (id.clone(), self.fields.with_fields(hits.clone(), &found));
+        // All hits of a group may have been deleted or changed.
+        Ok(self.groups.iter().map(with_fields).filter(|(_, hits)| !hits.is_empty()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn groups(payload: Value) -> Vec<GroupId> {
+        groups_of(&"k".parse().unwrap(), payload.as_object().unwrap())
+    }
+
+    #[test]
+    fn only_strings_and_integers_are_group_ids() {
+        let text = |text: &str| GroupId::Text(text.to_owned());
+        assert_eq!(groups(json!({"k": "a"})), [text("a")]);
+        assert_eq!(groups(json!({"k": 7})), [GroupId::Unsigned(7)]);
+        assert_eq!(groups(json!({"k": -7})), [GroupId::Negative(-7)]);
+        assert_eq!(groups(json!({"k": u64::MAX})), [GroupId::Unsigned(u64::MAX)]);
+        assert_eq!(groups(json!({"k": ["a", "b", "a", 1]})), [text("a"), text("b"), GroupId::Unsigned(1)]);
+        for dropped in [json!({"k": 1.5}), json!({"k": true}), json!({"k": null}), json!({"k": {}}), json!({"k": []})] {
+            assert!(groups(dropped.clone()).is_empty(), "{dropped}");
+        }
+        assert!(groups(json!({"k": ["a", 1.5]})).is_empty());
+        assert!(groups(json!({"other": 1})).is_empty());
+    }
+
+    /// It would take ten minutes to compare each element with all others.
+    #[test]
+    fn an_array_may_have_very_many_group_ids() {
+        let elements: Vec<u32> = (0..300_000).collect();
+        assert_eq!(groups(json!({"k": elements})).len(), elements.len());
+    }
+
+    #[test]
+    fn groups_are_in_the_order_of_their_best_hits() {
+        let grouping = Grouping { path: "k".parse().unwrap(), group_count: 2, group_size: 2 };
+        let hit = |id| ScoredHit::by_id(PointId::Num(id));
+        let id = GroupId::Unsigned;
+        let hits = vec![
+            (hit(1), vec![id(5)]),
+            (hit(2), vec![id(6), id(5)]),
+            (hit(3), vec![id(7), id(5)]),
+            (hit(4), vec![id(6)]),
+        ];
+        assert_eq!(grouping.groups(&hits), [(id(5), vec![hit(1), hit(2)]), (id(6), vec![hit(2), hit(4)])]);
+        // A point that occurs twice is in a group once.
+        let twice = vec![(hit(1), vec![id(5)]), (hit(1), vec![id(5)]), (hit(2), vec![id(5)])];
+        assert_eq!(grouping.groups(&twice), [(id(5), vec![hit(1), hit(2)])]);
+    }
+
+    #[test]
+    fn only_groups_that_lack_hits_are_filled() {
+        let grouping = Grouping { path: "k".parse().unwrap(), group_count: 2, group_size: 2 };
+        let hit = |id| ScoredHit::by_id(PointId::Num(id));
+        let id = GroupId::Unsigned;
+        let mut groups = vec![(id(5), vec![hit(1), hit(2)]), (id(6), vec![hit(2)])];
+        let hits = vec![(hit(2), vec![id(6), id(5)]), (hit(7), vec![id(5), id(6)]), (hit(8), vec![id(6)])];
+        grouping.fill(&mut groups, &[id(6)], &hits);
+        assert_eq!(groups, [(id(5), vec![hit(1), hit(2)]), (id(6), vec![hit(2), hit(7)])]);
+    }
+}

@@ -1,0 +1,406 @@
+//! Reads that rank points of the shards, each for one level of a query.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use quiver_control::ReadKind;
+use quiver_core::index::{QuantizationParams, Stop};
+use quiver_core::model::query::{Direction, OrderBy, OrderValue, SearchOptions};
+use quiver_core::model::{Condition, Filter, Metric, PointId, ScoredPoint, Vector};
+use quiver_shard::{Among, Hit, Nearest, Rank, ReadError, Scoring, Shard, TextSearch};
+use serde::{Deserialize, Serialize};
+
+use super::resolve::{Core, Resolved};
+use super::result_fields::ResultFields;
+use crate::explain::Outline;
+use crate::fan_out::{FanOutRead, Fetch, FetchedPoints, ShardRead, and_unexpired};
+use crate::merge::{Page, ScoreCutoff, ScoredHit, first_ids, ranked};
+use crate::several::Origins;
+use crate::{Error, Tenant};
+
+/// Ranks the points of a collection, or some of them, for one level of a query.
+#[derive(Serialize, Deserialize)]
+pub struct LevelRead {
+    pub core: Arc<Core>,
+    /// The results of the level's prefetches in this shard, each point once; `None`: it has none.
+    pub among: Option<Vec<PointId>>,
+    /// Number of hits.
+    pub wanted: usize,
+}
+
+/// One shard's hits.
+#[derive(Serialize, Deserialize)]
+pub enum Part {
+    Ids(Vec<PointId>),
+    Hits(Vec<Hit>),
+    Ordered(Vec<(OrderValue, PointId)>),
+    /// With a random key each.
+    Sampled(Vec<(u64, PointId)>),
+    Texts(Vec<(PointId, f32)>),
+}
+
+fn code_use(options: &SearchOptions) -> QuantizationParams {
+    QuantizationParams {
+        is_ignored: options.ignores_quantization,
+        rescores: options.rescores.unwrap_or(true),
+        oversampling: options.oversampling.unwrap_or(1.0),
+    }
+}
+
+impl LevelRead {
+    /// A search for a vector, as the shard takes it.
+    fn nearest<'a>(&'a self, vector: &'a Vector) -> Nearest<'a> {
+        let core = &*self.core;
+        Nearest {
+            using: &core.using,
+            vector,
+            // Not applied to results of prefetches: these passed their own merged filters, which may be wider.
+            filter: core.filter.as_deref().filter(|_| self.among.is_none()),
+            k: self.wanted,
+            ef: core.options.ef,
+            exact: core.options.exact,
+            indexed_only: core.options.indexed_only,
+            codes: code_use(&core.options),
+        }
+    }
+
+    /// The search for a vector, if the read is one of the collection.
+    fn as_nearest(&self) -> Option<Nearest<'_>> {
+        match &self.core.ranking {
+            Resolved::Nearest(vector) if self.among.is_none() => Some(self.nearest(vector)),
+            _ => None,
+        }
+    }
+
+    fn is_quick(&self, shard: &Shard) -> bool {
+        self.as_nearest().is_some_and(|query| shard.is_quick(&query))
+    }
+
+    /// Results of prefetches become a filter by their ids: since they were found, an id may have become another's.
+    fn within(&self, tenant: &Tenant) -> LevelRead {
+        let Core { filter, options, .. } = &*self.core;
+        let (filter, options) = match &self.among {
+            None => (filter.as_deref().cloned(), options.clone()),
+            Some(ids) => (
+                Some(Filter { must: vec![Condition::HasId(ids.iter().cloned().collect())], ..Filter::default() }),
+                SearchOptions { exact: true, indexed_only: false, ..options.clone() },
+            ),
+        };
+        let core = Core { filter: Some(Arc::new(tenant.within(filter))), options, ..Core::clone(&self.core) };
+        LevelRead { core: Arc::new(core), among: None, wanted: self.wanted }
+    }
+
+    fn search(&self, shard: &Shard, stop: &Stop) -> Result<Part, ReadError> {
+        let core = &*self.core;
+        let among = self.among.as_deref();
+        // Not applied to results of prefetches: these passed their own merged filters, which may be wider.
+        let filter = core.filter.as_deref().filter(|_| among.is_none());
+        match &core.ranking {
+            Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } if among.is_none() => {
+                shard.search(&self.nearest(vector), stop).map(|found| Part::Hits(found.hits))
+            }
+            Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } => {
+                self.rank(shard, &Scoring::Nearest(vector.clone()), core.metric, stop)
+            }
+            Resolved::Custom(scoring) => self.rank(shard, scoring, Metric::Dot, stop),
+            Resolved::OrderBy(order) => shard.order_by(order, filter, among, self.wanted, stop).map(Part::Ordered),
+            Resolved::Text { key, stats, k, b, .. } => {
+                let search = TextSearch { key, stats, k: *k, b: *b, filter, among, limit: self.wanted };
+                shard.text_search(&search, stop).map(Part::Texts)
+            }
+            Resolved::Sample => {
+                let ids = match among {
+                    Some(ids) => shard.present(ids),
+                    None => shard.matching_ids(filter, stop)?,
+                };
+                Ok(Part::Sampled(sampled(ids, self.wanted)))
+            }
+            // Fusions and formulas are computed from their prefetches.
+            Resolved::ById | Resolved::Fusion(_) | Resolved::Formula(_) | Resolved::Rerank(_) => match among {
+                Some(ids) => Ok(Part::Ids(shard.present(ids))),
+                None => shard.scroll(None, self.wanted, filter, stop).map(Part::Ids),
+            },
+        }
+    }
+
+    fn rank(&self, shard: &Shard, scoring: &Scoring, order: Metric, stop: &Stop) -> Result<Part, ReadError> {
+        let among = match &self.among {
+            Some(ids) => Among::Ids(ids),
+            None => Among::Filter(self.core.filter.as_deref()),
+        };
+        let rank = Rank { using: &self.core.using, scoring, among, k: self.wanted, order };
+        shard.rank(&rank, stop).map(|found| Part::Hits(found.hits))
+    }
+
+    /// A page of the best hits of all shards. `parts` are in their order.
+    fn best_of(&self, parts: Vec<Part>, page: Page, origins: &Origins) -> Vec<ScoredHit> {
+        let (mut ids, mut hits, mut ordered, mut samples, mut texts) = (vec![], vec![], vec![], vec![], vec![]);
+        for (place, part) in parts.into_iter().enumerate() {
+            match part {
+                Part::Ids(part) => ids.push(part),
+                Part::Hits(part) => hits.push(part),
+                Part::Ordered(part) => ordered.extend(part.into_iter().map(|(value, id)| (value, id, place))),
+                Part::Sampled(part) => samples.extend(part.into_iter().map(|(key, id)| (key, id, place))),
+                Part::Texts(part) => texts.extend(part.into_iter().map(|(id, score)| (id, score, place))),
+            }
+        }
+        let core = &*self.core;
+        let best = match &core.ranking {
+            Resolved::OrderBy(order) => {
+                in_order(order, &mut ordered);
+                ordered.dedup_by_key(|(value, id, place)| (*value, origins.point(*place, id)));
+                ordered.truncate(self.wanted);
+                let hit =
+                    |(value, id, place)| ScoredHit { order_value: Some(value), ..ScoredHit::at(place, id, origins) };
+                ordered.into_iter().map(hit).collect()
+            }
+            Resolved::Sample => {
+                samples.sort_unstable();
+                let mut seen = HashSet::new();
+                samples.retain(|(_, id, place)| seen.insert(origins.point(*place, id)));
+                samples.truncate(self.wanted);
+                samples.into_iter().map(|(_, id, place)| ScoredHit::at(place, id, origins)).collect()
+            }
+            Resolved::Text { .. } => {
+                texts.sort_by(|a, b| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0)));
+                // As in `ranked`.
+                texts.dedup_by_key(|(id, score, place)| (origins.point(*place, id), *score));
+                let above = |score: f32| core.score_threshold.is_none_or(|threshold| score > threshold);
+                let kept = texts.into_iter().take_while(|(_, score, _)| above(*score)).take(self.wanted);
+                kept.map(|(id, score, place)| ScoredHit { score, ..ScoredHit::at(place, id, origins) }).collect()
+            }
+            Resolved::ById | Resolved::Fusion(_) | Resolved::Formula(_) | Resolved::Rerank(_) => {
+                let hit = |(place, id)| ScoredHit::at(place, id, origins);
+                first_ids(ids, self.wanted, origins).into_iter().map(hit).collect()
+            }
+            ranking => {
+                let is_custom = matches!(ranking, Resolved::Custom(_));
+                let metric = if is_custom { Metric::Dot } else { core.metric };
+                let cut = core.score_threshold.map(|threshold| ScoreCutoff { threshold, metric: core.metric });
+                return ranked(metric, hits, cut, page, origins);
+            }
+        };
+        page.cut(best)
+    }
+
+    /// All that were wanted.
+    fn whole(&self) -> Page {
+        Page { offset: 0, limit: self.wanted }
+    }
+}
+
+/// Leaves each id only to the shard where it is closest. `parts` have as many hits each as are wanted of all together, so what
+/// lies beyond them cannot be closer.
+fn keep_closest(parts: &mut [Part], origins: &Origins) {
+    let mut closest: HashMap<(PointId, usize), (f32, usize)> = HashMap::new();
+    for (place, part) in parts.iter().enumerate() {
+        let Part::Hits(hits) = part else { continue };
+        for hit in hits {
+            let known = closest.entry(origins.point(place, &hit.id)).or_insert((hit.distance, place));
+            if hit.distance.total_cmp(&known.0).is_lt() {
+                *known = (hit.distance, place);
+            }
+        }
+    }
+    for (place, part) in parts.iter_mut().enumerate() {
+        let Part::Hits(hits) = part else { continue };
+        hits.retain(|hit| closest.get(&origins.point(place, &hit.id)).is_some_and(|(_, at)| *at == place));
+    }
+}
+
+/// Sorts by value and id, both ascending or both descending. Each comes with the position of its shard.
+pub fn in_order(order: &OrderBy, found: &mut [(OrderValue, PointId, usize)]) {
+    found.sort_by(|a, b| {
+        let ascending = a.0.total_cmp(&b.0).then(a.1.cmp(&b.1));
+        if order.direction == Direction::Asc { ascending } else { ascending.reverse() }
+    });
+}
+
+/// Up to `wanted` random ids, each with a random key: the ids with the smallest keys of all shards are a uniform sample.
+fn sampled(ids: Vec<PointId>, wanted: usize) -> Vec<(u64, PointId)> {
+    let mut keyed: Vec<(u64, PointId)> = ids.into_iter().map(|id| (fastrand::u64(..), id)).collect();
+    keyed.sort_unstable();
+    keyed.truncate(wanted);
+    keyed
+}
+
+impl ShardRead for LevelRead {
+    const WHAT: &'static str = "search";
+    const KIND: ReadKind = ReadKind::Level;
+    type Part = Part;
+
+    fn part(&self, shard: &Shard, stop: &Stop) -> Result<Part, ReadError> {
+        self.search(shard, stop)
+    }
+
+    /// If they differ in their vectors only.
+    fn are_for_gpu(reads: &[Arc<LevelRead>], shard: &Shard) -> bool {
+        let Some(first) = reads.first().and_then(|read| read.as_nearest()) else { return false };
+        let is_alike = |query: Nearest<'_>| Nearest { vector: first.vector, ..query } == first;
+        shard.is_for_gpu(&first, reads.len()) && reads.iter().all(|read| read.as_nearest().is_some_and(is_alike))
+    }
+
+    fn parts_of_gpu(reads: &[Arc<LevelRead>], shard: &Shard, stop: &Stop) -> Result<Vec<Option<Part>>, ReadError> {
+        if !LevelRead::are_for_gpu(reads, shard) {
+            return Ok(reads.iter().map(|_| None).collect());
+        }
+        let queries: Vec<Nearest<'_>> = reads.iter().filter_map(|read| read.as_nearest()).collect();
+        let found = shard.search_on_gpu(&queries, stop)?;
+        Ok(found.into_iter().map(|found| Some(Part::Hits(found?.hits))).collect())
+    }
+
+    fn without_expired(&self, unexpired: &Filter) -> Option<LevelRead> {
+        self.among.is_none().then(|| {
+            let filter = Some(Arc::new(and_unexpired(self.core.filter.as_deref(), unexpired)));
+            LevelRead { core: Arc::new(Core { filter, ..Core::clone(&self.core) }), among: None, wanted: self.wanted }
+        })
+    }
+}
+
+impl FanOutRead for LevelRead {
+    const WHAT: &'static str = "search";
+    type PerShard = LevelRead;
+    type Merged = Vec<ScoredHit>;
+    type Output = Vec<ScoredHit>;
+
+    fn outline(&self) -> Outline {
+        let core = &*self.core;
+        let using = match &core.ranking {
+            Resolved::OrderBy(order) => order.key.to_string(),
+            _ => core.using.clone(),
+        };
+        // Not applied to results of prefetches, as in a search.
+        let filter = core.filter.as_deref().filter(|_| self.among.is_none());
+        Outline {
+            rank_by: Some(core.ranking.name()),
+            using,
+            ef: core.options.ef,
+            is_exact: core.options.exact,
+            ..Outline::of_filter(filter, Some(self.wanted))
+        }
+    }
+
+    fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
+        Ok(self.within(tenant))
+    }
+
+    fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<LevelRead>> {
+        vec![Arc::clone(read); count]
+    }
+
+    fn merge(&self, parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {
+        self.best_of(parts, self.whole(), origins)
+    }
+
+    fn result_bytes(&self, hits: &Vec<ScoredHit>) -> usize {
+        size_of_val(hits.as_slice())
+    }
+
+    fn finish(&self, hits: Vec<ScoredHit>, _found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredHit>, ReadError> {
+        Ok(hits)
+    }
+}
+
+/// Ranks the results of a level's prefetches, each in the shard that found it: under another shard key its id may be that of
+/// another point.
+pub struct AmongRead {
+    /// In the order of the shards; they differ in their points only.
+    of_shards: Vec<Arc<LevelRead>>,
+}
+
+impl AmongRead {
+    /// `lists`: the results of the prefetches.
+    pub fn new(core: &Arc<Core>, lists: &[Vec<ScoredHit>], shard_count: usize, wanted: usize) -> AmongRead {
+        let mut found: Vec<Vec<PointId>> = vec![Vec::new(); shard_count];
+        let mut seen = HashSet::new();
+        for hit in lists.iter().flatten().filter(|hit| seen.insert((hit.place, hit.id.clone()))) {
+            if let Some(ids) = found.get_mut(hit.place) {
+                ids.push(hit.id.clone());
+            }
+        }
+        let of_shard = |ids| Arc::new(LevelRead { core: Arc::clone(core), among: Some(ids), wanted });
+        AmongRead { of_shards: found.into_iter().map(of_shard).collect() }
+    }
+}
+
+impl FanOutRead for AmongRead {
+    const WHAT: &'static str = "search";
+    type PerShard = LevelRead;
+    type Merged = Vec<ScoredHit>;
+    type Output = Vec<ScoredHit>;
+
+    fn outline(&self) -> Outline {
+        self.of_shards.first().map_or_else(Outline::default, |read| read.outline())
+    }
+
+    fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
+        Ok(AmongRead { of_shards: self.of_shards.iter().map(|read| Arc::new(read.within(tenant))).collect() })
+    }
+
+    fn per_shard(read: &Arc<Self>, _count: usize) -> Vec<Arc<LevelRead>> {
+        read.of_shards.clone()
+    }
+
+    fn merge(&self, parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {
+        self.of_shards.first().map_or_else(Vec::new, |read| read.best_of(parts, read.whole(), origins))
+    }
+
+    fn result_bytes(&self, hits: &Vec<ScoredHit>) -> usize {
+        size_of_val(hits.as_slice())
+    }
+
+    fn finish(&self, hits: Vec<ScoredHit>, _found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredHit>, ReadError> {
+        Ok(hits)
+    }
+}
+
+/// A whole query without prefetches: hits, page, payload and vectors in one read.
+pub struct PlainRead {
+    pub level: Arc<LevelRead>,
+    pub page: Page,
+    pub fields: ResultFields,
+    /// Whether only the best point counts of an id that several shards have found.
+    pub has_ids_once: bool,
+}
+
+impl FanOutRead for PlainRead {
+    const WHAT: &'static str = "search";
+    type PerShard = LevelRead;
+    type Merged = Vec<ScoredHit>;
+    type Output = Vec<ScoredPoint>;
+
+    fn outline(&self) -> Outline {
+        self.level.outline()
+    }
+
+    fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
+        Ok(PlainRead { level: Arc::new(self.level.within(tenant)), ..self })
+    }
+
+    fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<LevelRead>> {
+        vec![Arc::clone(&read.level); count]
+    }
+
+    fn is_quick(&self, shard: &Shard) -> bool {
+        self.fields.is_bare() && self.level.is_quick(shard)
+    }
+
+    fn merge(&self, mut parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {
+        if self.has_ids_once {
+            keep_closest(&mut parts, origins);
+        }
+        self.level.best_of(parts, self.page, origins)
+    }
+
+    fn fetch(&self, hits: &Vec<ScoredHit>) -> Option<Fetch> {
+        self.fields.fetch(hits, self.level.core.filter.as_ref())
+    }
+
+    fn result_bytes(&self, hits: &Vec<ScoredHit>) -> usize {
+        hits.len() * size_of::<ScoredPoint>()
+    }
+
+    fn finish(&self, hits: Vec<ScoredHit>, found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredPoint>, ReadError> {
+        Ok(self.fields.with_fields(hits, &found))
+    }
+}

@@ -1,0 +1,112 @@
+//! Ranks what prefetches have found by a cross-encoder (docs/inference.md, "Reranking").
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quiver_core::index::Stop;
+use quiver_core::model::inference::Rerank;
+use quiver_core::model::{Filter, Path, PayloadSelector, VectorSelector};
+use quiver_inference::{self as models, Scores};
+use quiver_shard::ReadError;
+
+use super::resolve::Level;
+use super::result_fields::ResultFields;
+use super::{fusion, texts};
+use crate::explain::{Outline, Stage};
+use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
+use crate::inference::wrong_input;
+use crate::merge::ScoredHit;
+use crate::route::CollectionRoute;
+use crate::{Engine, Error, ReadOptions, seen};
+
+/// A small model takes about ten seconds of a core for so many passages.
+const CANDIDATES_MAX: usize = 500;
+/// A reranking leaves so much of the request's time for fetching the hits.
+const RESERVE: Duration = Duration::from_millis(250);
+
+impl Engine {
+    /// The hits of all `lists` by the model's scores; or in their order before, if these do not come in time.
+    pub(super) async fn run_rerank(
+        &self,
+        route: &CollectionRoute,
+        (level, rerank): (&Level, &Rerank),
+        lists: &[Vec<ScoredHit>],
+        options: ReadOptions,
+    ) -> Result<Vec<ScoredHit>, Error> {
+        let hits = if let [only] = lists { only.clone() } else { fusion::fuse(&texts::FUSION, lists) };
+        let count = hits.len();
+        if count > CANDIDATES_MAX {
+            let why = format!("at most {CANDIDATES_MAX} points are reranked, and the prefetches found {count}");
+            return Err(wrong_input(why));
+        }
+        let read = PassagesRead { hits: hits.clone(), filter: level.passed(), field: rerank.field.clone() };
+        let (mut scored, passages): (Vec<ScoredHit>, Vec<String>) =
+            self.gather_one(route, read, options).await?.into_iter().unzip();
+        if scored.is_empty() && count > 0 {
+            seen::note_warning(format!("no point that was to be reranked has a text in `{}`", rerank.field));
+        }
+        let Some(scores) = self.scores_in_time(rerank, &passages, options).await? else {
+            metrics::counter!("quiver_rerank_timeouts_total").increment(1);
+            seen::note_warning("the reranker did not answer in time: order and scores are those before it".to_owned());
+            return Ok(hits);
+        };
+        scored.iter_mut().zip(scores).for_each(|(hit, score)| (hit.score, hit.order_value) = (score, None));
+        scored.retain(|hit| level.core.score_threshold.is_none_or(|least| hit.score >= least));
+        scored.sort_by(|a, b| b.score.total_cmp(&a.score));
+        Ok(scored)
+    }
+
+    async fn scores_in_time(
+        &self,
+        Rerank { query, model, field, timeout }: &Rerank,
+        passages: &[String],
+        options: ReadOptions,
+    ) -> Result<Option<Vec<f32>>, Error> {
+        let _stage = seen::begin_stage(|| {
+            let outline = Outline { using: field.to_string(), limit: Some(passages.len()), ..Outline::default() };
+            Stage { what: "reranking", outline, ..Stage::default() }
+        });
+        let left = options.deadline.map(|end| end.saturating_duration_since(Instant::now()).saturating_sub(RESERVE));
+        let passages: Vec<&str> = passages.iter().map(String::as_str).collect();
+        let scoring = self.shared.models.rerank(model, query, &passages);
+        match tokio::time::timeout(left.map_or(*timeout, |left| left.min(*timeout)), scoring).await {
+            Ok(Ok(Scores { scores, tokens })) => {
+                seen::note_tokens(model, tokens);
+                Ok(Some(scores))
+            }
+            Ok(Err(models::Error::Overloaded)) | Err(_) => Ok(None),
+            Ok(Err(error)) => Err(Error::Model(error)),
+        }
+    }
+}
+
+/// Fetches the texts in a field of hits. Those without any are left out.
+struct PassagesRead {
+    hits: Vec<ScoredHit>,
+    /// What the hits have passed.
+    filter: Option<Arc<Filter>>,
+    field: Path,
+}
+
+impl FetchRead for PassagesRead {
+    const WHAT: &'static str = "fetching passages";
+    type Output = Vec<(ScoredHit, String)>;
+
+    fn fetch(&self) -> Option<Fetch> {
+        let with_payload = PayloadSelector::Include(vec![self.field.clone()]);
+        ResultFields { with_payload, with_vectors: VectorSelector::None }.fetch(&self.hits, self.filter.as_ref())
+    }
+
+    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
+        let with_passage = |hit: &ScoredHit| {
+            let mut parts: Vec<&str> = Vec::new();
+            self.field.any(&found.at(hit.place, &hit.id)?.payload.as_ref()?.0, &mut |value| {
+                let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+                parts.extend(values.iter().filter_map(|value| value.as_str()));
+                false
+            });
+            (!parts.is_empty()).then(|| (hit.clone(), parts.join("\n")))
+        };
+        Ok(self.hits.iter().filter_map(with_passage).collect())
+    }
+}

@@ -1,0 +1,76 @@
+//! Payload and vectors of hits, which are fetched once it is known which ones are returned.
+
+use std::sync::Arc;
+
+use quiver_core::index::Stop;
+use quiver_core::model::{Filter, PayloadSelector, Record, ScoredPoint, VectorSelector};
+use quiver_shard::ReadError;
+
+use crate::fan_out::{Fetch, FetchOf, FetchRead, FetchedPoints};
+use crate::merge::ScoredHit;
+
+/// The payload and vectors that hits are returned with.
+#[derive(Clone)]
+pub struct ResultFields {
+    pub with_payload: PayloadSelector,
+    pub with_vectors: VectorSelector,
+}
+
+impl ResultFields {
+    /// Whether hits have ids, versions and scores only.
+    pub(super) fn is_bare(&self) -> bool {
+        self.with_payload == PayloadSelector::None && self.with_vectors == VectorSelector::None
+    }
+
+    /// The fields of `hits`, which were found by `filter`, to be fetched.
+    pub(super) fn fetch(&self, hits: &[ScoredHit], filter: Option<&Arc<Filter>>) -> Option<Fetch> {
+        if self.is_bare() {
+            return None;
+        }
+        let of = FetchOf::Hits(hits.iter().map(|hit| (hit.place, hit.id.clone())).collect());
+        let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
+        Some(Fetch { of, filter: filter.cloned(), with_payload, with_vectors })
+    }
+
+    /// Attaches payload and vectors. Points that were not fetched are left out: they were deleted or changed since they were found.
+    pub(super) fn with_fields(&self, hits: Vec<ScoredHit>, found: &FetchedPoints) -> Vec<ScoredPoint> {
+        let bare = |hit: ScoredHit| {
+            let (version, label) = (found.shown_version(hit.place, hit.version), found.label(hit.place));
+            ScoredPoint { version, shard_key: label.key, collection: label.collection, ..hit.bare() }
+        };
+        if self.is_bare() {
+            return hits.into_iter().map(bare).collect();
+        }
+        let with_fields = hits.into_iter().filter_map(|hit| {
+            // Cloned: with `order_by` a point may occur more than once.
+            let Record { payload, vectors, .. } = found.at(hit.place, &hit.id)?.clone();
+            Some(ScoredPoint { payload, vectors, ..bare(hit) })
+        });
+        with_fields.collect()
+    }
+}
+
+/// Fetches payload and vectors of hits.
+pub struct ResultFieldsRead {
+    pub hits: Vec<ScoredHit>,
+    /// What the hits have passed.
+    pub filter: Option<Arc<Filter>>,
+    pub fields: ResultFields,
+}
+
+impl FetchRead for ResultFieldsRead {
+    const WHAT: &'static str = "search";
+    type Output = Vec<ScoredPoint>;
+
+    fn fetch(&self) -> Option<Fetch> {
+        self.fields.fetch(&self.hits, self.filter.as_ref())
+    }
+
+    fn result_bytes(&self) -> usize {
+        self.hits.len() * size_of::<ScoredPoint>()
+    }
+
+    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredPoint>, ReadError> {
+        Ok(self.fields.with_fields(self.hits.clone(), &found))
+    }
+}

@@ -1,0 +1,214 @@
+//! Runs a resolved tree of levels from its leaves to the root (docs/protocol.md, "Prefetches").
+
+use std::collections::HashSet;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures::stream::{StreamExt, TryStreamExt};
+use quiver_core::model::query::Mmr;
+use quiver_core::model::{Condition, Filter, ScoredPoint, Vector, VectorParams};
+
+use super::mmr::MmrRead;
+use super::reads::{AmongRead, LevelRead, PlainRead};
+use super::rescoring::RescoringRead;
+use super::resolve::{Level, Resolved};
+use super::result_fields::ResultFieldsRead;
+use super::{QueryPlan, fusion, prefetch_scores};
+use crate::merge::{Page, ScoredHit};
+use crate::pool::as_one_call;
+use crate::route::CollectionRoute;
+use crate::{Engine, Error, ReadOptions, seen};
+
+/// Parts of a batch that run at once: queries for different shard keys, and with prefetches. Each takes a place in the queue of the
+/// search pool, and one call must not take them all.
+pub(super) const PARTS_AT_ONCE_MAX: usize = 32;
+
+/// Runs parts of a batch, `at_once` at a time. Their answers are in order.
+pub(super) async fn run_parts<T>(
+    mut parts: Vec<impl Future<Output = Result<T, Error>>>,
+    at_once: usize,
+) -> Result<Vec<T>, Error> {
+    if parts.len() == 1
+        && let Some(only) = parts.pop()
+    {
+        return Ok(vec![only.await?]);
+    }
+    // Each is a call of its own: otherwise all but the first would go before newer calls.
+    let running: Vec<_> = parts.into_iter().map(as_one_call).collect();
+    Box::pin(futures::stream::iter(running).buffered(at_once).try_collect()).await
+}
+
+type Running<'a> = Pin<Box<dyn Future<Output = Result<Vec<ScoredHit>, Error>> + Send + 'a>>;
+
+impl Engine {
+    /// `has_ids_once`: as in [`Scope`](crate::Scope), for searches without prefetches. Others run `at_once` at a time.
+    pub(super) async fn run_plans(
+        &self,
+        route: &CollectionRoute,
+        plans: Vec<QueryPlan>,
+        (has_ids_once, at_once): (bool, usize),
+        options: ReadOptions,
+    ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
+        // Most batches have plain searches only: they run on the pool together.
+        if plans.iter().all(|plan| plan.root.is_plain()) {
+            let has_ids_once = has_ids_once && route.collections().iter().any(|one| one.is_custom_sharded());
+            let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| PlainRead {
+                level: Arc::new(LevelRead { core: root.core, among: None, wanted: page.needed() }),
+                page,
+                fields,
+                has_ids_once,
+            });
+            return self.gather(route, reads.collect(), options).await;
+        }
+        let running = plans.into_iter().map(|plan| self.run_plan(route, plan, options));
+        Box::pin(run_parts(running.collect(), at_once)).await
+    }
+
+    async fn run_plan(
+        &self,
+        route: &CollectionRoute,
+        QueryPlan { root, page, fields }: QueryPlan,
+        options: ReadOptions,
+    ) -> Result<Vec<ScoredPoint>, Error> {
+        let hits = page.cut(self.run_level(route, &root, page, options).await?);
+        self.gather_one(route, ResultFieldsRead { hits, filter: root.passed(), fields }, options).await
+    }
+
+    /// The best hits of a level, as many as the page needs.
+    pub fn run_level<'a>(
+        &'a self,
+        route: &'a CollectionRoute,
+        level: &'a Level,
+        page: Page,
+        options: ReadOptions,
+    ) -> Running<'a> {
+        Box::pin(async move {
+            if level.is_plain() {
+                let read = LevelRead { core: Arc::clone(&level.core), among: None, wanted: page.needed() };
+                return self.gather_one(route, read, options).await;
+            }
+            let lists = self.run_prefetches(route, level, options).await?;
+            let mut hits = self.rank(route, level, &lists, page, options).await?;
+            if level.with_prefetch_scores && !lists.is_empty() {
+                // Each hit gets an entry for each prefetch, which may be far more than the prefetches have found.
+                let bytes = prefetch_scores::bytes(hits.len(), lists.len());
+                seen::answer_memory(self.memory()).add_answer(bytes)?;
+                prefetch_scores::attach(&mut hits, &level.prefetches, &lists);
+            }
+            Ok(hits)
+        })
+    }
+
+    /// The best hits of a level that one read does not answer. `lists`: the results of its prefetches.
+    async fn rank(
+        &self,
+        route: &CollectionRoute,
+        level: &Level,
+        lists: &[Vec<ScoredHit>],
+        page: Page,
+        options: ReadOptions,
+    ) -> Result<Vec<ScoredHit>, Error> {
+        let wanted = page.needed();
+        let at_least = |hits: Vec<ScoredHit>| -> Vec<ScoredHit> {
+            let passes = |hit: &ScoredHit| level.core.score_threshold.is_none_or(|least| hit.score >= least);
+            hits.into_iter().filter(passes).take(wanted).collect()
+        };
+        match &level.core.ranking {
+            Resolved::Mmr { query, mmr } => {
+                Box::pin(self.run_mmr(route, (level, lists), (query, *mmr), page, options)).await
+            }
+            Resolved::Fusion(fusion) => Ok(at_least(fusion::fuse(fusion, lists))),
+            Resolved::Formula(formula) => {
+                let read = RescoringRead::new(formula, lists, route.shards.len());
+                let hits = self.gather_one(route, read, options).await?.map_err(Error::Formula)?;
+                Ok(at_least(hits))
+            }
+            Resolved::Rerank(rerank) => {
+                let hits = Box::pin(self.run_rerank(route, (level, rerank), lists, options)).await?;
+                Ok(hits.into_iter().take(wanted).collect())
+            }
+            _ => {
+                let read = AmongRead::new(&level.core, lists, route.shards.len(), wanted);
+                self.gather_one(route, read, options).await
+            }
+        }
+    }
+
+    /// The results of a level's prefetches, each cut to its own limit.
+    async fn run_prefetches(
+        &self,
+        route: &CollectionRoute,
+        level: &Level,
+        options: ReadOptions,
+    ) -> Result<Vec<Vec<ScoredHit>>, Error> {
+        let running = level.prefetches.iter().map(|prefetch| {
+            let page = Page { offset: 0, limit: prefetch.core.limit };
+            self.run_level(route, prefetch, page, options)
+        });
+        futures::future::try_join_all(running).await
+    }
+
+    async fn run_mmr(
+        &self,
+        route: &CollectionRoute,
+        (level, lists): (&Level, &[Vec<ScoredHit>]),
+        (query, mmr): (&Vector, Mmr),
+        page: Page,
+        options: ReadOptions,
+    ) -> Result<Vec<ScoredHit>, Error> {
+        let wanted = mmr.candidates_limit.unwrap_or(page.limit);
+        let mut candidates = if level.prefetches.is_empty() {
+            let read = LevelRead { core: Arc::clone(&level.core), among: None, wanted };
+            self.gather_one(route, read, options).await?
+        } else {
+            self.gather_one(route, AmongRead::new(&level.core, lists, route.shards.len(), wanted), options).await?
+        };
+        // Of an id under several shard keys the best point is the candidate.
+        let mut seen = HashSet::new();
+        candidates.retain(|hit| seen.insert((hit.id.clone(), hit.origin)));
+        if candidates.len() < 2 {
+            return Ok(candidates);
+        }
+        let read = MmrRead {
+            candidates,
+            query: query.clone(),
+            using: level.core.using.clone(),
+            metric: level.core.metric,
+            is_unscaled: is_unscaled(route, &level.core.using),
+            lambda: 1.0 - mmr.diversity,
+            count: page.needed(),
+        };
+        self.gather_one(route, read, options).await
+    }
+}
+
+impl Level {
+    /// Whether one read answers it.
+    fn is_plain(&self) -> bool {
+        self.prefetches.is_empty() && !matches!(self.core.ranking, Resolved::Mmr { .. })
+    }
+
+    /// What its hits have passed: the filter of one of the lowest levels. `None`: any point may be among them.
+    pub fn passed(&self) -> Option<Arc<Filter>> {
+        if self.prefetches.is_empty() {
+            return self.core.filter.clone();
+        }
+        let mut passed: Vec<Arc<Filter>> = self.prefetches.iter().map(Level::passed).collect::<Option<_>>()?;
+        // Often it is that of the level above.
+        passed.dedup_by(|a, b| Arc::ptr_eq(a, b) || a == b);
+        if let [only] = passed.as_slice() {
+            return Some(Arc::clone(only));
+        }
+        let any = passed.into_iter().map(|filter| Condition::Filter(Box::new(Arc::unwrap_or_clone(filter))));
+        Some(Arc::new(Filter { should: any.collect(), ..Filter::default() }))
+    }
+}
+
+/// Whether vectors of this name are stored unscaled although they are compared by direction.
+pub(super) fn is_unscaled(route: &CollectionRoute, using: &str) -> bool {
+    route
+        .collections()
+        .iter()
+        .any(|one| one.config.vectors.by_name.get(using).is_some_and(VectorParams::stores_unscaled))
+}

@@ -1,0 +1,115 @@
+//! What the texts of a query mean: vectors to be computed, a hybrid search, or a reranking (docs/inference.md).
+
+use std::time::Duration;
+
+use quiver_core::model::inference::{Inference, Input, Rerank};
+use quiver_core::model::query::{Fusion, QueryLevel, Ranking, Target};
+use quiver_core::model::{CollectionConfig, Vector};
+use quiver_inference::{Kind, Purpose};
+use serde::Deserialize;
+
+use crate::inference::{Pending, model_of, wrong_input};
+use crate::route::CollectionRoute;
+use crate::{Engine, Error, ReadOptions};
+
+/// What a hybrid search takes of each vector, unless more hits are wanted; and how it fuses them. docs/measurements.md, "Relevance",
+/// has the choices.
+const CANDIDATES_MIN: usize = 50;
+pub(super) const FUSION: Fusion = Fusion::Rrf { k: 10, weights: None };
+
+/// `options` of a text for a reranker.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, default)]
+struct RerankOptions {
+    field: String,
+    timeout_ms: u32,
+}
+
+impl Default for RerankOptions {
+    fn default() -> RerankOptions {
+        RerankOptions { field: "text".to_owned(), timeout_ms: 2_000 }
+    }
+}
+
+impl Engine {
+    /// Rewrites the levels whose text stands for more than one vector. `offset`: hits that are skipped.
+    pub(super) fn interpret_texts(
+        &self,
+        config: &CollectionConfig,
+        level: &mut QueryLevel,
+        offset: usize,
+    ) -> Result<(), Error> {
+        level.prefetch.iter_mut().try_for_each(|prefetch| self.interpret_texts(config, prefetch, 0))?;
+        let has_model = |using: &str| match using {
+            "" => !self.vectors_of_texts(config).is_empty(),
+            name => model_of(config, name).is_some(),
+        };
+        if let Ranking::Text { query, .. } = &level.ranking
+            && has_model(&level.using)
+        {
+            level.ranking = Ranking::Nearest(Target::Vector(Vector::Pending(Box::new(Inference::bare(query.clone())))));
+        }
+        let Ranking::Nearest(Target::Vector(Vector::Pending(inference))) = &level.ranking else { return Ok(()) };
+        if self.shared.models.kind(&inference.model) == Ok(Kind::Reranker) {
+            level.ranking = Ranking::Rerank(rerank(inference, &level.prefetch)?);
+        } else if inference.is_bare() && level.using.is_empty() {
+            search_all(level, self.vectors_of_texts(config), offset);
+        }
+        Ok(())
+    }
+
+    /// Computes the vectors to search by.
+    pub(super) async fn infer_targets(
+        &self,
+        route: &CollectionRoute,
+        pending: Vec<Pending<'_>>,
+        options: ReadOptions,
+    ) -> Result<(), Error> {
+        if pending.is_empty() {
+            return Ok(());
+        }
+        // Boxed: most queries have no use for this large future.
+        Box::pin(self.infer(route.collections(), pending, Purpose::Search, options.deadline)).await
+    }
+}
+
+/// The vectors that the levels have texts or images for.
+pub(super) fn pending_vectors<'a>(roots: impl IntoIterator<Item = &'a mut QueryLevel>) -> Vec<Pending<'a>> {
+    let mut pending = Vec::new();
+    roots.into_iter().for_each(|root| collect_pending(root, &mut pending));
+    pending
+}
+
+fn collect_pending<'a>(level: &'a mut QueryLevel, pending: &mut Vec<Pending<'a>>) {
+    let using = level.using.as_str();
+    level.ranking.visit_targets(|target| {
+        if let Target::Vector(vector @ Vector::Pending(_)) = target {
+            pending.push((using, vector));
+        }
+    });
+    level.prefetch.iter_mut().for_each(|prefetch| collect_pending(prefetch, pending));
+}
+
+/// Lets a level search these vectors, and fuse what they find.
+fn search_all(level: &mut QueryLevel, mut vectors: Vec<String>, offset: usize) {
+    if vectors.len() < 2 {
+        level.using = vectors.pop().unwrap_or_default();
+        return;
+    }
+    let limit = level.limit.saturating_add(offset).max(CANDIDATES_MIN);
+    // The filter is merged into them later.
+    let search = |using| QueryLevel { using, limit, filter: None, score_threshold: None, ..level.clone() };
+    level.prefetch = vectors.into_iter().map(search).collect();
+    level.ranking = Ranking::Fusion(FUSION);
+}
+
+fn rerank(inference: &Inference, prefetches: &[QueryLevel]) -> Result<Rerank, Error> {
+    let Inference { input, model, options } = inference;
+    let (Input::Text(query), false) = (input, prefetches.is_empty()) else {
+        return Err(wrong_input(format!("the model `{model}` needs a text, and a `prefetch` whose hits it reranks")));
+    };
+    let invalid = |why: &dyn std::fmt::Display| wrong_input(format!("the options of a reranker are invalid: {why}"));
+    let RerankOptions { field, timeout_ms } = RerankOptions::deserialize(options).map_err(|error| invalid(&error))?;
+    let (field, timeout) = (field.parse().map_err(|error| invalid(&error))?, Duration::from_millis(timeout_ms.into()));
+    Ok(Rerank { query: query.clone(), model: model.clone(), field, timeout })
+}

@@ -1,0 +1,325 @@
+//! Reads of shards without a replica on the caller's node, on the side of the caller and on that of the replica.
+//!
+//! Invariants:
+//! - A replica answers a read only once it has applied the log index that the caller requires, and its node the caller's `meta`
+//!   state.
+//! - Reads are idempotent: if a replica fails or is slow, the next one is asked, too, and the first answer counts.
+//! - How parts were made comes behind them, where the first version does not look; it tells nothing itself.
+//! - No search thread waits for another node.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quiver_cluster::NodeId;
+use quiver_control::{ALL_LOST, Overload, PeerRequest, ReadKind, RemoteShard, RunningShard, decode, encode};
+use quiver_core::index::{ExpectedDistances, Stop};
+use quiver_core::model::{Path, ShardId};
+use quiver_peer::PeerClients;
+use quiver_raft::Peer;
+use quiver_runtime::timing::{HEDGE_AFTER, REMOTE_READ_TIMEOUT};
+use quiver_shard::Shard;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error_conversions::from_read;
+use crate::explain::{PartPlan, STAGES_MAX};
+use crate::fan_out::{MadePart, ShardRead, make_part};
+use crate::{Engine, Error, ReadOptions};
+
+/// Why a replica did not answer a read.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum ReadFailure {
+    Timeout,
+    NoRangeIndex(Path),
+    NoFacetIndex(Path),
+    NoScoringIndex(Path),
+    /// Another replica may answer.
+    TryAnother(String),
+    /// So may another replica, or this one later.
+    FieldBuilding(Path),
+    /// The same.
+    Overloaded,
+}
+
+/// The answers, and the log index that the replica had applied.
+pub type ReadReply = Result<(u64, Vec<u8>), ReadFailure>;
+
+impl From<Error> for ReadFailure {
+    fn from(error: Error) -> ReadFailure {
+        match error {
+            Error::Timeout { .. } => ReadFailure::Timeout,
+            Error::NoRangeIndex { key } => ReadFailure::NoRangeIndex(key),
+            Error::NoFacetIndex { key } => ReadFailure::NoFacetIndex(key),
+            Error::NoScoringIndex { key } => ReadFailure::NoScoringIndex(key),
+            Error::FieldBuilding { key } => ReadFailure::FieldBuilding(key),
+            Error::Overloaded(_) => ReadFailure::Overloaded,
+            other => ReadFailure::TryAnother(other.to_string()),
+        }
+    }
+}
+
+/// Reads of a shard, encoded for other nodes.
+pub struct EncodedReads<A> {
+    reads: Vec<Arc<A>>,
+    body: Vec<u8>,
+}
+
+impl<A: ShardRead> EncodedReads<A> {
+    pub fn new(reads: &[Arc<A>]) -> EncodedReads<A> {
+        EncodedReads { reads: reads.to_vec(), body: postcard::to_stdvec(reads).unwrap_or_default() }
+    }
+
+    /// As [`EncodedReads::new`]. `last`: those of the shard before. Often they are the same, and have lists of very many ids.
+    pub(crate) fn after(last: Option<Arc<EncodedReads<A>>>, reads: &[Arc<A>]) -> Arc<EncodedReads<A>> {
+        let is_same = |last: &Arc<EncodedReads<A>>| {
+            last.reads.len() == reads.len() && last.reads.iter().zip(reads).all(|(a, b)| Arc::ptr_eq(a, b))
+        };
+        last.filter(is_same).unwrap_or_else(|| Arc::new(EncodedReads::new(reads)))
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.body.len()
+    }
+}
+
+/// Format version of what follows the parts of an answer.
+const PLANS_FORMAT: u8 = 1;
+
+/// [`ReadFailure`] as the caller handles it.
+enum ReplicaFailure {
+    /// Every replica would fail in the same way.
+    Final(Error),
+    /// Another replica may answer.
+    TryAnother(String),
+    /// So may another replica, or this one later.
+    Later(Error),
+}
+
+impl Engine {
+    /// Runs reads on a shard that is on other nodes. Returns the node that answered, too.
+    pub async fn read_remote<A: ShardRead>(
+        &self,
+        shard: &RemoteShard,
+        asked: &EncodedReads<A>,
+        options: ReadOptions,
+    ) -> Result<(NodeId, Vec<MadePart<A>>), Error> {
+        let mut made: Vec<MadePart<A>> = Vec::new();
+        let mut accept = |parts: &[u8]| -> Result<(), String> {
+            made = decode_parts(parts).map_err(|error| error.to_string())?;
+            match made.len() == asked.reads.len() {
+                true => Ok(()),
+                false => Err("an answer is incomplete".to_owned()),
+            }
+        };
+        let node = self.ask_replicas(shard, (A::KIND, A::WHAT), &asked.body, options, &mut accept).await?;
+        Ok((node, made))
+    }
+
+    /// Asks one replica after the other, until `accept` can read the parts in an answer. Returns the node that sent it.
+    async fn ask_replicas(
+        &self,
+        shard: &RemoteShard,
+        (kind, what): (ReadKind, &'static str),
+        body: &[u8],
+        options: ReadOptions,
+        accept: &mut (dyn FnMut(&[u8]) -> Result<(), String> + Send),
+    ) -> Result<NodeId, Error> {
+        let (at_least, meta_index) = (shard.at_least.load(Ordering::Acquire), self.control.meta_group.applied_index());
+        // Made for each replica that is asked, so that none is kept while one of them answers.
+        let request = || {
+            let body = body.to_vec();
+            encode(&PeerRequest::Read { shard: shard.id, at_least, meta_index, kind, body })
+        };
+        let until = options.deadline.unwrap_or_else(|| Instant::now() + REMOTE_READ_TIMEOUT);
+        let unavailable =
+            |why: String| Error::Unavailable { why: format!("shard {} on other nodes: {why}", shard.number) };
+        let clients =
+            self.control.clients().ok_or_else(|| unavailable("this node belongs to no cluster".to_owned()))?;
+        let mut others = shard.replicas.iter();
+        let mut waiting = FuturesUnordered::new();
+        let mut last = unavailable(ALL_LOST.to_owned());
+        waiting.extend(others.next().map(|peer| read_replica(clients, peer, request(), until, what)));
+        loop {
+            let answer = match others.len() {
+                0 => waiting.next().await,
+                _ => tokio::time::timeout(HEDGE_AFTER, waiting.next()).await.unwrap_or(None),
+            };
+            let accepted = answer.map(|answer| {
+                answer.and_then(|(node, applied, parts)| match accept(&parts) {
+                    Ok(()) => Ok((node, applied)),
+                    Err(why) => Err(ReplicaFailure::TryAnother(why)),
+                })
+            });
+            match accepted {
+                Some(Ok((node, applied))) => {
+                    // Later reads of this call must not see an older state.
+                    shard.at_least.fetch_max(applied, Ordering::AcqRel);
+                    return Ok(node);
+                }
+                Some(Err(ReplicaFailure::Final(error))) => return Err(error),
+                // The caller can wait for that, which is better than failing.
+                Some(Err(ReplicaFailure::TryAnother(_)))
+                    if matches!(last, Error::FieldBuilding { .. } | Error::Overloaded(_)) => {}
+                Some(Err(ReplicaFailure::TryAnother(why))) => last = unavailable(why),
+                Some(Err(ReplicaFailure::Later(error))) => last = error,
+                None => {}
+            }
+            match others.next() {
+                Some(peer) => waiting.push(read_replica(clients, peer, request(), until, what)),
+                None if waiting.is_empty() && Instant::now() >= until => return Err(Error::Timeout { what }),
+                None if waiting.is_empty() => return Err(last),
+                None => {}
+            }
+        }
+    }
+
+    /// This node's replica, once it has applied the log up to `at_least`.
+    pub async fn replica(&self, id: ShardId, at_least: u64) -> Result<Arc<RunningShard>, Error> {
+        let unavailable = |why: &str| Error::Unavailable { why: format!("the replica of shard {id} {why}") };
+        let running = self.control.shards.table().running.get(&id).cloned();
+        let running =
+            running.filter(|running| running.group.is_active_voter()).ok_or_else(|| unavailable("is not here"))?;
+        if running.group.applied_index() < at_least {
+            // The caller asks another replica, too, if this takes long.
+            running.group.wait_applied(at_least).await?;
+        }
+        Ok(running)
+    }
+
+    pub async fn run_reads_as<A: ShardRead>(
+        &self,
+        shard: Arc<Shard>,
+        body: &[u8],
+        until: Instant,
+    ) -> Result<Vec<u8>, Error> {
+        let unreadable = |error: postcard::Error| Error::Unavailable {
+            why: format!("unreadable request from another node: {error}"),
+        };
+        let reads: Vec<A> = postcard::from_bytes(body).map_err(unreadable)?;
+        let reads: Vec<Arc<A>> = reads.into_iter().map(Arc::new).collect();
+        let known = self.parts_of_gpu(&shard, &reads, Some(until)).await?;
+        if shard.has_expiry() {
+            self.control.prepare_read_time().await;
+        }
+        let now = self.control.read_time();
+        let jobs = reads.into_iter().zip(known).enumerate().map(|(number, (read, known))| {
+            let (shard, is_told) = (Arc::clone(&shard), number < STAGES_MAX);
+            move |stop: &Stop| {
+                let made = known.map_or_else(|| make_part(&*read, is_told, (&shard, now), stop), Ok);
+                made.map_err(|error| from_read(error, A::WHAT))
+            }
+        });
+        let (pool, jobs): (_, Vec<_>) = (&self.shared.pool, jobs.collect());
+        let made = match A::IS_LONG {
+            true => pool.run_apart(A::WHAT, Some(until), jobs).await?,
+            false => pool.run_all(A::WHAT, Some(until), jobs).await?,
+        };
+        let (parts, plans): (Vec<A::Part>, Vec<_>) = made.into_iter().unzip();
+        Ok(encode_parts(&parts, &plans))
+    }
+}
+
+/// With the plans of the first parts: the caller keeps no more. What their steps expected comes last, where versions that do not
+/// know it ignore it.
+fn encode_parts<P: Serialize>(parts: &[P], plans: &[Option<Arc<PartPlan>>]) -> Vec<u8> {
+    let mut bytes = postcard::to_stdvec(parts).unwrap_or_default();
+    bytes.push(PLANS_FORMAT);
+    let told: Vec<&PartPlan> = plans.iter().take(STAGES_MAX).map_while(Option::as_deref).collect();
+    let expected: Vec<ExpectedDistances> = told.iter().map(|how| how.plan.cost.steps.expected).collect();
+    postcard::to_extend(&(told, expected), bytes).unwrap_or_default()
+}
+
+fn decode_parts<P: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<Vec<(P, Option<Arc<PartPlan>>)>> {
+    let (parts, rest): (Vec<P>, &[u8]) = postcard::take_from_bytes(bytes)?;
+    let (mut plans, rest): (Vec<PartPlan>, &[u8]) = match rest.split_first() {
+        Some((&PLANS_FORMAT, plans)) => postcard::take_from_bytes(plans).unwrap_or_default(),
+        _ => Default::default(),
+    };
+    let expected: Vec<ExpectedDistances> = postcard::from_bytes(rest).unwrap_or_default();
+    plans.iter_mut().zip(expected).for_each(|(how, expected)| how.plan.cost.steps.expected = expected);
+    let plans = plans.into_iter().map(|plan| Some(Arc::new(plan))).chain(std::iter::repeat(None));
+    Ok(parts.into_iter().zip(plans).collect())
+}
+
+/// Returns the node, the log index that it had applied, and the encoded parts.
+async fn read_replica(
+    clients: &PeerClients,
+    peer: &Peer,
+    request: Vec<u8>,
+    until: Instant,
+    what: &'static str,
+) -> Result<(NodeId, u64, Vec<u8>), ReplicaFailure> {
+    let within = until.saturating_duration_since(Instant::now());
+    let answer =
+        clients.call(peer, request, within).await.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
+    let answer: ReadReply = decode(&answer).map_err(ReplicaFailure::TryAnother)?;
+    match answer {
+        Ok((applied, parts)) => Ok((peer.id, applied, parts)),
+        Err(ReadFailure::TryAnother(why)) => Err(ReplicaFailure::TryAnother(why)),
+        Err(ReadFailure::FieldBuilding(key)) => Err(ReplicaFailure::Later(Error::FieldBuilding { key })),
+        Err(ReadFailure::Overloaded) => Err(ReplicaFailure::Later(Error::Overloaded(Overload::Searches))),
+        Err(ReadFailure::Timeout) => Err(ReplicaFailure::Final(Error::Timeout { what })),
+        Err(ReadFailure::NoRangeIndex(key)) => Err(ReplicaFailure::Final(Error::NoRangeIndex { key })),
+        Err(ReadFailure::NoFacetIndex(key)) => Err(ReplicaFailure::Final(Error::NoFacetIndex { key })),
+        Err(ReadFailure::NoScoringIndex(key)) => Err(ReplicaFailure::Final(Error::NoScoringIndex { key })),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quiver_core::index::{Reason, Strategy};
+    use quiver_core::model::Filter;
+    use quiver_shard::ReadPlan;
+
+    use super::*;
+    use crate::read::Count;
+
+    #[test]
+    fn what_several_shards_are_asked_is_encoded_once() {
+        let counts = [None, Some(Filter::default())].map(|filter| Arc::new(Count { filter }));
+        let first = EncodedReads::after(None, &counts);
+        let same = EncodedReads::after(Some(Arc::clone(&first)), &counts);
+        let other = EncodedReads::after(Some(Arc::clone(&first)), &counts[..1]);
+        assert!(Arc::ptr_eq(&first, &same) && other.bytes() < first.bytes());
+        // As nodes of the first version read them.
+        let read: Vec<Count> = postcard::from_bytes(&first.body).unwrap();
+        assert_eq!(read.into_iter().map(|count| count.filter).collect::<Vec<_>>(), [None, Some(Filter::default())]);
+    }
+
+    /// Nodes of the first version read the parts alone, and send no more.
+    #[test]
+    fn plans_are_optional_between_nodes() {
+        let plan = Some(Arc::new(PartPlan { took: Duration::from_micros(7), plan: ReadPlan::default() }));
+        let (parts, plans) = (vec![3_u64, 4], vec![plan.clone(), plan.clone()]);
+        let bytes = encode_parts(&parts, &plans);
+        assert_eq!(postcard::from_bytes::<Vec<u64>>(&bytes).unwrap(), parts);
+        assert_eq!(decode_parts::<u64>(&bytes).unwrap(), [(3, plan.clone()), (4, plan.clone())]);
+        let long = vec![plan; STAGES_MAX + 1];
+        let told = decode_parts::<u64>(&encode_parts(&vec![3_u64; long.len()], &long)).unwrap();
+        assert_eq!((told.len(), told.iter().filter(|(_, how)| how.is_some()).count()), (STAGES_MAX + 1, STAGES_MAX));
+        let of_first_version = postcard::to_stdvec(&parts).unwrap();
+        assert_eq!(decode_parts::<u64>(&of_first_version).unwrap(), [(3, None), (4, None)]);
+        let of_a_later_one = [&of_first_version[..], &[PLANS_FORMAT + 1, 0xFF]].concat();
+        assert_eq!(decode_parts::<u64>(&of_a_later_one).unwrap(), [(3, None), (4, None)]);
+    }
+
+    #[test]
+    fn estimates_follow_the_plans_as_earlier_versions_have_them() {
+        let mut without = PartPlan { took: Duration::from_secs(7), plan: ReadPlan::default() };
+        without.plan.cost.steps.add(Strategy::Members, Reason::Few);
+        let mut with = without.clone();
+        with.plan.cost.steps.expected[0] = Some(300);
+        let (with, without) = (Some(Arc::new(with)), Some(Arc::new(without)));
+        let bytes = encode_parts(&[3_u64], std::slice::from_ref(&with));
+        assert_eq!(decode_parts::<u64>(&bytes).unwrap(), [(3, with)]);
+        // The part; the plan's time, counts and steps; no filter and no `ef`.
+        let earlier = [1, 3, PLANS_FORMAT, 1, 7, 0, 0, 0, 0, 0, 1, 2, 1, 0, 0, 0, 0, 0, 0];
+        assert_eq!(bytes[..earlier.len()], earlier);
+        assert_eq!(decode_parts::<u64>(&earlier).unwrap(), [(3, without)]);
+    }
+}

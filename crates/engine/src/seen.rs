@@ -1,0 +1,326 @@
+//! What a call touched, for the response headers, the metrics, the log of slow requests, traces and the audit log: who
+//! called, the collection, the applied log index of each shard that was read, and how it was answered. And the memory of its
+//! answer, until the call has ended.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use quiver_cluster::Collection;
+use quiver_control::ShardRoute;
+use quiver_core::memory::{Memory, RequestMemory};
+
+use crate::explain::{CallPlan, STAGES_MAX, ShardAnswer, Stage};
+use crate::route::CollectionRoute;
+
+/// Characters that are kept of a collection's name as a caller wrote it. No collection has a longer one.
+const NAME_CHARS_MAX: usize = 255;
+
+/// How a caller has shown who it is.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Identity {
+    /// Not at all, or with a key or token that is not valid.
+    #[default]
+    Unknown,
+    /// With a key.
+    Key {
+        /// The name of its setting.
+        setting: &'static str,
+    },
+    /// With a token.
+    Token {
+        /// Whose it is, by its claims.
+        subject: Option<Arc<str>>,
+    },
+}
+
+/// What a call touched.
+#[derive(Debug, Default)]
+pub struct CallTrace {
+    /// Who called. `None`: the operation is open to everyone, also when keys are set.
+    pub caller: Option<Identity>,
+    /// Why its key or token is not valid, for operators.
+    pub invalid: Option<&'static str>,
+    /// The name of its collection as the caller wrote it. If the call was refused: the collection's own, if there is one.
+    name: Option<String>,
+    /// The collection that it named, if that exists.
+    collection: Option<Arc<Collection>>,
+    /// `shard=index` of each shard that was read, separated by commas; shards have their numbers in the collection. The answer
+    /// includes every change of the shard's log up to the index, and maybe later ones. `None`: no shard was read.
+    pub applied_indexes: Option<String>,
+    /// How it was answered, for operators. See [`CallPlan::for_caller`].
+    pub plan: CallPlan,
+    /// What its caller probably does not mean.
+    pub warnings: Vec<String>,
+}
+
+impl CallTrace {
+    /// The collection's id in [`CollectionStats`](quiver_service::CollectionStats).
+    pub fn collection_id(&self) -> Option<u64> {
+        self.collection.as_ref().map(|collection| collection.created_index)
+    }
+
+    /// The collection's own name.
+    pub fn collection_name(&self) -> Option<&str> {
+        self.collection.as_ref().map(|collection| collection.name.as_str())
+    }
+
+    /// The collection's own name, or, if there is no such collection, what the caller wrote.
+    pub fn wanted_collection(&self) -> Option<&str> {
+        self.collection_name().or(self.name.as_deref())
+    }
+}
+
+#[derive(Default)]
+struct Notes {
+    /// When the call began.
+    began: Option<Instant>,
+    caller: Option<Identity>,
+    invalid: Option<&'static str>,
+    /// The first name of a collection.
+    name: Option<String>,
+    /// The first collection that was looked up.
+    named: Option<Arc<Collection>>,
+    /// The first collection that was read.
+    created_index: Option<u64>,
+    /// Applied log indexes of its shards, by number.
+    indexes: BTreeMap<u64, u64>,
+    plan: CallPlan,
+    /// Stages under way, for which the plan keeps room.
+    open_stages: usize,
+    answer: Option<Arc<RequestMemory>>,
+    warnings: Vec<String>,
+    tokens: BTreeMap<String, u64>,
+}
+
+/// A stage under way. It is recorded however it ends: the slowest ones fail, or their caller gives them up.
+pub(crate) struct OpenStage {
+    began: Instant,
+    stage: Stage,
+    end: Option<StageEnd>,
+}
+
+/// How a stage ended with an answer.
+pub(crate) struct StageEnd {
+    at: Instant,
+    finished_in: Duration,
+    shards: Vec<ShardAnswer>,
+}
+
+impl StageEnd {
+    /// See [`Stage`] for the parameters.
+    pub(crate) fn now(finished_in: Duration, shards: Vec<ShardAnswer>) -> StageEnd {
+        StageEnd { at: Instant::now(), finished_in, shards }
+    }
+}
+
+impl Drop for OpenStage {
+    fn drop(&mut self) {
+        let nothing = || StageEnd::now(Duration::ZERO, Vec::new());
+        let StageEnd { at, finished_in, shards } = self.end.take().unwrap_or_else(nothing);
+        let took = at.saturating_duration_since(self.began);
+        let stage = Stage { took, finished_in, shards, ..std::mem::take(&mut self.stage) };
+        let _ = NOTES.try_with(|notes| {
+            let mut notes = notes.borrow_mut();
+            let began_after = notes.time_until(self.began);
+            notes.open_stages = notes.open_stages.saturating_sub(1);
+            notes.plan.stages.push(Stage { began_after, ..stage });
+        });
+    }
+}
+
+impl Notes {
+    /// From the beginning of the call to `at`.
+    fn time_until(&self, at: Instant) -> Duration {
+        self.began.map_or(Duration::ZERO, |began| at.saturating_duration_since(began))
+    }
+
+    fn into_trace(self) -> CallTrace {
+        let parts: Vec<String> = self.indexes.into_iter().map(|(number, index)| format!("{number}={index}")).collect();
+        CallTrace {
+            caller: self.caller,
+            invalid: self.invalid,
+            name: self.name,
+            collection: self.named,
+            applied_indexes: (!parts.is_empty()).then(|| parts.join(",")),
+            plan: self.plan,
+            warnings: self.warnings,
+        }
+    }
+}
+
+/// Tells of a call that is dropped before it has ended.
+struct Unfinished<F: FnOnce(CallTrace)>(Option<F>);
+
+impl<F: FnOnce(CallTrace)> Drop for Unfinished<F> {
+    fn drop(&mut self) {
+        if let Some(tell) = self.0.take()
+            && let Ok(notes) = NOTES.try_with(RefCell::take)
+        {
+            tell(notes.into_trace());
+        }
+    }
+}
+
+tokio::task_local! {
+    static NOTES: RefCell<Notes>;
+}
+
+/// Runs a call, and returns what it touched beside its answer.
+pub async fn with_trace<T>(call: impl Future<Output = T>) -> (T, CallTrace) {
+    with_trace_or(Instant::now(), call, drop).await
+}
+
+/// As [`with_trace`], of a call that began at `began`. If this is dropped, as when a client has gone, `given_up` gets what the call
+/// touched until then.
+pub async fn with_trace_or<T>(
+    began: Instant,
+    call: impl Future<Output = T>,
+    given_up: impl FnOnce(CallTrace),
+) -> (T, CallTrace) {
+    let noting = async {
+        let mut unfinished = Unfinished(Some(given_up));
+        let answer = call.await;
+        unfinished.0 = None;
+        (answer, NOTES.with(RefCell::take))
+    };
+    let notes = Notes { began: Some(began), ..Notes::default() };
+    let (answer, notes) = NOTES.scope(RefCell::new(notes), noting).await;
+    (answer, notes.into_trace())
+}
+
+/// How the current call has been answered so far, as its caller may know it.
+pub fn plan_so_far() -> CallPlan {
+    NOTES.try_with(|notes| notes.borrow().plan.clone()).unwrap_or_default().for_caller()
+}
+
+/// Records tokens that a model has read for the call.
+pub fn note_tokens(model: &str, count: u64) {
+    let _ = NOTES.try_with(|notes| *notes.borrow_mut().tokens.entry(model.to_owned()).or_default() += count);
+}
+
+/// Those of the current call, by the model's name as the request spells it.
+pub fn tokens_so_far() -> BTreeMap<String, u64> {
+    NOTES.try_with(|notes| notes.borrow().tokens.clone()).unwrap_or_default()
+}
+
+/// Begins a stage of the call, if its plan has room for it.
+pub(crate) fn begin_stage(stage: impl FnOnce() -> Stage) -> Option<OpenStage> {
+    let has_room = NOTES.try_with(|notes| {
+        let mut notes = notes.borrow_mut();
+        let has_room = notes.plan.stages.len() + notes.open_stages < STAGES_MAX;
+        match has_room {
+            true => notes.open_stages += 1,
+            false => notes.plan.left_out += 1,
+        }
+        has_room
+    });
+    // Outside of `with_trace`, as in tests, nothing is recorded.
+    has_room.unwrap_or(false).then(|| OpenStage { began: Instant::now(), stage: stage(), end: None })
+}
+
+/// Ends a stage with its answer.
+pub(crate) fn end_stage(stage: Option<OpenStage>, end: StageEnd) {
+    if let Some(mut stage) = stage {
+        stage.end = Some(end);
+        drop(stage);
+    }
+}
+
+/// Forgets the stages of an attempt that failed, and what it read, as the call is tried again.
+pub(crate) fn forget_stages() {
+    let _ = NOTES.try_with(|notes| {
+        let mut notes = notes.borrow_mut();
+        notes.plan = CallPlan::default();
+        notes.created_index = None;
+        notes.indexes.clear();
+        notes.answer = None;
+    });
+}
+
+/// Counts the memory of the call's answer. Transports encode it before the call has ended. Outside of a call each read counts
+/// for itself.
+pub(crate) fn answer_memory(memory: &Arc<Memory>) -> Arc<RequestMemory> {
+    let new = || Arc::new(memory.request());
+    let of_call = NOTES.try_with(|notes| Arc::clone(notes.borrow_mut().answer.get_or_insert_with(new)));
+    of_call.unwrap_or_else(|_| new())
+}
+
+/// Records what a call waited for in vain since `began`, unless a stage tells of it.
+pub(crate) fn note_wait(what: &'static str, began: Instant) {
+    let _ = NOTES.try_with(|notes| {
+        let mut notes = notes.borrow_mut();
+        if notes.plan.stages.is_empty() {
+            let began_after = notes.time_until(began);
+            notes.plan.stages.push(Stage { what, began_after, took: began.elapsed(), ..Stage::default() });
+        }
+    });
+}
+
+/// Records who calls an operation that not everyone may call.
+pub fn note_caller(caller: Identity) {
+    let _ = NOTES.try_with(|notes| notes.borrow_mut().caller = Some(caller));
+}
+
+/// Records why the call's key or token is not valid.
+pub fn note_invalid(why: &'static str) {
+    let _ = NOTES.try_with(|notes| notes.borrow_mut().invalid = Some(why));
+}
+
+/// Records the name by which a call wants a collection: the first one is the call's own.
+pub fn note_name(name: &str) {
+    let kept = || {
+        let end = name.char_indices().nth(NAME_CHARS_MAX).map_or(name.len(), |(end, _)| end);
+        // Copied at once, as this is done for every call.
+        name.get(..end).unwrap_or(name).to_owned()
+    };
+    let _ = NOTES.try_with(|notes| {
+        notes.borrow_mut().name.get_or_insert_with(kept);
+    });
+}
+
+/// The name of the current call's collection, as its caller wrote it; empty without one.
+pub(crate) fn called_collection() -> String {
+    NOTES.try_with(|notes| notes.borrow().name.clone()).ok().flatten().unwrap_or_default()
+}
+
+/// Records a warning for the caller.
+pub(crate) fn note_warning(text: String) {
+    let _ = NOTES.try_with(|notes| notes.borrow_mut().warnings.push(text));
+}
+
+/// Records a collection that was looked up by name or alias: the first one is the call's own.
+pub fn note_collection(collection: &Arc<Collection>) {
+    let _ = NOTES.try_with(|notes| {
+        notes.borrow_mut().named.get_or_insert_with(|| Arc::clone(collection));
+    });
+}
+
+/// Records the applied indexes of the shards of a read, before they are read. Only the first collection counts: others are read
+/// for lookups.
+pub(crate) fn note(route: &CollectionRoute) {
+    let _ = NOTES.try_with(|notes| {
+        let mut notes = notes.borrow_mut();
+        let created_index = route.collection.created_index;
+        if *notes.created_index.get_or_insert(created_index) != created_index {
+            return;
+        }
+        let is_of_first =
+            |shard_route: &&ShardRoute| route.collection_of(shard_route.id()).created_index == created_index;
+        for shard_route in route.shards.iter().filter(is_of_first) {
+            let index = match shard_route {
+                ShardRoute::Local(running) => running.group.applied_index(),
+                ShardRoute::Remote(remote) => remote.at_least.load(Ordering::Acquire),
+            };
+            // Without a barrier the index of a remote replica is not known.
+            if index > 0 {
+                // If a shard is read twice, the smaller index counts.
+                let (collection, id) = (&route.collection, shard_route.id());
+                let base = collection.index_base(id, route.has_data_format_2);
+                notes.indexes.entry(collection.shard_number(id)).or_insert(base + index);
+            }
+        }
+    });
+}

@@ -1,0 +1,137 @@
+//! Tenants: callers that see and change only those points of a collection that have certain values in their payloads.
+//!
+//! - Reads are restricted where they are sent to the shards (`fan_out`), and so are the points fetched for them.
+//! - Writes are restricted where they are split by shard (`write::plan_write`). The restriction is in the log entry, so
+//!   it is decided on the points as they are when the entry is applied.
+//!
+//! Other nodes get reads and writes that are restricted already, and need not know who the caller is.
+
+use std::sync::Arc;
+
+use quiver_core::filter::{PointView, matches};
+use quiver_core::model::collection::StrictModeConfig;
+use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+use quiver_core::model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
+use serde_json::{Map, Value};
+
+use crate::{Error, Forbidden};
+
+/// What all points of a tenant have in their payloads.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Tenant {
+    /// At least one.
+    fields: Arc<[(Path, Value)]>,
+    /// Its clause is `must` alone: merged with any other filter, it still holds.
+    filter: Filter,
+    /// On sizes and rates, of its own points and calls.
+    limits: StrictModeConfig,
+}
+
+/// Passes points that have all of these values; `None`: one is neither a string, a boolean nor a 64-bit integer.
+pub(crate) fn having(fields: &[(Path, Value)]) -> Option<Filter> {
+    let condition = |(key, value): &(Path, Value)| {
+        let operand = match value {
+            Value::String(text) => Match::Keyword(text.clone()),
+            Value::Bool(value) => Match::Bool(*value),
+            Value::Number(number) => Match::Integer(number.as_i64()?),
+            _ => return None,
+        };
+        Some(Condition::Field(FieldCondition { key: key.clone(), predicates: vec![Predicate::Match(operand)] }))
+    };
+    Some(Filter { must: fields.iter().map(condition).collect::<Option<_>>()?, ..Filter::default() })
+}
+
+impl Tenant {
+    /// `None`: there are no fields, or a value is neither a string, a boolean nor a 64-bit integer.
+    pub fn new(fields: Vec<(Path, Value)>) -> Option<Tenant> {
+        let filter = having(&fields)?;
+        (!fields.is_empty()).then(|| Tenant { fields: fields.into(), filter, limits: StrictModeConfig::default() })
+    }
+
+    /// With limits that hold beside those of the collection. Those on sizes and rates have an effect.
+    pub fn with_limits(self, limits: StrictModeConfig) -> Tenant {
+        Tenant { limits, ..self }
+    }
+
+    /// What all of its points have. Tells tenants apart.
+    pub(crate) fn fields(&self) -> &Arc<[(Path, Value)]> {
+        &self.fields
+    }
+
+    /// See [`Tenant::with_limits`].
+    pub(crate) fn limits(&self) -> &StrictModeConfig {
+        &self.limits
+    }
+
+    /// Passes the tenant's points.
+    pub(crate) fn filter(&self) -> &Filter {
+        &self.filter
+    }
+
+    /// `filter`, for the tenant's points only.
+    pub(crate) fn within(&self, filter: Option<Filter>) -> Filter {
+        filter.unwrap_or_default().merged(self.filter.clone())
+    }
+
+    /// The wanted part of a record that was read with its whole payload; `None`: it is not the tenant's.
+    pub(crate) fn shown(&self, mut record: Record, wanted: &PayloadSelector) -> Option<Record> {
+        let payload = record.payload.take().unwrap_or_default();
+        if !matches(&self.filter, &PointView { id: &record.id, payload: &payload, has_vector: &|_| false }) {
+            return None;
+        }
+        record.payload = wanted.select(payload);
+        Some(record)
+    }
+
+    /// The change, for the tenant's points only. Fails if they, or new ones, could then be another tenant's.
+    pub(crate) fn restricted(&self, op: PointOp) -> Result<PointOp, Error> {
+        match self.keeps(&op) {
+            true => Ok(op.within(&self.filter)),
+            false => Err(Error::Forbidden(Forbidden::GivenAway)),
+        }
+    }
+
+    /// Whether all points that the change leaves have the tenant's values.
+    fn keeps(&self, op: &PointOp) -> bool {
+        let is_apart = |path: &Path| self.fields.iter().all(|(field, _)| field.first != path.first);
+        match op {
+            PointOp::Delete { .. } | PointOp::UpdateVectors { .. } | PointOp::DeleteVectors { .. } => true,
+            PointOp::Upsert { points, .. } => points.iter().all(|point| self.owns(&point.payload)),
+            PointOp::OverwritePayload { payload, key: None, .. } => self.owns(payload),
+            PointOp::SetPayload { payload, key: None, .. } => {
+                // Members that are not given stay, the others are replaced.
+                let given = |(path, _): &&(Path, Value)| payload.0.contains_key(&path.first);
+                self.fields.iter().filter(given).all(|(path, value)| has_only(&payload.0, path, value))
+            }
+            PointOp::SetPayload { key: Some(key), .. } | PointOp::OverwritePayload { key: Some(key), .. } => {
+                is_apart(key)
+            }
+            PointOp::DeletePayload { keys, .. } => keys.iter().all(is_apart),
+            PointOp::ClearPayload { .. } => false,
+        }
+    }
+
+    fn owns(&self, payload: &Payload) -> bool {
+        self.fields.iter().all(|(path, value)| has_only(&payload.0, path, value))
+    }
+}
+
+/// Whether the path leads to this value, and to no other: a point with two values is in reach of two tenants.
+fn has_only(payload: &Map<String, Value>, path: &Path, value: &Value) -> bool {
+    let mut is_there = false;
+    let has_other = path.any(payload, &mut |found| match found {
+        Value::Array(elements) => {
+            is_there |= !elements.is_empty();
+            elements.iter().any(|element| element != value)
+        }
+        found => {
+            is_there = true;
+            found != value
+        }
+    });
+    is_there && !has_other
+}
+
+#[cfg(test)]
+#[path = "tenant_tests.rs"]
+mod tests;

@@ -1,0 +1,169 @@
+//! One group's log and vote in the node's shared [`LogDb`], behind openraft's storage traits.
+
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
+
+use futures::stream::{self, Stream, StreamExt, TryStreamExt};
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::{LogState, OptionalSend, RaftLogReader};
+use quiver_core::model::ShardId;
+use quiver_storage::{LogDb, StorageError};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::applier::Progress;
+use crate::encoding::{self, Entry, LogId, Types, Vote};
+use crate::flusher::Flusher;
+
+/// Bytes of entries read into memory at once when they are applied or sent.
+const READ_BYTES_MAX: u64 = 4 << 20;
+
+/// A handle on one group's log. openraft's log readers are clones of it.
+#[derive(Clone)]
+pub(crate) struct LogStore {
+    pub(crate) shard: ShardId,
+    pub(crate) logs: Arc<LogDb>,
+    pub(crate) flusher: Arc<Flusher>,
+    pub(crate) progress: Arc<Progress>,
+    /// Held by everything that uses the group's storage; stopping the group waits until all of them are dropped.
+    pub(crate) _in_use: mpsc::Sender<()>,
+}
+
+/// Wraps an error for openraft, whose traits return `io::Error`.
+pub(crate) fn io_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+    io::Error::other(error)
+}
+
+impl LogStore {
+    /// Retries while the disk is full, which takes another user of the disk to fill the reserve: an error would end the
+    /// group.
+    async fn retry_while_disk_full(&self, write: impl Fn() -> Result<(), StorageError>) -> io::Result<()> {
+        self.progress.retry_while_disk_full(|| std::future::ready(Ok(write()))).await
+    }
+
+    fn entries(&self, indexes: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+        let records = self.logs.read(self.shard, indexes, bytes_max).map_err(io_error)?;
+        records.into_iter().map(encoding::decode_entry).collect()
+    }
+}
+
+fn purged(logs: &LogDb, shard: ShardId) -> io::Result<Option<LogId>> {
+    let mark = logs.purge_mark(shard).map_err(io_error)?;
+    mark.as_deref().map(encoding::decode_log_id).transpose()
+}
+
+/// The last entry of a group's log, which may have been purged.
+pub(crate) fn last_log_id(logs: &LogDb, shard: ShardId) -> io::Result<Option<LogId>> {
+    let present = logs.bounds(shard).indexes;
+    let last = match present.end.checked_sub(1) {
+        Some(last) if !present.is_empty() => logs.read(shard, last..present.end, u64::MAX).map_err(io_error)?.pop(),
+        _ => None,
+    };
+    match last {
+        Some(record) => Ok(Some(encoding::decode_entry(record)?.log_id)),
+        None => purged(logs, shard),
+    }
+}
+
+fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
+    let start = match range.start_bound() {
+        Bound::Included(start) => *start,
+        Bound::Excluded(before) => before.saturating_add(1),
+        Bound::Unbounded => 0,
+    };
+    let end = match range.end_bound() {
+        Bound::Included(last) => last.saturating_add(1),
+        Bound::Excluded(end) => *end,
+        Bound::Unbounded => u64::MAX,
+    };
+    start..end
+}
+
+impl RaftLogReader<Types> for LogStore {
+    async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug + OptionalSend>(
+        &mut self,
+        range: RB,
+    ) -> io::Result<Vec<Entry>> {
+        // Not limited: openraft looks for memberships here when it starts, 64 entries at a time, and would overlook those left out.
+        self.entries(indexes(&range), u64::MAX)
+    }
+
+    async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
+        self.entries(start..end, READ_BYTES_MAX)
+    }
+
+    async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
+    where
+        RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
+    {
+        // In chunks: after a restart, the entries to apply may be the whole log.
+        let store = self.clone();
+        let chunks = stream::try_unfold(indexes(&range), move |rest| {
+            let chunk = store.entries(rest.clone(), READ_BYTES_MAX);
+            async move {
+                let chunk = chunk?;
+                let next = chunk.last().map(|entry| entry.log_id.index + 1);
+                Ok::<_, io::Error>(next.map(|next| (stream::iter(chunk).map(Ok), next..rest.end)))
+            }
+        });
+        chunks.try_flatten()
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
+        let vote = self.logs.vote(self.shard).map_err(io_error)?;
+        vote.as_deref().map(encoding::decode_vote).transpose()
+    }
+}
+
+impl RaftLogStorage<Types> for LogStore {
+    type LogReader = LogStore;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        Ok(LogState {
+            last_purged_log_id: purged(&self.logs, self.shard)?,
+            last_log_id: last_log_id(&self.logs, self.shard)?,
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> LogStore {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        let vote = encoding::encode_vote(vote);
+        self.retry_while_disk_full(|| self.logs.put_vote(self.shard, &vote)).await?;
+        let (done, synced) = oneshot::channel();
+        self.flusher.after_sync(move |outcome| {
+            let _ = done.send(outcome);
+        });
+        match synced.await {
+            Ok(outcome) => outcome.map_err(io_error),
+            Err(_) => Err(io::Error::other("the flusher thread has ended")),
+        }
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = Entry> + OptionalSend,
+        I::IntoIter: OptionalSend,
+    {
+        let records: Vec<_> =
+            entries.into_iter().map(|entry| encoding::encode_entry(&entry)).collect::<io::Result<_>>()?;
+        self.retry_while_disk_full(|| self.logs.append(self.shard, &records)).await?;
+        self.flusher.after_sync(move |outcome: Result<(), Arc<StorageError>>| {
+            callback.io_completed(outcome.map_err(io_error));
+        });
+        Ok(())
+    }
+
+    async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
+        let first_removed = last_log_id.map_or(0, |last| last.index + 1);
+        self.retry_while_disk_full(|| self.logs.truncate_from(self.shard, first_removed)).await
+    }
+
+    async fn purge(&mut self, log_id: LogId) -> io::Result<()> {
+        let mark = encoding::encode_log_id(&log_id);
+        self.retry_while_disk_full(|| self.logs.purge(self.shard, log_id.index, &mark)).await
+    }
+}

@@ -1,0 +1,185 @@
+//! Answers requests of other nodes to the groups on this one.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
+use quiver_core::model::ShardId;
+use quiver_storage::StorageError;
+use tempfile::TempDir;
+
+use crate::applier::SnapshotData;
+use crate::encoding::{Snapshot, SnapshotMeta, Types, Vote, decode_position};
+use crate::node::Node;
+use crate::quiescence::State;
+use crate::removed_replica::RemovedReplicaVote;
+use crate::transport::{Message, MessageKind};
+use crate::wire::{self, Answer, Change};
+use crate::{ProposeError, joining};
+
+/// Why a peer's request failed.
+#[derive(Debug, thiserror::Error)]
+pub enum AnswerError {
+    /// The group does not run here.
+    #[error("shard {shard} does not run here")]
+    NoGroup {
+        /// The group's shard.
+        shard: ShardId,
+    },
+    /// The group has stopped.
+    #[error("the Raft group of shard {shard} has stopped")]
+    Stopped {
+        /// The group's shard.
+        shard: ShardId,
+    },
+    /// Earlier append requests still wait for the disk.
+    #[error("shard {shard} is busy with earlier entries")]
+    Busy {
+        /// The group's shard.
+        shard: ShardId,
+    },
+    /// The request cannot be decoded.
+    #[error(transparent)]
+    Malformed(#[from] io::Error),
+}
+
+impl Node {
+    /// Handles another node's request to a group on this node.
+    pub async fn answer(&self, message: Message) -> Result<Vec<u8>, AnswerError> {
+        let Message { shard, kind, body } = message;
+        if kind == MessageKind::Contact {
+            return Ok(self.contacts.answer(&body)?);
+        }
+        let group = self.group(shard)?;
+        let raft = &group.raft;
+        let answer = match kind {
+            MessageKind::Append | MessageKind::Heartbeat => {
+                // While the disk is full, the group waits and the leader keeps sending the same entries.
+                let _permit = match kind {
+                    MessageKind::Append => Some(group.appends.try_acquire().map_err(|_| AnswerError::Busy { shard })?),
+                    _ => None,
+                };
+                let _shared = group.snapshot_handoff.read().await;
+                let append = wire::decode_append(&body)?;
+                // It may be large.
+                drop(body);
+                let (term, committed) = (append.vote.leader_id.term, append.leader_commit);
+                let response = running(shard, group.wake_after(raft.append_entries(append)).await)?;
+                if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
+                    group.note_leader_contact();
+                    if group.is_joining.load(Ordering::Acquire) {
+                        joining::end(&group, term, committed).await;
+                    }
+                }
+                wire::encode(&response)
+            }
+            MessageKind::Vote | MessageKind::PreVote => {
+                let request: VoteRequest<Types> = wire::decode(&body)?;
+                let removed =
+                    RemovedReplicaVote::read(&self.logs, shard).map_err(|_| AnswerError::Stopped { shard })?;
+                let newer = removed.and_then(|removed| removed.last).filter(|last| Some(*last) > request.last_log_id);
+                let refusal = match kind {
+                    MessageKind::PreVote => group.refuse_asleep(request.vote.leader_id.voted_for),
+                    _ => None,
+                };
+                // Its own pre-vote would get in the way of a candidate that it agrees to.
+                let may_wait = kind == MessageKind::PreVote && group.sleep.state() == State::Queued;
+                if refusal.is_none() && !may_wait {
+                    group.wake();
+                }
+                let response = match newer {
+                    // As the removed replica would have answered.
+                    Some(last) => VoteResponse::new(Vote::new(0, group.node_id), Some(last), false),
+                    None if let Some(refusal) = refusal => refusal,
+                    None if kind == MessageKind::Vote => running(shard, raft.vote(request).await)?,
+                    None => running(shard, raft.pre_vote(request).await)?,
+                };
+                if may_wait && !response.vote_granted {
+                    group.wake();
+                }
+                wire::encode(&response)
+            }
+            MessageKind::TransferLeader => {
+                group.wake();
+                let request = wire::decode::<wire::TransferLeader>(&body)?.into_request();
+                let handled = raft.handle_transfer_leader(request).await;
+                wire::encode(&handled.map_err(|_| AnswerError::Stopped { shard })?)
+            }
+            MessageKind::Propose => wire::encode_command_response(
+                group.propose_once(wire::decode_command_request(body)?, || group.machine.is_behind()).await,
+            ),
+            MessageKind::ReadIndex if body == wire::LEADER_CHECK && group.status().is_leader => {
+                group.resume_heartbeats().await;
+                wire::encode(&Answer::<u64>::Ok(0))
+            }
+            MessageKind::ReadIndex => wire::encode(&group.read_index().await.map_err(wire::RemoteError::from)),
+            MessageKind::Change => {
+                let change = wire::decode::<Change>(&body)?;
+                let outcome: Answer<()> = group.change_if_leader(change).await.map_err(wire::RemoteError::from);
+                wire::encode(&outcome)
+            }
+            MessageKind::Sleep => {
+                let agrees: Answer<bool> = Ok(group.fall_asleep(&wire::decode(&body)?));
+                wire::encode(&agrees)
+            }
+            MessageKind::Contact => unreachable!("answered above"),
+            MessageKind::Room => {
+                // The first version does not say how much it is going to send.
+                let bytes = wire::decode::<u64>(&body).unwrap_or(0);
+                let room = match group.machine.has_memory(None) {
+                    true => self.check_room(bytes).map_err(|error| ProposeError::Storage(Arc::new(error))),
+                    false => Err(ProposeError::OutOfMemory { shard }),
+                };
+                wire::encode(&room.map_err(wire::RemoteError::from))
+            }
+        };
+        Ok(answer?)
+    }
+
+    /// Fails if the disk has no room for a snapshot with so many bytes: for its files, and for the state that is loaded from them.
+    fn check_room(&self, bytes: u64) -> Result<(), StorageError> {
+        self.logs.check_free_space()?;
+        match bytes <= self.logs.spare_bytes() / 2 {
+            true => Ok(()),
+            false => Err(StorageError::OutOfDisk { path: self.logs.folder().to_owned() }),
+        }
+    }
+
+    /// A new folder to receive a snapshot's files, with so many bytes in all, for the group of `shard`, which must run here.
+    pub fn receiving_folder(&self, shard: ShardId, bytes: u64) -> io::Result<TempDir> {
+        let group = self.group(shard).map_err(io::Error::other)?;
+        if group.is_stopped() {
+            return Err(io::Error::other(AnswerError::Stopped { shard }));
+        }
+        self.check_room(bytes).map_err(|error| {
+            tracing::warn!(
+                %shard,
+                bytes,
+                "the disk has no room for this snapshot, and as much again while it is loaded: the replica stays behind",
+            );
+            io::Error::new(io::ErrorKind::StorageFull, error.to_string())
+        })?;
+        std::fs::create_dir_all(&self.scratch)?;
+        tempfile::tempdir_in(&self.scratch)
+    }
+
+    /// Replaces the state of the group here with the snapshot in `files`, which its leader sent with `head`.
+    pub async fn install_snapshot(&self, shard: ShardId, head: &[u8], files: TempDir) -> Result<Vec<u8>, AnswerError> {
+        let (vote, position) = wire::decode_snapshot_head(head)?;
+        let (last_log_id, last_membership) = decode_position(&position)?;
+        if last_log_id.is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
+            let what = "a snapshot has a newer term than its sender";
+            return Err(AnswerError::Malformed(io::Error::new(io::ErrorKind::InvalidData, what)));
+        }
+        let meta = SnapshotMeta { last_log_id, last_membership };
+        let snapshot = Snapshot { meta, snapshot: SnapshotData::Files(files) };
+        let installed = self.group(shard)?.install(vote, snapshot).await;
+        Ok(wire::encode(&installed.map_err(|_| AnswerError::Stopped { shard })?)?)
+    }
+}
+
+/// Maps the only error of a running group: that it has stopped.
+fn running<T>(shard: ShardId, outcome: Result<T, openraft::error::RaftError<Types>>) -> Result<T, AnswerError> {
+    outcome.map_err(|_| AnswerError::Stopped { shard })
+}

@@ -1,0 +1,41 @@
+//! One node of the database. [`Service`] opens the control plane, puts the engine, the administration and the backups on top of it,
+//! and offers their operations to the API through one handle.
+//!
+//! This crate also has the tests that need a whole node or a cluster, whichever of these parts they are about.
+
+mod facade;
+mod figures;
+mod peer_requests;
+mod service;
+mod settings;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
+#[cfg(test)]
+mod tests;
+
+pub use figures::{CollectionStats, LocalStats};
+pub use service::Service;
+pub use settings::ServiceSettings;
+
+pub use quiver_admin::{
+    Alias, ClusterReport, ClusterTelemetry, CollectionReport, CollectionStatus, CollectionTelemetry, CopyReport,
+    FieldReport, InitFrom, LocalReplica, MemoryUsage, MissedShards, NewShardKey, NodeMemory, NodeReport, NodeStatus,
+    PointCopy, RecallReport, ReplicaReport, ReplicaState, ReshardingReport, ShardCount, ShardLayout, ShardReport,
+    StuckReplicas, TransferReport, VectorRecall,
+};
+pub use quiver_backup::{
+    AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,
+    BackupScheduleDiff, BackupSettings, BackupTask, BegunTask, Existing, OtherCopy, OwnArchive, Receiving, Restore,
+    S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace,
+    SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
+};
+pub use quiver_cluster::NodeState;
+pub use quiver_control::{ClusterSettings, GpuReport, NodeSettings, OpenError, Overload, PeerListener, RecallSettings};
+pub use quiver_engine::{
+    Bucket, CallPlan, CallTrace, Caller, CollectionMode, CollectionRights, Consistency, CountRequest, Counted, Error,
+    FieldStats, Forbidden, FormulaError, Gap, HitsAndTotal, Identity, Need, Outline, PartPlan, RateExceeded,
+    ReadOptions, RequiredPoint, RetryLater, Rights, SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage, ShardAnswer, Stage,
+    StatsRequest, Tenant, UnindexedField, Violation, Warning, WriteAck, WriteOptions, WriteStatus, note_caller,
+    note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace, with_trace_or,
+};
+pub use quiver_raft::NoRoom;

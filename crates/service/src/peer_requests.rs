@@ -1,0 +1,140 @@
+//! Passes each request of another node to the part of the service that handles it.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use quiver_admin::expiry::ExpiredCount;
+use quiver_admin::fields::FieldBuilt;
+use quiver_admin::memory::{MemoryPartsRead, MemoryRead};
+use quiver_admin::reports::StatsRead;
+use quiver_admin::vector_names::DroppedLeft;
+use quiver_backup::backups::VersionsRead;
+use quiver_backup::snapshots::ManifestRead;
+use quiver_cluster::DATA_FORMAT;
+use quiver_control::{MembersReport, PeerRequest, ReadKind, decode, encode, own_time, waiting_replicas};
+use quiver_engine::counts::ValueStatsRead;
+use quiver_engine::facet::Facet;
+use quiver_engine::fan_out::Get;
+use quiver_engine::query::{CorpusCounts, FormulaRead, LevelRead, TextCounts};
+use quiver_engine::read::{Count, ScrollRead};
+use quiver_engine::remote::{ReadFailure, ReadReply};
+use quiver_engine::strict::{SizesRead, TenantSizesRead};
+use quiver_engine::versions::PointVersions;
+use quiver_peer::{AnswerStream, RequestHandler};
+use quiver_shard::Shard;
+
+use crate::Error;
+use crate::service::Parts;
+
+/// Handles requests of other nodes once the service is open.
+#[derive(Default)]
+pub(crate) struct PeerRequestHandler {
+    parts: OnceLock<Weak<Parts>>,
+}
+
+impl PeerRequestHandler {
+    pub(crate) fn open(&self, parts: &Arc<Parts>) {
+        let _ = self.parts.set(Arc::downgrade(parts));
+    }
+
+    /// Returns the parts of the service while it is open.
+    fn parts(&self) -> Result<Arc<Parts>, String> {
+        self.parts.get().and_then(Weak::upgrade).ok_or_else(|| "this node is starting or stopping".to_owned())
+    }
+}
+
+impl RequestHandler for PeerRequestHandler {
+    fn answer(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(async move { self.parts()?.answer(&body, within).await })
+    }
+
+    fn fetch(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<AnswerStream, String>> {
+        Box::pin(async move { self.parts()?.snapshots.send_part(&body, within).await })
+    }
+}
+
+impl Parts {
+    async fn answer(&self, request: &[u8], within: Duration) -> Result<Vec<u8>, String> {
+        let _call = self.engine.control.gate.enter().map_err(|error| error.to_string())?;
+        let until = Instant::now() + within;
+        match decode(request)? {
+            PeerRequest::IsAfterFirstVersion => Ok(Vec::new()),
+            PeerRequest::DataFormat => Ok(encode(&DATA_FORMAT)),
+            PeerRequest::Clock => Ok(encode(&own_time())),
+            PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),
+            PeerRequest::CatchUp { meta_index } => {
+                self.engine.control.catch_up_to(meta_index).await.map_err(|error| error.to_string())?;
+                Ok(Vec::new())
+            }
+            PeerRequest::Members { shard } => {
+                let running = self.engine.control.shards.table().running.get(&shard).cloned();
+                let running = running.filter(|running| running.group.is_active_voter());
+                Ok(encode(&MembersReport::of(&running.ok_or("this node has no voting replica")?.group)))
+            }
+            PeerRequest::NoRoom { shard } => {
+                Ok(encode(&self.engine.control.no_room(shard, self.engine.control.node_id).await))
+            }
+            PeerRequest::WaitingReplicas => Ok(encode(&waiting_replicas(&self.engine.control.shards))),
+            PeerRequest::Status => Ok(encode(&self.admin.node_status())),
+            PeerRequest::Read { shard, at_least, meta_index, kind, body } => {
+                let answer = async {
+                    self.engine.control.catch_up_to(meta_index).await?;
+                    let replica = self.engine.replica(shard, at_least).await?;
+                    if at_least > 0 {
+                        self.engine.check_not_replaced([&replica].into_iter()).await?;
+                    }
+                    let parts = self.run_reads(replica.shard(), kind, &body, until).await?;
+                    replica.check_not_removed()?;
+                    Ok::<_, Error>((replica.group.applied_index(), parts))
+                };
+                let answer: ReadReply = answer.await.map_err(ReadFailure::from);
+                Ok(encode(&answer))
+            }
+            PeerRequest::Digests { shard, at_least, from, version } => {
+                Ok(encode(&self.scrubber.digests(shard, at_least, from, &version).await?))
+            }
+            PeerRequest::Differs { what } => {
+                self.scrubber.note_difference(what);
+                Ok(Vec::new())
+            }
+            PeerRequest::ShardsWithout { lost } => Ok(encode(&self.engine.control.shards_without(lost))),
+            PeerRequest::GoOnWithout { lost } => {
+                self.engine.control.go_on_without(lost).await;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    async fn run_reads(
+        &self,
+        shard: Arc<Shard>,
+        kind: ReadKind,
+        body: &[u8],
+        until: Instant,
+    ) -> Result<Vec<u8>, Error> {
+        match kind {
+            ReadKind::Get => self.engine.run_reads_as::<Get>(shard, body, until).await,
+            ReadKind::Scroll => self.engine.run_reads_as::<ScrollRead>(shard, body, until).await,
+            ReadKind::Count => self.engine.run_reads_as::<Count>(shard, body, until).await,
+            ReadKind::Level => self.engine.run_reads_as::<LevelRead>(shard, body, until).await,
+            ReadKind::Formula => self.engine.run_reads_as::<FormulaRead>(shard, body, until).await,
+            ReadKind::Corpus => self.engine.run_reads_as::<CorpusCounts>(shard, body, until).await,
+            ReadKind::Texts => self.engine.run_reads_as::<TextCounts>(shard, body, until).await,
+            ReadKind::Facet => self.engine.run_reads_as::<Facet>(shard, body, until).await,
+            ReadKind::Stats => self.engine.run_reads_as::<StatsRead>(shard, body, until).await,
+            ReadKind::MemoryParts => self.engine.run_reads_as::<MemoryPartsRead>(shard, body, until).await,
+            ReadKind::Memory => self.engine.run_reads_as::<MemoryRead>(shard, body, until).await,
+            ReadKind::Sizes => self.engine.run_reads_as::<SizesRead>(shard, body, until).await,
+            ReadKind::FieldBuilt => self.engine.run_reads_as::<FieldBuilt>(shard, body, until).await,
+            ReadKind::Dropped => self.engine.run_reads_as::<DroppedLeft>(shard, body, until).await,
+            ReadKind::TenantSizes => self.engine.run_reads_as::<TenantSizesRead>(shard, body, until).await,
+            ReadKind::Versions => self.engine.run_reads_as::<VersionsRead>(shard, body, until).await,
+            ReadKind::Manifest => self.engine.run_reads_as::<ManifestRead>(shard, body, until).await,
+            ReadKind::PointVersions => self.engine.run_reads_as::<PointVersions>(shard, body, until).await,
+            ReadKind::ExpiredCount => self.engine.run_reads_as::<ExpiredCount>(shard, body, until).await,
+            ReadKind::ValueStats => self.engine.run_reads_as::<ValueStatsRead>(shard, body, until).await,
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Opens and shuts down the parts of a node.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use quiver_admin::Admin;
+use quiver_backup::snapshots::SnapshotStore;
+use quiver_backup::{Backups, Scrubber, Snapshots};
+use quiver_control::{ControlPlane, DRAIN_MAX};
+use quiver_engine::Engine;
+use quiver_engine::pool::SearchPool;
+
+use crate::peer_requests::PeerRequestHandler;
+use crate::{Caller, ClusterSettings, Error, GpuReport, OpenError, ScrubSettings, ServiceSettings};
+
+/// The database, as one caller may use it. It is cheap to clone.
+#[derive(Clone)]
+pub struct Service {
+    pub(crate) parts: Arc<Parts>,
+    /// The engine with the rights of the caller.
+    pub(crate) engine: Engine,
+}
+
+/// The parts of a node, with full rights. Background tasks hold weak references to them, and so end when the service is dropped.
+pub(crate) struct Parts {
+    pub(crate) admin: Admin,
+    pub(crate) snapshots: Snapshots,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) scrubber: Arc<Scrubber>,
+    pub(crate) engine: Engine,
+}
+
+impl Service {
+    /// Opens the node's data and returns once every collection is served. Must be called on a multi-thread runtime.
+    pub async fn open(settings: ServiceSettings) -> Result<Service, OpenError> {
+        Service::open_in(settings, None).await
+    }
+
+    /// As [`Service::open`], as a node of a cluster, which is founded if there is none. Waits until the cluster has admitted
+    /// this node.
+    pub async fn open_in_cluster(settings: ServiceSettings, cluster: ClusterSettings) -> Result<Service, OpenError> {
+        Service::open_in(settings, Some(cluster)).await
+    }
+
+    async fn open_in(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
+        let disk_reserve_bytes = settings.node.disk_reserve_bytes;
+        let peer_requests: Arc<PeerRequestHandler> = Arc::default();
+        let has_archive = settings.backups.is_some();
+        let control = ControlPlane::open(settings.node, cluster, Arc::clone(&peer_requests) as _, has_archive).await?;
+        let (path, place, rules) = (settings.snapshots_path, settings.snapshots_place, settings.url_recovery);
+        let store = SnapshotStore::open(path.clone(), place, rules, disk_reserve_bytes, control.node_id);
+        let (threads, queue_max) = (settings.search_threads, settings.search_queue_max);
+        let pool = SearchPool::new(threads, queue_max, settings.search_wait_max).map_err(OpenError::Thread)?;
+        let engine = Engine::new(control, pool, settings.models);
+        let snapshots = Snapshots::new(engine.clone(), store.map_err(|source| OpenError::Folder { path, source })?);
+        let parts = Arc::new(Parts {
+            admin: Admin::new(engine.clone()),
+            backups: Arc::new(Backups::open(&snapshots, settings.backups)?),
+            scrubber: Arc::new(Scrubber::new(&snapshots)),
+            snapshots,
+            engine: engine.clone(),
+        });
+        peer_requests.open(&parts);
+        engine.control.run().await?;
+        parts.backups.start_backups();
+        if let Err(error) = parts.snapshots.remove_unfinished_recoveries().await {
+            tracing::warn!(%error, "cannot delete what an interrupted snapshot recovery left; the next start retries it");
+        }
+        Ok(Service { parts, engine })
+    }
+
+    /// Returns the service with the rights of this caller. Fails if the caller's token is no longer valid.
+    pub async fn for_caller(&self, caller: Caller) -> Result<Service, Error> {
+        Ok(Service { engine: self.engine.for_caller(caller).await?, parts: Arc::clone(&self.parts) })
+    }
+
+    /// Reads and writes points with the rights of the caller.
+    pub fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    pub(crate) fn admin(&self) -> Admin {
+        self.parts.admin.with_engine(&self.engine)
+    }
+
+    pub(crate) fn snapshotter(&self) -> Snapshots {
+        self.parts.snapshots.with_engine(&self.engine)
+    }
+
+    pub(crate) fn backups(&self) -> Backups {
+        self.parts.backups.with_engine(&self.engine)
+    }
+
+    /// Starts the task that checks the stored data. It ends with the service.
+    pub fn start_scrubbing(&self, settings: ScrubSettings) {
+        self.parts.scrubber.start(settings);
+    }
+
+    /// Why this node should get no requests; `None`: it is ready.
+    pub fn not_ready_reason(&self) -> Option<&'static str> {
+        self.engine.control.not_ready_reason()
+    }
+
+    /// Sets the gauges of this node's health, and of replicas that are missing now.
+    pub async fn publish_health(&self) {
+        self.engine.control.publish_health().await;
+    }
+
+    /// This node's GPU; `None`: the settings do not ask for one.
+    pub fn gpu_report(&self) -> Option<GpuReport> {
+        self.engine.control.gpu.as_ref().map(|gpu| gpu.report())
+    }
+
+    /// Resolves when the process should end, to be started again: its logs cannot be synced, a database takes no writes any more,
+    /// or data are damaged that the next start can replace from other nodes.
+    pub async fn wait_for_failure(&self) -> OpenError {
+        self.engine.control.wait_for_failure().await
+    }
+
+    /// Refuses new calls, waits for those under way, flushes all data and writes the indexes' checkpoints.
+    /// Every later call fails with [`Error::Unavailable`].
+    pub async fn shutdown(&self) -> Result<(), Error> {
+        let until = Instant::now() + DRAIN_MAX;
+        self.engine.control.drain().await;
+        self.parts.backups.stop_backups().await;
+        self.engine.close(until).await;
+        Ok(self.engine.control.shutdown().await?)
+    }
+}

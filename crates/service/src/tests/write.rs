@@ -1,0 +1,54 @@
+//! Tests of writes to several shard keys.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use quiver_core::model::collection::{ShardKey, ShardKeySelector, ShardingMethod};
+use quiver_core::model::{CollectionConfig, Metric, PointOp};
+use quiver_engine::checks::WritePlan;
+use quiver_engine::write::plan_write;
+
+use super::{Fixture, READ, WAIT, by_ids, config, point, upsert};
+use crate::testing::stall_shard;
+use crate::{Error, NewShardKey, Scope, WriteOptions, WriteStatus};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_change_that_may_still_reach_one_shard_key_is_not_called_failed() {
+    let (fixture, plain) = (Fixture::new().await, config(1, &[("", 1, Metric::Dot)]));
+    fixture.create("c", CollectionConfig { sharding_method: Some(ShardingMethod::Custom), ..plain }).await;
+    let keys = [ShardKey::Number(0), ShardKey::Number(1)];
+    for key in keys.clone() {
+        let new = NewShardKey { key, shard_count: None, replication_factor: None, placement: Vec::new() };
+        fixture.service.create_shard_key("c", new, None).await.unwrap();
+    }
+    let below = |keys: &[ShardKey]| Scope::keyed("c", Some(ShardKeySelector::Keys(keys.to_vec())));
+    fixture.service.write(below(&keys[1..]), upsert(vec![point(1, &[1.0])]), WAIT).await.unwrap();
+    let clear = || PointOp::ClearPayload { select: by_ids(&[1]) };
+    let missing = fixture.service.write(below(&keys), clear(), WAIT).await;
+    assert!(matches!(missing, Err(Error::PointNotFound { .. })), "the first key lacks it: {missing:?}");
+    let route = fixture.service.engine.route("c").await.unwrap();
+    let _stalled = stall_shard(route.local().nth(1).unwrap());
+    let soon = WriteOptions { wait: true, deadline: Some(Instant::now() + Duration::from_millis(500)) };
+    let ack = fixture.service.write(below(&keys), clear(), soon).await.unwrap();
+    assert_eq!(ack.status, WriteStatus::WaitTimeout);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn shard_keys_with_as_many_shards_share_the_commands_of_a_write() {
+    let (fixture, plain) = (Fixture::new().await, config(1, &[("", 1, Metric::Dot)]));
+    fixture.create("c", CollectionConfig { sharding_method: Some(ShardingMethod::Custom), ..plain }).await;
+    let keys: Vec<ShardKey> = (0..3).map(ShardKey::Number).collect();
+    for (key, shard_count) in keys.iter().cloned().zip([2, 1, 2]) {
+        let shard_count = Some(shard_count);
+        let new = NewShardKey { key, shard_count, replication_factor: None, placement: Vec::new() };
+        fixture.service.create_shard_key("c", new, None).await.unwrap();
+    }
+    let (selector, points) = (ShardKeySelector::Keys(keys), || upsert(vec![point(1, &[1.0]), point(2, &[1.0])]));
+    let targets = fixture.service.engine.route("c").await.unwrap().written_by(Some(&selector)).unwrap();
+    let plans: Vec<Arc<WritePlan>> =
+        plan_write(targets, points(), None).unwrap().into_iter().map(|(_, plan)| plan).collect();
+    assert_eq!(plans.len(), 3);
+    assert!(Arc::ptr_eq(&plans[0], &plans[2]) && !Arc::ptr_eq(&plans[0], &plans[1]));
+    fixture.service.write(Scope::keyed("c", Some(selector)), points(), WAIT).await.unwrap();
+    assert_eq!(fixture.service.count("c", None, READ).await.unwrap(), 6);
+}

@@ -1,0 +1,444 @@
+//! The commands in a shard's Raft log, and their outcomes.
+//!
+//! A command is a byte for its kind and format, then its content in `postcard`. An outcome is only `postcard`: it never
+//! leaves the process that applied the command.
+
+use std::collections::BTreeMap;
+
+use quiver_core::filter::{has_text_conditions, lists_text_ids};
+use quiver_core::model::collection::Conversion;
+use quiver_core::model::field_index::TextParams;
+use quiver_core::model::ids::SlotRange;
+use quiver_core::model::payload::Path;
+use quiver_core::model::vector::Incarnation;
+use quiver_core::model::{Point, PointId, PointOp, ShardId, VectorName};
+use serde::{Deserialize, Serialize};
+
+use crate::guard::Guard;
+use crate::resharding::{CopyBatch, CopyCommand, Refused};
+
+/// A change of points, in the newest format.
+const COMMAND_FORMAT: u8 = 1;
+/// How many vectors of each name have been dropped, in the newest format.
+const DROPPED_FORMAT: u8 = 2;
+
+/// A change of points whose filter has full-text conditions, with the text indexes for them, in the newest format.
+const TEXTS_FORMAT: u8 = 3;
+
+/// A resharding command, in the newest format.
+const RESHARDING_FORMAT: u8 = 4;
+/// Points copied from another shard, in the newest format.
+const COPY_BATCH_FORMAT: u8 = 5;
+/// A [`Guard`], followed by the change of points that it is for. Since data format 2.
+const GUARDED_FORMAT: u8 = 6;
+
+/// Stored points whose changes are written at once. Until then each takes about 2 KB of memory, and several times the size of its
+/// payload and vectors.
+pub const PART_POINTS_MAX: usize = 256;
+/// Fewer are written at once if their payloads and vectors take so much memory.
+pub(crate) const PART_BYTES_MAX: usize = 16 << 20;
+
+/// Points that one entry brings at most, or several that are applied together. Each takes about 2 KB of memory until it is written,
+/// even if it has only a few bytes in its entry.
+pub const ENTRY_POINTS_MAX: usize = 65_536;
+
+/// The fields with a text index and how each is tokenised, ascending by path.
+pub type TextIndexes = Vec<(Path, TextParams)>;
+
+/// A decoded log entry.
+pub(crate) enum Command {
+    /// A change of points. Full-text conditions use these text indexes instead of the shard's.
+    Points(PointOp, TextIndexes),
+    /// At least this many vectors of these names have been dropped.
+    Dropped(BTreeMap<VectorName, Incarnation>),
+    Resharding(CopyCommand),
+    /// Points copied from this shard, with the token of the copier.
+    CopyBatch(ShardId, u64, CopyBatch),
+}
+
+/// What applying a command did.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Outcome {
+    /// Ids of the operation that the shard does not have, in the operation's order.
+    pub missing: Vec<PointId>,
+    /// Points changed.
+    pub changed: u64,
+    /// Why the command had no effect, if so.
+    pub refused: Option<Refused>,
+}
+
+impl Outcome {
+    /// The outcome as a reply of the state machine.
+    pub fn encode(&self) -> Vec<u8> {
+        // Writing to a growing vector cannot fail, and the types have no unserialisable state.
+        postcard::to_stdvec(self).unwrap_or_default()
+    }
+
+    /// Decodes a reply; `None` if it is not an outcome.
+    pub fn decode(reply: &[u8]) -> Option<Outcome> {
+        postcard::from_bytes(reply).ok()
+    }
+}
+
+/// A change of points under a guard.
+pub fn guarded(guard: &Guard, command: &[u8]) -> Vec<u8> {
+    // Writing to a growing vector cannot fail, and the types have no unserialisable state.
+    let mut guarded = postcard::to_extend(guard, vec![GUARDED_FORMAT]).unwrap_or_default();
+    guarded.extend_from_slice(command);
+    guarded
+}
+
+/// The guard of a command, if it has one, and the command without it.
+pub(crate) fn split_guard(command: &[u8]) -> Result<(Option<Guard>, &[u8]), String> {
+    let Some(guarded) = command.strip_prefix(&[GUARDED_FORMAT]) else { return Ok((None, command)) };
+    postcard::take_from_bytes(guarded).map(|(guard, rest)| (Some(guard), rest)).map_err(|error| error.to_string())
+}
+
+fn unguarded(command: &[u8]) -> &[u8] {
+    split_guard(command).map_or(command, |(_, command)| command)
+}
+
+/// How many points a command may add, or make larger. 0: it deletes points, or is about a resharding.
+pub fn added_points(command: &[u8]) -> usize {
+    let command = unguarded(command);
+    if let Some(count) = upserted_points(command) {
+        return count;
+    }
+    let of_op = |op: &PointOp| match op {
+        PointOp::Delete { .. } => 0,
+        op if op.is_by_filter() => usize::MAX,
+        op => op.named_count(),
+    };
+    match decode(command) {
+        Ok(Command::Points(op, _) | Command::Resharding(CopyCommand::Within(_, _, op))) => of_op(&op),
+        Ok(Command::CopyBatch(_, _, CopyBatch::Changes(points, _) | CopyBatch::Span { points, .. })) => points.len(),
+        _ => 0,
+    }
+}
+
+/// Whether a command may add points, vectors or values of fields.
+pub(crate) fn may_add_data(command: &[u8]) -> bool {
+    if upserted_points(command).is_some() {
+        return true;
+    }
+    match decode(unguarded(command)) {
+        Ok(Command::Points(op, _) | Command::Resharding(CopyCommand::Within(_, _, op))) => !matches!(
+            op,
+            PointOp::Delete { .. }
+                | PointOp::DeleteVectors { .. }
+                | PointOp::DeletePayload { .. }
+                | PointOp::ClearPayload { .. }
+        ),
+        _ => added_points(command) > 0,
+    }
+}
+
+/// How many points an upsert brings. `None`: another command, or an upsert with full-text conditions.
+pub fn upserted_points(command: &[u8]) -> Option<usize> {
+    // Not decoded, as it may be large: it is the first variant of [`PointOp`], and begins with its points.
+    let points = unguarded(command).strip_prefix(&[COMMAND_FORMAT, 0])?;
+    postcard::take_from_bytes(points).ok().map(|(count, _)| count)
+}
+
+/// How many stored points a command changes at most: until that is written, their payloads or vectors are in memory. Upserts (0)
+/// bring all that they store.
+///
+/// The effects of more than [`PART_POINTS_MAX`] may be written in parts.
+pub fn changed_points(command: &[u8]) -> usize {
+    match unguarded(command).split_first() {
+        // Not decoded, as it may be large. Upserts (0) and changes of vectors (2) begin with the number of their points, all others
+        // with their selector: ids (0) and how many, or a filter.
+        Some((&COMMAND_FORMAT, op)) => match postcard::take_from_bytes::<(u32, u32, usize)>(op) {
+            Ok(((0, ..), _)) => 0,
+            Ok(((2, count, _), _)) => count as usize,
+            Ok(((_, 0, count), _)) => count,
+            _ => usize::MAX,
+        },
+        Some((&(TEXTS_FORMAT | RESHARDING_FORMAT), _)) => usize::MAX,
+        _ => 0,
+    }
+}
+
+/// Whether a command is a resharding's own, and no caller's change: it copies older points, or prepares that.
+pub fn is_copy(command: &[u8]) -> bool {
+    match command.first() {
+        Some(&COPY_BATCH_FORMAT) => true,
+        Some(&RESHARDING_FORMAT) => !matches!(decode(command), Ok(Command::Resharding(CopyCommand::Within(..)))),
+        _ => false,
+    }
+}
+
+/// Whether a change has texts as ids, which need data format 2.
+pub fn has_text_ids(op: &PointOp) -> bool {
+    op.named_ids().any(|id| id.as_text().is_some()) || op.filter().is_some_and(lists_text_ids)
+}
+
+/// As [`has_text_ids`], of an encoded one.
+pub fn command_has_text_ids(command: &[u8]) -> bool {
+    matches!(decode(command), Ok(Command::Points(op, _)) if has_text_ids(&op))
+}
+
+/// Encodes a change of points without text indexes.
+pub fn encode_command(op: &PointOp) -> Vec<u8> {
+    // Writing to a growing vector cannot fail, and the types have no unserialisable state.
+    postcard::to_extend(op, vec![COMMAND_FORMAT]).unwrap_or_default()
+}
+
+/// Encodes a change of points in a collection with these text indexes.
+///
+/// The entry includes them if its effect depends on them: the log does not determine which indexes a shard has when it
+/// applies the entry, possibly again after a crash.
+pub fn encode_command_with_texts(op: &PointOp, texts: &TextIndexes) -> Vec<u8> {
+    if texts.is_empty() || !op.filter().is_some_and(has_text_conditions) {
+        return encode_command(op);
+    }
+    // As above: cannot fail.
+    postcard::to_extend(&(texts, op), vec![TEXTS_FORMAT]).unwrap_or_default()
+}
+
+/// Encodes how many vectors of each name have been dropped.
+pub fn encode_dropped(dropped: &BTreeMap<VectorName, Incarnation>) -> Vec<u8> {
+    // As above: cannot fail.
+    postcard::to_extend(dropped, vec![DROPPED_FORMAT]).unwrap_or_default()
+}
+
+/// Encodes a resharding command.
+pub fn encode_copy_command(command: &CopyCommand) -> Vec<u8> {
+    // As above: cannot fail.
+    postcard::to_extend(command, vec![RESHARDING_FORMAT]).unwrap_or_default()
+}
+
+/// Encodes points that the copier with this token has read from `source`.
+pub fn encode_copy_batch(source: ShardId, token: u64, copy_batch: &CopyBatch) -> Vec<u8> {
+    // As above: cannot fail.
+    postcard::to_extend(&(source, token, copy_batch), vec![COPY_BATCH_FORMAT]).unwrap_or_default()
+}
+
+/// Converts a change of points that the fenced shard of the range `from` refused into commands for the shards that
+/// replace it, each with its index in `to`. The error describes what is wrong with `command`.
+pub fn rerouted(
+    command: &[u8],
+    from: SlotRange,
+    to: &[SlotRange],
+    conversion: &Conversion,
+) -> Result<Vec<(usize, Vec<u8>)>, String> {
+    let (guard, command) = split_guard(command)?;
+    let guard = guard.map(Guard::for_other_shards);
+    let (mut ranges, texts, mut op) = match decode(command)? {
+        Command::Points(op, texts) => (Vec::new(), texts, op),
+        Command::Resharding(CopyCommand::Within(ranges, texts, op)) => (ranges, texts, op),
+        _ => return Err("not a change of points".to_owned()),
+    };
+    op.vectors_mut().for_each(|vectors| conversion.apply(vectors));
+    ranges.push(from);
+    let overlapping = to.iter().enumerate().filter(|(_, range)| ranges.iter().all(|one| range.overlaps(one)));
+    let part = |(index, range): (usize, &SlotRange)| {
+        let command = match op.is_by_filter() {
+            // Only applies to points that the old shard had.
+            true => encode_copy_command(&CopyCommand::Within(ranges.clone(), texts.clone(), op.clone())),
+            false => encode_command_with_texts(
+                &op.clone().part(|id| range.owns(id) && ranges.iter().all(|one| one.owns(id)))?,
+                &texts,
+            ),
+        };
+        let Some(guard) = &guard else { return Some((index, command)) };
+        // A tenant's change of one point selects it by a filter.
+        let is_elsewhere = guard.only_if.as_ref().is_some_and(|only_if| !range.owns(&only_if.id));
+        (!is_elsewhere).then(|| (index, guarded(guard, &command)))
+    };
+    Ok(overlapping.filter_map(part).collect())
+}
+
+/// Decodes a command without a guard. The error describes what is wrong with it.
+pub(crate) fn decode(bytes: &[u8]) -> Result<Command, String> {
+    match bytes.split_first() {
+        Some((&COMMAND_FORMAT, rest)) => {
+            postcard::from_bytes(rest).map(|op| Command::Points(op, Vec::new())).map_err(|e| e.to_string())
+        }
+        Some((&TEXTS_FORMAT, rest)) => {
+            postcard::from_bytes(rest).map(|(texts, op)| Command::Points(op, texts)).map_err(|e| e.to_string())
+        }
+        Some((&DROPPED_FORMAT, rest)) => postcard::from_bytes(rest).map(Command::Dropped).map_err(|e| e.to_string()),
+        Some((&RESHARDING_FORMAT, rest)) => {
+            postcard::from_bytes(rest).map(Command::Resharding).map_err(|e| e.to_string())
+        }
+        Some((&COPY_BATCH_FORMAT, rest)) => postcard::from_bytes(rest)
+            .map(|(source, token, copy_batch)| Command::CopyBatch(source, token, copy_batch))
+            .map_err(|e| e.to_string()),
+        Some((format, _)) => Err(format!("command format {format} is unknown")),
+        None => Err("an empty command".to_owned()),
+    }
+}
+
+/// Decodes a change of points.
+#[cfg(any(test, feature = "testing"))]
+pub fn decode_command(bytes: &[u8]) -> Result<PointOp, String> {
+    match decode(bytes)? {
+        Command::Points(op, _) => Ok(op),
+        _ => Err("not a client's command".to_owned()),
+    }
+}
+
+/// The points of a plain upsert; `None` for all other commands.
+///
+/// Safe for untrusted bytes: filters, which may be nested deeply, are not decoded.
+pub fn decode_plain_upsert(bytes: &[u8]) -> Option<Vec<Point>> {
+    /// [`PointOp::Upsert`] is the first variant; its mode and its absent filter follow the points.
+    const START: &[u8] = &[COMMAND_FORMAT, 0];
+    const END: &[u8] = &[0, 0];
+    let (points, rest) = postcard::take_from_bytes(bytes.strip_prefix(START)?).ok()?;
+    (rest == END).then_some(points)
+}
+
+#[cfg(test)]
+mod tests {
+    use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+    use quiver_core::model::write::{PointVectors, UpsertMode};
+    use quiver_core::model::{Condition, Filter, Payload, PointSelector, Vector};
+    use serde_json::json;
+
+    use super::*;
+    use crate::resharding::Fence;
+
+    #[test]
+    fn commands_round_trip() {
+        let serde_json::Value::Object(payload) = json!({"a": [1, 2.5, null, {"b": "ü"}], "big": u64::MAX}) else {
+            unreachable!()
+        };
+        let op = PointOp::Upsert {
+            points: vec![Point {
+                id: PointId::Num(u64::MAX),
+                vectors: [(String::new(), Vector::Dense(vec![1.0, -0.5]))].into(),
+                payload: Payload(payload),
+            }],
+            mode: UpsertMode::InsertOnly,
+            update_filter: None,
+        };
+        assert!(
+            matches!(decode(&encode_command(&op)), Ok(Command::Points(read, texts)) if read == op && texts.is_empty())
+        );
+        assert!(decode(&[9, 1]).is_err());
+        assert!(decode(&[]).is_err());
+        assert!(decode(&[COMMAND_FORMAT, 0, 1, 0]).is_err());
+    }
+
+    #[test]
+    fn commands_tell_how_many_points_they_may_add() {
+        let points = |count| {
+            let ids = (0..count).map(PointId::Num);
+            ids.map(|id| Point { id, vectors: Default::default(), payload: Payload::default() }).collect::<Vec<_>>()
+        };
+        let upsert = |update_filter| PointOp::Upsert { points: points(300), mode: UpsertMode::Upsert, update_filter };
+        let ids = || PointSelector::Ids(vec![PointId::Num(1), PointId::Num(2)]);
+        let all = || PointSelector::Filter(Filter::default());
+        let of_op = |op: PointOp| added_points(&encode_command(&op));
+        assert_eq!([upsert(None), upsert(Some(Filter::default()))].map(of_op), [300, 300]);
+        assert_eq!([ids(), all()].map(|select| of_op(PointOp::Delete { select })), [0, 0]);
+        assert_eq!([ids(), all()].map(|select| of_op(PointOp::ClearPayload { select })), [2, usize::MAX]);
+        let copied = CopyBatch::Changes(points(3), vec![PointId::Num(9)]);
+        assert_eq!(added_points(&encode_copy_batch(ShardId(1), 1, &copied)), 3);
+        assert_eq!(added_points(&encode_dropped(&BTreeMap::new())), 0);
+    }
+
+    #[test]
+    fn commands_tell_how_many_stored_points_they_change() {
+        let ids = |count: usize| PointSelector::Ids((0..count as u64).map(PointId::Num).collect());
+        let of_each = |select: PointSelector| {
+            let (payload, key) = (Payload::default(), None);
+            [
+                PointOp::Delete { select: select.clone() },
+                PointOp::DeleteVectors { select: select.clone(), names: vec![String::new()] },
+                PointOp::SetPayload { select: select.clone(), payload: payload.clone(), key: key.clone() },
+                PointOp::OverwritePayload { select: select.clone(), payload, key },
+                PointOp::DeletePayload { select: select.clone(), keys: vec!["a".parse().unwrap()] },
+                PointOp::ClearPayload { select },
+            ]
+        };
+        let of_op = |op: &PointOp| changed_points(&encode_command(op));
+        for (select, want) in [(ids(0), 0), (ids(300), 300), (PointSelector::Filter(Filter::default()), usize::MAX)] {
+            for op in of_each(select) {
+                assert_eq!(of_op(&op), want, "{op:?}");
+            }
+        }
+        let ids = || (0..1_000).map(|number| PointId::Uuid(uuid::Uuid::from_u128(number)));
+        let points = ids().map(|id| Point { id, vectors: Default::default(), payload: Payload::default() }).collect();
+        let vectors = ids().map(|id| PointVectors { id, vectors: Default::default() }).collect();
+        let (mode, update_filter) = (UpsertMode::Upsert, Some(Filter::default()));
+        assert_eq!(of_op(&PointOp::Upsert { points, mode, update_filter: update_filter.clone() }), 0);
+        assert_eq!(of_op(&PointOp::UpdateVectors { points: vectors, update_filter }), 1_000);
+        let others = [encode_copy_batch(ShardId(1), 1, &CopyBatch::Seal), Vec::new()];
+        assert_eq!(others.map(|command| changed_points(&command)), [0, 0]);
+    }
+
+    #[test]
+    fn copies_are_told_from_changes() {
+        let delete = PointOp::Delete { select: PointSelector::Filter(Filter::default()) };
+        let within = CopyCommand::Within(Vec::new(), Vec::new(), delete.clone());
+        let fence = CopyCommand::Fence(Fence { resharding: 1, round: 1 });
+        assert!(is_copy(&encode_copy_batch(ShardId(1), 1, &CopyBatch::Seal)) && is_copy(&encode_copy_command(&fence)));
+        assert!(!is_copy(&encode_copy_command(&within)) && !is_copy(&encode_command(&delete)) && !is_copy(&[]));
+    }
+
+    #[test]
+    fn full_text_filters_are_encoded_with_the_text_indexes() {
+        let about = |operand: Match, key: &str| {
+            let predicates = vec![Predicate::Match(operand)];
+            Condition::Field(FieldCondition { key: key.parse().unwrap(), predicates })
+        };
+        let within = |condition: Condition| Filter { must_not: vec![condition], ..Filter::default() };
+        let delete = |filter| PointOp::Delete { select: PointSelector::Filter(filter) };
+        let texts: TextIndexes = vec![("t".parse().unwrap(), TextParams::default())];
+        let words = about(Match::Phrase("a b".to_owned()), "t");
+        let key = "o".parse().unwrap();
+        for filter in [
+            within(words.clone()),
+            within(Condition::Filter(Box::new(within(about(Match::Text("a".to_owned()), "t"))))),
+            within(Condition::Nested { key, filter: Box::new(within(about(Match::TextAny("a".to_owned()), "t"))) }),
+        ] {
+            let op = delete(filter);
+            let command = encode_command_with_texts(&op, &texts);
+            assert!(
+                matches!(decode(&command), Ok(Command::Points(read, with)) if read == op && with == texts),
+                "{op:?}"
+            );
+            assert_eq!(encode_command_with_texts(&op, &TextIndexes::new()), encode_command(&op));
+        }
+        let others = delete(within(about(Match::Keyword("a b".to_owned()), "t")));
+        assert_eq!(encode_command_with_texts(&others, &texts), encode_command(&others));
+        let by_ids = PointOp::ClearPayload { select: PointSelector::Ids(vec![PointId::Num(1)]) };
+        assert_eq!(encode_command_with_texts(&by_ids, &texts), encode_command(&by_ids));
+    }
+
+    #[test]
+    fn golden_bytes_of_dropped_vectors() {
+        let dropped = BTreeMap::from([("v".to_owned(), 3)]);
+        assert_eq!(encode_dropped(&dropped), [2, 1, 1, b'v', 3]);
+        assert!(matches!(decode(&encode_dropped(&dropped)), Ok(Command::Dropped(read)) if read == dropped));
+        assert_eq!(decode_plain_upsert(&encode_dropped(&dropped)), None);
+    }
+
+    #[test]
+    fn only_plain_upserts_are_decoded_as_such() {
+        let point = Point { id: PointId::Num(7), vectors: Default::default(), payload: Payload::default() };
+        let upsert =
+            |points: Vec<Point>, mode, update_filter| encode_command(&PointOp::Upsert { points, mode, update_filter });
+        for points in [vec![], vec![point.clone()], vec![point.clone(); 200]] {
+            let plain = upsert(points.clone(), UpsertMode::Upsert, None);
+            assert_eq!(decode_plain_upsert(&plain), Some(points));
+            assert_eq!(decode_plain_upsert(&[plain, vec![0]].concat()), None, "a trailing byte");
+        }
+        let filter = Filter { must: vec![Condition::HasId(Default::default())], ..Filter::default() };
+        assert_eq!(decode_plain_upsert(&upsert(vec![point.clone()], UpsertMode::Upsert, Some(filter))), None);
+        assert_eq!(decode_plain_upsert(&upsert(vec![point], UpsertMode::InsertOnly, None)), None);
+        let delete = PointOp::Delete { select: quiver_core::model::PointSelector::Ids(vec![]) };
+        assert_eq!(decode_plain_upsert(&encode_command(&delete)), None);
+        assert_eq!(decode_plain_upsert(&[]), None);
+    }
+
+    /// The log outlives the program: these bytes must stay readable.
+    #[test]
+    fn golden_bytes_of_a_delete() {
+        let op = PointOp::Delete { select: quiver_core::model::PointSelector::Ids(vec![PointId::Num(7)]) };
+        assert_eq!(encode_command(&op), [1, 1, 0, 1, 0, 7]);
+    }
+}

@@ -1,0 +1,85 @@
+//! Points that have expired and are not deleted yet. A field index has the time at which each point expires; reads leave out those
+//! whose time has come, by a condition that is added to their filters.
+
+use std::collections::BTreeMap;
+
+use quiver_core::index::Stop;
+use quiver_core::index::payload::FieldIndex;
+use quiver_core::model::collection::Expiry;
+use quiver_core::model::datetime::Timestamp;
+use quiver_core::model::field_index::{FieldIndexKind, expiry_path};
+use quiver_core::model::query::{Direction, StartFrom};
+use quiver_core::model::{Condition, Filter, Path, PointId, PointOp, PointSelector};
+
+use crate::field_set::{FieldSet, FieldSettings};
+use crate::{ReadError, Shard};
+
+/// So many are left out by their ids, which costs a search far less than a filter.
+const LISTED_MAX: usize = crate::read::EXCLUDED_IDS_MAX / 2;
+
+/// The rules among the settings of a shard's field indexes.
+pub(crate) fn expiry_in(fields: &BTreeMap<Path, FieldSettings>) -> Option<Expiry> {
+    match fields.get(&expiry_path()).map(|settings| &settings.kind) {
+        Some(FieldIndexKind::Expiry(expiry)) => Some(expiry.clone()),
+        _ => None,
+    }
+}
+
+/// The index for these rules, if it is complete.
+pub(crate) fn expiry_index<'a>(fields: &'a FieldSet, expiry: &Expiry) -> Option<&'a FieldIndex> {
+    fields
+        .index(&expiry_path())
+        .filter(|index| matches!(&index.spec().kind, FieldIndexKind::Expiry(of) if of == expiry))
+}
+
+fn expired(expiry: Expiry, now: Timestamp) -> Condition {
+    Condition::Expired(Box::new(expiry), now)
+}
+
+impl Shard {
+    /// Whether points may expire.
+    pub fn has_expiry(&self) -> bool {
+        self.expiry.read().is_some()
+    }
+
+    /// What a read has to add to its filter. `None`: nothing has expired.
+    pub fn unexpired(&self, now: Timestamp) -> Option<Filter> {
+        let expiry = self.expiry.read().clone()?;
+        let left_out = match self.first_expired(&expiry, now, |_| LISTED_MAX) {
+            Some((0, _)) => return None,
+            Some((count, ids)) if count == ids.len() => Condition::HasId(ids.into_iter().collect()),
+            _ => expired(expiry, now),
+        };
+        Some(Filter { must_not: vec![left_out], ..Filter::default() })
+    }
+
+    /// How many points have expired and are not deleted yet.
+    pub fn expired_count(&self, now: Timestamp, stop: &Stop) -> Result<u64, ReadError> {
+        let Some(expiry) = self.expiry.read().clone() else { return Ok(0) };
+        self.count(Some(&Filter { must: vec![expired(expiry, now)], ..Filter::default() }), stop)
+    }
+
+    /// Deletes the points that have expired first, unless they are written again before it is applied. `share`: how many, of how many
+    /// there are. `None`: there are none, or the index is not complete.
+    pub fn deletion_of_expired(&self, now: Timestamp, share: impl Fn(usize) -> usize) -> Option<PointOp> {
+        let expiry = self.expiry.read().clone()?;
+        let (_, ids) = self.first_expired(&expiry, now, share).filter(|(_, ids)| !ids.is_empty())?;
+        let must = vec![Condition::HasId(ids.into_iter().collect()), expired(expiry, now)];
+        Some(PointOp::Delete { select: PointSelector::Filter(Filter { must, ..Filter::default() }) })
+    }
+
+    /// The number of expired points, and a `share` of them. `None`: the index is not complete.
+    fn first_expired(
+        &self,
+        expiry: &Expiry,
+        now: Timestamp,
+        share: impl Fn(usize) -> usize,
+    ) -> Option<(usize, Vec<PointId>)> {
+        let fields = self.fields.read();
+        let order = expiry_index(&fields, expiry)?.order()?;
+        let keys = order.keys(Direction::Desc, Some(StartFrom::Datetime(now)))?;
+        let count = order.len_of(&keys);
+        let points = order.iter(&keys, Direction::Asc).filter_map(|(_, slot)| self.slots.get(slot));
+        Some((count, points.map(|(id, _)| id).take(share(count)).collect()))
+    }
+}

@@ -1,0 +1,338 @@
+//! The field indexes of a shard, which are changed and read together.
+//!
+//! Invariants:
+//! - Under the set's lock, every point has exactly one slot in `present` and in each ready index, with the values of
+//!   one version of its payload. Ids and slots of points change only under the write lock, so readers of the set see
+//!   ids, slots and all indexes in a consistent state: a filter over several indexes never mixes two versions of a
+//!   point.
+//! - An index that is being built receives every change since it was registered; the builder adds the points stored
+//!   before. It is not used before it is complete.
+//! - An index that grows too large is abandoned (see `capacity`): it is freed, and only its settings stay.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quiver_core::filter::TextFields;
+use quiver_core::index::payload::{FieldIndex, FieldSpec, FieldValues};
+use quiver_core::index::{IndexFiles, Placement};
+use quiver_core::model::field_index::FieldIndexKind;
+use quiver_core::model::{Path, PointId, Slot};
+use quiver_storage::StorageError;
+use roaring::RoaringBitmap;
+
+use crate::ReadError;
+use crate::capacity::{Capacity, Full};
+
+/// The settings of a field index.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FieldSettings {
+    pub kind: FieldIndexKind,
+    pub is_on_disk: bool,
+}
+
+impl FieldSettings {
+    fn are_of(&self, index: &FieldIndex) -> bool {
+        index.spec().kind == self.kind && index.is_on_disk() == self.is_on_disk
+    }
+}
+
+/// In memory.
+impl From<FieldIndexKind> for FieldSettings {
+    fn from(kind: FieldIndexKind) -> FieldSettings {
+        FieldSettings { kind, is_on_disk: false }
+    }
+}
+
+/// See the module's documentation.
+pub(crate) struct FieldSet {
+    /// Slots that have a point.
+    present: RoaringBitmap,
+    ready: BTreeMap<Path, FieldIndex>,
+    building: BTreeMap<Path, Building>,
+    abandoned: BTreeMap<Path, Abandoned>,
+    /// The ready and the abandoned text indexes; replaced when they change.
+    texts: Arc<TextFields>,
+    capacity: Capacity,
+    /// A field whose index is full or abandoned, as of the last change.
+    full: Arc<Mutex<Option<Path>>>,
+}
+
+/// What is left of an index that has grown too large.
+pub(crate) struct Abandoned {
+    spec: Arc<FieldSpec>,
+    settings: FieldSettings,
+}
+
+impl Abandoned {
+    pub(crate) fn of(index: &FieldIndex) -> Abandoned {
+        let settings = FieldSettings { kind: index.spec().kind.clone(), is_on_disk: index.is_on_disk() };
+        Abandoned { spec: Arc::clone(index.spec()), settings }
+    }
+}
+
+/// An index that does not have all points yet.
+struct Building {
+    index: FieldIndex,
+    /// The builder has added the points up to this one.
+    last: Option<PointId>,
+}
+
+/// The effect of a changed point on the indexes.
+pub(crate) enum FieldChange {
+    None,
+    Remove(Slot),
+    /// Only the slot has changed.
+    Move {
+        from: Slot,
+        to: Slot,
+    },
+    /// Values for each spec of the change, at `slot`; `old` was the point's slot before.
+    Put {
+        slot: Slot,
+        old: Option<Slot>,
+        values: Vec<Option<FieldValues>>,
+    },
+}
+
+/// A step of building an index.
+pub(crate) struct BuildStep {
+    pub(crate) spec: Arc<FieldSpec>,
+    /// The points after this one are next.
+    pub(crate) last: Option<PointId>,
+}
+
+impl FieldSet {
+    /// A set in which no index is being built.
+    pub(crate) fn new(
+        present: RoaringBitmap,
+        ready: Vec<FieldIndex>,
+        abandoned: Vec<Abandoned>,
+        capacity: Capacity,
+    ) -> FieldSet {
+        let ready = ready.into_iter().map(|index| (index.spec().path.clone(), index)).collect();
+        let abandoned = abandoned.into_iter().map(|one| (one.spec.path.clone(), one)).collect();
+        let (building, texts, full) = Default::default();
+        let mut set = FieldSet { present, ready, building, abandoned, texts, capacity, full };
+        set.update_texts();
+        set.update_full();
+        set
+    }
+
+    /// Has a field whose index is full or abandoned, from now on. It can be read without the lock of the set.
+    pub(crate) fn full(&self) -> Arc<Mutex<Option<Path>>> {
+        Arc::clone(&self.full)
+    }
+
+    pub(crate) fn is_abandoned(&self, path: &Path) -> bool {
+        self.abandoned.contains_key(path)
+    }
+
+    /// Slots that have a point.
+    pub(crate) fn present(&self) -> &RoaringBitmap {
+        &self.present
+    }
+
+    /// The index of this path, if it is complete.
+    pub(crate) fn index(&self, path: &Path) -> Option<&FieldIndex> {
+        self.ready.get(path)
+    }
+
+    /// The result of `read` for the index of this path. Without one: [`ReadError::FieldBuilding`] if an index that is
+    /// being built will have it, else `missing`.
+    pub(crate) fn answer<'a, T>(
+        &'a self,
+        path: &Path,
+        missing: fn(Path) -> ReadError,
+        read: impl Fn(&'a FieldIndex) -> Option<T>,
+    ) -> Result<T, ReadError> {
+        if let Some(answer) = self.ready.get(path).and_then(&read) {
+            return Ok(answer);
+        }
+        if self.is_abandoned(path) {
+            let what = Full::Field(path.clone()).to_string();
+            return Err(StorageError::Failed { path: "index".into(), what }.into());
+        }
+        let will_answer = self.building.get(path).is_some_and(|building| read(&building.index).is_some());
+        let key = path.clone();
+        Err(if will_answer { ReadError::FieldBuilding { key } } else { missing(key) })
+    }
+
+    pub(crate) fn ready(&self) -> impl Iterator<Item = &FieldIndex> {
+        self.ready.values()
+    }
+
+    /// The ready ones that the collection lists.
+    pub(crate) fn of_collection(&self) -> impl Iterator<Item = &FieldIndex> {
+        self.ready().filter(|index| !matches!(index.spec().kind, FieldIndexKind::Expiry(_)))
+    }
+
+    /// The text indexes that full-text conditions use.
+    pub(crate) fn texts(&self) -> Arc<TextFields> {
+        Arc::clone(&self.texts)
+    }
+
+    /// The specs of the complete indexes, and of those that are being built.
+    pub(crate) fn specs(&self) -> (Vec<Arc<FieldSpec>>, Vec<Arc<FieldSpec>>) {
+        let spec = |index: &FieldIndex| Arc::clone(index.spec());
+        (self.ready.values().map(spec).collect(), self.building.values().map(|of| spec(&of.index)).collect())
+    }
+
+    /// Applies `changes`, which have values for these `specs`. Other indexes are not changed.
+    pub(crate) fn change(&mut self, specs: &[Arc<FieldSpec>], changes: &mut [FieldChange]) {
+        let capacity = self.capacity;
+        for (nth, spec) in specs.iter().enumerate() {
+            let Some(index) = self.index_of(spec) else { continue };
+            for change in changes.iter_mut() {
+                if capacity.is_exhausted(index.fill()) {
+                    self.abandon(spec);
+                    break;
+                }
+                match change {
+                    FieldChange::None => {}
+                    FieldChange::Remove(slot) => index.remove(*slot),
+                    FieldChange::Move { from, to } => {
+                        let values = index.values_of(*from);
+                        index.remove(*from);
+                        index.put(*to, values);
+                    }
+                    FieldChange::Put { slot, old, values } => {
+                        if let Some(old) = old {
+                            index.remove(*old);
+                        }
+                        if let Some(values) = values.get_mut(nth).and_then(Option::take) {
+                            index.put(*slot, values);
+                        }
+                    }
+                }
+            }
+        }
+        self.update_full();
+    }
+
+    /// Frees the index with this `spec`, ready or not.
+    fn abandon(&mut self, spec: &Arc<FieldSpec>) {
+        let is_ready = self.ready.get(&spec.path).is_some_and(|index| Arc::ptr_eq(index.spec(), spec));
+        let index = match is_ready {
+            true => self.ready.remove(&spec.path),
+            false => self.building.remove(&spec.path).map(|building| building.index),
+        };
+        // One that is being built in its place may be smaller.
+        if let Some(index) = index.filter(|_| !self.building.contains_key(&spec.path)) {
+            self.abandoned.insert(spec.path.clone(), Abandoned::of(&index));
+        }
+        self.update_texts();
+        self.update_full();
+    }
+
+    fn update_full(&self) {
+        let full = self.ready.iter().filter(|(_, index)| self.capacity.is_full(index.fill())).map(|(path, _)| path);
+        *self.full.lock() = self.abandoned.keys().chain(full).next().cloned();
+    }
+
+    /// Records that a point has moved from slot `old`, unless it is new, to `new`, unless it was deleted.
+    pub(crate) fn move_point(&mut self, old: Option<Slot>, new: Option<Slot>) {
+        if let Some(Slot(slot)) = old {
+            self.present.remove(slot);
+        }
+        if let Some(Slot(slot)) = new {
+            self.present.insert(slot);
+        }
+    }
+
+    /// The index with this `spec`, ready or not.
+    fn index_of(&mut self, spec: &Arc<FieldSpec>) -> Option<&mut FieldIndex> {
+        let building = self.building.get_mut(&spec.path).map(|building| &mut building.index);
+        let candidates = self.ready.get_mut(&spec.path).into_iter().chain(building);
+        candidates.into_iter().find(|index| Arc::ptr_eq(index.spec(), spec))
+    }
+
+    /// Sets the wanted indexes. Missing ones, and those with other parameters, will be built. Returns the removed ones,
+    /// to be dropped without the lock.
+    pub(crate) fn configure(&mut self, wanted: &BTreeMap<Path, FieldSettings>, files: &IndexFiles) -> Vec<FieldIndex> {
+        let mut removed = Vec::new();
+        let unwanted = |path: &Path| !wanted.contains_key(path);
+        removed.extend(self.ready.extract_if(.., |path, _| unwanted(path)).map(|(_, index)| index));
+        let is_stale =
+            |path: &Path, building: &Building| !wanted.get(path).is_some_and(|of| of.are_of(&building.index));
+        let stale = self.building.extract_if(.., |path, building| is_stale(path, building));
+        removed.extend(stale.map(|(_, building)| building.index));
+        self.abandoned.retain(|path, abandoned| wanted.get(path) == Some(&abandoned.settings));
+        for (path, settings) in wanted {
+            let is_ready = self.ready.get(path).is_some_and(|index| settings.are_of(index));
+            if is_ready {
+                // Changed back before the other one was complete.
+                removed.extend(self.building.remove(path).map(|building| building.index));
+            } else if !self.building.contains_key(path) && !self.abandoned.contains_key(path) {
+                let spec = Arc::new(FieldSpec::new(path.clone(), settings.kind.clone()));
+                let index = FieldIndex::new(spec, Placement::of_field(files, settings.is_on_disk));
+                if self.present.is_empty() {
+                    removed.extend(self.ready.insert(path.clone(), index));
+                } else {
+                    // An index with other parameters is used until this one is complete.
+                    self.building.insert(path.clone(), Building { index, last: None });
+                }
+            }
+        }
+        self.update_texts();
+        self.update_full();
+        removed
+    }
+
+    /// As [`FieldIndex::compact`].
+    pub(crate) fn compact(&mut self) -> bool {
+        let has_more = self.ready.values_mut().any(FieldIndex::compact);
+        self.update_full();
+        has_more
+    }
+
+    /// The next step of building, if there is one.
+    pub(crate) fn next_build(&self) -> Option<BuildStep> {
+        let building = self.building.values().next()?;
+        Some(BuildStep { spec: Arc::clone(building.index.spec()), last: building.last.clone() })
+    }
+
+    /// Adds stored points up to `last`, each at its current slot. Returns false if the index is no longer wanted, or was abandoned:
+    /// a new one is as soon as it is full, since the shard could take no more data with it.
+    pub(crate) fn build(
+        &mut self,
+        spec: &Arc<FieldSpec>,
+        stored: Vec<(Slot, FieldValues)>,
+        last: Option<PointId>,
+    ) -> bool {
+        let Some(building) = self.building.get_mut(&spec.path) else { return false };
+        if !Arc::ptr_eq(building.index.spec(), spec) {
+            return false;
+        }
+        for (slot, values) in stored {
+            building.index.put(slot, values);
+            let fill = building.index.fill();
+            if self.capacity.is_full(fill) || self.capacity.is_exhausted(fill) {
+                self.abandon(spec);
+                return false;
+            }
+        }
+        building.last = last;
+        true
+    }
+
+    /// Makes the index with this `spec` ready: it has all points. Returns the one that it replaces.
+    pub(crate) fn finish_build(&mut self, spec: &Arc<FieldSpec>) -> Option<FieldIndex> {
+        let is_current = self.building.get(&spec.path).is_some_and(|building| Arc::ptr_eq(building.index.spec(), spec));
+        if !is_current {
+            return None;
+        }
+        let built = self.building.remove(&spec.path)?;
+        let replaced = self.ready.insert(spec.path.clone(), built.index);
+        self.update_texts();
+        self.update_full();
+        replaced
+    }
+
+    fn update_texts(&mut self) {
+        let abandoned =
+            self.abandoned.values().map(|one| &one.spec).filter(|spec| !self.ready.contains_key(&spec.path));
+        let specs = self.ready.values().map(FieldIndex::spec).chain(abandoned);
+        self.texts = Arc::new(TextFields::new(specs.cloned()));
+    }
+}

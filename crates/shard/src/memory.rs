@@ -1,0 +1,83 @@
+//! What a shard takes in memory, and in mapped files.
+
+use std::collections::BTreeMap;
+
+use quiver_core::index::{Column, IndexFiles, IndexMemory, Usage};
+use quiver_core::model::point::{payload_bytes, vectors_bytes};
+use quiver_core::model::{Path, VectorName};
+use quiver_storage::StorageError;
+use serde::{Deserialize, Serialize};
+
+use crate::Shard;
+
+/// The points by whose size that of all is estimated.
+const SAMPLED_POINTS: usize = 16;
+
+/// What the parts of one or more shards take.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShardMemory {
+    /// By the names of clients.
+    pub vectors: BTreeMap<VectorName, IndexMemory>,
+    /// The complete field indexes.
+    pub fields: BTreeMap<Path, Usage>,
+    /// Ids, versions, and the table that finds them.
+    pub ids: Usage,
+    /// The states of slots, without what each vector's index has of them.
+    pub slots: Usage,
+}
+
+impl ShardMemory {
+    /// Adds another shard's.
+    pub fn add(&mut self, other: ShardMemory) {
+        for (name, memory) in other.vectors {
+            let sum = self.vectors.entry(name).or_default();
+            *sum = *sum + memory;
+        }
+        for (path, usage) in other.fields {
+            let sum = self.fields.entry(path).or_default();
+            *sum = *sum + usage;
+        }
+        (self.ids, self.slots) = (self.ids + other.ids, self.slots + other.slots);
+    }
+
+    /// Of all vectors together, and with all that is kept of slots.
+    pub fn of_indexes(&self) -> IndexMemory {
+        self.vectors.values().fold(IndexMemory { slots: self.slots, ..IndexMemory::default() }, |sum, one| sum + *one)
+    }
+}
+
+impl Shard {
+    /// What its parts take. Visits every sparse vector and multivector.
+    pub fn memory(&self) -> ShardMemory {
+        let ids = self.slots.id_usage() + self.ids.read().usage();
+        ShardMemory { vectors: self.vector_memory(), fields: self.field_usage(), ids, slots: self.slots.usage() }
+    }
+
+    /// Of these, each vector's index.
+    pub fn vector_memory(&self) -> BTreeMap<VectorName, IndexMemory> {
+        let mut memory = self.by_name(Column::memory);
+        if let Some((name, new)) = self.conversion_memory() {
+            memory.entry(name).and_modify(|old| *old = *old + new);
+        }
+        memory
+    }
+
+    /// About the size of its payloads and vectors, judged by its first points.
+    pub fn estimated_bytes(&self) -> Result<u64, StorageError> {
+        let (view, mut sizes) = (self.store.view().uncached(), Vec::new());
+        for head in view.iter_heads(None).take(SAMPLED_POINTS) {
+            let point = view.point(&head?.0)?;
+            sizes.extend(point.map(|(payload, vectors)| (payload_bytes(&payload) + vectors_bytes(&vectors)) as u64));
+        }
+        Ok(sizes.iter().sum::<u64>() / sizes.len().max(1) as u64 * self.point_count())
+    }
+
+    /// Where its indexes may have files.
+    pub(crate) fn index_files(&self) -> IndexFiles {
+        IndexFiles { folder: self.index_dir.clone(), spill: self.spill.clone() }
+    }
+
+    fn field_usage(&self) -> BTreeMap<Path, Usage> {
+        self.fields.read().of_collection().map(|index| (index.spec().path.clone(), index.usage())).collect()
+    }
+}

@@ -1,0 +1,689 @@
+//! Reads of one shard: points by id, pages of ids, counts, and the nearest points under a filter.
+//!
+//! A filter is first evaluated to the exact set of matching slots (`plan`). The vector index chooses its own plan by
+//! their number.
+
+use std::cell::LazyCell;
+use std::cmp;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{Ordering, fence};
+
+use quiver_core::filter::CompiledFilter;
+use quiver_core::index::{
+    Bitmap, Column, Cost, Pin, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop, Stopped,
+};
+use quiver_core::model::vector::split_stored_name;
+use quiver_core::model::{
+    Condition, Filter, Metric, NamedVectors, Path, Payload, PayloadSelector, PointId, PointVersion, Record, Slot,
+    Vector, VectorName, VectorSelector,
+};
+use quiver_storage::StorageError;
+use serde::{Deserialize, Serialize};
+
+use crate::explain::note_search;
+use crate::plan::bitmap_of;
+use crate::recall::Sample;
+use crate::replaced::Mark;
+use crate::score::similarity;
+use crate::{PointLocation, Shard};
+
+/// Why a read failed.
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    /// Its [`Stop`] was raised: the deadline passed or the caller left.
+    #[error("the read was stopped")]
+    Stopped,
+    #[error("the field {key} has no index with ranges")]
+    NoRangeIndex { key: Path },
+    #[error("the field {key} has no index by value")]
+    NoFacetIndex { key: Path },
+    #[error("the field {key} has no text index with scoring")]
+    NoScoringIndex { key: Path },
+    /// The replica received the states of two others since the read began. Another read will succeed.
+    #[error("the shard was replaced by the state of another replica while it was read")]
+    Replaced,
+    /// The read will succeed once the index is complete.
+    #[error("the index of the field {key} is being built")]
+    FieldBuilding { key: Path },
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
+impl From<Stopped> for ReadError {
+    fn from(_: Stopped) -> ReadError {
+        ReadError::Stopped
+    }
+}
+
+/// The nearest points to a vector.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Nearest<'a> {
+    /// Name of the vector that is compared.
+    pub using: &'a str,
+    /// Must have the kind and size of the vectors it is compared with, else nothing is found. Normalised for cosine,
+    /// weighted for IDF.
+    pub vector: &'a Vector,
+    pub filter: Option<&'a Filter>,
+    /// May be huge: no memory is allocated for it.
+    pub k: usize,
+    /// Beam width; by default that of the build, or more if the recall that is aimed at needs it.
+    pub ef: Option<usize>,
+    pub exact: bool,
+    /// Skips vectors that are not in the graph yet.
+    pub indexed_only: bool,
+    /// How quantized vectors are used.
+    pub codes: QuantizationParams,
+}
+
+impl Nearest<'_> {
+    /// As the column's index takes it.
+    fn params<'a>(&self, column: &Column, k: usize, filter: Option<&'a Bitmap>) -> SearchParams<'a> {
+        SearchParams {
+            k,
+            ef: self.ef.unwrap_or(column.default_ef()),
+            exact: self.exact,
+            indexed_only: self.indexed_only,
+            filter,
+            codes: self.codes,
+        }
+    }
+}
+
+/// One point found.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Hit {
+    pub id: PointId,
+    pub version: PointVersion,
+    /// Smaller is closer.
+    pub distance: f32,
+}
+
+/// The result of a search, and its cost.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// At most `k`, without duplicate ids, in an order that more of them go on with. Closest first, but for those that a search
+    /// for fewer misses; ties as in docs/protocol.md, "Ties".
+    pub hits: Vec<Hit>,
+    pub cost: Cost,
+}
+
+/// The filter by which points were found. They may have changed since.
+#[derive(Clone, Copy, Debug)]
+pub struct FoundBy<'a> {
+    pub filter: &'a Filter,
+    /// A moment of this shard before they were found, if one is known.
+    pub since: Option<Moment>,
+}
+
+/// A moment at which no point of a shard was being changed. Until the next change it is the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Moment(u64);
+
+/// Whether a point with this payload passes the filter by which it was found.
+type Passes<'a> = &'a dyn Fn(&PointId, &Payload) -> bool;
+
+/// Points read between two looks at the stop flag.
+const GET_POINTS_MAX: usize = 64;
+
+/// An index orders equal distances by slot, the protocol by id. So up to this many more hits are fetched, as long as
+/// they have the same distance as the last one. If there are even more, slots decide which ones are found. The same is done if
+/// hits have moved away meanwhile or no longer pass, so that others take their places.
+const EXTRA_HITS_MAX: usize = 1024;
+
+/// More excluded ids than this become part of the filter's bitmap instead of increasing `k`.
+pub(crate) const EXCLUDED_IDS_MAX: usize = 256;
+
+fn is_chosen(select: &VectorSelector, name: &str) -> bool {
+    match select {
+        VectorSelector::None => false,
+        VectorSelector::All => true,
+        VectorSelector::Names(names) => names.iter().any(|chosen| chosen == name),
+    }
+}
+
+impl Shard {
+    /// The points of `ids` that exist, in that order; each as of one moment. Fails if the disk has damaged one of them.
+    pub fn get(
+        &self,
+        ids: &[PointId],
+        with_payload: &PayloadSelector,
+        with_vectors: &VectorSelector,
+    ) -> Result<Vec<Record>, StorageError> {
+        self.get_some(ids, None, with_payload, with_vectors)
+    }
+
+    /// As [`Shard::get`], without points that no longer pass the filter by which they were found. Calls `show` with some at a time,
+    /// until it returns false.
+    pub fn get_found(
+        &self,
+        ids: &[PointId],
+        found: Option<FoundBy<'_>>,
+        (with_payload, with_vectors): (&PayloadSelector, &VectorSelector),
+        stop: &Stop,
+        show: &mut dyn FnMut(Vec<Record>) -> bool,
+    ) -> Result<(), ReadError> {
+        // Prepared only if points may have changed, and once for all of them: a filter may have a million values.
+        let texts = LazyCell::new(|| self.text_fields());
+        let condition = LazyCell::new(|| found.map(|found| CompiledFilter::with_texts(found.filter, &texts)));
+        let passes = |id: &PointId, payload: &Payload| {
+            (*condition).as_ref().is_none_or(|condition| self.holds_for(condition, id, payload))
+        };
+        let found = found.map(|found| (found.since, &passes as Passes<'_>));
+        for ids in ids.chunks(GET_POINTS_MAX) {
+            stop.poll()?;
+            if !show(self.get_some(ids, found, with_payload, with_vectors)?) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None` while points are being changed.
+    pub fn moment(&self) -> Option<Moment> {
+        let clock = self.change_clock.load(Ordering::Acquire);
+        clock.is_multiple_of(2).then_some(Moment(clock))
+    }
+
+    /// `found`: since when points may have changed, and whether they still pass.
+    fn get_some(
+        &self,
+        ids: &[PointId],
+        found: Option<(Option<Moment>, Passes<'_>)>,
+        with_payload: &PayloadSelector,
+        with_vectors: &VectorSelector,
+    ) -> Result<Vec<Record>, StorageError> {
+        self.check_not_lost(ids)?;
+        let passes = found.map(|(_, passes)| passes);
+        let before = self.moment();
+        // Then all of them pass, if nothing changes while they are read.
+        let is_known = before.is_some() && found.is_some_and(|(since, _)| since == before);
+        let records = self.get_fast(ids, passes.filter(|_| !is_known), with_payload, with_vectors)?;
+        // The reads above must not be reordered after this.
+        fence(Ordering::Acquire);
+        let is_unchanged = before.is_some() && self.moment() == before;
+        if is_unchanged && let Some(records) = records {
+            return Ok(records);
+        }
+        if *with_vectors == VectorSelector::None {
+            // A payload is of one moment by itself.
+            let checked = if is_known { self.get_fast(ids, passes, with_payload, with_vectors)? } else { records };
+            if let Some(records) = checked {
+                return Ok(records);
+            }
+        }
+        self.get_stored(ids, passes, with_payload, with_vectors)
+    }
+
+    /// Reads payloads from the store and vectors from the index: consistent if nothing has changed meanwhile. `None` if
+    /// a faulty device has changed a vector.
+    fn get_fast(
+        &self,
+        ids: &[PointId],
+        passes: Option<Passes<'_>>,
+        with_payload: &PayloadSelector,
+        with_vectors: &VectorSelector,
+    ) -> Result<Option<Vec<Record>>, StorageError> {
+        let pin = self.slots.pin();
+        let points: Vec<(PointId, Slot)> = {
+            let known = self.ids.read();
+            ids.iter().filter_map(|id| known.get(id).map(|location| (id.clone(), location.slot))).collect()
+        };
+        let payloads: Vec<Option<Option<Payload>>> = match (with_payload, passes) {
+            (PayloadSelector::None, None) => vec![Some(None); points.len()],
+            _ => {
+                let present: Vec<PointId> = points.iter().map(|(id, _)| id.clone()).collect();
+                let stored = present.iter().zip(self.store.payloads(&present)?);
+                let is_shown = |id, payload: &Payload| passes.is_none_or(|passes| passes(id, payload));
+                let passing = stored.map(|(id, payload)| payload.filter(|payload| is_shown(id, payload)));
+                passing.map(|payload| payload.map(|payload| with_payload.select(payload))).collect()
+            }
+        };
+        // Those without a payload have been deleted meanwhile, or do not pass.
+        let present_points =
+            points.into_iter().zip(payloads).filter_map(|(location, payload)| Some((location, payload?)));
+        let record = |((id, slot), payload)| {
+            let vectors = match with_vectors {
+                VectorSelector::None => None,
+                select => Some(self.select_vectors(&pin, slot, select)?),
+            };
+            Some(Record { id, payload, vectors, order_value: None, shard_key: None, collection: None, version: None })
+        };
+        Ok(present_points.map(record).collect())
+    }
+
+    /// Reads everything from one view of the store.
+    fn get_stored(
+        &self,
+        ids: &[PointId],
+        passes: Option<Passes<'_>>,
+        with_payload: &PayloadSelector,
+        with_vectors: &VectorSelector,
+    ) -> Result<Vec<Record>, StorageError> {
+        let columns: BTreeSet<VectorName> = self.columns.read().keys().cloned().collect();
+        let view = self.store.view();
+        let mut records = Vec::with_capacity(ids.len());
+        for id in ids {
+            let Some((payload, stored)) = view.point(id)? else { continue };
+            if passes.is_some_and(|passes| !passes(id, &payload)) {
+                continue;
+            }
+            let shown = stored.into_iter().filter(|(stored, _)| columns.contains(stored));
+            let named = shown.map(|(stored, vector)| (split_stored_name(&stored).0.to_owned(), vector));
+            let vectors = match with_vectors {
+                VectorSelector::None => None,
+                select => Some(named.filter(|(name, _)| is_chosen(select, name)).collect()),
+            };
+            let payload = with_payload.select(payload);
+            records.push(Record {
+                id: id.clone(),
+                payload,
+                vectors,
+                order_value: None,
+                shard_key: None,
+                collection: None,
+                version: None,
+            });
+        }
+        Ok(records)
+    }
+
+    /// `None` if a faulty device has changed one of them.
+    fn select_vectors(&self, pin: &Pin<'_>, slot: Slot, select: &VectorSelector) -> Option<NamedVectors> {
+        let columns = self.columns.read();
+        let named = columns.iter().map(|(stored, column)| (split_stored_name(stored).0, column));
+        let mut vectors = NamedVectors::new();
+        for (name, column) in named.filter(|(name, _)| is_chosen(select, name)) {
+            if !column.is_intact(pin, slot) {
+                return None;
+            }
+            vectors.extend(column.vector(pin, slot).map(|vector| (name.to_owned(), vector)));
+        }
+        Some(vectors)
+    }
+
+    /// Corrects the distances of hits whose vectors a faulty device has changed. `distance` computes that of the stored
+    /// vector, scaled as in the column. Slots that are known to be `intact`, which ascend, are not checked.
+    pub(crate) fn correct(
+        &self,
+        (using, column): (&str, &Column),
+        (pin, intact): (&Pin<'_>, &[Slot]),
+        hits: &mut [Hit],
+        distance: impl Fn(&Vector) -> Option<f32>,
+    ) -> Result<(), StorageError> {
+        if !column.is_on_disk() {
+            return Ok(());
+        }
+        for hit in hits {
+            let is_intact = |slot: Slot| intact.binary_search(&slot).is_ok() || column.is_intact(pin, slot);
+            if self.location_of(&hit.id).is_none_or(|location| is_intact(location.slot)) {
+                continue;
+            }
+            let select = VectorSelector::Names(vec![using.to_owned()]);
+            let stored = self.get_stored(std::slice::from_ref(&hit.id), None, &PayloadSelector::None, &select)?;
+            let vector = stored.first().and_then(|record| record.vectors.as_ref()?.get(using));
+            hit.distance = vector.and_then(|vector| distance(&column.scaled(vector))).unwrap_or(hit.distance);
+        }
+        Ok(())
+    }
+
+    /// Up to `limit` matching ids in ascending order, from `from` on (inclusive; it need not exist).
+    pub fn scroll(
+        &self,
+        from: Option<PointId>,
+        limit: usize,
+        filter: Option<&Filter>,
+        stop: &Stop,
+    ) -> Result<Vec<PointId>, ReadError> {
+        let mut page = Vec::new();
+        self.visit(from, filter, stop, &mut |id| {
+            page.push(id);
+            page.len() < limit
+        })?;
+        Ok(page)
+    }
+
+    /// The number of matching points.
+    pub fn count(&self, filter: Option<&Filter>, stop: &Stop) -> Result<u64, ReadError> {
+        let Some(filter) = filter.filter(|filter| !filter.is_empty()) else {
+            return Ok(self.point_count());
+        };
+        let pin = self.slots.pin();
+        if let Some(count) = self.count_by_indexes(&pin, filter, stop)? {
+            return Ok(count);
+        }
+        let bounds = self.bounds(&pin, filter, stop)?;
+        Ok(self.resolve(bounds, &pin, filter, stop)?.len())
+    }
+
+    /// The versions of those of `ids` that exist.
+    pub fn versions_of(&self, ids: &[PointId]) -> Vec<(PointId, PointVersion)> {
+        ids.iter().filter_map(|id| Some((id.clone(), self.location_of(id)?.version))).collect()
+    }
+
+    pub(crate) fn location_of(&self, id: &PointId) -> Option<PointLocation> {
+        self.ids.read().get(id)
+    }
+
+    /// What `read` finds at the place of a point. If that has moved meanwhile, its vectors may be gone from there, and its new
+    /// place is read.
+    pub(crate) fn at_location<T>(&self, id: &PointId, read: impl Fn(PointLocation) -> Option<T>) -> Option<T> {
+        let mut location = self.location_of(id)?;
+        loop {
+            if let Some(found) = read(location) {
+                return Some(found);
+            }
+            location = self.location_of(id).filter(|now| now.slot != location.slot)?;
+        }
+    }
+
+    /// Whether [`Shard::search`] takes less time than starting it on another thread, and need not wait for a lock now.
+    pub fn is_quick(&self, query: &Nearest<'_>) -> bool {
+        let Some(column) = self.column(query.using) else { return true };
+        query.filter.is_none_or(Filter::is_empty)
+            && !self.has_expiry()
+            && column.is_quick(&query.params(&column, query.k, None))
+            && self.ids.try_read().is_some()
+    }
+
+    /// The nearest points; none if the shard has no such vector.
+    pub fn search(&self, query: &Nearest<'_>, stop: &Stop) -> Result<Found, ReadError> {
+        let Some(column) = self.column(query.using) else { return Ok(Found::default()) };
+        let pin = self.slots.pin();
+        let plan = self.plan(&pin, query.filter, stop)?;
+        let k = query.k.saturating_add(plan.excluded.len());
+        let mut extra_hits = 1;
+        let found = loop {
+            let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_ref());
+            let found = self.search_column(&column, &pin, query.vector, &params, stop)?;
+            note_search(&found.cost, Some(params.candidates()));
+            let (found, is_complete) = self.finish_search(query, (&column, &pin), &plan, (found, params.k))?;
+            if is_complete || extra_hits >= EXTRA_HITS_MAX {
+                break found;
+            }
+            extra_hits = (extra_hits * 8).min(EXTRA_HITS_MAX);
+        };
+        // A scan has no recall to measure, and distances of codes cannot be compared with exact ones.
+        let is_comparable = found.cost.visited > 0 && query.codes.rescores;
+        if is_comparable && self.sampling.is_due() {
+            self.sampling.put(Sample {
+                using: query.using.to_owned(),
+                vector: query.vector.clone(),
+                params: query.params(&column, k, None),
+                matching: plan.matching,
+                names_ef: query.ef.is_some(),
+            });
+        }
+        Ok(found)
+    }
+
+    /// Whether [`Shard::search_on_gpu`] may answer so many searches like this one.
+    pub fn is_for_gpu(&self, query: &Nearest<'_>, count: usize) -> bool {
+        let Some(column) = self.column(query.using) else { return false };
+        column.dense().is_some_and(|index| index.is_for_gpu(&query.params(&column, query.k, None), count))
+    }
+
+    /// As [`Shard::search`] for each of `queries`, which differ in their vectors only; none for those that a GPU does not
+    /// answer, or not soon.
+    pub fn search_on_gpu(&self, queries: &[Nearest<'_>], stop: &Stop) -> Result<Vec<Option<Found>>, ReadError> {
+        let nothing = || Ok(vec![None; queries.len()]);
+        let Some(first) = queries.first() else { return nothing() };
+        let Some(column) = self.column(first.using) else { return nothing() };
+        let fitting = queries.iter().filter(|query| column.fits(query.vector));
+        let vectors: Vec<&[f32]> = fitting.filter_map(|query| query.vector.as_dense()).collect();
+        let Some(index) = column.dense().filter(|_| vectors.len() == queries.len()) else { return nothing() };
+        let pin = self.slots.pin();
+        let plan = self.plan(&pin, first.filter, stop)?;
+        let k = first.k.saturating_add(plan.excluded.len());
+        let params = first.params(&column, k.saturating_add(1), plan.matching.as_ref());
+        let found = self.with_scratch(|scratch| index.search_on_gpu(&pin, scratch, &vectors, &params, stop))?;
+        found.iter().flatten().for_each(|found| note_search(&found.cost, None));
+        let answers = queries.iter().zip(found).map(|(query, found)| {
+            let Some(found) = found else { return Ok(None) };
+            let (found, is_complete) = self.finish_search(query, (&column, &pin), &plan, (found, params.k))?;
+            Ok(is_complete.then_some(found))
+        });
+        answers.collect()
+    }
+
+    /// The points whose vectors were found in slots, of which there were `wanted`, and whether no others may be as near as the
+    /// last one.
+    fn finish_search(
+        &self,
+        query: &Nearest<'_>,
+        (column, pin): (&Column, &Pin<'_>),
+        plan: &SearchPlan,
+        (found, wanted): (SlotHits, usize),
+    ) -> Result<(Found, bool), ReadError> {
+        let is_cut = found.hits.len() >= wanted;
+        let mut runs = Runs::default();
+        let mut hits: BTreeMap<PointId, (PointVersion, f32, Option<usize>)> = BTreeMap::new();
+        for (slot, distance) in found.hits {
+            let run = runs.add(distance);
+            if let Some((id, vectors_version)) = self.slots.get(slot) {
+                // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
+                let newest = hits.entry(id).or_insert((vectors_version, distance, Some(run)));
+                if newest.0 < vectors_version {
+                    *newest = (vectors_version, distance, Some(run));
+                }
+            }
+        }
+        let replaced = self.replaced.since(plan.mark, |id| plan.rest.is_some() && hits.contains_key(id));
+        for id in &replaced {
+            hits.remove(id);
+        }
+        for id in self.passing(plan.rest.as_ref(), replaced)? {
+            let hit = self.at_location(&id, |PointLocation { slot, .. }| {
+                Some((self.vectors_version(slot), column.distance(pin, query.vector, slot)?, None))
+            });
+            hits.extend(hit.map(|hit| (id, hit)));
+        }
+        let ids = self.ids.read();
+        let (mut hits, places): (Vec<Hit>, Vec<Option<usize>>) = hits
+            .into_iter()
+            .filter(|(id, _)| !plan.excluded.contains(id))
+            .map(|(id, (vectors_version, distance, run))| {
+                // A point that was deleted during the search existed when it started.
+                let version = ids.get(&id).map_or(vectors_version, |location| location.version);
+                (Hit { id, version, distance }, run)
+            })
+            .unzip();
+        drop(ids);
+        let distance = |stored: &Vector| similarity(column.metric(), query.vector, stored).map(|score| 0.0 - score);
+        self.correct((query.using, column), (pin, &found.intact), &mut hits, distance)?;
+        let placed = hits.into_iter().zip(places).map(|(hit, run)| (runs.place(run, hit.distance), hit));
+        let mut placed: Vec<(usize, Hit)> = placed.collect();
+        placed.sort_unstable_by(|(run, hit), (other_run, other)| {
+            run.cmp(other_run).then_with(|| hit_order(column.metric(), hit, other))
+        });
+        placed.truncate(query.k);
+        let is_before_last = |(run, _): &(usize, Hit)| run + 1 < runs.0.len();
+        let is_complete = !is_cut || (placed.len() == query.k && placed.last().is_none_or(is_before_last));
+        let hits = placed.into_iter().map(|(_, hit)| hit).collect();
+        Ok((Found { hits, cost: found.cost }, is_complete))
+    }
+
+    /// The number of points that have the sparse vector `using` and match `corpus`, and how many of them have each of
+    /// `indices`: this shard's part of N and n in docs/protocol.md, "IDF".
+    pub fn sparse_counts(
+        &self,
+        using: &str,
+        indices: &[u32],
+        corpus: Option<&Filter>,
+        stop: &Stop,
+    ) -> Result<SparseCounts, ReadError> {
+        let none = SparseCounts { vectors: 0, having: vec![0; indices.len()] };
+        let Some(Column::Sparse(index)) = self.column(using) else { return Ok(none) };
+        let pin = self.slots.pin();
+        let matching = match corpus.filter(|corpus| !corpus.is_empty()) {
+            Some(corpus) => Some(self.matching_slots(&pin, corpus, stop)?),
+            None => None,
+        };
+        Ok(index.counts(&pin, indices, matching.as_ref(), stop)?)
+    }
+
+    /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.
+    fn plan(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
+        let mut plan = SearchPlan { mark: self.replaced.mark(), ..SearchPlan::default() };
+        let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return Ok(plan) };
+        let mut rest = filter.clone();
+        rest.must_not.retain(|condition| match condition {
+            Condition::HasId(ids) if plan.excluded.len() + ids.len() <= EXCLUDED_IDS_MAX => {
+                plan.excluded.extend(ids.iter().cloned());
+                false
+            }
+            _ => true,
+        });
+        if !rest.is_empty() {
+            plan.matching = Some(self.matching_slots(pin, &rest, stop)?);
+            plan.rest = Some(rest);
+        }
+        Ok(plan)
+    }
+
+    /// The live slots whose points match. The pin must have been taken before.
+    pub(crate) fn matching_slots(&self, pin: &Pin<'_>, filter: &Filter, stop: &Stop) -> Result<Bitmap, ReadError> {
+        let bounds = self.bounds(pin, filter, stop)?;
+        let matching = self.resolve(bounds, pin, filter, stop)?;
+        // The bound is read last: points that were added meanwhile may have higher slots.
+        Ok(bitmap_of(&matching, self.slots.bound()))
+    }
+}
+
+/// The distances of hits in their order; those of equally near ones, which are ordered by id, once.
+#[derive(Default)]
+struct Runs(Vec<f32>);
+
+impl Runs {
+    /// The run of the next hit.
+    fn add(&mut self, distance: f32) -> usize {
+        if self.0.last() != Some(&distance) {
+            self.0.push(distance);
+        }
+        self.0.len() - 1
+    }
+
+    /// The run of a hit that was found in `run`, if in any, and is at this distance by now.
+    fn place(&self, run: Option<usize>, distance: f32) -> usize {
+        let is_there = |run: &usize| self.0.get(*run) == Some(&distance);
+        let first_behind = || self.0.iter().position(|other| *other >= distance).unwrap_or(self.0.len());
+        run.filter(is_there).unwrap_or_else(first_behind)
+    }
+}
+
+/// How a search is filtered.
+#[derive(Default)]
+struct SearchPlan {
+    /// Points that have changed since are looked at again.
+    mark: Mark,
+    /// Excluded from the hits; few.
+    excluded: BTreeSet<PointId>,
+    /// The rest of the filter.
+    rest: Option<Filter>,
+    /// The slots that pass `rest`.
+    matching: Option<Bitmap>,
+}
+
+/// Sorts in the order of [`hit_order`].
+pub(crate) fn sort_hits(hits: &mut [Hit], metric: Metric) {
+    hits.sort_unstable_by(|a, b| hit_order(metric, a, b));
+}
+
+/// Keeps the best `k` of `hits`, in the order of [`hit_order`].
+pub(crate) fn keep_best(hits: &mut Vec<Hit>, k: usize, metric: Metric) {
+    if k < hits.len() {
+        hits.select_nth_unstable_by(k, |a, b| hit_order(metric, a, b));
+        hits.truncate(k);
+    }
+    sort_hits(hits, metric);
+}
+
+/// By distance. Equal ones are ordered by id as in docs/protocol.md, "Ties": the larger id first where larger scores are
+/// better, else the smaller one.
+pub fn hit_order(metric: Metric, a: &Hit, b: &Hit) -> cmp::Ordering {
+    let by_id = if metric.is_larger_better() { b.id.cmp(&a.id) } else { a.id.cmp(&b.id) };
+    a.distance.total_cmp(&b.distance).then(by_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use quiver_core::model::ids::ShardId;
+    use quiver_core::model::write::UpsertMode;
+    use quiver_core::model::{Point, PointOp, PointSelector};
+    use quiver_storage::PointDb;
+
+    use super::*;
+    use crate::tests::{DB, settings};
+    use crate::{Entry, encode_command};
+
+    /// Puts points with equal numbers in their vectors.
+    fn put(shard: &Shard, index: u64, points: &[(u64, f32)]) {
+        let point = |(id, x): &(u64, f32)| {
+            let vectors = [(String::new(), Vector::Dense(vec![*x; 4]))].into();
+            Point { id: PointId::Num(*id), vectors, payload: Payload::default() }
+        };
+        let points = points.iter().map(point).collect();
+        let upsert = encode_command(&PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None });
+        shard.apply(&[Entry { index, command: Some(&upsert) }], &index.to_be_bytes()).unwrap();
+    }
+
+    #[test]
+    fn a_point_that_moves_while_it_is_read_is_read_at_its_new_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+        let shard = Shard::open(db.shard(ShardId(3)), settings(dir.path(), false)).unwrap();
+        put(&shard, 1, &[(7, 1.0)]);
+        let (column, pin, origin) = (shard.column("").unwrap(), shard.slots.pin(), Vector::Dense(vec![0.0; 4]));
+        let has_moved = Cell::new(false);
+        let distance = shard.at_location(&PointId::Num(7), |location| {
+            if !has_moved.replace(true) {
+                put(&shard, 2, &[(7, 3.0)]);
+            }
+            column.distance(&pin, &origin, location.slot)
+        });
+        assert_eq!(distance, Some(36.0));
+        assert_eq!(shard.at_location(&PointId::Num(8), |_| Some(())), None);
+        assert_eq!(shard.at_location(&PointId::Num(7), |_| None::<()>), None);
+    }
+
+    #[test]
+    fn others_take_the_places_of_hits_that_have_moved_away_or_no_longer_pass() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+        let shard = Shard::open(db.shard(ShardId(3)), settings(dir.path(), false)).unwrap();
+        put(&shard, 1, &[(0, 0.0), (1, 1.0), (2, 2.0), (3, 3.0), (4, 4.0)]);
+        let (vector, stop, codes) = (Vector::Dense(vec![0.0; 4]), Stop::new(), QuantizationParams::default());
+        let query = Nearest {
+            using: "",
+            vector: &vector,
+            filter: None,
+            k: 2,
+            ef: None,
+            exact: true,
+            indexed_only: false,
+            codes,
+        };
+        let (column, pin) = (shard.column("").unwrap(), shard.slots.pin());
+        let shown = Filter { must: vec![Condition::IsEmpty("hidden".parse().unwrap())], ..Filter::default() };
+        let plan = shard.plan(&pin, Some(&shown), &stop).unwrap();
+        let find = |k| {
+            let params = query.params(&column, k, plan.matching.as_ref());
+            shard.search_column(&column, &pin, &vector, &params, &stop).unwrap()
+        };
+        let finish = |found, wanted| {
+            let (found, is_complete) = shard.finish_search(&query, (&column, &pin), &plan, (found, wanted)).unwrap();
+            (found.hits.into_iter().map(|hit| hit.id).collect::<Vec<_>>(), is_complete)
+        };
+        let found = find(3);
+        assert_eq!(finish(found.clone(), 3), ([0, 1].map(PointId::Num).to_vec(), true));
+        put(&shard, 2, &[(0, 50.0), (1, 60.0)]);
+        assert!(!finish(found, 3).1, "3 is nearer than what has moved");
+        assert_eq!(finish(find(4), 4), ([2, 3].map(PointId::Num).to_vec(), true));
+        assert_eq!(finish(find(9), 9), ([2, 3].map(PointId::Num).to_vec(), true));
+        let payload = Payload([("hidden".to_owned(), serde_json::Value::Bool(true))].into_iter().collect());
+        let hide = PointOp::SetPayload { select: PointSelector::Ids(vec![PointId::Num(2)]), payload, key: None };
+        shard.apply(&[Entry { index: 3, command: Some(&encode_command(&hide)) }], b"3").unwrap();
+        assert_eq!(finish(find(4), 4), ([3, 4].map(PointId::Num).to_vec(), true));
+    }
+}

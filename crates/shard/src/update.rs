@@ -1,0 +1,232 @@
+//! Updates the memory of a shard after a batch of changes was written: slots, vectors, ids and field indexes.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use quiver_core::index::SLOT_COUNT_MAX;
+use quiver_core::index::payload::FieldSpec;
+use quiver_core::model::{NamedVectors, Payload, PointId, PointVersion, Slot, VectorName};
+use quiver_storage::StorageError;
+
+use crate::dropped::Dropped;
+use crate::field_set::FieldChange;
+use crate::{PointLocation, Shard};
+
+/// Points whose ids and field values are changed under one lock.
+const UPDATE_POINTS_MAX: usize = 1_024;
+
+/// While this exists, store and memory may differ.
+pub(crate) struct Changing<'a>(&'a AtomicU64);
+
+impl Changing<'_> {
+    pub(crate) fn begin(clock: &AtomicU64) -> Changing<'_> {
+        clock.fetch_add(1, Ordering::AcqRel);
+        Changing(clock)
+    }
+}
+
+impl Drop for Changing<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_add(1, Ordering::AcqRel);
+    }
+}
+
+/// A changed point, after its new vectors, if any, were stored in a slot.
+struct SlotChange {
+    id: PointId,
+    /// The previous slot; that of `new` if the vectors have not changed.
+    old: Option<Slot>,
+    /// The current location, unless the point was deleted.
+    new: Option<PointLocation>,
+    payload: Option<Payload>,
+}
+
+/// An update of the memory after a batch is written. Payloads are `None` if they have not changed.
+pub(crate) enum MemoryUpdate {
+    Remove {
+        id: PointId,
+        slot: Slot,
+    },
+    KeepVectors {
+        id: PointId,
+        location: PointLocation,
+        /// Stored names of vectors that the point no longer has.
+        removed: Vec<VectorName>,
+        payload: Option<Payload>,
+    },
+    Put {
+        id: PointId,
+        version: PointVersion,
+        vectors_version: PointVersion,
+        vectors: NamedVectors,
+        payload: Option<Payload>,
+        old: Option<Slot>,
+    },
+}
+
+impl Shard {
+    /// Stores the vectors of these points anew, as they are in the store: in other slots, as searches may read the old ones.
+    pub(crate) fn restore_vectors(&self, ids: &[PointId]) -> Result<(), StorageError> {
+        let _writer = self.writer.lock();
+        self.check_slots(ids.len())?;
+        let dropped = self.dropped.read().clone();
+        let mut updates = Vec::with_capacity(ids.len());
+        for id in ids {
+            let Some(PointLocation { slot, version }) = self.location_of(id) else { continue };
+            let mut vectors = self.store.vectors(id)?;
+            vectors.retain(|stored, _| dropped.is_live(stored));
+            let (vectors_version, old) = (self.vectors_version(slot), Some(slot));
+            updates.push(MemoryUpdate::Put { id: id.clone(), version, vectors_version, vectors, payload: None, old });
+        }
+        let _changing = Changing::begin(&self.change_clock);
+        self.update_memory(updates)
+    }
+
+    /// Updates the memory after a batch, some points at a time: searches wait for these only.
+    pub(crate) fn update_memory(&self, updates: Vec<MemoryUpdate>) -> Result<(), StorageError> {
+        let mut updates = updates.into_iter();
+        while !updates.as_slice().is_empty() {
+            self.update_some(updates.by_ref().take(UPDATE_POINTS_MAX))?;
+        }
+        Ok(())
+    }
+
+    /// First new slots become live, then ids and field indexes change together, then old slots are retired. A search may find both
+    /// slots of a point (it keeps one hit per id) but never neither.
+    fn update_some(&self, updates: impl Iterator<Item = MemoryUpdate>) -> Result<(), StorageError> {
+        let (ready, building) = self.fields.read().specs();
+        let slot_changes: Vec<SlotChange> = updates.map(|update| self.store_vectors(update)).collect();
+        let mut changes: Vec<FieldChange> =
+            slot_changes.iter().map(|change| self.field_change(change, &ready, false)).collect::<Result<_, _>>()?;
+        // An index that is being built may not have the point yet, so it needs the values even if only the slot
+        // changes.
+        let mut later_changes: Vec<FieldChange> =
+            slot_changes.iter().map(|change| self.field_change(change, &building, true)).collect::<Result<_, _>>()?;
+        {
+            let mut fields = self.fields.write();
+            let mut ids = self.ids.write();
+            for SlotChange { id, old, new, .. } in &slot_changes {
+                let old_slot = old.filter(|old| new.is_none_or(|new| new.slot != *old));
+                fields.move_point(old_slot, new.map(|location| location.slot));
+                match new {
+                    Some(location) => _ = ids.insert(*location),
+                    None => ids.remove(id),
+                }
+                if let (Some(old), Some(new)) = (old, new) {
+                    self.replaced.push(id.clone(), new.slot != *old);
+                }
+            }
+            fields.change(&ready, &mut changes);
+            self.field_changes
+                .fetch_add(if ready.is_empty() { 0 } else { slot_changes.len() as u64 }, Ordering::AcqRel);
+            fields.change(&building, &mut later_changes);
+        }
+        for SlotChange { old, new, .. } in slot_changes {
+            if let Some(old) = old
+                && new.is_none_or(|new| new.slot != old)
+            {
+                self.retire(old);
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the new vectors of an update, so that searches find them, and removes single ones.
+    fn store_vectors(&self, update: MemoryUpdate) -> SlotChange {
+        match update {
+            MemoryUpdate::Remove { id, slot } => SlotChange { id, old: Some(slot), new: None, payload: None },
+            MemoryUpdate::KeepVectors { id, location, removed, payload } => {
+                let columns = self.columns.read();
+                for column in removed.iter().filter_map(|stored| columns.get(stored)) {
+                    column.remove(location.slot);
+                }
+                SlotChange { id, old: Some(location.slot), new: Some(location), payload }
+            }
+            MemoryUpdate::Put { id, version, vectors_version, vectors, payload, old } => {
+                let slot = self.put_vectors(id.clone(), vectors_version, &vectors);
+                SlotChange { id, old, new: Some(PointLocation { slot, version }), payload }
+            }
+        }
+    }
+
+    /// The change for the indexes with these `specs`. `always_selects`: with values, even if the payload has not
+    /// changed.
+    fn field_change(
+        &self,
+        change: &SlotChange,
+        specs: &[Arc<FieldSpec>],
+        always_selects: bool,
+    ) -> Result<FieldChange, StorageError> {
+        let select = |payload: &Payload, slot: Slot, old: Option<Slot>| FieldChange::Put {
+            slot,
+            old: old.filter(|old| *old != slot),
+            values: specs.iter().map(|spec| Some(spec.select(payload))).collect(),
+        };
+        Ok(match (change.old, change.new, &change.payload) {
+            _ if specs.is_empty() => FieldChange::None,
+            (Some(old), None, _) => FieldChange::Remove(old),
+            (None, None, _) => FieldChange::None,
+            (old, Some(new), Some(payload)) => select(payload, new.slot, old),
+            (old, Some(new), None) if always_selects || old.is_none() => {
+                let stored = self.store.payload(&change.id)?.unwrap_or_default();
+                select(&stored, new.slot, old)
+            }
+            (Some(old), Some(new), None) if old != new.slot => FieldChange::Move { from: old, to: new.slot },
+            _ => FieldChange::None,
+        })
+    }
+
+    /// Updates the memory after a batch that has changed the dropped vectors.
+    pub(crate) fn update_dropped(&self, dropped: Dropped) {
+        // The removal is restarted first, so that it never appears to be complete for the new list.
+        let mut sweep = self.sweep.lock();
+        sweep.restart();
+        let mut current = self.dropped.write();
+        self.without_column.lock().retain(|stored| dropped.is_live(stored));
+        *current = dropped;
+    }
+
+    /// Fails if a batch could need more slots than there are, or more room for the texts of ids. To be called before it is written.
+    /// Leaders refuse new points long before (see `capacity`).
+    pub(crate) fn check_slots(&self, point_count: usize) -> Result<(), StorageError> {
+        let missing = (self.slots.bound() + point_count).saturating_sub(SLOT_COUNT_MAX as usize);
+        let lacks_texts = point_count > 0 && self.capacity.is_exhausted(self.slots.text_fill());
+        if (missing > 0 && missing > self.slots.free_count()) || lacks_texts {
+            return Err(StorageError::Failed {
+                path: self.index_dir.clone(),
+                what: format!("shard {} has no slots left for {point_count} more points", self.store.shard()),
+            });
+        }
+        Ok(())
+    }
+
+    /// Stores a point's vectors in a new slot. There is a free one (see [`Shard::check_slots`]).
+    fn put_vectors(&self, id: PointId, vectors_version: PointVersion, vectors: &NamedVectors) -> Slot {
+        let Ok(slot) = self.slots.allocate(id, vectors_version) else {
+            unreachable!("the batch was refused if there were not enough slots")
+        };
+        let columns = self.columns.read();
+        for (stored, vector) in vectors {
+            match columns.get(stored) {
+                Some(column) => column.put(slot, vector),
+                // The settings do not have it yet or no longer.
+                None => {
+                    self.without_column.lock().insert(stored.clone());
+                }
+            }
+        }
+        slot
+    }
+
+    fn retire(&self, slot: Slot) {
+        for column in self.columns.read().values() {
+            column.remove(slot);
+        }
+        self.slots.retire(slot);
+    }
+
+    /// Version of the vectors at an allocated slot.
+    pub(crate) fn vectors_version(&self, slot: Slot) -> PointVersion {
+        self.slots.get(slot).map_or(0, |(_, vectors_version)| vectors_version)
+    }
+}

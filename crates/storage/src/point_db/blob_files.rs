@@ -1,0 +1,87 @@
+//! The blob files of `kvdb`: how much garbage each has, and its records.
+//!
+//! RocksDB deletes a blob file when nothing in it is in use. It can move the values of the oldest files, but not those of a file that is
+//! chosen by its garbage, and it has no call that lists the keys of a file. So the files are read here. Their records only say which keys
+//! to look up: nothing that is stored depends on them.
+
+use std::fs::File;
+use std::io::{self, BufReader, Read};
+use std::path::PathBuf;
+
+use rocksdb::properties;
+
+use super::VECTORS;
+use crate::StorageError;
+use crate::rocks::Rocks;
+
+const FILE_HEADER_BYTES: i64 = 30;
+/// The lengths of the key and of the value, an expiration time, and two checksums.
+const RECORD_HEADER_BYTES: usize = 32;
+const READ_BYTES: usize = 256 << 10;
+
+/// A key and its value.
+pub(super) type Record = (Vec<u8>, Vec<u8>);
+
+/// One blob file.
+pub(super) struct BlobFile {
+    /// Newer files have higher ones.
+    pub(super) number: u64,
+    path: PathBuf,
+    record_count: u64,
+    pub(super) bytes: u64,
+    /// Of values that are deleted or overwritten. They count once a compaction has removed their keys.
+    pub(super) garbage_bytes: u64,
+}
+
+impl BlobFile {
+    /// All that are in use, oldest first.
+    pub(super) fn all(rocks: &Rocks) -> Result<Vec<BlobFile>, StorageError> {
+        let text = rocks.db.property_value_cf(rocks.family(VECTORS), properties::SSTABLES);
+        let text = text.map_err(|error| rocks.error(&error))?.unwrap_or_default();
+        let parse = |line: &str| {
+            let field = |name: &str| line.split(' ').skip_while(|word| *word != name).nth(1)?.parse::<u64>().ok();
+            let number = field("blob_file_number:")?;
+            Some(BlobFile {
+                number,
+                path: rocks.folder().join(format!("{number:06}.blob")),
+                record_count: field("total_blob_count:")?,
+                bytes: field("total_blob_bytes:")?,
+                garbage_bytes: field("garbage_blob_bytes:")?,
+            })
+        };
+        Ok(text.lines().filter_map(parse).collect())
+    }
+
+    pub(super) fn live_bytes(&self) -> u64 {
+        self.bytes.saturating_sub(self.garbage_bytes)
+    }
+
+    /// Whether at least one byte in so many is garbage.
+    pub(super) fn has_garbage(&self, one_in: u64) -> bool {
+        self.garbage_bytes * one_in >= self.bytes
+    }
+
+    /// Its records, garbage included. They end early if the file cannot be read: RocksDB may have deleted it by now, and damage is
+    /// reported by those who read the points.
+    pub(super) fn records(&self) -> impl Iterator<Item = Record> {
+        let open = || {
+            let mut file = BufReader::with_capacity(READ_BYTES, File::open(&self.path)?);
+            file.seek_relative(FILE_HEADER_BYTES).map(|()| file)
+        };
+        let mut file = open().ok();
+        (0..self.record_count).map_while(move |_| self.read_record(file.as_mut()?).ok())
+    }
+
+    fn read_record(&self, file: &mut impl Read) -> io::Result<Record> {
+        let mut header = [[0; 8]; RECORD_HEADER_BYTES / 8];
+        file.read_exact(header.as_flattened_mut())?;
+        let [key_len, value_len, ..] = header.map(u64::from_le_bytes);
+        if key_len.saturating_add(value_len) > self.bytes {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let (mut key, mut value) = (vec![0; key_len as usize], vec![0; value_len as usize]);
+        file.read_exact(&mut key)?;
+        file.read_exact(&mut value)?;
+        Ok((key, value))
+    }
+}

@@ -1,0 +1,273 @@
+//! A dump of a shard in one file, for a replica whose next entries are no longer in the log.
+//!
+//! Layout: `QVRDUMP` and a format version (8 bytes), then blocks: length and CRC-32 of the content (4 bytes each,
+//! little-endian), content. The content is a sequence of records: column family (1 byte, its index in [`FAMILIES`]),
+//! lengths of key and value (4 bytes each), the key without its shard, the value as stored. An empty block ends the
+//! file.
+
+use std::fs::File;
+use std::io::{self, BufReader, BufWriter, Read, Take, Write};
+use std::path::{Path, PathBuf};
+
+use rocksdb::{DBRawIterator, WriteBatch};
+
+use super::{FAMILIES, META, ReadView, ShardStore, bytes_from_stored, keys, ranges};
+use crate::StorageError;
+use crate::rocks::{bounds, from_io};
+
+/// Name of the file.
+pub const DUMP_FILE: &str = "state";
+const MAGIC: &[u8; 8] = b"QVRDUMP\x01";
+/// A block ends once it has this length.
+const BLOCK_BYTES: usize = 1 << 20;
+/// Bytes written between two looks at the free space.
+const SPACE_CHECK_BYTES: usize = 16 << 20;
+/// Bytes written to the database at once.
+const BATCH_BYTES: usize = 4 << 20;
+
+const ADVICE: &str = "The snapshot will be transferred again";
+
+impl ReadView<'_> {
+    /// Writes the shard into `folder`, as [`DUMP_FILE`], and returns its position. `None` if it has none.
+    pub fn dump(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
+        self.dump_while(folder, || Ok(()))
+    }
+
+    /// As [`ReadView::dump`], but fails rather than use up the reserve of the device, or half of it if that `makes_room`, and ends
+    /// with the first error of `check`, which is called again and again.
+    pub fn dump_beside_reserve(
+        &self,
+        folder: &Path,
+        makes_room: bool,
+        check: impl Fn() -> Result<(), StorageError>,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let has_space = || self.store.store.rocks.check_free_space_in(folder, || makes_room);
+        self.dump_while(folder, || check().and_then(|()| has_space()))
+    }
+
+    /// Ends with the first error of `check`, which is called again and again.
+    fn dump_while(
+        &self,
+        folder: &Path,
+        check: impl Fn() -> Result<(), StorageError>,
+    ) -> Result<Option<Vec<u8>>, StorageError> {
+        let path = folder.join(DUMP_FILE);
+        let failed = |error: io::Error| from_io(&path, &error);
+        let mut blocks = BlockWriter::new(File::create(&path).map_err(failed)?).map_err(failed)?;
+        let (store, rocks) = (self.store, &self.store.store.rocks);
+        let mut unchecked = SPACE_CHECK_BYTES;
+        for (family_number, family) in FAMILIES.iter().enumerate() {
+            for (start, end) in ranges(store.prefix, family) {
+                let mut raw: DBRawIterator<'_> =
+                    self.snapshot.raw_iterator_cf_opt(rocks.family(family), bounds(start, end));
+                raw.seek_to_first();
+                while let Some((key, value)) = raw.item() {
+                    let key =
+                        keys::without_shard(key, *family == META).ok_or_else(|| store.invalid_key(family, key))?;
+                    unchecked += value.len();
+                    if unchecked >= SPACE_CHECK_BYTES {
+                        check()?;
+                        unchecked = 0;
+                    }
+                    blocks.record(family_number as u8, &key, value).map_err(failed)?;
+                    raw.next();
+                }
+                raw.status().map_err(|error| rocks.error(&error))?;
+            }
+        }
+        blocks.finish().map_err(failed)?;
+        self.position()
+    }
+}
+
+impl ShardStore {
+    /// Loads what [`ReadView::dump`] wrote into `folder`; fails if that was not at `position`, unless it is `None`. The
+    /// shard must be empty; after an error it may have a part of the data.
+    pub fn load(&self, folder: &Path, position: Option<&[u8]>) -> Result<(), StorageError> {
+        let mut batch = WriteBatch::default();
+        self.each_record(folder, position, |family, key, value| {
+            batch.put_cf(self.store.rocks.family(family), key, value);
+            if batch.size_in_bytes() >= BATCH_BYTES {
+                self.store.write(std::mem::take(&mut batch))?;
+            }
+            Ok(())
+        })?;
+        self.store.write(batch)
+    }
+
+    /// Replaces all data of the shard by what [`ReadView::dump`] wrote into `folder` at `position`, atomically. It
+    /// must fit into memory.
+    pub fn replace(&self, folder: &Path, position: &[u8]) -> Result<(), StorageError> {
+        let mut batch = self.store.deletion_of_all(&[self.prefix]);
+        self.each_record(folder, Some(position), |family, key, value| {
+            batch.put_cf(self.store.rocks.family(family), key, value);
+            Ok(())
+        })?;
+        self.store.write(batch)
+    }
+
+    fn invalid_key(&self, family: &str, key: &[u8]) -> StorageError {
+        self.store.rocks.decode_error(family, key, super::DecodeError::Malformed("an invalid key"))
+    }
+
+    fn each_record(
+        &self,
+        folder: &Path,
+        position: Option<&[u8]>,
+        mut visit: impl FnMut(&'static str, Vec<u8>, &[u8]) -> Result<(), StorageError>,
+    ) -> Result<(), StorageError> {
+        let mut blocks = BlockReader::open(folder.join(DUMP_FILE))?;
+        let (own_position, mut found) = (keys::position(self.prefix), None);
+        while let Some(content) = blocks.next()? {
+            let mut rest = content.as_slice();
+            while !rest.is_empty() {
+                let (family_number, key, value) =
+                    split_record(&mut rest).ok_or_else(|| blocks.damaged("a record is truncated"))?;
+                let family = FAMILIES
+                    .get(usize::from(family_number))
+                    .ok_or_else(|| blocks.damaged("a column family is unknown"))?;
+                let key = keys::with_shard(key, self.prefix, *family == META);
+                let key = key.ok_or_else(|| blocks.damaged("a key is invalid"))?;
+                if *family == META && key == own_position {
+                    found = Some(value.to_vec());
+                }
+                visit(family, key, value)?;
+            }
+        }
+        let found = found.map(|stored| bytes_from_stored(&stored)).transpose();
+        match found {
+            Ok(Some(found)) if position.is_none_or(|position| found == position) => Ok(()),
+            _ => Err(blocks.damaged("its position is not the expected one")),
+        }
+    }
+}
+
+fn split_record<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8], &'a [u8])> {
+    let (family_number, after) = rest.split_first()?;
+    let (key_len, after) = after.split_first_chunk()?;
+    let (value_len, after) = after.split_first_chunk()?;
+    let (key, after) = after.split_at_checked(u32::from_le_bytes(*key_len) as usize)?;
+    let (value, after) = after.split_at_checked(u32::from_le_bytes(*value_len) as usize)?;
+    *rest = after;
+    Some((*family_number, key, value))
+}
+
+struct BlockWriter {
+    out: BufWriter<File>,
+    content: Vec<u8>,
+}
+
+impl BlockWriter {
+    fn new(file: File) -> io::Result<BlockWriter> {
+        let mut out = BufWriter::new(file);
+        out.write_all(MAGIC)?;
+        Ok(BlockWriter { out, content: Vec::new() })
+    }
+
+    fn record(&mut self, family_number: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
+        let len = |len: usize| u32::try_from(len).map(u32::to_le_bytes).map_err(io::Error::other);
+        self.content.push(family_number);
+        self.content.extend_from_slice(&len(key.len())?);
+        self.content.extend_from_slice(&len(value.len())?);
+        self.content.extend_from_slice(key);
+        self.content.extend_from_slice(value);
+        if self.content.len() >= BLOCK_BYTES { self.block() } else { Ok(()) }
+    }
+
+    fn block(&mut self) -> io::Result<()> {
+        let len = u32::try_from(self.content.len()).map_err(io::Error::other)?;
+        self.out.write_all(&len.to_le_bytes())?;
+        self.out.write_all(&crc32fast::hash(&self.content).to_le_bytes())?;
+        self.out.write_all(&self.content)?;
+        self.content.clear();
+        Ok(())
+    }
+
+    fn finish(mut self) -> io::Result<()> {
+        if !self.content.is_empty() {
+            self.block()?;
+        }
+        self.block()?;
+        self.out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()
+    }
+}
+
+struct BlockReader {
+    path: PathBuf,
+    /// Limited to the length of the file.
+    input: Take<BufReader<File>>,
+}
+
+impl BlockReader {
+    fn open(path: PathBuf) -> Result<BlockReader, StorageError> {
+        let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
+        let (len, file) = opened.map_err(|error| from_io(&path, &error))?;
+        let mut blocks = BlockReader { path, input: BufReader::new(file).take(len) };
+        if blocks.exactly()? != *MAGIC {
+            return Err(blocks.damaged("it is not a dump of a known format"));
+        }
+        Ok(blocks)
+    }
+
+    fn damaged(&self, what: &str) -> StorageError {
+        StorageError::Damaged { path: self.path.clone(), what: what.to_owned(), advice: ADVICE }
+    }
+
+    fn read_exact(&mut self, into: &mut [u8]) -> Result<(), StorageError> {
+        self.input.read_exact(into).map_err(|error| match error.kind() {
+            io::ErrorKind::UnexpectedEof => self.damaged("it is truncated"),
+            _ => from_io(&self.path, &error),
+        })
+    }
+
+    fn exactly<const N: usize>(&mut self) -> Result<[u8; N], StorageError> {
+        let mut bytes = [0; N];
+        self.read_exact(&mut bytes)?;
+        Ok(bytes)
+    }
+
+    /// The next content; `None` after the last.
+    fn next(&mut self) -> Result<Option<Vec<u8>>, StorageError> {
+        let (len, crc) = (u32::from_le_bytes(self.exactly()?), u32::from_le_bytes(self.exactly()?));
+        // A damaged length must not take memory. A sound one may be large, as a payload may grow with each change.
+        if u64::from(len) > self.input.limit() {
+            return Err(self.damaged("it is truncated"));
+        }
+        let mut content = vec![0; len as usize];
+        self.read_exact(&mut content)?;
+        if crc32fast::hash(&content) != crc {
+            return Err(self.damaged("a checksum does not match"));
+        }
+        if len > 0 {
+            return Ok(Some(content));
+        }
+        let is_end = self.input.read(&mut [0]).map_err(|error| from_io(&self.path, &error))? == 0;
+        if is_end { Ok(None) } else { Err(self.damaged("it continues after its last block")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The payload of a point may grow with each change.
+    #[test]
+    fn a_block_may_be_as_long_as_the_rest_of_the_file() {
+        const LEN: u32 = 257 << 20;
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join(DUMP_FILE);
+        let (mut crc, zeros) = (crc32fast::Hasher::new(), vec![0; 1 << 20]);
+        (0..LEN >> 20).for_each(|_| crc.update(&zeros));
+        let start = [&MAGIC[..], &LEN.to_le_bytes(), &crc.finalize().to_le_bytes()].concat();
+        let mut file = File::create(&path).unwrap();
+        file.write_all(&start).unwrap();
+        // The content, and the empty block at the end: zeros, which take no room on the disk.
+        let content_end = start.len() as u64 + u64::from(LEN);
+        file.set_len(content_end + 8).unwrap();
+        let mut blocks = BlockReader::open(path.clone()).unwrap();
+        assert_eq!(blocks.next().unwrap().map(|content| content.len()), Some(LEN as usize));
+        assert!(blocks.next().unwrap().is_none());
+        file.set_len(content_end - 1).unwrap();
+        assert!(matches!(BlockReader::open(path).unwrap().next(), Err(StorageError::Damaged { .. })));
+    }
+}

@@ -1,0 +1,94 @@
+//! A shard as of one moment.
+
+use quiver_core::model::{NamedVectors, Payload, PointId, Vector, VectorName};
+use rocksdb::Snapshot;
+
+use super::scan::{Scan, decode_id, decode_vector};
+use super::shard_store::{ShardStore, payload_from_stored};
+use super::{IDS, META, PAYLOADS, VECTORS, bytes_from_stored};
+use crate::rocks::bounds;
+use crate::values::{self, DecodeError, PointHead};
+use crate::{StorageError, keys};
+
+/// A shard as it was when the view was created.
+pub struct ReadView<'a> {
+    pub(super) store: &'a ShardStore,
+    pub(super) snapshot: Snapshot<'a>,
+    /// Whether the block cache keeps what scans read.
+    pub(super) fills_cache: bool,
+}
+
+impl ReadView<'_> {
+    /// For scans of what will not be read again soon.
+    pub fn uncached(self) -> Self {
+        ReadView { fills_cache: false, ..self }
+    }
+
+    /// Points in id order, from `from` (inclusive) on.
+    pub fn iter_heads(
+        &self,
+        from: Option<PointId>,
+    ) -> impl Iterator<Item = Result<(PointId, PointHead), StorageError>> {
+        self.scan(IDS, from, |key, stored| Ok((decode_id(key)?, values::decode_head(stored)?)))
+    }
+
+    /// Payloads in id order, from `from` (inclusive) on. Every point has one.
+    pub fn iter_payloads(
+        &self,
+        from: Option<PointId>,
+    ) -> impl Iterator<Item = Result<(PointId, Payload), StorageError>> {
+        self.scan(PAYLOADS, from, |key, stored| Ok((decode_id(key)?, payload_from_stored(stored)?)))
+    }
+
+    /// Vectors in order of id, then name, from `from` (inclusive) on.
+    pub fn iter_vectors(
+        &self,
+        from: Option<PointId>,
+    ) -> impl Iterator<Item = Result<(PointId, VectorName, Vector), StorageError>> {
+        self.scan(VECTORS, from, decode_vector)
+    }
+
+    /// The head of a point; `None` if there is no such point.
+    pub fn head(&self, id: &PointId) -> Result<Option<PointHead>, StorageError> {
+        let (rocks, key) = (&self.store.store.rocks, keys::point(self.store.prefix, id));
+        let stored = self.snapshot.get_cf(rocks.family(IDS), &key).map_err(|error| rocks.error(&error))?;
+        stored.map(|stored| self.store.store.decode(IDS, &key, &stored, values::decode_head)).transpose()
+    }
+
+    /// The payload and all vectors of a point; `None` if there is no such point.
+    pub fn point(&self, id: &PointId) -> Result<Option<(Payload, NamedVectors)>, StorageError> {
+        let rocks = &self.store.store.rocks;
+        let key = keys::point(self.store.prefix, id);
+        let stored = self.snapshot.get_cf(rocks.family(PAYLOADS), &key).map_err(|error| rocks.error(&error))?;
+        // Every point has one.
+        let Some(stored) = stored else { return Ok(None) };
+        let payload = self.store.store.decode(PAYLOADS, &key, &stored, payload_from_stored)?;
+        let (start, end) = keys::vectors_range(self.store.prefix, id);
+        let mut raw = self.snapshot.raw_iterator_cf_opt(rocks.family(VECTORS), bounds(start, end));
+        raw.seek_to_first();
+        let scan = Scan::new(raw, rocks, VECTORS, decode_vector);
+        let vectors = scan.map(|item| item.map(|(_, name, vector)| (name, vector))).collect::<Result<_, _>>()?;
+        Ok(Some((payload, vectors)))
+    }
+
+    /// The position of this view.
+    pub fn position(&self) -> Result<Option<Vec<u8>>, StorageError> {
+        let rocks = &self.store.store.rocks;
+        let key = keys::position(self.store.prefix);
+        let stored = self.snapshot.get_cf(rocks.family(META), &key).map_err(|error| rocks.error(&error))?;
+        stored.map(|stored| self.store.store.decode(META, &key, &stored, bytes_from_stored)).transpose()
+    }
+
+    pub(super) fn scan<T, F>(&self, family: &'static str, from: Option<PointId>, decode: F) -> Scan<'_, T, F>
+    where
+        F: Fn(&[u8], &[u8]) -> Result<T, DecodeError>,
+    {
+        let rocks = &self.store.store.rocks;
+        let (start, end) = keys::shard_range(self.store.prefix, from.as_ref());
+        let mut options = bounds(start, end);
+        options.fill_cache(self.fills_cache);
+        let mut raw = self.snapshot.raw_iterator_cf_opt(rocks.family(family), options);
+        raw.seek_to_first();
+        Scan::new(raw, rocks, family, decode)
+    }
+}
