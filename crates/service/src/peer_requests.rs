@@ -3,7 +3,6 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
 use quiver_admin::expiry::ExpiredCount;
 use quiver_admin::fields::FieldBuilt;
