@@ -127,9 +127,15 @@ impl Batches {
     }
 }
 
+/// Whether this is an exact search that a GPU could answer together with others.
+pub(crate) fn can_batch_on_gpu(column: &Column, query: &Vector, params: &SearchParams<'_>) -> bool {
+    let Some(index) = column.dense() else { return false };
+    (params.exact || index.params().m == 0) && column.fits(query) && index.is_for_gpu(params, 1)
+}
+
 impl Shard {
-    /// As [`Column::search`]. A GPU answers exact searches if several are under way.
-    pub(crate) fn search_column(
+    /// As [`Column::search`], for a search that passes [`can_batch_on_gpu`]. The GPU answers it if others are under way.
+    pub(crate) fn search_batched(
         &self,
         column: &Column,
         pin: &Pin<'_>,
@@ -138,10 +144,7 @@ impl Shard {
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
         let by_processor = || self.with_scratch(|scratch| column.search(pin, scratch, query, params, stop));
-        let index = column.dense().filter(|index| {
-            (params.exact || index.params().m == 0) && column.fits(query) && index.is_for_gpu(params, 1)
-        });
-        let (Some(index), Some(numbers)) = (index, query.as_dense()) else { return by_processor() };
+        let (Some(index), Some(numbers)) = (column.dense(), query.as_dense()) else { return by_processor() };
         let under_way = Arc::clone(&self.batches.under_way);
         // One of them is the shard's own, and one is this search's.
         if Arc::strong_count(&under_way) <= 2 {

@@ -5,7 +5,7 @@
 
 use std::cell::LazyCell;
 use std::cmp;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::{Ordering, fence};
 
 use quiver_core::filter::CompiledFilter;
@@ -20,6 +20,7 @@ use quiver_core::model::{
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
+use crate::batches::can_batch_on_gpu;
 use crate::explain::note_search;
 use crate::plan::bitmap_of;
 use crate::recall::Sample;
@@ -303,11 +304,11 @@ impl Shard {
 
     /// Corrects the distances of hits whose vectors a faulty device has changed. `distance` computes that of the stored
     /// vector, scaled as in the column. Slots that are known to be `intact`, which ascend, are not checked.
-    pub(crate) fn correct(
+    pub(crate) fn correct<'h>(
         &self,
         (using, column): (&str, &Column),
         (pin, intact): (&Pin<'_>, &[Slot]),
-        hits: &mut [Hit],
+        hits: impl IntoIterator<Item = &'h mut Hit>,
         distance: impl Fn(&Vector) -> Option<f32>,
     ) -> Result<(), StorageError> {
         if !column.is_on_disk() {
@@ -394,7 +395,11 @@ impl Shard {
         let mut extra_hits = 1;
         let found = loop {
             let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_ref());
-            let found = self.search_column(&column, &pin, query.vector, &params, stop)?;
+            let found = if can_batch_on_gpu(&column, query.vector, &params) {
+                self.search_batched(&column, &pin, query.vector, &params, stop)?
+            } else {
+                self.with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?
+            };
             note_search(&found.cost, Some(params.candidates()));
             let (found, is_complete) = self.finish_search(query, (&column, &pin), &plan, (found, params.k))?;
             if is_complete || extra_hits >= EXTRA_HITS_MAX {
@@ -456,49 +461,43 @@ impl Shard {
     ) -> Result<(Found, bool), ReadError> {
         let is_cut = found.hits.len() >= wanted;
         let mut runs = Runs::default();
-        let mut hits: BTreeMap<PointId, (PointVersion, f32, Option<usize>)> = BTreeMap::new();
+        // Each hit is paired with its run, if the index found it. Until they are updated below, the versions are those of the vectors.
+        let mut hits: Vec<(Hit, Option<usize>)> = Vec::with_capacity(found.hits.len());
         for (slot, distance) in found.hits {
             let run = runs.add(distance);
-            if let Some((id, vectors_version)) = self.slots.get(slot) {
-                // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
-                let newest = hits.entry(id).or_insert((vectors_version, distance, Some(run)));
-                if newest.0 < vectors_version {
-                    *newest = (vectors_version, distance, Some(run));
-                }
-            }
+            hits.extend(self.slots.get(slot).map(|(id, version)| (Hit { id, version, distance }, Some(run))));
         }
-        let replaced = self.replaced.since(plan.mark, |id| plan.rest.is_some() && hits.contains_key(id));
-        for id in &replaced {
-            hits.remove(id);
-        }
+        // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
+        hits.sort_by(|(a, _), (b, _)| a.id.cmp(&b.id).then(b.version.cmp(&a.version)));
+        hits.dedup_by(|(a, _), (b, _)| a.id == b.id);
+        let is_hit = |id: &PointId| hits.binary_search_by(|(hit, _)| hit.id.cmp(id)).is_ok();
+        let replaced = self.replaced.since(plan.mark, |id| plan.rest.is_some() && is_hit(id));
+        hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
         for id in self.passing(plan.rest.as_ref(), replaced)? {
-            let hit = self.at_location(&id, |PointLocation { slot, .. }| {
-                Some((self.vectors_version(slot), column.distance(pin, query.vector, slot)?, None))
+            let current = self.at_location(&id, |PointLocation { slot, .. }| {
+                Some((self.vectors_version(slot), column.distance(pin, query.vector, slot)?))
             });
-            hits.extend(hit.map(|hit| (id, hit)));
+            hits.extend(current.map(|(version, distance)| (Hit { id, version, distance }, None)));
         }
+        hits.retain(|(hit, _)| !plan.excluded.contains(&hit.id));
         let ids = self.ids.read();
-        let (mut hits, places): (Vec<Hit>, Vec<Option<usize>>) = hits
-            .into_iter()
-            .filter(|(id, _)| !plan.excluded.contains(id))
-            .map(|(id, (vectors_version, distance, run))| {
-                // A point that was deleted during the search existed when it started.
-                let version = ids.get(&id).map_or(vectors_version, |location| location.version);
-                (Hit { id, version, distance }, run)
-            })
-            .unzip();
+        for (hit, _) in &mut hits {
+            // A point that was deleted during the search existed when it started.
+            hit.version = ids.get(&hit.id).map_or(hit.version, |location| location.version);
+        }
         drop(ids);
         let distance = |stored: &Vector| similarity(column.metric(), query.vector, stored).map(|score| 0.0 - score);
-        self.correct((query.using, column), (pin, &found.intact), &mut hits, distance)?;
-        let placed = hits.into_iter().zip(places).map(|(hit, run)| (runs.place(run, hit.distance), hit));
-        let mut placed: Vec<(usize, Hit)> = placed.collect();
-        placed.sort_unstable_by(|(run, hit), (other_run, other)| {
+        self.correct((query.using, column), (pin, &found.intact), hits.iter_mut().map(|(hit, _)| hit), distance)?;
+        for (hit, run) in &mut hits {
+            *run = Some(runs.place(*run, hit.distance));
+        }
+        hits.sort_unstable_by(|(hit, run), (other, other_run)| {
             run.cmp(other_run).then_with(|| hit_order(column.metric(), hit, other))
         });
-        placed.truncate(query.k);
-        let is_before_last = |(run, _): &(usize, Hit)| run + 1 < runs.0.len();
-        let is_complete = !is_cut || (placed.len() == query.k && placed.last().is_none_or(is_before_last));
-        let hits = placed.into_iter().map(|(_, hit)| hit).collect();
+        hits.truncate(query.k);
+        let ends_before_last_run = hits.last().and_then(|(_, run)| *run).is_none_or(|run| run + 1 < runs.0.len());
+        let is_complete = !is_cut || (hits.len() == query.k && ends_before_last_run);
+        let hits = hits.into_iter().map(|(hit, _)| hit).collect();
         Ok((Found { hits, cost: found.cost }, is_complete))
     }
 
@@ -669,7 +668,7 @@ mod tests {
         let plan = shard.plan(&pin, Some(&shown), &stop).unwrap();
         let find = |k| {
             let params = query.params(&column, k, plan.matching.as_ref());
-            shard.search_column(&column, &pin, &vector, &params, &stop).unwrap()
+            shard.with_scratch(|scratch| column.search(&pin, scratch, &vector, &params, &stop)).unwrap()
         };
         let finish = |found, wanted| {
             let (found, is_complete) = shard.finish_search(&query, (&column, &pin), &plan, (found, wanted)).unwrap();

@@ -43,7 +43,7 @@ impl Replaced {
         if has_moved { self.moved.push(id) } else { self.in_place.push(id) }
     }
 
-    /// Ids that got another slot since `mark`, and those that changed in place and `is_found`; each once.
+    /// Ids that got another slot since `mark`, and those that changed in place and `is_found`; sorted, and each once.
     pub(crate) fn since(&self, mark: Mark, is_found: impl Fn(&PointId) -> bool) -> Vec<PointId> {
         let mut changed = self.moved.since(mark.moved);
         changed.extend(self.in_place.since(mark.in_place).into_iter().filter(is_found));
