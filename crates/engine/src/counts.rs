@@ -1,18 +1,18 @@
-//! How many there are: distinct values of a field, statistics of its numbers, and points that pass the filter of a query
-//! (docs/protocol.md, "Aggregations").
+//! Counts the distinct values of a field, and computes statistics of its numbers (docs/protocol.md, "Aggregations").
 
 use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_core::model::query::{FacetRequest, OrderValue};
-use quiver_core::model::{Filter, Path, QueryRequest, ScoredPoint};
+use quiver_core::model::{Filter, Path};
 use quiver_shard::{Interval, ReadError, Shard, ValueStats, as_float};
 use serde::{Deserialize, Serialize};
 
 use crate::explain::Outline;
 use crate::fan_out::{FanOutRead, FetchedPoints, ShardRead, and_unexpired};
 use crate::read::Count;
+use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::several::Origins;
 use crate::{Engine, Error, ReadOptions, Scope, Tenant};
@@ -70,9 +70,6 @@ pub struct Bucket {
     pub count: u64,
 }
 
-/// The hits of a query, and the number of points that pass its filter if that was asked for.
-pub type HitsAndTotal = (Vec<ScoredPoint>, Option<u64>);
-
 impl Engine {
     /// As [`Engine::count`], or of distinct values, and with statistics.
     pub async fn count_values(
@@ -82,7 +79,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Counted, Error> {
         let (scope, CountRequest { filter, distinct, stats }) = (&scope.into(), &request);
-        self.read_points(&scope.collection, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             self.admit_listing(&route, None, filter.as_ref(), options, 1 + u64::from(stats.is_some()))?;
             let route = self.barrier(route, options).await?;
@@ -116,44 +113,6 @@ impl Engine {
         })?;
         let histogram = request.interval.map(|interval| histogram(&stats, interval)).transpose()?;
         Ok(FieldStats { count: stats.count, range: stats.range, mean: stats.mean(), histogram })
-    }
-
-    /// As [`Engine::query_batch`]. `with_totals`: for each request whether the points that pass its filter are counted, too.
-    pub async fn query_with_totals(
-        &self,
-        scope: Scope,
-        requests: Vec<QueryRequest>,
-        with_totals: &[bool],
-        options: ReadOptions,
-    ) -> Result<Vec<HitsAndTotal>, Error> {
-        self.query_outcomes(scope, requests, with_totals, options).await?.into_iter().collect()
-    }
-
-    /// As [`Engine::query_with_totals`], but a request has an error of its own [if the scope allows it](Scope::with_errors_per_query).
-    pub async fn query_outcomes(
-        &self,
-        scope: Scope,
-        requests: Vec<QueryRequest>,
-        with_totals: &[bool],
-        options: ReadOptions,
-    ) -> Result<Vec<Result<HitsAndTotal, Error>>, Error> {
-        let asking = requests.iter().zip(with_totals).enumerate().filter(|(_, (_, with_total))| **with_total);
-        let counts: Vec<_> =
-            asking.map(|(place, (request, _))| (place, scope.of_request(place), request.root.filter.clone())).collect();
-        let without_total = |hits| (hits, None);
-        let mut answers: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
-            let outcomes = Box::pin(self.query_each(&scope, requests, options)).await?;
-            outcomes.into_iter().map(|outcome| outcome.map(without_total)).collect()
-        } else {
-            self.query_batch(scope, requests, options).await?.into_iter().map(without_total).map(Ok).collect()
-        };
-        for (place, scope, filter) in counts {
-            if let Some(Ok((_, total))) = answers.get_mut(place) {
-                // Boxed: most queries have no use for this large future.
-                *total = Some(Box::pin(self.count(scope, filter, options)).await?);
-            }
-        }
-        Ok(answers)
     }
 }
 

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::explain::Outline;
 use crate::fan_out::{FanOutRead, FetchedPoints, ShardRead, and_unexpired};
+use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::several::Origins;
 use crate::{Engine, Error, ReadOptions, Scope, Tenant};
@@ -27,7 +28,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<(Vec<FacetHit>, Option<u64>), Error> {
         let (scope, request) = (&scope.into(), &request);
-        self.read_points(&scope.collection, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
             let route = self.barrier(route, options).await?;

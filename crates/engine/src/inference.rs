@@ -14,7 +14,8 @@ use quiver_inference::{self as models, Description, Embeddings, Kind, Purpose};
 use quiver_runtime::task;
 
 use crate::explain::{Outline, Stage};
-use crate::{Engine, Error, seen, with_deadline};
+use crate::seen::TraceRecorder;
+use crate::{Engine, Error, with_deadline};
 
 /// The member of a collection's `metadata` that has the model of each vector. All clients can set that, and snapshots keep it.
 const MODELS_KEY: &str = "inference_models";
@@ -60,12 +61,14 @@ impl Engine {
             let all = vectors.iter_mut().map(|(name, vector)| (name.as_str(), vector));
             pending.extend(all.filter(|(_, vector)| vector.is_pending()));
         }
-        self.infer(std::slice::from_ref(&collection), pending, Purpose::Store, deadline).await
+        self.infer(&TraceRecorder::current(), std::slice::from_ref(&collection), pending, Purpose::Store, deadline)
+            .await
     }
 
     /// Replaces each by its numbers. They are for all of `collections`.
     pub(crate) async fn infer(
         &self,
+        trace: &TraceRecorder,
         collections: &[Arc<Collection>],
         pending: Vec<Pending<'_>>,
         purpose: Purpose,
@@ -83,13 +86,13 @@ impl Engine {
             places.push(vector);
         }
         for (model, (inputs, places)) in by_model {
-            let _stage = seen::begin_stage(|| {
+            let _stage = trace.begin_stage(|| {
                 let outline = Outline { limit: Some(inputs.len()), ..Outline::default() };
                 Stage { what: "embedding", outline, ..Stage::default() }
             });
             let (vectors, tokens) = with_deadline(deadline, "embedding", self.embed(&model, purpose, inputs)).await?;
             places.into_iter().zip(vectors).for_each(|(place, vector)| *place = vector);
-            seen::note_tokens(&model, tokens);
+            trace.note_tokens(&model, tokens);
         }
         Ok(())
     }

@@ -12,15 +12,18 @@
 //! Reading order:
 //!
 //! - who may do what: `access`, `tenant`, `strict`;
-//! - where a call goes: `scope`, `lookup`, `route`, `several`, `dispatch` (what is tried again, and until when);
+//! - where a call goes: `scope`, `lookup`, `route`, `several`, `dispatch` (for writes);
 //! - changes of points: `checks`, `guards`, `write`;
-//! - reads: `fan_out` (one read of all shards), `pool`, `remote`, `merge`, `read`, `versions`, `facet`, `counts`, `query`;
+//! - a search: `query` (start here), `context`, `retry`, `barrier`, `fan_out` (one read of all shards), `pool`, `remote`, `merge`;
+//! - other reads: `read`, `versions`, `facet`, `counts`;
 //! - what is recorded about a request: `seen`, `explain`, `warnings`, `unindexed`.
 //!
 //! The protocols of clients are in `quiver-api`, and `quiver-control` decides where shards run.
 
 pub mod access;
+mod barrier;
 pub mod checks;
+mod context;
 pub mod counts;
 pub mod dispatch;
 mod engine;
@@ -38,6 +41,7 @@ pub mod pool;
 pub mod query;
 pub mod read;
 pub mod remote;
+mod retry;
 pub mod route;
 mod scope;
 pub mod seen;
@@ -51,12 +55,13 @@ pub mod write;
 
 pub use access::{Caller, CollectionMode, CollectionRights, Forbidden, Need, RequiredPoint, Rights};
 pub use checks::SHARDS_PER_COLLECTION_MAX;
-pub use counts::{Bucket, CountRequest, Counted, FieldStats, HitsAndTotal, StatsRequest};
+pub use context::RequestContext;
+pub use counts::{Bucket, CountRequest, Counted, FieldStats, StatsRequest};
 pub use engine::Engine;
 pub use error::{Error, Gap};
 pub use explain::{CallPlan, Outline, PartPlan, ShardAnswer, Stage};
 pub use options::{Consistency, ReadOptions, ScrollPage, WriteAck, WriteOptions, WriteStatus, with_deadline};
-pub use query::{Candidate, CompiledFormula, FormulaError, PrefetchScores, needs_payload};
+pub use query::{Candidate, CompiledFormula, FormulaError, HitsAndTotal, PrefetchScores, needs_payload};
 pub use scope::Scope;
 pub use seen::{
     CallTrace, Identity, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace,

@@ -5,34 +5,56 @@ use std::sync::Arc;
 use quiver_cluster::Collection;
 use quiver_control::NotRunning;
 
+use crate::pool::Admission;
 use crate::route::CollectionRoute;
-use crate::{Consistency, Engine, Error, seen};
+use crate::seen::TraceRecorder;
+use crate::{Consistency, Engine, Error, ReadOptions, RequestContext, with_deadline};
 
 impl Engine {
     /// The collection of this name or alias, if the caller may do to it what its operation needs.
     pub fn collection(&self, name: &str) -> Result<Arc<Collection>, Error> {
+        self.find_collection(&TraceRecorder::current(), name)
+    }
+
+    fn find_collection(&self, trace: &TraceRecorder, name: &str) -> Result<Arc<Collection>, Error> {
         let state = self.control.meta.state();
         self.check_rights(&state, name)?;
         if state.names_several(name) {
             return Err(Error::SeveralCollections { name: name.to_owned() });
         }
         let collection = state.collection(name).ok_or_else(|| Error::CollectionNotFound { name: name.to_owned() })?;
-        seen::note_collection(collection);
+        trace.note_collection(collection);
         Ok(Arc::clone(collection))
     }
 
     /// The route to all shards of the collection of this name or alias. Waits while they are being started or reconfigured.
     pub async fn route(&self, name: &str) -> Result<CollectionRoute, Error> {
-        self.route_with(name, Consistency::Linearizable).await
+        self.route_with(&RequestContext::new(Admission::EACH_TIME), name, Consistency::Linearizable).await
+    }
+
+    /// As [`Engine::route`], with the context, the consistency and the deadline of a read.
+    pub(crate) async fn route_for_read(
+        &self,
+        context: &RequestContext,
+        name: &str,
+        options: ReadOptions,
+    ) -> Result<CollectionRoute, Error> {
+        let route = self.route_with(context, name, options.consistency);
+        with_deadline(options.deadline, "waiting for the collection", route).await
     }
 
     /// As [`Engine::route`], with a lookup of the name as fresh as `consistency` requires.
-    pub(crate) async fn route_with(&self, name: &str, consistency: Consistency) -> Result<CollectionRoute, Error> {
-        let mut is_reconciled = false;
+    async fn route_with(
+        &self,
+        context: &RequestContext,
+        name: &str,
+        consistency: Consistency,
+    ) -> Result<CollectionRoute, Error> {
+        let (trace, mut is_reconciled) = (&context.trace, false);
         loop {
-            let collection = match self.collection(name) {
+            let collection = match self.find_collection(trace, name) {
                 known @ (Ok(_) | Err(Error::SeveralCollections { .. })) if consistency == Consistency::Any => known?,
-                _ => self.collection_now(name).await?,
+                _ => self.find_latest_collection(trace, name).await?,
             };
             if collection.config.expiry.is_some() {
                 Box::pin(self.control.prepare_read_time()).await;
@@ -42,7 +64,9 @@ impl Engine {
                     // Checked again: by now an alias may lead to this collection that the caller has no right to.
                     let tenant = self.tenant(&self.control.meta.state(), &collection.name)?;
                     let has_data_format_2 = self.control.has_data_format_2();
-                    let route = CollectionRoute { collection, several: None, shards, tenant, has_data_format_2 };
+                    let context = context.clone();
+                    let route =
+                        CollectionRoute { collection, several: None, shards, tenant, has_data_format_2, context };
                     if is_reconciled || route.local().all(|shard| shard.is_configured_for(&route.collection)) {
                         return Ok(route);
                     }
@@ -64,13 +88,17 @@ impl Engine {
 
     /// The latest version of the collection of this name or alias, whichever node changed it last.
     pub async fn collection_now(&self, name: &str) -> Result<Arc<Collection>, Error> {
+        self.find_latest_collection(&TraceRecorder::current(), name).await
+    }
+
+    async fn find_latest_collection(&self, trace: &TraceRecorder, name: &str) -> Result<Arc<Collection>, Error> {
         // Asked first: the copy may become current only after it was read.
         let is_current = self.control.is_meta_current();
-        match self.collection(name) {
+        match self.find_collection(trace, name) {
             known @ (Ok(_) | Err(Error::SeveralCollections { .. })) if is_current => known,
             _ => {
                 Box::pin(self.control.sync_meta()).await?;
-                self.collection(name)
+                self.find_collection(trace, name)
             }
         }
     }

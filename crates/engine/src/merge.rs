@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use quiver_core::distance::score_from_distance;
 use quiver_core::model::point::PrefetchResults;
 use quiver_core::model::query::OrderValue;
-use quiver_core::model::{Metric, PointId, ScoredPoint};
+use quiver_core::model::{Metric, PointId};
 use quiver_shard::{Hit, NO_VERSION, hit_order};
 
 use crate::several::Origins;
@@ -72,22 +72,6 @@ impl ScoredHit {
     /// As [`Origins::point`].
     pub(crate) fn point(&self) -> (&PointId, usize) {
         (&self.id, self.origin)
-    }
-
-    /// Without payload and vectors.
-    pub(crate) fn bare(self) -> ScoredPoint {
-        let ScoredHit { id, version, score, order_value, prefetch, .. } = self;
-        ScoredPoint {
-            id,
-            version,
-            score,
-            payload: None,
-            vectors: None,
-            order_value,
-            shard_key: None,
-            collection: None,
-            prefetch,
-        }
     }
 }
 

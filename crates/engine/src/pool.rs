@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A request is queued whole or refused at once: [`Error::Overloaded`]. The queue is bounded in time, too: by how long a new
 //!   request would wait.
-//! - A call that needs the pool several times ([`as_one_call`]) is refused at the first time or not at all: else what it has done by
+//! - A call that needs the pool several times ([`Admission`]) is refused at the first time or not at all: else what it has done by
 //!   then would be in vain, and an overloaded node would answer next to nothing. Each of its later requests goes before newer calls
 //!   with its first job; further ones, which batches have, take their turns.
 //! - Threads take one job of each waiting request in turn, so a batch of a thousand searches delays other requests by at most
@@ -15,7 +15,6 @@
 //! What it deliberately does not do: know what a job computes. Jobs become [`Task`]s, which leave their [`Results`] with the
 //! caller. So what runs them is compiled once, and not for each type of results.
 
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -93,13 +92,28 @@ enum Progress {
     Begun,
 }
 
-tokio::task_local! {
-    static PROGRESS: Cell<Progress>;
-}
+/// Decides whether the pool may still refuse the jobs of a call. Clones share their state.
+#[derive(Clone)]
+pub(crate) struct Admission(Option<Arc<Mutex<Progress>>>);
 
-/// Runs a call that may need the pool several times.
-pub(crate) fn as_one_call<T>(call: impl Future<Output = T>) -> impl Future<Output = T> {
-    PROGRESS.scope(Cell::default(), call)
+impl Admission {
+    /// Every use of the pool counts as a new call, and may be refused.
+    pub(crate) const EACH_TIME: Admission = Admission(None);
+
+    /// Only the first use of the pool may be refused.
+    pub(crate) fn once() -> Admission {
+        Admission(Some(Arc::default()))
+    }
+
+    fn progress(&self) -> Progress {
+        self.0.as_ref().map_or(Progress::New, |progress| *progress.lock())
+    }
+
+    fn advance(&self, to: Progress) {
+        if let Some(progress) = &self.0 {
+            *progress.lock() = to;
+        }
+    }
 }
 
 struct Queue {
@@ -171,19 +185,35 @@ impl SearchPool {
         Ok(pool)
     }
 
-    /// Runs one job. Cancel safe: a dropped future stops the job.
+    /// Runs one job as a call of its own. Cancel safe: a dropped future stops the job.
     pub async fn run<T, F>(&self, what: &'static str, deadline: Option<Instant>, job: F) -> Result<T, Error>
     where
         T: Send + 'static,
         F: FnOnce(&Stop) -> Result<T, Error> + Send + 'static,
     {
-        let results = self.run_all(what, deadline, vec![job]).await?;
+        self.run_one(&Admission::EACH_TIME, what, deadline, job).await
+    }
+
+    /// Runs one job of the call that `admission` belongs to.
+    pub(crate) async fn run_one<T, F>(
+        &self,
+        admission: &Admission,
+        what: &'static str,
+        deadline: Option<Instant>,
+        job: F,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Stop) -> Result<T, Error> + Send + 'static,
+    {
+        let results = self.run_all(admission, what, deadline, vec![job]).await?;
         results.into_iter().next().ok_or_else(|| lost(what))
     }
 
     /// Runs `jobs` in parallel; results in their order, or the first failure. Cancel safe.
     pub(crate) async fn run_all<T, F>(
         &self,
+        admission: &Admission,
         what: &'static str,
         deadline: Option<Instant>,
         jobs: Vec<F>,
@@ -193,13 +223,14 @@ impl SearchPool {
         F: FnOnce(&Stop) -> Result<T, Error> + Send + 'static,
     {
         let (tasks, results) = into_tasks(jobs);
-        self.run_tasks(what, deadline, tasks).await?;
+        self.run_tasks(admission, what, deadline, tasks).await?;
         results.take(what)
     }
 
     /// As [`SearchPool::run_all`].
     pub(crate) async fn run_tasks(
         &self,
+        admission: &Admission,
         what: &'static str,
         deadline: Option<Instant>,
         tasks: Vec<Task>,
@@ -234,7 +265,7 @@ impl SearchPool {
             .collect();
         drop(sender);
         // What would begin after its deadline is refused, too.
-        self.push(jobs, &stop, self.wait_max.min(left))?;
+        self.push(admission, jobs, &stop, self.wait_max.min(left))?;
 
         let all_ended = async {
             for _ in 0..task_count {
@@ -243,8 +274,7 @@ impl SearchPool {
             Ok::<(), Error>(())
         };
         let ended = with_deadline(deadline, what, all_ended).await;
-        // Outside of `as_one_call` each request is a call of its own.
-        let _ = PROGRESS.try_with(|progress| progress.set(Progress::Begun));
+        admission.advance(Progress::Begun);
         ended
     }
 
@@ -328,9 +358,9 @@ impl SearchPool {
         self.shared.queue.lock().requests.len() >= self.thread_count
     }
 
-    fn push(&self, jobs: Vec<Job>, stop: &Stop, wait_max: Duration) -> Result<(), Error> {
+    fn push(&self, admission: &Admission, jobs: Vec<Job>, stop: &Stop, wait_max: Duration) -> Result<(), Error> {
         let job_count = jobs.len();
-        let progress = PROGRESS.try_with(Cell::get).unwrap_or_default();
+        let progress = admission.progress();
         let mut queue = self.shared.queue.lock();
         if queue.is_closed {
             return Err(control::Error::stopping().into());
@@ -357,7 +387,7 @@ impl SearchPool {
             self.shared.work.notify_one();
         }
         if progress == Progress::New {
-            let _ = PROGRESS.try_with(|progress| progress.set(Progress::Admitted));
+            admission.advance(Progress::Admitted);
         }
         Ok(())
     }
@@ -499,7 +529,7 @@ mod tests {
             let _ = released.recv();
             Ok(None)
         });
-        let mut call = Box::pin(pool.run_all("test", None, vec![quick, long]));
+        let mut call = Box::pin(pool.run_all(&Admission::EACH_TIME, "test", None, vec![quick, long]));
         tokio::select! {
             _ = &mut call => panic!("a job still runs"),
             ran = tokio::task::spawn_blocking(move || is_running.recv()) => ran.unwrap().unwrap(),
@@ -514,7 +544,7 @@ mod tests {
     async fn results_keep_the_order_of_the_jobs() {
         let pool = SearchPool::new(3, 4, PATIENT).unwrap();
         let jobs: Vec<_> = (0..100_u32).map(|number| move |_: &Stop| Ok(number)).collect();
-        let results = pool.run_all("test", None, jobs).await.unwrap();
+        let results = pool.run_all(&Admission::EACH_TIME, "test", None, jobs).await.unwrap();
         assert_eq!(results, (0..100).collect::<Vec<_>>());
     }
 
@@ -543,7 +573,7 @@ mod tests {
         });
         tokio::task::spawn_blocking(move || is_running.recv().unwrap()).await.unwrap();
         let jobs: Vec<_> = (0..10_u32).map(|number| move |_: &Stop| Ok(number)).collect();
-        let second = pool.run_all("second", None, jobs);
+        let second = pool.run_all(&Admission::EACH_TIME, "second", None, jobs);
         tokio::pin!(second);
         assert!(futures::poll!(&mut second).is_pending());
         let refused = pool.run("third", None, |_: &Stop| Ok(0_u32)).await;
@@ -564,7 +594,13 @@ mod tests {
                 assert!(reported.lines().any(|reported| reported == line), "{line}:\n{reported}");
             };
             for job_count in [2, 1] {
-                pool.push((0..job_count).map(|_| Box::new(|| ()) as Job).collect(), &Stop::new(), PATIENT).unwrap();
+                pool.push(
+                    &Admission::EACH_TIME,
+                    (0..job_count).map(|_| Box::new(|| ()) as Job).collect(),
+                    &Stop::new(),
+                    PATIENT,
+                )
+                .unwrap();
             }
             check(2);
             for length in [2, 1, 0] {
@@ -605,35 +641,33 @@ mod tests {
     async fn a_call_that_has_begun_is_not_refused_and_goes_first() {
         let pool = Arc::new(SearchPool::new(1, 1, PATIENT).unwrap());
         let order = Arc::new(Mutex::new(Vec::new()));
-        let run = |name: &'static str, job_count: usize| {
+        let run = |admission: Admission, name: &'static str, job_count: usize| {
             let (pool, order) = (Arc::clone(&pool), Arc::clone(&order));
             async move {
                 let job = move |_: &Stop| {
                     order.lock().push(name);
                     Ok(())
                 };
-                pool.run_all(name, None, vec![job; job_count]).await
+                pool.run_all(&admission, name, None, vec![job; job_count]).await
             }
         };
-        as_one_call(async {
-            run("first", 1).await.unwrap();
-            let (job, release, is_running) = blocker();
-            let other = Arc::clone(&pool);
-            let blocked = tokio::spawn(async move { other.run("blocked", None, job).await });
-            tokio::task::spawn_blocking(move || is_running.recv().unwrap()).await.unwrap();
-            let newer = tokio::spawn(run("newer", 1));
-            while pool.shared.queue.lock().requests.is_empty() {
-                tokio::task::yield_now().await;
-            }
-            // The queue is full.
-            let mut second = std::pin::pin!(run("second", 2));
-            assert!(futures::poll!(&mut second).is_pending());
-            drop(release);
-            second.await.unwrap();
-            newer.await.unwrap().unwrap();
-            blocked.await.unwrap().unwrap();
-        })
-        .await;
+        let call = Admission::once();
+        run(call.clone(), "first", 1).await.unwrap();
+        let (job, release, is_running) = blocker();
+        let other = Arc::clone(&pool);
+        let blocked = tokio::spawn(async move { other.run("blocked", None, job).await });
+        tokio::task::spawn_blocking(move || is_running.recv().unwrap()).await.unwrap();
+        let newer = tokio::spawn(run(Admission::EACH_TIME, "newer", 1));
+        while pool.shared.queue.lock().requests.is_empty() {
+            tokio::task::yield_now().await;
+        }
+        // The queue is full.
+        let mut second = std::pin::pin!(run(call, "second", 2));
+        assert!(futures::poll!(&mut second).is_pending());
+        drop(release);
+        second.await.unwrap();
+        newer.await.unwrap().unwrap();
+        blocked.await.unwrap().unwrap();
         assert_eq!(*order.lock(), ["first", "second", "newer", "second"], "a batch takes turns with others");
     }
 
@@ -711,7 +745,7 @@ mod tests {
                 Ok(())
             }
         };
-        let result = pool.run_all("mixed", None, vec![job(false), job(true)]).await;
+        let result = pool.run_all(&Admission::EACH_TIME, "mixed", None, vec![job(false), job(true)]).await;
         assert!(matches!(result, Err(Error::AliasNotFound { .. })), "{result:?}");
         pool.close();
     }
@@ -752,9 +786,14 @@ mod tests {
             Ok(0_u32)
         };
         let mut calls: [Call<'_>; 4] = [
-            Box::pin(pool.run_all("long", None, vec![until_stopped.clone(), until_stopped.clone()])),
+            Box::pin(pool.run_all(
+                &Admission::EACH_TIME,
+                "long",
+                None,
+                vec![until_stopped.clone(), until_stopped.clone()],
+            )),
             Box::pin(pool.run_apart("apart", None, vec![until_stopped.clone()])),
-            Box::pin(pool.run_all("waiting", None, vec![until_stopped.clone()])),
+            Box::pin(pool.run_all(&Admission::EACH_TIME, "waiting", None, vec![until_stopped.clone()])),
             Box::pin(pool.run_apart("waiting apart", None, vec![until_stopped])),
         ];
         for call in &mut calls {

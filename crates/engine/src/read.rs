@@ -13,10 +13,11 @@ use crate::explain::Outline;
 use crate::fan_out::{FanOutRead, Fetch, FetchOf, FetchRead, FetchedPoints, ShardRead, and_unexpired};
 use crate::merge::first_ids;
 use crate::query::in_order;
+use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::several::Origins;
 use crate::versions::WithVersions;
-use crate::{Consistency, Engine, Error, ReadOptions, Scope, ScrollPage, Tenant};
+use crate::{Consistency, Engine, Error, ReadOptions, RequestContext, Scope, ScrollPage, Tenant};
 
 /// For reads within another call, without a deadline of their own.
 pub const LINEARIZABLE: ReadOptions =
@@ -35,7 +36,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Record>, Error> {
         let (scope, read) = (&scope.into(), &RecordsRead { ids, with_payload, with_vectors });
-        self.read_points(&scope.collection, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             route.check_shown(&read.with_vectors)?;
             self.admit_retrieve(&route, read.ids.len(), options)?;
@@ -56,7 +57,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<ScrollPage, Error> {
         let (scope, request) = (&scope.into(), &request);
-        self.read_points(&scope.collection, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             route.check_shown(&request.with_vectors)?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
@@ -74,7 +75,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<u64, Error> {
         let (scope, read) = (&scope.into(), &Count { filter });
-        self.read_points(&scope.collection, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             self.admit_listing(&route, None, read.filter.as_ref(), options, 1)?;
             let route = self.barrier(route, options).await?;
@@ -84,8 +85,13 @@ impl Engine {
     }
 
     /// As [`Engine::route_for_read`], for a collection in which a query looks up points.
-    pub(crate) async fn lookup_route(&self, collection: &str, options: ReadOptions) -> Result<CollectionRoute, Error> {
-        match self.route_for_read(collection, options).await {
+    pub(crate) async fn lookup_route(
+        &self,
+        context: &RequestContext,
+        collection: &str,
+        options: ReadOptions,
+    ) -> Result<CollectionRoute, Error> {
+        match self.route_for_read(context, collection, options).await {
             Err(Error::CollectionNotFound { name }) => Err(Error::LookupNotFound { name }),
             found => found,
         }

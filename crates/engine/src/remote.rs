@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use crate::error_conversions::from_read;
 use crate::explain::{PartPlan, STAGES_MAX};
 use crate::fan_out::{MadePart, ShardRead, make_part};
+use crate::pool::Admission;
 use crate::{Engine, Error, ReadOptions};
 
 /// Why a replica did not answer a read.
@@ -200,7 +201,7 @@ impl Engine {
         };
         let reads: Vec<A> = postcard::from_bytes(body).map_err(unreadable)?;
         let reads: Vec<Arc<A>> = reads.into_iter().map(Arc::new).collect();
-        let known = self.parts_of_gpu(&shard, &reads, Some(until)).await?;
+        let known = self.parts_of_gpu(&Admission::EACH_TIME, &shard, &reads, Some(until)).await?;
         if shard.has_expiry() {
             self.control.prepare_read_time().await;
         }
@@ -215,7 +216,7 @@ impl Engine {
         let (pool, jobs): (_, Vec<_>) = (&self.shared.pool, jobs.collect());
         let made = match A::IS_LONG {
             true => pool.run_apart(A::WHAT, Some(until), jobs).await?,
-            false => pool.run_all(A::WHAT, Some(until), jobs).await?,
+            false => pool.run_all(&Admission::EACH_TIME, A::WHAT, Some(until), jobs).await?,
         };
         let (parts, plans): (Vec<A::Part>, Vec<_>) = made.into_iter().unzip();
         Ok(encode_parts(&parts, &plans))

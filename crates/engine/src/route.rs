@@ -7,6 +7,7 @@ use quiver_control::{RunningShard, ShardRoute};
 use quiver_core::model::collection::ShardKey;
 use quiver_core::model::{ShardId, VectorSelector};
 
+use crate::context::RequestContext;
 use crate::several::Origins;
 use crate::{Error, Tenant};
 
@@ -23,6 +24,8 @@ pub struct CollectionRoute {
     pub tenant: Option<Arc<Tenant>>,
     /// See [`Collection::index_base`].
     pub has_data_format_2: bool,
+    /// The state of the request that looked up this route.
+    pub context: RequestContext,
 }
 
 /// What the points of a shard are shown with.

@@ -79,6 +79,11 @@ impl Scope {
         Scope::keyed(&self.collection, self.selector(place).cloned())
     }
 
+    /// Whether [`Scope::by_selector`] would put `count` requests into exactly one group.
+    pub(crate) fn has_one_selector(&self, count: usize) -> bool {
+        count > 0 && (1..count).all(|place| self.selector(place) == self.selector(0))
+    }
+
     /// Groups the positions of `count` requests by their shard keys, in the order of their first requests.
     pub(crate) fn by_selector(&self, count: usize) -> Vec<(Option<&ShardKeySelector>, Vec<usize>)> {
         let mut groups: Vec<(Option<&ShardKeySelector>, Vec<usize>)> = Vec::new();
@@ -175,6 +180,9 @@ mod tests {
         let (one, two) = (keys(1), keys(2));
         let want = [(two.as_ref(), vec![0, 3]), (None, vec![1, 4]), (one.as_ref(), vec![2])];
         assert_eq!(scope.by_selector(5), want);
+        for count in 0..=5 {
+            assert_eq!(scope.has_one_selector(count), scope.by_selector(count).len() == 1);
+        }
     }
 
     /// It would take ten minutes to compare each key with all others.

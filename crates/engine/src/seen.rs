@@ -1,13 +1,17 @@
 //! What a call touched, for the response headers, the metrics, the log of slow requests, traces and the audit log: who
 //! called, the collection, the applied log index of each shard that was read, and how it was answered. And the memory of its
 //! answer, until the call has ended.
+//!
+//! A read records through the [`TraceRecorder`] in its context. The free functions are for code that has no context, such as
+//! authentication. They use the recorder that [`with_trace`] has set for the current task.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quiver_cluster::Collection;
 use quiver_control::ShardRoute;
 use quiver_core::memory::{Memory, RequestMemory};
@@ -97,6 +101,7 @@ struct Notes {
 
 /// A stage under way. It is recorded however it ends: the slowest ones fail, or their caller gives them up.
 pub(crate) struct OpenStage {
+    trace: TraceRecorder,
     began: Instant,
     stage: Stage,
     end: Option<StageEnd>,
@@ -122,8 +127,7 @@ impl Drop for OpenStage {
         let StageEnd { at, finished_in, shards } = self.end.take().unwrap_or_else(nothing);
         let took = at.saturating_duration_since(self.began);
         let stage = Stage { took, finished_in, shards, ..std::mem::take(&mut self.stage) };
-        let _ = NOTES.try_with(|notes| {
-            let mut notes = notes.borrow_mut();
+        self.trace.with(|notes| {
             let began_after = notes.time_until(self.began);
             notes.open_stages = notes.open_stages.saturating_sub(1);
             notes.plan.stages.push(Stage { began_after, ..stage });
@@ -138,16 +142,132 @@ impl Notes {
     }
 
     fn into_trace(self) -> CallTrace {
-        let parts: Vec<String> = self.indexes.into_iter().map(|(number, index)| format!("{number}={index}")).collect();
+        let mut indexes = String::new();
+        for (number, index) in self.indexes {
+            let separator = if indexes.is_empty() { "" } else { "," };
+            // Writing to a string cannot fail.
+            let _ = write!(indexes, "{separator}{number}={index}");
+        }
         CallTrace {
             caller: self.caller,
             invalid: self.invalid,
             name: self.name,
             collection: self.named,
-            applied_indexes: (!parts.is_empty()).then(|| parts.join(",")),
+            applied_indexes: (!indexes.is_empty()).then_some(indexes),
             plan: self.plan,
             warnings: self.warnings,
         }
+    }
+}
+
+/// Collects the [`CallTrace`] of one call. A recorder that was obtained outside of [`with_trace`] records nothing.
+#[derive(Clone, Default)]
+pub(crate) struct TraceRecorder(Option<Arc<Mutex<Notes>>>);
+
+impl TraceRecorder {
+    /// Returns the recorder of the enclosing [`with_trace`].
+    pub(crate) fn current() -> TraceRecorder {
+        CURRENT.try_with(TraceRecorder::clone).unwrap_or_default()
+    }
+
+    /// Calls `access` with the notes locked, so it must not use the recorder itself.
+    fn with<T>(&self, access: impl FnOnce(&mut Notes) -> T) -> Option<T> {
+        self.0.as_ref().map(|notes| access(&mut notes.lock()))
+    }
+
+    /// Takes the notes out, so that clones which outlive the call do not keep the memory of its response reserved.
+    fn finish(&self) -> CallTrace {
+        self.with(std::mem::take).unwrap_or_default().into_trace()
+    }
+
+    /// Records tokens that a model has read for the call.
+    pub(crate) fn note_tokens(&self, model: &str, count: u64) {
+        self.with(|notes| *notes.tokens.entry(model.to_owned()).or_default() += count);
+    }
+
+    /// Begins a stage of the call, if its plan has room for it.
+    pub(crate) fn begin_stage(&self, stage: impl FnOnce() -> Stage) -> Option<OpenStage> {
+        let has_room = self.with(|notes| {
+            let has_room = notes.plan.stages.len() + notes.open_stages < STAGES_MAX;
+            match has_room {
+                true => notes.open_stages += 1,
+                false => notes.plan.left_out += 1,
+            }
+            has_room
+        });
+        // Outside of `with_trace`, as in tests, nothing is recorded.
+        has_room.unwrap_or(false).then(|| OpenStage {
+            trace: self.clone(),
+            began: Instant::now(),
+            stage: stage(),
+            end: None,
+        })
+    }
+
+    /// Forgets the stages of an attempt that failed, and what it read, as the call is tried again.
+    pub(crate) fn forget_stages(&self) {
+        self.with(|notes| {
+            notes.plan = CallPlan::default();
+            notes.created_index = None;
+            notes.indexes.clear();
+            notes.answer = None;
+        });
+    }
+
+    /// Counts the memory of the call's answer. Transports encode it before the call has ended. Outside of a call each read counts
+    /// for itself.
+    pub(crate) fn answer_memory(&self, memory: &Arc<Memory>) -> Arc<RequestMemory> {
+        let new = || Arc::new(memory.request());
+        let of_call = self.with(|notes| Arc::clone(notes.answer.get_or_insert_with(new)));
+        of_call.unwrap_or_else(new)
+    }
+
+    /// Records what a call waited for in vain since `began`, unless a stage tells of it.
+    pub(crate) fn note_wait(&self, what: &'static str, began: Instant) {
+        self.with(|notes| {
+            if notes.plan.stages.is_empty() {
+                let began_after = notes.time_until(began);
+                notes.plan.stages.push(Stage { what, began_after, took: began.elapsed(), ..Stage::default() });
+            }
+        });
+    }
+
+    /// Records a warning for the caller.
+    pub(crate) fn note_warning(&self, text: String) {
+        self.with(|notes| notes.warnings.push(text));
+    }
+
+    /// Records a collection that was looked up by name or alias: the first one is the call's own.
+    pub(crate) fn note_collection(&self, collection: &Arc<Collection>) {
+        self.with(|notes| {
+            notes.named.get_or_insert_with(|| Arc::clone(collection));
+        });
+    }
+
+    /// Records the applied indexes of the shards of a read, before they are read. Only the first collection counts: others are read
+    /// for lookups.
+    pub(crate) fn note_applied_indexes(&self, route: &CollectionRoute) {
+        self.with(|notes| {
+            let created_index = route.collection.created_index;
+            if *notes.created_index.get_or_insert(created_index) != created_index {
+                return;
+            }
+            let is_of_first =
+                |shard_route: &&ShardRoute| route.collection_of(shard_route.id()).created_index == created_index;
+            for shard_route in route.shards.iter().filter(is_of_first) {
+                let index = match shard_route {
+                    ShardRoute::Local(running) => running.group.applied_index(),
+                    ShardRoute::Remote(remote) => remote.at_least.load(Ordering::Acquire),
+                };
+                // Without a barrier the index of a remote replica is not known.
+                if index > 0 {
+                    // If a shard is read twice, the smaller index counts.
+                    let (collection, id) = (&route.collection, shard_route.id());
+                    let base = collection.index_base(id, route.has_data_format_2);
+                    notes.indexes.entry(collection.shard_number(id)).or_insert(base + index);
+                }
+            }
+        });
     }
 }
 
@@ -156,16 +276,15 @@ struct Unfinished<F: FnOnce(CallTrace)>(Option<F>);
 
 impl<F: FnOnce(CallTrace)> Drop for Unfinished<F> {
     fn drop(&mut self) {
-        if let Some(tell) = self.0.take()
-            && let Ok(notes) = NOTES.try_with(RefCell::take)
-        {
-            tell(notes.into_trace());
+        if let Some(tell) = self.0.take() {
+            tell(TraceRecorder::current().finish());
         }
     }
 }
 
 tokio::task_local! {
-    static NOTES: RefCell<Notes>;
+    /// The future that [`with_trace`] wraps has been created already, so the recorder cannot be passed to it as an argument.
+    static CURRENT: TraceRecorder;
 }
 
 /// Runs a call, and returns what it touched beside its answer.
@@ -184,41 +303,30 @@ pub async fn with_trace_or<T>(
         let mut unfinished = Unfinished(Some(given_up));
         let answer = call.await;
         unfinished.0 = None;
-        (answer, NOTES.with(RefCell::take))
+        (answer, TraceRecorder::current().finish())
     };
     let notes = Notes { began: Some(began), ..Notes::default() };
-    let (answer, notes) = NOTES.scope(RefCell::new(notes), noting).await;
-    (answer, notes.into_trace())
+    CURRENT.scope(TraceRecorder(Some(Arc::new(Mutex::new(notes)))), noting).await
 }
 
 /// How the current call has been answered so far, as its caller may know it.
 pub fn plan_so_far() -> CallPlan {
-    NOTES.try_with(|notes| notes.borrow().plan.clone()).unwrap_or_default().for_caller()
+    TraceRecorder::current().with(|notes| notes.plan.clone()).unwrap_or_default().for_caller()
 }
 
-/// Records tokens that a model has read for the call.
+/// Records tokens that a model has read for the current call.
 pub fn note_tokens(model: &str, count: u64) {
-    let _ = NOTES.try_with(|notes| *notes.borrow_mut().tokens.entry(model.to_owned()).or_default() += count);
+    TraceRecorder::current().note_tokens(model, count);
 }
 
 /// Those of the current call, by the model's name as the request spells it.
 pub fn tokens_so_far() -> BTreeMap<String, u64> {
-    NOTES.try_with(|notes| notes.borrow().tokens.clone()).unwrap_or_default()
+    TraceRecorder::current().with(|notes| notes.tokens.clone()).unwrap_or_default()
 }
 
-/// Begins a stage of the call, if its plan has room for it.
+/// Begins a stage of the current call, if its plan has room for it.
 pub(crate) fn begin_stage(stage: impl FnOnce() -> Stage) -> Option<OpenStage> {
-    let has_room = NOTES.try_with(|notes| {
-        let mut notes = notes.borrow_mut();
-        let has_room = notes.plan.stages.len() + notes.open_stages < STAGES_MAX;
-        match has_room {
-            true => notes.open_stages += 1,
-            false => notes.plan.left_out += 1,
-        }
-        has_room
-    });
-    // Outside of `with_trace`, as in tests, nothing is recorded.
-    has_room.unwrap_or(false).then(|| OpenStage { began: Instant::now(), stage: stage(), end: None })
+    TraceRecorder::current().begin_stage(stage)
 }
 
 /// Ends a stage with its answer.
@@ -229,44 +337,14 @@ pub(crate) fn end_stage(stage: Option<OpenStage>, end: StageEnd) {
     }
 }
 
-/// Forgets the stages of an attempt that failed, and what it read, as the call is tried again.
-pub(crate) fn forget_stages() {
-    let _ = NOTES.try_with(|notes| {
-        let mut notes = notes.borrow_mut();
-        notes.plan = CallPlan::default();
-        notes.created_index = None;
-        notes.indexes.clear();
-        notes.answer = None;
-    });
-}
-
-/// Counts the memory of the call's answer. Transports encode it before the call has ended. Outside of a call each read counts
-/// for itself.
-pub(crate) fn answer_memory(memory: &Arc<Memory>) -> Arc<RequestMemory> {
-    let new = || Arc::new(memory.request());
-    let of_call = NOTES.try_with(|notes| Arc::clone(notes.borrow_mut().answer.get_or_insert_with(new)));
-    of_call.unwrap_or_else(|_| new())
-}
-
-/// Records what a call waited for in vain since `began`, unless a stage tells of it.
-pub(crate) fn note_wait(what: &'static str, began: Instant) {
-    let _ = NOTES.try_with(|notes| {
-        let mut notes = notes.borrow_mut();
-        if notes.plan.stages.is_empty() {
-            let began_after = notes.time_until(began);
-            notes.plan.stages.push(Stage { what, began_after, took: began.elapsed(), ..Stage::default() });
-        }
-    });
-}
-
 /// Records who calls an operation that not everyone may call.
 pub fn note_caller(caller: Identity) {
-    let _ = NOTES.try_with(|notes| notes.borrow_mut().caller = Some(caller));
+    TraceRecorder::current().with(|notes| notes.caller = Some(caller));
 }
 
 /// Records why the call's key or token is not valid.
 pub fn note_invalid(why: &'static str) {
-    let _ = NOTES.try_with(|notes| notes.borrow_mut().invalid = Some(why));
+    TraceRecorder::current().with(|notes| notes.invalid = Some(why));
 }
 
 /// Records the name by which a call wants a collection: the first one is the call's own.
@@ -276,51 +354,17 @@ pub fn note_name(name: &str) {
         // Copied at once, as this is done for every call.
         name.get(..end).unwrap_or(name).to_owned()
     };
-    let _ = NOTES.try_with(|notes| {
-        notes.borrow_mut().name.get_or_insert_with(kept);
+    TraceRecorder::current().with(|notes| {
+        notes.name.get_or_insert_with(kept);
     });
 }
 
 /// The name of the current call's collection, as its caller wrote it; empty without one.
 pub(crate) fn called_collection() -> String {
-    NOTES.try_with(|notes| notes.borrow().name.clone()).ok().flatten().unwrap_or_default()
+    TraceRecorder::current().with(|notes| notes.name.clone()).flatten().unwrap_or_default()
 }
 
-/// Records a warning for the caller.
-pub(crate) fn note_warning(text: String) {
-    let _ = NOTES.try_with(|notes| notes.borrow_mut().warnings.push(text));
-}
-
-/// Records a collection that was looked up by name or alias: the first one is the call's own.
+/// Records a collection that the current call has looked up by name or alias.
 pub fn note_collection(collection: &Arc<Collection>) {
-    let _ = NOTES.try_with(|notes| {
-        notes.borrow_mut().named.get_or_insert_with(|| Arc::clone(collection));
-    });
-}
-
-/// Records the applied indexes of the shards of a read, before they are read. Only the first collection counts: others are read
-/// for lookups.
-pub(crate) fn note(route: &CollectionRoute) {
-    let _ = NOTES.try_with(|notes| {
-        let mut notes = notes.borrow_mut();
-        let created_index = route.collection.created_index;
-        if *notes.created_index.get_or_insert(created_index) != created_index {
-            return;
-        }
-        let is_of_first =
-            |shard_route: &&ShardRoute| route.collection_of(shard_route.id()).created_index == created_index;
-        for shard_route in route.shards.iter().filter(is_of_first) {
-            let index = match shard_route {
-                ShardRoute::Local(running) => running.group.applied_index(),
-                ShardRoute::Remote(remote) => remote.at_least.load(Ordering::Acquire),
-            };
-            // Without a barrier the index of a remote replica is not known.
-            if index > 0 {
-                // If a shard is read twice, the smaller index counts.
-                let (collection, id) = (&route.collection, shard_route.id());
-                let base = collection.index_base(id, route.has_data_format_2);
-                notes.indexes.entry(collection.shard_number(id)).or_insert(base + index);
-            }
-        }
-    });
+    TraceRecorder::current().note_collection(collection);
 }

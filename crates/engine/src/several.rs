@@ -8,7 +8,7 @@ use quiver_core::model::collection::{Modifier, NAMES_MAX};
 use quiver_core::model::{CollectionConfig, PointId};
 
 use crate::route::CollectionRoute;
-use crate::{Engine, Error, Forbidden, ReadOptions};
+use crate::{Engine, Error, Forbidden, ReadOptions, RequestContext};
 
 /// For each shard of a route the position of its collection. Empty: there is one collection.
 #[derive(Clone, Debug, Default)]
@@ -27,13 +27,18 @@ impl Origins {
 
 impl Engine {
     /// The route to all shards of the collections that `list` stands for.
-    pub(crate) async fn route_to_several(&self, list: &str, options: ReadOptions) -> Result<CollectionRoute, Error> {
+    pub(crate) async fn route_to_several(
+        &self,
+        context: &RequestContext,
+        list: &str,
+        options: ReadOptions,
+    ) -> Result<CollectionRoute, Error> {
         let state = self.control.meta.state();
         let names = state.own_names(list);
         if names.len() > NAMES_MAX {
             return Err(Error::TooManyCollections);
         }
-        let routes = try_join_all(names.into_iter().map(|name| self.route_for_read(name, options))).await?;
+        let routes = try_join_all(names.into_iter().map(|name| self.route_for_read(context, name, options))).await?;
         let first = routes.first().ok_or_else(|| Error::CollectionNotFound { name: list.to_owned() })?;
         if routes.iter().any(|route| route.tenant != first.tenant) {
             return Err(Error::Forbidden(Forbidden::OtherTenants));

@@ -10,7 +10,7 @@ use quiver_control::own_time;
 use quiver_core::model::Path;
 use quiver_core::model::datetime::Timestamp;
 
-use crate::seen::{called_collection, note_warning};
+use crate::seen::{TraceRecorder, called_collection};
 use crate::{Engine, Error};
 
 /// Different warnings that a node counts; further ones are in the answers only.
@@ -50,7 +50,7 @@ impl Engine {
             (warning.collection, warning.count) = (collection, warning.count + 1);
         }
         drop(warnings);
-        note_warning(text);
+        TraceRecorder::current().note_warning(text);
     }
 
     /// Warns if shards cannot have so many replicas. It is no error, as nodes may join later.

@@ -42,6 +42,56 @@ macro_rules! delegate {
     };
 }
 
+/// These methods are views of [`Engine::query`], which takes a batch and returns a result and a total for each query.
+impl Service {
+    /// Returns the best points of one query.
+    pub async fn query(
+        &self,
+        scope: impl Into<Scope>,
+        request: QueryRequest,
+        options: ReadOptions,
+    ) -> Result<Vec<ScoredPoint>, Error> {
+        let scope = scope.into().with_errors_per_query(false);
+        let mut results = self.engine.query(&scope, std::slice::from_ref(&request), &[], options).await?;
+        let (hits, _) = results.pop().transpose()?.unwrap_or_default();
+        Ok(hits)
+    }
+
+    /// Returns the hits in the order of `requests`. One invalid request fails the whole batch.
+    pub async fn query_batch(
+        &self,
+        scope: impl Into<Scope>,
+        requests: Vec<QueryRequest>,
+        options: ReadOptions,
+    ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
+        let scope = scope.into().with_errors_per_query(false);
+        let results = self.engine.query(&scope, &requests, &[], options).await?;
+        results.into_iter().map(|result| result.map(|(hits, _)| hits)).collect()
+    }
+
+    /// As [`Service::query_batch`]. `with_totals` says for each request whether to count the points that pass its filter.
+    pub async fn query_with_totals(
+        &self,
+        scope: Scope,
+        requests: Vec<QueryRequest>,
+        with_totals: &[bool],
+        options: ReadOptions,
+    ) -> Result<Vec<HitsAndTotal>, Error> {
+        self.engine.query(&scope, &requests, with_totals, options).await?.into_iter().collect()
+    }
+
+    /// As [`Service::query_with_totals`], but a request fails on its own [if the scope allows it](Scope::with_errors_per_query).
+    pub async fn query_outcomes(
+        &self,
+        scope: Scope,
+        requests: Vec<QueryRequest>,
+        with_totals: &[bool],
+        options: ReadOptions,
+    ) -> Result<Vec<Result<HitsAndTotal, Error>>, Error> {
+        self.engine.query(&scope, &requests, with_totals, options).await
+    }
+}
+
 delegate! {
     Engine = self.engine();
 
@@ -58,20 +108,12 @@ delegate! {
     async fn check_access(name: &str) -> Result<(), Error>;
     async fn count_values(scope: impl Into<Scope>, request: CountRequest, options: ReadOptions)
         -> Result<Counted, Error>;
-    async fn query_with_totals(scope: Scope, requests: Vec<QueryRequest>, with_totals: &[bool], options: ReadOptions)
-        -> Result<Vec<HitsAndTotal>, Error>;
-    async fn query_outcomes(scope: Scope, requests: Vec<QueryRequest>, with_totals: &[bool], options: ReadOptions)
-        -> Result<Vec<Result<HitsAndTotal, Error>>, Error>;
     async fn facet(scope: impl Into<Scope>, request: FacetRequest, with_total: bool, options: ReadOptions)
         -> Result<(Vec<FacetHit>, Option<u64>), Error>;
     async fn models() -> Vec<Description>;
     async fn query_groups(scope: impl Into<Scope>, request: GroupsRequest, options: ReadOptions)
         -> Result<Vec<Group>, Error>;
     async fn matrix(scope: impl Into<Scope>, request: MatrixRequest, options: ReadOptions) -> Result<Matrix, Error>;
-    async fn query(scope: impl Into<Scope>, request: QueryRequest, options: ReadOptions)
-        -> Result<Vec<ScoredPoint>, Error>;
-    async fn query_batch(scope: impl Into<Scope>, requests: Vec<QueryRequest>, options: ReadOptions)
-        -> Result<Vec<Vec<ScoredPoint>>, Error>;
     async fn retrieve(
         scope: impl Into<Scope>, ids: Vec<PointId>, with_payload: PayloadSelector, with_vectors: VectorSelector, options: ReadOptions
     ) -> Result<Vec<Record>, Error>;

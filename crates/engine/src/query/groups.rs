@@ -22,6 +22,7 @@ use super::result_fields::ResultFields;
 use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
 use crate::merge::{Page, ScoredHit};
 use crate::read::RecordsRead;
+use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
 
@@ -53,8 +54,10 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Group>, Error> {
         let scope = &scope.into();
-        self.read_points(&scope.collection, options, |route| self.groups_once(route, scope, request.clone(), options))
-            .await
+        self.read_from(&scope.collection, Accepts::Several, options, |route| {
+            self.groups_once(route, scope, request.clone(), options)
+        })
+        .await
     }
 
     async fn groups_once(
@@ -75,7 +78,7 @@ impl Engine {
         route.check_shown(&request.with_vectors)?;
         let lookup = match &request.with_lookup {
             Some(lookup) => {
-                let elsewhere = self.lookup_route(&lookup.collection, options).await?;
+                let elsewhere = self.lookup_route(&route.context, &lookup.collection, options).await?;
                 elsewhere.check_shown(&lookup.with_vectors)?;
                 Some((elsewhere, lookup.clone()))
             }
@@ -424,8 +427,8 @@ impl FetchRead for GroupFieldsRead {
         self.fields.fetch(&hits, self.filter.as_ref())
     }
 
-    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
-        let with_fields = |(id, hits): &HitsOfGroup| (id.clone(), self.fields.with_fields(hits.clone(), &found));
+    fn finish(&self, mut found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
+        let with_fields = |(id, hits): &HitsOfGroup| (id.clone(), self.fields.with_fields(hits.clone(), &mut found));
         // All hits of a group may have been deleted or changed.
         Ok(self.groups.iter().map(with_fields).filter(|(_, hits)| !hits.is_empty()).collect())
     }

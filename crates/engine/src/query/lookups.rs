@@ -11,6 +11,7 @@ use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
 
 /// The points that the requests of a batch search by, and their vectors.
+#[derive(Default)]
 pub(super) struct Lookups {
     places: Vec<Place>,
     /// Up to the first one that cannot be looked up.
@@ -104,7 +105,7 @@ impl Engine {
             if compares_vectors(&level.ranking) {
                 route.check_comparable(&level.using)?;
             }
-            let ids: Vec<PointId> = targets(&level.ranking).into_iter().filter_map(id_of).collect();
+            let ids = point_ids(&level.ranking);
             let from = level.lookup_from.as_ref();
             // A collection that is given must exist, even if nothing is looked up in it.
             if ids.is_empty() && from.is_none() {
@@ -139,7 +140,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<CollectionRoute, Error> {
         let Some(LookupFrom { collection, shard_keys, .. }) = from else { return Ok(route.clone()) };
-        let elsewhere = self.lookup_route(collection, options).await?.read_by(shard_keys.as_ref())?;
+        let elsewhere = self.lookup_route(&route.context, collection, options).await?.read_by(shard_keys.as_ref())?;
         self.barrier(elsewhere, options).await
     }
 }
@@ -187,27 +188,36 @@ fn compares_vectors(ranking: &Ranking) -> bool {
     )
 }
 
-fn id_of(target: &Target) -> Option<PointId> {
-    match target {
-        Target::Point(id) => Some(id.clone()),
-        Target::Vector(_) => None,
-    }
+/// Whether [`Engine::look_up`] has anything to read or check for this level or its prefetches. With several collections it checks
+/// that their vectors are comparable.
+pub(super) fn needs_lookup(route: &CollectionRoute, level: &QueryLevel) -> bool {
+    route.several.is_some()
+        || level.lookup_from.is_some()
+        || !point_ids(&level.ranking).is_empty()
+        || level.prefetch.iter().any(|prefetch| needs_lookup(route, prefetch))
 }
 
-/// Every target of a ranking, in the order in which they are resolved.
-fn targets(ranking: &Ranking) -> Vec<&Target> {
+/// The points that a ranking names by ID, in the order in which they are resolved.
+fn point_ids(ranking: &Ranking) -> Vec<PointId> {
+    let mut ids = Vec::new();
+    let mut add = |target: &Target| {
+        if let Target::Point(id) = target {
+            ids.push(id.clone());
+        }
+    };
     match ranking {
-        Ranking::Nearest(target) | Ranking::Mmr { target, .. } => vec![target],
-        Ranking::Recommend { positive, negative, .. } => positive.iter().chain(negative).collect(),
+        Ranking::Nearest(target) | Ranking::Mmr { target, .. } => add(target),
+        Ranking::Recommend { positive, negative, .. } => positive.iter().chain(negative).for_each(add),
         Ranking::Discover { target, context } => {
             let pairs = context.iter().flat_map(|pair| [&pair.positive, &pair.negative]);
-            std::iter::once(target).chain(pairs).collect()
+            std::iter::once(target).chain(pairs).for_each(add)
         }
-        Ranking::Context(context) => context.iter().flat_map(|pair| [&pair.positive, &pair.negative]).collect(),
+        Ranking::Context(context) => context.iter().flat_map(|pair| [&pair.positive, &pair.negative]).for_each(add),
         Ranking::RelevanceFeedback(feedback) => {
             let examples = feedback.feedback.iter().map(|(example, _)| example);
-            std::iter::once(&feedback.target).chain(examples).collect()
+            std::iter::once(&feedback.target).chain(examples).for_each(add)
         }
-        _ => Vec::new(),
+        _ => {}
     }
+    ids
 }

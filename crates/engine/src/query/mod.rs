@@ -1,15 +1,21 @@
-//! Queries (docs/protocol.md, "Queries" and the following sections). A batch goes this way:
+//! Queries (docs/protocol.md, "Queries" and the following sections).
 //!
-//! 1. `texts`: models compute the vectors of texts. `lookups`: the vectors of the points that are searched by are read.
-//! 2. `resolve`: with them, each request becomes a tree of levels, every level with all filters that apply to it. `corpus` gets what
-//!    IDF weights and text queries need to know of the whole collection.
-//! 3. `run`: the tree is answered from its leaves up. A level without prefetches is one read of all shards (`reads`). Others work on
-//!    what their prefetches have found: `reads` ranks it again, `rescoring` by a formula (`formula`), `rerank` by a model, `fusion` and
-//!    `mmr` without the shards. `prefetch_scores` tells for each hit what the prefetches made of it.
-//! 4. `result_fields`: payload and vectors of the hits are fetched.
+//! A plain search runs through the three functions of this file from top to bottom. It continues in [`Engine::gather`], and reaches
+//! the shard through [`LevelRead`]. On the way, `resolve` validates it and `result_fields` attaches payloads and vectors to its hits.
+//! docs/internals/queries.md lists the whole path.
+//!
+//! The other modules are branches for the queries that need them:
+//!
+//! - `texts` has models compute the vectors of texts, and `lookups` reads the vectors of points that a query names by ID.
+//! - `corpus` collects the statistics for IDF weights and text queries.
+//! - `batch` splits a batch whose queries cannot run together.
+//! - `run` evaluates a tree of prefetches from its leaves up. A level ranks the results of its prefetches by a vector (`reads`), a
+//!   formula (`rescoring`, `formula`) or a model (`rerank`), or combines them (`fusion`, `mmr`). `prefetch_scores` reports how each
+//!   prefetch ranked a hit.
 //!
 //! `groups` and `matrix` take the same steps for their own requests. How a shard finds points is not known here.
 
+mod batch;
 mod corpus;
 mod formula;
 mod fusion;
@@ -32,20 +38,24 @@ pub use formula::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
 pub use reads::{LevelRead, in_order};
 pub use rescoring::FormulaRead;
 
+use std::sync::Arc;
+
 use quiver_core::model::ScoredPoint;
 use quiver_core::model::collection::ShardKeySelector;
 use quiver_core::model::query::QueryRequest;
 
 use crate::merge::Page;
+use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
+use batch::PARTS_AT_ONCE_MAX;
+use reads::PlainRead;
 use resolve::Level;
 use result_fields::ResultFields;
-use run::{PARTS_AT_ONCE_MAX, run_parts};
 use texts::pending_vectors;
 
-/// The hits of one query of a batch, or the error that it has caused.
-type Outcome = Result<Vec<ScoredPoint>, Error>;
+/// The hits of a query, and the number of points that pass its filter if that was asked for.
+pub type HitsAndTotal = (Vec<ScoredPoint>, Option<u64>);
 
 /// A resolved request.
 struct QueryPlan {
@@ -55,71 +65,38 @@ struct QueryPlan {
 }
 
 impl Engine {
-    /// The best points of one query.
+    /// Runs a batch of queries and returns their results in the same order. A single search is a batch of one.
+    ///
+    /// One invalid request fails the whole batch, unless [the scope says otherwise](Scope::with_errors_per_query). `with_totals` says
+    /// for each request whether to count the points that pass its filter; missing entries mean no.
     pub async fn query(
         &self,
-        scope: impl Into<Scope>,
-        request: QueryRequest,
-        options: ReadOptions,
-    ) -> Result<Vec<ScoredPoint>, Error> {
-        let answers = self.query_batch(scope, vec![request], options).await?;
-        Ok(answers.into_iter().flatten().collect())
-    }
-
-    /// Results in the order of `requests`; one invalid request fails the call.
-    pub async fn query_batch(
-        &self,
-        scope: impl Into<Scope>,
-        requests: Vec<QueryRequest>,
-        options: ReadOptions,
-    ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
-        let scope = &scope.into();
-        // Boxed, as every caller has this large future inside its own.
-        let answer = |route| Box::pin(self.query_once(route, scope, requests.clone(), options));
-        self.read_points(&scope.collection, options, answer).await
-    }
-
-    /// As [`Engine::query_batch`], but an error that a query has caused is the result of that query, and the others are answered.
-    pub(crate) async fn query_each(
-        &self,
         scope: &Scope,
-        requests: Vec<QueryRequest>,
+        requests: &[QueryRequest],
+        with_totals: &[bool],
         options: ReadOptions,
-    ) -> Result<Vec<Outcome>, Error> {
-        let answer = |route| Box::pin(self.query_each_once(route, scope, requests.clone(), options));
-        self.read_points(&scope.collection, options, answer).await
-    }
-
-    /// Strict mode checks the batch as a whole. After that the queries share no step, because one of them could fail it.
-    async fn query_each_once(
-        &self,
-        route: CollectionRoute,
-        scope: &Scope,
-        mut requests: Vec<QueryRequest>,
-        options: ReadOptions,
-    ) -> Result<Vec<Outcome>, Error> {
-        let config = &route.collection.config;
-        let interpret = |request: &mut QueryRequest| self.interpret_texts(config, &mut request.root, request.offset);
-        let interpreted: Vec<Result<(), Error>> = requests.iter_mut().map(interpret).collect();
-        self.admit_queries(&route, &requests, options)?;
-        let (route, mut running) = (&route, Vec::with_capacity(requests.len()));
-        for (place, (mut request, interpreted)) in requests.into_iter().zip(interpreted).enumerate() {
-            running.push(async move {
-                let answer = async {
-                    interpreted?;
-                    self.infer_targets(route, pending_vectors([&mut request.root]), options).await?;
-                    self.query_shards(route, scope.selector(place), vec![request], (scope.has_ids_once, 1), options)
-                        .await
-                };
-                match Box::pin(answer).await {
-                    Err(error) if !error.is_of_one_query() => Err(error),
-                    answer => Ok(answer.map(|mut hits| hits.pop().unwrap_or_default())),
-                }
-            });
+    ) -> Result<Vec<Result<HitsAndTotal, Error>>, Error> {
+        // An attempt rewrites its copy of the requests for the collection that it finds, and moves the vectors and filters on to
+        // the search threads. A retry may find another collection, so it needs the originals.
+        let mut results: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
+            let attempt = |route| Box::pin(self.query_each_once(route, scope, requests.to_vec(), options));
+            let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
+            found.into_iter().map(|outcome| outcome.map(|hits| (hits, None))).collect()
+        } else {
+            let attempt = |route| Box::pin(self.query_once(route, scope, requests.to_vec(), options));
+            let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
+            found.into_iter().map(|hits| Ok((hits, None))).collect()
+        };
+        for (place, (request, with_total)) in requests.iter().zip(with_totals).enumerate() {
+            if *with_total && let Some(Ok((_, total))) = results.get_mut(place) {
+                let filter = request.root.filter.clone();
+                *total = Some(Box::pin(self.count(scope.of_request(place), filter, options)).await?);
+            }
         }
-        run_parts(running, PARTS_AT_ONCE_MAX).await
+        Ok(results)
     }
 
+    /// Makes one attempt at a batch: checks it against strict mode, computes the vectors of its texts, and runs it.
     pub async fn query_once(
         &self,
         route: CollectionRoute,
@@ -133,31 +110,17 @@ impl Engine {
         self.admit_queries(&route, &requests, options)?;
         let pending = pending_vectors(requests.iter_mut().map(|request| &mut request.root));
         self.infer_targets(&route, pending, options).await?;
-        let mut requests: Vec<Option<QueryRequest>> = requests.into_iter().map(Some).collect();
-        let mut answers: Vec<Vec<ScoredPoint>> = vec![Vec::new(); requests.len()];
-        // Requests are grouped by their shard keys, as these decide which shards are read. Usually there is one group.
-        for groups in scope.by_selector(requests.len()).chunks(PARTS_AT_ONCE_MAX) {
-            let at_once = PARTS_AT_ONCE_MAX / groups.len();
-            let mut running = Vec::with_capacity(groups.len());
-            for (selector, places) in groups {
-                let group = places.iter().filter_map(|place| requests.get_mut(*place)?.take()).collect();
-                running.push(self.query_shards(&route, *selector, group, (scope.has_ids_once, at_once), options));
-            }
-            let found = run_parts(running, PARTS_AT_ONCE_MAX).await?;
-            let places = groups.iter().flat_map(|(_, places)| places);
-            for (place, found) in places.zip(found.into_iter().flatten()) {
-                if let Some(answer) = answers.get_mut(*place) {
-                    *answer = found;
-                }
-            }
+        if !scope.has_one_selector(requests.len()) {
+            return Box::pin(self.query_by_shard_keys(&route, scope, requests, options)).await;
         }
-        Ok(answers)
+        self.query_shards(route, scope.selector(0), requests, (scope.has_ids_once, PARTS_AT_ONCE_MAX), options).await
     }
 
-    /// Answers requests for the shards of the same keys. Those with prefetches run `at_once` at a time.
+    /// Runs requests that have the same shard keys: waits for earlier writes, resolves the requests, and reads the shards.
+    /// Requests with prefetches run `at_once` at a time. See [`Scope`] for `has_ids_once`.
     async fn query_shards(
         &self,
-        route: &CollectionRoute,
+        route: CollectionRoute,
         selector: Option<&ShardKeySelector>,
         requests: Vec<QueryRequest>,
         (has_ids_once, at_once): (bool, usize),
@@ -165,6 +128,16 @@ impl Engine {
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
         let route = self.barrier(route.read_by(selector)?, options).await?;
         let plans = self.plans(&route, requests, options).await?;
-        self.run_plans(&route, plans, (has_ids_once, at_once), options).await
+        if !plans.iter().all(|plan| plan.root.is_plain()) {
+            return Box::pin(self.run_trees(&route, plans, at_once, options)).await;
+        }
+        let has_ids_once = has_ids_once && route.collections().iter().any(|one| one.is_custom_sharded());
+        let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| PlainRead {
+            level: Arc::new(LevelRead { core: root.core, among: None, wanted: page.needed() }),
+            page,
+            fields,
+            has_ids_once,
+        });
+        self.gather(&route, reads.collect(), options).await
     }
 }

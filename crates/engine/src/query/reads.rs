@@ -90,39 +90,6 @@ impl LevelRead {
         LevelRead { core: Arc::new(core), among: None, wanted: self.wanted }
     }
 
-    fn search(&self, shard: &Shard, stop: &Stop) -> Result<Part, ReadError> {
-        let core = &*self.core;
-        let among = self.among.as_deref();
-        // Not applied to results of prefetches: these passed their own merged filters, which may be wider.
-        let filter = core.filter.as_deref().filter(|_| among.is_none());
-        match &core.ranking {
-            Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } if among.is_none() => {
-                shard.search(&self.nearest(vector), stop).map(|found| Part::Hits(found.hits))
-            }
-            Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } => {
-                self.rank(shard, &Scoring::Nearest(vector.clone()), core.metric, stop)
-            }
-            Resolved::Custom(scoring) => self.rank(shard, scoring, Metric::Dot, stop),
-            Resolved::OrderBy(order) => shard.order_by(order, filter, among, self.wanted, stop).map(Part::Ordered),
-            Resolved::Text { key, stats, k, b, .. } => {
-                let search = TextSearch { key, stats, k: *k, b: *b, filter, among, limit: self.wanted };
-                shard.text_search(&search, stop).map(Part::Texts)
-            }
-            Resolved::Sample => {
-                let ids = match among {
-                    Some(ids) => shard.present(ids),
-                    None => shard.matching_ids(filter, stop)?,
-                };
-                Ok(Part::Sampled(sampled(ids, self.wanted)))
-            }
-            // Fusions and formulas are computed from their prefetches.
-            Resolved::ById | Resolved::Fusion(_) | Resolved::Formula(_) | Resolved::Rerank(_) => match among {
-                Some(ids) => Ok(Part::Ids(shard.present(ids))),
-                None => shard.scroll(None, self.wanted, filter, stop).map(Part::Ids),
-            },
-        }
-    }
-
     fn rank(&self, shard: &Shard, scoring: &Scoring, order: Metric, stop: &Stop) -> Result<Part, ReadError> {
         let among = match &self.among {
             Some(ids) => Among::Ids(ids),
@@ -230,7 +197,36 @@ impl ShardRead for LevelRead {
     type Part = Part;
 
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Part, ReadError> {
-        self.search(shard, stop)
+        let core = &*self.core;
+        let among = self.among.as_deref();
+        // Not applied to results of prefetches: these passed their own merged filters, which may be wider.
+        let filter = core.filter.as_deref().filter(|_| among.is_none());
+        match &core.ranking {
+            Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } if among.is_none() => {
+                shard.search(&self.nearest(vector), stop).map(|found| Part::Hits(found.hits))
+            }
+            Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } => {
+                self.rank(shard, &Scoring::Nearest(vector.clone()), core.metric, stop)
+            }
+            Resolved::Custom(scoring) => self.rank(shard, scoring, Metric::Dot, stop),
+            Resolved::OrderBy(order) => shard.order_by(order, filter, among, self.wanted, stop).map(Part::Ordered),
+            Resolved::Text { key, stats, k, b, .. } => {
+                let search = TextSearch { key, stats, k: *k, b: *b, filter, among, limit: self.wanted };
+                shard.text_search(&search, stop).map(Part::Texts)
+            }
+            Resolved::Sample => {
+                let ids = match among {
+                    Some(ids) => shard.present(ids),
+                    None => shard.matching_ids(filter, stop)?,
+                };
+                Ok(Part::Sampled(sampled(ids, self.wanted)))
+            }
+            // Fusions and formulas are computed from their prefetches.
+            Resolved::ById | Resolved::Fusion(_) | Resolved::Formula(_) | Resolved::Rerank(_) => match among {
+                Some(ids) => Ok(Part::Ids(shard.present(ids))),
+                None => shard.scroll(None, self.wanted, filter, stop).map(Part::Ids),
+            },
+        }
     }
 
     /// If they differ in their vectors only.
@@ -400,7 +396,12 @@ impl FanOutRead for PlainRead {
         hits.len() * size_of::<ScoredPoint>()
     }
 
-    fn finish(&self, hits: Vec<ScoredHit>, found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredPoint>, ReadError> {
-        Ok(self.fields.with_fields(hits, &found))
+    fn finish(
+        &self,
+        hits: Vec<ScoredHit>,
+        mut found: FetchedPoints,
+        _stop: &Stop,
+    ) -> Result<Vec<ScoredPoint>, ReadError> {
+        Ok(self.fields.with_fields(hits, &mut found))
     }
 }

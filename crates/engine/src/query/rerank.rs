@@ -17,7 +17,8 @@ use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
 use crate::inference::wrong_input;
 use crate::merge::ScoredHit;
 use crate::route::CollectionRoute;
-use crate::{Engine, Error, ReadOptions, seen};
+use crate::seen::TraceRecorder;
+use crate::{Engine, Error, ReadOptions};
 
 /// A small model takes about ten seconds of a core for so many passages.
 const CANDIDATES_MAX: usize = 500;
@@ -42,12 +43,13 @@ impl Engine {
         let read = PassagesRead { hits: hits.clone(), filter: level.passed(), field: rerank.field.clone() };
         let (mut scored, passages): (Vec<ScoredHit>, Vec<String>) =
             self.gather_one(route, read, options).await?.into_iter().unzip();
+        let trace = &route.context.trace;
         if scored.is_empty() && count > 0 {
-            seen::note_warning(format!("no point that was to be reranked has a text in `{}`", rerank.field));
+            trace.note_warning(format!("no point that was to be reranked has a text in `{}`", rerank.field));
         }
-        let Some(scores) = self.scores_in_time(rerank, &passages, options).await? else {
+        let Some(scores) = self.scores_in_time(trace, rerank, &passages, options).await? else {
             metrics::counter!("quiver_rerank_timeouts_total").increment(1);
-            seen::note_warning("the reranker did not answer in time: order and scores are those before it".to_owned());
+            trace.note_warning("the reranker did not answer in time: order and scores are those before it".to_owned());
             return Ok(hits);
         };
         scored.iter_mut().zip(scores).for_each(|(hit, score)| (hit.score, hit.order_value) = (score, None));
@@ -58,11 +60,12 @@ impl Engine {
 
     async fn scores_in_time(
         &self,
+        trace: &TraceRecorder,
         Rerank { query, model, field, timeout }: &Rerank,
         passages: &[String],
         options: ReadOptions,
     ) -> Result<Option<Vec<f32>>, Error> {
-        let _stage = seen::begin_stage(|| {
+        let _stage = trace.begin_stage(|| {
             let outline = Outline { using: field.to_string(), limit: Some(passages.len()), ..Outline::default() };
             Stage { what: "reranking", outline, ..Stage::default() }
         });
@@ -71,7 +74,7 @@ impl Engine {
         let scoring = self.shared.models.rerank(model, query, &passages);
         match tokio::time::timeout(left.map_or(*timeout, |left| left.min(*timeout)), scoring).await {
             Ok(Ok(Scores { scores, tokens })) => {
-                seen::note_tokens(model, tokens);
+                trace.note_tokens(model, tokens);
                 Ok(Some(scores))
             }
             Ok(Err(models::Error::Overloaded)) | Err(_) => Ok(None),

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::QueryPlan;
 use super::corpus::{for_each_sparse, has_idf};
-use super::lookups::{Examples, Lookups};
+use super::lookups::{Examples, Lookups, needs_lookup};
 use super::result_fields::ResultFields;
 use crate::checks::{check_shape, check_vector};
 use crate::merge::Page;
@@ -149,10 +149,11 @@ impl Engine {
         requests: Vec<QueryRequest>,
         options: ReadOptions,
     ) -> Result<Vec<QueryPlan>, Error> {
-        let mut lookups = {
+        let mut lookups = Lookups::default();
+        if requests.iter().any(|request| needs_lookup(route, &request.root)) {
             let roots: Vec<&QueryLevel> = requests.iter().map(|request| &request.root).collect();
-            self.look_up(route, &roots, options).await?
-        };
+            lookups = Box::pin(self.look_up(route, &roots, options)).await?;
+        }
         let plan = |QueryRequest { root, offset, with_payload, with_vectors, with_prefetch_scores }| {
             route.check_shown(&with_vectors)?;
             // Random points have no order in which others could be skipped.

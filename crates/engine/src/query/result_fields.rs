@@ -8,6 +8,7 @@ use quiver_shard::ReadError;
 
 use crate::fan_out::{Fetch, FetchOf, FetchRead, FetchedPoints};
 use crate::merge::ScoredHit;
+use crate::route::ShardLabel;
 
 /// The payload and vectors that hits are returned with.
 #[derive(Clone)]
@@ -33,20 +34,31 @@ impl ResultFields {
     }
 
     /// Attaches payload and vectors. Points that were not fetched are left out: they were deleted or changed since they were found.
-    pub(super) fn with_fields(&self, hits: Vec<ScoredHit>, found: &FetchedPoints) -> Vec<ScoredPoint> {
-        let bare = |hit: ScoredHit| {
-            let (version, label) = (found.shown_version(hit.place, hit.version), found.label(hit.place));
-            ScoredPoint { version, shard_key: label.key, collection: label.collection, ..hit.bare() }
-        };
-        if self.is_bare() {
-            return hits.into_iter().map(bare).collect();
+    pub(super) fn with_fields(&self, hits: Vec<ScoredHit>, found: &mut FetchedPoints) -> Vec<ScoredPoint> {
+        let is_bare = self.is_bare();
+        let mut points = Vec::with_capacity(hits.len());
+        for ScoredHit { id, version, score, order_value, place, prefetch, .. } in hits {
+            let (payload, vectors) = if is_bare {
+                (None, None)
+            } else {
+                let Some(Record { payload, vectors, .. }) = found.take_for_hit(place, &id) else { continue };
+                (payload, vectors)
+            };
+            let version = found.shown_version(place, version);
+            let ShardLabel { key: shard_key, collection, .. } = found.label(place);
+            points.push(ScoredPoint {
+                id,
+                version,
+                score,
+                payload,
+                vectors,
+                order_value,
+                shard_key,
+                collection,
+                prefetch,
+            });
         }
-        let with_fields = hits.into_iter().filter_map(|hit| {
-            // Cloned: with `order_by` a point may occur more than once.
-            let Record { payload, vectors, .. } = found.at(hit.place, &hit.id)?.clone();
-            Some(ScoredPoint { payload, vectors, ..bare(hit) })
-        });
-        with_fields.collect()
+        points
     }
 }
 
@@ -70,7 +82,7 @@ impl FetchRead for ResultFieldsRead {
         self.hits.len() * size_of::<ScoredPoint>()
     }
 
-    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredPoint>, ReadError> {
-        Ok(self.fields.with_fields(self.hits.clone(), &found))
+    fn finish(&self, mut found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredPoint>, ReadError> {
+        Ok(self.fields.with_fields(self.hits.clone(), &mut found))
     }
 }

@@ -5,74 +5,44 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use futures::stream::{StreamExt, TryStreamExt};
 use quiver_core::model::query::Mmr;
 use quiver_core::model::{Condition, Filter, ScoredPoint, Vector, VectorParams};
 
+use super::batch::run_parts;
 use super::mmr::MmrRead;
-use super::reads::{AmongRead, LevelRead, PlainRead};
+use super::reads::{AmongRead, LevelRead};
 use super::rescoring::RescoringRead;
 use super::resolve::{Level, Resolved};
 use super::result_fields::ResultFieldsRead;
 use super::{QueryPlan, fusion, prefetch_scores};
 use crate::merge::{Page, ScoredHit};
-use crate::pool::as_one_call;
 use crate::route::CollectionRoute;
-use crate::{Engine, Error, ReadOptions, seen};
-
-/// Parts of a batch that run at once: queries for different shard keys, and with prefetches. Each takes a place in the queue of the
-/// search pool, and one call must not take them all.
-pub(super) const PARTS_AT_ONCE_MAX: usize = 32;
-
-/// Runs parts of a batch, `at_once` at a time. Their answers are in order.
-pub(super) async fn run_parts<T>(
-    mut parts: Vec<impl Future<Output = Result<T, Error>>>,
-    at_once: usize,
-) -> Result<Vec<T>, Error> {
-    if parts.len() == 1
-        && let Some(only) = parts.pop()
-    {
-        return Ok(vec![only.await?]);
-    }
-    // Each is a call of its own: otherwise all but the first would go before newer calls.
-    let running: Vec<_> = parts.into_iter().map(as_one_call).collect();
-    Box::pin(futures::stream::iter(running).buffered(at_once).try_collect()).await
-}
+use crate::{Engine, Error, ReadOptions};
 
 type Running<'a> = Pin<Box<dyn Future<Output = Result<Vec<ScoredHit>, Error>> + Send + 'a>>;
 
 impl Engine {
-    /// `has_ids_once`: as in [`Scope`](crate::Scope), for searches without prefetches. Others run `at_once` at a time.
-    pub(super) async fn run_plans(
+    /// Runs a batch in which some query needs more than one read of the shards. At most `at_once` queries run concurrently.
+    pub(super) async fn run_trees(
         &self,
         route: &CollectionRoute,
         plans: Vec<QueryPlan>,
-        (has_ids_once, at_once): (bool, usize),
+        at_once: usize,
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
-        // Most batches have plain searches only: they run on the pool together.
-        if plans.iter().all(|plan| plan.root.is_plain()) {
-            let has_ids_once = has_ids_once && route.collections().iter().any(|one| one.is_custom_sharded());
-            let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| PlainRead {
-                level: Arc::new(LevelRead { core: root.core, among: None, wanted: page.needed() }),
-                page,
-                fields,
-                has_ids_once,
-            });
-            return self.gather(route, reads.collect(), options).await;
-        }
-        let running = plans.into_iter().map(|plan| self.run_plan(route, plan, options));
-        Box::pin(run_parts(running.collect(), at_once)).await
+        let count = plans.len();
+        let running = plans.into_iter().map(|plan| self.run_tree(route.for_one_of(count), plan, options));
+        run_parts(running.collect(), at_once).await
     }
 
-    async fn run_plan(
+    async fn run_tree(
         &self,
-        route: &CollectionRoute,
+        route: CollectionRoute,
         QueryPlan { root, page, fields }: QueryPlan,
         options: ReadOptions,
     ) -> Result<Vec<ScoredPoint>, Error> {
-        let hits = page.cut(self.run_level(route, &root, page, options).await?);
-        self.gather_one(route, ResultFieldsRead { hits, filter: root.passed(), fields }, options).await
+        let hits = page.cut(self.run_level(&route, &root, page, options).await?);
+        self.gather_one(&route, ResultFieldsRead { hits, filter: root.passed(), fields }, options).await
     }
 
     /// The best hits of a level, as many as the page needs.
@@ -93,7 +63,7 @@ impl Engine {
             if level.with_prefetch_scores && !lists.is_empty() {
                 // Each hit gets an entry for each prefetch, which may be far more than the prefetches have found.
                 let bytes = prefetch_scores::bytes(hits.len(), lists.len());
-                seen::answer_memory(self.memory()).add_answer(bytes)?;
+                route.context.trace.answer_memory(self.memory()).add_answer(bytes)?;
                 prefetch_scores::attach(&mut hits, &level.prefetches, &lists);
             }
             Ok(hits)
@@ -185,7 +155,7 @@ impl Engine {
 
 impl Level {
     /// Whether one read answers it.
-    fn is_plain(&self) -> bool {
+    pub(super) fn is_plain(&self) -> bool {
         self.prefetches.is_empty() && !matches!(self.core.ranking, Resolved::Mmr { .. })
     }
 

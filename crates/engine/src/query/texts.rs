@@ -69,7 +69,8 @@ impl Engine {
             return Ok(());
         }
         // Boxed: most queries have no use for this large future.
-        Box::pin(self.infer(route.collections(), pending, Purpose::Search, options.deadline)).await
+        Box::pin(self.infer(&route.context.trace, route.collections(), pending, Purpose::Search, options.deadline))
+            .await
     }
 }
 

@@ -63,15 +63,6 @@ pub struct Sizes {
     payload_bytes: u64,
 }
 
-tokio::task_local! {
-    static ADMITTED: ();
-}
-
-/// Retries a call that has been admitted, without taking tokens again.
-pub(crate) async fn already_admitted<T>(call: impl Future<Output = T>) -> T {
-    ADMITTED.scope((), call).await
-}
-
 impl CollectionRoute {
     /// `None`: strict mode is off.
     fn strict(&self) -> Option<Strict<'_>> {
@@ -174,7 +165,7 @@ impl Engine {
     /// Takes what a read costs from the rate limits.
     pub(crate) fn take_for_read(&self, route: &CollectionRoute, cost: impl FnOnce() -> u64) -> Result<(), Error> {
         let buckets = route.buckets(false);
-        if buckets.is_empty() || ADMITTED.try_with(|()| ()).is_ok() {
+        if buckets.is_empty() || route.context.is_retry {
             return Ok(());
         }
         self.shared.rate_limits.take(&buckets, cost()).map_err(Error::RateExceeded)
@@ -183,7 +174,7 @@ impl Engine {
     /// Refuses a read that costs at least so much, before any work is done for it. Takes nothing.
     pub(crate) fn check_for_read(&self, route: &CollectionRoute, cost: u64) -> Result<(), Error> {
         let buckets = route.buckets(false);
-        if buckets.is_empty() || ADMITTED.try_with(|()| ()).is_ok() {
+        if buckets.is_empty() || route.context.is_retry {
             return Ok(());
         }
         self.shared.rate_limits.check(&buckets, cost).map_err(Error::RateExceeded)

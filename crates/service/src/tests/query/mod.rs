@@ -256,7 +256,7 @@ fn microseconds(text: &str) -> OrderValue {
 async fn the_futures_of_a_query_are_small() {
     let fixture = Fixture::new(1, Vec::new()).await;
     let (service, scope) = (&fixture.service, "c".into());
-    let route = service.engine.route_for_read("c", READ).await.unwrap();
+    let route = service.engine.route("c").await.unwrap();
     let call = size_of_val(&service.query_batch("c", Vec::new(), READ));
     let attempt = size_of_val(&service.engine.query_once(route, &scope, Vec::new(), READ));
     assert!(call <= 5_000 && attempt <= 8_000, "{call} and {attempt} bytes");

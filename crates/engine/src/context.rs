@@ -1,0 +1,37 @@
+//! The state of a request that all steps of a read share.
+//!
+//! [`Engine::read`](crate::Engine::read) creates the context and puts it into the [`CollectionRoute`], which every step receives.
+
+use crate::pool::Admission;
+use crate::route::CollectionRoute;
+use crate::seen::TraceRecorder;
+
+/// The state of one request. Clones record into the same trace and share their admission to the search pool.
+#[derive(Clone)]
+pub struct RequestContext {
+    /// Records the plan of the request, and accounts for the memory of its response.
+    pub(crate) trace: TraceRecorder,
+    /// Tracks whether the search pool has accepted the request.
+    pub(crate) admission: Admission,
+    /// Whether an earlier attempt has failed. Rate limits charge only the first attempt.
+    pub(crate) is_retry: bool,
+}
+
+impl RequestContext {
+    /// Creates a context that records into the enclosing [`with_trace`](crate::with_trace), if there is one.
+    pub(crate) fn new(admission: Admission) -> RequestContext {
+        RequestContext { trace: TraceRecorder::current(), admission, is_retry: false }
+    }
+}
+
+impl CollectionRoute {
+    /// Returns the route for one of `count` concurrent parts of a batch. The search pool admits each of several parts separately,
+    /// because otherwise all but the first would be queued ahead of other requests.
+    pub(crate) fn for_one_of(&self, count: usize) -> CollectionRoute {
+        let mut route = self.clone();
+        if count > 1 {
+            route.context.admission = Admission::once();
+        }
+        route
+    }
+}

@@ -1,0 +1,295 @@
+//! The fetch phase of a read, which loads the payloads and vectors of the points that remain after merging.
+//!
+//! Points are fetched some at a time, and their memory is counted before the next ones are fetched: a read that needs too much of
+//! it fails, instead of the process.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use quiver_control::{ReadKind, ShardRoute};
+use quiver_core::filter::{needs_payload, needs_vectors};
+use quiver_core::index::Stop;
+use quiver_core::memory::RequestMemory;
+use quiver_core::model::datetime::Timestamp;
+use quiver_core::model::{Filter, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
+use quiver_shard::{FoundBy, Moment, NO_VERSION, ReadError, Shard};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::traits::{ShardRead, and_unexpired};
+use crate::error_conversions::from_read;
+use crate::route::{CollectionRoute, ShardLabel};
+use crate::{Error, Tenant};
+
+/// The shard in which a read has just found its points, and a moment before that.
+pub(super) type Searched = (Arc<Shard>, Moment);
+
+/// Points to be read.
+pub struct Fetch {
+    pub(crate) of: FetchOf,
+    /// What they passed when they were found. Those that have changed since, and no longer pass it, are left out.
+    pub(crate) filter: Option<Arc<Filter>>,
+    pub(crate) with_payload: PayloadSelector,
+    pub(crate) with_vectors: VectorSelector,
+}
+
+/// Which points are to be read.
+pub(crate) enum FetchOf {
+    /// Each from the shard that found it, given by its position in the route.
+    Hits(Vec<(usize, PointId)>),
+    /// From the shards that own the ids.
+    Ids(Vec<PointId>),
+}
+
+/// Points that were read, and that the caller may see.
+pub struct FetchedPoints {
+    records: HashMap<(usize, PointId), Record>,
+    labels: Vec<ShardLabel>,
+    /// For a tenant, with the part of the payloads that is wanted: they are read whole, to tell whose they are.
+    tenant: Option<(Arc<Tenant>, PayloadSelector)>,
+    /// How many further times the answer has a point: with `order_by`, and in groups.
+    repeats: HashMap<(usize, PointId), usize>,
+    memory: Arc<RequestMemory>,
+}
+
+impl FetchedPoints {
+    /// None yet.
+    pub(super) fn new(route: &CollectionRoute, fetch: Option<&Fetch>, memory: &Arc<RequestMemory>) -> FetchedPoints {
+        let wanted = |fetch: &Fetch| Some((Arc::clone(route.tenant.as_ref()?), fetch.with_payload.clone()));
+        FetchedPoints {
+            records: HashMap::new(),
+            labels: route.labels(),
+            tenant: fetch.and_then(wanted),
+            repeats: HashMap::new(),
+            memory: Arc::clone(memory),
+        }
+    }
+
+    /// The point in the shard at this position.
+    pub(crate) fn at(&self, place: usize, id: &PointId) -> Option<&Record> {
+        self.records.get(&(place, id.clone()))
+    }
+
+    /// As [`FetchedPoints::at`], but removes it.
+    pub(crate) fn take_at(&mut self, place: usize, id: &PointId) -> Option<Record> {
+        self.records.remove(&(place, id.clone()))
+    }
+
+    /// Returns the point for one of the hits that were fetched. It is cloned only if a later hit refers to the same point.
+    pub(crate) fn take_for_hit(&mut self, place: usize, id: &PointId) -> Option<Record> {
+        let key = (place, id.clone());
+        match self.repeats.get_mut(&key) {
+            Some(later) if *later > 0 => {
+                *later -= 1;
+                self.records.get(&key).cloned()
+            }
+            _ => self.records.remove(&key),
+        }
+    }
+
+    /// Removes these points, each from the first shard that has it in each collection. They come in this order, with the positions of
+    /// their shards.
+    pub(crate) fn take_all(&mut self, ids: &[PointId]) -> Vec<(usize, Record)> {
+        let mut taken: Vec<(usize, Record)> = Vec::new();
+        for id in ids {
+            for place in 0..self.labels.len() {
+                let is_new = |record: &Record| {
+                    taken.last().is_none_or(|(_, last)| (&last.id, &last.collection) != (id, &record.collection))
+                };
+                let record = self.take_at(place, id).filter(is_new);
+                taken.extend(record.map(|record| (place, record)));
+            }
+        }
+        taken
+    }
+
+    /// What the points of the shard at this position are shown with.
+    pub(crate) fn label(&self, place: usize) -> ShardLabel {
+        self.labels.get(place).cloned().unwrap_or_default()
+    }
+
+    /// A version in the shard at this position, as callers know it.
+    pub(crate) fn shown_version(&self, place: usize, version: PointVersion) -> PointVersion {
+        let label = self.labels.get(place).filter(|_| version != NO_VERSION);
+        version + label.map_or(0, |label| label.index_base)
+    }
+
+    /// Fails if there is no memory for them.
+    pub(super) fn add(&mut self, place: usize, records: Vec<Record>) -> Result<(), Error> {
+        let (label, tenant, repeats, mut bytes) = (self.label(place), &self.tenant, &self.repeats, 0);
+        let seen = records.into_iter().filter_map(|record| match tenant {
+            Some((tenant, wanted)) => tenant.shown(record, wanted),
+            None => Some(record),
+        });
+        self.records.extend(seen.map(|record| {
+            let at = (place, record.id.clone());
+            bytes += record.memory_bytes() * (1 + repeats.get(&at).copied().unwrap_or(0));
+            (at, Record { shard_key: label.key.clone(), collection: label.collection.clone(), ..record })
+        }));
+        Ok(self.memory.add_answer(bytes)?)
+    }
+
+    /// Fetches points from shards on this node. `what` names the read.
+    pub(super) fn fetch_here(
+        &mut self,
+        fetch: Fetch,
+        route: &CollectionRoute,
+        (searched, now): (Option<&Searched>, Timestamp),
+        what: &'static str,
+        stop: &Stop,
+    ) -> Result<(), Error> {
+        for (place, get) in fetch.per_shard(route, self)? {
+            if let Some(running) = route.shards.get(place).and_then(ShardRoute::local) {
+                let shard = running.shard();
+                // The state of another replica, which may have replaced it meanwhile, has moments of its own.
+                let since = searched.filter(|(searched, _)| Arc::ptr_eq(searched, &shard)).map(|(_, moment)| *moment);
+                let (get, since) = match shard.unexpired(now).and_then(|unexpired| get.without_expired(&unexpired)) {
+                    Some(narrowed) => (narrowed, None),
+                    None => (get, since),
+                };
+                let mut added = Ok(());
+                let fetched = get.read(&shard, since, stop, &mut |records| {
+                    added = self.add(place, records);
+                    added.is_ok()
+                });
+                fetched.map_err(|error| from_read(error, what))?;
+                added?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Points of one shard by their ids.
+#[derive(Serialize, Deserialize)]
+pub struct Get {
+    ids: Vec<PointId>,
+    with_payload: PayloadSelector,
+    with_vectors: VectorSelector,
+    /// See [`Fetch::filter`]. It comes last in a message, which has one `Get`: nodes of the first version do not look there, and send
+    /// none.
+    #[serde(deserialize_with = "filter_if_sent")]
+    filter: Option<Arc<Filter>>,
+}
+
+fn filter_if_sent<'de, D: Deserializer<'de>>(last: D) -> Result<Option<Arc<Filter>>, D::Error> {
+    Ok(Option::deserialize(last).unwrap_or_default())
+}
+
+impl ShardRead for Get {
+    const WHAT: &'static str = "retrieving points";
+    const KIND: ReadKind = ReadKind::Get;
+    type Part = Vec<Record>;
+
+    fn part(&self, shard: &Shard, stop: &Stop) -> Result<Vec<Record>, ReadError> {
+        let mut records = Vec::with_capacity(self.ids.len());
+        self.read(shard, None, stop, &mut |some| {
+            records.extend(some);
+            true
+        })?;
+        Ok(records)
+    }
+
+    fn without_expired(&self, unexpired: &Filter) -> Option<Get> {
+        let filter = Some(Arc::new(and_unexpired(self.filter.as_deref(), unexpired)));
+        let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
+        Some(Get { ids: self.ids.clone(), with_payload, with_vectors, filter })
+    }
+}
+
+impl Get {
+    /// As [`Shard::get_found`]. `since`: a moment of this shard before the points were found, if one is known.
+    fn read(
+        &self,
+        shard: &Shard,
+        since: Option<Moment>,
+        stop: &Stop,
+        show: &mut dyn FnMut(Vec<Record>) -> bool,
+    ) -> Result<(), ReadError> {
+        let found = self.filter.as_deref().map(|filter| FoundBy { filter, since });
+        shard.get_found(&self.ids, found, (&self.with_payload, &self.with_vectors), stop, show)
+    }
+
+    /// Leaves up to `points_max` points to a read of their own. `None`: there are no more.
+    pub(super) fn split_off(&mut self, points_max: usize) -> Option<Get> {
+        let ids = self.ids.split_off(self.ids.len().saturating_sub(points_max));
+        let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
+        let filter = self.filter.clone();
+        (!ids.is_empty()).then_some(Get { ids, with_payload, with_vectors, filter })
+    }
+}
+
+impl Fetch {
+    /// The reads of each shard, by its position; each id once. Fails if there is no memory for so many points.
+    pub(super) fn per_shard(
+        self,
+        route: &CollectionRoute,
+        found: &mut FetchedPoints,
+    ) -> Result<Vec<(usize, Get)>, Error> {
+        let count = match &self.of {
+            FetchOf::Hits(hits) => hits.len(),
+            FetchOf::Ids(ids) => ids.len(),
+        };
+        found.memory.add_answer(count * size_of::<Record>())?;
+        let shards = &route.shards;
+        let mut seen = HashSet::new();
+        let mut ids: Vec<Vec<PointId>> = vec![Vec::new(); shards.len()];
+        match self.of {
+            FetchOf::Hits(hits) => {
+                for (place, id) in hits {
+                    match ids.get_mut(place) {
+                        Some(ids) if seen.insert((place, id.clone())) => ids.push(id),
+                        Some(_) => *found.repeats.entry((place, id)).or_default() += 1,
+                        None => {}
+                    }
+                }
+            }
+            FetchOf::Ids(all) => {
+                for id in all {
+                    let slot = id.hash_slot();
+                    for (place, ids) in ids.iter_mut().enumerate() {
+                        if shards.get(place).is_some_and(|shard_route| shard_route.owns(slot))
+                            && seen.insert((place, id.clone()))
+                        {
+                            ids.push(id.clone());
+                        }
+                    }
+                }
+            }
+        }
+        // Ids pass as they did.
+        let shows_more = self.with_payload != PayloadSelector::None || self.with_vectors != VectorSelector::None;
+        let filter = self.filter.filter(|filter| shows_more && (needs_payload(filter) || needs_vectors(filter)));
+        let with_payload = if route.tenant.is_some() { PayloadSelector::All } else { self.with_payload };
+        let with_vectors = self.with_vectors;
+        let get = |ids| Get {
+            ids,
+            with_payload: with_payload.clone(),
+            with_vectors: with_vectors.clone(),
+            filter: filter.clone(),
+        };
+        let asked = ids.into_iter().enumerate().filter(|(_, ids)| !ids.is_empty());
+        Ok(asked.map(|(place, ids)| (place, get(ids))).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes of the first version know three fields.
+    #[test]
+    fn the_filter_of_fetched_points_is_optional_between_nodes() {
+        let (ids, with_payload, with_vectors) = (vec![PointId::Num(7)], PayloadSelector::All, VectorSelector::None);
+        let first_version = vec![(ids, with_payload, with_vectors)];
+        let read: Vec<Get> = postcard::from_bytes(&postcard::to_stdvec(&first_version).unwrap()).unwrap();
+        assert_eq!((read[0].ids.len(), &read[0].filter), (1, &None));
+        let filter = Some(Arc::new(Filter::default().excluding([PointId::Num(8)])));
+        let sent: Vec<Get> = read.into_iter().map(|get| Get { filter: filter.clone(), ..get }).collect();
+        let sent = postcard::to_stdvec(&sent).unwrap();
+        assert_eq!(
+            postcard::from_bytes::<Vec<(Vec<PointId>, PayloadSelector, VectorSelector)>>(&sent).unwrap(),
+            first_version
+        );
+        assert_eq!(postcard::from_bytes::<Vec<Get>>(&sent).unwrap()[0].filter, filter);
+    }
+}

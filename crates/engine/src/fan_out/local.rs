@@ -1,0 +1,106 @@
+//! The synchronous steps of a read: computing the part of a local shard, merging the parts, and building the result.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use quiver_cluster::NodeId;
+use quiver_core::index::Stop;
+use quiver_core::memory::RequestMemory;
+use quiver_core::model::datetime::Timestamp;
+use quiver_shard::{ReadError, Shard, explained};
+
+use super::fetch::{Fetch, FetchedPoints, Searched};
+use super::traits::{FanOutRead, MadePart, ShardRead};
+use crate::Error;
+use crate::error_conversions::from_read;
+use crate::explain::{PartPlan, ShardAnswer};
+use crate::route::CollectionRoute;
+use crate::seen::StageEnd;
+
+/// A whole read whose route has a single shard, which is on this node.
+pub(super) struct LocalJob<R: FanOutRead> {
+    pub(super) read: Arc<R>,
+    pub(super) route: CollectionRoute,
+    pub(super) memory: Arc<RequestMemory>,
+    pub(super) node: NodeId,
+    /// Points that have expired by this time are left out.
+    pub(super) now: Timestamp,
+    /// Whether the plan of the request has a stage for this read.
+    pub(super) has_stage: bool,
+    /// The part of the shard, if a GPU has already computed it.
+    pub(super) from_gpu: Option<MadePart<R::PerShard>>,
+}
+
+impl<R: FanOutRead> LocalJob<R> {
+    /// Reads the shard, fetches the points that were found, and builds the result.
+    pub(super) fn run(self, stop: &Stop) -> Result<(R::Output, StageEnd), Error> {
+        let LocalJob { read, route, memory, node, now, has_stage, from_gpu } = self;
+        let moved = || Error::Unavailable { why: "a shard has moved".to_owned() };
+        let running = route.only_local().ok_or_else(moved)?;
+        let (made, searched) = match R::per_shard(&read, 1).pop() {
+            Some(shard_read) if from_gpu.is_none() => {
+                let shard = running.shard();
+                let before = shard.moment();
+                let made = make_part(&*shard_read, has_stage, (&shard, now), stop);
+                (Some(made.map_err(|error| from_read(error, R::WHAT))?), before.map(|moment| (shard, moment)))
+            }
+            // Points that a GPU or an earlier read has found may have changed already.
+            _ => (from_gpu, None),
+        };
+        let (part, plan) = made.unzip();
+        let answered = Instant::now();
+        let outcome = finish_locally(&*read, Vec::from_iter(part), &route, &memory, (searched.as_ref(), now), stop)?;
+        let LocalOutcome::Done(output) = outcome else { return Err(moved()) };
+        let shard = route.collection_of(running.id).shard_number(running.id);
+        let answer = plan.map(|how| ShardAnswer { shard, node, answered, how });
+        Ok((output, StageEnd::now(answered.elapsed(), Vec::from_iter(answer))))
+    }
+}
+
+/// As [`ShardRead::part`], without the points that have expired by `now`. `is_told`: with how it was made.
+pub(crate) fn make_part<A: ShardRead>(
+    asked: &A,
+    is_told: bool,
+    (shard, now): (&Shard, Timestamp),
+    stop: &Stop,
+) -> Result<MadePart<A>, ReadError> {
+    let narrowed = shard.unexpired(now).and_then(|unexpired| asked.without_expired(&unexpired));
+    let asked = narrowed.as_ref().unwrap_or(asked);
+    if !is_told {
+        return asked.part(shard, stop).map(|part| (part, None));
+    }
+    let began = Instant::now();
+    let (part, plan) = explained(|| asked.part(shard, stop));
+    part.map(|part| (part, Some(Arc::new(PartPlan { took: began.elapsed(), plan }))))
+}
+
+/// A read after merging.
+pub(super) enum LocalOutcome<R: FanOutRead> {
+    Done(R::Output),
+    ToFetch(R::Merged, Fetch),
+}
+
+/// Merges the parts and builds the answer, unless points have to be fetched from other nodes first.
+pub(super) fn finish_locally<R: FanOutRead>(
+    read: &R,
+    parts: Vec<<R::PerShard as ShardRead>::Part>,
+    route: &CollectionRoute,
+    memory: &Arc<RequestMemory>,
+    (searched, now): (Option<&Searched>, Timestamp),
+    stop: &Stop,
+) -> Result<LocalOutcome<R>, Error> {
+    read.count_parts(&parts, memory)?;
+    let merged = read.merge(parts, &route.origins());
+    let fetch = read.fetch(&merged);
+    if fetch.is_none() {
+        memory.add_answer(read.result_bytes(&merged))?;
+    }
+    let mut found = FetchedPoints::new(route, fetch.as_ref(), memory);
+    if let Some(fetch) = fetch {
+        if route.shards.iter().any(|shard_route| shard_route.local().is_none()) {
+            return Ok(LocalOutcome::ToFetch(merged, fetch));
+        }
+        found.fetch_here(fetch, route, (searched, now), R::WHAT, stop)?;
+    }
+    read.finish(merged, found, stop).map(LocalOutcome::Done).map_err(|error| from_read(error, R::WHAT))
+}

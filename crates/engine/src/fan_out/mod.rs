@@ -1,0 +1,114 @@
+//! Runs a read on the shards of a route, and combines their results.
+//!
+//! Each shard computes a part ([`ShardRead`]). The parts are merged, the payloads and vectors of the hits are fetched, and the result
+//! is built ([`FanOutRead`]). Every read becomes a [`Stage`] in the plan of its request.
+//!
+//! With one shard on this node, all of this is a single job (`local`). Several or remote shards take the branch to `scatter`, and
+//! a batch is first offered to the GPU (`gpu`).
+
+mod fetch;
+mod gpu;
+mod local;
+mod scatter;
+mod traits;
+
+pub(crate) use fetch::FetchOf;
+pub use fetch::{Fetch, FetchedPoints, Get};
+pub(crate) use local::make_part;
+pub use traits::{FanOutRead, FetchRead, NoShardRead, ShardRead};
+pub(crate) use traits::{MadePart, and_unexpired};
+
+use std::sync::Arc;
+
+use quiver_core::index::Stop;
+
+use crate::explain::Stage;
+use crate::route::CollectionRoute;
+use crate::seen::{self, OpenStage};
+use crate::{Engine, Error, ReadOptions, RequestContext};
+use local::LocalJob;
+
+impl Engine {
+    /// Runs `reads` of the caller's points on the search pool and on other nodes, or a single quick one on this thread.
+    /// Answers in their order.
+    pub(crate) async fn gather<R: FanOutRead>(
+        &self,
+        route: &CollectionRoute,
+        reads: Vec<R>,
+        options: ReadOptions,
+    ) -> Result<Vec<R::Output>, Error> {
+        if reads.is_empty() {
+            return Ok(Vec::new());
+        }
+        let (pool, RequestContext { trace, admission, .. }) = (&self.shared.pool, &route.context);
+        let reads: Vec<Arc<R>> =
+            reads.into_iter().map(|read| restrict_to_tenant(read, route)).collect::<Result<_, _>>()?;
+        let stages: Vec<Option<OpenStage>> = reads.iter().map(|read| begin_stage(&**read, route)).collect();
+        let memory = match R::SHOWS_POINTS {
+            true => trace.answer_memory(self.memory()),
+            false => Arc::new(self.memory().request()),
+        };
+        let outputs = if let Some(running) = route.only_local() {
+            let (node, now) = (self.control.node_id, self.control.read_time());
+            let mut from_gpu = Vec::new().into_iter();
+            if reads.len() > 1 {
+                let batch: Vec<Arc<R::PerShard>> = reads.iter().flat_map(|read| R::per_shard(read, 1)).collect();
+                from_gpu = Box::pin(self.parts_of_gpu(admission, &running.shard(), &batch, options.deadline))
+                    .await?
+                    .into_iter();
+            }
+            let jobs = reads.iter().zip(&stages).map(|(read, stage)| {
+                let job = LocalJob {
+                    read: Arc::clone(read),
+                    route: route.clone(),
+                    memory: Arc::clone(&memory),
+                    node,
+                    now,
+                    has_stage: stage.is_some(),
+                    from_gpu: from_gpu.next().flatten(),
+                };
+                move |stop: &Stop| job.run(stop)
+            });
+            let results = match reads.as_slice() {
+                [read] if read.is_quick(&running.shard()) => pool.run_here(R::WHAT, options.deadline, jobs)?,
+                _ => pool.run_all(admission, R::WHAT, options.deadline, jobs.collect()).await?,
+            };
+            let end_stage = |((output, end), stage)| {
+                seen::end_stage(stage, end);
+                output
+            };
+            results.into_iter().zip(stages).map(end_stage).collect()
+        } else {
+            // This future is boxed because it is large, and queries with prefetches have it on the stack once per level.
+            Box::pin(self.scatter_gather(route, reads, stages, &memory, options)).await?
+        };
+        route.local().try_for_each(|running| running.check_not_removed())?;
+        Ok(outputs)
+    }
+
+    /// As [`Engine::gather`], for one read.
+    pub async fn gather_one<R: FanOutRead>(
+        &self,
+        route: &CollectionRoute,
+        read: R,
+        options: ReadOptions,
+    ) -> Result<R::Output, Error> {
+        let wholes = self.gather(route, vec![read], options).await?;
+        wholes.into_iter().next().ok_or_else(|| Error::Unavailable { why: format!("{} has no answer", R::WHAT) })
+    }
+}
+
+/// Restricts a read to the points of the caller, if the caller is a tenant.
+fn restrict_to_tenant<R: FanOutRead>(read: R, route: &CollectionRoute) -> Result<Arc<R>, Error> {
+    match &route.tenant {
+        Some(tenant) => read.of_tenant(tenant).map(Arc::new),
+        None => Ok(Arc::new(read)),
+    }
+}
+
+/// Begins the stage of a read, if the call's plan has room for it.
+fn begin_stage<R: FanOutRead>(read: &R, route: &CollectionRoute) -> Option<OpenStage> {
+    let counts_others = route.tenant.is_some();
+    let stage = || Stage { what: R::WHAT, outline: read.outline(), counts_others, ..Stage::default() };
+    route.context.trace.begin_stage(stage)
+}

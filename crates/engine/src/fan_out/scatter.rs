@@ -1,0 +1,228 @@
+//! Scatter-gather for reads of several shards, or of a shard on another node.
+//!
+//! Each local shard computes its part in a job on the search pool, and another job merges the parts. While all search threads are
+//! busy, the parts of one read share a job. No job ever waits for another node.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::{BoxFuture, FutureExt, try_join_all};
+use quiver_control::ShardRoute;
+use quiver_core::index::Stop;
+use quiver_core::memory::RequestMemory;
+
+use super::fetch::{Fetch, FetchedPoints, Get};
+use super::local::{LocalOutcome, finish_locally, make_part};
+use super::traits::{FanOutRead, ShardRead};
+use crate::dispatch::{SENT_BYTES_MAX, within};
+use crate::error_conversions::from_read;
+use crate::explain::{ShardAnswer, Stage};
+use crate::pool::{Admission, Results, SearchPool, Task};
+use crate::remote::EncodedReads;
+use crate::route::CollectionRoute;
+use crate::seen::{self, OpenStage, StageEnd};
+use crate::{Engine, Error, ReadOptions};
+
+/// Points that are fetched from other nodes at once, of all shards together: enough that most reads ask each shard once.
+const FETCH_TOGETHER_MAX: usize = 2_048;
+
+impl Engine {
+    /// Runs reads on several shards, or on those of other nodes.
+    pub(super) async fn scatter_gather<R: FanOutRead>(
+        &self,
+        route: &CollectionRoute,
+        reads: Vec<Arc<R>>,
+        stages: Vec<Option<OpenStage>>,
+        memory: &Arc<RequestMemory>,
+        options: ReadOptions,
+    ) -> Result<Vec<R::Output>, Error> {
+        let (count, told) = (route.shards.len(), stages.iter().flatten().count());
+        let mut asked: Vec<_> = reads.iter().map(|read| R::per_shard(read, count).into_iter()).collect();
+        let everywhere =
+            (0..count).map(|place| (place, asked.iter_mut().filter_map(Iterator::next).collect::<Vec<_>>())).collect();
+        let mut of_shards: Vec<_> =
+            self.fan_out(route, everywhere, told, options).await?.into_iter().map(Vec::into_iter).collect();
+        let now = self.control.read_time();
+        let jobs = reads.iter().map(|read| {
+            let (read, route, memory) = (Arc::clone(read), route.clone(), Arc::clone(memory));
+            let (parts, shards): (Vec<_>, Vec<ShardAnswer>) = of_shards.iter_mut().filter_map(Iterator::next).unzip();
+            move |stop: &Stop| {
+                let finishing = Instant::now();
+                let merged = finish_locally(&*read, parts, &route, &memory, (None, now), stop);
+                merged.map(|merged| (merged, finishing.elapsed(), shards))
+            }
+        });
+        let jobs: Vec<_> = jobs.collect();
+        let (pool, admission) = (&self.shared.pool, &route.context.admission);
+        let merged = pool.run_all(admission, R::WHAT, options.deadline, jobs).await?;
+        let wholes = &Results::new(reads.len());
+        let ending = reads.into_iter().zip(stages).zip(merged).enumerate();
+        let ending = ending.map(|(at, ((read, stage), (merged, finished_in, shards)))| {
+            let end = async move {
+                let whole = match merged {
+                    LocalOutcome::Done(whole) => whole,
+                    LocalOutcome::ToFetch(merged, fetch) => {
+                        let found = self.fetch(route, fetch, memory, options).await?;
+                        let job = move |stop: &Stop| {
+                            read.finish(merged, found, stop).map_err(|error| from_read(error, R::WHAT))
+                        };
+                        pool.run_one(admission, R::WHAT, options.deadline, job).await?
+                    }
+                };
+                seen::end_stage(stage, StageEnd::now(finished_in, shards));
+                wholes.set(at, whole);
+                Ok::<(), Error>(())
+            };
+            end.boxed()
+        });
+        try_join_all(ending.collect::<Vec<_>>()).await?;
+        wholes.take(R::WHAT)
+    }
+
+    /// Fetches points of this node and others, without much memory on the others.
+    async fn fetch(
+        &self,
+        route: &CollectionRoute,
+        fetch: Fetch,
+        memory: &Arc<RequestMemory>,
+        options: ReadOptions,
+    ) -> Result<FetchedPoints, Error> {
+        let mut found = FetchedPoints::new(route, Some(&fetch), memory);
+        let mut left = fetch.per_shard(route, &mut found)?;
+        let points_max = (FETCH_TOGETHER_MAX / left.len().max(1)).max(1);
+        let counts_others = route.tenant.is_some();
+        let stage = route.context.trace.begin_stage(|| Stage { what: Get::WHAT, counts_others, ..Stage::default() });
+        let (mut told, mut shards) = (usize::from(stage.is_some()), Vec::new());
+        loop {
+            let next = |(place, get): &mut (usize, Get)| Some((*place, vec![Arc::new(get.split_off(points_max)?)]));
+            let asked: Vec<(usize, Vec<Arc<Get>>)> = left.iter_mut().filter_map(next).collect();
+            if asked.is_empty() {
+                break;
+            }
+            let places: Vec<usize> = asked.iter().map(|(place, _)| *place).collect();
+            let parts = self.fan_out(route, asked, told, options).await?;
+            for (place, parts) in places.into_iter().zip(parts) {
+                for (records, answer) in parts {
+                    found.add(place, records)?;
+                    shards.extend((told > 0).then_some(answer));
+                }
+            }
+            // The plan has each shard once.
+            told = 0;
+        }
+        seen::end_stage(stage, StageEnd::now(Duration::ZERO, shards));
+        Ok(found)
+    }
+
+    /// Runs a read on every shard of the route, not only of a tenant's points; the parts in their order.
+    pub async fn read_all_shards<A: ShardRead>(
+        &self,
+        route: &CollectionRoute,
+        asked: A,
+        options: ReadOptions,
+    ) -> Result<Vec<A::Part>, Error> {
+        let asked = Arc::new(asked);
+        let everywhere = (0..route.shards.len()).map(|place| (place, vec![Arc::clone(&asked)])).collect();
+        let parts = Box::pin(self.fan_out(route, everywhere, 0, options)).await?;
+        route.local().try_for_each(|running| running.check_not_removed())?;
+        Ok(parts.into_iter().flatten().map(|(part, _)| part).collect())
+    }
+
+    /// Runs reads on the shards at these positions; the parts of each, and how those of the first `told` reads came about.
+    async fn fan_out<A: ShardRead>(
+        &self,
+        route: &CollectionRoute,
+        asked: Vec<(usize, Vec<Arc<A>>)>,
+        told: usize,
+        options: ReadOptions,
+    ) -> Result<Vec<Vec<(A::Part, ShardAnswer)>>, Error> {
+        let parts = &Results::new(asked.iter().map(|(_, asked)| asked.len()).sum());
+        let (own, is_one) = (self.control.node_id, asked.iter().all(|(_, asked)| asked.len() < 2));
+        let mut work = ShardWork { what: A::WHAT, is_long: A::IS_LONG, is_one, local: Vec::new(), remote: Vec::new() };
+        let (mut encoded, mut next, now) = (None, 0, self.control.read_time());
+        for (place, asked) in asked.iter().filter(|(_, asked)| !asked.is_empty()) {
+            let first = next;
+            next += asked.len();
+            let shard_route = route.shards.get(*place);
+            let shard = shard_route
+                .map_or(0, |shard_route| route.collection_of(shard_route.id()).shard_number(shard_route.id()));
+            match shard_route {
+                Some(ShardRoute::Local(running)) => {
+                    let tasks = async move {
+                        let replica = running.shard();
+                        let known =
+                            self.parts_of_gpu(&route.context.admission, &replica, asked, options.deadline).await?;
+                        let tasks = asked.iter().zip(known).enumerate().map(|(at, (asked, known))| -> Task {
+                            let (asked, replica) = (Arc::clone(asked), Arc::clone(&replica));
+                            let leave = parts.leave(first + at);
+                            Box::new(move |stop: &Stop| {
+                                let made =
+                                    known.map_or_else(|| make_part(&*asked, at < told, (&replica, now), stop), Ok);
+                                let answered = Instant::now();
+                                let (part, how) = made.map_err(|error| from_read(error, A::WHAT))?;
+                                leave((part, ShardAnswer { shard, node: own, answered, how }));
+                                Ok(())
+                            })
+                        });
+                        Ok::<Vec<Task>, Error>(tasks.collect())
+                    };
+                    work.local.push(tasks.boxed());
+                }
+                Some(ShardRoute::Remote(remote_shard)) => {
+                    let asked = EncodedReads::after(encoded.take(), asked);
+                    encoded = Some(Arc::clone(&asked));
+                    let bytes = asked.bytes();
+                    let request = async move {
+                        let (node, made) = self.read_remote(remote_shard, &asked, options).await?;
+                        let answered = Instant::now();
+                        for (at, (part, how)) in made.into_iter().enumerate() {
+                            let how = how.filter(|_| at < told);
+                            parts.set(first + at, (part, ShardAnswer { shard, node, answered, how }));
+                        }
+                        Ok::<(), Error>(())
+                    };
+                    work.remote.push((bytes, request.boxed()));
+                }
+                None => {}
+            }
+        }
+        work.run(&self.shared.pool, &route.context.admission, options.deadline).await?;
+        let mut parts = parts.take(A::WHAT)?.into_iter();
+        Ok(asked.iter().map(|(_, asked)| parts.by_ref().take(asked.len()).collect()).collect())
+    }
+}
+
+/// What is to be done for reads of several shards. It leaves their parts with the caller, so running it is compiled once, and not
+/// for each kind of reads.
+struct ShardWork<'a> {
+    /// See [`ShardRead::WHAT`].
+    what: &'static str,
+    /// See [`ShardRead::IS_LONG`].
+    is_long: bool,
+    /// Whether no shard has more than one read.
+    is_one: bool,
+    /// The tasks of each shard on this node.
+    local: Vec<BoxFuture<'a, Result<Vec<Task>, Error>>>,
+    /// The requests to other nodes, with their bytes.
+    remote: Vec<(usize, BoxFuture<'a, Result<(), Error>>)>,
+}
+
+impl ShardWork<'_> {
+    async fn run(self, pool: &SearchPool, admission: &Admission, deadline: Option<Instant>) -> Result<(), Error> {
+        let ShardWork { what, is_long, is_one, local, remote } = self;
+        let here = async {
+            let tasks: Vec<Task> = try_join_all(local).await?.into_iter().flatten().collect();
+            match is_long {
+                true => pool.run_tasks_apart(what, deadline, tasks).await,
+                // Its parts would wait one after the other, and no thread is free to share the work.
+                false if is_one && tasks.len() > 1 && pool.is_busy() => {
+                    let all: Task = Box::new(move |stop: &Stop| tasks.into_iter().try_for_each(|task| task(stop)));
+                    pool.run_tasks(admission, what, deadline, vec![all]).await
+                }
+                false => pool.run_tasks(admission, what, deadline, tasks).await,
+            }
+        };
+        futures::try_join!(here, try_join_all(within(SENT_BYTES_MAX, remote)))?;
+        Ok(())
+    }
+}
