@@ -67,7 +67,7 @@ impl Shard {
         } else if self.capacity.is_full(self.slots.text_fill()) {
             Some(Full::TextIds)
         } else {
-            self.full_field.lock().clone().map(Full::Field)
+            self.full_field.load().as_deref().cloned().map(Full::Field)
         };
         full.filter(|_| may_add_data(command)).map_or(Ok(()), Err)
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::{fs, io};
 
 use parking_lot::{Mutex, RwLock};
@@ -31,6 +31,7 @@ use crate::field_set::{Abandoned, FieldSet};
 use crate::lost::LostPoints;
 use crate::resharding::ReshardingState;
 use crate::saved_vectors::{self, StoredVectors};
+use crate::state::{Checkpoints, Maintenance, Metadata, Rcu, Settings};
 use crate::state_entry::StateEntry;
 use crate::{Batches, FieldSettings, PointLocation, Replaced, Sampling, Shard, ShardSettings};
 
@@ -69,7 +70,7 @@ impl Shard {
             let new = || RestoringColumn::New(Column::new(&slots, settings, &files));
             opening.insert(name.clone(), restored.unwrap_or_else(new));
         }
-        let expiry = RwLock::new(expiry_in(&settings.fields));
+        let expiry = expiry_in(&settings.fields);
         let mut fields = Vec::with_capacity(settings.fields.len());
         for (path, FieldSettings { kind, is_on_disk }) in settings.fields {
             let (spec, placement) = (Arc::new(FieldSpec::new(path, kind)), Placement::of_field(&files, is_on_disk));
@@ -98,37 +99,31 @@ impl Shard {
         let fields = FieldSet::new(present, fields, abandoned, capacity);
         let shard = Shard {
             store,
+            metadata: Rcu::new(Metadata { dropped, without_column, resharding, lost }),
+            applied_index: AtomicU64::new(applied_index),
+            slots,
+            ids: RwLock::new(ids),
+            columns: RwLock::new(columns),
+            full_field: fields.full(),
+            fields: RwLock::new(fields),
             applying: Mutex::new(()),
             writer: Mutex::new(()),
-            slots,
-            columns: RwLock::new(columns),
-            tuning: Mutex::default(),
-            dropped: RwLock::new(dropped),
-            resharding: RwLock::new(resharding),
-            lost: RwLock::new(lost),
-            tracked: Mutex::default(),
-            without_column: Mutex::new(without_column),
-            sweep: Mutex::new(sweep),
-            full_field: fields.full(),
-            capacity,
-            fields: RwLock::new(fields),
-            expiry,
-            field_builder: Mutex::new(()),
-            ids: RwLock::new(ids),
-            is_compacting: AtomicBool::new(false),
-            conversion: Mutex::default(),
-            converted: Mutex::default(),
-            applied_index: AtomicU64::new(applied_index),
             change_clock: AtomicU64::new(0),
-            field_changes: AtomicU64::new(payloads_read),
+            tracked: Mutex::default(),
             replaced: Replaced::default(),
             batches: Batches::default(),
             sampling: Sampling::default(),
+            maintenance: Maintenance { sweep: Mutex::new(sweep), ..Maintenance::default() },
+            checkpoints: Checkpoints {
+                last_stamp: Mutex::new(stamps.last().copied().unwrap_or_default()),
+                saved_slots,
+                field_changes: AtomicU64::new(payloads_read),
+                rebuilt,
+            },
+            settings: Rcu::new(Settings { tuning: BTreeMap::new(), expiry }),
+            capacity,
             index_dir: dir,
             spill: files.spill,
-            last_stamp: Mutex::new(stamps.last().copied().unwrap_or_default()),
-            saved_slots,
-            rebuilt,
             removal: Stop::new(),
             displaced: Stop::new(),
         };
@@ -138,19 +133,19 @@ impl Shard {
 
     /// Why parts of the indexes had to be rebuilt when the shard was opened; empty if the checkpoint was intact.
     pub fn rebuild_reasons(&self) -> &[CheckpointError] {
-        &self.rebuilt
+        &self.checkpoints.rebuilt
     }
 
     /// Writes a checkpoint and removes older ones. Does not block changes and searches.
     pub fn checkpoint(&self) -> Result<(), StorageError> {
-        let mut last_stamp = self.last_stamp.lock();
+        let mut last_stamp = self.checkpoints.last_stamp.lock();
         let stamp = *last_stamp + 1;
-        let field_changes = self.field_changes.load(Ordering::Acquire);
+        let field_changes = self.checkpoints.field_changes.load(Ordering::Acquire);
         let (target, saved_slots) = (folder(&self.index_dir, stamp), self.slots.used_bound());
         let written = self.write_checkpoint(&target, stamp).and_then(|columns| {
             *last_stamp = stamp;
-            self.saved_slots.store(saved_slots, Ordering::Release);
-            self.field_changes.fetch_sub(field_changes, Ordering::AcqRel);
+            self.checkpoints.saved_slots.store(saved_slots, Ordering::Release);
+            self.checkpoints.field_changes.fetch_sub(field_changes, Ordering::AcqRel);
             for old in stamps(&self.index_dir)?.into_iter().filter(|old| *old != stamp) {
                 fs::remove_dir_all(folder(&self.index_dir, old))?;
             }
@@ -169,7 +164,7 @@ impl Shard {
     /// Whether a new checkpoint would free much disk space: the last one has far more slots than are in use, or keeps those of deleted
     /// points from being freed, as that of an inverted file does, or has files of indexes that were removed.
     pub fn has_oversized_checkpoint(&self) -> bool {
-        let (saved, used) = (self.saved_slots.load(Ordering::Acquire), self.slots.used_bound());
+        let (saved, used) = (self.checkpoints.saved_slots.load(Ordering::Acquire), self.slots.used_bound());
         let kept = self.all_columns().iter().filter_map(Column::dense).map(|index| index.kept_len()).max().unwrap_or(0);
         let is_much = |slots: usize| slots >= FREED_SLOTS_MIN.max(saved / OVERSIZED_ONE_IN);
         // Points that were moved down leave the highest slots: until these are free, no others are released.
@@ -179,7 +174,7 @@ impl Shard {
 
     fn has_files_of_removed_indexes(&self) -> bool {
         // Otherwise a new checkpoint is being written.
-        let Some(stamp) = self.last_stamp.try_lock() else { return false };
+        let Some(stamp) = self.checkpoints.last_stamp.try_lock() else { return false };
         let of_column = |(name, column): (&VectorName, &Column)| Some(file(column.settings().checkpoint_kind()?, name));
         let mut used: Vec<String> = self.columns.read().iter().filter_map(of_column).collect();
         used.extend(self.fields.read().ready().map(|index| file("field", &index.spec().path.to_string())));
@@ -193,7 +188,7 @@ impl Shard {
     /// state.
     pub(crate) fn export_checkpoint(&self, target: &Path) -> io::Result<()> {
         // Prevents that one is written or removed meanwhile.
-        let _last_stamp = self.last_stamp.lock();
+        let _last_stamp = self.checkpoints.last_stamp.lock();
         let Some((folder, stamp)) = newest(&self.index_dir, &stamps(&self.index_dir)?) else { return Ok(()) };
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
@@ -258,7 +253,7 @@ impl Shard {
     /// [`Shard::index_work`].
     pub fn unsaved_field_work(&self) -> (u64, u64) {
         let points = if self.fields.read().ready().next().is_some() { self.point_count() } else { 0 };
-        (self.field_changes.load(Ordering::Acquire) / POINTS_PER_UNIT, points / POINTS_PER_UNIT)
+        (self.checkpoints.field_changes.load(Ordering::Acquire) / POINTS_PER_UNIT, points / POINTS_PER_UNIT)
     }
 
     /// The log position of the stored state, as it was passed to [`Shard::apply`].

@@ -26,7 +26,7 @@ impl Shard {
     /// Whether deleted points have left so much memory that [`Shard::compact`] is worth its work.
     pub fn has_many_free_slots(&self) -> bool {
         let (free, live) = (self.slots.unreleased_count(), self.slots.live_count());
-        let has_files = self.saved_slots.load(Ordering::Acquire) > 0;
+        let has_files = self.checkpoints.saved_slots.load(Ordering::Acquire) > 0;
         (free >= FREE_MIN && free * FREE_ONE_IN >= free + live) || (has_files && free >= FREED_SLOTS_MIN.max(live))
     }
 
@@ -40,7 +40,7 @@ impl Shard {
             self.ids.write().shrink(unused.first());
         }
         let is_due = self.has_many_free_slots() && self.is_linking();
-        if is_due && !self.is_compacting.swap(true, Ordering::AcqRel) {
+        if is_due && !self.maintenance.is_compacting.swap(true, Ordering::AcqRel) {
             // So each row of links is repaired once, not after every few moves.
             columns.iter().for_each(|column| column.set_repairs(Repairs::Deferred));
         }
@@ -59,12 +59,12 @@ impl Shard {
 
     /// Whether moved points would be linked again.
     pub(crate) fn is_linking(&self) -> bool {
-        self.tuning.lock().values().all(|tuning| tuning.is_linking)
+        self.settings.load().tuning.values().all(|tuning| tuning.is_linking)
     }
 
     /// Moves some points to lower slots, if the shard is being compacted. Returns how many.
     pub(crate) fn move_down(&self) -> usize {
-        if !self.is_compacting.load(Ordering::Acquire) {
+        if !self.maintenance.is_compacting.load(Ordering::Acquire) {
             return 0;
         }
         let columns = self.all_columns();
@@ -79,7 +79,7 @@ impl Shard {
         if !slots.is_empty() && self.move_points(&slots).is_ok() {
             return slots.len();
         }
-        self.is_compacting.store(false, Ordering::Release);
+        self.maintenance.is_compacting.store(false, Ordering::Release);
         self.all_columns().iter().for_each(|column| column.set_repairs(Repairs::Now));
         0
     }

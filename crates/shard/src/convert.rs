@@ -18,8 +18,16 @@ const COPIED_MAX: usize = 1_024;
 /// So many vectors are added to lists per unit of work, which is about as long as linking one into a graph on disk takes.
 const LISTED_PER_UNIT: usize = 16;
 
+/// The conversions of a shard.
+#[derive(Default)]
+pub(crate) struct Conversions {
+    current: Option<Arc<Conversion>>,
+    /// The names that [`Shard::take_converted`] has not returned yet.
+    finished: Vec<VectorName>,
+}
+
 /// One at a time per shard.
-pub(crate) struct Conversion {
+struct Conversion {
     stored: VectorName,
     old: Arc<DenseIndex>,
     new: Arc<DenseIndex>,
@@ -40,7 +48,8 @@ impl Shard {
     }
 
     fn current_conversion(&self) -> Option<Arc<Conversion>> {
-        let mut current = self.conversion.lock();
+        let mut conversions = self.maintenance.conversions.lock();
+        let current = &mut conversions.current;
         if current.as_ref().is_none_or(|conversion| !self.is_wanted(conversion)) {
             *current = self.due_conversion().filter(|conversion| self.is_wanted(conversion)).map(Arc::new);
         }
@@ -61,7 +70,7 @@ impl Shard {
 
     /// Whether the settings have left the old index in its place, and want vectors to be indexed.
     fn is_wanted(&self, Conversion { stored, old, .. }: &Conversion) -> bool {
-        let is_linking = self.tuning.lock().get(stored).is_none_or(|tuning| tuning.is_linking);
+        let is_linking = self.settings.load().tuning.get(stored).is_none_or(|tuning| tuning.is_linking);
         is_linking && self.columns.read().get(stored).and_then(Column::dense).is_some_and(|now| Arc::ptr_eq(now, old))
     }
 
@@ -89,22 +98,23 @@ impl Shard {
         let after = slots.get(COPIED_MAX - 1).map_or(0, |last| last.0 + 1);
         next.store(after, Ordering::Relaxed);
         if (first.0, after) == (0, 0) {
-            new.tune(self.tuning.lock().get(stored).copied().unwrap_or_default());
+            new.tune(self.settings.load().tuning_of(stored));
             new.keep_on_disk(old.current_params().storage);
             self.columns.write().insert(stored.clone(), Column::Dense(Arc::clone(new)));
-            self.converted.lock().push(split_stored_name(stored).0.to_owned());
+            self.maintenance.conversions.lock().finished.push(split_stored_name(stored).0.to_owned());
         }
         Ok(slots.len() + 1)
     }
 
     /// The names of the vectors whose graphs were replaced by inverted files since the last call.
     pub fn take_converted(&self) -> Vec<VectorName> {
-        std::mem::take(&mut *self.converted.lock())
+        std::mem::take(&mut self.maintenance.conversions.lock().finished)
     }
 
     /// What the index takes that is being filled, and the name of its vector.
     pub(crate) fn conversion_memory(&self) -> Option<(VectorName, IndexMemory)> {
-        let conversion = self.conversion.lock().clone().filter(|conversion| self.is_wanted(conversion))?;
+        let conversion =
+            self.maintenance.conversions.lock().current.clone().filter(|conversion| self.is_wanted(conversion))?;
         Some((split_stored_name(&conversion.stored).0.to_owned(), conversion.new.memory()))
     }
 }

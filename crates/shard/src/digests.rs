@@ -48,7 +48,9 @@ impl Shard {
         from: Option<PointId>,
         bytes_max: u64,
     ) -> Result<(BTreeMap<PointId, PointDigest>, Option<PointId>), StorageError> {
-        let (dropped, view) = (self.dropped.read().clone(), self.store.view());
+        // The view is opened first, so every vector that the sweep has removed from it is known to be dropped.
+        let view = self.store.view();
+        let dropped = self.metadata.load().dropped.clone();
         let (mut digests, mut bytes) = (BTreeMap::new(), 0);
         for head in view.iter_heads(from) {
             let (id, head) = head?;
@@ -80,7 +82,7 @@ impl Shard {
         ids: &[PointId],
         read: &mut dyn FnMut(u64) -> bool,
     ) -> Result<Vec<PointId>, StorageError> {
-        let (dropped, store) = (self.dropped.read().clone(), disk.shard(self.store.shard()));
+        let (dropped, store) = (self.metadata.load().dropped.clone(), disk.shard(self.store.shard()));
         let (view, mut damaged) = (store.view(), Vec::new());
         for id in ids {
             let found = view.head(id).and_then(|head| match head {

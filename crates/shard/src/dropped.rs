@@ -92,13 +92,13 @@ impl Sweep {
 impl Shard {
     /// Whether the shard's log still lacks some of the drops in `wanted`, which are counted by name.
     pub fn is_missing_drops(&self, wanted: &BTreeMap<VectorName, Incarnation>) -> bool {
-        let dropped = self.dropped.read();
-        wanted.iter().any(|(name, count)| dropped.count(name) < *count)
+        let metadata = self.metadata.load();
+        wanted.iter().any(|(name, count)| metadata.dropped.count(name) < *count)
     }
 
     /// Whether data of dropped vectors may still be stored.
     pub fn has_dropped_bytes(&self) -> bool {
-        self.sweep.try_lock().is_none_or(|sweep| sweep.is_due)
+        self.maintenance.sweep.try_lock().is_none_or(|sweep| sweep.is_due)
     }
 
     /// Removes data of dropped vectors, visiting about `budget` keys. Returns how many were visited; 0 means that there
@@ -106,11 +106,11 @@ impl Shard {
     pub(crate) fn sweep_dropped(&self, budget: usize) -> usize {
         let mut done = 0;
         while done < budget {
-            let Some(mut sweep) = self.sweep.try_lock() else { break };
+            let Some(mut sweep) = self.maintenance.sweep.try_lock() else { break };
             if !sweep.is_due {
                 break;
             }
-            let dropped = self.dropped.read().clone();
+            let dropped = self.metadata.load().dropped.clone();
             let removed =
                 self.store.remove_vectors(sweep.from.clone(), SWEEP_KEYS_MAX, &|stored| !dropped.is_live(stored));
             // The next step tries again; reads and writes report errors of the store.

@@ -1,7 +1,7 @@
 //! Vectors that are dropped and added again during writes (docs/protocol.md, "Adding and removing named vectors"): the effect of a log must
 //! not depend on when a replica is reconfigured or restarted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use quiver_core::index::{IndexParams, QuantizationParams, Stop, VectorStorage};

@@ -76,7 +76,7 @@ impl Shard {
     pub fn points_view(&self, names: &BTreeSet<VectorName>) -> PointsView<'_> {
         let view = self.whole_view();
         // A vector that is dropped meanwhile is either complete or missing: the log has the drop before its data are removed.
-        let dropped = self.dropped.read().clone();
+        let dropped = self.metadata.load().dropped.clone();
         let names = names.iter().filter(|stored| dropped.is_live(stored)).cloned().collect();
         PointsView { shard: self, view, names }
     }

@@ -39,12 +39,12 @@ fn expired(expiry: Expiry, now: Timestamp) -> Condition {
 impl Shard {
     /// Whether points may expire.
     pub fn has_expiry(&self) -> bool {
-        self.expiry.read().is_some()
+        self.settings.load().expiry.is_some()
     }
 
     /// What a read has to add to its filter. `None`: nothing has expired.
     pub fn unexpired(&self, now: Timestamp) -> Option<Filter> {
-        let expiry = self.expiry.read().clone()?;
+        let expiry = self.settings.load().expiry.clone()?;
         let left_out = match self.first_expired(&expiry, now, |_| LISTED_MAX) {
             Some((0, _)) => return None,
             Some((count, ids)) if count == ids.len() => Condition::HasId(ids.into_iter().collect()),
@@ -55,14 +55,14 @@ impl Shard {
 
     /// How many points have expired and are not deleted yet.
     pub fn expired_count(&self, now: Timestamp, stop: &Stop) -> Result<u64, ReadError> {
-        let Some(expiry) = self.expiry.read().clone() else { return Ok(0) };
+        let Some(expiry) = self.settings.load().expiry.clone() else { return Ok(0) };
         self.count(Some(&Filter { must: vec![expired(expiry, now)], ..Filter::default() }), stop)
     }
 
     /// Deletes the points that have expired first, unless they are written again before it is applied. `share`: how many, of how many
     /// there are. `None`: there are none, or the index is not complete.
     pub fn deletion_of_expired(&self, now: Timestamp, share: impl Fn(usize) -> usize) -> Option<PointOp> {
-        let expiry = self.expiry.read().clone()?;
+        let expiry = self.settings.load().expiry.clone()?;
         let (_, ids) = self.first_expired(&expiry, now, share).filter(|(_, ids)| !ids.is_empty())?;
         let must = vec![Condition::HasId(ids.into_iter().collect()), expired(expiry, now)];
         Some(PointOp::Delete { select: PointSelector::Filter(Filter { must, ..Filter::default() }) })

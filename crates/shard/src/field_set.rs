@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use arc_swap::ArcSwapOption;
 use quiver_core::filter::TextFields;
 use quiver_core::index::payload::{FieldIndex, FieldSpec, FieldValues};
 use quiver_core::index::{IndexFiles, Placement};
@@ -55,7 +55,7 @@ pub(crate) struct FieldSet {
     texts: Arc<TextFields>,
     capacity: Capacity,
     /// A field whose index is full or abandoned, as of the last change.
-    full: Arc<Mutex<Option<Path>>>,
+    full: Arc<ArcSwapOption<Path>>,
 }
 
 /// What is left of an index that has grown too large.
@@ -120,7 +120,7 @@ impl FieldSet {
     }
 
     /// Has a field whose index is full or abandoned, from now on. It can be read without the lock of the set.
-    pub(crate) fn full(&self) -> Arc<Mutex<Option<Path>>> {
+    pub(crate) fn full(&self) -> Arc<ArcSwapOption<Path>> {
         Arc::clone(&self.full)
     }
 
@@ -227,7 +227,11 @@ impl FieldSet {
 
     fn update_full(&self) {
         let full = self.ready.iter().filter(|(_, index)| self.capacity.is_full(index.fill())).map(|(path, _)| path);
-        *self.full.lock() = self.abandoned.keys().chain(full).next().cloned();
+        let path = self.abandoned.keys().chain(full).next();
+        // This runs for every write, and a store costs much more than a load.
+        if self.full.load().as_deref() != path {
+            self.full.store(path.cloned().map(Arc::new));
+        }
     }
 
     /// Records that a point has moved from slot `old`, unless it is new, to `new`, unless it was deleted.

@@ -61,7 +61,7 @@ impl Shard {
     pub fn reconfigure_fields(&self, wanted: &BTreeMap<Path, FieldSettings>) {
         let _writer = self.writer.lock();
         let removed = self.fields.write().configure(wanted, &self.index_files());
-        *self.expiry.write() = expiry_in(wanted);
+        self.settings.update(|settings| settings.expiry = expiry_in(wanted));
         // Freed without the lock, as that takes a while.
         drop(removed);
     }
@@ -99,7 +99,7 @@ impl Shard {
     /// Adds about `budget` points to indexes that are being built. Returns how many were added; 0 means that there is
     /// nothing to do, or that another thread does it.
     pub(crate) fn build_fields(&self, budget: usize) -> usize {
-        let Some(_builder) = self.field_builder.try_lock() else { return 0 };
+        let Some(_builder) = self.maintenance.field_builder.try_lock() else { return 0 };
         let mut done = 0;
         while done < budget {
             match self.build_step() {

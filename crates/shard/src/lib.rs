@@ -6,14 +6,14 @@
 //! - Memory (`ids`, slots, indexes) mirrors `store`; it is updated after the batch is written.
 //! - One writer: `writer` is held by apply, reconfigure and who moves points to other slots. Apply lets others have it between the parts of a long
 //!   command, and while it chooses the points of one; `applying` is held from its first entry to its last, and for a moment by
-//!   who needs all points as of one log index. Readers lock `ids` and `columns` only for look-ups. Lock order: `applying`,
-//!   `writer`, `sweep`, `columns`, `dropped`, `without_column`, `fields`, `ids`. `ids` and the field indexes change together,
-//!   under the write lock of `fields`.
+//!   who needs all points as of one log index. Readers lock `ids` and `columns` only for look-ups. `ids` and the field
+//!   indexes change together, under the write lock of `fields`. The module `state` lists all locks in their order.
 //! - Internally, vectors have their stored names (see `dropped`); reads use the names of clients.
 //! - Every point has exactly one live slot, shared by all its vectors.
 //!
 //! Reading order:
 //!
+//! - the parts of a shard and their locks: `state`;
 //! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `guard`, `dropped`, `resharding`;
 //! - reads: `plan` (which slots pass a filter), `read`, `score`, `visit`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`, `expiry`;
@@ -53,6 +53,7 @@ mod replica;
 mod resharding;
 mod saved_vectors;
 mod score;
+mod state;
 mod state_entry;
 mod state_machine;
 mod summary;
@@ -61,18 +62,16 @@ mod value_stats;
 mod visit;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
 use quiver_core::index::gpu::Gpu;
-use quiver_core::index::{
-    CheckpointError, Column, Ids, PointLocation, RecallStats, Scratch, Slots, Spill, Stop, Tuning,
-};
-use quiver_core::model::collection::Expiry;
+use quiver_core::index::{Column, Ids, PointLocation, RecallStats, Scratch, Slots, Spill, Stop, Tuning};
 use quiver_core::model::vector::split_stored_name;
 use quiver_core::model::{NamedVectors, Path, PointId, Slot, VectorName};
 use quiver_storage::{ShardStore, StorageError};
@@ -80,13 +79,11 @@ use serde::{Deserialize, Serialize};
 
 use batches::Batches;
 use capacity::Capacity;
-use convert::Conversion;
-use dropped::{Dropped, Sweep};
 use field_set::FieldSet;
-use lost::LostPoints;
 use recall::Sampling;
 use replaced::Replaced;
-use resharding::{ReshardingState, TrackedChanges};
+use resharding::TrackedChanges;
+use state::{Checkpoints, Maintenance, Metadata, Rcu, Settings};
 
 pub use apply::Entry;
 pub use capacity::Full;
@@ -175,65 +172,52 @@ thread_local! {
 
 /// One replica of one shard. Shared through `Arc`; all methods take `&self`.
 pub struct Shard {
+    // The stored points.
     store: ShardStore,
-    /// Held while entries are applied.
-    applying: Mutex<()>,
-    /// Serialises changes. Held for long, so never taken by a search.
-    writer: Mutex<()>,
+    /// It changes only under `writer`.
+    metadata: Rcu<Metadata>,
+    applied_index: AtomicU64,
+
+    // The indexes, which mirror the stored points.
     slots: Arc<Slots>,
+    ids: RwLock<Ids>,
     /// By stored name; at most one for each name.
     columns: RwLock<BTreeMap<VectorName, Column>>,
-    /// As in [`ShardSettings`]. Locked only briefly.
-    tuning: Mutex<BTreeMap<VectorName, Tuning>>,
-    /// As of the last applied command. Changed under `writer` only.
-    dropped: RwLock<Dropped>,
-    /// Stored names of live vectors without a column: the log has them, but the settings do not yet or no longer.
-    /// Changed under `writer` only.
-    without_column: Mutex<BTreeSet<VectorName>>,
-    /// As of the last applied command. Changed under `writer` only.
-    resharding: RwLock<ReshardingState>,
-    /// As of the last applied command. Changed under `writer` only. Locked only briefly.
-    lost: RwLock<LostPoints>,
-    /// Locked only briefly. Changed under `writer`, except by its watcher.
-    tracked: Mutex<TrackedChanges>,
-    /// Locked during a step of the removal.
-    sweep: Mutex<Sweep>,
     /// Read-locked to evaluate the indexed conditions of a filter, write-locked for the changes of some points or a step of
     /// building: for milliseconds at most. One lock for all indexes, so that a filter over several of them is
     /// consistent.
     fields: RwLock<FieldSet>,
-    /// Shared with `fields`, whose lock who proposes a command must not wait for. Locked only briefly.
-    full_field: Arc<Mutex<Option<Path>>>,
-    capacity: Capacity,
-    /// As in the settings of the field indexes. Locked only briefly.
-    expiry: RwLock<Option<Expiry>>,
-    /// Held by the thread that builds a field index.
-    field_builder: Mutex<()>,
-    ids: RwLock<Ids>,
-    /// Points are being moved to lower slots. Changed under `writer` only.
-    is_compacting: AtomicBool,
-    /// Locked briefly, and not under `writer`.
-    conversion: Mutex<Option<Arc<Conversion>>>,
-    /// See [`Shard::take_converted`].
-    converted: Mutex<Vec<VectorName>>,
-    applied_index: AtomicU64,
+    /// A field whose index is full. `fields` publishes it here, because a proposal must not wait for that lock.
+    full_field: Arc<ArcSwapOption<Path>>,
+
+    // The coordination of writes.
+    /// Held while entries are applied.
+    applying: Mutex<()>,
+    /// Serialises changes. Held for long, so never taken by a search.
+    writer: Mutex<()>,
     /// Odd while a batch is written to the store and then to memory: until both are done, they may have different
     /// versions of a point.
     change_clock: AtomicU64,
-    /// Changed points that the field indexes of the newest checkpoint do not have.
-    field_changes: AtomicU64,
+    /// Locked only briefly. Changed under `writer`, except by its watcher.
+    tracked: Mutex<TrackedChanges>,
+
+    // The state of searches.
     replaced: Replaced,
     /// Searches for a GPU.
     batches: Batches,
     /// Searches whose recall is to be measured.
     sampling: Sampling,
+
+    // Background work.
+    maintenance: Maintenance,
+    checkpoints: Checkpoints,
+
+    // Configuration and lifecycle.
+    /// They change only under `writer`.
+    settings: Rcu<Settings>,
+    capacity: Capacity,
     index_dir: PathBuf,
     spill: Option<Arc<Spill>>,
-    /// Of the newest checkpoint. Locked while one is written.
-    last_stamp: Mutex<u64>,
-    /// The slots that the newest checkpoint has room for; 0 if there is none.
-    saved_slots: AtomicUsize,
-    rebuilt: Vec<CheckpointError>,
     /// Raised when the replica is about to be removed.
     removal: Stop,
     /// Raised when this copy has been replaced, and another state needs its place.
@@ -277,7 +261,7 @@ impl Shard {
     /// Blocks the building of field indexes until the guard is dropped.
     #[cfg(any(test, feature = "testing"))]
     pub fn hold_field_building(&self) -> parking_lot::MutexGuard<'_, ()> {
-        self.field_builder.lock()
+        self.maintenance.field_builder.lock()
     }
 
     /// Builds and repairs indexes on the calling thread, for about `budget` vectors per index. Returns how many were
@@ -334,8 +318,8 @@ impl Shard {
     /// Whether the columns have exactly the live vectors of the store. They differ between a change of the collection's
     /// vectors and the arrival of that change in the log.
     fn columns_match_store(&self) -> bool {
-        let (columns, dropped) = (self.columns.read(), self.dropped.read());
-        columns.keys().all(|stored| dropped.is_current(stored)) && self.without_column.lock().is_empty()
+        let (columns, metadata) = (self.columns.read(), self.metadata.load());
+        columns.keys().all(|stored| metadata.dropped.is_current(stored)) && metadata.without_column.is_empty()
     }
 
     /// Checks the invariants that hold between changes; for tests.
@@ -365,8 +349,9 @@ impl Shard {
     /// Checks that the columns hold what the store does.
     fn validate_columns(&self, points: &[(PointId, Slot)]) -> Result<(), String> {
         let pin = self.slots.pin();
-        let (columns, dropped, without_column) = (self.columns.read(), self.dropped.read(), self.without_column.lock());
-        let is_visible = |stored: &VectorName| dropped.is_current(stored) && !without_column.contains(stored);
+        let (columns, metadata) = (self.columns.read(), self.metadata.load());
+        let is_visible =
+            |stored: &VectorName| metadata.dropped.is_current(stored) && !metadata.without_column.contains(stored);
         for (id, slot) in points {
             let mut stored = self.store.vectors(id).map_err(|error| error.to_string())?;
             stored.retain(|name, _| is_visible(name));
@@ -406,7 +391,7 @@ impl Shard {
     /// Sets how the indexes are used, including those created later.
     pub fn tune(&self, tuning: &BTreeMap<VectorName, Tuning>) {
         let _writer = self.writer.lock();
-        self.tuning.lock().clone_from(tuning);
+        self.settings.update(|settings| settings.tuning.clone_from(tuning));
         for (stored, column) in self.columns.read().iter() {
             column.tune(tuning.get(stored).copied().unwrap_or_default());
         }
@@ -420,11 +405,12 @@ impl Shard {
             let mut columns = self.columns.write();
             columns.extract_if(.., |stored, _| !vectors.contains_key(stored)).collect()
         };
-        let dropped = self.dropped.read().clone();
         // Their vectors belong to the points until the log says that they were dropped.
-        self.without_column
-            .lock()
-            .extend(removed.into_iter().map(|(stored, _)| stored).filter(|stored| dropped.is_live(stored)));
+        self.metadata.update(|Metadata { dropped, without_column, .. }| {
+            without_column
+                .extend(removed.iter().map(|(stored, _)| stored).filter(|stored| dropped.is_live(stored)).cloned());
+        });
+        drop(removed);
         for (stored, settings) in vectors {
             let old = self.columns.read().get(stored).cloned();
             if old.as_ref().is_some_and(|old| old.adopt(settings)) {
@@ -432,7 +418,7 @@ impl Shard {
             }
             let files = self.index_files();
             let new = Column::new(&self.slots, settings, &files);
-            new.tune(self.tuning.lock().get(stored).copied().unwrap_or_default());
+            new.tune(self.settings.load().tuning_of(stored));
             if let Some(old) = old {
                 let pin = self.slots.pin();
                 for slot in self.slots.live().iter() {
@@ -444,11 +430,11 @@ impl Shard {
                         new.put(slot, &vector);
                     }
                 }
-            } else if self.without_column.lock().contains(stored) {
+            } else if self.metadata.load().without_column.contains(stored) {
                 self.fill(stored, &new)?;
             }
             let replaced = self.columns.write().insert(stored.clone(), new);
-            self.without_column.lock().remove(stored);
+            self.metadata.update(|metadata| _ = metadata.without_column.remove(stored));
             // Freed without the lock, as that takes a while.
             drop(replaced);
         }

@@ -38,7 +38,7 @@ impl LostPoints {
 impl Shard {
     /// The points that the disk has damaged, and that were neither written again nor deleted since.
     pub fn lost_points(&self) -> Vec<PointId> {
-        self.lost.read().0.iter().cloned().collect()
+        self.metadata.load().lost.0.iter().cloned().collect()
     }
 
     /// Fails if anything is damaged that is not read when a shard is opened: payloads, and the vectors that a checkpoint has.
@@ -50,8 +50,8 @@ impl Shard {
 
     /// Those of `ids` that are lost.
     pub(crate) fn lost_among(&self, ids: &[PointId]) -> Vec<PointId> {
-        let lost = self.lost.read();
-        ids.iter().filter(|id| lost.0.contains(*id)).cloned().collect()
+        let metadata = self.metadata.load();
+        ids.iter().filter(|id| metadata.lost.0.contains(*id)).cloned().collect()
     }
 
     /// Fails if one of `ids` is lost.

@@ -1,5 +1,6 @@
 //! Replaces the state of a replica by that of another one.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -191,7 +191,7 @@ impl TrackedChanges {
 impl Shard {
     /// The fence that refuses changes of points, if there is one.
     pub fn fenced(&self) -> Option<Fence> {
-        self.resharding.read().fenced
+        self.metadata.load().resharding.fenced
     }
 
     /// Starts tracking changes. Replaces an earlier watcher.
@@ -229,7 +229,7 @@ impl Shard {
 
     /// The existing points of `ids`, with stored names of vectors, and the missing ids.
     pub fn read_points(&self, ids: &[PointId]) -> Result<(Vec<Point>, Vec<PointId>), StorageError> {
-        let dropped = self.dropped.read().clone();
+        let dropped = self.metadata.load().dropped.clone();
         let view = self.store.view();
         let (mut points, mut missing) = (Vec::with_capacity(ids.len()), Vec::new());
         for id in ids {

@@ -431,7 +431,7 @@ fn a_checkpoint_is_used_for_all_unchanged_points() {
     db = reopen(db, dir.path());
     let shard = open(&db);
     shard.validate().unwrap();
-    assert_eq!((shard.status().tail_vector_count, shard.field_changes.load(Ordering::Acquire)), (0, 0));
+    assert_eq!((shard.status().tail_vector_count, shard.checkpoints.field_changes.load(Ordering::Acquire)), (0, 0));
     assert_eq!(shard.index_work(1_000), 0, "there is no index work");
     // Ten payloads, twenty points with their vectors, thirty deleted.
     let ids = |ids: std::ops::Range<u64>| PointSelector::Ids(ids.map(PointId::Num).collect());
@@ -443,7 +443,7 @@ fn a_checkpoint_is_used_for_all_unchanged_points() {
     db = reopen(db, dir.path());
     let shard = open(&db);
     shard.validate().unwrap();
-    assert_eq!(shard.field_changes.load(Ordering::Acquire), 30, "payloads read");
+    assert_eq!(shard.checkpoints.field_changes.load(Ordering::Acquire), 30, "payloads read");
     let tails: Vec<usize> = shard.all_columns().iter().map(Column::tail_len).collect();
     assert!(tails.iter().all(|tail| *tail <= 20), "{tails:?} vectors wait");
     let count = shard.count(Some(&color_is("red")), &Stop::new()).unwrap();

@@ -69,7 +69,7 @@ impl Shard {
     pub(crate) fn restore_vectors(&self, ids: &[PointId]) -> Result<(), StorageError> {
         let _writer = self.writer.lock();
         self.check_slots(ids.len())?;
-        let dropped = self.dropped.read().clone();
+        let dropped = self.metadata.load().dropped.clone();
         let mut updates = Vec::with_capacity(ids.len());
         for id in ids {
             let Some(PointLocation { slot, version }) = self.location_of(id) else { continue };
@@ -117,7 +117,8 @@ impl Shard {
                 }
             }
             fields.change(&ready, &mut changes);
-            self.field_changes
+            self.checkpoints
+                .field_changes
                 .fetch_add(if ready.is_empty() { 0 } else { slot_changes.len() as u64 }, Ordering::AcqRel);
             fields.change(&building, &mut later_changes);
         }
@@ -177,13 +178,14 @@ impl Shard {
     }
 
     /// Updates the memory after a batch that has changed the dropped vectors.
-    pub(crate) fn update_dropped(&self, dropped: Dropped) {
+    pub(crate) fn update_dropped(&self, dropped: &Dropped) {
         // The removal is restarted first, so that it never appears to be complete for the new list.
-        let mut sweep = self.sweep.lock();
+        let mut sweep = self.maintenance.sweep.lock();
         sweep.restart();
-        let mut current = self.dropped.write();
-        self.without_column.lock().retain(|stored| dropped.is_live(stored));
-        *current = dropped;
+        self.metadata.update(|metadata| {
+            metadata.without_column.retain(|stored| dropped.is_live(stored));
+            metadata.dropped.clone_from(dropped);
+        });
     }
 
     /// Fails if a batch could need more slots than there are, or more room for the texts of ids. To be called before it is written.
@@ -210,9 +212,8 @@ impl Shard {
             match columns.get(stored) {
                 Some(column) => column.put(slot, vector),
                 // The settings do not have it yet or no longer.
-                None => {
-                    self.without_column.lock().insert(stored.clone());
-                }
+                None if self.metadata.load().without_column.contains(stored) => {}
+                None => self.metadata.update(|metadata| _ = metadata.without_column.insert(stored.clone())),
             }
         }
         slot

@@ -73,9 +73,9 @@ impl Shard {
             texts: TextFields::default(),
             pending: BTreeMap::new(),
             changed_bytes: 0,
-            dropped: self.dropped.read().clone(),
+            dropped: self.metadata.load().dropped.clone(),
             has_drops: false,
-            resharding: self.resharding.read().clone(),
+            resharding: self.metadata.load().resharding.clone(),
             within: Vec::new(),
             columns_match_store: self.columns_match_store(),
             is_first: true,
@@ -558,7 +558,7 @@ impl Edit<'_> {
         shard.check_slots(pending.values().filter(|point| matches!(point, Pending::Live(_))).count())?;
         let pin = shard.slots.pin();
         let changed = if shard.tracked.lock().is_active() { pending.keys().cloned().collect() } else { Vec::new() };
-        let lost = shard.lost.read().without(pending.keys());
+        let lost = shard.metadata.load().lost.without(pending.keys());
         let mut batch = shard.store.batch();
         let mut updates = Vec::with_capacity(pending.len());
         for (id, pending) in pending {
@@ -576,7 +576,7 @@ impl Edit<'_> {
         if self.has_drops {
             self.dropped.put(&mut batch);
         }
-        let resharding_changed = *shard.resharding.read() != self.resharding;
+        let resharding_changed = shard.metadata.load().resharding != self.resharding;
         if resharding_changed {
             self.resharding.put(&mut batch);
         }
@@ -591,14 +591,14 @@ impl Edit<'_> {
         shard.update_memory(updates)?;
         drop(changing);
         if self.has_drops {
-            shard.update_dropped(self.dropped.clone());
+            shard.update_dropped(&self.dropped);
         }
         shard.tracked.lock().record(changed);
         if resharding_changed {
-            *shard.resharding.write() = self.resharding.clone();
+            shard.metadata.update(|metadata| metadata.resharding.clone_from(&self.resharding));
         }
         if let Some(lost) = lost {
-            *shard.lost.write() = lost;
+            shard.metadata.update(|metadata| metadata.lost.clone_from(&lost));
         }
         Ok(())
     }
