@@ -11,10 +11,12 @@ use quiver_core::model::field_index::TextParams;
 use quiver_core::model::ids::SlotRange;
 use quiver_core::model::payload::Path;
 use quiver_core::model::vector::Incarnation;
-use quiver_core::model::{Point, PointId, PointOp, ShardId, VectorName};
+use quiver_core::model::write::UpsertMode;
+use quiver_core::model::{Filter, NamedVectors, Point, PointId, PointOp, ShardId, VectorName};
 use serde::{Deserialize, Serialize};
 
 use crate::guard::Guard;
+use crate::lazy_payload::LazyPayload;
 use crate::resharding::{CopyBatch, CopyCommand, Refused};
 
 /// A change of points, in the newest format.
@@ -31,6 +33,9 @@ const RESHARDING_FORMAT: u8 = 4;
 const COPY_BATCH_FORMAT: u8 = 5;
 /// A [`Guard`], followed by the change of points that it is for. Since data format 2.
 const GUARDED_FORMAT: u8 = 6;
+
+/// An upsert begins with these bytes, because it is the first variant of [`PointOp`].
+const UPSERT_PREFIX: &[u8] = &[COMMAND_FORMAT, 0];
 
 /// Stored points whose changes are written at once. Until then each takes about 2 KB of memory, and several times the size of its
 /// payload and vectors.
@@ -54,6 +59,37 @@ pub(crate) enum Command {
     Resharding(CopyCommand),
     /// Points copied from this shard, with the token of the copier.
     CopyBatch(ShardId, u64, CopyBatch),
+}
+
+/// A [`PointOp::Upsert`] whose payloads borrow from the command. Both types must have the same fields in the same order.
+#[derive(Deserialize)]
+pub(crate) struct Upsert<'a> {
+    #[serde(borrow)]
+    pub(crate) points: Vec<LazyPoint<'a>>,
+    pub(crate) mode: UpsertMode,
+    pub(crate) update_filter: Option<Filter>,
+}
+
+/// A [`Point`] whose payload borrows from the command. Both types must have the same fields in the same order.
+#[derive(Deserialize)]
+pub(crate) struct LazyPoint<'a> {
+    pub(crate) id: PointId,
+    pub(crate) vectors: NamedVectors,
+    #[serde(borrow)]
+    pub(crate) payload: LazyPayload<'a>,
+}
+
+impl<'a> Upsert<'a> {
+    /// Decodes a command without a guard. Returns `None` for other commands and for upserts with full-text conditions, which are
+    /// left to [`decode`].
+    pub(crate) fn decode(command: &'a [u8]) -> Result<Option<Upsert<'a>>, String> {
+        command.strip_prefix(UPSERT_PREFIX).map(postcard::from_bytes).transpose().map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn from_points(points: Vec<Point>, mode: UpsertMode, update_filter: Option<Filter>) -> Upsert<'a> {
+        let lazy = |Point { id, vectors, payload }| LazyPoint { id, vectors, payload: LazyPayload::Parsed(payload) };
+        Upsert { points: points.into_iter().map(lazy).collect(), mode, update_filter }
+    }
 }
 
 /// What applying a command did.
@@ -136,7 +172,7 @@ pub(crate) fn may_add_data(command: &[u8]) -> bool {
 /// How many points an upsert brings. `None`: another command, or an upsert with full-text conditions.
 pub fn upserted_points(command: &[u8]) -> Option<usize> {
     // Not decoded, as it may be large: it is the first variant of [`PointOp`], and begins with its points.
-    let points = unguarded(command).strip_prefix(&[COMMAND_FORMAT, 0])?;
+    let points = unguarded(command).strip_prefix(UPSERT_PREFIX)?;
     postcard::take_from_bytes(points).ok().map(|(count, _)| count)
 }
 
@@ -283,10 +319,9 @@ pub fn decode_command(bytes: &[u8]) -> Result<PointOp, String> {
 ///
 /// Safe for untrusted bytes: filters, which may be nested deeply, are not decoded.
 pub fn decode_plain_upsert(bytes: &[u8]) -> Option<Vec<Point>> {
-    /// [`PointOp::Upsert`] is the first variant; its mode and its absent filter follow the points.
-    const START: &[u8] = &[COMMAND_FORMAT, 0];
+    /// The mode and the absent filter follow the points.
     const END: &[u8] = &[0, 0];
-    let (points, rest) = postcard::take_from_bytes(bytes.strip_prefix(START)?).ok()?;
+    let (points, rest) = postcard::take_from_bytes(bytes.strip_prefix(UPSERT_PREFIX)?).ok()?;
     (rest == END).then_some(points)
 }
 
@@ -320,6 +355,26 @@ mod tests {
         assert!(decode(&[9, 1]).is_err());
         assert!(decode(&[]).is_err());
         assert!(decode(&[COMMAND_FORMAT, 0, 1, 0]).is_err());
+    }
+
+    #[test]
+    fn an_upsert_borrows_canonical_payloads_and_parses_the_others() {
+        let canonical = br#"{"a":1,"b":2}"#;
+        let payload = Payload::from_json(canonical).unwrap();
+        let points = vec![Point { id: PointId::Num(7), vectors: NamedVectors::new(), payload: payload.clone() }];
+        let (mode, update_filter) = (UpsertMode::UpdateOnly, Some(Filter::default()));
+        let mut command = encode_command(&PointOp::Upsert { points, mode, update_filter: update_filter.clone() });
+        let upsert = Upsert::decode(&command).unwrap().unwrap();
+        assert!(matches!(upsert.points[0].payload, LazyPayload::Canonical(json) if json == canonical));
+        assert_eq!((upsert.mode, upsert.update_filter), (mode, update_filter));
+
+        let start = command.windows(canonical.len()).position(|window| window == canonical).unwrap();
+        command[start..][..canonical.len()].copy_from_slice(br#"{"b":2,"a":1}"#);
+        let upsert = Upsert::decode(&command).unwrap().unwrap();
+        assert!(matches!(&upsert.points[0].payload, LazyPayload::Parsed(parsed) if *parsed == payload));
+
+        command[start] = b'[';
+        assert!(Upsert::decode(&command).is_err());
     }
 
     #[test]

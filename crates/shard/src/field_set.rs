@@ -124,6 +124,11 @@ impl FieldSet {
         Arc::clone(&self.full)
     }
 
+    /// Whether any index is complete or being built, and therefore needs the payloads of changed points.
+    pub(crate) fn has_indexes(&self) -> bool {
+        !self.ready.is_empty() || !self.building.is_empty()
+    }
+
     pub(crate) fn is_abandoned(&self, path: &Path) -> bool {
         self.abandoned.contains_key(path)
     }

@@ -3,8 +3,8 @@
 
 use quiver_core::model::collection::Expiry;
 use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::write::{Precondition, UpsertMode};
-use quiver_core::model::{Condition, Filter, PointId, PointOp, PointVersion};
+use quiver_core::model::write::Precondition;
+use quiver_core::model::{Condition, Filter, PointId, PointVersion};
 use serde::{Deserialize, Serialize};
 
 use crate::command::TextIndexes;
@@ -64,9 +64,4 @@ impl WriteTime {
     pub(crate) fn expired(&self) -> Condition {
         Condition::Expired(Box::new(self.expiry.clone()), self.earliest)
     }
-}
-
-/// Whether the points that a change leaves depend on whether those it names were there.
-pub(crate) fn depends_on_presence(op: &PointOp) -> bool {
-    !matches!(op, PointOp::Delete { .. } | PointOp::Upsert { mode: UpsertMode::Upsert, update_filter: None, .. })
 }

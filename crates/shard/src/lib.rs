@@ -14,7 +14,8 @@
 //! Reading order:
 //!
 //! - the parts of a shard and their locks: `state`;
-//! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `guard`, `dropped`, `resharding`;
+//! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `lazy_payload`,
+//!   `guard`, `dropped`, `resharding`;
 //! - reads: `plan` (which slots pass a filter), `read`, `score`, `visit`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`, `expiry`;
 //! - the whole shard: `checkpoint` and `saved_vectors` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`,
@@ -42,6 +43,7 @@ mod fields;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod guard;
+mod lazy_payload;
 mod lost;
 mod memory;
 mod plan;

@@ -41,7 +41,8 @@ struct SlotChange {
     payload: Option<Payload>,
 }
 
-/// An update of the memory after a batch is written. Payloads are `None` if they have not changed.
+/// An update of the memory after a batch is written. Payloads are `None` if they have not changed, or if the shard has no
+/// field indexes.
 pub(crate) enum MemoryUpdate {
     Remove {
         id: PointId,

@@ -30,7 +30,15 @@ impl Edit<'_> {
         if let Some(PointSelector::Filter(filter)) = op.selector_mut() {
             filter.must_not.push(time.expired());
         }
-        for id in op.named_ids() {
+        self.note_expired(op.named_ids())
+    }
+
+    /// Makes those of `ids` that have expired count as absent for the current command.
+    pub(super) fn note_expired<'i>(&mut self, ids: impl Iterator<Item = &'i PointId>) -> Result<(), StorageError> {
+        if self.guard.time.is_none() {
+            return Ok(());
+        }
+        for id in ids {
             if self.exists(id) && self.is_expired(id)? {
                 self.expired.insert(id.clone());
             }

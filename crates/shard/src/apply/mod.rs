@@ -3,6 +3,8 @@
 //! An [`Edit`] holds the changes of these commands on top of the stored points, so that later commands see those of
 //! earlier ones. Readers see nothing before the batch is written.
 //!
+//! An upsert passes [`Shard::apply`], [`Edit::apply_command`], [`Edit::upsert`], [`Edit::write`] and [`Edit::put_point`].
+//!
 //! What a command changes of stored points is written in parts if they are many or large, so that it takes no more memory than one
 //! of them. The position comes with the last part: after a crash before that, the command is applied again, which completes it. A
 //! point that was changed stays as it is then, since each is selected and changed by itself, and no change adds up. Earlier
@@ -26,13 +28,14 @@ use quiver_core::model::ids::SlotRange;
 use quiver_core::model::point::{payload_bytes, vectors_bytes};
 use quiver_core::model::write::{PointVectors, UpsertMode};
 use quiver_core::model::{
-    Filter, NamedVectors, Payload, Point, PointId, PointOp, PointSelector, PointVersion, Slot, VectorName,
+    Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, VectorName,
 };
 use quiver_storage::{PointHead, ShardBatch, StorageError};
 
-use crate::command::{Command, PART_BYTES_MAX, PART_POINTS_MAX, TextIndexes, decode, split_guard};
+use crate::command::{Command, LazyPoint, PART_BYTES_MAX, PART_POINTS_MAX, TextIndexes, Upsert, decode, split_guard};
 use crate::dropped::Dropped;
-use crate::guard::{Guard, depends_on_presence};
+use crate::guard::Guard;
+use crate::lazy_payload::LazyPayload;
 use crate::resharding::{Refused, ReshardingState, refused};
 use crate::state_entry::StateEntry;
 use crate::update::{Changing, MemoryUpdate};
@@ -47,16 +50,16 @@ pub struct Entry<'a> {
 }
 
 /// A point after the commands so far.
-enum Pending {
+enum Pending<'a> {
     Deleted,
-    Live(PendingPoint),
+    Live(PendingPoint<'a>),
 }
 
 /// Fields that are `None` have not changed.
-struct PendingPoint {
+struct PendingPoint<'a> {
     version: PointVersion,
     vectors: Option<NamedVectors>,
-    payload: Option<Payload>,
+    payload: Option<LazyPayload<'a>>,
 }
 
 impl Shard {
@@ -86,26 +89,7 @@ impl Shard {
         for entry in entries {
             if let Some(command) = entry.command {
                 edit.is_first = outcomes.is_empty();
-                let damaged = |what: String| self.damaged_entry(entry.index, &what);
-                let (guard, command) = split_guard(command).map_err(damaged)?;
-                edit.guard = guard.unwrap_or_default();
-                outcomes.push(match decode(command).map_err(damaged)? {
-                    Command::Points(op, texts) => {
-                        edit.texts = text_fields_of(texts);
-                        edit.apply_unless_fenced(op, entry.index)?
-                    }
-                    Command::Resharding(command) => edit.apply_resharding(command, entry.index)?,
-                    Command::CopyBatch(source, token, copy_batch) => {
-                        edit.copy_batch(source, token, copy_batch, entry.index)?
-                    }
-                    Command::Dropped(counts) => {
-                        for (name, count) in counts {
-                            let is_new = edit.dropped.raise(&name, count);
-                            edit.record_drops(is_new);
-                        }
-                        Outcome::default()
-                    }
-                });
+                outcomes.push(edit.apply_command(command, entry.index)?);
             }
         }
         edit.write(Some(position))?;
@@ -130,7 +114,7 @@ struct Edit<'a> {
     /// its log: they may differ between replicas, or when the entry is applied again.
     texts: TextFields,
     /// Ordered, so that equal logs write equal batches.
-    pending: BTreeMap<PointId, Pending>,
+    pending: BTreeMap<PointId, Pending<'a>>,
     /// About how much memory the payloads and vectors of changed points take there. Those that an upsert brings are not counted.
     changed_bytes: usize,
     /// As of the entries applied so far.
@@ -152,7 +136,34 @@ struct Edit<'a> {
     expired: BTreeSet<PointId>,
 }
 
-impl Edit<'_> {
+impl<'a> Edit<'a> {
+    /// Decodes the command of the entry at `index` and adds its changes to the pending ones.
+    fn apply_command(&mut self, command: &'a [u8], index: u64) -> Result<Outcome, StorageError> {
+        let shard = self.shard;
+        let damaged = |what: String| shard.damaged_entry(index, &what);
+        let (guard, command) = split_guard(command).map_err(damaged)?;
+        self.guard = guard.unwrap_or_default();
+        if let Some(upsert) = Upsert::decode(command).map_err(damaged)? {
+            self.texts = TextFields::default();
+            return self.unless_refused(|edit| edit.upsert(upsert, index));
+        }
+        match decode(command).map_err(damaged)? {
+            Command::Points(op, texts) => {
+                self.texts = text_fields_of(texts);
+                self.unless_refused(|edit| edit.apply(op, index))
+            }
+            Command::Resharding(command) => self.apply_resharding(command, index),
+            Command::CopyBatch(source, token, copy_batch) => self.copy_batch(source, token, copy_batch, index),
+            Command::Dropped(counts) => {
+                for (name, count) in counts {
+                    let is_new = self.dropped.raise(&name, count);
+                    self.record_drops(is_new);
+                }
+                Ok(Outcome::default())
+            }
+        }
+    }
+
     /// To be called after every entry that may have changed `dropped`.
     fn record_drops(&mut self, is_new: bool) {
         self.has_drops |= is_new;
@@ -172,7 +183,11 @@ impl Edit<'_> {
         vectors.retain(|stored, _| self.dropped.is_live(stored));
     }
 
-    fn apply_unless_fenced(&mut self, mut op: PointOp, version: PointVersion) -> Result<Outcome, StorageError> {
+    /// Runs `change`, unless the shard is fenced or the precondition of the current command does not hold.
+    fn unless_refused(
+        &mut self,
+        change: impl FnOnce(&mut Self) -> Result<Outcome, StorageError>,
+    ) -> Result<Outcome, StorageError> {
         if self.resharding.fenced.is_some() {
             return Ok(refused(Refused::Fenced));
         }
@@ -181,10 +196,7 @@ impl Edit<'_> {
         {
             return Ok(refused(Refused::Precondition));
         }
-        if depends_on_presence(&op) {
-            self.leave_out_expired(&mut op)?;
-        }
-        let outcome = self.apply(op, version);
+        let outcome = change(self);
         self.expired.clear();
         outcome
     }
@@ -196,7 +208,7 @@ impl Edit<'_> {
         self.changed_bytes += vectors_bytes(&vectors) + payload.as_ref().map_or(0, payload_bytes);
         let point = self.change(id, version);
         point.vectors = Some(vectors);
-        point.payload = payload.or(point.payload.take());
+        point.payload = payload.map(LazyPayload::Parsed).or(point.payload.take());
         Ok(())
     }
 
@@ -218,10 +230,14 @@ impl Edit<'_> {
         stored.into_iter().chain(pending)
     }
 
-    fn apply(&mut self, op: PointOp, version: PointVersion) -> Result<Outcome, StorageError> {
+    fn apply(&mut self, mut op: PointOp, version: PointVersion) -> Result<Outcome, StorageError> {
+        // A delete also removes expired points, and an upsert looks for them itself.
+        if !matches!(op, PointOp::Delete { .. } | PointOp::Upsert { .. }) {
+            self.leave_out_expired(&mut op)?;
+        }
         match op {
             PointOp::Upsert { points, mode, update_filter } => {
-                self.upsert(points, mode, update_filter.as_ref(), version)
+                self.upsert(Upsert::from_points(points, mode, update_filter), version)
             }
             PointOp::Delete { select } => {
                 let Selected { present, missing } = self.select(&select)?;
@@ -254,15 +270,14 @@ impl Edit<'_> {
         }
     }
 
-    fn upsert(
-        &mut self,
-        points: Vec<Point>,
-        mode: UpsertMode,
-        update_filter: Option<&Filter>,
-        version: PointVersion,
-    ) -> Result<Outcome, StorageError> {
+    fn upsert(&mut self, upsert: Upsert<'a>, version: PointVersion) -> Result<Outcome, StorageError> {
+        let Upsert { points, mode, update_filter } = upsert;
+        // An unconditional upsert has the same result whether or not the old point has expired.
+        if mode != UpsertMode::Upsert || update_filter.is_some() {
+            self.note_expired(points.iter().map(|point| &point.id))?;
+        }
         let texts = self.texts.clone();
-        let condition = update_filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
+        let condition = update_filter.as_ref().map(|filter| CompiledFilter::with_texts(filter, &texts));
         let mut outcome = Outcome::default();
         for point in points {
             let may_write = match (self.exists(&point.id), mode) {
@@ -274,9 +289,12 @@ impl Edit<'_> {
                 (false, _) => true,
             };
             if may_write {
-                let Point { id, mut vectors, payload } = point;
+                let LazyPoint { id, mut vectors, mut payload } = point;
+                if self.guard.written_at().is_some() {
+                    payload = LazyPayload::Parsed(self.timed(payload.into_parsed()));
+                }
                 self.remove_dropped(&mut vectors);
-                let pending = PendingPoint { version, vectors: Some(vectors), payload: Some(self.timed(payload)) };
+                let pending = PendingPoint { version, vectors: Some(vectors), payload: Some(payload) };
                 self.pending.insert(id, Pending::Live(pending));
                 outcome.changed += 1;
             }
@@ -360,13 +378,13 @@ impl Edit<'_> {
             self.write_full_part()?;
             let payload = self.timed(new(self, &id)?);
             self.changed_bytes += payload_bytes(&payload);
-            self.change(id, version).payload = Some(payload);
+            self.change(id, version).payload = Some(LazyPayload::Parsed(payload));
         }
         Ok(Outcome { missing: selected.missing, changed, refused: None })
     }
 
     /// The pending state of an existing point, for a change at `version`.
-    fn change(&mut self, id: PointId, version: PointVersion) -> &mut PendingPoint {
+    fn change(&mut self, id: PointId, version: PointVersion) -> &mut PendingPoint<'a> {
         let fresh = || Pending::Live(PendingPoint { version, vectors: None, payload: None });
         let pending = self.pending.entry(id).or_insert_with(fresh);
         if matches!(pending, Pending::Deleted) {
@@ -388,7 +406,7 @@ impl Edit<'_> {
     /// The payload after the commands so far. The point exists.
     fn payload(&self, id: &PointId) -> Result<Payload, StorageError> {
         match self.pending.get(id) {
-            Some(Pending::Live(PendingPoint { payload: Some(payload), .. })) => Ok(payload.clone()),
+            Some(Pending::Live(PendingPoint { payload: Some(payload), .. })) => Ok(payload.clone().into_parsed()),
             _ => Ok(self.shard.store.payload(id)?.unwrap_or_default()),
         }
     }
@@ -559,12 +577,16 @@ impl Edit<'_> {
         let pin = shard.slots.pin();
         let changed = if shard.tracked.lock().is_active() { pending.keys().cloned().collect() } else { Vec::new() };
         let lost = shard.metadata.load().lost.without(pending.keys());
+        // No index can be added before the memory is updated, because that needs `writer`.
+        let has_field_indexes = shard.fields.read().has_indexes();
         let mut batch = shard.store.batch();
         let mut updates = Vec::with_capacity(pending.len());
         for (id, pending) in pending {
             let location = shard.location_of(&id);
             match pending {
-                Pending::Live(point) => updates.push(self.put_point(&mut batch, &pin, (id, location), point)?),
+                Pending::Live(point) => {
+                    updates.push(self.put_point(&mut batch, &pin, (id, location), point, has_field_indexes)?)
+                }
                 Pending::Deleted => {
                     if let Some(location) = location {
                         batch.delete_point(&id)?;
@@ -609,12 +631,14 @@ impl Edit<'_> {
         batch: &mut ShardBatch,
         pin: &Pin<'_>,
         (id, location): (PointId, Option<PointLocation>),
-        point: PendingPoint,
+        point: PendingPoint<'_>,
+        has_field_indexes: bool,
     ) -> Result<MemoryUpdate, StorageError> {
         let PendingPoint { version, mut vectors, payload } = point;
         if let Some(payload) = &payload {
-            batch.put_payload(&id, payload);
+            payload.put(batch, &id);
         }
+        let payload = payload.filter(|_| has_field_indexes).map(LazyPayload::into_parsed);
         // A later entry may have dropped some of them.
         vectors.iter_mut().for_each(|vectors| self.keep_live(vectors));
         let (is_unchanged, removed) = match (location, &vectors) {

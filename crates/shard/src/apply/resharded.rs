@@ -8,6 +8,7 @@ use quiver_storage::StorageError;
 
 use super::{Edit, Pending, text_fields_of};
 use crate::Outcome;
+use crate::command::Upsert;
 use crate::resharding::{CopyBatch, CopyCommand};
 
 impl Edit<'_> {
@@ -29,7 +30,7 @@ impl Edit<'_> {
             CopyCommand::Within(ranges, texts, op) => {
                 self.texts = text_fields_of(texts);
                 self.within = ranges;
-                let outcome = self.apply_unless_fenced(op, version);
+                let outcome = self.unless_refused(|edit| edit.apply(op, version));
                 self.within = Vec::new();
                 return outcome;
             }
@@ -73,7 +74,7 @@ impl Edit<'_> {
             CopyBatch::Seal => (Vec::new(), Vec::new()),
         };
         self.pending.extend(gone.into_iter().map(|id| (id, Pending::Deleted)));
-        self.upsert(points, UpsertMode::Upsert, None, version)
+        self.upsert(Upsert::from_points(points, UpsertMode::Upsert, None), version)
     }
 
     /// The ids from `after` to `upto`, both included.

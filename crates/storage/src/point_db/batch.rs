@@ -65,7 +65,12 @@ impl ShardBatch {
 
     /// Sets the whole payload of a point.
     pub fn put_payload(&mut self, id: &PointId, payload: &Payload) {
-        self.put(PAYLOADS, keys::point(self.store.prefix, id), values::encode_bytes(&payload.to_json()));
+        self.put_payload_json(id, &payload.to_json());
+    }
+
+    /// Sets the whole payload of a point from its text. The caller guarantees that [`Payload::to_json`] would produce this text.
+    pub fn put_payload_json(&mut self, id: &PointId, json: &[u8]) {
+        self.put(PAYLOADS, keys::point(self.store.prefix, id), values::encode_bytes(json));
     }
 
     /// Sets one vector of a point.
