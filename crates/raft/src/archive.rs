@@ -36,7 +36,7 @@ impl ArchivedEntry {
     pub fn decode(record: LogRecord) -> io::Result<ArchivedEntry> {
         let entry = encoding::decode_entry(record)?;
         let (id, command) = match entry.payload {
-            EntryPayload::Normal(Command { id, bytes }) => (id, Some(bytes)),
+            EntryPayload::Normal(Command { id, bytes }) => (id, Some(bytes.into())),
             _ => (None, None),
         };
         let sent_at = id.and_then(|id| i64::try_from(id.number).ok()).map(Timestamp).filter(|at| *at >= TIME_MIN);
@@ -128,7 +128,7 @@ mod tests {
         };
         let command = |number: Option<u64>| {
             let id = number.map(|number| OperationId { process: 5, number });
-            EntryPayload::Normal(Command { id, bytes: b"hi".to_vec() })
+            EntryPayload::Normal(Command { id, bytes: "hi".into() })
         };
         let now = 1_800_000_000_000_000_u64;
         assert_eq!(decoded(EntryPayload::Blank), (None, None));

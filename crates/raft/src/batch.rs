@@ -83,7 +83,7 @@ mod tests {
         let (in_use, _) = mpsc::channel(1);
         let mut applier = Applier::new(machine.clone(), Arc::new(Progress::new(1_000, 1_000)), in_use).unwrap();
         let entries = (0..).zip(log.to_vec()).map(|(index, command)| {
-            let command = command.map(|bytes| EntryPayload::Normal(Command { id: None, bytes }));
+            let command = command.map(|bytes| EntryPayload::Normal(Command { id: None, bytes: bytes.into() }));
             Ok((Entry { log_id: log_id(1, index), payload: command.unwrap_or(EntryPayload::Blank) }, None))
         });
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();

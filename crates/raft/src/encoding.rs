@@ -11,12 +11,13 @@
 
 use std::{fmt, io};
 
+use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use openraft::impls::{BasicNode, leader_id_std};
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, Membership, StoredMembership};
 use quiver_storage::LogRecord;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Position;
 use crate::runtime::Runtime;
@@ -38,7 +39,17 @@ pub(crate) struct OperationId {
 pub(crate) struct Command {
     /// `None`: the command is never retried.
     pub(crate) id: Option<OperationId>,
-    pub(crate) bytes: Vec<u8>,
+    #[serde(serialize_with = "serialize_bytes", deserialize_with = "deserialize_bytes")]
+    pub(crate) bytes: Bytes,
+}
+
+// openraft requires serde for commands, although the log and the messages between nodes use `EncodedEntry`.
+fn serialize_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    bytes.serialize(serializer)
+}
+
+fn deserialize_bytes<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    Vec::<u8>::deserialize(deserializer).map(Bytes::from)
 }
 
 /// A reply as the state machine encoded it; empty for entries without a command.
@@ -146,43 +157,62 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
     Ok(Vote { leader_id: LeaderId { term, voted_for }, committed: *committed == 1 })
 }
 
-pub(crate) fn encode_entry(entry: &Entry) -> io::Result<LogRecord> {
-    let log_id = &entry.log_id;
-    let mut bytes = Vec::new();
-    let start = |bytes: &mut Vec<u8>, kind, capacity| {
-        bytes.reserve_exact(1 + 8 + capacity);
-        bytes.push(kind);
-        bytes.extend_from_slice(&log_id.leader_id.term.to_le_bytes());
-    };
-    match &entry.payload {
-        EntryPayload::Blank => start(&mut bytes, ENTRY_BLANK, 0),
-        EntryPayload::Normal(Command { id: None, bytes: command }) => {
-            start(&mut bytes, ENTRY_COMMAND, command.len());
-            bytes.extend_from_slice(command);
+/// An entry in its stored format. It is kept in two parts, so that it can share the bytes of its command.
+pub(crate) struct EncodedEntry {
+    pub(crate) index: u64,
+    header: Vec<u8>,
+    body: Bytes,
+}
+
+impl EncodedEntry {
+    pub(crate) fn new(entry: &Entry) -> io::Result<EncodedEntry> {
+        let (kind, id, body) = match &entry.payload {
+            EntryPayload::Blank => (ENTRY_BLANK, None, Bytes::new()),
+            EntryPayload::Normal(Command { id: None, bytes }) => (ENTRY_COMMAND, None, bytes.clone()),
+            EntryPayload::Normal(Command { id: Some(id), bytes }) => (ENTRY_OPERATION, Some(*id), bytes.clone()),
+            EntryPayload::Membership(membership) => {
+                (ENTRY_MEMBERSHIP, None, postcard::to_stdvec(membership).map_err(io::Error::other)?.into())
+            }
+        };
+        let mut header = Vec::with_capacity(1 + 8 + OPERATION_ID_BYTES);
+        header.push(kind);
+        header.extend_from_slice(&entry.log_id.leader_id.term.to_le_bytes());
+        if let Some(id) = id {
+            header.extend_from_slice(&encode_operation_id(id));
         }
-        EntryPayload::Normal(Command { id: Some(id), bytes: command }) => {
-            start(&mut bytes, ENTRY_OPERATION, OPERATION_ID_BYTES + command.len());
-            bytes.extend_from_slice(&encode_operation_id(*id));
-            bytes.extend_from_slice(command);
-        }
-        EntryPayload::Membership(membership) => {
-            start(&mut bytes, ENTRY_MEMBERSHIP, 0);
-            bytes.extend_from_slice(&postcard::to_stdvec(membership).map_err(io::Error::other)?);
-        }
+        Ok(EncodedEntry { index: entry.log_id.index, header, body })
     }
-    Ok(LogRecord { index: log_id.index, bytes })
+
+    /// The stored bytes are the concatenation of these parts.
+    pub(crate) fn parts(&self) -> [&[u8]; 2] {
+        [&self.header, &self.body]
+    }
+
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.header.len() + self.body.len()
+    }
+}
+
+/// Returns the record that the log would return for `entry`.
+#[cfg(any(test, feature = "testing"))]
+pub(crate) fn encode_entry(entry: &Entry) -> io::Result<LogRecord> {
+    EncodedEntry::new(entry).map(|encoded| LogRecord { index: encoded.index, bytes: encoded.parts().concat() })
 }
 
 pub(crate) fn decode_entry(record: LogRecord) -> io::Result<Entry> {
-    let LogRecord { index, mut bytes } = record;
+    decode_shared_entry(record.index, &record.bytes.into())
+}
+
+/// Decodes the entry at `index`. Its command is a slice of `bytes`, not a copy.
+pub(crate) fn decode_shared_entry(index: u64, bytes: &Bytes) -> io::Result<Entry> {
     let (kind, rest) = bytes.split_first().ok_or_else(|| malformed("a log entry is empty"))?;
     let (term, body) = split_u64(rest)?;
     let payload = match *kind {
         ENTRY_BLANK => EntryPayload::Blank,
-        ENTRY_COMMAND => EntryPayload::Normal(Command { id: None, bytes: bytes.split_off(bytes.len() - body.len()) }),
+        ENTRY_COMMAND => EntryPayload::Normal(Command { id: None, bytes: bytes.slice_ref(body) }),
         ENTRY_OPERATION => {
             let (id, command) = split_operation_id(body)?;
-            EntryPayload::Normal(Command { id: Some(id), bytes: bytes.split_off(bytes.len() - command.len()) })
+            EntryPayload::Normal(Command { id: Some(id), bytes: bytes.slice_ref(command) })
         }
         ENTRY_MEMBERSHIP => {
             let membership: Membership<NodeId, BasicNode> =
@@ -238,7 +268,7 @@ mod tests {
         assert_eq!(hex(&encode_vote(&vote)), "0300000000000000050000000000000001");
         let bytes = |payload| hex(&encode_entry(&Entry::new(at, payload)).unwrap().bytes);
         assert_eq!(bytes(EntryPayload::Blank), "000300000000000000");
-        let command = |id| EntryPayload::Normal(Command { id, bytes: b"hi".to_vec() });
+        let command = |id| EntryPayload::Normal(Command { id, bytes: "hi".into() });
         assert_eq!(bytes(command(None)), "0103000000000000006869");
         let id = OperationId { process: 5, number: 258 };
         assert_eq!(bytes(command(Some(id))), "030300000000000000050000000000000002010000000000006869");
@@ -250,9 +280,23 @@ mod tests {
         assert_eq!(decode_position(&position).unwrap(), (Some(at), members));
     }
 
+    #[test]
+    fn a_command_is_not_copied_when_its_entry_is_encoded_or_decoded() {
+        for id in [None, Some(OperationId { process: 5, number: 258 })] {
+            let bytes = Bytes::from(vec![7; 100]);
+            let entry = Entry::new(log_id(3, 1), EntryPayload::Normal(Command { id, bytes: bytes.clone() }));
+            assert_eq!(EncodedEntry::new(&entry).unwrap().body.as_ptr(), bytes.as_ptr());
+            let record = encode_entry(&entry).unwrap();
+            let end = record.bytes.as_ptr_range().end;
+            let EntryPayload::Normal(decoded) = decode_entry(record).unwrap().payload else { panic!("no command") };
+            assert_eq!(decoded.bytes.as_ptr_range().end, end);
+        }
+    }
+
     proptest! {
         #[test]
         fn entries_round_trip(term: u64, index: u64, bytes: Vec<u8>, kind in 0..4u8) {
+            let bytes = Bytes::from(bytes);
             let payload = match kind {
                 0 => EntryPayload::Blank,
                 1 => EntryPayload::Normal(Command { id: None, bytes }),

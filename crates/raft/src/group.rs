@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{Either, select};
 use openraft::async_runtime::WatchReceiver;
@@ -151,12 +152,17 @@ impl Group {
     /// seconds for a leader; if the leader is lost meanwhile, the next one is asked for the outcome. Dropping the future does not
     /// withdraw the command.
     pub async fn propose(&self, command: Vec<u8>) -> Result<Proposed, ProposeError> {
+        self.propose_shared(command.into()).await
+    }
+
+    /// Like [`Group::propose`], for a caller that keeps the command in order to retry it or to send it to other groups.
+    pub async fn propose_shared(&self, command: Bytes) -> Result<Proposed, ProposeError> {
         if self.is_alone() {
             // It is never sent again, and only an archive has to know when it was sent.
             let id = self.progress.archived_end().map(|_| self.ids.next());
             return self.propose_here(Command { id, bytes: command }, None).await;
         }
-        let request = CommandRequest { id: self.ids.next(), min_index: self.next_index(), command: Arc::new(command) };
+        let request = CommandRequest { id: self.ids.next(), min_index: self.next_index(), command };
         // Boxed: the future is large, and this path is rare.
         Box::pin(client::propose(self, request)).await
     }
@@ -187,7 +193,7 @@ impl Group {
         if is_behind() {
             return Err(ProposeError::Behind { shard: self.shard });
         }
-        let command = Command { id: Some(request.id), bytes: Arc::unwrap_or_clone(request.command) };
+        let command = Command { id: Some(request.id), bytes: request.command };
         self.propose_here(command, Some(claim)).await.map(CommandResponse::Applied)
     }
 

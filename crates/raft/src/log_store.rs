@@ -13,7 +13,7 @@ use quiver_storage::{LogDb, StorageError};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::applier::Progress;
-use crate::encoding::{self, Entry, LogId, Types, Vote};
+use crate::encoding::{self, EncodedEntry, Entry, LogId, Types, Vote};
 use crate::flusher::Flusher;
 
 /// Bytes of entries read into memory at once when they are applied or sent.
@@ -148,9 +148,9 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let records: Vec<_> =
-            entries.into_iter().map(|entry| encoding::encode_entry(&entry)).collect::<io::Result<_>>()?;
-        self.retry_while_disk_full(|| self.logs.append(self.shard, &records)).await?;
+        let entries: Vec<_> = entries.into_iter().map(|entry| EncodedEntry::new(&entry)).collect::<io::Result<_>>()?;
+        let append = || self.logs.append_vectored(self.shard, entries.iter().map(|entry| (entry.index, entry.parts())));
+        self.retry_while_disk_full(append).await?;
         self.flusher.after_sync(move |outcome: Result<(), Arc<StorageError>>| {
             callback.io_completed(outcome.map_err(io_error));
         });

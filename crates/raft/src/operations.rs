@@ -16,6 +16,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -64,7 +65,7 @@ pub(crate) struct CommandRequest {
     /// The lowest log index at which an earlier attempt may have been appended.
     pub(crate) min_index: u64,
     /// Shared by all attempts.
-    pub(crate) command: Arc<Vec<u8>>,
+    pub(crate) command: Bytes,
 }
 
 /// What a leader knows about a received command.
@@ -212,7 +213,7 @@ mod tests {
     }
 
     fn request(number: u64, min_index: u64) -> CommandRequest {
-        CommandRequest { id: id(number), min_index, command: Arc::default() }
+        CommandRequest { id: id(number), min_index, command: Bytes::new() }
     }
 
     fn proposed(index: u64, reply_bytes: usize) -> Proposed {

@@ -479,7 +479,7 @@ mod tests {
     async fn entries_are_not_sent_again_to_a_replica_that_refuses_them() {
         let network = Arc::new(Scripted::default());
         let mut link = link(network.clone());
-        let command = Command { id: None, bytes: vec![7; 100_000] };
+        let command = Command { id: None, bytes: vec![7; 100_000].into() };
         let entries = vec![Entry { log_id: log_id(1, 0), payload: EntryPayload::Normal(command) }];
         let append = wire::Append { vote: Vote::new_committed(1, 1), prev_log_id: None, entries, leader_commit: None };
         let option = RPCOption::new(Duration::from_millis(150));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
@@ -57,8 +58,13 @@ impl RemoteGroup {
 
     /// As [`crate::Group::propose`].
     pub async fn propose(&self, command: Vec<u8>) -> Result<Proposed, ProposeError> {
+        self.propose_shared(command.into()).await
+    }
+
+    /// Like [`RemoteGroup::propose`], for a caller that keeps the command in order to retry it or to send it to other groups.
+    pub async fn propose_shared(&self, command: Bytes) -> Result<Proposed, ProposeError> {
         let min_index = self.hint.0.lock().next_index;
-        let request = CommandRequest { id: self.ids.next(), min_index, command: Arc::new(command) };
+        let request = CommandRequest { id: self.ids.next(), min_index, command };
         let proposed = client::propose(self, request).await?;
         self.note_next_index(proposed.index + 1);
         Ok(proposed)

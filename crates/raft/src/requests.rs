@@ -61,9 +61,7 @@ impl Node {
                     _ => None,
                 };
                 let _shared = group.snapshot_handoff.read().await;
-                let append = wire::decode_append(&body)?;
-                // It may be large.
-                drop(body);
+                let append = wire::decode_append(body)?;
                 let (term, committed) = (append.vote.leader_id.term, append.leader_commit);
                 let response = running(shard, group.wake_after(raft.append_entries(append)).await)?;
                 if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {

@@ -80,7 +80,7 @@ mod tests {
         let operations = Arc::new(Operations::default());
         operations.reset(applied);
         restore(logs, SHARD, applied, &operations).unwrap();
-        match operations.look_up(&CommandRequest { id: ID, min_index: 5, command: Arc::default() }) {
+        match operations.look_up(&CommandRequest { id: ID, min_index: 5, command: bytes::Bytes::new() }) {
             Lookup::Applied(Proposed { index: 5, reply }) if reply == [7] => "applied",
             Lookup::Forgotten { .. } => "forgotten",
             _ => "new",

@@ -244,7 +244,7 @@ async fn the_log_is_purged_on_a_full_disk_although_a_snapshot_does_not_arrive() 
     while logs.bounds(SHARD).indexes.start <= 6 {
         assert!(std::time::Instant::now() < until, "{:?}", logs.bounds(SHARD));
         // Not through the group, which would refuse it.
-        group.raft.client_write(Command { id: None, bytes: vec![1] }).await.unwrap();
+        group.raft.client_write(Command { id: None, bytes: vec![1].into() }).await.unwrap();
     }
     node.shutdown().await.unwrap();
 }

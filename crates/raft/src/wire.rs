@@ -7,13 +7,14 @@
 
 use std::io;
 
+use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use quiver_core::model::ShardId;
-use quiver_storage::{LogRecord, StorageError};
+use quiver_storage::StorageError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::{self, Entry, LogId, NodeId, Types, Vote};
+use crate::encoding::{self, EncodedEntry, Entry, LogId, NodeId, Types, Vote};
 use crate::operations::{CommandRequest, CommandResponse};
 use crate::{Peer, Position, ProposeError};
 
@@ -141,8 +142,8 @@ fn body(bytes: &[u8]) -> io::Result<&[u8]> {
 }
 
 pub(crate) fn encode_append(append: &Append) -> io::Result<Vec<u8>> {
-    let records: Vec<LogRecord> = append.entries.iter().map(encoding::encode_entry).collect::<io::Result<_>>()?;
-    let entry_bytes: usize = records.iter().map(|record| 12 + record.bytes.len()).sum();
+    let records: Vec<EncodedEntry> = append.entries.iter().map(EncodedEntry::new).collect::<io::Result<_>>()?;
+    let entry_bytes: usize = records.iter().map(|record| 12 + record.size_bytes()).sum();
     let mut out = Vec::with_capacity(1 + VOTE_BYTES + 2 * (1 + LOG_ID_BYTES) + 4 + entry_bytes);
     out.push(FORMAT);
     out.extend_from_slice(&encoding::encode_vote(&append.vote));
@@ -153,8 +154,8 @@ pub(crate) fn encode_append(append: &Append) -> io::Result<Vec<u8>> {
     out.extend_from_slice(&length(records.len())?);
     for record in &records {
         out.extend_from_slice(&record.index.to_le_bytes());
-        out.extend_from_slice(&length(record.bytes.len())?);
-        out.extend_from_slice(&record.bytes);
+        out.extend_from_slice(&length(record.size_bytes())?);
+        record.parts().iter().for_each(|part| out.extend_from_slice(part));
     }
     Ok(out)
 }
@@ -163,8 +164,10 @@ fn length(len: usize) -> io::Result<[u8; 4]> {
     u32::try_from(len).map(u32::to_le_bytes).map_err(|_| malformed("a message to a peer is too long"))
 }
 
-pub(crate) fn decode_append(bytes: &[u8]) -> io::Result<Append> {
-    let mut rest = body(bytes)?;
+/// Decodes an append. The commands of its entries share the memory of the message.
+pub(crate) fn decode_append(bytes: Vec<u8>) -> io::Result<Append> {
+    let bytes = Bytes::from(bytes);
+    let mut rest = body(&bytes)?;
     let vote = encoding::decode_vote(take(&mut rest, VOTE_BYTES)?)?;
     let (prev_log_id, leader_commit) = (take_log_id(&mut rest)?, take_log_id(&mut rest)?);
     let count = take_number(&mut rest)?;
@@ -172,8 +175,8 @@ pub(crate) fn decode_append(bytes: &[u8]) -> io::Result<Append> {
     for _ in 0..count {
         let index = take(&mut rest, 8)?.try_into().map(u64::from_le_bytes).map_err(|_| malformed("an index"))?;
         let len = take_number(&mut rest)?;
-        let bytes = take(&mut rest, len)?.to_vec();
-        entries.push(encoding::decode_entry(LogRecord { index, bytes })?);
+        let entry = bytes.slice_ref(take(&mut rest, len)?);
+        entries.push(encoding::decode_shared_entry(index, &entry)?);
     }
     if !rest.is_empty() {
         return Err(malformed("a peer's message has trailing bytes"));
@@ -214,14 +217,14 @@ pub(crate) fn decode_snapshot_head(bytes: &[u8]) -> io::Result<(Vote, Position)>
 /// A command that is sent to the leader: its id, `min_index` (u64), its bytes.
 pub(crate) fn encode_command_request(request: &CommandRequest) -> Vec<u8> {
     let CommandRequest { id, min_index, command } = request;
-    [&[FORMAT], &encoding::encode_operation_id(*id)[..], &min_index.to_le_bytes(), command.as_slice()].concat()
+    [&[FORMAT], &encoding::encode_operation_id(*id)[..], &min_index.to_le_bytes(), &command[..]].concat()
 }
 
-pub(crate) fn decode_command_request(mut bytes: Vec<u8>) -> io::Result<CommandRequest> {
+pub(crate) fn decode_command_request(bytes: Vec<u8>) -> io::Result<CommandRequest> {
+    let bytes = Bytes::from(bytes);
     let (id, mut rest) = encoding::split_operation_id(body(&bytes)?)?;
     let min_index = take(&mut rest, 8)?.try_into().map(u64::from_le_bytes).map_err(|_| malformed("an index"))?;
-    let command_bytes = rest.len();
-    Ok(CommandRequest { id, min_index, command: bytes.split_off(bytes.len() - command_bytes).into() })
+    Ok(CommandRequest { id, min_index, command: bytes.slice_ref(rest) })
 }
 
 /// The leader's response to a command.

@@ -143,20 +143,31 @@ impl LogDb {
 
     /// Appends entries, whose indexes must follow the last one. Readable on return, durable after a sync.
     pub fn append(&self, shard: ShardId, records: &[LogRecord]) -> Result<(), StorageError> {
-        let Some(first) = records.first() else { return Ok(()) };
+        self.append_vectored(shard, records.iter().map(|record| (record.index, [record.bytes.as_slice()])))
+    }
+
+    /// Like [`LogDb::append`], but takes each entry as its index and the parts of its bytes. The caller can then put a header
+    /// before a large command without copying the command.
+    pub fn append_vectored<'a, const PARTS: usize>(
+        &self,
+        shard: ShardId,
+        entries: impl Iterator<Item = (u64, [&'a [u8]; PARTS])>,
+    ) -> Result<(), StorageError> {
+        let mut entries = entries.peekable();
+        let Some(&(first, _)) = entries.peek() else { return Ok(()) };
         self.check_usable()?;
         let mut bounds = self.bounds(shard);
         if bounds.indexes.is_empty() && bounds.indexes.start == 0 {
             // Without a purge mark, a log may start at any index: openraft starts at 0.
-            bounds.indexes = first.index..first.index;
+            bounds.indexes = first..first;
         }
         let mut batch = WriteBatch::default();
-        for record in records {
-            assert_eq!(record.index, bounds.indexes.end, "the log of shard {shard} must not have a gap");
-            let value = values::encode_checksummed(record.index, &record.bytes);
-            batch.put_cf(self.rocks.family(LOG), keys::log_entry(shard, record.index), value);
+        for (index, parts) in entries {
+            assert_eq!(index, bounds.indexes.end, "the log of shard {shard} must not have a gap");
+            let value = values::encode_checksummed_vectored(index, &parts);
             bounds.indexes.end += 1;
-            bounds.bytes += record.bytes.len() as u64;
+            bounds.bytes += values::checksummed_len(&value);
+            batch.put_cf(self.rocks.family(LOG), keys::log_entry(shard, index), value);
         }
         self.write(batch)?;
         self.logs.lock().insert(shard, bounds);

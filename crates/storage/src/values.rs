@@ -165,18 +165,24 @@ fn decode_values(number_type: u8, bytes: &[u8]) -> Result<Vec<f32>, DecodeError>
     }
 }
 
-fn crc(salt: u64, bytes: &[u8]) -> u32 {
+fn crc(salt: u64, parts: &[&[u8]]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&salt.to_le_bytes());
-    hasher.update(bytes);
+    parts.iter().for_each(|part| hasher.update(part));
     hasher.finalize()
 }
 
 pub(crate) fn encode_checksummed(salt: u64, bytes: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(CHECKSUMMED_HEADER_LEN + bytes.len());
+    encode_checksummed_vectored(salt, &[bytes])
+}
+
+/// Encodes the concatenation of `parts` as one checksummed value.
+pub(crate) fn encode_checksummed_vectored(salt: u64, parts: &[&[u8]]) -> Vec<u8> {
+    let len: usize = parts.iter().map(|part| part.len()).sum();
+    let mut out = Vec::with_capacity(CHECKSUMMED_HEADER_LEN + len);
     out.push(FORMAT_VERSION);
-    out.extend_from_slice(&crc(salt, bytes).to_le_bytes());
-    out.extend_from_slice(bytes);
+    out.extend_from_slice(&crc(salt, parts).to_le_bytes());
+    parts.iter().for_each(|part| out.extend_from_slice(part));
     out
 }
 
@@ -184,7 +190,7 @@ pub(crate) fn decode_checksummed(salt: u64, bytes: &[u8]) -> Result<&[u8], Decod
     let Some((want, rest)) = checked_version(bytes)?.split_first_chunk() else {
         return Err(DecodeError::Malformed("the value is too short for its checksum"));
     };
-    if crc(salt, rest) == u32::from_le_bytes(*want) {
+    if crc(salt, &[rest]) == u32::from_le_bytes(*want) {
         Ok(rest)
     } else {
         Err(DecodeError::Malformed("the checksum does not match"))
@@ -225,8 +231,8 @@ mod tests {
         assert_eq!(vector(multi(&[1.0, 2.5, 0.0, -0.0])), "011202000000003c004100000080");
         assert_eq!(vector(multi(&[1.0, 2.0])), "0122020000000102");
         // CRC-32 (IEEE) of 0700000000000000 6869.
-        assert_eq!(hex(&encode_checksummed(7, b"hi")), format!("01{}6869", hex(&crc(7, b"hi").to_le_bytes())));
-        assert_eq!(crc(7, b"hi"), crc32fast::hash(b"\x07\0\0\0\0\0\0\0hi"));
+        assert_eq!(hex(&encode_checksummed(7, b"hi")), format!("01{}6869", hex(&crc(7, &[b"hi"]).to_le_bytes())));
+        assert_eq!(crc(7, &[b"hi"]), crc32fast::hash(b"\x07\0\0\0\0\0\0\0hi"));
     }
 
     #[test]
@@ -278,6 +284,12 @@ mod tests {
                     let _ = decode_vector(&stored[..cut]);
                 }
             }
+        }
+
+        #[test]
+        fn a_value_in_parts_is_stored_like_the_whole(header: Vec<u8>, body: Vec<u8>, salt: u64) {
+            let in_parts = encode_checksummed_vectored(salt, &[&header, &body]);
+            prop_assert_eq!(in_parts, encode_checksummed(salt, &[header, body].concat()));
         }
 
         #[test]

@@ -107,7 +107,7 @@ async fn deliver(world: Arc<World>, from: NodeId, to: NodeId, message: Message) 
 
 fn check_request(world: &World, from: NodeId, message: &Message) {
     if matches!(message.kind, MessageKind::Append | MessageKind::Heartbeat) {
-        let append = wire::decode_append(&message.body).unwrap();
+        let append = wire::decode_append(message.body.clone()).unwrap();
         world.checks.lock().leads(from, append.vote.leader_id.term);
     }
 }
