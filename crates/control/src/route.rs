@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
 use quiver_cluster::{ClusterNode, Collection, MetaState, NodeId, NodeState, ShardPlace, shard_of_slot};
 use quiver_core::model::ShardId;
 use quiver_core::model::ids::SlotRange;
@@ -85,12 +86,12 @@ impl ShardRoute {
     }
 
     /// Proposes a command to the shard's group, wherever it is. Returns its log index and its outcome.
-    pub async fn propose(&self, command: Vec<u8>) -> Result<(u64, Outcome), ProposeError> {
+    pub async fn propose(&self, command: Bytes) -> Result<(u64, Outcome), ProposeError> {
         let proposed = match self {
-            ShardRoute::Local(running) => running.group.propose(command).await?,
+            ShardRoute::Local(running) => running.group.propose_shared(command).await?,
             ShardRoute::Remote(remote) => {
                 remote.check_not_lost()?;
-                Box::pin(remote.group.propose(command)).await?
+                Box::pin(remote.group.propose_shared(command)).await?
             }
         };
         let unreadable = || ProposeError::Unknown { shard: self.id(), why: "its reply is not readable".to_owned() };

@@ -10,8 +10,8 @@
 //! What it deliberately does not do: check whether ids exist. Only the shard can, when it applies the entry.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::Arc;
 
+use bytes::Bytes;
 use quiver_cluster::shard_of;
 use quiver_control::COMMAND_BYTES_MAX;
 use quiver_core::model::collection::Datatype;
@@ -24,7 +24,6 @@ use quiver_core::model::{
 use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_command, encode_command_with_texts};
 
 use crate::Error;
-use crate::dispatch::SharedCommand;
 
 /// Shards of one collection: each is a group with a log and indexes of its own.
 pub const SHARDS_PER_COLLECTION_MAX: u32 = 256;
@@ -56,7 +55,7 @@ fn check_each<'a>(
 #[derive(Debug, Default, PartialEq)]
 pub struct WritePlan {
     /// Commands to propose, in order, by the shard's position in the route.
-    pub commands: BTreeMap<usize, Vec<SharedCommand>>,
+    pub commands: BTreeMap<usize, Vec<Bytes>>,
     /// Ids whose absence is an error, in the request's order.
     pub(crate) must_exist: Vec<PointId>,
 }
@@ -137,7 +136,7 @@ impl WritePlan {
                 let ids: Vec<PointId> = ids.into_iter().filter(|id| seen.insert(id.clone())).collect();
                 for (shard, ids) in by_shard(ids.iter().cloned(), shard_count, |id| id) {
                     let chunks = ids.chunks(ENTRY_IDS_MAX);
-                    let commands = chunks.map(|ids| Arc::new(encode_command(&op(PointSelector::Ids(ids.to_vec())))));
+                    let commands = chunks.map(|ids| Bytes::from(encode_command(&op(PointSelector::Ids(ids.to_vec())))));
                     self.commands.entry(shard).or_default().extend(commands);
                 }
                 if must_exist {
@@ -145,11 +144,12 @@ impl WritePlan {
                 }
             }
             PointSelector::Filter(mut filter) => {
-                let encoded = |filter| Arc::new(encode_command_with_texts(&op(PointSelector::Filter(filter)), texts));
+                let encoded =
+                    |filter| Bytes::from(encode_command_with_texts(&op(PointSelector::Filter(filter)), texts));
                 let listed = filter.must.iter().position(|condition| matches!(condition, Condition::HasId(_)));
                 let Some(Condition::HasId(ids)) = listed.map(|place| filter.must.remove(place)) else {
                     let command = encoded(filter);
-                    self.commands = (0..shard_count).map(|shard| (shard, vec![Arc::clone(&command)])).collect();
+                    self.commands = (0..shard_count).map(|shard| (shard, vec![command.clone()])).collect();
                     return;
                 };
                 for (shard, ids) in by_shard(ids, shard_count, |id| id) {
@@ -311,13 +311,13 @@ struct Upsert {
 
 /// Encodes an upsert, in several entries if one would be too large or have too many points. Their order does not matter: no id
 /// occurs twice.
-fn push_upserts(commands: &mut Vec<SharedCommand>, texts: &TextIndexes, upsert: Upsert) {
+fn push_upserts(commands: &mut Vec<Bytes>, texts: &TextIndexes, upsert: Upsert) {
     let Upsert { points, mode, update_filter } = upsert;
     let op = PointOp::Upsert { points, mode, update_filter };
     let command = encode_command_with_texts(&op, texts);
     let PointOp::Upsert { points, mode, update_filter } = op else { return };
     match pieces(command.len(), points.len(), update_filter.as_ref()) {
-        1 => commands.push(Arc::new(command)),
+        1 => commands.push(Bytes::from(command)),
         count => {
             for points in split(points, count) {
                 push_upserts(commands, texts, Upsert { points, mode, update_filter: update_filter.clone() });
@@ -328,7 +328,7 @@ fn push_upserts(commands: &mut Vec<SharedCommand>, texts: &TextIndexes, upsert: 
 
 /// As [`push_upserts`], for changes of vectors.
 fn push_updates(
-    commands: &mut Vec<SharedCommand>,
+    commands: &mut Vec<Bytes>,
     texts: &TextIndexes,
     points: Vec<PointVectors>,
     update_filter: Option<&Filter>,
@@ -337,7 +337,7 @@ fn push_updates(
     let command = encode_command_with_texts(&op, texts);
     let PointOp::UpdateVectors { points, .. } = op else { return };
     match pieces(command.len(), points.len(), update_filter) {
-        1 => commands.push(Arc::new(command)),
+        1 => commands.push(Bytes::from(command)),
         count => {
             for points in split(points, count) {
                 push_updates(commands, texts, points, update_filter);

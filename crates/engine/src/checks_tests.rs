@@ -213,8 +213,8 @@ fn an_operation_by_filter_goes_to_every_shard_and_one_by_ids_to_their_shards() {
     let plan = WritePlan::new(&config, 3, by_filter.clone()).unwrap();
     assert_eq!(ops(&plan), [(0, by_filter.clone()), (1, by_filter.clone()), (2, by_filter)]);
     // Not copied: it may be large, and there may be 256 shards.
-    let commands: Vec<&SharedCommand> = plan.commands.values().flatten().collect();
-    assert!(commands.iter().all(|command| Arc::ptr_eq(command, commands[0])));
+    let commands: Vec<&Bytes> = plan.commands.values().flatten().collect();
+    assert!(commands.iter().all(|command| command.as_ptr() == commands[0].as_ptr()));
 
     let ids: Vec<PointId> = (0..100).map(PointId::Num).collect();
     let plan = WritePlan::new(&config, 3, PointOp::Delete { select: PointSelector::Ids(ids.clone()) }).unwrap();

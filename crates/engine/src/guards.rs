@@ -1,15 +1,13 @@
 //! What the entries of a write say beside its change (`shard::guard`): its precondition (docs/protocol.md, "Conditional writes"), and
 //! its time, if points expire.
 
-use std::sync::Arc;
-
+use bytes::Bytes;
 use quiver_cluster::shard_of;
 use quiver_core::model::PointOp;
 use quiver_core::model::write::Precondition;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
 use crate::checks::WritePlan;
-use crate::dispatch::SharedCommand;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error};
 
@@ -50,12 +48,12 @@ fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Preconditio
 impl WritePlan {
     /// Puts all commands under the guard. Those that shards share stay shared.
     pub(crate) fn guard(&mut self, guard: &Guard) {
-        let mut last: Option<(SharedCommand, SharedCommand)> = None;
+        let mut last: Option<(Bytes, Bytes)> = None;
         for command in self.commands.values_mut().flatten() {
-            let known = last.take().filter(|(plain, _)| Arc::ptr_eq(plain, command));
+            let known = last.take().filter(|(plain, _)| plain.as_ptr_range() == command.as_ptr_range());
             let (_, with_guard) =
-                last.insert(known.unwrap_or_else(|| (Arc::clone(command), Arc::new(guarded(guard, command)))));
-            *command = Arc::clone(with_guard);
+                last.insert(known.unwrap_or_else(|| (command.clone(), Bytes::from(guarded(guard, command)))));
+            *command = with_guard.clone();
         }
     }
 }

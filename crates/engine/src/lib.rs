@@ -13,7 +13,7 @@
 //!
 //! - who may do what: `access`, `tenant`, `strict`;
 //! - where a call goes: `scope`, `lookup`, `route`, `several`, `dispatch` (what is tried again, and until when);
-//! - changes of points: `checks`, `guards`, `write`;
+//! - changes of points: `write` (the whole path), `checks`, `guards`;
 //! - reads: `fan_out` (one read of all shards), `pool`, `remote`, `merge`, `read`, `versions`, `facet`, `counts`, `query`;
 //! - what is recorded about a request: `seen`, `explain`, `warnings`, `unindexed`.
 //!

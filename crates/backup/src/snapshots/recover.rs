@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quiver_cluster::{Collection, MetaCommand, MetaState, NodeId, ShardPlace};
 use quiver_control::{COMMAND_BYTES_MAX, ShardRoute, own_time};
 use quiver_core::model::collection::{AliasAction, CollectionConfig, CollectionName};
@@ -14,8 +15,8 @@ use quiver_core::model::write::UpsertMode;
 use quiver_core::model::{PointOp, ShardId};
 use quiver_engine::Error;
 use quiver_engine::checks::name_for_log;
-use quiver_engine::dispatch::ShardCommands;
 use quiver_engine::route::CollectionRoute;
+use quiver_engine::write::ShardCommands;
 use quiver_runtime::task;
 use quiver_runtime::timing::{RECOVERY_INDEX_TIMEOUT, RECOVERY_LEADER_TIMEOUT};
 use quiver_shard::{command_has_text_ids, decode_plain_upsert, encode_command};
@@ -457,7 +458,7 @@ impl Snapshots {
         if !self.engine.control.has_data_format_2() && command_has_text_ids(&command) {
             self.engine.control.require_data_format_2("texts as ids").await?;
         }
-        let (begin, command) = (Instant::now(), Arc::new(command));
+        let (begin, command) = (Instant::now(), Bytes::from(command));
         loop {
             let gone = || Error::Unavailable { why: format!("shard {shard} of the recovered collection was removed") };
             let shard_route = self.engine.control.shard_route(&route.collection, shard).map_err(|_| gone())?;
@@ -465,7 +466,7 @@ impl Snapshots {
                 if let Some(running) = shard_route.local() {
                     self.engine.control.wait_for_index(running, None).await?;
                 }
-                let part = ShardCommands::new(shard_route.clone(), vec![Arc::clone(&command)]);
+                let part = ShardCommands::new(shard_route.clone(), vec![command.clone()]);
                 self.engine.send(&route.collection, vec![part]).await.map(|_| ())
             };
             let outcome = sent.await;

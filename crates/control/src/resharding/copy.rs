@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
 use quiver_core::model::ids::SlotRange;
 use quiver_core::model::{Point, PointId, ShardId};
@@ -159,6 +160,7 @@ impl HandOff {
 
     /// `None`: the outcome is unknown; it may still be applied later.
     async fn propose(&self, child: &Child, command: Vec<u8>) -> Result<Option<Outcome>, HandOffEnd> {
+        let command = Bytes::from(command);
         loop {
             self.now()?;
             let collection = self.control.current_resharding(self.id).ok_or(HandOffEnd::Over)?.0;

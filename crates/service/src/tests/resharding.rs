@@ -12,7 +12,7 @@ use quiver_core::model::{
     Record, VectorSelector,
 };
 use quiver_engine::checks::WritePlan;
-use quiver_engine::dispatch::ShardCommands;
+use quiver_engine::write::ShardCommands;
 use serde_json::json;
 
 use super::cluster::open;

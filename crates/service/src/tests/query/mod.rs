@@ -103,7 +103,7 @@ impl Fixture {
             }
             let shard = &route.shards[shard_of(&point.id, route.shards.len())];
             let op = PointOp::Upsert { points: vec![point], mode: UpsertMode::Upsert, update_filter: None };
-            shard.propose(encode_command(&op)).await.unwrap();
+            shard.propose(encode_command(&op).into()).await.unwrap();
         }
     }
 
