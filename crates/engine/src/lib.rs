@@ -12,8 +12,8 @@
 //! Reading order:
 //!
 //! - who may do what: `access`, `tenant`, `strict`;
-//! - where a call goes: `scope`, `lookup`, `route`, `several`, `dispatch` (for writes);
-//! - changes of points: `checks`, `guards`, `write`;
+//! - where a call goes: `scope`, `lookup`, `route`, `several`, `throttle`;
+//! - changes of points: `write` (the whole path), `checks`, `guards`;
 //! - a search: `query` (start here), `context`, `retry`, `barrier`, `fan_out` (one read of all shards), `pool`, `remote`, `merge`;
 //! - other reads: `read`, `versions`, `facet`, `counts`;
 //! - what is recorded about a request: `seen`, `explain`, `warnings`, `unindexed`.
@@ -25,7 +25,6 @@ mod barrier;
 pub mod checks;
 mod context;
 pub mod counts;
-pub mod dispatch;
 mod engine;
 mod error;
 pub mod error_conversions;
@@ -48,6 +47,7 @@ pub mod seen;
 pub mod several;
 pub mod strict;
 pub mod tenant;
+mod throttle;
 pub mod unindexed;
 pub mod versions;
 mod warnings;

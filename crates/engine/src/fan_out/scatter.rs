@@ -14,13 +14,13 @@ use quiver_core::memory::RequestMemory;
 use super::fetch::{Fetch, FetchedPoints, Get};
 use super::local::{LocalOutcome, finish_locally, make_part};
 use super::traits::{FanOutRead, ShardRead};
-use crate::dispatch::{SENT_BYTES_MAX, within};
 use crate::error_conversions::from_read;
 use crate::explain::{ShardAnswer, Stage};
 use crate::pool::{Admission, Results, SearchPool, Task};
 use crate::remote::EncodedReads;
 use crate::route::CollectionRoute;
 use crate::seen::{self, OpenStage, StageEnd};
+use crate::throttle::{SENT_BYTES_MAX, within};
 use crate::{Engine, Error, ReadOptions};
 
 /// Points that are fetched from other nodes at once, of all shards together: enough that most reads ask each shard once.
