@@ -185,6 +185,7 @@ impl ControlPlane {
 
     /// Closes all small shards that no call has. Returns their number.
     #[cfg(any(test, feature = "testing"))]
+    #[allow(clippy::unwrap_used)]
     pub async fn close_all(&self) -> usize {
         let ids = self.shards.table().running.keys().copied().collect();
         self.topology.close(ids).await.unwrap()

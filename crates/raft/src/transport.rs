@@ -71,6 +71,7 @@ impl SnapshotFiles {
     }
 
     #[cfg(any(test, feature = "testing"))]
+    #[allow(clippy::unwrap_used)]
     pub fn of(folder: TempDir) -> SnapshotFiles {
         let permits = std::sync::Arc::new(tokio::sync::Semaphore::new(1));
         SnapshotFiles { folder, _permit: permits.try_acquire_owned().unwrap() }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+#[cfg(doc)]
 use quiver_admin::Admin;
+#[cfg(doc)]
 use quiver_backup::{Backups, Snapshots};
 use quiver_cluster::NodeId;
 use quiver_core::memory::Memory;
@@ -16,6 +18,7 @@ use quiver_core::model::query::{
 use quiver_core::model::{
     CollectionConfig, Filter, Path, PayloadSelector, PointId, PointOp, Record, ScoredPoint, VectorName, VectorSelector,
 };
+#[cfg(doc)]
 use quiver_engine::Engine;
 use quiver_inference::Description;
 
@@ -29,13 +32,13 @@ macro_rules! delegate {
             $(
                 #[doc = concat!("See [`", stringify!($part), "::", stringify!($name), "`].")]
                 pub fn $name(&self, $($arg: $type),*) $(-> $result)? {
-                    $part::$name(&self.$get(), $($arg),*)
+                    self.$get().$name($($arg),*)
                 }
             )*
             $(
                 #[doc = concat!("See [`", stringify!($part), "::", stringify!($async_name), "`].")]
                 pub async fn $async_name(&self, $($async_arg: $async_type),*) -> $async_result {
-                    $part::$async_name(&self.$get(), $($async_arg),*).await
+                    self.$get().$async_name($($async_arg),*).await
                 }
             )*
         }

@@ -454,7 +454,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// The next item; `None`: the snapshot has ended and was complete.
-    pub fn next(&mut self) -> Result<Option<Item>, SnapshotError> {
+    pub fn next_item(&mut self) -> Result<Option<Item>, SnapshotError> {
         let (kind, content) = read_block(&mut self.input)?;
         match kind {
             KIND_COLLECTION => self.begin_collection(&content).map(|header| Some(Item::Collection(Box::new(header)))),

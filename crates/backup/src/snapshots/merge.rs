@@ -155,7 +155,7 @@ fn deletion(ids: Vec<PointId>) -> Vec<u8> {
 /// The points of a snapshot that has been checked.
 fn points_in(path: &Path) -> Result<impl Iterator<Item = Result<Point, SnapshotError>>, SnapshotError> {
     let mut reader = Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))?;
-    let items = std::iter::from_fn(move || reader.next().transpose());
+    let items = std::iter::from_fn(move || reader.next_item().transpose());
     Ok(items.flat_map(|item| match item {
         Ok(Item::Points(command)) => {
             decode_plain_upsert(&command).unwrap_or_default().into_iter().map(Ok).collect::<Vec<_>>()

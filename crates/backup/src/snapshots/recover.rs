@@ -599,7 +599,7 @@ fn items_of(path: &Path) -> ReadItems {
 /// Passes the file's items to `show`; fails at the first damage.
 fn read(path: &Path, show: &mut dyn FnMut(Item) -> Result<(), SnapshotError>) -> Result<Contents, SnapshotError> {
     let mut reader = Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))?;
-    while let Some(item) = reader.next()? {
+    while let Some(item) = reader.next_item()? {
         show(item)?;
     }
     Ok(reader.contents().clone())

@@ -302,7 +302,7 @@ async fn points_out_of_place_are_damage() {
         upserts.finish().unwrap();
         let written = writer.finish().unwrap().out;
         let mut reader = Reader::new(written.as_slice()).unwrap();
-        while reader.next()?.is_some() {}
+        while reader.next_item()?.is_some() {}
         Ok::<_, SnapshotError>(())
     };
     read(&[]).unwrap();

@@ -104,7 +104,7 @@ fn points(ids: std::ops::Range<u64>) -> Vec<Point> {
 pub(super) fn shards_in(path: &Path) -> Vec<(usize, Vec<Point>)> {
     let mut reader = Reader::new(std::fs::File::open(path).unwrap()).unwrap();
     let mut shards: Vec<(usize, Vec<Point>)> = Vec::new();
-    while let Some(item) = reader.next().unwrap() {
+    while let Some(item) = reader.next_item().unwrap() {
         match item {
             Item::Collection(_) => {}
             Item::Shard(place) => shards.push((place, Vec::new())),
