@@ -2,9 +2,9 @@
 
 use quiver_api as api;
 use quiver_core::filter::{CompiledFilter, PointView};
-use quiver_core::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams, TokenizerKind};
-use quiver_core::model::filter::MinShould;
-use quiver_core::model::{Condition, Filter, Payload, PointId, PointOp, PointSelector};
+use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams, TokenizerKind};
+use quiver_model::filter::MinShould;
+use quiver_model::{Condition, Filter, Payload, PointId, PointOp, PointSelector};
 use quiver_shard::{self as shard, encode_command};
 use uuid::Uuid;
 

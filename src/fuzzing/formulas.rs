@@ -2,9 +2,9 @@
 
 use quiver_api as api;
 use quiver_core::filter::{CompiledFilter, PointView};
-use quiver_core::model::formula::{Expression, Formula};
-use quiver_core::model::{Condition, Filter, Payload, PointId};
 use quiver_engine::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
+use quiver_model::formula::{Expression, Formula};
+use quiver_model::{Condition, Filter, Payload, PointId};
 
 use super::{payload, split};
 

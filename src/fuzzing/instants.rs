@@ -1,6 +1,6 @@
 //! Datetimes: compares the parser with another one.
 
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::datetime::Timestamp;
 
 /// Input: a text.
 pub fn instants(data: &[u8]) {

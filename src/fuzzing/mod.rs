@@ -26,7 +26,7 @@ pub use stored::stored;
 pub use texts::texts;
 pub use wire::{grpc, rest};
 
-use quiver_core::model::Payload;
+use quiver_model::Payload;
 use serde_json::{Map, Value};
 
 /// Separates the parts of a text input: the record separator of RFC 7464, which JSON texts never contain.

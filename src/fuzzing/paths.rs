@@ -2,8 +2,8 @@
 
 use std::slice;
 
-use quiver_core::model::payload::Segment;
-use quiver_core::model::{Path, Payload, PayloadSelector};
+use quiver_model::payload::Segment;
+use quiver_model::{Path, Payload, PayloadSelector};
 use serde_json::Value;
 
 use super::{payload, split};

@@ -1,9 +1,9 @@
 //! Geo points, and the shapes they are tested against.
 
-use quiver_core::model::field_index::FieldIndexKind;
-use quiver_core::model::filter::{FieldCondition, Predicate};
-use quiver_core::model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
-use quiver_core::model::{Condition, Path, Payload};
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::filter::{FieldCondition, Predicate};
+use quiver_model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
+use quiver_model::{Condition, Path, Payload};
 use quiver_shard as shard;
 use serde_json::json;
 

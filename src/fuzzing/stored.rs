@@ -1,7 +1,7 @@
 //! Data that is read from disk, and from snapshots that clients upload.
 
 use quiver_cluster::MetaCommand;
-use quiver_core::model::{CollectionConfig, NamedVectors, PointOp, Vector};
+use quiver_model::{CollectionConfig, NamedVectors, PointOp, Vector};
 use quiver_raft as raft;
 use quiver_shard::{decode_command, encode_command};
 use quiver_storage as storage;

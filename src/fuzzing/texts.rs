@@ -1,9 +1,9 @@
 //! Texts: tokens for any parameters, weights of BM25, and text indexes.
 
-use quiver_core::model::field_index::{FieldIndexKind, Stemmer, Stopwords, TextParams, TokenizerKind};
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::{Condition, Path, Payload};
 use quiver_core::text::{Bm25, Bm25Options, Tokenizer};
+use quiver_model::field_index::{FieldIndexKind, Stemmer, Stopwords, TextParams, TokenizerKind};
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::{Condition, Path, Payload};
 use quiver_shard as shard;
 use serde_json::json;
 

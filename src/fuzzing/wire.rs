@@ -2,8 +2,8 @@
 
 use quiver_api as api;
 use quiver_core::filter::{CompiledFilter, PointView};
-use quiver_core::model::write::PointSelector;
-use quiver_core::model::{Filter, Payload, PointId, PointOp};
+use quiver_model::write::PointSelector;
+use quiver_model::{Filter, Payload, PointId, PointOp};
 use quiver_shard::{decode_command, encode_command};
 
 /// Input: a byte for the operation, and its body.

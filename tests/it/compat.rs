@@ -376,8 +376,11 @@ fn no_released_name_was_removed() {
         return;
     }
     // Metrics of rare events are exported only after the first one, so their names are looked up in the code.
-    let code =
-        files(&fixture("../../src"), "rs").iter().map(|path| fs::read_to_string(path).unwrap()).collect::<String>();
+    let code = ["src", "crates"]
+        .iter()
+        .flat_map(|directory| files(Path::new(directory), "rs"))
+        .map(|path| fs::read_to_string(path).unwrap())
+        .collect::<String>();
     let named = released["metrics"].iter().filter(|name| code.contains(&format!("\"{name}\""))).cloned();
     current.entry("metrics".to_owned()).or_default().extend(named);
     let mut removed = Vec::new();

@@ -9,7 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates in `crates/`. A crate may depend only on those before it.
-const CRATES: [&str; 18] = [
+const CRATES: [&str; 19] = [
+    "model",
     "core",
     "inference",
     "commands",
@@ -34,7 +35,7 @@ const CRATES: [&str; 18] = [
 const CRATE_LINES_MAX: usize = 25_000;
 
 /// The modules of `quiver-core`. A module may use itself and those before it.
-const CORE_MODULES: [&str; 6] = ["model", "distance", "text", "index", "filter", "memory"];
+const CORE_MODULES: [&str; 5] = ["distance", "text", "index", "filter", "memory"];
 
 /// Modules without side effects other than on storage: no clock, no threads of their own, no randomness.
 const PURE_MODULES: [&str; 8] = ["model", "distance", "text", "index", "filter", "memory", "storage", "shard"];
@@ -61,20 +62,18 @@ const IMPURE_IN: (&str, &str) = ("crates/core/src/index/slots/ids.rs", "RandomSt
 
 /// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
 const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("serde", &["model", "distance", "index"]),
-    ("serde_json", &["model", "index", "filter"]),
-    ("uuid", &["model", "index"]),
-    ("jiff", &["model"]),
-    ("robust", &["model"]),
-    ("siphasher", &["model"]),
+    ("quiver_model", &CORE_MODULES),
+    ("serde", &["distance", "index"]),
+    ("serde_json", &["index", "filter"]),
+    ("uuid", &["index"]),
     ("crc32fast", &["index"]),
     ("simsimd", &["distance"]),
-    ("bytemuck", &["model", "distance", "index"]),
+    ("bytemuck", &["distance", "index"]),
     ("libc", &["index", "memory"]),
     ("parking_lot", &["index"]),
-    ("thiserror", &["model", "distance", "text", "index"]),
+    ("thiserror", &["distance", "text", "index"]),
     ("roaring", &["index"]),
-    ("half", &["model", "index"]),
+    ("half", &["index"]),
     ("memmap2", &["index"]),
     ("io_uring", &["index"]),
     ("tempfile", &["index"]),
@@ -85,7 +84,6 @@ const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("unicode_normalization", &["text"]),
     ("unicode_script", &["text"]),
     ("wgpu", &["index"]),
-    ("schemars", &["model"]),
 ];
 
 /// Dependencies that one crate hides from all others.

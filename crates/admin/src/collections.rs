@@ -4,10 +4,10 @@ use std::time::Instant;
 
 use quiver_cluster::{MetaChange, MetaCommand};
 use quiver_control::{NotRunning, own_time};
-use quiver_core::model::CollectionConfig;
-use quiver_core::model::collection::{AliasAction, CollectionConfigDiff, CollectionName, NAME_SEPARATOR};
 use quiver_engine::checks::SHARDS_PER_COLLECTION_MAX;
 use quiver_engine::{Error, seen, with_deadline};
+use quiver_model::CollectionConfig;
+use quiver_model::collection::{AliasAction, CollectionConfigDiff, CollectionName, NAME_SEPARATOR};
 
 use crate::Admin;
 

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use quiver_cluster::{Collection, MetaCommand, ReshardingCommand};
 use quiver_control::{self as control, own_time};
-use quiver_core::model::{CollectionConfig, CollectionName};
 use quiver_engine::read::{ANY_REPLICA, Count};
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+use quiver_model::{CollectionConfig, CollectionName};
 
 use crate::Admin;
 

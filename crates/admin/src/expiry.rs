@@ -4,12 +4,12 @@
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::collection::Expiry;
-use quiver_core::model::datetime::Timestamp;
 use quiver_engine::Error;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::ANY_REPLICA;
 use quiver_engine::route::CollectionRoute;
+use quiver_model::collection::Expiry;
+use quiver_model::datetime::Timestamp;
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

@@ -7,14 +7,14 @@ use futures::future::try_join_all;
 use quiver_cluster::MetaCommand;
 use quiver_control::{ReadKind, RunningShard};
 use quiver_core::index::Stop;
-use quiver_core::model::Path;
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::ANY_REPLICA;
 use quiver_engine::remote::EncodedReads;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::TIMED_OUT;
 use quiver_engine::{Error, ReadOptions, WriteAck, WriteOptions, WriteStatus};
+use quiver_model::Path;
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

@@ -5,9 +5,9 @@ use std::time::Instant;
 
 use quiver_cluster::{ClusterNode, Collection, LayoutCommand, MetaCommand, NodeId, NodeState};
 use quiver_control::MembersReport;
-use quiver_core::model::ShardId;
-use quiver_core::model::collection::ShardKey;
 use quiver_engine::{Error, with_deadline};
+use quiver_model::ShardId;
+use quiver_model::collection::ShardKey;
 use quiver_raft::NoRoom;
 
 use crate::{Admin, NodeStatus};

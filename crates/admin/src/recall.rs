@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use quiver_control::RecallSettings;
 use quiver_core::index::RecallStats;
-use quiver_core::model::VectorName;
 use quiver_engine::Error;
+use quiver_model::VectorName;
 use quiver_shard::RecallHistory;
 
 use crate::Admin;

@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quiver_control::Overload;
-use quiver_core::model::collection::{ShardKey, ShardKeySelector};
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{Filter, PayloadSelector, Point, PointId, PointOp, Record, VectorSelector};
 use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::plan_write;
 use quiver_engine::{Error, WriteOptions, with_deadline};
+use quiver_model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::query::ScrollRequest;
+use quiver_model::write::UpsertMode;
+use quiver_model::{Filter, PayloadSelector, Point, PointId, PointOp, Record, VectorSelector};
 use quiver_runtime::task;
 
 use crate::Admin;

@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use quiver_cluster::Collection;
 use quiver_control::{ReadKind, unquantized_reason};
 use quiver_core::index::{Stop, UNCODED_DIM_MAX};
-use quiver_core::model::collection::{Datatype, HnswConfigDiff, ShardKey, WalConfigDiff, defaults};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
-use quiver_core::model::{CollectionConfig, Path};
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::{ANY_REPLICA, LINEARIZABLE};
 use quiver_engine::{Error, ReadOptions};
+use quiver_model::collection::{Datatype, HnswConfigDiff, ShardKey, WalConfigDiff, defaults};
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
+use quiver_model::{CollectionConfig, Path};
 use quiver_shard::{ReadError, Shard, ShardStatus, ShardSummary};
 use serde::{Deserialize, Serialize};
 

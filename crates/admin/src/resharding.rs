@@ -4,9 +4,9 @@ use std::time::Instant;
 
 use quiver_cluster::{Collection, MetaCommand, ReshardingCommand};
 use quiver_control as control;
-use quiver_core::model::ShardId;
-use quiver_core::model::collection::ShardKey;
 use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+use quiver_model::ShardId;
+use quiver_model::collection::ShardKey;
 
 use crate::Admin;
 

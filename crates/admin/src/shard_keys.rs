@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use quiver_cluster::MetaCommand;
-use quiver_core::model::collection::ShardKey;
 use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+use quiver_model::collection::ShardKey;
 
 use crate::Admin;
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use quiver_cluster::NodeId;
 use quiver_control::{MembersReport, PeerRequest, ask};
-use quiver_core::model::ShardId;
 use quiver_engine::{Error, with_deadline};
+use quiver_model::ShardId;
 use quiver_shard::ShardStatus;
 use serde::{Deserialize, Serialize};
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use quiver_cluster::MetaCommand;
 use quiver_control::{ReadKind, RunningShard};
 use quiver_core::index::Stop;
-use quiver_core::model::VectorName;
-use quiver_core::model::collection::NewVector;
-use quiver_core::model::vector::Incarnation;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::ANY_REPLICA;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::TIMED_OUT;
 use quiver_engine::{Error, WriteAck, WriteOptions, WriteStatus};
+use quiver_model::VectorName;
+use quiver_model::collection::NewVector;
+use quiver_model::vector::Incarnation;
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

@@ -1,6 +1,6 @@
 //! What REST and gRPC share of batches in which a query fails by itself (docs/protocol.md, "Batch queries").
 
-use quiver_core::model::PointId;
+use quiver_model::PointId;
 use quiver_service::Error;
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -10,16 +10,16 @@ use std::collections::HashSet;
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     CollectionConfig, CollectionConfigDiff, CollectionName, DIM_MAX, DIM_MIN, Datatype, HNSW_EF_CONSTRUCT_MAX,
     HNSW_M_MAX, HnswConfigDiff, NAME_SEPARATOR, NameError, NewVector, OptimizersConfigDiff, QuantizationConfig,
     ScalarQuantization, ShardKey, SparseVectorParams, StrictModeConfig, VectorParams, WalConfigDiff,
 };
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::filter::{FieldCondition, MinShould, Predicate};
-use quiver_core::model::geo::{GeoError, GeoPoint, GeoPolygon, GeoRadius};
-use quiver_core::model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
-use quiver_core::model::{Condition, Filter, MultiVector, NamedVectors, Path, Payload, SparseVector, Vector};
+use quiver_model::datetime::Timestamp;
+use quiver_model::filter::{FieldCondition, MinShould, Predicate};
+use quiver_model::geo::{GeoError, GeoPoint, GeoPolygon, GeoRadius};
+use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
+use quiver_model::{Condition, Filter, MultiVector, NamedVectors, Path, Payload, SparseVector, Vector};
 use quiver_service::{PointCopy, SHARDS_PER_COLLECTION_MAX};
 use serde_json::{Map, Value};
 

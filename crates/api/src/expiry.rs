@@ -1,7 +1,7 @@
 //! What REST and gRPC share of the settings for points that expire (docs/expiry.md).
 
-use quiver_core::model::collection::Expiry;
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::collection::Expiry;
+use quiver_model::datetime::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

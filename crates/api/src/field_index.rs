@@ -1,7 +1,7 @@
 //! Validation of field indexes (docs/protocol.md, "Payload indexes") that REST and gRPC share.
 
-use quiver_core::model::field_index::IntegerParams;
 use quiver_core::text;
+use quiver_model::field_index::IntegerParams;
 
 use crate::checks::{At, Checked, ValidationErrors};
 use crate::status::ApiError;

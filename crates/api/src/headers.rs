@@ -2,7 +2,7 @@
 //! (docs/compatibility.md, "What Quiver adds").
 
 use axum::http::HeaderMap;
-use quiver_core::model::collection::AliasAction;
+use quiver_model::collection::AliasAction;
 use quiver_service::InitFrom;
 use serde::de::DeserializeOwned;
 

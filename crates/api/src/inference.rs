@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::Vector;
-use quiver_core::model::field_index::{Stemmer, Stopwords, TokenizerKind};
-use quiver_core::model::inference::is_bm25;
+use quiver_model::Vector;
+use quiver_model::field_index::{Stemmer, Stopwords, TokenizerKind};
+use quiver_model::inference::is_bm25;
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -15,8 +15,8 @@ use serde_json::{Map, Value};
 
 use crate::checks::{Checked, ValidationErrors};
 use crate::status::ApiError;
-pub use quiver_core::model::inference::{Inference, Input};
 use quiver_core::text::{self, Bm25, Bm25Options};
+pub use quiver_model::inference::{Inference, Input};
 
 /// What the computed vector is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -176,7 +176,7 @@ fn stemmer(body: StemmerBody) -> Result<Stemmer, String> {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::SparseVector;
+    use quiver_model::SparseVector;
     use serde_json::json;
 
     use super::*;

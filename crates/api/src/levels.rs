@@ -1,11 +1,11 @@
 //! Validation of queries and prefetches (docs/protocol.md, "Queries") that REST and gRPC share.
 
-use quiver_core::model::formula::{Decay, Expression, Variable};
-use quiver_core::model::query::{
+use quiver_model::formula::{Decay, Expression, Variable};
+use quiver_model::query::{
     Direction, Fusion, LookupFrom, Mmr, OrderBy, QueryLevel, Ranking, RecommendStrategy, RelevanceFeedback,
     SearchOptions, StartFrom, Target,
 };
-use quiver_core::model::{Filter, VectorName};
+use quiver_model::{Filter, VectorName};
 
 use crate::checks::{self, At, Checked, ValidationErrors};
 use crate::status::ApiError;
@@ -300,7 +300,7 @@ mod tests {
     #[test]
     fn query_parameters_out_of_range_are_refused() {
         let at = At::Root;
-        let example = || vec![Target::Point(quiver_core::model::PointId::Num(1))];
+        let example = || vec![Target::Point(quiver_model::PointId::Num(1))];
         assert_eq!(
             refusal(|errors| recommend(errors, at, vec![], example(), RecommendStrategy::AverageVector)),
             "Wrong input: Positive vectors should not be empty with `average` strategy"
@@ -328,14 +328,14 @@ mod tests {
         assert!(refusal(|errors| mmr(errors, at, Some(1.5), None)).contains("diversity: value 1.5 invalid"));
         assert!(refusal(|errors| mmr(errors, at, None, Some(16_385))).contains("candidates_limit"));
         let feedback = |b, feedback| RelevanceFeedback {
-            target: Target::Point(quiver_core::model::PointId::Num(1)),
+            target: Target::Point(quiver_model::PointId::Num(1)),
             feedback,
             a: 1.0,
             b,
             c: -1.0,
         };
         assert!(refusal(|errors| relevance_feedback(errors, at, feedback(1.0, vec![]))).contains("must be non-empty"));
-        let one = vec![(Target::Point(quiver_core::model::PointId::Num(2)), 0.5)];
+        let one = vec![(Target::Point(quiver_model::PointId::Num(2)), 0.5)];
         let away = RelevanceFeedback { a: -1.0, ..feedback(1.0, one.clone()) };
         assert_eq!(accepted(|errors| relevance_feedback(errors, at, away.clone())), Ranking::RelevanceFeedback(away));
         let text = refusal(|errors| relevance_feedback(errors, at, feedback(-1.0, one.clone())));

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use axum::http::HeaderMap;
 use opentelemetry::KeyValue;
 use quiver_core::index::{Reason, Strategy};
-use quiver_core::model::ConditionShape;
+use quiver_model::ConditionShape;
 use quiver_service::{CallPlan, PartPlan, ShardAnswer, Stage};
 use quiver_shard::{DecidedBy, FilterPlan};
 use schemars::JsonSchema;

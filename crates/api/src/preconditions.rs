@@ -1,8 +1,8 @@
 //! What REST and gRPC share of conditional writes (docs/protocol.md, "Conditional writes").
 
 use axum::http::HeaderMap;
-use quiver_core::model::Filter;
-use quiver_core::model::write::Precondition;
+use quiver_model::Filter;
+use quiver_model::write::Precondition;
 
 use crate::checks::{self, At, Checked, ValidationErrors};
 use crate::headers;

@@ -7,8 +7,8 @@ use axum::http::{HeaderMap, HeaderValue};
 use crate::auth::Denied;
 use crate::limiter::Limiter;
 pub use crate::version::PROTOCOL_VERSION;
-use quiver_core::model::collection::{NAMES_MAX, VectorConflict};
-use quiver_core::model::query::InvalidLevel;
+use quiver_model::collection::{NAMES_MAX, VectorConflict};
+use quiver_model::query::InvalidLevel;
 use quiver_service::{self as service, CallTrace, Forbidden, Gap, Overload, note_invalid};
 use quiver_shard::BUCKETS_MAX;
 

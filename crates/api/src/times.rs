@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use jiff::Timestamp;
 
 /// UTC, with all microseconds: `2026-01-31T12:00:00.5Z`. `None`: out of the calendar's range.
-pub fn with_zone(at: quiver_core::model::datetime::Timestamp) -> Option<String> {
+pub fn with_zone(at: quiver_model::datetime::Timestamp) -> Option<String> {
     Some(Timestamp::from_microsecond(at.0).ok()?.to_string())
 }
 
@@ -30,7 +30,7 @@ mod tests {
 
     #[test]
     fn a_time_with_a_zone_is_read_as_it_was() {
-        use quiver_core::model::datetime::Timestamp;
+        use quiver_model::datetime::Timestamp;
         for micros in [0, 86_400_500_000, 1_800_000_000_000_001] {
             let text = with_zone(Timestamp(micros)).unwrap();
             assert_eq!(Timestamp::parse(&text), Some(Timestamp(micros)), "{text}");

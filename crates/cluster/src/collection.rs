@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::ShardId;
-use quiver_core::model::collection::{CollectionConfig, ShardKey, ShardingMethod};
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::ShardId;
+use quiver_model::collection::{CollectionConfig, ShardKey, ShardingMethod};
+use quiver_model::datetime::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::resharding::{CopyTarget, Resharding};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use quiver_core::model::{CollectionConfig, ShardId};
+use quiver_model::{CollectionConfig, ShardId};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::collection::Collection;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     AliasAction, CollectionConfig, CollectionConfigDiff, CollectionName, HnswConfigDiff, NAME_SEPARATOR, NewVector,
     ShardKey, StrictModeConfig, VectorConflict,
 };
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::FieldIndexSchema;
-use quiver_core::model::{Path, ShardId, VectorName};
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::FieldIndexSchema;
+use quiver_model::{Path, ShardId, VectorName};
 use serde::{Deserialize, Serialize};
 
 use crate::layout::LayoutCommand;

@@ -8,9 +8,9 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::field_index::{self, FieldIndexKind};
-use quiver_core::model::vector::Incarnation;
-use quiver_core::model::{Path, Payload, VectorName, collection as now};
+use quiver_model::field_index::{self, FieldIndexKind};
+use quiver_model::vector::Incarnation;
+use quiver_model::{Path, Payload, VectorName, collection as now};
 use serde::de::DeserializeOwned;
 use serde::ser::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -144,7 +144,7 @@ format1! {
     now::StrictModeSparseConfig => StrictModeSparseConfig,
     field_index::FieldIndexSchema => FieldIndexSchema,
     field_index::PlacementParams => PlacementParams,
-    quiver_core::model::Metric => Metric,
+    quiver_model::Metric => Metric,
     now::Datatype => Datatype,
     now::Memory => Memory,
     now::Modifier => Modifier,
@@ -242,7 +242,7 @@ struct VectorsConfig {
 struct VectorParams {
     dim: u64,
     #[serde(with = "always")]
-    metric: quiver_core::model::Metric,
+    metric: quiver_model::Metric,
     #[serde(with = "always")]
     hnsw: Option<now::HnswConfigDiff>,
     on_disk: Option<bool>,
@@ -464,7 +464,7 @@ struct PlacementParams {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "quiver_core::model::Metric")]
+#[serde(remote = "quiver_model::Metric")]
 enum Metric {
     Cosine,
     Dot,

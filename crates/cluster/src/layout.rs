@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::command::ChangeError;

@@ -32,7 +32,7 @@ pub use resharding::{CopyTarget, Resharding, ReshardingCommand};
 pub use routing::{shard_of, shard_of_slot};
 pub use state::{DATA_FORMAT, MetaState};
 
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 
 /// The group whose state machine is [`Meta`].
 pub const META_GROUP: ShardId = ShardId(0);

@@ -2,14 +2,14 @@
 
 use proptest::option::of;
 use proptest::prelude::*;
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     CollectionConfig, CollectionConfigDiff, CollectionName, Datatype, HnswConfigDiff, Memory, NewVector,
     OptimizersConfigDiff, QuantizationChange, QuantizationConfig, ShardingMethod, SparseVectorParams, StrictModeConfig,
     VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
 };
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, PlacementParams};
-use quiver_core::model::{Metric, Payload, VectorName};
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, PlacementParams};
+use quiver_model::{Metric, Payload, VectorName};
 use serde_json::{Map, Value, json};
 
 use super::*;

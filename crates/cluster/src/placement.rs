@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use serde::{Deserialize, Serialize};
 
 /// A node for which so many replicas wait, as it has no room for them, gets no further ones.

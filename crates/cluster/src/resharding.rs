@@ -15,8 +15,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quiver_core::model::ShardId;
-use quiver_core::model::collection::ShardKey;
+use quiver_model::ShardId;
+use quiver_model::collection::ShardKey;
 use serde::{Deserialize, Serialize};
 
 use crate::collection::Collection;

@@ -1,7 +1,7 @@
 //! Maps point ids to shards.
 
-use quiver_core::model::PointId;
-use quiver_core::model::ids::range_of_slot;
+use quiver_model::PointId;
+use quiver_model::ids::range_of_slot;
 
 /// The position of the shard that owns `id` in a collection's list of shards; 0 for an empty list.
 ///
@@ -18,7 +18,7 @@ pub fn shard_of_slot(hash_slot: u64, shard_count: usize) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::ids::HASH_SLOT_COUNT;
+    use quiver_model::ids::HASH_SLOT_COUNT;
 
     use super::*;
 

@@ -6,10 +6,10 @@ mod copies;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quiver_core::model::collection::{CollectionConfig, CollectionConfigDiff, NewVector, ShardKey};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::FieldIndexSchema;
-use quiver_core::model::{Path, ShardId, VectorName};
+use quiver_model::collection::{CollectionConfig, CollectionConfigDiff, NewVector, ShardKey};
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::FieldIndexSchema;
+use quiver_model::{Path, ShardId, VectorName};
 use serde::{Deserialize, Serialize};
 
 use crate::collection::Collection;

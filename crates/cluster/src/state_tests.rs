@@ -1,10 +1,10 @@
 //! Commands and the states they lead to.
 
 use proptest::prelude::*;
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     AliasAction, CollectionName, ShardingMethod, VectorParams, VectorParamsDiff, VectorsConfig,
 };
-use quiver_core::model::{Metric, VectorName};
+use quiver_model::{Metric, VectorName};
 
 use super::*;
 use crate::ShardPlace;
@@ -155,7 +155,7 @@ fn an_update_accepts_an_alias_and_refuses_unknown_vector_names() {
 
 #[test]
 fn field_indexes_are_created_replaced_and_deleted() {
-    use quiver_core::model::field_index::{FieldIndexKind, KeywordParams, PlacementParams};
+    use quiver_model::field_index::{FieldIndexKind, KeywordParams, PlacementParams};
     let schema = |kind| FieldIndexSchema { kind, is_object: false, placement: PlacementParams::default() };
     let path = |text: &str| text.parse::<Path>().unwrap();
     let create = |name: &str, field: &str, kind| MetaCommand::CreateFieldIndex {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use metrics::gauge;
 use parking_lot::{Condvar, Mutex};
 use quiver_core::index::Stop;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_runtime::timing::INDEX_WAIT_MAX;
 
 use crate::disk_space::{self, DiskSpace};

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::future::join_all;
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::datetime::Timestamp;
 
 use crate::peer_requests::MEMBERS_MAX;
 use crate::{ControlPlane, Error, PeerRequest, ask};

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quiver_cluster::Collection;
 use quiver_core::memory;
-use quiver_core::model::{CollectionConfig, ShardId};
+use quiver_model::{CollectionConfig, ShardId};
 use quiver_raft::StateMachine;
 use quiver_runtime::task;
 use quiver_shard::{Shard, ShardSummary};

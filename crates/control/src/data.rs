@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quiver_cluster::{LayoutCommand, META_GROUP, MetaCommand, NodeId, NodeState};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_peer as peer;
 use quiver_raft::StartError;
 use quiver_runtime::task;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quiver_core::index::Stop;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::{LogDb, PointDb, StorageError};
 
 use crate::shards::{RunningShard, Shards};

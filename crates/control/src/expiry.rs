@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use futures::stream::StreamExt;
 use quiver_cluster::MetaState;
-use quiver_core::model::ShardId;
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::ShardId;
+use quiver_model::datetime::Timestamp;
 use quiver_runtime::task;
 use quiver_shard::{Outcome, encode_command};
 

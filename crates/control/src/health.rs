@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use metrics::gauge;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::Group;
 use quiver_runtime::task;
 use quiver_storage::free_bytes;

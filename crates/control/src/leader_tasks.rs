@@ -16,7 +16,7 @@ use quiver_cluster::{
     ClusterNode, GroupView, Layout, LayoutCommand, Meta, MetaCommand, MetaState, NodeId, NodeState, Planner, Step,
     next_step,
 };
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_peer::PeerClients;
 use quiver_raft::{Change, Group, GroupMembers, GroupStatus, Peer, ProposeError};
 use quiver_runtime::timing::LEADER_TIMEOUT;

@@ -10,9 +10,9 @@ use std::sync::Weak;
 
 use quiver_cluster::META_GROUP;
 use quiver_cluster::NodeState::{Away, Draining, DrainingAway, Lost, Up};
-use quiver_core::model::collection::{CollectionName, VectorParams, VectorsConfig};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::{CollectionConfig, Metric};
+use quiver_model::collection::{CollectionName, VectorParams, VectorsConfig};
+use quiver_model::datetime::Timestamp;
+use quiver_model::{CollectionConfig, Metric};
 use quiver_raft::testing::{MessagesOnly, SHARD, TestMachine, db_settings, open_logs, settings};
 use quiver_raft::{Message, NoRoom, Node, PendingAnswer, TransportError};
 use quiver_storage::{DbSettings, LogDb, PointDb};

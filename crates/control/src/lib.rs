@@ -77,7 +77,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Mutex, RwLock};
 use quiver_cluster::{META_GROUP, Meta, NodeId};
 use quiver_core::memory::Memory;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_peer::{PeerClients, RequestHandler};
 use quiver_raft::{self as raft, Group, LeaderHint, Node};
 use quiver_storage::{LogDb, PointDb};

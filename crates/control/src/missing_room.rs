@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use quiver_cluster::{Layout, NodeId};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_peer::PeerClients;
 use quiver_raft::NoRoom;
 use serde::{Deserialize, Serialize};

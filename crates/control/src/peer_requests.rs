@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::future::{join_all, try_join_all};
 use futures::stream::FuturesUnordered;
 use quiver_cluster::NodeId;
-use quiver_core::model::{PointId, ShardId};
+use quiver_model::{PointId, ShardId};
 use quiver_peer::PeerClients;
 use quiver_raft::{Group, NoRoom, Peer};
 use quiver_runtime::timing::META_LEASE;

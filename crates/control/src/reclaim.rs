@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quiver_core::memory;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::{LogDb, PointDb, StorageError};
 
 use crate::shards::ShardTable;

@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::Mutex;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::Node;
 use quiver_storage::{PointDb, StorageError};
 

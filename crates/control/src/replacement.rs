@@ -22,7 +22,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::{join, join_all};
 use quiver_cluster::{META_GROUP, NodeId};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::Group;
 use quiver_runtime::task;
 

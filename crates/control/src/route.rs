@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use quiver_cluster::{ClusterNode, Collection, MetaState, NodeId, NodeState, ShardPlace, shard_of_slot};
-use quiver_core::model::ShardId;
-use quiver_core::model::ids::SlotRange;
+use quiver_model::ShardId;
+use quiver_model::ids::SlotRange;
 use quiver_raft::{LeaderHint, Peer, ProposeError, RemoteGroup};
 use quiver_shard::Outcome;
 

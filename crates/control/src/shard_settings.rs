@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use quiver_core::distance::CodeBits;
 use quiver_core::index::{IndexParams, Tuning, UNCODED_DIM_MAX, VectorStorage};
-use quiver_core::model::collection::{Datatype, QuantizationConfig, VectorParams};
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, expiry_path};
-use quiver_core::model::{CollectionConfig, Metric, Path, VectorName};
+use quiver_model::collection::{Datatype, QuantizationConfig, VectorParams};
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, expiry_path};
+use quiver_model::{CollectionConfig, Metric, Path, VectorName};
 use quiver_shard::{FieldSettings, VectorSettings};
 
 /// The field indexes of the collection's shards.

@@ -18,8 +18,8 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use quiver_cluster::{Collection, META_GROUP, Meta, MetaState, NodeState};
 use quiver_core::memory::Memory;
-use quiver_core::model::ShardId;
-use quiver_core::model::ids::named;
+use quiver_model::ShardId;
+use quiver_model::ids::named;
 use quiver_raft::{Change, Group, LeaderHint, Node, Peer, Position};
 use quiver_runtime::task;
 use quiver_shard::{Replica, ShardSettings, encode_dropped};
@@ -667,9 +667,9 @@ fn log_failed_start(collection: &Collection, id: ShardId, error: &Error, last: O
 #[cfg(test)]
 mod tests {
     use quiver_cluster::{MetaCommand, MetaState};
-    use quiver_core::model::collection::{CollectionName, VectorParams, VectorsConfig};
-    use quiver_core::model::datetime::Timestamp;
-    use quiver_core::model::{CollectionConfig, Metric};
+    use quiver_model::collection::{CollectionName, VectorParams, VectorsConfig};
+    use quiver_model::datetime::Timestamp;
+    use quiver_model::{CollectionConfig, Metric};
 
     use super::*;
 

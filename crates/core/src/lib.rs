@@ -3,7 +3,8 @@
 //! A package of its own so that it can be compiled with optimisation while the rest is not: tests of an index take
 //! minutes otherwise.
 
-pub mod model;
+pub use quiver_model as model;
+
 pub mod distance;
 pub mod text;
 pub mod index;

@@ -11,9 +11,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use quiver_cluster::MetaState;
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::{Filter, Path, PayloadSelector, VectorSelector};
+use quiver_model::query::ScrollRequest;
+use quiver_model::{Filter, Path, PayloadSelector, VectorSelector};
 use serde_json::Value;
 
 use crate::read::{LINEARIZABLE, Scroll};
@@ -172,34 +173,36 @@ impl Engine {
     /// The service as this caller may use it. Fails if its token is not valid any more.
     pub async fn for_caller(&self, caller: Caller) -> Result<Engine, Error> {
         if let Some(required) = &caller.requires {
-            // Boxed: other calls are not to make room for it.
-            Box::pin(self.check_required(required)).await?;
+            self.check_required(required).await?;
         }
         Ok(Engine { caller, ..self.clone() })
     }
 
-    async fn check_required(&self, required: &RequiredPoint) -> Result<(), Error> {
-        let request = &ScrollRequest {
-            offset: None,
-            limit: 1,
-            filter: Some(required.filter.clone()),
-            order_by: None,
-            with_payload: PayloadSelector::None,
-            with_vectors: VectorSelector::None,
-        };
-        let options = ReadOptions { deadline: Some(Instant::now() + REQUIRED_POINT_TIMEOUT), ..LINEARIZABLE };
-        // Not admitted as a read: the limits of that collection are for those who use it.
-        let found = self.read(&required.collection, options, |route| async move {
-            let route = self.barrier(route, options).await?;
-            self.gather_one(&route, Scroll::new(request.clone()), options).await
-        });
-        // Traced apart from the call, which is about another collection.
-        let (page, _) = with_trace(found).await;
-        match page {
-            Ok(page) if !page.points.is_empty() => Ok(()),
-            Ok(_) | Err(Error::CollectionNotFound { .. }) => Err(Error::CallerUnknown),
-            Err(error) => Err(error),
-        }
+    /// The future is boxed because it is large, and most requests do not need it.
+    fn check_required<'a>(&'a self, required: &'a RequiredPoint) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let request = &ScrollRequest {
+                offset: None,
+                limit: 1,
+                filter: Some(required.filter.clone()),
+                order_by: None,
+                with_payload: PayloadSelector::None,
+                with_vectors: VectorSelector::None,
+            };
+            let options = ReadOptions { deadline: Some(Instant::now() + REQUIRED_POINT_TIMEOUT), ..LINEARIZABLE };
+            // Not admitted as a read: the limits of that collection are for those who use it.
+            let found = self.read(&required.collection, options, |route| async move {
+                let route = self.barrier(route, options).await?;
+                self.gather_one(&route, Scroll::new(request.clone()), options).await
+            });
+            // Traced apart from the call, which is about another collection.
+            let (page, _) = with_trace(found).await;
+            match page {
+                Ok(page) if !page.points.is_empty() => Ok(()),
+                Ok(_) | Err(Error::CollectionNotFound { .. }) => Err(Error::CallerUnknown),
+                Err(error) => Err(error),
+            }
+        })
     }
 
     /// Fails if the caller may not do to the collection of this name or alias what its operation needs.

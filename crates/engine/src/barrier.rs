@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use futures::future::{TryFutureExt, try_join_all};
 use quiver_cluster::Collection;
 use quiver_control::{RunningShard, ShardRoute};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::ProposeError;
 use quiver_runtime::timing::LOCAL_WAIT_MAX;
 

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use quiver_cluster::shard_of;
 use quiver_control::COMMAND_BYTES_MAX;
-use quiver_core::model::collection::Datatype;
-use quiver_core::model::vector::normalize;
-use quiver_core::model::write::{PointVectors, UpsertMode};
-use quiver_core::model::{
+use quiver_model::collection::Datatype;
+use quiver_model::vector::normalize;
+use quiver_model::write::{PointVectors, UpsertMode};
+use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, MultiVector, NamedVectors, Point, PointId, PointOp, PointSelector,
     Vector, VectorName, VectorParams,
 };

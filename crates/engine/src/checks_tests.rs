@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use proptest::prelude::*;
-use quiver_core::model::collection::SparseVectorParams;
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::{Payload, SparseVector, VectorsConfig};
+use quiver_model::collection::SparseVectorParams;
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::{Payload, SparseVector, VectorsConfig};
 use serde_json::json;
 
 use super::*;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::query::{FacetRequest, OrderValue};
-use quiver_core::model::{Filter, Path};
+use quiver_model::query::{FacetRequest, OrderValue};
+use quiver_model::{Filter, Path};
 use quiver_shard::{Interval, ReadError, Shard, ValueStats, as_float};
 use serde::{Deserialize, Serialize};
 

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use quiver_control::Overload;
-use quiver_core::model::collection::{ShardKey, VectorConflict};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::query::InvalidLevel;
-use quiver_core::model::{Path, PointId};
+use quiver_model::collection::{ShardKey, VectorConflict};
+use quiver_model::datetime::Timestamp;
+use quiver_model::query::InvalidLevel;
+use quiver_model::{Path, PointId};
 use quiver_storage::StorageError;
 
 use crate::access::Forbidden;

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quiver_core::model::{ConditionShape, Filter, PointOp};
+use quiver_model::{ConditionShape, Filter, PointOp};
 use quiver_shard::ReadPlan;
 use serde::{Deserialize, Serialize};
 

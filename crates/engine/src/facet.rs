@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_core::memory::{AnswerRefusal, RequestMemory};
-use quiver_core::model::query::{FacetHit, FacetRequest, FacetValue};
-use quiver_core::model::{Filter, Path};
+use quiver_model::query::{FacetHit, FacetRequest, FacetValue};
+use quiver_model::{Filter, Path};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use quiver_cluster::shard_of;
-use quiver_core::model::PointOp;
-use quiver_core::model::write::Precondition;
+use quiver_model::PointOp;
+use quiver_model::write::Precondition;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
 use crate::checks::WritePlan;

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quiver_cluster::Collection;
-use quiver_core::model::inference::{Inference, Input, is_bm25};
-use quiver_core::model::{CollectionConfig, NamedVectors, PointOp, Vector};
 use quiver_core::text::{Bm25, Bm25Options};
 use quiver_inference::{self as models, Description, Embeddings, Kind, Purpose};
+use quiver_model::inference::{Inference, Input, is_bm25};
+use quiver_model::{CollectionConfig, NamedVectors, PointOp, Vector};
 use quiver_runtime::task;
 
 use crate::explain::{Outline, Stage};

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use quiver_core::distance::score_from_distance;
-use quiver_core::model::point::PrefetchResults;
-use quiver_core::model::query::OrderValue;
-use quiver_core::model::{Metric, PointId};
+use quiver_model::point::PrefetchResults;
+use quiver_model::query::OrderValue;
+use quiver_model::{Metric, PointId};
 use quiver_shard::{Hit, NO_VERSION, hit_order};
 
 use crate::several::Origins;

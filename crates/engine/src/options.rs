@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use quiver_core::model::{PointId, Record};
+use quiver_model::{PointId, Record};
 
 use crate::Error;
 

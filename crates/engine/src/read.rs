@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::query::{OrderBy, OrderValue, ScrollRequest};
-use quiver_core::model::{Filter, PayloadSelector, PointId, Record, VectorSelector};
+use quiver_model::query::{OrderBy, OrderValue, ScrollRequest};
+use quiver_model::{Filter, PayloadSelector, PointId, Record, VectorSelector};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

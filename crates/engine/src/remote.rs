@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use quiver_cluster::NodeId;
 use quiver_control::{ALL_LOST, Overload, PeerRequest, ReadKind, RemoteShard, RunningShard, decode, encode};
 use quiver_core::index::{ExpectedDistances, Stop};
-use quiver_core::model::{Path, ShardId};
+use quiver_model::{Path, ShardId};
 use quiver_peer::PeerClients;
 use quiver_raft::Peer;
 use quiver_runtime::timing::{HEDGE_AFTER, REMOTE_READ_TIMEOUT};
@@ -274,7 +274,7 @@ mod tests {
     use std::time::Duration;
 
     use quiver_core::index::{Reason, Strategy};
-    use quiver_core::model::Filter;
+    use quiver_model::Filter;
     use quiver_shard::ReadPlan;
 
     use super::*;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quiver_cluster::Collection;
 use quiver_control::{RunningShard, ShardRoute};
-use quiver_core::model::collection::ShardKey;
-use quiver_core::model::{ShardId, VectorSelector};
+use quiver_model::collection::ShardKey;
+use quiver_model::{ShardId, VectorSelector};
 
 use crate::context::RequestContext;
 use crate::several::Origins;

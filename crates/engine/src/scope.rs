@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use quiver_control::ShardRoute;
-use quiver_core::model::collection::{ShardKey, ShardKeySelector};
-use quiver_core::model::write::Precondition;
+use quiver_model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::write::Precondition;
 
 use crate::Error;
 use crate::route::CollectionRoute;

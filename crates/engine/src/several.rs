@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use quiver_core::model::collection::{Modifier, NAMES_MAX};
-use quiver_core::model::{CollectionConfig, PointId};
+use quiver_model::collection::{Modifier, NAMES_MAX};
+use quiver_model::{CollectionConfig, PointId};
 
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, Forbidden, ReadOptions, RequestContext};

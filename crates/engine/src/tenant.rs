@@ -9,9 +9,9 @@
 use std::sync::Arc;
 
 use quiver_core::filter::{PointView, matches};
-use quiver_core::model::collection::StrictModeConfig;
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
+use quiver_model::collection::StrictModeConfig;
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
 use serde_json::{Map, Value};
 
 use crate::{Error, Forbidden};

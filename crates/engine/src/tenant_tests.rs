@@ -1,7 +1,7 @@
 //! Which points a tenant sees, and which changes it may make.
 
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{NamedVectors, Point, PointId, PointSelector};
+use quiver_model::write::UpsertMode;
+use quiver_model::{NamedVectors, Point, PointId, PointSelector};
 use serde_json::json;
 
 use super::*;

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
 use quiver_control::own_time;
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::query::QueryLevel;
-use quiver_core::model::{Filter, Path};
+use quiver_model::datetime::Timestamp;
+use quiver_model::query::QueryLevel;
+use quiver_model::{Filter, Path};
 
 use crate::route::CollectionRoute;
 use crate::strict::missing_index;

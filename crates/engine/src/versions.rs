@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::{PointId, PointVersion, Record};
+use quiver_model::{PointId, PointVersion, Record};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use quiver_cluster::NodeState;
 use quiver_control::own_time;
-use quiver_core::model::Path;
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::Path;
+use quiver_model::datetime::Timestamp;
 
 use crate::seen::{TraceRecorder, called_collection};
 use crate::{Engine, Error};

@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, Shared};
 use futures::stream::BoxStream;
 use futures::{FutureExt, StreamExt};
 use parking_lot::{Mutex, RwLock};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::{Message, MessageKind, Peer, PendingAnswer, SnapshotFiles, Transport, TransportError};
 use quiver_runtime::task;
 use quiver_tls::with_causes;

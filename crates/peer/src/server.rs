@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::stream::{BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::{AnswerError, Message, Node};
 use quiver_runtime::task;
 use quiver_runtime::timing::SNAPSHOT_SILENCE_MAX;

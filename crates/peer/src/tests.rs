@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::testing::{SHARD, TestMachine, open_logs, settings};
 use quiver_raft::{Change, Group, Message, Node, Peer, Settings, SnapshotFiles, Transport, TransportError};
 use quiver_tls::testing::self_signed;

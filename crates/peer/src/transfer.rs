@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_raft::SnapshotFiles;
 use quiver_runtime::task;
 use tempfile::TempDir;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver;
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::datetime::Timestamp;
 use quiver_storage::{LogRecord, StorageError};
 
 use crate::batch::BatchSize;

@@ -11,7 +11,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use futures::future::join_all;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_runtime::timing::{
     LEADER_CHECK_TIMEOUT, LEADER_TIMEOUT, OUTCOME_TIMEOUT, PROPOSE_TIMEOUT, READ_INDEX_TIMEOUT, transfer_time,
 };

@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_runtime::timing::{ELECTION_TIMEOUT_MAX, HEARTBEAT_INTERVAL, LEADER_SILENCE_MAX};
 use serde::{Deserialize, Serialize};
 

@@ -108,7 +108,7 @@ impl FlushWorker {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::ShardId;
+    use quiver_model::ShardId;
     use quiver_storage::{DbSettings, LogRecord};
 
     use super::*;

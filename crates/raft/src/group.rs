@@ -34,7 +34,7 @@ use crate::simulation::{self, Mutant};
 use crate::transport::{MessageKind, Peer, Transport};
 use crate::wire::{self, Change};
 use crate::{ProposeError, Proposed, StateMachine};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_runtime::timing::{
     CATCH_UP_TIMEOUT, DISK_SPACE_TIMEOUT, LEADER_POLL_INTERVAL, PROPOSE_TIMEOUT, QUEUE_WAIT_MAX, READ_INDEX_TIMEOUT,
 };

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use openraft::RaftState;
 use openraft::metrics::RaftMetrics;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::{LogDb, StorageError};
 
 use crate::encoding::{LogId, Types};

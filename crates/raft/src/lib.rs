@@ -61,7 +61,7 @@ pub use wire::Change;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 

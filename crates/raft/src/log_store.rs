@@ -8,7 +8,7 @@ use std::sync::Arc;
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::{LogDb, StorageError};
 use tokio::sync::{mpsc, oneshot};
 

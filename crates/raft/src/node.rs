@@ -10,7 +10,7 @@ use std::time::Duration;
 use openraft::impls::BasicNode;
 use openraft::{Config, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_runtime::timing::{ELECTION_TIMEOUT_MAX, ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL};
 use quiver_storage::{LogDb, StorageError};
 use tokio::sync::{Semaphore, mpsc};

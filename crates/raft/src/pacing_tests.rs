@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::future::join_all;
 use openraft::Instant as _;
 use parking_lot::Mutex;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::LogDb;
 use tempfile::TempDir;
 

@@ -14,7 +14,7 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_runtime::timing::{APPEND_TIMEOUT, DISK_SPACE_TIMEOUT, VOTE_RETRY_INTERVAL, transfer_time};
 use quiver_storage::{StorageError, free_bytes};
 use serde::de::DeserializeOwned;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use openraft::raft::{AppendEntriesResponse, VoteRequest, VoteResponse};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::StorageError;
 use tempfile::TempDir;
 

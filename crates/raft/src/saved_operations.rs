@@ -8,7 +8,7 @@
 
 use std::io;
 
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::{LogDb, StorageError};
 
 use crate::encoding::LogId;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::{DbSettings, LogDb, StorageError};
 use tempfile::TempDir;
 

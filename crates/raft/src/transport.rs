@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::sync::OwnedSemaphorePermit;

@@ -9,7 +9,7 @@ use std::io;
 
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::StorageError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

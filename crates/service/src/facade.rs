@@ -3,42 +3,51 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 #[cfg(doc)]
 use quiver_admin::Admin;
 #[cfg(doc)]
 use quiver_backup::{Backups, Snapshots};
 use quiver_cluster::NodeId;
 use quiver_core::memory::Memory;
-use quiver_core::model::collection::{AliasAction, CollectionConfigDiff, CollectionName, NewVector, ShardKey};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::FieldIndexSchema;
-use quiver_core::model::query::{
-    FacetHit, FacetRequest, Group, GroupsRequest, Matrix, MatrixRequest, QueryRequest, ScrollRequest,
-};
-use quiver_core::model::{
-    CollectionConfig, Filter, Path, PayloadSelector, PointId, PointOp, Record, ScoredPoint, VectorName, VectorSelector,
-};
 #[cfg(doc)]
 use quiver_engine::Engine;
 use quiver_inference::Description;
+use quiver_model::collection::{AliasAction, CollectionConfigDiff, CollectionName, NewVector, ShardKey};
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::FieldIndexSchema;
+use quiver_model::query::{
+    FacetHit, FacetRequest, Group, GroupsRequest, Matrix, MatrixRequest, QueryRequest, ScrollRequest,
+};
+use quiver_model::{
+    CollectionConfig, Filter, Path, PayloadSelector, PointId, PointOp, Record, ScoredPoint, VectorName, VectorSelector,
+};
 
 use crate::*;
 
-/// Defines methods of [`Service`] that call the methods of the same names on one of its parts.
+/// Defines methods of [`Service`] that call the methods of the same names on one of its parts. `[scope]` stands for a first parameter
+/// of the type `impl Into<Scope>`.
+///
+/// Each future is boxed in a function that is not generic. Otherwise the crate that calls a method would compile all the async code
+/// behind it, and would prove that code to be `Send` once for every request handler.
 macro_rules! delegate {
-    ($part:ident = self.$get:ident(); $(fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*
-     $(async fn $async_name:ident($($async_arg:ident: $async_type:ty),*) -> $async_result:ty;)*) => {
+    ($part:ident = self.$get:ident();
+     $(fn $sync_name:ident($($sync_arg:ident: $sync_type:ty),*) $(-> $sync_result:ty)?;)*
+     $(async fn $name:ident($([$scope:ident])? $($arg:ident: $type:ty),*) -> $result:ty;)*) => {
         impl Service {
             $(
-                #[doc = concat!("See [`", stringify!($part), "::", stringify!($name), "`].")]
-                pub fn $name(&self, $($arg: $type),*) $(-> $result)? {
-                    self.$get().$name($($arg),*)
+                #[doc = concat!("See [`", stringify!($part), "::", stringify!($sync_name), "`].")]
+                pub fn $sync_name(&self, $($sync_arg: $sync_type),*) $(-> $sync_result)? {
+                    self.$get().$sync_name($($sync_arg),*)
                 }
             )*
             $(
-                #[doc = concat!("See [`", stringify!($part), "::", stringify!($async_name), "`].")]
-                pub async fn $async_name(&self, $($async_arg: $async_type),*) -> $async_result {
-                    self.$get().$async_name($($async_arg),*).await
+                #[doc = concat!("See [`", stringify!($part), "::", stringify!($name), "`].")]
+                pub async fn $name<'a>(&'a self, $($scope: impl Into<Scope>,)? $($arg: $type),*) -> $result {
+                    fn boxed<'a>(service: &'a Service, $($scope: Scope,)? $($arg: $type),*) -> BoxFuture<'a, $result> {
+                        Box::pin(async move { service.$get().$name($($scope,)? $($arg),*).await })
+                    }
+                    boxed(self, $($scope.into(),)? $($arg),*).await
                 }
             )*
         }
@@ -108,22 +117,22 @@ delegate! {
     fn warn(text: String);
     fn warnings() -> Result<Vec<Warning>, Error>;
     fn forget_warnings() -> Result<(), Error>;
-    async fn check_access(name: &str) -> Result<(), Error>;
-    async fn count_values(scope: impl Into<Scope>, request: CountRequest, options: ReadOptions)
+    async fn check_access(name: &'a str) -> Result<(), Error>;
+    async fn count_values([scope] request: CountRequest, options: ReadOptions)
         -> Result<Counted, Error>;
-    async fn facet(scope: impl Into<Scope>, request: FacetRequest, with_total: bool, options: ReadOptions)
+    async fn facet([scope] request: FacetRequest, with_total: bool, options: ReadOptions)
         -> Result<(Vec<FacetHit>, Option<u64>), Error>;
     async fn models() -> Vec<Description>;
-    async fn query_groups(scope: impl Into<Scope>, request: GroupsRequest, options: ReadOptions)
+    async fn query_groups([scope] request: GroupsRequest, options: ReadOptions)
         -> Result<Vec<Group>, Error>;
-    async fn matrix(scope: impl Into<Scope>, request: MatrixRequest, options: ReadOptions) -> Result<Matrix, Error>;
+    async fn matrix([scope] request: MatrixRequest, options: ReadOptions) -> Result<Matrix, Error>;
     async fn retrieve(
-        scope: impl Into<Scope>, ids: Vec<PointId>, with_payload: PayloadSelector, with_vectors: VectorSelector, options: ReadOptions
+        [scope] ids: Vec<PointId>, with_payload: PayloadSelector, with_vectors: VectorSelector, options: ReadOptions
     ) -> Result<Vec<Record>, Error>;
-    async fn scroll(scope: impl Into<Scope>, request: ScrollRequest, options: ReadOptions) -> Result<ScrollPage, Error>;
-    async fn count(scope: impl Into<Scope>, filter: Option<Filter>, options: ReadOptions) -> Result<u64, Error>;
-    async fn write(scope: impl Into<Scope>, op: PointOp, options: WriteOptions) -> Result<WriteAck, Error>;
-    async fn write_batch(scope: impl Into<Scope>, ops: Vec<PointOp>, options: WriteOptions)
+    async fn scroll([scope] request: ScrollRequest, options: ReadOptions) -> Result<ScrollPage, Error>;
+    async fn count([scope] filter: Option<Filter>, options: ReadOptions) -> Result<u64, Error>;
+    async fn write([scope] op: PointOp, options: WriteOptions) -> Result<WriteAck, Error>;
+    async fn write_batch([scope] ops: Vec<PointOp>, options: WriteOptions)
         -> Result<Vec<WriteAck>, Error>;
 }
 
@@ -138,46 +147,46 @@ delegate! {
     fn resharding(collection: &str) -> Result<Option<ReshardingReport>, Error>;
     async fn create_collection(name: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
         -> Result<(), Error>;
-    async fn update_collection(name: &str, diff: CollectionConfigDiff, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn delete_collection(name: &str, deadline: Option<Instant>) -> Result<bool, Error>;
-    async fn collection_exists(name: &str) -> Result<bool, Error>;
+    async fn update_collection(name: &'a str, diff: CollectionConfigDiff, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn delete_collection(name: &'a str, deadline: Option<Instant>) -> Result<bool, Error>;
+    async fn collection_exists(name: &'a str) -> Result<bool, Error>;
     async fn update_aliases(actions: Vec<AliasAction>, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn collection_aliases(name: &str) -> Result<Vec<Alias>, Error>;
-    async fn collection_config(name: &str) -> Result<CollectionConfig, Error>;
+    async fn collection_aliases(name: &'a str) -> Result<Vec<Alias>, Error>;
+    async fn collection_config(name: &'a str) -> Result<CollectionConfig, Error>;
     async fn copy_collection(from: InitFrom, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
         -> Result<(), Error>;
-    async fn create_field_index(collection: &str, path: Path, schema: FieldIndexSchema, options: WriteOptions)
+    async fn create_field_index(collection: &'a str, path: Path, schema: FieldIndexSchema, options: WriteOptions)
         -> Result<WriteAck, Error>;
-    async fn delete_field_index(collection: &str, path: Path, options: WriteOptions) -> Result<WriteAck, Error>;
-    async fn memory_usage(name: &str, deadline: Option<Instant>) -> Result<MemoryUsage, Error>;
-    async fn shard_layouts(collection: &str) -> Result<Vec<ShardLayout>, Error>;
-    async fn move_replica(collection: &str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
+    async fn delete_field_index(collection: &'a str, path: Path, options: WriteOptions) -> Result<WriteAck, Error>;
+    async fn memory_usage(name: &'a str, deadline: Option<Instant>) -> Result<MemoryUsage, Error>;
+    async fn shard_layouts(collection: &'a str) -> Result<Vec<ShardLayout>, Error>;
+    async fn move_replica(collection: &'a str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
         -> Result<(), Error>;
-    async fn add_replica(collection: &str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
+    async fn add_replica(collection: &'a str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
         -> Result<(), Error>;
-    async fn drop_replica(collection: &str, number: u64, node: NodeId, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn abort_transfer(collection: &str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
+    async fn drop_replica(collection: &'a str, number: u64, node: NodeId, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn abort_transfer(collection: &'a str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
         -> Result<(), Error>;
-    async fn check_transfer(collection: &str, number: u64, from_to: (NodeId, NodeId)) -> Result<(), Error>;
+    async fn check_transfer(collection: &'a str, number: u64, from_to: (NodeId, NodeId)) -> Result<(), Error>;
     async fn drain_node(id: NodeId, drains: bool, deadline: Option<Instant>) -> Result<(), Error>;
     async fn remove_node(id: NodeId, is_forced: bool, deadline: Option<Instant>) -> Result<(), Error>;
     async fn rebalance(deadline: Option<Instant>) -> Result<(), Error>;
     async fn wait_until_reconciled(deadline: Option<Instant>) -> Result<(), Error>;
     async fn transfer_leadership() -> Result<usize, Error>;
-    async fn recall_report(name: &str) -> Result<RecallReport, Error>;
-    async fn replicate_points(collection: &str, copy: PointCopy, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn collection_report(name: &str) -> Result<CollectionReport, Error>;
-    async fn start_resharding(collection: &str, key: Option<ShardKey>, count: ShardCount, deadline: Option<Instant>)
+    async fn recall_report(name: &'a str) -> Result<RecallReport, Error>;
+    async fn replicate_points(collection: &'a str, copy: PointCopy, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn collection_report(name: &'a str) -> Result<CollectionReport, Error>;
+    async fn start_resharding(collection: &'a str, key: Option<ShardKey>, count: ShardCount, deadline: Option<Instant>)
         -> Result<(), Error>;
-    async fn abort_resharding(collection: &str, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn finish_resharding(collection: &str, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn create_shard_key(collection: &str, new: NewShardKey, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn delete_shard_key(collection: &str, key: ShardKey, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn shard_keys(collection: &str) -> Result<Vec<ShardKey>, Error>;
+    async fn abort_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn finish_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn create_shard_key(collection: &'a str, new: NewShardKey, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn delete_shard_key(collection: &'a str, key: ShardKey, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn shard_keys(collection: &'a str) -> Result<Vec<ShardKey>, Error>;
     async fn cluster_telemetry(deadline: Option<Instant>) -> Result<ClusterTelemetry, Error>;
-    async fn create_vector(collection: &str, name: VectorName, vector: NewVector, options: WriteOptions)
+    async fn create_vector(collection: &'a str, name: VectorName, vector: NewVector, options: WriteOptions)
         -> Result<WriteAck, Error>;
-    async fn delete_vector(collection: &str, name: VectorName, options: WriteOptions) -> Result<WriteAck, Error>;
+    async fn delete_vector(collection: &'a str, name: VectorName, options: WriteOptions) -> Result<WriteAck, Error>;
 }
 
 delegate! {
@@ -186,24 +195,24 @@ delegate! {
     fn locate_copy(server_url: &str, api_key: Option<&str>, collection: &str, number: u64) -> Result<OtherCopy, Error>;
     fn locate_snapshot(location: &str, api_key: Option<&str>) -> Result<SnapshotSource, Error>;
     fn receive_snapshot() -> Result<Receiving, Error>;
-    async fn create_snapshot(of: &SnapshotsOf) -> Result<SnapshotDescription, Error>;
-    async fn stream_shard_snapshot(collection: &str, number: u64) -> Result<SnapshotBody, Error>;
-    async fn recover_from_copy(collection: &str, number: u64, copy: OtherCopy) -> Result<bool, Error>;
-    async fn recover_partial_snapshot(collection: &str, number: u64, source: SnapshotSource, checksum: Option<String>)
+    async fn create_snapshot(of: &'a SnapshotsOf) -> Result<SnapshotDescription, Error>;
+    async fn stream_shard_snapshot(collection: &'a str, number: u64) -> Result<SnapshotBody, Error>;
+    async fn recover_from_copy(collection: &'a str, number: u64, copy: OtherCopy) -> Result<bool, Error>;
+    async fn recover_partial_snapshot(collection: &'a str, number: u64, source: SnapshotSource, checksum: Option<String>)
         -> Result<(), Error>;
-    async fn snapshots(of: &SnapshotsOf) -> Result<Vec<SnapshotDescription>, Error>;
-    async fn delete_snapshot(of: &SnapshotsOf, name: &str) -> Result<bool, Error>;
-    async fn open_snapshot(of: &SnapshotsOf, name: &str) -> Result<Option<SnapshotBody>, Error>;
-    async fn check_snapshots_of(of: &SnapshotsOf) -> Result<(), Error>;
-    async fn shard_manifest(collection: &str, number: u64) -> Result<ShardManifest, Error>;
-    async fn stream_partial_snapshot(collection: &str, number: u64, manifest: ShardManifest)
+    async fn snapshots(of: &'a SnapshotsOf) -> Result<Vec<SnapshotDescription>, Error>;
+    async fn delete_snapshot(of: &'a SnapshotsOf, name: &'a str) -> Result<bool, Error>;
+    async fn open_snapshot(of: &'a SnapshotsOf, name: &'a str) -> Result<Option<SnapshotBody>, Error>;
+    async fn check_snapshots_of(of: &'a SnapshotsOf) -> Result<(), Error>;
+    async fn shard_manifest(collection: &'a str, number: u64) -> Result<ShardManifest, Error>;
+    async fn stream_partial_snapshot(collection: &'a str, number: u64, manifest: ShardManifest)
         -> Result<Option<SnapshotBody>, Error>;
-    async fn check_shard(collection: &str, number: u64) -> Result<(), Error>;
+    async fn check_shard(collection: &'a str, number: u64) -> Result<(), Error>;
     async fn recover_collection(name: CollectionName, source: SnapshotSource, checksum: Option<String>)
         -> Result<(), Error>;
-    async fn recover_shard(collection: &str, number: u64, source: SnapshotSource, checksum: Option<String>)
+    async fn recover_shard(collection: &'a str, number: u64, source: SnapshotSource, checksum: Option<String>)
         -> Result<(), Error>;
-    async fn recover_at_start(recovery: &StartupRecovery) -> Result<(), Error>;
+    async fn recover_at_start(recovery: &'a StartupRecovery) -> Result<(), Error>;
 }
 
 delegate! {

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use quiver_cluster::{Layout, NodeId};
 use quiver_control::ShardTable;
-use quiver_core::model::collection::CollectionName;
-use quiver_core::model::{ShardId, VectorName};
+use quiver_model::collection::CollectionName;
+use quiver_model::{ShardId, VectorName};
 use quiver_raft::Group;
 use quiver_shard::{ShardSummary, VectorCounts};
 

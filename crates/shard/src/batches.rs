@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quiver_core::index::{Bitmap, Column, Pin, SearchParams, SlotHits, Stop, Stopped};
-use quiver_core::model::Vector;
+use quiver_model::Vector;
 
 use crate::Shard;
 
@@ -162,7 +162,7 @@ impl Shard {
 #[cfg(test)]
 mod tests {
     use quiver_core::index::QuantizationParams;
-    use quiver_core::model::Slot;
+    use quiver_model::Slot;
 
     use super::*;
 

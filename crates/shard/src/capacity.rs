@@ -7,7 +7,7 @@
 //! index that is about to run out of rows is *abandoned*: its replica goes on without it, and evaluates filters on the payloads.
 
 use quiver_core::index::{Fill, SLOT_COUNT_MAX};
-use quiver_core::model::Path;
+use quiver_model::Path;
 
 use crate::Shard;
 use crate::command::may_add_data;

@@ -20,7 +20,7 @@ use quiver_core::index::payload::{FieldIndex, FieldSpec, FieldWriter, PIECE_SLOT
 use quiver_core::index::{
     CheckpointError, Column, Ids, IndexFiles, Placement, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop, VECTORS_SUFFIX,
 };
-use quiver_core::model::{PointId, PointVersion, Slot, VectorName};
+use quiver_model::{PointId, PointVersion, Slot, VectorName};
 use quiver_storage::{PointHead, ShardStore, StorageError};
 
 use crate::capacity::Capacity;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use quiver_core::filter::{has_text_conditions, lists_text_ids};
-use quiver_core::model::collection::Conversion;
-use quiver_core::model::field_index::TextParams;
-use quiver_core::model::ids::SlotRange;
-use quiver_core::model::payload::Path;
-use quiver_core::model::vector::Incarnation;
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{Filter, NamedVectors, Point, PointId, PointOp, ShardId, VectorName};
+use quiver_model::collection::Conversion;
+use quiver_model::field_index::TextParams;
+use quiver_model::ids::SlotRange;
+use quiver_model::payload::Path;
+use quiver_model::vector::Incarnation;
+use quiver_model::write::UpsertMode;
+use quiver_model::{Filter, NamedVectors, Point, PointId, PointOp, ShardId, VectorName};
 use serde::{Deserialize, Serialize};
 
 use crate::guard::Guard;
@@ -327,9 +327,9 @@ pub fn decode_plain_upsert(bytes: &[u8]) -> Option<Vec<Point>> {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-    use quiver_core::model::write::{PointVectors, UpsertMode};
-    use quiver_core::model::{Condition, Filter, Payload, PointSelector, Vector};
+    use quiver_model::filter::{FieldCondition, Match, Predicate};
+    use quiver_model::write::{PointVectors, UpsertMode};
+    use quiver_model::{Condition, Filter, Payload, PointSelector, Vector};
     use serde_json::json;
 
     use super::*;
@@ -485,7 +485,7 @@ mod tests {
         let filter = Filter { must: vec![Condition::HasId(Default::default())], ..Filter::default() };
         assert_eq!(decode_plain_upsert(&upsert(vec![point.clone()], UpsertMode::Upsert, Some(filter))), None);
         assert_eq!(decode_plain_upsert(&upsert(vec![point], UpsertMode::InsertOnly, None)), None);
-        let delete = PointOp::Delete { select: quiver_core::model::PointSelector::Ids(vec![]) };
+        let delete = PointOp::Delete { select: quiver_model::PointSelector::Ids(vec![]) };
         assert_eq!(decode_plain_upsert(&encode_command(&delete)), None);
         assert_eq!(decode_plain_upsert(&[]), None);
     }
@@ -493,7 +493,7 @@ mod tests {
     /// The log outlives the program: these bytes must stay readable.
     #[test]
     fn golden_bytes_of_a_delete() {
-        let op = PointOp::Delete { select: quiver_core::model::PointSelector::Ids(vec![PointId::Num(7)]) };
+        let op = PointOp::Delete { select: quiver_model::PointSelector::Ids(vec![PointId::Num(7)]) };
         assert_eq!(encode_command(&op), [1, 1, 0, 1, 0, 7]);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::RwLockWriteGuard;
 use quiver_core::index::Repairs;
-use quiver_core::model::{NamedVectors, Slot};
+use quiver_model::{NamedVectors, Slot};
 use quiver_storage::StorageError;
 
 use crate::update::{Changing, MemoryUpdate};

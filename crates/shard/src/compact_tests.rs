@@ -4,10 +4,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use quiver_core::index::{IndexParams, Part, QuantizationParams, VectorStorage};
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{
-    Metric, Payload, PayloadSelector, Point, PointOp, PointSelector, ShardId, Vector, VectorSelector,
-};
+use quiver_model::write::UpsertMode;
+use quiver_model::{Metric, Payload, PayloadSelector, Point, PointOp, PointSelector, ShardId, Vector, VectorSelector};
 use quiver_storage::PointDb;
 
 use super::*;

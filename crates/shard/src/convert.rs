@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quiver_core::index::{Column, DenseIndex, IndexMemory};
-use quiver_core::model::vector::split_stored_name;
-use quiver_core::model::{Slot, Vector, VectorName};
+use quiver_model::vector::split_stored_name;
+use quiver_model::{Slot, Vector, VectorName};
 use quiver_storage::StorageError;
 
 use crate::Shard;

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicI64;
 
 use quiver_core::index::{VECTORS_SUFFIX, VectorStorage};
-use quiver_core::model::{PointOp, PointSelector, ShardId, Vector};
+use quiver_model::{PointOp, PointSelector, ShardId, Vector};
 
 use super::*;
 use crate::compact_tests::{Fixture, nearest, wide};

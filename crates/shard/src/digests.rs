@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use quiver_core::index::Stop;
-use quiver_core::model::{PointId, PointVersion, Slot};
+use quiver_model::{PointId, PointVersion, Slot};
 use quiver_storage::{PointDb, ReadView, StorageError};
 use serde::{Deserialize, Serialize};
 
@@ -128,9 +128,9 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::ids::ShardId;
-    use quiver_core::model::write::UpsertMode;
-    use quiver_core::model::{MultiVector, Payload, Point, PointOp, SparseVector, Vector};
+    use quiver_model::ids::ShardId;
+    use quiver_model::write::UpsertMode;
+    use quiver_model::{MultiVector, Payload, Point, PointOp, SparseVector, Vector};
 
     use super::*;
     use crate::tests::{DB, Rng, settings};

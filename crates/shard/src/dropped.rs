@@ -15,8 +15,8 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::vector::{Incarnation, split_stored_name, stored_name};
-use quiver_core::model::{PointId, VectorName};
+use quiver_model::vector::{Incarnation, split_stored_name, stored_name};
+use quiver_model::{PointId, VectorName};
 use serde::{Deserialize, Serialize};
 
 use crate::Shard;

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use quiver_core::index::{IndexParams, QuantizationParams, Stop, VectorStorage};
-use quiver_core::model::ids::ShardId;
-use quiver_core::model::vector::{Incarnation, stored_name};
-use quiver_core::model::write::{PointVectors, UpsertMode};
-use quiver_core::model::{
+use quiver_model::ids::ShardId;
+use quiver_model::vector::{Incarnation, stored_name};
+use quiver_model::write::{PointVectors, UpsertMode};
+use quiver_model::{
     Condition, Filter, Metric, Payload, PayloadSelector, Point, PointOp, PointSelector, Vector, VectorSelector,
 };
 use quiver_storage::{PointDb, PointHead};
@@ -235,7 +235,7 @@ impl Replica {
     }
 
     /// Points with their versions, and the vectors of incarnations from `newest` on.
-    fn stored(&self, newest: Incarnation) -> Vec<(PointId, quiver_core::model::PointVersion, NamedVectors)> {
+    fn stored(&self, newest: Incarnation) -> Vec<(PointId, quiver_model::PointVersion, NamedVectors)> {
         let view = self.shard().store.view();
         let heads: Vec<(PointId, PointHead)> = view.iter_heads(None).collect::<Result<_, _>>().unwrap();
         let with_vectors = |(id, head): (PointId, PointHead)| {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use quiver_core::index::Stop;
-use quiver_core::model::{NamedVectors, Point, PointId, PointVersion, VectorName};
+use quiver_model::{NamedVectors, Point, PointId, PointVersion, VectorName};
 use quiver_storage::ReadView;
 
 use crate::{ReadError, Shard};

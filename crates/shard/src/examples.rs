@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 use quiver_core::index::gpu::Anchor;
 use quiver_core::index::{Bitmap, Column, Pin, QuantizationParams, SearchParams, Stop};
-use quiver_core::model::{Metric, Vector};
+use quiver_model::{Metric, Vector};
 
 use crate::read::{Hit, ReadError};
 use crate::score::{Rank, Scoring, scaled_sigmoid};
@@ -137,9 +137,9 @@ mod tests {
     use quiver_core::distance::Distances;
     use quiver_core::index::Reason;
     use quiver_core::index::gpu::{Gpu, GpuSettings};
-    use quiver_core::model::ids::ShardId;
-    use quiver_core::model::write::UpsertMode;
-    use quiver_core::model::{Condition, Filter, Payload, Point, PointId, PointOp};
+    use quiver_model::ids::ShardId;
+    use quiver_model::write::UpsertMode;
+    use quiver_model::{Condition, Filter, Payload, Point, PointId, PointOp};
     use quiver_storage::PointDb;
 
     use super::*;

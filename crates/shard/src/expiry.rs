@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use quiver_core::index::Stop;
 use quiver_core::index::payload::FieldIndex;
-use quiver_core::model::collection::Expiry;
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::{FieldIndexKind, expiry_path};
-use quiver_core::model::query::{Direction, StartFrom};
-use quiver_core::model::{Condition, Filter, Path, PointId, PointOp, PointSelector};
+use quiver_model::collection::Expiry;
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, expiry_path};
+use quiver_model::query::{Direction, StartFrom};
+use quiver_model::{Condition, Filter, Path, PointId, PointOp, PointSelector};
 
 use crate::field_set::{FieldSet, FieldSettings};
 use crate::{ReadError, Shard};

@@ -6,8 +6,8 @@
 use std::cell::RefCell;
 
 use quiver_core::index::{Cost, Reason, Strategy};
-use quiver_core::model::shape::CONDITIONS_SHOWN_MAX;
-use quiver_core::model::{Condition, ConditionShape};
+use quiver_model::shape::CONDITIONS_SHOWN_MAX;
+use quiver_model::{Condition, ConditionShape};
 use serde::{Deserialize, Serialize};
 
 thread_local! {

@@ -16,8 +16,8 @@ use arc_swap::ArcSwapOption;
 use quiver_core::filter::TextFields;
 use quiver_core::index::payload::{FieldIndex, FieldSpec, FieldValues};
 use quiver_core::index::{IndexFiles, Placement};
-use quiver_core::model::field_index::FieldIndexKind;
-use quiver_core::model::{Path, PointId, Slot};
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::{Path, PointId, Slot};
 use quiver_storage::StorageError;
 use roaring::RoaringBitmap;
 

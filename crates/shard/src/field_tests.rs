@@ -6,17 +6,15 @@ use std::collections::BTreeSet;
 use quiver_core::filter::{CompiledFilter, PointView, TextFields};
 use quiver_core::index::payload::FieldSpec;
 use quiver_core::index::{IndexParams, QuantizationParams, Reason, Stop, Strategy, VectorStorage};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::{
-    FieldIndexKind, IntegerParams, KeywordParams, Stopwords, TextParams, TokenizerKind,
-};
-use quiver_core::model::filter::{FieldCondition, Match, MinShould, Predicate, Range, ValuesCount};
-use quiver_core::model::geo::{GeoBox, GeoPoint, GeoRadius};
-use quiver_core::model::ids::ShardId;
-use quiver_core::model::number::Number;
-use quiver_core::model::query::{Direction, FacetValue, OrderBy, OrderValue, StartFrom};
-use quiver_core::model::write::{PointVectors, UpsertMode};
-use quiver_core::model::{
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, Stopwords, TextParams, TokenizerKind};
+use quiver_model::filter::{FieldCondition, Match, MinShould, Predicate, Range, ValuesCount};
+use quiver_model::geo::{GeoBox, GeoPoint, GeoRadius};
+use quiver_model::ids::ShardId;
+use quiver_model::number::Number;
+use quiver_model::query::{Direction, FacetValue, OrderBy, OrderValue, StartFrom};
+use quiver_model::write::{PointVectors, UpsertMode};
+use quiver_model::{
     Condition, Filter, Metric, NamedVectors, Payload, PayloadSelector, Point, PointOp, PointSelector, Vector,
     VectorSelector,
 };

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use quiver_core::filter::{CompiledFilter, TextFields};
 use quiver_core::index::payload::{Bm25Scoring, FieldIndex, FieldValues, Order, TextStats};
 use quiver_core::index::{Bitmap, Pin, Stop};
-use quiver_core::model::field_index::FieldIndexKind;
-use quiver_core::model::query::{Direction, FacetHit, OrderBy, OrderValue};
-use quiver_core::model::{Filter, Path, Payload, PointId, Slot};
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::query::{Direction, FacetHit, OrderBy, OrderValue};
+use quiver_model::{Filter, Path, Payload, PointId, Slot};
 use quiver_storage::StorageError;
 use roaring::RoaringBitmap;
 

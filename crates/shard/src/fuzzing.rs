@@ -6,19 +6,15 @@ use std::sync::Arc;
 
 use quiver_core::filter::{CompiledFilter, PointView, TextFields};
 use quiver_core::index::payload::{FieldIndex, FieldSpec};
-use quiver_core::model::filter::EffectivePredicates;
-use quiver_core::model::{Condition, Filter, Payload, PointId, Slot};
+use quiver_model::filter::EffectivePredicates;
+use quiver_model::{Condition, Filter, Payload, PointId, Slot};
 use roaring::RoaringBitmap;
 
 use crate::plan::field_bounds;
 
 /// Builds an index of this kind from `payloads`, and compares its answer for `condition` with the result for each
 /// payload. Only for conditions on fields.
-pub fn index_agrees(
-    condition: &Condition,
-    kind: quiver_core::model::field_index::FieldIndexKind,
-    payloads: &[Payload],
-) {
+pub fn index_agrees(condition: &Condition, kind: quiver_model::field_index::FieldIndexKind, payloads: &[Payload]) {
     let (Condition::IsEmpty(path) | Condition::IsNull(path)) = condition else {
         let Condition::Field(field) = condition else { return };
         let index = filled(FieldSpec::new(field.key.clone(), kind), payloads);

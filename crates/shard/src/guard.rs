@@ -1,10 +1,10 @@
 //! What an entry of the log says beside its change of points: a precondition, and the time for points that expire. Both are decided
 //! where the entry is applied, by the entry and the stored points alone, so all replicas agree.
 
-use quiver_core::model::collection::Expiry;
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::write::Precondition;
-use quiver_core::model::{Condition, Filter, PointId, PointVersion};
+use quiver_model::collection::Expiry;
+use quiver_model::datetime::Timestamp;
+use quiver_model::write::Precondition;
+use quiver_model::{Condition, Filter, PointId, PointVersion};
 use serde::{Deserialize, Serialize};
 
 use crate::command::TextIndexes;

@@ -4,8 +4,8 @@
 //! yields the same bytes, so it can be stored as it is. But commands also come from snapshots, which anyone can write. Each text is
 //! therefore scanned, and one that is not certainly canonical goes to the JSON parser, which normalizes or rejects it.
 
-use quiver_core::model::payload::PAYLOAD_DEPTH_MAX;
-use quiver_core::model::{Payload, PointId};
+use quiver_model::payload::PAYLOAD_DEPTH_MAX;
+use quiver_model::{Payload, PointId};
 use quiver_storage::ShardBatch;
 use serde::{Deserialize, Deserializer};
 use serde_json::Number;

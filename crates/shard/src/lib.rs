@@ -74,8 +74,8 @@ use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
 use quiver_core::index::gpu::Gpu;
 use quiver_core::index::{Column, Ids, PointLocation, RecallStats, Scratch, Slots, Spill, Stop, Tuning};
-use quiver_core::model::vector::split_stored_name;
-use quiver_core::model::{NamedVectors, Path, PointId, Slot, VectorName};
+use quiver_model::vector::split_stored_name;
+use quiver_model::{NamedVectors, Path, PointId, Slot, VectorName};
 use quiver_storage::{ShardStore, StorageError};
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use quiver_core::model::PointId;
+use quiver_model::PointId;
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -73,9 +73,9 @@ mod tests {
     use std::path::Path;
 
     use quiver_core::index::Stop;
-    use quiver_core::model::ids::ShardId;
-    use quiver_core::model::write::UpsertMode;
-    use quiver_core::model::{Payload, PayloadSelector, Point, PointOp, PointSelector, Vector, VectorSelector};
+    use quiver_model::ids::ShardId;
+    use quiver_model::write::UpsertMode;
+    use quiver_model::{Payload, PayloadSelector, Point, PointOp, PointSelector, Vector, VectorSelector};
     use quiver_storage::PointDb;
     use serde_json::json;
 

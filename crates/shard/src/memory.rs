@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quiver_core::index::{Column, IndexFiles, IndexMemory, Usage};
-use quiver_core::model::point::{payload_bytes, vectors_bytes};
-use quiver_core::model::{Path, VectorName};
+use quiver_model::point::{payload_bytes, vectors_bytes};
+use quiver_model::{Path, VectorName};
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 

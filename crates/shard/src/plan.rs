@@ -11,9 +11,9 @@ use std::sync::Arc;
 use quiver_core::filter::{CompiledFilter, PointView, TextFields, ValueTest, without_last_each};
 use quiver_core::index::payload::{Answer, FieldIndex};
 use quiver_core::index::{Bitmap, Column, Pin, Stop};
-use quiver_core::model::filter::{EffectivePredicates, FieldCondition, MinShould, Predicate, Range};
-use quiver_core::model::payload::Segment;
-use quiver_core::model::{Condition, Filter, Path, Payload, PointId, Slot, VectorName};
+use quiver_model::filter::{EffectivePredicates, FieldCondition, MinShould, Predicate, Range};
+use quiver_model::payload::Segment;
+use quiver_model::{Condition, Filter, Path, Payload, PointId, Slot, VectorName};
 use roaring::RoaringBitmap;
 
 use crate::bounds::{Bounds, ConditionBounds, SlotCounts, Slots};

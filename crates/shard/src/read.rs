@@ -12,8 +12,8 @@ use quiver_core::filter::CompiledFilter;
 use quiver_core::index::{
     Bitmap, Column, Cost, Pin, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop, Stopped,
 };
-use quiver_core::model::vector::split_stored_name;
-use quiver_core::model::{
+use quiver_model::vector::split_stored_name;
+use quiver_model::{
     Condition, Filter, Metric, NamedVectors, Path, Payload, PayloadSelector, PointId, PointVersion, Record, Slot,
     Vector, VectorName, VectorSelector,
 };
@@ -607,9 +607,9 @@ pub fn hit_order(metric: Metric, a: &Hit, b: &Hit) -> cmp::Ordering {
 mod tests {
     use std::cell::Cell;
 
-    use quiver_core::model::ids::ShardId;
-    use quiver_core::model::write::UpsertMode;
-    use quiver_core::model::{Point, PointOp, PointSelector};
+    use quiver_model::ids::ShardId;
+    use quiver_model::write::UpsertMode;
+    use quiver_model::{Point, PointOp, PointSelector};
     use quiver_storage::PointDb;
 
     use super::*;

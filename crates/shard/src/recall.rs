@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use quiver_core::index::{Bitmap, SearchParams, Stop, Stopped};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::vector::split_stored_name;
-use quiver_core::model::{Vector, VectorName};
+use quiver_model::datetime::Timestamp;
+use quiver_model::vector::split_stored_name;
+use quiver_model::{Vector, VectorName};
 
 use crate::{RecallHistory, Shard};
 
@@ -129,9 +129,9 @@ mod tests {
     use std::path::Path;
 
     use quiver_core::index::QuantizationParams;
-    use quiver_core::model::ids::ShardId;
-    use quiver_core::model::write::UpsertMode;
-    use quiver_core::model::{Condition, Filter, Payload, Point, PointId, PointOp};
+    use quiver_model::ids::ShardId;
+    use quiver_model::write::UpsertMode;
+    use quiver_model::{Condition, Filter, Payload, Point, PointId, PointOp};
     use quiver_storage::PointDb;
 
     use super::*;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::AddAssign;
 
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::datetime::Timestamp;
 
 /// Minutes with measurements that are kept: six hours of a busy collection, in some 15 kB.
 const MINUTES_MAX: usize = 360;

@@ -11,7 +11,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use quiver_core::model::PointId;
+use quiver_model::PointId;
 
 /// Bounds the memory (24 bytes each). A search may miss points if more than this are replaced while it runs.
 const REMEMBERED_MAX: usize = 65_536;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use quiver_core::memory::Memory;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
 use crate::checkpoint::import_checkpoint;

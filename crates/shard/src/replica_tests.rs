@@ -5,9 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quiver_core::model::ids::ShardId;
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{Payload, Point, PointOp, PointSelector};
+use quiver_model::ids::ShardId;
+use quiver_model::write::UpsertMode;
+use quiver_model::{Payload, Point, PointOp, PointSelector};
 use quiver_storage::PointDb;
 
 use super::*;

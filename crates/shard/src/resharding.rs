@@ -9,8 +9,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quiver_core::model::ids::SlotRange;
-use quiver_core::model::{Point, PointId, PointOp, ShardId};
+use quiver_model::ids::SlotRange;
+use quiver_model::{Point, PointId, PointOp, ShardId};
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 

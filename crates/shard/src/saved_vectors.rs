@@ -10,7 +10,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use quiver_core::index::{Column, RestoringColumn};
-use quiver_core::model::{PointId, PointVersion, Vector, VectorName};
+use quiver_model::{PointId, PointVersion, Vector, VectorName};
 use quiver_storage::StorageError;
 
 use crate::Shard;

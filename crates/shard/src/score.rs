@@ -11,7 +11,7 @@ use std::ptr;
 use quiver_core::distance::{Distances, distance, max_sim_distance, sparse_dot};
 use quiver_core::filter::CompiledFilter;
 use quiver_core::index::{Bitmap, Column, Cost, Pin, Reason, Stop, Strategy};
-use quiver_core::model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
+use quiver_model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
 use serde::{Deserialize, Serialize};
 
 use crate::examples::likely;

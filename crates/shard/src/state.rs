@@ -35,8 +35,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
 use quiver_core::index::{CheckpointError, Tuning};
-use quiver_core::model::VectorName;
-use quiver_core::model::collection::Expiry;
+use quiver_model::VectorName;
+use quiver_model::collection::Expiry;
 
 use crate::convert::Conversions;
 use crate::dropped::{Dropped, Sweep};

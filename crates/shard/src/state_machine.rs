@@ -67,8 +67,8 @@ impl StateMachine for Replica {
 mod tests {
     use std::collections::BTreeMap;
 
-    use quiver_core::model::write::UpsertMode;
-    use quiver_core::model::{NamedVectors, Payload, Point, PointId, PointOp, ShardId};
+    use quiver_model::write::UpsertMode;
+    use quiver_model::{NamedVectors, Payload, Point, PointId, PointOp, ShardId};
     use quiver_storage::{DbSettings, PointDb};
 
     use super::*;

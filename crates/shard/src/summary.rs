@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::field_index::FieldIndexKind;
-use quiver_core::model::{Path, VectorName};
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::{Path, VectorName};
 use serde::{Deserialize, Serialize};
 
 use crate::{Shard, ShardStatus, VectorCounts};

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use quiver_core::index::{IndexParams, QuantizationParams, SparseCounts, Stop, VectorStorage};
-use quiver_core::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams};
-use quiver_core::model::ids::ShardId;
-use quiver_core::model::vector::normalize_rows;
-use quiver_core::model::write::{PointVectors, UpsertMode};
-use quiver_core::model::{
+use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams};
+use quiver_model::ids::ShardId;
+use quiver_model::vector::normalize_rows;
+use quiver_model::write::{PointVectors, UpsertMode};
+use quiver_model::{
     Condition, Filter, Metric, MultiVector, NamedVectors, Payload, PayloadSelector, Point, PointOp, PointSelector,
     Record, SparseVector, Vector, VectorSelector,
 };
@@ -117,7 +117,7 @@ fn payload(value: serde_json::Value) -> Payload {
 }
 
 fn color_is(color: &str) -> Filter {
-    use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+    use quiver_model::filter::{FieldCondition, Match, Predicate};
     let predicates = vec![Predicate::Match(Match::Keyword(color.to_owned()))];
     let condition = FieldCondition { key: "color".parse().unwrap(), predicates };
     Filter { must: vec![Condition::Field(condition)], ..Filter::default() }
@@ -132,7 +132,7 @@ impl Reference {
         point.payload.0.get("color") == Some(&json!(color))
     }
     fn filter_color(filter: &Filter) -> String {
-        use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+        use quiver_model::filter::{FieldCondition, Match, Predicate};
         match filter.must.as_slice() {
             [Condition::Field(FieldCondition { predicates, .. })] => match predicates.as_slice() {
                 [Predicate::Match(Match::Keyword(color))] => color.clone(),
@@ -618,7 +618,7 @@ fn settings_can_change_while_the_points_of_a_command_are_chosen() {
 /// It would take ten minutes to prepare the list again for each point.
 #[test]
 fn a_long_list_is_prepared_once_for_many_points() {
-    use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+    use quiver_model::filter::{FieldCondition, Match, Predicate};
     const POINTS: u64 = 10_000;
     let dir = tempfile::tempdir().unwrap();
     let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quiver_core::index::SLOT_COUNT_MAX;
 use quiver_core::index::payload::FieldSpec;
-use quiver_core::model::{NamedVectors, Payload, PointId, PointVersion, Slot, VectorName};
+use quiver_model::{NamedVectors, Payload, PointId, PointVersion, Slot, VectorName};
 use quiver_storage::StorageError;
 
 use crate::dropped::Dropped;

@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 
 use quiver_core::index::Stop;
 use quiver_core::index::payload::FieldIndex;
-use quiver_core::model::query::OrderValue;
-use quiver_core::model::{Filter, Path, Slot};
+use quiver_model::query::OrderValue;
+use quiver_model::{Filter, Path, Slot};
 use serde::{Deserialize, Serialize};
 
 use crate::plan::check;

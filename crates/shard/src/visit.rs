@@ -2,7 +2,7 @@
 
 use quiver_core::filter::CompiledFilter;
 use quiver_core::index::Stop;
-use quiver_core::model::{Filter, PointId, Slot};
+use quiver_model::{Filter, PointId, Slot};
 
 use crate::bounds::Bounds;
 use crate::plan::{PAYLOADS_AT_ONCE, SCANNED_PER_LOOKUP, check};

@@ -1,6 +1,6 @@
 //! Manual compactions, for both databases. RocksDB compacts by itself only while it is written to.
 
-use quiver_core::index::Stop;
+use quiver_model::stop::Stop;
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
 use crate::error::StorageError;

@@ -3,7 +3,7 @@
 //! A note is a node-level entry. It is written in the batch that deletes the shard's keys, so no crash or restart separates the two, and
 //! is removed once the files have been compacted. Earlier versions ignore it.
 
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 
 use crate::rocks::Rocks;
 

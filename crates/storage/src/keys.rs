@@ -19,7 +19,7 @@
 //! and the length follows from the tag. Data format 2 adds tag 2, a text: each byte of its UTF-8 plus one, then 0. So no id key is the
 //! beginning of another one, and a text may have NUL.
 
-use quiver_core::model::{PointId, ShardId};
+use quiver_model::{PointId, ShardId};
 use uuid::Uuid;
 
 const TAG_NUM: u8 = 0;

@@ -23,7 +23,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use rocksdb::{Cache, DBCompressionType, DBRecoveryMode, WriteBatch};
 
 use crate::error::{Faults, StorageError};

@@ -76,7 +76,7 @@ fn masked(crc: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::ShardId;
+    use quiver_model::ShardId;
 
     use super::*;
     use crate::{DbSettings, LogDb, LogRecord};

@@ -33,7 +33,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex, RwLock};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use rocksdb::{Cache, DBCompressionType, Range, WriteBatch};
 
 use crate::error::{Faults, StorageError};

@@ -11,7 +11,7 @@
 //!   the log index (u64 LE) of an entry and 0 of everything else, so an entry under a wrong index is detected.
 
 use half::f16;
-use quiver_core::model::{MultiVector, PointVersion, SparseVector, Vector};
+use quiver_model::{MultiVector, PointVersion, SparseVector, Vector};
 
 /// Written into the first byte of every value; also the version of the database folders.
 pub(crate) const FORMAT_VERSION: u8 = 1;

@@ -120,7 +120,7 @@ fn length_without_zeros(file: &File) -> io::Result<u64> {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::ShardId;
+    use quiver_model::ShardId;
 
     use super::*;
     use crate::{DbSettings, LogDb, LogRecord, PointDb};

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use figment::value::Value;
-use quiver_core::model::collection::CollectionName;
+use quiver_model::collection::CollectionName;
 use quiver_service::StartupRecovery;
 
 use super::LogFormat;

@@ -3,8 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use quiver_core::model::inference::is_bm25;
 use quiver_inference::{ModelSettings, Source};
+use quiver_model::inference::is_bm25;
 use quiver_tls::is_http;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{MapAccess, Visitor};

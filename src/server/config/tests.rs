@@ -3,7 +3,7 @@
 use figment::Figment;
 use figment::providers::{Format, Serialized, Yaml};
 use figment::value::Value;
-use quiver_core::model::collection::CollectionName;
+use quiver_model::collection::CollectionName;
 use quiver_service::StartupRecovery;
 
 use super::names::names_in;

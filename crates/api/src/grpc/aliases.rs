@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use quiver_core::model::collection::AliasAction;
+use quiver_model::collection::AliasAction;
 use quiver_service::Alias;
 
 use super::call::Times;

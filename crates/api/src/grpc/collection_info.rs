@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     CollectionConfig, Datatype, HnswConfigDiff, IndexingAlgorithm, IndexingEffort, Memory, Modifier,
     OptimizersConfigDiff, RescoringStrategy, ShardingMethod, SparseVectorParams, VectorParams, VectorsConfig,
     WalConfigDiff,
 };
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::{Metric, VectorName};
+use quiver_model::datetime::Timestamp;
+use quiver_model::{Metric, VectorName};
 use quiver_service::{CollectionReport, CollectionStatus};
 
 use super::fields::wire_from_field;

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     CollectionConfig, CollectionConfigDiff, CollectionName, Datatype, Expiry, HnswConfigDiff, IndexingAlgorithm,
     IndexingEffort, Memory, Modifier, NewVector, OptimizersConfigDiff, RescoringStrategy, ShardingMethod,
     SparseIndexParams, SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig,
     WalConfigDiff,
 };
-use quiver_core::model::{Metric, Payload, VectorName};
+use quiver_model::{Metric, Payload, VectorName};
 use quiver_service::WriteOptions;
 
 use super::call::Times;

@@ -3,12 +3,12 @@
 // `on_disk` is deprecated, and clients still send it.
 #![allow(deprecated)]
 
-use quiver_core::model::Path;
-use quiver_core::model::field_index::{
+use quiver_model::Path;
+use quiver_model::field_index::{
     FieldIndexKind, FieldIndexSchema, IntegerParams, KeywordParams, PlacementParams, Stemmer, Stopwords, TextParams,
     TokenizerKind,
 };
-use quiver_core::model::query::{FacetHit, FacetValue};
+use quiver_model::query::{FacetHit, FacetValue};
 use quiver_service::{FieldReport, WriteOptions};
 
 use super::call::Times;

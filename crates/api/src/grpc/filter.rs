@@ -1,10 +1,10 @@
 //! Conversion of filters (docs/protocol.md, "Filters").
 
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::filter::{Match, MinShould, Predicate, Range, ValuesCount};
-use quiver_core::model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
-use quiver_core::model::number::Number;
-use quiver_core::model::{Condition, Filter};
+use quiver_model::datetime::Timestamp;
+use quiver_model::filter::{Match, MinShould, Predicate, Range, ValuesCount};
+use quiver_model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
+use quiver_model::number::Number;
+use quiver_model::{Condition, Filter};
 
 use super::pb;
 use super::pb::condition::ConditionOneOf;
@@ -220,8 +220,8 @@ fn values_count(wire: pb::ValuesCount) -> ValuesCount {
 mod tests {
     use std::collections::BTreeSet;
 
-    use quiver_core::model::filter::FieldCondition;
-    use quiver_core::model::{Path, PointId};
+    use quiver_model::filter::FieldCondition;
+    use quiver_model::{Path, PointId};
 
     use super::*;
     use crate::grpc::pb::point_id::PointIdOptions;

@@ -1,6 +1,6 @@
 //! Conversion of formulas (docs/protocol.md, "Formulas").
 
-use quiver_core::model::formula::{Decay, Expression, Formula};
+use quiver_model::formula::{Decay, Expression, Formula};
 
 use super::filter::{condition_from_wire, geo_point};
 use super::pb;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prost::Message;
-use quiver_core::model::PointOp;
+use quiver_model::PointOp;
 
 use super::call::Calls;
 use super::status::checked;

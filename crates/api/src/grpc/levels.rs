@@ -1,11 +1,11 @@
 //! Conversion of queries, prefetches, groups and matrices (docs/protocol.md, "Queries").
 
-use quiver_core::model::query::{
+use quiver_model::query::{
     ContextPair, Fusion, Group, GroupId, GroupsRequest, IdfCorpus, LookupFrom, Matrix, MatrixRequest, OrderBy,
     OrderValue, QueryLevel, QueryRequest, Ranking, RecommendStrategy, RelevanceFeedback, SearchOptions, StartFrom,
     Target, WithLookup,
 };
-use quiver_core::model::{PayloadSelector, Vector};
+use quiver_model::{PayloadSelector, Vector};
 
 use super::filter::{filter_of_read, timestamp_from_wire};
 use super::formula::formula;

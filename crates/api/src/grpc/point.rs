@@ -1,8 +1,8 @@
 //! Conversion of ids, points and selectors (docs/protocol.md, "Point ids", "Vectors" and "Selectors").
 
-use quiver_core::model::point::{PrefetchResult, PrefetchResults};
-use quiver_core::model::write::PointVectors;
-use quiver_core::model::{PayloadSelector, Point, PointId, PointSelector, Record, ScoredPoint, VectorSelector};
+use quiver_model::point::{PrefetchResult, PrefetchResults};
+use quiver_model::write::PointVectors;
+use quiver_model::{PayloadSelector, Point, PointId, PointSelector, Record, ScoredPoint, VectorSelector};
 use quiver_service::Consistency;
 
 use super::filter::filter_from_wire;
@@ -194,7 +194,7 @@ fn wire_from_prefetch_results(results: PrefetchResults) -> Vec<pb::PrefetchResul
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::{NamedVectors, Payload, Vector};
+    use quiver_model::{NamedVectors, Payload, Vector};
     use serde_json::json;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! The `Points` service.
 
 use prost::Message;
-use quiver_core::model::{PointOp, ScoredPoint};
+use quiver_model::{PointOp, ScoredPoint};
 use quiver_service::{Bucket, Error, FieldStats, HitsAndTotal, Service};
 use tonic::{Request, Response, Status};
 

@@ -1,6 +1,6 @@
 //! Conversion of quantization settings (docs/vectors.md, "Quantization").
 
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     BinaryEncoding, BinaryQuantization, BinaryQueryEncoding, CompressionRatio, Disabled, Memory, ProductQuantization,
     QuantizationChange, QuantizationConfig, ScalarQuantization, ScalarType, TurboBits, TurboQuantization,
 };

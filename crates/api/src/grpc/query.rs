@@ -1,8 +1,8 @@
 //! Conversion of all reads (docs/protocol.md, "Reads").
 
-use quiver_core::model::collection::ShardKeySelector;
-use quiver_core::model::query::{FacetRequest, GroupsRequest, MatrixRequest, ScrollRequest};
-use quiver_core::model::{PayloadSelector, PointId, QueryRequest, VectorSelector};
+use quiver_model::collection::ShardKeySelector;
+use quiver_model::query::{FacetRequest, GroupsRequest, MatrixRequest, ScrollRequest};
+use quiver_model::{PayloadSelector, PointId, QueryRequest, VectorSelector};
 use quiver_service::{CountRequest, ReadOptions, Scope};
 
 use super::call::Times;
@@ -200,12 +200,12 @@ fn same_collection(errors: &mut ValidationErrors, at: At<'_>, batch: &str, entry
 mod tests {
     use std::time::Duration;
 
-    use quiver_core::model::formula::{Expression, Formula, Variable};
-    use quiver_core::model::query::{
+    use quiver_model::formula::{Expression, Formula, Variable};
+    use quiver_model::query::{
         ContextPair, Direction, Fusion, LookupFrom, Mmr, OrderBy, QueryLevel, Ranking, RecommendStrategy,
         RelevanceFeedback, SearchOptions, Target,
     };
-    use quiver_core::model::{Filter, Vector};
+    use quiver_model::{Filter, Vector};
     use quiver_service::Consistency;
 
     use super::*;

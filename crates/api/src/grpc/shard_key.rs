@@ -1,6 +1,6 @@
 //! Conversion of shard keys (docs/protocol.md, "Shard keys").
 
-use quiver_core::model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::collection::{ShardKey, ShardKeySelector};
 
 use super::pb::{self, shard_key};
 use super::point::required;

@@ -3,7 +3,7 @@
 // A deprecated field is still part of the message.
 #![allow(deprecated)]
 
-use quiver_core::model::collection::{StrictModeConfig, StrictModeMultivectorConfig, StrictModeSparseConfig};
+use quiver_model::collection::{StrictModeConfig, StrictModeMultivectorConfig, StrictModeSparseConfig};
 
 use super::pb;
 use crate::checks::{self, At, Checked, ValidationErrors};

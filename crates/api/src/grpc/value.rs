@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::Payload;
+use quiver_model::Payload;
 use serde_json::{Map, Number, Value};
 
 use super::pb;

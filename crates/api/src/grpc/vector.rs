@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::query::Target;
-use quiver_core::model::{NamedVectors, Payload, Vector};
+use quiver_model::query::Target;
+use quiver_model::{NamedVectors, Payload, Vector};
 use serde_json::Map;
 
 use super::pb::vector::Vector as Form;
@@ -140,8 +140,8 @@ fn wire_from_vector(vector: Vector) -> pb::VectorOutput {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::{MultiVector, PointId, SparseVector};
     use quiver_core::text::{Bm25, Bm25Options};
+    use quiver_model::{MultiVector, PointId, SparseVector};
 
     use super::*;
     use crate::checks::At;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::collection::ShardKeySelector;
-use quiver_core::model::write::{Precondition, UpsertMode};
-use quiver_core::model::{Path, Payload, PointOp};
+use quiver_model::collection::ShardKeySelector;
+use quiver_model::write::{Precondition, UpsertMode};
+use quiver_model::{Path, Payload, PointOp};
 use quiver_service::{Scope, WriteAck, WriteOptions, WriteStatus};
 
 use super::call::Times;
@@ -332,9 +332,9 @@ pub(super) fn wire_from_ack(ack: WriteAck) -> pb::UpdateResult {
 mod tests {
     use std::time::Duration;
 
-    use quiver_core::model::collection::ShardKey;
-    use quiver_core::model::write::PointVectors;
-    use quiver_core::model::{Filter, NamedVectors, Point, PointId, PointSelector, Vector};
+    use quiver_model::collection::ShardKey;
+    use quiver_model::write::PointVectors;
+    use quiver_model::{Filter, NamedVectors, Point, PointId, PointSelector, Vector};
     use serde_json::json;
 
     use super::*;

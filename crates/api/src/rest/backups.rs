@@ -124,7 +124,7 @@ impl From<BackupTask> for TaskOut {
     }
 }
 
-fn shown(at: quiver_core::model::datetime::Timestamp) -> String {
+fn shown(at: quiver_model::datetime::Timestamp) -> String {
     with_zone(at).unwrap_or_default()
 }
 

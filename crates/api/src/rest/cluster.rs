@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::collection::ShardKey;
+use quiver_model::collection::ShardKey;
 use quiver_service::{
     ClusterReport, MissedShards, NewShardKey, NoRoom, NodeReport, NodeState, PointCopy, ReplicaState, ReshardingReport,
     ShardCount, ShardLayout, StuckReplicas,

@@ -1,6 +1,6 @@
 //! Collections and aliases (docs/protocol.md, "Collections").
 
-use quiver_core::model::collection::AliasAction;
+use quiver_model::collection::AliasAction;
 use quiver_service::{Alias, InitFrom};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     CollectionConfig, CollectionConfigDiff, Datatype, HnswConfigDiff, Memory, Modifier, MultivectorConfig, NewVector,
     OptimizersConfigDiff, QuantizationChange, QuantizationConfig, RescoringStrategy, ShardingMethod, SparseIndexParams,
     SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
 };
-use quiver_core::model::{Metric, Payload, VectorName};
+use quiver_model::{Metric, Payload, VectorName};
 use quiver_service::{CollectionReport, CollectionStatus};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! Parsing of collection settings, compared with the expected model or the exact error.
 
-use quiver_core::model::Payload;
+use quiver_model::Payload;
 
 use super::*;
 use crate::rest::call::parse;

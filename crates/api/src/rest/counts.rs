@@ -1,6 +1,6 @@
 //! Counts of points and of values, and statistics (docs/protocol.md, "Count" and "Aggregations").
 
-use quiver_core::model::query::OrderValue;
+use quiver_model::query::OrderValue;
 use quiver_service::{Bucket, CountRequest, Counted, FieldStats, Scope};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

@@ -2,13 +2,13 @@
 
 use std::fmt;
 
-use quiver_core::model::Path;
-use quiver_core::model::collection::Memory;
-use quiver_core::model::field_index::{
+use quiver_model::Path;
+use quiver_model::collection::Memory;
+use quiver_model::field_index::{
     FieldIndexKind, FieldIndexSchema, IntegerParams, KeywordParams, PlacementParams, Stemmer, Stopwords, TextParams,
     TokenizerKind,
 };
-use quiver_core::model::query::{FacetHit, FacetRequest, FacetValue};
+use quiver_model::query::{FacetHit, FacetRequest, FacetValue};
 use quiver_service::{FieldReport, Scope};
 use schemars::JsonSchema;
 use serde::de::value::MapAccessDeserializer;

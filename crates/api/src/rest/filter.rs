@@ -6,10 +6,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use quiver_core::model::filter::{Match, MinShould, Predicate, Range, ValuesCount};
-use quiver_core::model::geo::{GeoBox, GeoPoint};
-use quiver_core::model::number::Number;
-use quiver_core::model::{Condition, Filter};
+use quiver_model::filter::{Match, MinShould, Predicate, Range, ValuesCount};
+use quiver_model::geo::{GeoBox, GeoPoint};
+use quiver_model::number::Number;
+use quiver_model::{Condition, Filter};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde::de::value::MapAccessDeserializer;

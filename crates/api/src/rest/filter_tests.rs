@@ -1,8 +1,8 @@
 //! Parsing of filters, compared with the expected model or the exact error.
 
-use quiver_core::model::PointId;
-use quiver_core::model::filter::FieldCondition;
-use quiver_core::model::geo::{GeoPolygon, GeoRadius};
+use quiver_model::PointId;
+use quiver_model::filter::FieldCondition;
+use quiver_model::geo::{GeoPolygon, GeoRadius};
 
 use super::*;
 use crate::rest::call::parse;
@@ -184,7 +184,7 @@ fn a_range_has_numbers_or_datetimes() {
         Predicate::Range(Range { gt: Some(1_768_907_445_451_174_114_i64.into()), lte: Some(u64::MAX.into()), ..none })
     );
     assert_eq!(of("{}"), Predicate::Range(none));
-    let day = quiver_core::model::datetime::Timestamp::parse("2024-02-03T00:00:00Z").unwrap();
+    let day = quiver_model::datetime::Timestamp::parse("2024-02-03T00:00:00Z").unwrap();
     assert_eq!(
         of(r#"{"lte": "2024-02-03"}"#),
         Predicate::DatetimeRange(Range { lt: None, lte: Some(day), gt: None, gte: None })

@@ -1,7 +1,7 @@
 //! Parsing of formulas (docs/protocol.md, "Formulas"). An expression is a number, a variable's name, a condition, or an
 //! object with one operation.
 
-use quiver_core::model::formula::{Decay, Expression, Formula};
+use quiver_model::formula::{Decay, Expression, Formula};
 use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::Deserialize;
 use serde_json::{Map, Value};

@@ -1,7 +1,7 @@
 //! Entry points of `quiver::fuzzing`: parse and convert bodies as the handlers do.
 
-use quiver_core::model::formula::Formula;
-use quiver_core::model::{Filter, PointOp};
+use quiver_model::formula::Formula;
+use quiver_model::{Filter, PointOp};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 

@@ -1,7 +1,7 @@
 //! Groups, matrices, and the old recommend and discover (docs/protocol.md, "Groups", "Distance matrix" and "Legacy endpoints").
 
-use quiver_core::model::PayloadSelector;
-use quiver_core::model::query::{Group, GroupId, GroupsRequest, Matrix, MatrixRequest, QueryLevel, WithLookup};
+use quiver_model::PayloadSelector;
+use quiver_model::query::{Group, GroupId, GroupsRequest, Matrix, MatrixRequest, QueryLevel, WithLookup};
 use quiver_service::Scope;
 use schemars::{JsonSchema, json_schema};
 use serde::{Deserialize, Serialize, Serializer};

@@ -1,7 +1,7 @@
 //! Writes (docs/protocol.md, "Writes"). The body of each change is converted to one operation, alone or in a batch.
 
-use quiver_core::model::write::{self, Precondition, UpsertMode};
-use quiver_core::model::{NamedVectors, Path, Payload, Point, PointOp, PointSelector};
+use quiver_model::write::{self, Precondition, UpsertMode};
+use quiver_model::{NamedVectors, Path, Payload, Point, PointOp, PointSelector};
 use quiver_service::Scope;
 use schemars::JsonSchema;
 use serde::Deserialize;

@@ -1,7 +1,7 @@
 //! Parsing of writes, compared with the expected model or the exact error.
 
-use quiver_core::model::{Condition, Filter, MultiVector, PointId, SparseVector, Vector};
 use quiver_core::text::{Bm25, Bm25Options};
+use quiver_model::{Condition, Filter, MultiVector, PointId, SparseVector, Vector};
 use serde_json::json;
 
 use super::*;

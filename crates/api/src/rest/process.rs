@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
-use quiver_core::model::CollectionConfig;
+use quiver_model::CollectionConfig;
 use quiver_service::{CollectionReport, CollectionStatus, Error};
 use schemars::JsonSchema;
 use serde::Serialize;

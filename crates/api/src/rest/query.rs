@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use quiver_core::model::PayloadSelector;
-use quiver_core::model::query::{
+use quiver_model::PayloadSelector;
+use quiver_model::query::{
     ContextPair, Fusion, LookupFrom, QueryLevel, QueryRequest, Ranking, RecommendStrategy, RelevanceFeedback,
     StartFrom, Target,
 };
@@ -371,7 +371,7 @@ impl DiscoverBody {
 
 impl OrderByBody {
     /// Converts the order.
-    pub(super) fn convert(self, errors: &mut ValidationErrors) -> Checked<quiver_core::model::query::OrderBy> {
+    pub(super) fn convert(self, errors: &mut ValidationErrors) -> Checked<quiver_model::query::OrderBy> {
         let (key, direction, start_from) = match self {
             OrderByBody::Key(key) => (key, None, None),
             OrderByBody::Object { key, direction, start_from } => (key, direction, start_from),

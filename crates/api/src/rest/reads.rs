@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use quiver_core::model::collection::ShardKeySelector;
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::{PayloadSelector, PointId, ScoredPoint, VectorSelector};
+use quiver_model::collection::ShardKeySelector;
+use quiver_model::query::ScrollRequest;
+use quiver_model::{PayloadSelector, PointId, ScoredPoint, VectorSelector};
 use quiver_service::{Error, HitsAndTotal, Scope};
 use schemars::JsonSchema;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};

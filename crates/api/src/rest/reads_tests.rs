@@ -1,13 +1,13 @@
 //! Parsing of reads, compared with the expected model or the exact error.
 
-use quiver_core::model::collection::{ShardKey, ShardKeySelector};
-use quiver_core::model::formula::{Decay, Expression, Variable};
-use quiver_core::model::query::{
+use quiver_core::text::{Bm25, Bm25Options};
+use quiver_model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::formula::{Decay, Expression, Variable};
+use quiver_model::query::{
     ContextPair, Direction, Fusion, IdfCorpus, LookupFrom, Mmr, OrderBy, QueryLevel, QueryRequest, Ranking,
     RecommendStrategy, RelevanceFeedback, SearchOptions, StartFrom, Target,
 };
-use quiver_core::model::{SparseVector, Vector};
-use quiver_core::text::{Bm25, Bm25Options};
+use quiver_model::{SparseVector, Vector};
 
 use super::*;
 use crate::rest::call::parse;
@@ -256,7 +256,7 @@ fn every_kind_of_query_is_read() {
     );
     assert_eq!(
         ranking(r#"{"order_by": {"key": "a", "start_from": "1970-01-01T00:00:01Z"}}"#),
-        order(Direction::Asc, Some(StartFrom::Datetime(quiver_core::model::datetime::Timestamp(1_000_000))))
+        order(Direction::Asc, Some(StartFrom::Datetime(quiver_model::datetime::Timestamp(1_000_000))))
     );
     let Ranking::Formula(formula) = ranking(
         r#"{"formula": {"sum": ["$score", {"mult": [2, {"key": "a", "match": {"value": 1}}]},

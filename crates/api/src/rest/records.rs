@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use quiver_core::model::point::PrefetchResult;
-use quiver_core::model::query::OrderValue;
-use quiver_core::model::{NamedVectors, Payload, PointId, Record, ScoredPoint, Vector};
+use quiver_model::point::PrefetchResult;
+use quiver_model::query::OrderValue;
+use quiver_model::{NamedVectors, Payload, PointId, Record, ScoredPoint, Vector};
 use quiver_service::{WriteAck, WriteStatus};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::ser::{SerializeMap, SerializeStruct};

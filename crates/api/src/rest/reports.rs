@@ -4,7 +4,7 @@
 //! are not indexed yet. Indexing the tail is the only optimization. It starts at once, so none is ever queued, and no
 //! history is kept.
 
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::datetime::Timestamp;
 use quiver_service::{ShardReport, UnindexedField, Warning};
 use schemars::JsonSchema;
 use serde::Serialize;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use quiver_core::model::query::{IdfCorpus, SearchOptions};
-use quiver_core::model::{Path, PayloadSelector, VectorSelector};
+use quiver_model::query::{IdfCorpus, SearchOptions};
+use quiver_model::{Path, PayloadSelector, VectorSelector};
 use schemars::{JsonSchema, json_schema};
 use serde::Deserialize;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::fmt;
 use std::marker::PhantomData;
 
-use quiver_core::model::PointId;
-use quiver_core::model::collection::{ShardKey, ShardKeySelector};
-use quiver_core::model::ids::TEXT_ID_BYTES_MAX;
+use quiver_model::PointId;
+use quiver_model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::ids::TEXT_ID_BYTES_MAX;
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};

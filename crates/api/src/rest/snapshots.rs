@@ -6,7 +6,7 @@ use axum::extract::multipart::{MultipartError, MultipartRejection};
 use axum::http::{HeaderValue, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
-use quiver_core::model::collection::CollectionName;
+use quiver_model::collection::CollectionName;
 use quiver_service::{Service, SnapshotBody, SnapshotDescription, SnapshotSource, SnapshotsOf};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};

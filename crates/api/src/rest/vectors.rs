@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use quiver_core::model::query::Target;
-use quiver_core::model::{NamedVectors, Vector};
+use quiver_model::query::Target;
+use quiver_model::{NamedVectors, Vector};
 use schemars::json_schema;
 use serde::de::value::SeqAccessDeserializer;
 use serde::de::{Deserialize, DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};

@@ -40,8 +40,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quiver_control::{OpenError, Overload};
-use quiver_core::model::ShardId;
 use quiver_engine::Error;
+use quiver_model::ShardId;
 use quiver_runtime::task;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;

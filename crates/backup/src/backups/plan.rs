@@ -1,7 +1,7 @@
 //! What of an archive is needed for a moment, which moments there are, and what is no longer needed. Pure.
 
-use quiver_core::model::datetime::Timestamp;
 use quiver_engine::Gap;
+use quiver_model::datetime::Timestamp;
 use quiver_raft::ArchivedEntry;
 
 use super::archive::{Archived, Segment, State};

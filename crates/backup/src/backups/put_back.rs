@@ -7,14 +7,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use quiver_cluster::Collection;
-use quiver_core::model::collection::{ShardKey, ShardKeySelector};
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{Condition, Filter, PayloadSelector, Point, PointId, PointOp, VectorName, VectorSelector};
 use quiver_engine::Error;
 use quiver_engine::checks::{by_shard, name_for_log};
 use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
+use quiver_model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::query::ScrollRequest;
+use quiver_model::write::UpsertMode;
+use quiver_model::{Condition, Filter, PayloadSelector, Point, PointId, PointOp, VectorName, VectorSelector};
 use quiver_shard::{decode_plain_upsert, encode_command};
 
 use super::restore::Moment;

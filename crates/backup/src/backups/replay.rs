@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use quiver_cluster::{META_GROUP, Meta, MetaCommand, MetaState};
-use quiver_core::model::ShardId;
-use quiver_core::model::datetime::Timestamp;
 use quiver_engine::Error;
+use quiver_model::ShardId;
+use quiver_model::datetime::Timestamp;
 use quiver_raft::{ArchivedEntry, StateMachine, apply_archived};
 use quiver_shard::{Replica, ShardSettings, is_copy};
 use quiver_storage::{DUMP_FILE, DbSettings, LogRecord, PointDb, ShardStore, StorageError};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use quiver_cluster::{Collection, META_GROUP, MetaCommand, MetaState};
 use quiver_control::own_time;
 use quiver_core::index::Stop;
-use quiver_core::model::ShardId;
-use quiver_core::model::collection::{AliasAction, CollectionName, NAME_SEPARATOR};
-use quiver_core::model::datetime::Timestamp;
 use quiver_engine::error_conversions::from_read;
 use quiver_engine::{Error, note_name};
+use quiver_model::ShardId;
+use quiver_model::collection::{AliasAction, CollectionName, NAME_SEPARATOR};
+use quiver_model::datetime::Timestamp;
 use tokio::runtime::Handle;
 
 use super::archive::{Backup, Segment};

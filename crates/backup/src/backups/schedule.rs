@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use quiver_cluster::{Collection, META_GROUP};
 use quiver_control::own_time;
-use quiver_core::model::collection::CollectionName;
-use quiver_core::model::datetime::Timestamp;
 use quiver_engine::Error;
+use quiver_model::collection::CollectionName;
+use quiver_model::datetime::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::archive::{Backup, Removed};

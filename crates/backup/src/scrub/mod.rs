@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metrics::gauge;
-use quiver_core::model::ids::named;
-use quiver_core::model::{PointId, ShardId};
 use quiver_engine::{Engine, Error};
+use quiver_model::ids::named;
+use quiver_model::{PointId, ShardId};
 use quiver_runtime::task;
 use quiver_shard::Shard;
 use quiver_storage::{PointDb, StorageError, count_damage};

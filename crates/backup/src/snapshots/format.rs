@@ -27,17 +27,17 @@ use std::io::{self, Read, Write};
 
 use quiver_cluster::{Collection, ShardPlace, format1, shard_of_slot};
 use quiver_core::index::Stop;
-use quiver_core::model::collection::{
+use quiver_engine::SHARDS_PER_COLLECTION_MAX;
+use quiver_engine::checks::check_stored;
+use quiver_model::collection::{
     CollectionConfig, CollectionName, DIM_MAX, DIM_MIN, HNSW_EF_CONSTRUCT_MAX, HNSW_M_MAX, HnswConfigDiff, ShardKey,
     ShardingMethod,
 };
-use quiver_core::model::field_index::FieldIndexSchema;
-use quiver_core::model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
-use quiver_core::model::vector::split_stored_name;
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
-use quiver_engine::SHARDS_PER_COLLECTION_MAX;
-use quiver_engine::checks::check_stored;
+use quiver_model::field_index::FieldIndexSchema;
+use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
+use quiver_model::vector::split_stored_name;
+use quiver_model::write::UpsertMode;
+use quiver_model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
 use quiver_shard::{Shard, decode_plain_upsert, encode_command};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};

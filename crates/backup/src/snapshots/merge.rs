@@ -11,9 +11,9 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use quiver_core::model::{Point, PointId, PointOp, PointSelector};
 use quiver_engine::Error;
 use quiver_engine::checks::name_for_log;
+use quiver_model::{Point, PointId, PointOp, PointSelector};
 use quiver_runtime::task;
 use quiver_shard::{decode_plain_upsert, encode_command};
 use tokio::sync::mpsc;

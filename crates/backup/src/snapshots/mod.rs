@@ -52,9 +52,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use quiver_core::model::PointId;
 use quiver_engine::error_conversions::from_read;
 use quiver_engine::{Engine, Error};
+use quiver_model::PointId;
 use quiver_shard::ReadError;
 use quiver_storage::StorageError;
 

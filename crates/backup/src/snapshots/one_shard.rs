@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use quiver_control::{RunningShard, ShardRoute};
 use quiver_core::index::Stop;
-use quiver_core::model::{Point, ShardId};
 use quiver_engine::Error;
 use quiver_engine::route::CollectionRoute;
+use quiver_model::{Point, ShardId};
 use quiver_shard::{PointsView, decode_plain_upsert};
 
 use super::SnapshotError;

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::VectorName;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::{Error, ReadOptions};
+use quiver_model::VectorName;
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use quiver_control::{RemoteShard, decode, encode, holders};
-use quiver_core::model::{ShardId, VectorName};
 use quiver_engine::Error;
 use quiver_engine::route::CollectionRoute;
+use quiver_model::{ShardId, VectorName};
 use quiver_peer::{AnswerStream, PeerClients};
 use quiver_raft::Peer;
 use quiver_runtime::task;

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::{Point, PointId, SparseVector, Vector};
 use quiver_engine::Error;
+use quiver_model::{Point, PointId, SparseVector, Vector};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 

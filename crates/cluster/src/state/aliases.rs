@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quiver_core::model::collection::{AliasAction, NAME_SEPARATOR, NAMES_MAX};
+use quiver_model::collection::{AliasAction, NAME_SEPARATOR, NAMES_MAX};
 
 use super::MetaState;
 use crate::command::{ChangeError, MetaChange, MetaOutcome};

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quiver_core::model::CollectionConfig;
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::CollectionConfig;
+use quiver_model::datetime::Timestamp;
 
 use super::MetaState;
 use crate::collection::Collection;

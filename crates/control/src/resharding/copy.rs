@@ -6,8 +6,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures::stream::{StreamExt, TryStreamExt};
-use quiver_core::model::ids::SlotRange;
-use quiver_core::model::{Point, PointId, ShardId};
+use quiver_model::ids::SlotRange;
+use quiver_model::{Point, PointId, ShardId};
 use quiver_raft::ProposeError;
 use quiver_runtime::task;
 use quiver_runtime::timing::CHILD_TIMEOUT_MIN;

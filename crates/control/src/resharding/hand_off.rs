@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quiver_cluster::{MetaChange, MetaCommand, Resharding, ReshardingCommand};
-use quiver_core::model::ShardId;
-use quiver_core::model::collection::Conversion;
-use quiver_core::model::ids::SlotRange;
+use quiver_model::ShardId;
+use quiver_model::collection::Conversion;
+use quiver_model::ids::SlotRange;
 use quiver_raft::ProposeError;
 use quiver_runtime::timing::{CHILD_TIMEOUT_MAX, CHILD_TIMEOUT_MIN};
 use quiver_shard::{self as shard, CopyBatch, Fence, Shard, encode_copy_command};

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use quiver_cluster::{Collection, MetaCommand, Resharding, ReshardingCommand};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 use quiver_runtime::timing::{FENCED_FOR_FIRST, FENCED_FOR_MAX};
 use quiver_shard::{self as shard, Fence, encode_copy_command};
 

@@ -1,7 +1,8 @@
 //! How two multivectors are compared: max_sim, the late interaction of ColBERT (Khattab and Zaharia 2020).
 
+use quiver_model::MultiVector;
+
 use super::{Distances, ordered};
-use crate::model::MultiVector;
 
 /// The sum over the query's rows of the distance to the nearest stored row: max_sim with its sign changed. Not
 /// symmetric.
@@ -38,8 +39,9 @@ pub fn max_sim_distance(distances: &Distances, query: &MultiVector, stored: &Mul
 
 #[cfg(test)]
 mod tests {
+    use quiver_model::Metric;
+
     use super::*;
-    use crate::model::Metric;
 
     fn multi(rows: &[[f32; 2]]) -> MultiVector {
         MultiVector::new(2, rows.concat()).unwrap()

@@ -19,12 +19,11 @@ mod widest;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
-use simsimd::SpatialSimilarity;
-
-use crate::model::Metric;
 pub use codes::{CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
 pub use max_sim::max_sim_distance;
+use quiver_model::Metric;
 pub use simd::{PinError, Simd};
+use simsimd::SpatialSimilarity;
 pub use sparse::sparse_dot;
 pub use widest::{Loop, widest};
 

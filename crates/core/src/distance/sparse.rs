@@ -1,6 +1,6 @@
 //! The dot product of sparse vectors.
 
-use crate::model::SparseVector;
+use quiver_model::SparseVector;
 
 /// If one vector is this many times longer than the other, it is searched, not scanned.
 const SEARCH_RATIO: usize = 16;
@@ -37,8 +37,9 @@ pub fn sparse_dot(a: &SparseVector, b: &SparseVector) -> Option<f32> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn sparse(entries: &[(u32, f32)]) -> SparseVector {
         SparseVector::new(entries.to_vec()).unwrap()

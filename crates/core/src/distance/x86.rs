@@ -3,8 +3,9 @@
 
 use std::arch::x86_64::*;
 
+use quiver_model::Metric;
+
 use super::{Kernel, ordered};
-use crate::model::Metric;
 
 const DOT: u8 = 0;
 const EUCLID: u8 = 1;

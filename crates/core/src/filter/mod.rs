@@ -20,12 +20,13 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 pub use self::value::ValueTest;
+use quiver_model::collection::Expiry;
+use quiver_model::datetime::Timestamp;
+use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, ValuesCount};
+use quiver_model::payload::{Path, Segment};
+use quiver_model::{Condition, Filter, Payload, PointId};
+
 use crate::index::payload::FieldSpec;
-use crate::model::collection::Expiry;
-use crate::model::datetime::Timestamp;
-use crate::model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, ValuesCount};
-use crate::model::payload::{Path, Segment};
-use crate::model::{Condition, Filter, Payload, PointId};
 
 /// What a filter sees of a point.
 pub struct PointView<'a> {

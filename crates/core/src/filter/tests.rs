@@ -1,13 +1,13 @@
 //! The rules of docs/protocol.md, "Filters", one by one, then the golden cases of `tests/oracle/filter_cases.py`.
 
+use quiver_model::PayloadSelector;
+use quiver_model::datetime::Timestamp;
+use quiver_model::filter::{Match, MinShould, Predicate, Range};
+use quiver_model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
+use quiver_model::number::Number;
 use serde_json::{Map, Value, json};
 
 use super::*;
-use crate::model::PayloadSelector;
-use crate::model::datetime::Timestamp;
-use crate::model::filter::{Match, MinShould, Predicate, Range};
-use crate::model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
-use crate::model::number::Number;
 
 /// Parses a filter in the API's JSON, as far as the tests use it; anything else panics.
 fn filter(json: &Value) -> Filter {

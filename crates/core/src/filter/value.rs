@@ -2,14 +2,14 @@
 
 use std::collections::HashSet;
 
+use quiver_model::datetime::Timestamp;
+use quiver_model::filter::{Match, Predicate, Range};
+use quiver_model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
+use quiver_model::number::Number;
 use serde_json::Value;
 
 use super::words::{self, Words};
 use crate::index::payload::FieldSpec;
-use crate::model::datetime::Timestamp;
-use crate::model::filter::{Match, Predicate, Range};
-use crate::model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
-use crate::model::number::Number;
 
 /// A prepared predicate on one value. Values of another type fail it.
 pub enum ValueTest<'a> {

@@ -11,6 +11,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use quiver_model::vector::{are_same, normalize_rows};
+use quiver_model::{Metric, Slot, Vector};
+
 use crate::distance::sparse_dot;
 use crate::index::checkpoint::CheckpointError;
 use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning};
@@ -19,8 +22,6 @@ use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::slots::{Pin, Slots, Unused};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals};
-use crate::model::vector::{are_same, normalize_rows};
-use crate::model::{Metric, Slot, Vector};
 
 /// The settings of a named vector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quiver_model::SparseVector;
+use quiver_model::field_index::{Stemmer, Stopwords, TextParams, TokenizerKind};
+
 use super::tokenizer::Tokenizer;
-use crate::model::SparseVector;
-use crate::model::field_index::{Stemmer, Stopwords, TextParams, TokenizerKind};
 
 /// Options; absent means the default.
 #[derive(Clone, Debug, Default, PartialEq)]

@@ -1,10 +1,10 @@
 //! Golden tokens per tokenizer and language, golden weights, and what holds for any text.
 
 use proptest::prelude::*;
+use quiver_model::field_index::{Stemmer, Stopwords, TextParams, TokenizerKind};
 
 use super::bm25::murmur3;
 use super::*;
-use crate::model::field_index::{Stemmer, Stopwords, TextParams, TokenizerKind};
 
 fn of_kind(kind: TokenizerKind) -> TextParams {
     TextParams { tokenizer: Some(kind), ..TextParams::default() }

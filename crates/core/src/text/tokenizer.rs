@@ -4,12 +4,12 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt;
 
+use quiver_model::field_index::{Stemmer, TextParams, TokenizerKind};
 use unicode_normalization::UnicodeNormalization;
 
-use super::language::WordStemmer;
+use super::fold;
+use super::language::{self, WordStemmer};
 use super::words::{self, identifier_parts};
-use super::{fold, language};
-use crate::model::field_index::{Stemmer, TextParams, TokenizerKind};
 
 /// Characters of the longest indexed prefix: all prefixes of a word take memory by the square of their number.
 const PREFIX_LENGTH_MAX: usize = 128;

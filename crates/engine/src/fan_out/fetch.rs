@@ -10,8 +10,8 @@ use quiver_control::{ReadKind, ShardRoute};
 use quiver_core::filter::{needs_payload, needs_vectors};
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::{Filter, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
+use quiver_model::datetime::Timestamp;
+use quiver_model::{Filter, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
 use quiver_shard::{FoundBy, Moment, NO_VERSION, ReadError, Shard};
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use quiver_cluster::NodeId;
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
-use quiver_core::model::datetime::Timestamp;
+use quiver_model::datetime::Timestamp;
 use quiver_shard::{ReadError, Shard, explained};
 
 use super::fetch::{Fetch, FetchedPoints, Searched};

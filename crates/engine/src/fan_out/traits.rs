@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
-use quiver_core::model::Filter;
+use quiver_model::Filter;
 use quiver_shard::{ReadError, Shard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -3,8 +3,8 @@
 //! Such a batch is split into parts, and each part rejoins the common path at [`Engine::query_shards`].
 
 use futures::stream::{StreamExt, TryStreamExt};
-use quiver_core::model::ScoredPoint;
-use quiver_core::model::query::QueryRequest;
+use quiver_model::ScoredPoint;
+use quiver_model::query::QueryRequest;
 
 use super::texts::pending_vectors;
 use crate::route::CollectionRoute;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::future::try_join;
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::collection::Modifier;
-use quiver_core::model::query::IdfCorpus;
-use quiver_core::model::{CollectionConfig, Filter, Path, SparseVector, Vector, VectorName};
+use quiver_model::collection::Modifier;
+use quiver_model::query::IdfCorpus;
+use quiver_model::{CollectionConfig, Filter, Path, SparseVector, Vector, VectorName};
 use quiver_shard::{ReadError, Scoring, Shard, TextStats};
 use serde::{Deserialize, Serialize};
 

@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::formula::{Decay, Expression, Formula, Variable};
-use quiver_core::model::geo::GeoPoint;
-use quiver_core::model::{Condition, Path, Payload};
+use quiver_model::datetime::Timestamp;
+use quiver_model::formula::{Decay, Expression, Formula, Variable};
+use quiver_model::geo::GeoPoint;
+use quiver_model::{Condition, Path, Payload};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -274,7 +274,7 @@ fn decay(kind: Decay, distance: f64, scale: f64, midpoint: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::filter::{FieldCondition, Match, Predicate};
+    use quiver_model::filter::{FieldCondition, Match, Predicate};
     use serde_json::json;
 
     use super::*;

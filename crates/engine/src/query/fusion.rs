@@ -5,8 +5,8 @@
 
 use std::collections::HashMap;
 
-use quiver_core::model::PointId;
-use quiver_core::model::query::Fusion;
+use quiver_model::PointId;
+use quiver_model::query::Fusion;
 
 use crate::merge::ScoredHit;
 

@@ -9,11 +9,11 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
-use quiver_core::model::field_index::FieldIndexKind;
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::payload::Segment;
-use quiver_core::model::query::{Group, GroupId, GroupsRequest, QueryLevel, Ranking, WithLookup};
-use quiver_core::model::{Condition, Filter, Path, PayloadSelector, PointId, Record, ScoredPoint, VectorSelector};
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::payload::Segment;
+use quiver_model::query::{Group, GroupId, GroupsRequest, QueryLevel, Ranking, WithLookup};
+use quiver_model::{Condition, Filter, Path, PayloadSelector, PointId, Record, ScoredPoint, VectorSelector};
 use quiver_shard::ReadError;
 use serde_json::Value;
 

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use quiver_core::model::query::{LookupFrom, QueryLevel, Ranking, Target};
-use quiver_core::model::{PayloadSelector, PointId, Record, Vector, VectorName, VectorSelector};
+use quiver_model::query::{LookupFrom, QueryLevel, Ranking, Target};
+use quiver_model::{PayloadSelector, PointId, Record, Vector, VectorName, VectorSelector};
 
 use crate::read::RecordsRead;
 use crate::route::CollectionRoute;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use quiver_core::distance::{score_from_distance, sparse_dot};
 use quiver_core::index::Stop;
 use quiver_core::index::gpu::{Gpu, Near};
-use quiver_core::model::query::{Matrix, MatrixRequest, SearchOptions};
-use quiver_core::model::vector::normalize_rows;
-use quiver_core::model::{Condition, Filter, Metric, PayloadSelector, PointId, Vector, VectorSelector};
+use quiver_model::query::{Matrix, MatrixRequest, SearchOptions};
+use quiver_model::vector::normalize_rows;
+use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Vector, VectorSelector};
 use quiver_shard::{ReadError, similarity};
 
 use super::corpus::{CorpusCounts, IdfWeights, has_idf, weighted};
@@ -162,7 +162,7 @@ fn compared(
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::model::Slot;
+    use quiver_model::Slot;
 
     use super::*;
 

@@ -4,8 +4,8 @@
 //! (SIGIR 1998).
 
 use quiver_core::index::{Stop, Stopped};
-use quiver_core::model::vector::normalize_rows;
-use quiver_core::model::{Metric, PayloadSelector, Vector, VectorSelector};
+use quiver_model::vector::normalize_rows;
+use quiver_model::{Metric, PayloadSelector, Vector, VectorSelector};
 use quiver_shard::{ReadError, similarity};
 
 use super::result_fields::ResultFields;

@@ -40,9 +40,10 @@ pub use rescoring::FormulaRead;
 
 use std::sync::Arc;
 
-use quiver_core::model::ScoredPoint;
-use quiver_core::model::collection::ShardKeySelector;
-use quiver_core::model::query::QueryRequest;
+use futures::future::BoxFuture;
+use quiver_model::ScoredPoint;
+use quiver_model::collection::ShardKeySelector;
+use quiver_model::query::QueryRequest;
 
 use crate::merge::Page;
 use crate::retry::Accepts;
@@ -69,31 +70,35 @@ impl Engine {
     ///
     /// One invalid request fails the whole batch, unless [the scope says otherwise](Scope::with_errors_per_query). `with_totals` says
     /// for each request whether to count the points that pass its filter; missing entries mean no.
-    pub async fn query(
-        &self,
-        scope: &Scope,
-        requests: &[QueryRequest],
-        with_totals: &[bool],
+    ///
+    /// The future is boxed so that it is compiled in this crate, and not again in every crate that calls it.
+    pub fn query<'a>(
+        &'a self,
+        scope: &'a Scope,
+        requests: &'a [QueryRequest],
+        with_totals: &'a [bool],
         options: ReadOptions,
-    ) -> Result<Vec<Result<HitsAndTotal, Error>>, Error> {
-        // An attempt rewrites its copy of the requests for the collection that it finds, and moves the vectors and filters on to
-        // the search threads. A retry may find another collection, so it needs the originals.
-        let mut results: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
-            let attempt = |route| Box::pin(self.query_each_once(route, scope, requests.to_vec(), options));
-            let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
-            found.into_iter().map(|outcome| outcome.map(|hits| (hits, None))).collect()
-        } else {
-            let attempt = |route| Box::pin(self.query_once(route, scope, requests.to_vec(), options));
-            let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
-            found.into_iter().map(|hits| Ok((hits, None))).collect()
-        };
-        for (place, (request, with_total)) in requests.iter().zip(with_totals).enumerate() {
-            if *with_total && let Some(Ok((_, total))) = results.get_mut(place) {
-                let filter = request.root.filter.clone();
-                *total = Some(Box::pin(self.count(scope.of_request(place), filter, options)).await?);
+    ) -> BoxFuture<'a, Result<Vec<Result<HitsAndTotal, Error>>, Error>> {
+        Box::pin(async move {
+            // An attempt rewrites its copy of the requests for the collection that it finds, and moves the vectors and filters on to
+            // the search threads. A retry may find another collection, so it needs the originals.
+            let mut results: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
+                let attempt = |route| Box::pin(self.query_each_once(route, scope, requests.to_vec(), options));
+                let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
+                found.into_iter().map(|outcome| outcome.map(|hits| (hits, None))).collect()
+            } else {
+                let attempt = |route| Box::pin(self.query_once(route, scope, requests.to_vec(), options));
+                let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
+                found.into_iter().map(|hits| Ok((hits, None))).collect()
+            };
+            for (place, (request, with_total)) in requests.iter().zip(with_totals).enumerate() {
+                if *with_total && let Some(Ok((_, total))) = results.get_mut(place) {
+                    let filter = request.root.filter.clone();
+                    *total = Some(Box::pin(self.count(scope.of_request(place), filter, options)).await?);
+                }
             }
-        }
-        Ok(results)
+            Ok(results)
+        })
     }
 
     /// Makes one attempt at a batch: checks it against strict mode, computes the vectors of its texts, and runs it.

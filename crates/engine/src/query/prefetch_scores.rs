@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use quiver_core::model::point::PrefetchResult;
+use quiver_model::point::PrefetchResult;
 
 use super::resolve::{Level, Resolved};
 use crate::merge::ScoredHit;

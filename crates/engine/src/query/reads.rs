@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::{QuantizationParams, Stop};
-use quiver_core::model::query::{Direction, OrderBy, OrderValue, SearchOptions};
-use quiver_core::model::{Condition, Filter, Metric, PointId, ScoredPoint, Vector};
+use quiver_model::query::{Direction, OrderBy, OrderValue, SearchOptions};
+use quiver_model::{Condition, Filter, Metric, PointId, ScoredPoint, Vector};
 use quiver_shard::{Among, Hit, Nearest, Rank, ReadError, Scoring, Shard, TextSearch};
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quiver_core::index::Stop;
-use quiver_core::model::inference::Rerank;
-use quiver_core::model::{Filter, Path, PayloadSelector, VectorSelector};
 use quiver_inference::{self as models, Scores};
+use quiver_model::inference::Rerank;
+use quiver_model::{Filter, Path, PayloadSelector, VectorSelector};
 use quiver_shard::ReadError;
 
 use super::resolve::Level;

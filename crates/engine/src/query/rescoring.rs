@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::formula::{Expression, Formula};
-use quiver_core::model::{Condition, PointId, PointVersion};
+use quiver_model::formula::{Expression, Formula};
+use quiver_model::{Condition, PointId, PointVersion};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

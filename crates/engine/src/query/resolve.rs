@@ -5,12 +5,12 @@ use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use quiver_core::model::formula::Formula;
-use quiver_core::model::inference::Rerank;
-use quiver_core::model::query::{
+use quiver_model::formula::Formula;
+use quiver_model::inference::Rerank;
+use quiver_model::query::{
     ContextPair, Fusion, Mmr, OrderBy, QueryLevel, QueryRequest, Ranking, RecommendStrategy, SearchOptions, Target,
 };
-use quiver_core::model::{Filter, Metric, MultiVector, Path, SparseVector, Vector, VectorName};
+use quiver_model::{Filter, Metric, MultiVector, Path, SparseVector, Vector, VectorName};
 use quiver_shard::{Scoring, TextStats};
 use serde::{Deserialize, Serialize};
 

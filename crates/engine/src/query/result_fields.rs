@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
-use quiver_core::model::{Filter, PayloadSelector, Record, ScoredPoint, VectorSelector};
+use quiver_model::{Filter, PayloadSelector, Record, ScoredPoint, VectorSelector};
 use quiver_shard::ReadError;
 
 use crate::fan_out::{Fetch, FetchOf, FetchRead, FetchedPoints};

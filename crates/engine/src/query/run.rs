@@ -5,8 +5,8 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use quiver_core::model::query::Mmr;
-use quiver_core::model::{Condition, Filter, ScoredPoint, Vector, VectorParams};
+use quiver_model::query::Mmr;
+use quiver_model::{Condition, Filter, ScoredPoint, Vector, VectorParams};
 
 use super::batch::run_parts;
 use super::mmr::MmrRead;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quiver_core::model::inference::{Inference, Input, Rerank};
-use quiver_core::model::query::{Fusion, QueryLevel, Ranking, Target};
-use quiver_core::model::{CollectionConfig, Vector};
 use quiver_inference::{Kind, Purpose};
+use quiver_model::inference::{Inference, Input, Rerank};
+use quiver_model::query::{Fusion, QueryLevel, Ranking, Target};
+use quiver_model::{CollectionConfig, Vector};
 use serde::Deserialize;
 
 use crate::inference::{Pending, model_of, wrong_input};

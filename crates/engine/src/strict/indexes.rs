@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema};
-use quiver_core::model::filter::{FieldCondition, Filter, Match, Predicate};
-use quiver_core::model::formula::{Expression, Formula, Variable};
-use quiver_core::model::payload::Segment;
-use quiver_core::model::{Condition, Path, PointId};
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema};
+use quiver_model::filter::{FieldCondition, Filter, Match, Predicate};
+use quiver_model::formula::{Expression, Formula, Variable};
+use quiver_model::payload::Segment;
+use quiver_model::{Condition, Path, PointId};
 
 /// The field indexes of a collection.
 pub(super) type FieldIndexes = BTreeMap<Path, FieldIndexSchema>;

@@ -26,11 +26,11 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::collection::{CollectionConfig, Datatype, StrictModeConfig};
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema};
-use quiver_core::model::filter::{Match, Predicate};
-use quiver_core::model::query::{GroupsRequest, IdfCorpus, QueryLevel, QueryRequest, Ranking, SearchOptions};
-use quiver_core::model::{
+use quiver_model::collection::{CollectionConfig, Datatype, StrictModeConfig};
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema};
+use quiver_model::filter::{Match, Predicate};
+use quiver_model::query::{GroupsRequest, IdfCorpus, QueryLevel, QueryRequest, Ranking, SearchOptions};
+use quiver_model::{
     Condition, Filter, NamedVectors, Path, PayloadSelector, PointOp, PointSelector, Vector, VectorName, VectorSelector,
 };
 use quiver_shard::{ReadError, Shard};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
-use quiver_core::model::Path;
+use quiver_model::Path;
 use serde_json::Value;
 
 use super::violation::{RateExceeded, RetryLater};

@@ -1,8 +1,8 @@
 //! `require_tenant_filter`: whether a read is restricted to tenants that it names (docs/protocol.md, "Tenant filters"). Pure.
 
-use quiver_core::model::filter::{EffectivePredicates, FieldCondition, Match, Predicate};
-use quiver_core::model::query::QueryLevel;
-use quiver_core::model::{Condition, Filter};
+use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate};
+use quiver_model::query::QueryLevel;
+use quiver_model::{Condition, Filter};
 
 use super::{Strict, Violation};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::model::collection::StrictModeConfig;
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{Condition, Filter, PointId, PointOp};
+use quiver_model::collection::StrictModeConfig;
+use quiver_model::write::UpsertMode;
+use quiver_model::{Condition, Filter, PointId, PointOp};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     HnswConfigDiff, StrictModeMultivectorConfig, StrictModeSparseConfig, VectorParams, VectorsConfig,
 };
-use quiver_core::model::field_index::{FieldIndexSchema, IntegerParams, KeywordParams, PlacementParams, TextParams};
-use quiver_core::model::filter::{FieldCondition, MinShould, Range, ValuesCount};
-use quiver_core::model::formula::{Expression, Formula, Variable};
-use quiver_core::model::geo::{GeoPoint, GeoRadius};
-use quiver_core::model::query::Target;
-use quiver_core::model::write::{PointVectors, UpsertMode};
-use quiver_core::model::{Metric, MultiVector, Payload, Point, PointId, SparseVector};
+use quiver_model::field_index::{FieldIndexSchema, IntegerParams, KeywordParams, PlacementParams, TextParams};
+use quiver_model::filter::{FieldCondition, MinShould, Range, ValuesCount};
+use quiver_model::formula::{Expression, Formula, Variable};
+use quiver_model::geo::{GeoPoint, GeoRadius};
+use quiver_model::query::Target;
+use quiver_model::write::{PointVectors, UpsertMode};
+use quiver_model::{Metric, MultiVector, Payload, Point, PointId, SparseVector};
 
 use super::*;
 

@@ -1,6 +1,6 @@
 //! Violations of strict mode (docs/protocol.md, "Strict mode"). `api/strict.rs` has their texts for clients.
 
-use quiver_core::model::{Path, VectorName};
+use quiver_model::{Path, VectorName};
 
 /// A violated limit of a collection's strict mode.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]

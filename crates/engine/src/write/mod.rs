@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quiver_cluster::Collection;
 use quiver_control::{ShardRoute, Turn};
-use quiver_core::model::{PointId, PointOp, Vector};
+use quiver_model::{PointId, PointOp, Vector};
 use quiver_raft::ProposeError;
 use quiver_runtime::task;
 use quiver_runtime::timing::back_pressure_pause;

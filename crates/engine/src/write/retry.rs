@@ -10,8 +10,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use quiver_cluster::{Collection, MetaState};
 use quiver_control::{ShardRoute, slot_range};
-use quiver_core::model::collection::Conversion;
-use quiver_core::model::ids::SlotRange;
+use quiver_model::collection::Conversion;
+use quiver_model::ids::SlotRange;
 use quiver_raft::ProposeError;
 use quiver_runtime::timing::{
     FENCE_CHECK_INTERVAL, FENCE_WAIT_MAX, INDEX_WAIT_MAX, MEMORY_WAIT_MAX, MOVED_RETRY_MAX, REMOTE_FENCE_RETRY,

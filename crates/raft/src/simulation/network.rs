@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::raft::{VoteRequest, VoteResponse};
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
 
 use super::executor::{ENVIRONMENT, current};
 use super::world::{NodeId, World};

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use quiver_core::model::Metric;
-use quiver_core::model::collection::AliasAction;
 use quiver_engine::access::Need::*;
 use quiver_engine::access::{Caller, CollectionMode, CollectionRights, Forbidden, Rights};
 use quiver_engine::tenant::Tenant;
+use quiver_model::Metric;
+use quiver_model::collection::AliasAction;
 use serde_json::json;
 
 use super::{Fixture, READ};

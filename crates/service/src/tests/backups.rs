@@ -11,12 +11,12 @@ use quiver_backup::backups::{
 };
 use quiver_backup::snapshots::CollectionHeader;
 use quiver_control::own_time;
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     AliasAction, CollectionConfig, NewVector, ShardKey, ShardKeySelector, ShardingMethod, VectorParams,
 };
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::{
+use quiver_model::datetime::Timestamp;
+use quiver_model::query::ScrollRequest;
+use quiver_model::{
     Condition, Filter, Metric, PayloadSelector, Point, PointId, PointOp, PointSelector, Record, Vector, VectorSelector,
 };
 use serde_json::json;

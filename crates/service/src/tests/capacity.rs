@@ -1,9 +1,9 @@
 //! Tests of shards that reach the limits of their size, which are lowered for that.
 
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, KeywordParams, PlacementParams, TextParams};
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::query::{FacetRequest, ScrollRequest};
-use quiver_core::model::{Condition, Filter, NamedVectors, Point, PointId, PointOp, PointSelector};
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, KeywordParams, PlacementParams, TextParams};
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::query::{FacetRequest, ScrollRequest};
+use quiver_model::{Condition, Filter, NamedVectors, Point, PointId, PointOp, PointSelector};
 use quiver_shard::lower_capacity;
 use serde_json::json;
 

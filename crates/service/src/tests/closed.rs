@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quiver_core::model::{Metric, PointOp};
+use quiver_model::{Metric, PointOp};
 
 use super::threshold::indexing_threshold;
 use super::{Fixture, READ, WAIT, by_ids, config, near, point, shown};

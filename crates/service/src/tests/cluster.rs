@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use quiver_cluster::{LayoutCommand, MetaCommand};
 use quiver_control::ClusterIdentity;
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     AliasAction, CollectionName, NewVector, ShardKey, ShardKeySelector, ShardingMethod, StrictModeConfig, VectorParams,
 };
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, IntegerParams, PlacementParams};
-use quiver_core::model::filter::{FieldCondition, Predicate, Range};
-use quiver_core::model::query::{FacetHit, FacetRequest, OrderValue, ScrollRequest};
-use quiver_core::model::{
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, IntegerParams, PlacementParams};
+use quiver_model::filter::{FieldCondition, Predicate, Range};
+use quiver_model::query::{FacetHit, FacetRequest, OrderValue, ScrollRequest};
+use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, Path, PayloadSelector, Point, PointId, PointOp, PointSelector, Vector,
     VectorSelector,
 };

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use quiver_backup::snapshots::{ShardManifest, SnapshotSource, SnapshotsOf};
 use quiver_cluster::shard_of as shard_of_id;
-use quiver_core::model::collection::{CollectionConfig, ShardKey, ShardKeySelector, ShardingMethod};
-use quiver_core::model::{Metric, Point, PointId, VectorName};
+use quiver_model::collection::{CollectionConfig, ShardKey, ShardKeySelector, ShardingMethod};
+use quiver_model::{Metric, Point, PointId, VectorName};
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -133,7 +133,7 @@ async fn every_node_makes_and_recovers_snapshots_of_all_shards() {
         assert_eq!(chunks.concat(), std::fs::read(&path).unwrap());
         let gone: Vec<u64> = (0..300).filter(|id| shard_of_id(&PointId::Num(*id), 4) == number as usize).collect();
         let select = super::by_ids(&gone);
-        nodes.services[0].write("c", quiver_core::model::PointOp::Delete { select }, WAIT).await.unwrap();
+        nodes.services[0].write("c", quiver_model::PointOp::Delete { select }, WAIT).await.unwrap();
         assert_eq!(nodes.services[2].count("c", None, READ).await.unwrap(), 300 - gone.len() as u64);
         let source = upload(&nodes.services[other], &path).await;
         nodes.services[other].recover_shard("c", number, source, None).await.unwrap();
@@ -171,7 +171,7 @@ async fn every_node_compares_shards_and_brings_them_up_to_date() {
             let changed = (150..250).map(|id| point(id, &[number as f32, 7.0])).collect();
             nodes.services[0].write("c", upsert(changed), WAIT).await.unwrap();
             let select = super::by_ids(&(20..40).collect::<Vec<_>>());
-            nodes.services[0].write("c", quiver_core::model::PointOp::Delete { select }, WAIT).await.unwrap();
+            nodes.services[0].write("c", quiver_model::PointOp::Delete { select }, WAIT).await.unwrap();
             assert_ne!(service.shard_manifest("c", number).await.unwrap(), *manifest);
             other.recover_partial_snapshot("c", number, receiving.into(), None).await.unwrap();
             assert_eq!(service.shard_manifest("c", number).await.unwrap(), *manifest);
@@ -232,7 +232,7 @@ async fn a_snapshot_under_writes_has_each_shard_at_one_log_index() {
         let path = nodes.snapshots(node).join("c").join(&made.name);
         for (place, points) in shards_in(&path) {
             let turn = |point: &Point| match &point.vectors[&VectorName::new()] {
-                quiver_core::model::Vector::Dense(values) => values[0] as u64,
+                quiver_model::Vector::Dense(values) => values[0] as u64,
                 other => panic!("{other:?}"),
             };
             let found: BTreeMap<u64, u64> = points.iter().map(|point| (num(point.id.clone()), turn(point))).collect();

@@ -4,7 +4,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use quiver_core::model::{CollectionConfig, Metric, Point, PointId};
+use quiver_model::{CollectionConfig, Metric, Point, PointId};
 use quiver_storage::StorageError;
 use serde_json::json;
 

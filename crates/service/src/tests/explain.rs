@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use quiver_core::index::{Reason, Strategy};
-use quiver_core::model::Metric;
 use quiver_engine::explain::PartPlan;
+use quiver_model::Metric;
 
 use super::{Fixture, READ, WAIT, near, point, upsert};
 use crate::{CallTrace, Error, ReadOptions, with_trace};

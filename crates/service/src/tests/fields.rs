@@ -1,11 +1,11 @@
 //! Tests of field indexes, on one shard and on several.
 
-use quiver_core::model::field_index::{
+use quiver_model::field_index::{
     FieldIndexKind, FieldIndexSchema, IntegerParams, KeywordParams, PlacementParams, TextParams,
 };
-use quiver_core::model::filter::{FieldCondition, Match, Predicate, Range};
-use quiver_core::model::query::{Direction, FacetRequest, FacetValue, OrderBy, OrderValue, ScrollRequest, StartFrom};
-use quiver_core::model::{
+use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
+use quiver_model::query::{Direction, FacetRequest, FacetValue, OrderBy, OrderValue, ScrollRequest, StartFrom};
+use quiver_model::{
     Condition, Filter, Metric, NamedVectors, Path, PayloadSelector, Point, PointId, PointOp, PointSelector,
 };
 use serde_json::json;

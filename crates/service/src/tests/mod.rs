@@ -30,20 +30,20 @@ use std::time::{Duration, Instant};
 use quiver_cluster::{META_GROUP, MetaCommand};
 use quiver_control::open_databases;
 use quiver_core::memory::Memory;
-use quiver_core::model::collection::{
+use quiver_engine::read::Count;
+use quiver_engine::write::plan_write;
+use quiver_model::collection::{
     AliasAction, CollectionConfigDiff, CollectionName, Datatype, Disabled, HnswConfigDiff, QuantizationChange,
     QuantizationConfig, VectorParams, VectorParamsDiff, VectorsConfig,
 };
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, PlacementParams};
-use quiver_core::model::payload::Path as PayloadPath;
-use quiver_core::model::query::{LookupFrom, QueryLevel, QueryRequest, Ranking, ScrollRequest, SearchOptions, Target};
-use quiver_core::model::write::{PointVectors, UpsertMode};
-use quiver_core::model::{
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, PlacementParams};
+use quiver_model::payload::Path as PayloadPath;
+use quiver_model::query::{LookupFrom, QueryLevel, QueryRequest, Ranking, ScrollRequest, SearchOptions, Target};
+use quiver_model::write::{PointVectors, UpsertMode};
+use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp,
     PointSelector, Record, ScoredPoint, Vector, VectorSelector,
 };
-use quiver_engine::read::Count;
-use quiver_engine::write::plan_write;
 use quiver_raft::ArchivedEntry;
 use serde_json::json;
 
@@ -1176,8 +1176,8 @@ async fn a_shutdown_under_writes_keeps_acknowledged_ones() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn vectors_of_all_kinds_are_stored_searched_and_survive_a_restart() {
-    use quiver_core::model::collection::SparseVectorParams;
-    use quiver_core::model::{MultiVector, SparseVector};
+    use quiver_model::collection::SparseVectorParams;
+    use quiver_model::{MultiVector, SparseVector};
     let sparse = |entries: &[(u32, f32)]| Vector::Sparse(SparseVector::new(entries.to_vec()).unwrap());
     let multi = |values: &[f32]| Vector::Multi(MultiVector::new(2, values.to_vec()).unwrap());
     let mut fixture = Fixture::new().await;

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quiver_core::model::collection::{CollectionConfig, HnswConfigDiff};
-use quiver_core::model::query::{Fusion, QueryLevel, QueryRequest, Ranking, SearchOptions, Target};
-use quiver_core::model::{
+use quiver_model::collection::{CollectionConfig, HnswConfigDiff};
+use quiver_model::query::{Fusion, QueryLevel, QueryRequest, Ranking, SearchOptions, Target};
+use quiver_model::{
     Condition, Filter, Metric, NamedVectors, PayloadSelector, Point, PointId, ScoredPoint, Vector, VectorSelector,
 };
 use serde_json::json;

@@ -15,9 +15,9 @@ use quiver_backup::snapshots::format::{Contents, Reader, Upserts, Writer};
 use quiver_backup::snapshots::ranges::{Ranges, parse_start};
 use quiver_backup::snapshots::{CollectionHeader, ShardManifest, SnapshotError, UrlRules};
 use quiver_cluster::shard_of as place_of;
-use quiver_core::model::collection::{NewVector, SparseVectorParams, VectorParams};
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::{
+use quiver_model::collection::{NewVector, SparseVectorParams, VectorParams};
+use quiver_model::query::ScrollRequest;
+use quiver_model::{
     Metric, MultiVector, PayloadSelector, Point, PointId, PointOp, PointSelector, Record, SparseVector, Vector,
     VectorSelector,
 };

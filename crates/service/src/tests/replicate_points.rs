@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quiver_core::model::collection::{ShardKey, ShardKeySelector, ShardingMethod};
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::{
+use quiver_model::collection::{ShardKey, ShardKeySelector, ShardingMethod};
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::query::ScrollRequest;
+use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, PayloadSelector, Point, PointOp, Record, VectorSelector,
 };
 use serde_json::json;

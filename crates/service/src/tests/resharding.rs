@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quiver_core::model::collection::{ShardKey, ShardKeySelector, ShardingMethod};
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::{
+use quiver_engine::checks::WritePlan;
+use quiver_engine::write::ShardCommands;
+use quiver_model::collection::{ShardKey, ShardKeySelector, ShardingMethod};
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, Payload, PayloadSelector, Point, PointId, PointOp, PointSelector,
     Record, VectorSelector,
 };
-use quiver_engine::checks::WritePlan;
-use quiver_engine::write::ShardCommands;
 use serde_json::json;
 
 use super::cluster::open;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quiver_backup::ScrubSettings;
-use quiver_core::model::Metric;
+use quiver_model::Metric;
 
 use super::{Fixture, point};
 

@@ -16,13 +16,11 @@ use quiver_backup::snapshots::format::{Item, Reader};
 use quiver_backup::snapshots::recover::checked;
 use quiver_backup::snapshots::{ShardManifest, SnapshotError, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules};
 use quiver_control::COMMAND_BYTES_MAX;
-use quiver_core::model::collection::{
+use quiver_model::collection::{
     AliasAction, CollectionConfig, CollectionName, Datatype, ShardKey, ShardKeySelector, ShardingMethod,
 };
-use quiver_core::model::query::ScrollRequest;
-use quiver_core::model::{
-    Metric, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp, Vector, VectorSelector,
-};
+use quiver_model::query::ScrollRequest;
+use quiver_model::{Metric, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp, Vector, VectorSelector};
 use quiver_shard::decode_plain_upsert;
 use serde_json::json;
 
@@ -171,9 +169,9 @@ async fn a_recovered_collection_has_the_settings_of_the_snapshot() {
 }
 
 async fn settings_are_recovered(datatype: Datatype, format: u8) {
-    use quiver_core::model::collection::{SparseVectorParams, StrictModeConfig};
-    use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, KeywordParams, PlacementParams};
-    use quiver_core::model::{MultiVector, SparseVector};
+    use quiver_model::collection::{SparseVectorParams, StrictModeConfig};
+    use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, KeywordParams, PlacementParams};
+    use quiver_model::{MultiVector, SparseVector};
     let fixture = Fixture::new().await;
     let mut wanted = config(2, &[("d", 2, Metric::Cosine), ("h", 2, Metric::Dot), ("m", 2, Metric::Dot)]);
     wanted.vectors.by_name.get_mut("h").unwrap().datatype = Some(datatype);
@@ -370,7 +368,7 @@ async fn a_forged_snapshot_changes_nothing() {
     let sound = odd("", Vector::Dense(vec![1.0, 2.0]));
     let rows = |dim: u8, count: u8| {
         // An invalid multivector can only be built as bytes: its kind, its row length, its numbers.
-        let mut bytes = odd("", Vector::Multi(quiver_core::model::MultiVector::new(1, vec![0.5]).unwrap()));
+        let mut bytes = odd("", Vector::Multi(quiver_model::MultiVector::new(1, vec![0.5]).unwrap()));
         let at = bytes.windows(6).position(|found| found == [2, 1, 1, 0, 0, 0]).unwrap();
         bytes.splice(at + 1..at + 3, [dim, count]);
         bytes
@@ -381,7 +379,7 @@ async fn a_forged_snapshot_changes_nothing() {
         ("no such name", odd("x", Vector::Dense(vec![1.0, 2.0]))),
         ("not finite", odd("", Vector::Dense(vec![1.0, f32::NAN]))),
         ("sparse", odd("", Vector::Sparse(Default::default()))),
-        ("rows", odd("", Vector::Multi(quiver_core::model::MultiVector::new(2, vec![1.0; 4]).unwrap()))),
+        ("rows", odd("", Vector::Multi(quiver_model::MultiVector::new(2, vec![1.0; 4]).unwrap()))),
     ] {
         check(what, &with(3, 2, command), "do not fit its collection").await;
     }

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use quiver_core::model::collection::{CollectionConfigDiff, HnswConfigDiff, OptimizersConfigDiff};
-use quiver_core::model::query::{Fusion, GroupsRequest, QueryLevel, QueryRequest, Ranking, SearchOptions, Target};
-use quiver_core::model::{
+use quiver_model::collection::{CollectionConfigDiff, HnswConfigDiff, OptimizersConfigDiff};
+use quiver_model::query::{Fusion, GroupsRequest, QueryLevel, QueryRequest, Ranking, SearchOptions, Target};
+use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, PayloadSelector, Point, PointId, ScoredPoint, Vector, VectorSelector,
 };
 

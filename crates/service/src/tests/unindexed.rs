@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, KeywordParams, PlacementParams};
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::{Condition, Filter, Metric, NamedVectors, Payload, Point, PointId};
 use quiver_engine::unindexed::POINTS_MIN;
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, KeywordParams, PlacementParams};
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::{Condition, Filter, Metric, NamedVectors, Payload, Point, PointId};
 
 use super::{Fixture, READ, WAIT};
 use crate::{Caller, CollectionMode, CollectionRights, Need, Rights, Tenant};

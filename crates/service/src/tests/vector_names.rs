@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use quiver_cluster::MetaCommand;
-use quiver_core::model::collection::{Modifier, NewVector, SparseVectorParams, VectorConflict, VectorParams};
-use quiver_core::model::query::{QueryLevel, QueryRequest, Ranking, ScrollRequest, Target};
-use quiver_core::model::write::PointVectors;
-use quiver_core::model::{
+use quiver_model::collection::{Modifier, NewVector, SparseVectorParams, VectorConflict, VectorParams};
+use quiver_model::query::{QueryLevel, QueryRequest, Ranking, ScrollRequest, Target};
+use quiver_model::write::PointVectors;
+use quiver_model::{
     Condition, Filter, Metric, MultiVector, NamedVectors, PayloadSelector, Point, PointId, PointOp, PointSelector,
     SparseVector, Vector, VectorSelector,
 };
@@ -240,9 +240,9 @@ async fn a_collection_with_one_unnamed_vector_shows_a_map_once_another_is_added(
     let command = quiver_cluster::MetaCommand::DeleteCollection { name: "c".to_owned(), created_index: None };
     fixture.service.engine.control.change_meta(&command).await.unwrap();
     let by_name = [(String::new(), VectorParams::new(2, Metric::Dot))].into();
-    let vectors = quiver_core::model::VectorsConfig { is_single: true, by_name };
-    let name = quiver_core::model::CollectionName::new("c").unwrap();
-    let config = quiver_core::model::CollectionConfig::new(vectors);
+    let vectors = quiver_model::VectorsConfig { is_single: true, by_name };
+    let name = quiver_model::CollectionName::new("c").unwrap();
+    let config = quiver_model::CollectionConfig::new(vectors);
     fixture.service.create_collection(name, config, None).await.unwrap();
     let is_single = async || fixture.service.collection_report("c").await.unwrap().config.vectors.is_single;
     let only = fixture.service.delete_vector("c", String::new(), WAIT).await;
@@ -342,7 +342,7 @@ async fn a_snapshot_of_a_collection_whose_vector_was_replaced_is_recovered() {
         of_shards.push(fixture.service.create_snapshot(&SnapshotsOf::Shard("c".to_owned(), number)).await.unwrap());
     }
     fixture.remove("v").await;
-    let name = quiver_core::model::CollectionName::new("c").unwrap();
+    let name = quiver_model::CollectionName::new("c").unwrap();
     let source = fixture.kept(&format!("c/{}", snapshot.name));
     fixture.service.recover_collection(name, source, None).await.unwrap();
     assert_eq!(fixture.all().await, want);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quiver_core::model::collection::{ShardKey, ShardKeySelector, ShardingMethod};
-use quiver_core::model::{CollectionConfig, Metric, PointOp};
 use quiver_engine::checks::WritePlan;
 use quiver_engine::write::plan_write;
+use quiver_model::collection::{ShardKey, ShardKeySelector, ShardingMethod};
+use quiver_model::{CollectionConfig, Metric, PointOp};
 
 use super::{Fixture, READ, WAIT, by_ids, config, point, upsert};
 use crate::testing::stall_shard;

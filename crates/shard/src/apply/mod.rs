@@ -23,13 +23,11 @@ use parking_lot::MutexGuard;
 use quiver_core::filter::{CompiledFilter, PointView, TextFields, has_text_conditions, needs_vectors};
 use quiver_core::index::Pin;
 use quiver_core::index::payload::FieldSpec;
-use quiver_core::model::field_index::FieldIndexKind;
-use quiver_core::model::ids::SlotRange;
-use quiver_core::model::point::{payload_bytes, vectors_bytes};
-use quiver_core::model::write::{PointVectors, UpsertMode};
-use quiver_core::model::{
-    Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, VectorName,
-};
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::ids::SlotRange;
+use quiver_model::point::{payload_bytes, vectors_bytes};
+use quiver_model::write::{PointVectors, UpsertMode};
+use quiver_model::{Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, VectorName};
 use quiver_storage::{PointHead, ShardBatch, StorageError};
 
 use crate::command::{Command, LazyPoint, PART_BYTES_MAX, PART_POINTS_MAX, TextIndexes, Upsert, decode, split_guard};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{PointId, PointVersion, ShardId};
+use quiver_model::write::UpsertMode;
+use quiver_model::{PointId, PointVersion, ShardId};
 use quiver_storage::StorageError;
 
 use super::{Edit, Pending, text_fields_of};

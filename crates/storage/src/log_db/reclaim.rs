@@ -1,6 +1,6 @@
 //! Frees the disk space of purged entries, and erases the logs of removed shards from the files.
 
-use quiver_core::index::Stop;
+use quiver_model::stop::Stop;
 
 use super::{LOG, LogDb};
 use crate::compaction::{KeyRange, Rewrite};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::model::point::vectors_bytes;
-use quiver_core::model::{NamedVectors, Payload, PointId, Vector};
+use quiver_model::point::vectors_bytes;
+use quiver_model::{NamedVectors, Payload, PointId, Vector};
 
 use super::shard_store::{ShardStore, payload_from_stored};
 use super::{IDS, META, PAYLOADS, VECTORS, bytes_from_stored};

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use quiver_core::index::Stop;
-use quiver_core::model::ShardId;
+use quiver_model::ShardId;
+use quiver_model::stop::Stop;
 use rocksdb::{WriteBatch, properties};
 
 use super::blob_files::{BlobFile, Record};

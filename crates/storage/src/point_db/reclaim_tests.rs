@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use quiver_core::model::{Payload, PointId, Vector};
+use quiver_model::{Payload, PointId, Vector};
 use serde_json::json;
 use tempfile::TempDir;
 

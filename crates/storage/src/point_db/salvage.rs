@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use quiver_core::model::PointId;
+use quiver_model::PointId;
 
 use super::scan::decode_id;
 use super::{IDS, PAYLOADS, ReadView, ShardBatch, ShardStore};

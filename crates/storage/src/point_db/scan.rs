@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use quiver_core::model::{PointId, Vector, VectorName};
+use quiver_model::{PointId, Vector, VectorName};
 use rocksdb::DBRawIterator;
 
 use crate::rocks::Rocks;

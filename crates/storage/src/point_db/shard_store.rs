@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use quiver_core::model::{NamedVectors, Payload, PointId, ShardId, Vector};
+use quiver_model::{NamedVectors, Payload, PointId, ShardId, Vector};
 use rocksdb::WriteBatch;
 
 use super::batch::ShardBatch;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Barrier;
 
 use proptest::prelude::*;
-use quiver_core::model::{NamedVectors, Payload, PointId, Vector};
+use quiver_model::{NamedVectors, Payload, PointId, Vector};
 use serde_json::json;
 use tempfile::TempDir;
 

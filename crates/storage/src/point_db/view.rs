@@ -1,6 +1,6 @@
 //! A shard as of one moment.
 
-use quiver_core::model::{NamedVectors, Payload, PointId, Vector, VectorName};
+use quiver_model::{NamedVectors, Payload, PointId, Vector, VectorName};
 use rocksdb::Snapshot;
 
 use super::scan::{Scan, decode_id, decode_vector};

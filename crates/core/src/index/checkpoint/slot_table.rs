@@ -6,13 +6,13 @@
 use std::io;
 use std::path::Path;
 
+use quiver_model::ids::TEXT_ID_BYTES_MAX;
+use quiver_model::{PointId, PointVersion, Slot};
 use uuid::Uuid;
 
 use super::file::{CRC_BYTES, CheckpointError, FileKind, HEADER_BYTES, Header, Input, Output, array};
 use crate::index::pager::IndexFiles;
 use crate::index::slots::{Pin, Slots};
-use crate::model::ids::TEXT_ID_BYTES_MAX;
-use crate::model::{PointId, PointVersion, Slot};
 
 const SLOT_BYTES: usize = 25;
 

@@ -17,6 +17,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use quiver_model::{Metric, Slot};
+
 use super::ivf::is_inverted_file;
 use super::vector_index::{DenseIndex, MultiIndex, Structure, VectorIndex};
 use crate::index::checkpoint::{CRC_BYTES, CheckpointError, HEADER_BYTES, Header, Input, Output, array};
@@ -24,7 +26,6 @@ use crate::index::graph::{Entry, Graph};
 use crate::index::pager::IndexFiles;
 use crate::index::slots::{Bitmap, Pin, Slots};
 use crate::index::vectors::{DenseRows, IndexParams, MultiRows, Rows};
-use crate::model::{Metric, Slot};
 
 /// Set beside a graph's entry point if its links need no check. The first version, which never sets it, takes that for a
 /// wrong entry point, and uses another slot of the highest level.
@@ -279,15 +280,15 @@ impl Input<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::fs;
     use std::path::PathBuf;
 
+    use quiver_model::PointId;
     use uuid::Uuid;
 
+    use super::*;
     use crate::index::dense::tests::{Fixture, METRICS, approximate};
     use crate::index::tests::check_damage_is_found;
-    use crate::model::PointId;
 
     /// Slot table and graph, written into a fresh folder.
     fn write(fixture: &Fixture, stamp: u64) -> (tempfile::TempDir, PathBuf, PathBuf) {

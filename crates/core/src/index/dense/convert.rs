@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use quiver_model::Slot;
+
 use super::vector_index::DenseIndex;
 use crate::index::pager::IndexFiles;
 use crate::index::slots::{Slots, slots_of_word};
 use crate::index::vectors::{IndexParams, Rows, VectorStorage};
-use crate::model::Slot;
 
 /// A graph of fewer vectors stays, also if it does not fit the memory: it has no more than some megabytes.
 const CONVERTED_MIN: usize = 32_768;

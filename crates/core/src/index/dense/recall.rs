@@ -7,12 +7,12 @@ use std::ops::AddAssign;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use quiver_model::Slot;
 
 use super::vector_index::VectorIndex;
 use crate::index::search::{Scratch, SearchParams, Stop, Stopped};
 use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
-use crate::model::Slot;
 
 /// How many `ef` are compared: from that of the build to ten times as much, each a quarter larger than the one before.
 const STEPS: usize = 11;
@@ -211,13 +211,14 @@ fn share_found(nearest: &[(Slot, f32)], found: &[(Slot, f32)]) -> f64 {
 mod tests {
     use std::sync::Arc;
 
+    use quiver_model::Metric;
+
     use super::*;
     use crate::index::dense::tests::{Fixture, approximate};
     use crate::index::dense::vector_index::{DenseIndex, Tuning};
     use crate::index::slots::Slots;
     use crate::index::tests::Numbers;
     use crate::index::vectors::{IndexParams, VectorStorage};
-    use crate::model::Metric;
 
     #[test]
     fn ties_and_missing_vectors_are_no_loss() {

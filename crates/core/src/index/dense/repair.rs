@@ -14,6 +14,8 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quiver_model::Slot;
+
 use super::ivf::InvertedFile;
 use super::vector_index::VectorIndex;
 use super::work::WorkQueue;
@@ -21,7 +23,6 @@ use crate::index::graph::{Entry, Graph};
 use crate::index::search::{Candidate, Scratch};
 use crate::index::slots::{Bitmap, Pin};
 use crate::index::vectors::{DenseRows, Rows};
-use crate::model::Slot;
 
 /// Rows of one piece of a sweep.
 const PIECE: usize = 128;

@@ -7,6 +7,8 @@
 //! more slots than the filter has members, or that finds too few results, is followed by a scan of the members. So a
 //! filtered search costs at most about twice a scan.
 
+use quiver_model::{Metric, Slot};
+
 use super::hnsw::{Ended, Members, Walk};
 use super::ivf::Probe;
 use super::plan::Planner;
@@ -18,7 +20,6 @@ use crate::index::search::{
 };
 use crate::index::slots::{BLOCK_WORDS, Block, Pin, push_slots};
 use crate::index::vectors::{Norms, Rows, SHORTER_BY};
-use crate::model::{Metric, Slot};
 
 /// Slots scored between two checks of the stop flag.
 const SCAN_BATCH: usize = 1024;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quiver_model::{Metric, Slot};
+
 use super::vector_index::VectorIndex;
 use crate::index::vectors::Rows;
-use crate::model::{Metric, Slot};
 
 /// A violated invariant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -30,7 +30,7 @@ use crate::index::quantization::CodeBuffer;
 use crate::index::search::Scratch;
 use crate::index::slots::{Bitmap, LiveBits, Pin, Slots, Unused};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Norms, Rows, VectorStorage};
-use crate::model::Slot;
+use quiver_model::Slot;
 
 /// Settings of an index that may change while it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,9 +4,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
+use quiver_model::Slot;
+
 use super::repair::Sweep;
 use crate::index::slots::{Bitmap, LiveBits};
-use crate::model::Slot;
 
 /// When links to removed slots are repaired, which frees these.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

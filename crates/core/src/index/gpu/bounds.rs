@@ -17,10 +17,11 @@
 
 use std::borrow::Cow;
 
+use quiver_model::Metric;
+
 use super::Anchor;
 use crate::distance::{Loop, widest};
 use crate::index::quantization::{Rotation, dot, lanes, rounded};
-use crate::model::Metric;
 
 /// Numbers in a vec4 of a kernel.
 const NUMBERS_PER_VEC4: usize = 16;

@@ -2,8 +2,9 @@
 
 mod types;
 
+use quiver_model::Metric;
+
 use crate::index::search::{Stop, Stopped};
-use crate::model::Metric;
 
 pub use types::{Anchor, GpuCounts, GpuError, GpuSettings, GpuUnavailable, Near};
 

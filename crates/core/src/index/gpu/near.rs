@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quiver_model::Metric;
+
 use super::bounds::{BOUND_MIN, Encoder, EncoderBuffer};
 use super::device::filled_buffer;
 use super::resident::{Part, Resident};
 use super::scan::{LENGTH_MAX, NONE};
 use super::{Gpu, GpuError, Near};
 use crate::index::search::{Candidate, Stop, Stopped};
-use crate::model::Metric;
 
 impl Resident {
     /// Up to `length` members near to each query.

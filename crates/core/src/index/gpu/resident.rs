@@ -15,13 +15,13 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use quiver_model::Slot;
 
 use super::bounds::Encoder;
 use super::device::{Device, empty_buffer, filled_buffer};
 use super::{Gpu, GpuError};
 use crate::index::search::Stop;
 use crate::index::slots::{LiveBits, SLOT_COUNT_MAX};
-use crate::model::Slot;
 
 /// What an index knows of its GPU.
 #[derive(Debug)]

@@ -4,12 +4,13 @@
 //! So distances and order are those of the index's own scans. What was not kept has a bound that is no lower than the
 //! highest one that was. If that does not rule it out, more is kept, and after that the query is left to the processor.
 
+use quiver_model::Slot;
+
 use super::GpuError;
 use super::device::{empty_buffer, filled_buffer};
 use super::resident::Resident;
 use crate::index::search::Stop;
 use crate::index::slots::slots_of_word;
-use crate::model::Slot;
 
 /// Most queries of a batch.
 pub(in crate::index) const QUERIES_MAX: usize = 1_024;

@@ -8,6 +8,9 @@ use std::io::Write;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use quiver_model::collection::Datatype;
+use quiver_model::{Metric, Slot};
+
 use super::bounds::Encoder;
 use super::device::{Fault, empty_buffer, filled_buffer};
 use super::resident::{Links, Part, Resident};
@@ -20,8 +23,6 @@ use crate::index::search::{Candidate, Scratch, SearchParams, SlotHits, Stop};
 use crate::index::slots::{Bitmap, Slots};
 use crate::index::tests::Numbers;
 use crate::index::vectors::{IndexParams, VectorStorage};
-use crate::model::collection::Datatype;
-use crate::model::{Metric, Slot};
 
 /// Everything that can be done by the device is.
 fn settings() -> GpuSettings {
@@ -343,7 +344,7 @@ fn equal_distances_are_cut_by_slot() {
     let Some(gpu) = gpu() else { return };
     let mut fixture = fixture(Metric::Euclid, 20, VectorStorage::default(), &gpu);
     for i in 0..3_000u64 {
-        let slot = fixture.slots.allocate(crate::model::PointId::Num(i), i + 1).unwrap();
+        let slot = fixture.slots.allocate(quiver_model::PointId::Num(i), i + 1).unwrap();
         // More in one place than are ever kept, and fewer in another.
         fixture.index.put(slot, &[if i % 6 > 0 { 1.0 } else { 2.0 }; 20]);
     }
@@ -513,7 +514,7 @@ fn slots_that_were_used_again_are_found_once() {
     vectors.keys().for_each(|slot| fixture.remove(*slot));
     fixture.settle();
     for id in 0..vectors.len() as u64 {
-        let slot = fixture.slots.allocate(crate::model::PointId::Num(id), 1).unwrap();
+        let slot = fixture.slots.allocate(quiver_model::PointId::Num(id), 1).unwrap();
         fixture.index.put(slot, &vectors[&slot]);
     }
     let queries: Vec<Vec<f32>> = vectors.into_values().collect();
@@ -613,7 +614,7 @@ fn searches_are_exact_while_the_index_changes() {
         while !is_done.load(Ordering::Relaxed) {
             // A vector that is found from the moment it was put, and not once it was removed.
             id += 1;
-            let slot = slots.allocate(crate::model::PointId::Num(id), id).unwrap();
+            let slot = slots.allocate(quiver_model::PointId::Num(id), id).unwrap();
             let vector = [9.0; 10];
             index.put(slot, &vector);
             let params = SearchParams { exact: true, ..approximate(1, 1) };

@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::time::Duration;
 
+use quiver_model::Slot;
+
 use crate::index::search::Stopped;
-use crate::model::Slot;
 
 /// Which GPU is used, and from when on it is worth using.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,12 +21,12 @@
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
+use quiver_model::Slot;
 
 use super::link_rows::{LinkRows, Row};
 use super::outposts::Outposts;
 use crate::index::pager::{Arena, IndexFiles, Segments, Usage};
 use crate::index::slots::{LiveBits, Unused};
-use crate::model::Slot;
 
 /// Higher levels would have less than one slot in any shard. Keeps the rows of a slot few.
 const LEVEL_MAX: usize = 15;

@@ -9,10 +9,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::MutexGuard;
+use quiver_model::Slot;
 
 use crate::index::pager::{Arena, IndexFiles, Part, Segments, Usage, prefetch};
 use crate::index::slots::Unused;
-use crate::model::Slot;
 
 pub(super) const NARROW_BITS: u32 = 21;
 /// Narrow cells name the slots below this. Tests have fewer, so that they meet both widths.

@@ -1,7 +1,8 @@
 //! The slots that a walk has seen: one bit each, and a list of them, so that clearing takes time by their number.
 
+use quiver_model::Slot;
+
 use super::link_rows::{NARROW_BITS, Row};
-use crate::model::Slot;
 
 /// Bits are numbered as the cells of a [graph](super::levels) are: the slot plus one. Bit 0, that of empty cells, is set.
 #[derive(Debug)]

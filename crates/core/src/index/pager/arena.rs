@@ -14,11 +14,12 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
+use quiver_model::Slot;
+
 use super::direct;
 use super::row_file::RowFile;
 use super::segment::{self, LINE_BYTES};
 use super::segments::{Segments, Usage};
-use crate::model::Slot;
 
 /// The most rows that [`Arena::score_rows`] passes on at once.
 pub(in crate::index) const SCORED_AT_ONCE: usize = 32;

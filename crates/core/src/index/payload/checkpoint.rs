@@ -25,6 +25,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::{PointVersion, Slot};
 use roaring::RoaringBitmap;
 
 use super::column::Column;
@@ -35,8 +37,6 @@ use super::stored_keys::{self, KeyKind, Numbering};
 use super::token_index::ELEMENT_END;
 use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output, fingerprint};
 use crate::index::pager::Placement;
-use crate::model::field_index::FieldIndexKind;
-use crate::model::{PointVersion, Slot};
 use crate::text::TOKENS_VERSION;
 
 /// Slots per piece. Copying one, for which writers wait, takes some tens of microseconds per index.
@@ -453,13 +453,15 @@ pub(super) fn restored(index: &FieldIndex, bound: usize) -> FieldIndex {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
+    use quiver_model::Payload;
+    use quiver_model::field_index::{IntegerParams, KeywordParams, TextParams};
+    use serde_json::{Value, json};
+
     use super::*;
     use crate::index::payload::tests::facet;
     use crate::index::tests::{Numbers, check_damage_is_found, check_golden};
-    use crate::model::Payload;
-    use crate::model::field_index::{IntegerParams, KeywordParams, TextParams};
-    use serde_json::{Value, json};
-    use std::fs;
 
     fn kinds() -> Vec<FieldIndexKind> {
         let integer = |lookup, range| FieldIndexKind::Integer(IntegerParams { lookup, range });

@@ -4,6 +4,11 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::FieldIndexKind;
+use quiver_model::filter::{Match, Predicate, Range, ValuesCount};
+use quiver_model::query::{Direction, FacetHit, FacetValue, OrderValue, StartFrom};
+use quiver_model::{Payload, Slot};
 use roaring::RoaringBitmap;
 use uuid::Uuid;
 
@@ -14,11 +19,6 @@ use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues, Values, is_plain};
 use super::token_index::{Bm25Scoring, TextStats, TokenIndex};
 use crate::index::pager::{Fill, Placement, Usage};
-use crate::model::datetime::Timestamp;
-use crate::model::field_index::FieldIndexKind;
-use crate::model::filter::{Match, Predicate, Range, ValuesCount};
-use crate::model::query::{Direction, FacetHit, FacetValue, OrderValue, StartFrom};
-use crate::model::{Payload, Slot};
 
 /// A field index of one shard.
 ///

@@ -2,13 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use quiver_model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
 use roaring::RoaringBitmap;
 
 use super::dictionary::union;
 use super::lookup::{Lookup, Value};
 use crate::index::checkpoint::array;
 use crate::index::pager::Placement;
-use crate::model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
 
 /// Degrees (about a centimetre) by which boxes are enlarged, so that rounding never excludes what the exact test would
 /// accept.
@@ -178,8 +178,9 @@ impl Shape<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// Half of them are at difficult positions: at the poles, at the antimeridian, or equal.
     fn any_point() -> impl Strategy<Value = GeoPoint> {

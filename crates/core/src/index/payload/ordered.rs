@@ -4,14 +4,14 @@
 
 use std::ops::RangeInclusive;
 
+use quiver_model::datetime::Timestamp;
+use quiver_model::filter::Range;
+use quiver_model::number::Number;
 use roaring::RoaringBitmap;
 
 use super::column::Column;
 use super::pairs::{Pair, Pairs};
 use crate::index::pager::{Fill, Placement, Usage};
-use crate::model::datetime::Timestamp;
-use crate::model::filter::Range;
-use crate::model::number::Number;
 
 /// A value as an integer of the same order.
 pub(super) type Key = u64;
@@ -244,10 +244,10 @@ impl Ordered {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::number::tests::any_number;
-    use crate::model::range::tests::any_range;
     use proptest::prelude::*;
+    use quiver_model::testing::{any_number, any_range};
+
+    use super::*;
 
     #[test]
     fn keys_keep_the_order_of_values() {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, TextParams};
+use quiver_model::geo::GeoPoint;
+use quiver_model::{Path, Payload};
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::model::datetime::Timestamp;
-use crate::model::field_index::{FieldIndexKind, TextParams};
-use crate::model::geo::GeoPoint;
-use crate::model::{Path, Payload};
 use crate::text::Tokenizer;
 
 /// The definition of a field index. Separate from the index, so that payloads are read without locking it.

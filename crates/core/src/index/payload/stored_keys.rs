@@ -2,11 +2,12 @@
 
 use std::io;
 
+use quiver_model::geo::GeoPoint;
+
 use super::dictionary::Dictionary;
 use super::lookup::Value;
 use crate::index::checkpoint::{CheckpointError, Input, Output, array};
 use crate::index::pager::{Array, Ragged};
-use crate::model::geo::GeoPoint;
 
 const SECTION: &str = "values";
 

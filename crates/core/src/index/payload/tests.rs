@@ -3,6 +3,14 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams};
+use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, Range, ValuesCount};
+use quiver_model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
+use quiver_model::number::Number;
+use quiver_model::query::{Direction, FacetHit, FacetValue, OrderValue, StartFrom};
+use quiver_model::testing::{any_float, any_integer, any_number, json_of};
+use quiver_model::{Condition, Filter, Path, Payload, PointId, Slot};
 use roaring::RoaringBitmap;
 use serde_json::{Value, json};
 
@@ -10,14 +18,6 @@ use super::*;
 use crate::filter::{CompiledFilter, PointView, TextFields};
 use crate::index::checkpoint::CheckpointError;
 use crate::index::pager::{IndexFiles, Part, Placement, Spill};
-use crate::model::datetime::Timestamp;
-use crate::model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams};
-use crate::model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, Range, ValuesCount};
-use crate::model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
-use crate::model::number::Number;
-use crate::model::number::tests::{any_float, any_integer, any_number, json_of};
-use crate::model::query::{Direction, FacetHit, FacetValue, OrderValue, StartFrom};
-use crate::model::{Condition, Filter, Path, Payload, PointId, Slot};
 
 /// All values with their numbers of points, by value ascending.
 pub(super) fn facet(index: &FieldIndex, within: Option<&RoaringBitmap>) -> Option<Vec<FacetHit>> {

@@ -29,11 +29,12 @@
 use std::ops::Deref;
 use std::sync::OnceLock;
 
+use quiver_model::{Metric, Slot};
+
 use super::rotation::Rotation;
 use crate::distance::{CodeBits, CodeDistances, CodeTerms, Loop, widest};
 use crate::index::pager::{Arena, IndexFiles, Part, Segments};
 use crate::index::slots::{LiveBits, Pin};
-use crate::model::{Metric, Slot};
 
 /// Index threads write codes at the same time.
 const LOCK_COUNT: usize = 16;
@@ -440,12 +441,13 @@ pub(in crate::index) fn length(vector: &[f32]) -> f32 {
 mod tests {
     use std::sync::Arc;
 
+    use quiver_model::PointId;
+    use quiver_model::vector::normalize;
+
     use super::*;
     use crate::distance::Distances;
     use crate::index::slots::Slots;
     use crate::index::tests::Numbers;
-    use crate::model::PointId;
-    use crate::model::vector::normalize;
 
     const METRICS: [Metric; 3] = [Metric::Cosine, Metric::Dot, Metric::Euclid];
 

@@ -1,9 +1,9 @@
 //! The results of a search, and the work that it took.
 
+use quiver_model::Slot;
 use serde::{Deserialize, Serialize};
 
 use super::steps::Steps;
-use crate::model::Slot;
 
 /// The result of a search.
 #[derive(Clone, Debug, Default, PartialEq)]

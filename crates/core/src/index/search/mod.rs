@@ -9,14 +9,13 @@ mod params;
 mod ranking;
 mod scratch;
 mod steps;
-mod stop;
 mod window;
 
 pub use hits::{Cost, SlotHits};
 pub use params::{QuantizationParams, SearchParams};
+pub use quiver_model::stop::{Stop, Stopped};
 pub use scratch::Scratch;
 pub use steps::{ExpectedDistances, Reason, Steps, Strategy};
-pub use stop::{Stop, Stopped};
 
 pub(super) use nearest::{Candidate, Nearest};
 pub(super) use ranking::Ring;

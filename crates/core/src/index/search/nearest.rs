@@ -3,7 +3,7 @@
 //! A candidate is a `u64`: the distance in the upper half, encoded so that integers compare as distances do, below it
 //! the slot and two flags. Equal distances are ordered by slot, so searches are repeatable.
 
-use crate::model::Slot;
+use quiver_model::Slot;
 
 /// Set once the walk has expanded the candidate.
 const EXPANDED: u64 = 1;

@@ -6,8 +6,9 @@
 //! stays as it is. Hits that are found later begin the next ring. So distances ascend within a ring, and nothing is missing in the
 //! end. The walk goes on from one ring to the next, and computes no distance twice.
 
+use quiver_model::Slot;
+
 use super::nearest::{Candidate, Nearest};
-use crate::model::Slot;
 
 /// Rings until there are ten times as many hits. A search ranks the whole ring of its last hit.
 const RINGS_PER_DECADE: i32 = 8;

@@ -1,12 +1,13 @@
 //! Working memory of searches and index building, reused so that neither allocates.
 
+use quiver_model::Slot;
+
 use super::nearest::{Nearest, Pool};
 use super::ranking::Ranking;
 use super::window::SparseScratch;
 use crate::index::graph::Visited;
 use crate::index::quantization::CodeBuffer;
 use crate::index::vectors::QueryBuffer;
-use crate::model::Slot;
 
 /// One thread's working memory, for any index. It grows as needed.
 #[derive(Debug, Default)]

@@ -91,12 +91,13 @@ impl Steps {
 
 #[cfg(test)]
 mod tests {
+    use quiver_model::Metric;
+
     use super::*;
     use crate::index::dense::Tuning;
     use crate::index::dense::tests::{Fixture, approximate};
     use crate::index::search::hits::Cost;
     use crate::index::search::params::SearchParams;
-    use crate::model::Metric;
 
     /// The steps of a search for a random vector, and its cost.
     fn search(fixture: &mut Fixture, params: &SearchParams<'_>) -> (Vec<(Strategy, Reason)>, Cost) {

@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quiver_model::Slot;
+
 use crate::distance::{Loop, widest};
 use crate::index::pager::Arena;
-use crate::model::Slot;
 
 const WORD_BITS: usize = 64;
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use quiver_model::{PointId, PointVersion, Slot};
 
 use super::bitmap::Bitmap;
 use super::table::Slots;
 use crate::index::pager::Usage;
-use crate::model::{PointId, PointVersion, Slot};
 
 /// Where a point is and when it last changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

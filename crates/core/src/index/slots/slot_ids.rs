@@ -7,12 +7,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::RwLock;
+use quiver_model::ids::TextId;
+use quiver_model::{PointId, PointVersion, Slot};
 use uuid::Uuid;
 
 use super::table::Unused;
 use crate::index::pager::{Arena, Fill, IndexFiles, Placement, Ragged, Usage};
-use crate::model::ids::TextId;
-use crate::model::{PointId, PointVersion, Slot};
 
 const KIND_BITS: u32 = 2;
 const KIND_MASK: u64 = (1 << KIND_BITS) - 1;
@@ -89,7 +89,9 @@ impl SlotIds {
         }
         let word = cells[0].load(Ordering::Relaxed);
         let id = match (last & KIND_MASK, texts) {
-            (TEXT, Some(texts)) => PointId::Text(TextId(String::from_utf8_lossy(texts.get(slot.0)).into())),
+            (TEXT, Some(texts)) => {
+                PointId::Text(TextId::from_stored(String::from_utf8_lossy(texts.get(slot.0)).into()))
+            }
             (UUID, _) => {
                 let first = read(&self.first_words, slot).map_or(0, |first| first[0].load(Ordering::Relaxed));
                 PointId::Uuid(Uuid::from_u64_pair(first, word))

@@ -12,10 +12,11 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU32, Ordering};
 
+use quiver_model::Slot;
+
 use super::bitmap::LiveBits;
 use super::table::{Pin, Slots, Unused};
 use crate::index::pager::{Arena, Usage, prefetch};
-use crate::model::Slot;
 
 /// At most one value per live slot.
 #[derive(Debug)]
@@ -152,8 +153,9 @@ impl<T> Drop for SlotValues<T> {
 
 #[cfg(test)]
 mod tests {
+    use quiver_model::PointId;
+
     use super::*;
-    use crate::model::PointId;
 
     #[test]
     fn a_value_lives_as_long_as_its_slot_and_the_pins_that_saw_it() {

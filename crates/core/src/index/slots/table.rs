@@ -19,12 +19,12 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quiver_model::{PointId, PointVersion, Slot};
 use roaring::RoaringBitmap;
 
 use super::bitmap::{Bitmap, LiveBits, slots_of_word};
 use super::slot_ids::SlotIds;
 use crate::index::pager::{Arena, Cell, Fill, IndexFiles, Usage};
-use crate::model::{PointId, PointVersion, Slot};
 
 /// Most slots of a shard. The graph walk uses the remaining two bits of a `u32`.
 pub const SLOT_COUNT_MAX: u32 = 1 << 30;
@@ -378,13 +378,15 @@ impl Drop for Pin<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::AtomicBool;
+
+    use quiver_model::Metric;
+
     use super::*;
     use crate::index::dense::DenseIndex;
     use crate::index::slots::slot_values::SlotValues;
     use crate::index::vectors::{IndexParams, VectorStorage};
-    use crate::model::Metric;
-    use std::sync::Arc;
-    use std::sync::atomic::AtomicBool;
 
     #[test]
     fn entries_come_back_for_both_kinds_of_id() {

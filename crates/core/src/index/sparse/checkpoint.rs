@@ -14,12 +14,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use quiver_model::{Slot, SparseVector};
+
 use super::postings::Postings;
 use super::sparse_index::{SparseIndex, WINDOW_WORDS, WindowState};
 use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, fingerprint};
 use crate::index::search::WINDOW_SLOTS;
 use crate::index::slots::{Bitmap, Pin, Slots};
-use crate::model::{Slot, SparseVector};
 
 impl SparseIndex {
     /// Writes the posting lists while the index is in use. `pin` is shared by all files of the checkpoint, `stamp` is
@@ -143,12 +144,14 @@ impl RestoringSparse {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::PathBuf;
+
+    use quiver_model::PointId;
+
     use super::*;
     use crate::index::sparse::sparse_index::tests::{Fixture, Rng, sparse};
     use crate::index::tests::{check_damage_is_found, check_golden};
-    use crate::model::PointId;
-    use std::fs;
-    use std::path::PathBuf;
 
     /// Slot table and lists, written into a fresh folder.
     fn write(fixture: &Fixture) -> (tempfile::TempDir, PathBuf, PathBuf) {

@@ -5,10 +5,11 @@
 
 use std::ops::Range;
 
+use quiver_model::{Slot, SparseVector};
+
 use crate::index::checkpoint::array;
 use crate::index::search::WINDOW_SLOTS;
 use crate::index::slots::Bitmap;
-use crate::model::{Slot, SparseVector};
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -191,9 +192,11 @@ impl Postings {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn lists_are_complete_ordered_and_bounded() {

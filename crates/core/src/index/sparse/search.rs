@@ -6,6 +6,8 @@
 //! window where this holds for all lists is skipped. The result is exact: maxima are those of weight times query
 //! weight, so negative weights are bounded as well, and bounds allow for rounding errors.
 
+use quiver_model::{Slot, SparseVector};
+
 use super::postings::List;
 use super::sparse_index::{SparseIndex, WINDOW_WORDS};
 use crate::distance::sparse_dot;
@@ -14,7 +16,6 @@ use crate::index::search::{
     Candidate, Cost, Nearest, Reason, Scratch, SlotHits, SparseScratch, Stop, Stopped, Strategy, WINDOW_SLOTS,
 };
 use crate::index::slots::{Bitmap, Pin, slots_of_word};
-use crate::model::{Slot, SparseVector};
 
 /// Comparing two vectors costs about as much as this many postings.
 const POSTINGS_PER_VECTOR: u64 = 256;

@@ -15,13 +15,13 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
+use quiver_model::{Slot, SparseVector};
 
 use super::postings::Postings;
 use crate::index::pager::Usage;
 use crate::index::search::{Stop, Stopped, WINDOW_SLOTS};
 use crate::index::slots::{Bitmap, LiveBits, Pin, SlotValues, Slots, Unused, slots_of_word};
 use crate::index::vectors::IndexMemory;
-use crate::model::{Slot, SparseVector};
 
 pub(super) const WINDOW_WORDS: usize = WINDOW_SLOTS / 64;
 /// A window is rebuilt when one in this many of its vectors is in the tail or dead: a compromise between the cost of

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use proptest::prelude::*;
+use quiver_model::PointId;
 
 use super::*;
 use crate::distance::sparse_dot;
 use crate::index::search::Scratch;
 use crate::index::sparse::search::SparseParams;
-use crate::model::PointId;
 
 pub(in crate::index) fn sparse(entries: &[(u32, f32)]) -> SparseVector {
     SparseVector::new(entries.to_vec()).unwrap()

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use half::f16;
 use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
+use quiver_model::collection::Datatype;
+use quiver_model::{Metric, Slot};
 
 use super::memory::IndexMemory;
 use super::norms::Norms;
@@ -19,8 +21,6 @@ use crate::index::checkpoint::FileKind;
 use crate::index::pager::{Arena, Cell, IndexFiles, Part, RowFile, SCORED_AT_ONCE, Segments};
 use crate::index::quantization::{CodeBuffer, CodeQuery, Codes, length};
 use crate::index::slots::{Pin, Slots, Unused};
-use crate::model::collection::Datatype;
-use crate::model::{Metric, Slot};
 
 /// Vectors of up to this dimension have no codes: a row is one cache line, as its code would be.
 pub const UNCODED_DIM_MAX: usize = 16;

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quiver_model::{MultiVector, Slot};
+
 use super::memory::IndexMemory;
 use super::params::IndexParams;
 use super::rows::{QueryBuffer, Rows};
@@ -12,7 +14,6 @@ use crate::index::checkpoint::FileKind;
 use crate::index::pager::IndexFiles;
 use crate::index::quantization::CodeBuffer;
 use crate::index::slots::{Pin, SlotValues, Slots, Unused};
-use crate::model::{MultiVector, Slot};
 
 /// Multivectors, compared by max_sim.
 ///

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use quiver_model::{Slot, Vector};
+
 use crate::index::pager::Usage;
 use crate::index::slots::{Pin, SlotValues, Slots, Unused};
-use crate::model::{Slot, Vector};
 
 /// At most one vector per slot. The index decides which slots are live: a vector is put here before it is put there,
 /// and removed after.

@@ -1,7 +1,8 @@
 //! The parameters that are fixed when an index is created.
 
+use quiver_model::Metric;
+
 use super::storage::VectorStorage;
-use crate::model::Metric;
 
 /// The parameters of an index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

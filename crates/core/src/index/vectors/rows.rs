@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use quiver_model::Slot;
+
 use super::dense_rows::DenseRows;
 use super::memory::IndexMemory;
 use super::params::IndexParams;
@@ -12,7 +14,6 @@ use crate::index::checkpoint::FileKind;
 use crate::index::pager::IndexFiles;
 use crate::index::quantization::CodeBuffer;
 use crate::index::slots::{Pin, Slots, Unused};
-use crate::model::Slot;
 
 /// Vectors by slot.
 ///

@@ -1,7 +1,8 @@
 //! How the vectors of an index are stored and encoded.
 
+use quiver_model::collection::Datatype;
+
 use crate::distance::CodeBits;
-use crate::model::collection::Datatype;
 
 /// How vectors are stored. Callers round them to the datatype.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
-use quiver_core::model::query::{GroupId, ScrollRequest};
 use quiver_engine::fan_out::{FanOutRead, Fetch, FetchedPoints, ShardRead};
 use quiver_engine::merge::Page;
 use quiver_engine::query::groups::{GroupFieldsRead, KeysRead};
@@ -11,6 +10,7 @@ use quiver_engine::query::reads::{LevelRead, PlainRead};
 use quiver_engine::query::result_fields::{ResultFields, ResultFieldsRead};
 use quiver_engine::read::Scroll;
 use quiver_engine::several::Origins;
+use quiver_model::query::{GroupId, ScrollRequest};
 use quiver_shard::ReadError;
 use tokio::runtime::Handle;
 

@@ -1,7 +1,7 @@
 //! Tests of groups and distance matrices.
 
-use quiver_core::model::collection::{CollectionConfigDiff, StrictModeConfig};
-use quiver_core::model::query::{
+use quiver_model::collection::{CollectionConfigDiff, StrictModeConfig};
+use quiver_model::query::{
     Direction, Fusion, Group, GroupId, GroupsRequest, LookupFrom, MatrixRequest, Mmr, OrderBy, WithLookup,
 };
 

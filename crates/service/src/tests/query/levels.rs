@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quiver_core::model::collection::AliasAction;
-use quiver_core::model::formula::{Expression, Formula, Variable};
-use quiver_core::model::geo::GeoPoint;
-use quiver_core::model::query::{Direction, Fusion, InvalidLevel, LookupFrom, Mmr, OrderBy, StartFrom};
 use quiver_engine::merge::ScoredHit;
 use quiver_engine::query::reads::AmongRead;
 use quiver_engine::query::rescoring::RescoringRead;
+use quiver_model::collection::AliasAction;
+use quiver_model::formula::{Expression, Formula, Variable};
+use quiver_model::geo::GeoPoint;
+use quiver_model::query::{Direction, Fusion, InvalidLevel, LookupFrom, Mmr, OrderBy, StartFrom};
 
 use super::*;
 use crate::{FormulaError, Tenant, with_trace};
@@ -54,7 +54,7 @@ async fn points_searched_by_are_excluded_at_every_level() {
         let recommend = level(Ranking::Recommend {
             positive: vec![by_id(5), vector(dense([1.0, 0.0]))],
             negative: vec![by_id(1)],
-            strategy: quiver_core::model::query::RecommendStrategy::SumScores,
+            strategy: quiver_model::query::RecommendStrategy::SumScores,
         });
         // At 4: 20 + 4 - 4.
         check(&fixture.run(recommend).await, &[(4, 20.0), (3, 15.0), (2, 10.0)]);

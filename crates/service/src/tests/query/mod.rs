@@ -11,14 +11,14 @@ mod sparse;
 use std::collections::BTreeMap;
 
 use quiver_cluster::shard_of;
-use quiver_core::model::collection::{Modifier, SparseVectorParams};
-use quiver_core::model::datetime::Timestamp;
-use quiver_core::model::field_index::{FieldIndexKind, FieldIndexSchema, IntegerParams, PlacementParams, TextParams};
-use quiver_core::model::filter::{FieldCondition, Match, Predicate};
-use quiver_core::model::query::{OrderValue, QueryLevel, QueryRequest, Ranking, Target};
-use quiver_core::model::vector::normalize;
-use quiver_core::model::write::UpsertMode;
-use quiver_core::model::{
+use quiver_model::collection::{Modifier, SparseVectorParams};
+use quiver_model::datetime::Timestamp;
+use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, IntegerParams, PlacementParams, TextParams};
+use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::query::{OrderValue, QueryLevel, QueryRequest, Ranking, Target};
+use quiver_model::vector::normalize;
+use quiver_model::write::UpsertMode;
+use quiver_model::{
     CollectionConfig, CollectionName, Condition, Filter, Metric, MultiVector, Payload, PayloadSelector, Point, PointId,
     PointOp, ScoredPoint, SparseVector, Vector, VectorParams, VectorSelector, VectorsConfig,
 };

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fastrand::Rng;
-use quiver_core::model::formula::{Expression, Formula, Variable};
-use quiver_core::model::query::{
+use quiver_model::formula::{Expression, Formula, Variable};
+use quiver_model::query::{
     ContextPair, Direction, Fusion, Mmr, OrderBy, RecommendStrategy, RelevanceFeedback, SearchOptions,
 };
 

@@ -1,7 +1,7 @@
 //! Tests of queries by examples.
 
-use quiver_core::model::collection::{Datatype, NewVector};
-use quiver_core::model::query::{ContextPair, RecommendStrategy, RelevanceFeedback};
+use quiver_model::collection::{Datatype, NewVector};
+use quiver_model::query::{ContextPair, RecommendStrategy, RelevanceFeedback};
 
 use super::*;
 use crate::WriteOptions;

@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use quiver_core::model::PointSelector;
-use quiver_core::model::collection::{
-    CollectionConfigDiff, ShardKey, ShardKeySelector, ShardingMethod, StrictModeConfig,
-};
-use quiver_core::model::formula::{Expression, Formula, Variable};
-use quiver_core::model::query::{Direction, Fusion, GroupId, GroupsRequest, Mmr, OrderBy, ScrollRequest};
+use quiver_model::PointSelector;
+use quiver_model::collection::{CollectionConfigDiff, ShardKey, ShardKeySelector, ShardingMethod, StrictModeConfig};
+use quiver_model::formula::{Expression, Formula, Variable};
+use quiver_model::query::{Direction, Fusion, GroupId, GroupsRequest, Mmr, OrderBy, ScrollRequest};
 
 use super::*;
 use crate::tests::{WAIT, config, scroll_all, upsert};

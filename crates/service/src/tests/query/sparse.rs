@@ -1,6 +1,6 @@
 //! Tests of sparse vectors, IDF and text queries.
 
-use quiver_core::model::query::{ContextPair, Fusion, IdfCorpus, MatrixRequest, RecommendStrategy, SearchOptions};
+use quiver_model::query::{ContextPair, Fusion, IdfCorpus, MatrixRequest, RecommendStrategy, SearchOptions};
 
 use super::*;
 use crate::with_trace;
@@ -99,7 +99,7 @@ async fn query_weights_are_multiplied_by_idf() {
         let by_point = nearest(by_id(4)).using("idf");
         assert!(fixture.run(by_point).await.is_empty());
         // A deleted point counts no more: three documents, index 2 in one.
-        let op = PointOp::Delete { select: quiver_core::model::PointSelector::Ids(vec![PointId::Num(3)]) };
+        let op = PointOp::Delete { select: quiver_model::PointSelector::Ids(vec![PointId::Num(3)]) };
         let wait = crate::WriteOptions { wait: true, deadline: None };
         fixture.service.write("c", op, wait).await.unwrap();
         check(&fixture.run(near(&[(2, 1.0)], "idf")).await, &[(2, ln(2.5 / 1.5 + 1.0))]);

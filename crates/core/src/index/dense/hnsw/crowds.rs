@@ -14,12 +14,13 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use quiver_model::{Metric, Slot};
+
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::search::{Candidate, Cost, Scratch, Stopped};
 use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
-use crate::model::{Metric, Slot};
 
 /// Two vectors are in a crowd if their [separation](VectorIndex::separation) from the query is this many times that between them.
 const RATIO: f32 = 1.5;

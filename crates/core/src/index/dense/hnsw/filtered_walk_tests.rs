@@ -2,13 +2,14 @@
 
 use std::collections::HashSet;
 
+use quiver_model::{Metric, Slot};
+
 use super::filtered_walk::Members;
 use super::walk::Walk;
 use crate::index::dense::tests::{Fixture, approximate};
 use crate::index::search::Candidate;
 use crate::index::tests::Numbers;
 use crate::index::*;
-use crate::model::{Metric, Slot};
 
 const K: usize = 8;
 const QUERY_COUNT: usize = 200;

@@ -3,6 +3,8 @@
 //! The neighbors of all levels are chosen first, then the rows are written from level 0 upwards. So a search that
 //! reaches the slot on some level finds complete rows below.
 
+use quiver_model::Slot;
+
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::{Entry, Graph};
@@ -10,7 +12,6 @@ use crate::index::quantization::{CodesMislead, Errors};
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
 use crate::index::slots::{Pin, slots_of_word};
 use crate::index::vectors::Rows;
-use crate::model::Slot;
 
 /// Candidates that are compared exactly to check the estimated distances of all.
 const CHECKED: usize = 8;

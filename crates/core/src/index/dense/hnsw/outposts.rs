@@ -6,11 +6,12 @@
 
 use std::sync::atomic::Ordering;
 
+use quiver_model::Slot;
+
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::{COUNT, Outposts};
 use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
-use crate::model::Slot;
 
 impl Outposts {
     /// Those that are live and encoded, so that the caller can score them under its pin.

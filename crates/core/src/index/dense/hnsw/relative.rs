@@ -7,10 +7,11 @@
 
 use std::sync::atomic::Ordering;
 
+use quiver_model::{Metric, Slot};
+
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
-use crate::model::{Metric, Slot};
 
 impl<R: Rows> VectorIndex<R> {
     /// Fills `out` with the distances from `slot` to `others` by which links are chosen. All of them are encoded.

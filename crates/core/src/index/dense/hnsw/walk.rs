@@ -6,12 +6,13 @@
 //! Per expanded slot: collect the neighbors that were not seen yet, score them in one batch so that the cache misses
 //! overlap, offer them to the pool. Searches and insertions share this code.
 
+use quiver_model::Slot;
+
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::Graph;
 use crate::index::search::{Candidate, Cost, Scratch, Stop, Stopped};
 use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
-use crate::model::Slot;
 
 /// Rows of links that are prefetched: those of the next hop.
 pub(super) const ROWS_AHEAD: usize = 2;

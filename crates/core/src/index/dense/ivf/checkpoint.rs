@@ -19,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use quiver_model::Slot;
 
 use super::{Entry, InvertedFile, List, centroid_params};
 use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, beside};
@@ -28,7 +29,6 @@ use crate::index::pager::{IndexFiles, RowFile};
 use crate::index::quantization::length;
 use crate::index::slots::{Bitmap, Pin, SlotValues, Slots};
 use crate::index::vectors::{DenseRows, IndexParams, Norms, Rows};
-use crate::model::Slot;
 
 /// Of the file with the vectors. It changes while its index is in use, so it is not to be copied; an index is loaded without it, too.
 pub const VECTORS_SUFFIX: &str = "-vectors";

@@ -8,6 +8,8 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use quiver_model::{Metric, Slot};
+
 use super::{Entry, InvertedFile, SCORED_PER_LIST};
 use crate::distance::CodeBits;
 use crate::index::pager::{Arena, Usage};
@@ -15,7 +17,6 @@ use crate::index::quantization::{CodeBuffer, Codes, length};
 use crate::index::search::{Candidate, Scratch};
 use crate::index::slots::{Pin, slots_of_word};
 use crate::index::vectors::DenseRows;
-use crate::model::{Metric, Slot};
 
 /// The best of a whole list of long vectors is expected to be better than their mean by this share of their scatter.
 const LUCK: f32 = 0.55;

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use quiver_model::{Metric, PointId, Slot};
 
 use self::lengths::Lengths;
 use super::vector_index::DenseIndex;
@@ -33,7 +34,6 @@ use crate::index::pager::Usage;
 use crate::index::search::{QuantizationParams, Scratch, SearchParams, Stop};
 use crate::index::slots::{Bitmap, LiveBits, Pin, SlotValues, Slots};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, Rows, VectorStorage};
-use crate::model::{Metric, PointId, Slot};
 
 pub use checkpoint::VECTORS_SUFFIX;
 pub(super) use checkpoint::is_inverted_file;

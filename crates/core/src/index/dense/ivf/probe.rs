@@ -2,6 +2,8 @@
 
 use std::borrow::Cow;
 
+use quiver_model::{Metric, Slot};
+
 use super::InvertedFile;
 use crate::index::dense::hnsw::{Ended, Members, RARE};
 use crate::index::dense::vector_index::VectorIndex;
@@ -9,7 +11,6 @@ use crate::index::quantization::dot;
 use crate::index::search::{Candidate, Cost, Scratch, Stop, Stopped};
 use crate::index::slots::Pin;
 use crate::index::vectors::{Norms, Rows};
-use crate::model::{Metric, Slot};
 
 /// About the average length of a list, which is split in halves at 256.
 pub(in crate::index::dense) const SCORED_PER_LIST: f64 = 160.0;

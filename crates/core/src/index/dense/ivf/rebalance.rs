@@ -2,12 +2,13 @@
 //!
 //! Vectors are decoded from their codes for this, so nothing is read from the disk.
 
+use quiver_model::vector::normalize;
+use quiver_model::{Metric, Slot};
+
 use super::{EF, Entry, Indexed, InvertedFile};
 use crate::index::search::Scratch;
 use crate::index::slots::Pin;
 use crate::index::vectors::{DenseRows, Rows};
-use crate::model::vector::normalize;
-use crate::model::{Metric, Slot};
 
 /// A list with more entries is split.
 pub(super) const LEN_MAX: usize = 256;

@@ -5,6 +5,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
+use quiver_model::collection::Datatype;
+
 use super::*;
 use crate::distance::CodeBits;
 use crate::index::checkpoint::CheckpointError;
@@ -14,7 +16,6 @@ use crate::index::pager::{IndexFiles, Spill};
 use crate::index::quantization::length;
 use crate::index::search::Strategy;
 use crate::index::tests::{SetOnDrop, check_damage_is_found};
-use crate::model::collection::Datatype;
 
 const INVERTED: VectorStorage = VectorStorage {
     datatype: Datatype::Float32,

@@ -12,12 +12,13 @@ mod walk;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use quiver_model::Metric;
+
 use super::vector_index::DenseIndex;
 use crate::index::gpu::{self, Attached, Gpu, GpuError, GpuSettings, Place, QUERIES_MAX, Resident};
 use crate::index::search::{Reason, Scratch, SearchParams, SlotHits, Stop, Stopped, Strategy};
 use crate::index::slots::{Bitmap, Pin};
 use crate::index::vectors::Rows;
-use crate::model::Metric;
 
 /// Queries that are answered together, at most [`QUERIES_MAX`].
 struct Batch<'a> {

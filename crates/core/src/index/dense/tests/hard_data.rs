@@ -3,13 +3,14 @@
 
 use std::sync::Arc;
 
+use quiver_model::Metric::{self, Cosine, Dot, Euclid, Manhattan};
+use quiver_model::Slot;
+use quiver_model::vector::normalize;
+
 use super::{Fixture, approximate};
 use crate::distance::CodeBits;
 use crate::index::tests::Numbers;
 use crate::index::*;
-use crate::model::Metric::{self, Cosine, Dot, Euclid, Manhattan};
-use crate::model::Slot;
-use crate::model::vector::normalize;
 
 type Vectors = Vec<Vec<f32>>;
 
@@ -194,14 +195,14 @@ floors! {
     log_normal_lengths {
         Cosine: [NONE, NONE, NONE, NONE, NONE],
         Dot: [0.97, 0.97, 0.96, 0.97, 0.96],
-        Euclid: [0.76, 0.75, 0.77, 0.96, 0.93],
-        Manhattan: [0.72, NONE, NONE, 0.96, NONE],
+        Euclid: [0.95, 0.93, 0.95, 0.96, 0.93],
+        Manhattan: [0.92, NONE, NONE, 0.96, NONE],
     }
     positive_components {
         Cosine: [0.89, 0.90, 0.90, 0.97, 0.89],
         Dot: [0.91, 0.91, 0.89, 0.96, 0.88],
-        Euclid: [0.85, 0.86, 0.86, 0.97, 0.93],
-        Manhattan: [0.79, NONE, NONE, 0.96, NONE],
+        Euclid: [0.90, 0.90, 0.87, 0.97, 0.93],
+        Manhattan: [0.90, NONE, NONE, 0.96, NONE],
     }
     documents_of_all_sizes {
         Cosine: [0.97, 0.94, 0.93, 0.93, 0.92],
@@ -252,7 +253,7 @@ fn a_search_that_may_end_in_a_scan_is_not_quick() {
 
 #[test]
 fn a_vector_of_zeros_is_found_among_vectors_of_all_lengths() {
-    let (mut vectors, _) = log_normal_lengths(&mut Numbers(9), 3_000);
+    let (mut vectors, _) = log_normal_lengths(&mut Numbers(9), 8_000);
     vectors[100].fill(0.0);
     for metric in [Euclid, Manhattan] {
         assert_eq!(lost_count(&mut indexed(metric, GRAPH, EF / 2, &vectors), &vectors[100..101], None), 0);

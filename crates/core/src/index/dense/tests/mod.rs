@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use quiver_model::vector::normalize;
+use quiver_model::{Metric, PointId, Slot};
+
 use crate::distance::Distances;
 use crate::index::tests::{Numbers, SetOnDrop, check_golden};
 use crate::index::*;
-use crate::model::vector::normalize;
-use crate::model::{Metric, PointId, Slot};
 
 pub(in crate::index) const METRICS: [Metric; 4] = [Metric::Cosine, Metric::Dot, Metric::Euclid, Metric::Manhattan];
 

@@ -3,12 +3,13 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use quiver_model::vector::normalize;
+use quiver_model::{Metric, MultiVector, PointId, Slot};
+
 use super::METRICS;
 use crate::distance::max_sim_distance;
 use crate::index::tests::Numbers;
 use crate::index::*;
-use crate::model::vector::normalize;
-use crate::model::{Metric, MultiVector, PointId, Slot};
 
 const DIM: usize = 8;
 const ROWS_MAX: usize = 4;

@@ -2,10 +2,11 @@
 
 use std::collections::HashSet;
 
+use quiver_model::{Metric, Slot};
+
 use super::{Clusters, Fixture, METRICS, approximate};
 use crate::index::tests::Numbers;
 use crate::index::*;
-use crate::model::{Metric, Slot};
 
 /// Compares searches for several numbers of results with one for all. `are_exact`: whether distances are those of vectors.
 fn check(fixture: &mut Fixture, params: &SearchParams<'_>, case: &str) {

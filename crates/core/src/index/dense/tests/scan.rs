@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use quiver_model::Metric;
+use quiver_model::collection::Datatype;
+
 use super::{Fixture, METRICS, approximate};
 use crate::distance::CodeBits;
 use crate::index::*;
-use crate::model::Metric;
-use crate::model::collection::Datatype;
 
 const ALWAYS: Tuning = Tuning { scan_bytes: u64::MAX, is_linking: true };
 

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
+use quiver_model::collection::Datatype;
+use quiver_model::{Metric, PointId, Slot};
+
 use super::{Clusters, METRICS};
 use crate::distance::{CodeBits, Distances};
 use crate::index::*;
-use crate::model::collection::Datatype;
-use crate::model::{Metric, PointId, Slot};
 
 const COUNT: usize = 1_500;
 const DATATYPES: [Datatype; 3] = [Datatype::Float32, Datatype::Float16, Datatype::Uint8];

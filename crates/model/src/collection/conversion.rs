@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{CollectionConfig, Datatype, Expiry, ShardingMethod, VectorParams};
-use crate::model::vector::normalize;
-use crate::model::{Metric, NamedVectors, Vector, VectorName};
+use crate::vector::normalize;
+use crate::{Metric, NamedVectors, Vector, VectorName};
 
 /// The greatest number of float16.
 const FLOAT16_MAX: f32 = 65_504.0;
@@ -121,7 +121,7 @@ impl Conversion {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::VectorsConfig;
+    use crate::VectorsConfig;
 
     fn config(dim: u64, metric: Metric, datatype: Datatype) -> CollectionConfig {
         let params = VectorParams { datatype: Some(datatype), ..VectorParams::new(dim, metric) };

@@ -4,8 +4,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::model::datetime::Timestamp;
-use crate::model::{Path, Payload};
+use crate::datetime::Timestamp;
+use crate::{Path, Payload};
 
 /// The member of a payload that has the time of the point's last write, in seconds since 1970.
 pub const WRITTEN_AT_KEY: &str = "_written_at";

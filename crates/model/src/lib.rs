@@ -21,9 +21,12 @@ pub mod number;
 pub mod payload;
 pub mod point;
 pub mod query;
-pub(crate) mod range;
+mod range;
 pub mod selector;
 pub mod shape;
+pub mod stop;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod vector;
 pub mod write;
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use super::{HnswConfigDiff, Memory, QuantizationChange, QuantizationConfig, replace_other};
-use crate::model::{Metric, VectorName};
+use crate::{Metric, VectorName};
 
 /// Smallest and largest dimension of a dense vector.
 pub const DIM_MIN: u64 = 1;

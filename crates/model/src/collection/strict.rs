@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::VectorName;
+use crate::VectorName;
 
 /// Limits that a collection enforces. Absent: not set. An unknown member is refused, because it could be a restriction.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]

@@ -75,6 +75,7 @@ impl Vector {
     }
 
     /// The numbers of a dense vector.
+    #[inline]
     pub fn as_dense(&self) -> Option<&[f32]> {
         match self {
             Vector::Dense(values) => Some(values),
@@ -150,21 +151,25 @@ impl SparseVector {
     }
 
     /// Strictly ascending.
+    #[inline]
     pub fn indices(&self) -> &[u32] {
         &self.indices
     }
 
     /// In the order of the indices.
+    #[inline]
     pub fn values(&self) -> &[f32] {
         &self.values
     }
 
     /// Index and value, ascending.
+    #[inline]
     pub fn iter(&self) -> impl Iterator<Item = (u32, f32)> + '_ {
         self.indices.iter().copied().zip(self.values.iter().copied())
     }
 
     /// Number of entries.
+    #[inline]
     pub fn len(&self) -> usize {
         self.indices.len()
     }
@@ -199,11 +204,13 @@ impl MultiVector {
     }
 
     /// Numbers per row.
+    #[inline]
     pub fn dim(&self) -> usize {
         self.dim
     }
 
     /// The rows, in order.
+    #[inline]
     pub fn rows(&self) -> impl ExactSizeIterator<Item = &[f32]> + '_ {
         self.values.chunks_exact(self.dim)
     }
@@ -214,6 +221,7 @@ impl MultiVector {
     }
 
     /// All numbers, row after row.
+    #[inline]
     pub fn values(&self) -> &[f32] {
         &self.values
     }

@@ -13,12 +13,14 @@ pub enum Number {
 
 impl Number {
     /// `value` as a number, if it is one.
+    #[inline]
     pub fn of(value: &Value) -> Option<Number> {
         let number = value.as_number()?;
         number.as_i128().map(Number::Integer).or_else(|| number.as_f64().map(Number::Float))
     }
 
     /// The nearest float.
+    #[inline]
     pub fn as_f64(self) -> f64 {
         match self {
             Number::Integer(value) => value as f64,
@@ -46,6 +48,7 @@ impl From<f64> for Number {
 }
 
 impl PartialEq for Number {
+    #[inline]
     fn eq(&self, other: &Number) -> bool {
         self.partial_cmp(other) == Some(Ordering::Equal)
     }
@@ -53,6 +56,7 @@ impl PartialEq for Number {
 
 /// Exact. NaN compares with nothing.
 impl PartialOrd for Number {
+    #[inline]
     fn partial_cmp(&self, other: &Number) -> Option<Ordering> {
         match (*self, *other) {
             (Number::Integer(a), Number::Integer(b)) => Some(a.cmp(&b)),
@@ -75,41 +79,10 @@ fn compare(integer: i128, float: f64) -> Option<Ordering> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
+    use crate::testing::{any_number, json_of};
     use proptest::prelude::*;
-
-    /// Integers of JSON, most of them near the powers of two where floats become inexact.
-    pub(crate) fn any_integer() -> impl Strategy<Value = i128> {
-        let edge = prop::sample::select(vec![0_i128, 1 << 53, 1 << 54, 1_768_907_445_451_174_114, 1 << 63, 1 << 64]);
-        let near = (edge, -3000..3000_i128, any::<bool>()).prop_map(|(edge, off, is_negative)| {
-            let near = if off % 3 == 0 { edge + off / 1000 } else { edge + off };
-            (if is_negative { -near } else { near }).clamp(i64::MIN.into(), u64::MAX.into())
-        });
-        prop_oneof![4 => near, 1 => any::<i64>().prop_map(i128::from)]
-    }
-
-    /// Floats near such integers, halves, and extremes.
-    pub(crate) fn any_float() -> impl Strategy<Value = f64> {
-        let special = vec![-0.0, 0.5, -0.5, 5e-324, 1e300, -1e300, f64::MAX];
-        let near = (any_integer(), 0..3_u8).prop_map(|(integer, step)| match step {
-            0 => integer as f64,
-            1 => (integer as f64).next_up(),
-            _ => (integer as f64).next_down(),
-        });
-        prop_oneof![6 => near, 1 => prop::sample::select(special), 1 => (-9..9_i32).prop_map(|n| f64::from(n) / 2.0)]
-    }
-
-    pub(crate) fn any_number() -> impl Strategy<Value = Number> {
-        prop_oneof![any_integer().prop_map(Number::Integer), any_float().prop_map(Number::Float)]
-    }
-
-    pub(crate) fn json_of(number: Number) -> Value {
-        match number {
-            Number::Integer(value) => Value::Number(serde_json::Number::from_i128(value).unwrap()),
-            Number::Float(value) => value.into(),
-        }
-    }
 
     /// Twice the number, exactly; only for halves and integers below 2^126.
     fn doubled(number: Number) -> Option<i128> {

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::Payload;
 use super::path::{Path, Segment};
-use crate::model::selector::PayloadSelector;
+use crate::selector::PayloadSelector;
 
 impl PayloadSelector {
     /// The selected part of `payload`, `None` for [`PayloadSelector::None`].
@@ -110,8 +110,9 @@ fn exclude_below(value: &mut Value, rests: &[&[Segment]]) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use serde_json::json;
+
+    use super::*;
 
     fn paths(texts: &[&str]) -> Vec<Path> {
         texts.iter().map(|text| text.parse().unwrap()).collect()

@@ -29,9 +29,15 @@ pub const TEXT_ID_BYTES_MAX: usize = 1_024;
 
 /// A text of 1 to [`TEXT_ID_BYTES_MAX`] bytes that is no UUID. Its clones share the bytes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-pub struct TextId(pub(crate) Arc<str>);
+pub struct TextId(Arc<str>);
 
 impl TextId {
+    /// Restores an ID from the text of an earlier one, without checking it again.
+    pub fn from_stored(text: Arc<str>) -> TextId {
+        TextId(text)
+    }
+
+    #[inline]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -75,6 +81,7 @@ impl PointId {
     }
 
     /// Its text, if it is neither a number nor a UUID.
+    #[inline]
     pub fn as_text(&self) -> Option<&str> {
         match self {
             PointId::Text(text) => Some(text.as_str()),

@@ -74,6 +74,7 @@ impl GeoPoint {
     }
 
     /// Great-circle distance in metres (haversine).
+    #[inline]
     pub fn distance_m(&self, other: &GeoPoint) -> f64 {
         let haversine = |from: f64, to: f64| ((to - from).to_radians() / 2.0).sin().powi(2);
         let along_parallels = self.lat.to_radians().cos() * other.lat.to_radians().cos();

@@ -87,12 +87,12 @@ pub(super) mod stored {
         -first_rounded_to(-float)
     }
 
-    pub(in crate::model) fn serialize<S: Serializer>(range: &Range<Number>, out: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(range: &Range<Number>, out: S) -> Result<S::Ok, S::Error> {
         let Range { lt, lte, gt, gte } = *range;
         (write(lt), write(lte), write(gt), write(gte)).serialize(out)
     }
 
-    pub(in crate::model) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Range<Number>, D::Error> {
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(input: D) -> Result<Range<Number>, D::Error> {
         let (lt, lte, gt, gte) = Deserialize::deserialize(input)?;
         Ok(Range {
             lt: read(lt, first_rounded_to),
@@ -104,14 +104,13 @@ pub(super) mod stored {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
-    use std::fmt::Debug;
+mod tests {
 
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::filter::Predicate;
-    use crate::model::number::tests::{any_float, any_number};
+    use crate::filter::Predicate;
+    use crate::testing::{any_float, any_number, any_range};
 
     /// A predicate as the first version encoded it.
     #[derive(Serialize)]
@@ -125,11 +124,6 @@ pub(crate) mod tests {
             Predicate::Range(range) => range,
             other => panic!("{other:?}"),
         }
-    }
-
-    pub(crate) fn any_range<T: Debug>(bound: impl Strategy<Value = T>) -> impl Strategy<Value = Range<T>> {
-        let bounds = prop::array::uniform4(prop::option::of(bound));
-        bounds.prop_map(|[lt, lte, gt, gte]| Range { lt, lte, gt, gte })
     }
 
     proptest! {
