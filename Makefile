@@ -2,7 +2,7 @@
 # (~/.cache/quiver, or $QUIVER_CACHE), so a second clone is warm.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help setup build package demo rag stop clean-demo test tests lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz bench bench-query gpu-bench
+.PHONY: help setup build package demo rag stop clean-demo check test tests lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz bench bench-query gpu-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' Makefile
@@ -29,6 +29,10 @@ stop: ## Stop the demo server
 
 clean-demo: ## Stop the demo server and delete its data directory
 	@scripts/stop --delete
+
+check: ## Run the quick checks: lints, unit tests and a part of the protocol suite
+	@scripts/setup build python node
+	@scripts/check
 
 test: ## Run every check that a change must pass
 	@scripts/setup build package python node network gpu browser

@@ -48,7 +48,7 @@ lint_while_compiling() {
 
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
 # Many tests wait for a timer or a disk, so more of them run at once than there are cores.
-export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) * 2))}"
+export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) * 3))}"
 
 # Suites test the program $QUIVER_BINARY, or else a new build.
 build_tested() {

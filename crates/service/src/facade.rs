@@ -43,6 +43,7 @@ macro_rules! delegate {
             )*
             $(
                 #[doc = concat!("See [`", stringify!($part), "::", stringify!($name), "`].")]
+                #[allow(clippy::needless_lifetimes)]
                 pub async fn $name<'a>(&'a self, $($scope: impl Into<Scope>,)? $($arg: $type),*) -> $result {
                     fn boxed<'a>(service: &'a Service, $($scope: Scope,)? $($arg: $type),*) -> BoxFuture<'a, $result> {
                         Box::pin(async move { service.$get().$name($($scope,)? $($arg),*).await })
