@@ -544,6 +544,22 @@ async fn either_of_two_voters_goes_on_after_the_other_has_lost_its_data() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sleeping_leader_goes_on_after_the_other_voter_has_lost_its_data() {
+    let network = Arc::new(TestNetwork::default());
+    let [one, other] = two_voters(&network).await;
+    wait_until("the group sleeps", || one.group.sleep.is_asleep() && other.group.sleep.is_asleep()).await;
+    let (left, lost) = if one.leads() { (one, other) } else { (other, one) };
+    network.isolate(lost.id);
+    let term = left.group.status().term;
+    left.group.go_on_without(lost.id).await.unwrap();
+    // No call is made before the election, because a call could wake the group.
+    wait_until("it has elected itself", || left.group.status().term > term && left.leads()).await;
+    left.group.propose(command(10)).await.unwrap();
+    assert_each_once(left.machine.commands(), 0..11);
+    shut_down(vec![left, lost]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_voter_that_the_other_one_goes_on_without_by_mistake_follows_it() {
     let network = Arc::new(TestNetwork::default());
     let [deposed, left] = two_voters(&network).await;

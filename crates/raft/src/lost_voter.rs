@@ -80,6 +80,9 @@ impl Group {
         }
         let term = self.status().term + 1;
         self.vote_for_nobody(term).await?;
+        // This replica has no leader now, and needs its timers to elect itself. If it was a sleeping leader, nothing else wakes it:
+        // the other voter sends no messages, and calls assume that a sleeping replica has a leader.
+        self.wake();
         // From here on only a leader of a later term changes the log, and then the entry below is refused.
         let own = self.node_id;
         let view = move |state: &RaftState<Types>| {
