@@ -344,8 +344,8 @@ async fn nodes_damaged_at_the_same_time_keep_their_data() {
         flip(folder.path(), "raftdb", ".log");
         damaged.push((folder, address));
     }
-    for (folder, address) in &damaged {
-        let said = waits(folder, address, &left.address).await;
+    let starts = damaged.iter().map(|(folder, address)| waits(folder, address, &left.address));
+    for said in futures::future::join_all(starts).await {
         assert!(said.contains("no leader"), "{said}");
     }
     left.service.shutdown().await.unwrap();
