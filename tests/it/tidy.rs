@@ -62,7 +62,7 @@ const IMPURE_IN: (&str, &str) = ("crates/core/src/index/slots/ids.rs", "RandomSt
 
 /// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
 const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("quiver_model", &CORE_MODULES),
+    ("quiver_model", &["lib", "distance", "text", "index", "filter"]),
     ("serde", &["distance", "index"]),
     ("serde_json", &["index", "filter"]),
     ("uuid", &["index"]),

@@ -23,6 +23,8 @@ pub struct Engine {
     pub control: Arc<ControlPlane>,
 }
 
+quiver_runtime::prove_send_and_sync!(Engine { caller, shared, control });
+
 /// The state that all callers share.
 pub(crate) struct Shared {
     pub(crate) pool: SearchPool,

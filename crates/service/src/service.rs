@@ -21,6 +21,8 @@ pub struct Service {
     pub(crate) engine: Engine,
 }
 
+quiver_runtime::prove_send_and_sync!(Service { parts, engine });
+
 /// The parts of a node, with full rights. Background tasks hold weak references to them, and so end when the service is dropped.
 pub(crate) struct Parts {
     pub(crate) admin: Admin,
