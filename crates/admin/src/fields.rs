@@ -145,7 +145,7 @@ impl Admin {
         .await
     }
 
-    /// As [`Admin::wait_for_field`], for all replicas on other nodes.
+    /// As `Admin::wait_for_field`, for all replicas on other nodes.
     pub async fn wait_for_remote_fields(
         &self,
         route: &CollectionRoute,

@@ -3,7 +3,7 @@
 //!
 //! Each type stands for the model's type of its name and lists that one's fields as they were, in their order. `serde` needs
 //! all fields of the model to be listed. So a setting that is added there is listed here, too, the way of
-//! [`VectorParams::other`], and a variant the way of [`Datatype::Turbo4`]: it cannot be written in this format, and a newer
+//! `VectorParams::other`, and a variant the way of `Datatype::Turbo4`: it cannot be written in this format, and a newer
 //! one is used.
 
 use std::collections::BTreeMap;

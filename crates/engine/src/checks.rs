@@ -4,7 +4,7 @@
 //! - Every error in a write's vectors is found here, before anything is proposed.
 //! - A proposed operation has each id once and vectors by their stored names; its cosine vectors are normalised; a filter by
 //!   words comes with the parameters of its text indexes.
-//! - What a write changes in one shard is one entry, and so takes effect as a whole, up to [`ENTRY_BYTES_MAX`] and
+//! - What a write changes in one shard is one entry, and so takes effect as a whole, up to `ENTRY_BYTES_MAX` and
 //!   [`ENTRY_POINTS_MAX`].
 //!
 //! What it deliberately does not do: check whether ids exist. Only the shard can, when it applies the entry.

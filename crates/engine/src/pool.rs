@@ -3,16 +3,16 @@
 //! Invariants:
 //! - A request is queued whole or refused at once: [`Error::Overloaded`]. The queue is bounded in time, too: by how long a new
 //!   request would wait.
-//! - A call that needs the pool several times ([`Admission`]) is refused at the first time or not at all: else what it has done by
+//! - A call that needs the pool several times (`Admission`) is refused at the first time or not at all: else what it has done by
 //!   then would be in vain, and an overloaded node would answer next to nothing. Each of its later requests goes before newer calls
 //!   with its first job; further ones, which batches have, take their turns.
 //! - Threads take one job of each waiting request in turn, so a batch of a thousand searches delays other requests by at most
 //!   one job per thread.
-//! - A passed deadline, a failed job of the same request, a dropped call, and [`SearchPool::abort_calls`] raise the request's
+//! - A passed deadline, a failed job of the same request, a dropped call, and `SearchPool::abort_calls` raise the request's
 //!   [`Stop`]; jobs that have not started by then are dropped.
 //! - A panic in a job fails its request and nothing else.
 //!
-//! What it deliberately does not do: know what a job computes. Jobs become [`Task`]s, which leave their [`Results`] with the
+//! What it deliberately does not do: know what a job computes. Jobs become `Task`s, which leave their `Results` with the
 //! caller. So what runs them is compiled once, and not for each type of results.
 
 use std::collections::VecDeque;

@@ -2,7 +2,7 @@
 //! called, the collection, the applied log index of each shard that was read, and how it was answered. And the memory of its
 //! answer, until the call has ended.
 //!
-//! A read records through the [`TraceRecorder`] in its context. The free functions are for code that has no context, such as
+//! A read records through the `TraceRecorder` in its context. The free functions are for code that has no context, such as
 //! authentication. They use the recorder that [`with_trace`] has set for the current task.
 
 use std::collections::BTreeMap;
@@ -61,7 +61,7 @@ pub struct CallTrace {
 }
 
 impl CallTrace {
-    /// The collection's id in [`CollectionStats`](quiver_service::CollectionStats).
+    /// The collection's id in `CollectionStats`.
     pub fn collection_id(&self) -> Option<u64> {
         self.collection.as_ref().map(|collection| collection.created_index)
     }

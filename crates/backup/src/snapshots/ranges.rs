@@ -33,7 +33,7 @@ pub(super) fn start_text(start: &PointId) -> String {
     }
 }
 
-/// The reverse of [`start_text`].
+/// The reverse of `start_text`.
 pub fn parse_start(text: &str) -> Result<PointId, String> {
     let start = match text.strip_prefix(TEXT_PREFIX) {
         Some(text) => PointId::from_text(text).ok(),

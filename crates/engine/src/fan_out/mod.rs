@@ -86,7 +86,7 @@ impl Engine {
         Ok(outputs)
     }
 
-    /// As [`Engine::gather`], for one read.
+    /// As `Engine::gather`, for one read.
     pub async fn gather_one<R: FanOutRead>(
         &self,
         route: &CollectionRoute,

@@ -1,6 +1,6 @@
 //! Queries (docs/protocol.md, "Queries" and the following sections).
 //!
-//! A plain search runs through the three functions of this file from top to bottom. It continues in [`Engine::gather`], and reaches
+//! A plain search runs through the three functions of this file from top to bottom. It continues in `Engine::gather`, and reaches
 //! the shard through [`LevelRead`]. On the way, `resolve` validates it and `result_fields` attaches payloads and vectors to its hits.
 //! docs/internals/queries.md lists the whole path.
 //!
