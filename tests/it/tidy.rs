@@ -385,7 +385,7 @@ fn dependencies(manifest: &str) -> Vec<String> {
     let manifest = fs::read_to_string(root().join(manifest)).expect("a manifest");
     let lines = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
     lines
-        .take_while(|line| !line.starts_with('['))
+        .take_while(|line| !line.starts_with('[') && *line != "# Only for src/fuzzing.")
         .filter_map(|line| Some(line.split_once(" = ")?.0.trim_end_matches(".workspace").replace('-', "_")))
         .collect()
 }

@@ -16,7 +16,7 @@
 //!   repeats those that failed.
 //! - No lock is held across an await.
 //!
-//! Not here: what the points of a shard are asked for; that is `service`.
+//! Not here: what the points of a shard are asked for; that is `quiver-engine`.
 
 mod address;
 mod background;

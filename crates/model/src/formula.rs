@@ -1,4 +1,4 @@
-//! Formulas that rescore prefetched points (docs/protocol.md, "Formulas"). They are evaluated in `service`.
+//! Formulas that rescore prefetched points (docs/protocol.md, "Formulas"). They are evaluated in `quiver-engine`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

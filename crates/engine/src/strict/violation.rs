@@ -1,4 +1,4 @@
-//! Violations of strict mode (docs/protocol.md, "Strict mode"). `api/strict.rs` has their texts for clients.
+//! Violations of strict mode (docs/protocol.md, "Strict mode"). `crates/api/src/strict.rs` has their texts for clients.
 
 use quiver_model::{Path, VectorName};
 
