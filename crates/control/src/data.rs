@@ -42,6 +42,8 @@ const CLEANUP_INTERVAL: Duration = Duration::from_secs(2);
 const TURN_MAX: Duration = Duration::from_secs(5);
 /// How long a replica that is one of two has to move to a third node, which may have no room, before the other one is relied on.
 const PAIR_MOVE_MAX: Duration = Duration::from_secs(3_600);
+/// How long a start waits until an earlier node in this process has closed the same databases.
+const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 const ADVICE: &str = "The node rejoins as a new one once the other nodes have all of its data; to open the damaged data \
                       nevertheless, start it with `cluster.replace_damaged` set to false";
@@ -93,7 +95,16 @@ async fn open_databases(
         }
         Ok((Arc::new(logs), PointDb::open(&points, &settings)?))
     };
-    task::spawn_blocking(open).await.map_err(|panic| OpenError::Thread(io::Error::other(panic)))?
+    let began = Instant::now();
+    loop {
+        match task::spawn_blocking(open.clone()).await.map_err(|panic| OpenError::Thread(io::Error::other(panic)))? {
+            // The connections of a node that was just shut down in this process keep its databases open until they have closed.
+            Err(OpenError::Storage(error)) if error.is_open_in_this_process() && began.elapsed() < CLOSE_WAIT_MAX => {
+                tokio::time::sleep(CLOSE_WAIT_MAX / 100).await;
+            }
+            opened => return opened,
+        }
+    }
 }
 
 /// Waits until the other nodes can replace this one; returns its number in the cluster.

@@ -45,6 +45,11 @@ pub enum StorageError {
 }
 
 impl StorageError {
+    /// Whether a database could not be opened because this process has it open already. RocksDB says so only in its message.
+    pub fn is_open_in_this_process(&self) -> bool {
+        matches!(self, StorageError::Failed { what, .. } if what.contains("lock hold by current process"))
+    }
+
     /// Whether stored bytes are damaged. A newer format is not damage.
     pub fn is_damage(&self) -> bool {
         matches!(self, StorageError::Damaged { .. })

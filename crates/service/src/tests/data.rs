@@ -439,3 +439,15 @@ async fn a_replica_that_damage_has_stopped_does_not_keep_the_other_one_of_two_fr
     assert_eq!(members[1].count().await, 31);
     shut_down(&members).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restart_in_the_same_process_waits_until_the_databases_are_closed() {
+    let folder = tempfile::tempdir().unwrap();
+    let settings = ServiceSettings::small(folder.path());
+    let (lock, logs, points) = quiver_control::open_databases(&settings.node, None).await.unwrap();
+    drop(lock);
+    let mut opening = std::pin::pin!(Service::open(settings));
+    assert!(tokio::time::timeout(Duration::from_millis(300), &mut opening).await.is_err());
+    drop((logs, points));
+    opening.await.unwrap().shutdown().await.unwrap();
+}
