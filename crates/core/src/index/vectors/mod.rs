@@ -22,3 +22,4 @@ pub use rows::{QueryBuffer, Rows};
 pub use storage::VectorStorage;
 
 pub(super) use norms::{Norms, SHORTER_BY};
+pub(super) use spread::Spread;

@@ -11,7 +11,7 @@ use quiver_model::{Metric, Slot};
 
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::slots::Pin;
-use crate::index::vectors::Rows;
+use crate::index::vectors::{Rows, Spread};
 
 impl<R: Rows> VectorIndex<R> {
     /// Fills `out` with the distances from `slot` to `others` by which links are chosen. All of them are encoded.
@@ -32,9 +32,15 @@ impl<R: Rows> VectorIndex<R> {
     pub(super) fn make_relative(&self, slot: Slot, others: &[Slot], distances: &mut [f32]) {
         let Some(spread) = self.rows.dense().and_then(|rows| rows.spread.as_ref()) else { return };
         let offset = f32::from_bits(spread.offset.load(Ordering::Relaxed));
-        if offset == 0.0 {
-            return;
+        if offset != 0.0 {
+            self.divide_by_lengths((spread, offset), slot, others, distances);
         }
+    }
+
+    /// This is not inlined, because most data never needs it and it would enlarge the inner loop of every search.
+    #[cold]
+    #[inline(never)]
+    fn divide_by_lengths(&self, (spread, offset): (&Spread, f32), slot: Slot, others: &[Slot], distances: &mut [f32]) {
         let own = spread.length(slot) + offset;
         for (other, distance) in others.iter().zip(distances) {
             let product = (own * (spread.length(*other) + offset)).clamp(f32::MIN_POSITIVE, f32::MAX);
