@@ -24,7 +24,10 @@ impl Visited {
     pub(in crate::index) fn clear(&mut self) {
         /// So many words in a row are written as fast as one anywhere.
         const IN_A_ROW: usize = 4;
-        let words = self.words.as_mut_slice();
+        // The bitmap is usually much larger than the graph: see `insert_row`.
+        let cell_bound = self.log[..self.len].iter().fold(0, |bits, slot| bits | (slot.0 + 1));
+        let used = self.words.len().min(cell_bound as usize / 64 + 1);
+        let words = &mut self.words[..used];
         if words.len() <= IN_A_ROW * self.len {
             words.fill(0);
         } else {
@@ -82,7 +85,8 @@ impl Visited {
             }
         } else {
             let words = &mut grown(&mut self.words, NARROW_WORDS)[..NARROW_WORDS];
-            for word in row.narrow_cells() {
+            // All empty cells update the same word of the bitmap, so each of them would have to wait for the one before.
+            for word in row.narrow_cells().filter(|[a, b, c]| a | b | c != 0) {
                 word.into_iter().for_each(|cell| len = add(&mut words[cell as usize / 64], (log, len), cell));
             }
         }

@@ -34,7 +34,12 @@ impl Ring {
     }
 
     /// How many hits there are up to its end.
+    #[inline]
     pub(in crate::index) fn end(self) -> usize {
+        // Most searches have only this ring, and need its end many times.
+        if self.0 == 0 {
+            return FIRST_END;
+        }
         let growth = 10_f64.powf(f64::from(self.0) / f64::from(RINGS_PER_DECADE));
         (((FIRST_END - 1) as f64 * growth).round() as usize).saturating_add(1)
     }
