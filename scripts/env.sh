@@ -43,7 +43,10 @@ before_linking() {
 # Clippy's driver is a compiler that also lints. With it, the code is compiled once for both the lints and the tests.
 lint_while_compiling() {
     RUSTC_WORKSPACE_WRAPPER="$(rustc --print sysroot)/bin/clippy-driver"
-    export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-Dwarnings
+    export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-Dwarnings CLIPPY_CONF_DIR="$CARGO_TARGET_DIR"
+    # Cargo records the full path of this file. If that were in a clone, deleting the clone would invalidate the shared build.
+    mkdir -p "$CLIPPY_CONF_DIR"
+    cmp -s clippy.toml "$CLIPPY_CONF_DIR/clippy.toml" || cp clippy.toml "$CLIPPY_CONF_DIR"
 }
 
 has_nextest() { cargo nextest --version >/dev/null 2>&1; }
