@@ -23,6 +23,7 @@ use tonic::{Code, ConnectError, Status, Streaming};
 use tower::service_fn;
 
 use crate::connect::{ENCRYPTED, connect, insists_on_encryption};
+use crate::exchange::Exchange;
 use crate::pb::answer::Outcome;
 use crate::pb::gate_client::GateClient;
 use crate::pb::peer_client::PeerClient;
@@ -42,6 +43,8 @@ const HEARTBEAT_QUEUE_MAX: usize = 16_384;
 const HEARTBEAT_BATCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Heartbeats in one message.
 const HEARTBEAT_BATCH_MAX: usize = 1_024;
+/// A larger read is sent as a separate call, because it would delay those behind it on a stream.
+const STREAMED_BYTES_MAX: usize = 64 << 10;
 
 /// What to do if the address has no port for other nodes, but for clients.
 const WRONG_PORT: &str = "that port is for clients: nodes listen for each other on `cluster.p2p.port`, by default 6335";
@@ -110,6 +113,8 @@ pub struct PeerClients {
     runtime: Handle,
     /// By address. Held briefly.
     connections: Mutex<HashMap<String, Connections>>,
+    /// The streams for small reads, by address. It is locked briefly.
+    exchanges: Mutex<HashMap<String, Arc<Exchange>>>,
 }
 
 /// The connections to one address. Cheap to clone.
@@ -122,7 +127,7 @@ struct Connections {
 }
 
 /// One connection. Concurrent calls share the same connection attempt and its failure, instead of each trying in turn.
-struct Connection {
+pub(crate) struct Connection {
     endpoint: Endpoint,
     credentials: Credentials,
     runtime: Handle,
@@ -155,7 +160,7 @@ impl Connection {
     }
 
     /// Runs a call on the connection. Without a connection, the error says that the request was not delivered.
-    async fn call<T, F>(&self, call: impl FnOnce(Client) -> F) -> Result<T, Status>
+    pub(crate) async fn call<T, F>(&self, call: impl FnOnce(Client) -> F) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>>,
     {
@@ -207,7 +212,13 @@ struct Heartbeat {
 impl PeerClients {
     /// Connects lazily. The connections stay on the runtime that this is called on.
     pub fn new(settings: PeerSettings, book: Arc<AddressBook>) -> PeerClients {
-        PeerClients { settings, book, runtime: Handle::current(), connections: Mutex::default() }
+        PeerClients {
+            settings,
+            book,
+            runtime: Handle::current(),
+            connections: Mutex::default(),
+            exchanges: Mutex::default(),
+        }
     }
 
     /// Where another node is asked.
@@ -240,11 +251,41 @@ impl PeerClients {
     /// Dropping the future also cancels it there.
     pub async fn call(&self, to: &Peer, body: Vec<u8>, within: Duration) -> Result<Vec<u8>, TransportError> {
         let (connections, node) = (self.connections(to)?, to.id);
-        let call = pb::Call { body, within_ms: within.as_millis().try_into().unwrap_or(u64::MAX), to: node };
+        let call = new_call(node, body, within);
         let asked = connections.calls.call(|mut client: Client| async move { client.ask(call).await });
-        let late = || TransportError::NoAnswer { node, why: format!("not within {} ms", within.as_millis()) };
-        let answer = timeout(within, asked).await.map_err(|_| late())?;
+        let answer = timeout(within, asked).await.map_err(|_| late(node, within))?;
         from_answer(node, answer.map(tonic::Response::into_inner))
+    }
+
+    /// Like [`PeerClients::call`], but cheaper for frequent small requests. The request may be executed twice.
+    pub async fn read(&self, to: &Peer, body: Vec<u8>, within: Duration) -> Result<Vec<u8>, TransportError> {
+        let (began, node) = (Instant::now(), to.id);
+        if body.len() <= STREAMED_BYTES_MAX
+            && let Some(exchange) = self.exchange(to)
+        {
+            let answer = timeout(within, exchange.call(new_call(node, body.clone(), within))).await;
+            if let Some(answer) = answer.map_err(|_| late(node, within))? {
+                return from_answer(node, Ok(answer));
+            }
+        }
+        Box::pin(self.call(to, body, within.saturating_sub(began.elapsed()))).await
+    }
+
+    /// Returns how many of this node's reads another node is working on, or a large number if its connection has just failed.
+    pub fn load(&self, to: &Peer) -> usize {
+        let exchange = self.book.address(to).and_then(|address| self.exchanges.lock().get(&address).cloned());
+        exchange.filter(|exchange| !exchange.is_expired()).map_or(0, |exchange| exchange.load())
+    }
+
+    fn exchange(&self, to: &Peer) -> Option<Arc<Exchange>> {
+        let address = self.book.address(to)?;
+        let mut exchanges = self.exchanges.lock();
+        if exchanges.get(&address).is_none_or(|exchange| exchange.is_expired()) {
+            // This connection carries no Raft messages. It runs on the caller's runtime, which saves two changes of threads per read.
+            let connection = Connection::new(&address, &self.settings.credentials, &Handle::current()).ok()?;
+            exchanges.insert(address.clone(), Arc::new(Exchange::open(connection)));
+        }
+        exchanges.get(&address).cloned()
     }
 
     /// Requests a streamed answer from another node ([`crate::RequestHandler::fetch`]), with the rate limit of snapshots. Fails
@@ -256,7 +297,7 @@ impl PeerClients {
         silence_max: Duration,
     ) -> Result<BoxStream<'static, Result<Vec<u8>, TransportError>>, TransportError> {
         let (connections, node, pace) = (self.connections(to)?, to.id, self.settings.snapshot_bytes_per_s);
-        let call = pb::Call { body, within_ms: silence_max.as_millis().try_into().unwrap_or(u64::MAX), to: node };
+        let call = new_call(node, body, silence_max);
         let silent =
             move |_| TransportError::NoAnswer { node, why: format!("no data for {} ms", silence_max.as_millis()) };
         let begun = connections.bulk.call(|mut client: Client| async move { client.fetch(call).await });
@@ -443,9 +484,11 @@ impl Transport for PeerClients {
             let Message { shard, kind, body } = message;
             let question = pb::Question { shard: shard.0, ask: kind_to_pb(kind).into(), body, to: node };
             let answer = match kind {
-                MessageKind::Heartbeat | MessageKind::Sleep | MessageKind::Contact => {
-                    timeout(within, heartbeat(&connections, question)).await
-                }
+                MessageKind::Heartbeat
+                | MessageKind::Sleep
+                | MessageKind::Contact
+                | MessageKind::Lease
+                | MessageKind::ReadIndex => timeout(within, heartbeat(&connections, question)).await,
                 _ => {
                     let put = |mut client: Client| async move { client.put(question).await };
                     timeout(within, connections.log.call(put))
@@ -453,8 +496,7 @@ impl Transport for PeerClients {
                         .map(|answer| answer.map(tonic::Response::into_inner))
                 }
             };
-            let late = || TransportError::NoAnswer { node, why: format!("not within {} ms", within.as_millis()) };
-            from_answer(node, answer.map_err(|_| late())?)
+            from_answer(node, answer.map_err(|_| late(node, within))?)
         }
         .boxed()
     }
@@ -478,6 +520,14 @@ async fn heartbeat(connections: &Connections, question: pb::Question) -> Result<
         .try_send(Heartbeat { question, answer })
         .map_err(|_| Status::resource_exhausted("too many queued heartbeats"))?;
     answered.await.unwrap_or_else(|_| Err(Status::unknown("no answer")))
+}
+
+fn new_call(to: u64, body: Vec<u8>, within: Duration) -> pb::Call {
+    pb::Call { body, within_ms: within.as_millis().try_into().unwrap_or(u64::MAX), to }
+}
+
+fn late(node: u64, within: Duration) -> TransportError {
+    TransportError::NoAnswer { node, why: format!("not within {} ms", within.as_millis()) }
 }
 
 /// The body of an answer, or the error.

@@ -1,7 +1,7 @@
 //! The network between the nodes of a cluster: gRPC on a port of its own.
 //!
 //! Reading order: `pb` (generated from `proto/peer.proto`), `connect` (encryption), `client` ([`PeerClients`], a
-//! [`quiver_raft::Transport`]), `transfer` (sending and receiving snapshots), `server`.
+//! [`quiver_raft::Transport`]), `exchange` (a stream for small reads), `transfer` (sending and receiving snapshots), `server`.
 //!
 //! Invariants:
 //! - Heartbeats, log entries and snapshots use separate connections, so that small messages do not queue behind large
@@ -16,6 +16,7 @@
 
 mod connect;
 mod client;
+mod exchange;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -92,6 +93,7 @@ fn kind_to_pb(kind: MessageKind) -> pb::Ask {
         MessageKind::Room => pb::Ask::Room,
         MessageKind::Sleep => pb::Ask::Sleep,
         MessageKind::Contact => pb::Ask::Contact,
+        MessageKind::Lease => pb::Ask::Lease,
     }
 }
 
@@ -109,5 +111,6 @@ fn kind_from_pb(ask: pb::Ask) -> Option<MessageKind> {
         pb::Ask::Room => MessageKind::Room,
         pb::Ask::Sleep => MessageKind::Sleep,
         pb::Ask::Contact => MessageKind::Contact,
+        pb::Ask::Lease => MessageKind::Lease,
     })
 }

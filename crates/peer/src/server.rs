@@ -17,6 +17,7 @@ use quiver_runtime::task;
 use quiver_runtime::timing::SNAPSHOT_SILENCE_MAX;
 use subtle::ConstantTimeEq;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::watch;
 use tonic::body::Body;
 use tonic::codegen::http;
 use tonic::metadata::MetadataValue;
@@ -31,7 +32,7 @@ use crate::pb::answer::Outcome;
 use crate::pb::gate_server::{Gate, GateServer};
 use crate::pb::peer_server::{Peer, PeerServer};
 use crate::transfer::Inbox;
-use crate::{ANSWER_BYTES_MAX, CLUSTER_HEADER, Credentials, KEY_HEADER, REQUEST_BYTES_MAX, kind_from_pb, pb};
+use crate::{ANSWER_BYTES_MAX, CLUSTER_HEADER, Credentials, KEY_HEADER, REQUEST_BYTES_MAX, exchange, kind_from_pb, pb};
 
 /// As in the client.
 const WINDOW_BYTES: u32 = 8 << 20;
@@ -196,7 +197,12 @@ pub async fn serve<C>(
 where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
-    let rpc = PeerRpc { node, host, inbox: Arc::new(Inbox::new(SNAPSHOT_SILENCE_MAX)) };
+    let (while_serving, serving) = watch::channel(());
+    let stop = async move {
+        stop.await;
+        drop(while_serving);
+    };
+    let rpc = PeerRpc { node, host, inbox: Arc::new(Inbox::new(SNAPSHOT_SILENCE_MAX)), serving };
     let server =
         PeerServer::new(rpc).max_decoding_message_size(REQUEST_BYTES_MAX).max_encoding_message_size(ANSWER_BYTES_MAX);
     let gate = gate(join_handler, credentials.clone());
@@ -269,6 +275,8 @@ struct PeerRpc {
     node: Arc<Node>,
     host: Arc<dyn RequestHandler>,
     inbox: Arc<Inbox>,
+    /// It is closed when the server stops. That ends the long-lived streams, which would keep their connections open.
+    serving: watch::Receiver<()>,
 }
 
 /// Refuses requests to another node that used this address before: this node must not vote or acknowledge in its place.
@@ -291,6 +299,14 @@ async fn answer(node: Arc<Node>, question: pb::Question) -> pb::Answer {
     answered(node.answer(message).await)
 }
 
+async fn answer_call(node: Arc<Node>, host: Arc<dyn RequestHandler>, call: pb::Call) -> pb::Answer {
+    let answer = match check_addressee(&node, call.to) {
+        Ok(()) => host.answer(call.body, Duration::from_millis(call.within_ms)).await,
+        Err(why) => Err(why),
+    };
+    pb::Answer { outcome: Some(answer.map_or_else(Outcome::Refused, Outcome::Body)) }
+}
+
 fn answered(outcome: Result<Vec<u8>, AnswerError>) -> pb::Answer {
     let outcome = match outcome {
         Ok(body) => Outcome::Body(body),
@@ -304,15 +320,19 @@ fn answered(outcome: Result<Vec<u8>, AnswerError>) -> pb::Answer {
 impl Peer for PeerRpc {
     type PutAllStream = Pin<Box<dyn Stream<Item = Result<pb::PlacedAnswer, Status>> + Send>>;
     type FetchStream = Pin<Box<dyn Stream<Item = Result<pb::Piece, Status>> + Send>>;
+    type ExchangeStream = BoxStream<'static, Result<pb::NumberedAnswer, Status>>;
 
     async fn ask(&self, request: Request<pb::Call>) -> Result<Response<pb::Answer>, Status> {
-        let pb::Call { body, within_ms, to } = request.into_inner();
-        let answer = match check_addressee(&self.node, to) {
-            Ok(()) => self.host.answer(body, Duration::from_millis(within_ms)).await,
-            Err(why) => Err(why),
-        };
-        let outcome = answer.map_or_else(Outcome::Refused, Outcome::Body);
-        Ok(Response::new(pb::Answer { outcome: Some(outcome) }))
+        Ok(Response::new(answer_call(Arc::clone(&self.node), Arc::clone(&self.host), request.into_inner()).await))
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<Streaming<pb::NumberedCall>>,
+    ) -> Result<Response<Self::ExchangeStream>, Status> {
+        let (node, host) = (Arc::clone(&self.node), Arc::clone(&self.host));
+        let answer = move |call| answer_call(Arc::clone(&node), Arc::clone(&host), call);
+        Ok(Response::new(exchange::serve(request.into_inner(), answer, self.serving.clone())))
     }
 
     async fn fetch(&self, request: Request<pb::Call>) -> Result<Response<Self::FetchStream>, Status> {

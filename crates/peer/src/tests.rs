@@ -541,3 +541,53 @@ async fn nodes_refuse_certificates_of_other_authorities() {
         assert!(reaches(&trusting, &known).await.is_err(), "the accepting node verifies, too");
     }
 }
+
+/// Answers with the request, but never to an empty one. It holds a clone of its `Arc` while it works on that.
+struct EchoOrHang(Arc<()>);
+
+impl RequestHandler for EchoOrHang {
+    fn answer(&self, body: Vec<u8>, _within: Duration) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(async move {
+            let _working = Arc::clone(&self.0);
+            if body.is_empty() { std::future::pending().await } else { Ok(body) }
+        })
+    }
+
+    fn fetch(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<AnswerStream, String>> {
+        Echo.fetch(body, within)
+    }
+}
+
+#[tokio::test]
+async fn reads_share_a_stream_that_passes_on_cancellations_and_ends_with_the_server() {
+    let (folder, working, within) = (tempfile::tempdir().unwrap(), Arc::new(()), Duration::from_secs(60));
+    let node = Arc::new(Node::new(open_logs(folder.path()), settings()));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let peer = Peer { id: node.id().unwrap(), address: listener.local_addr().unwrap().to_string() };
+    let (parts, stop) = ((node, Arc::new(EchoOrHang(Arc::clone(&working))) as _), std::future::pending());
+    let serving = tokio::spawn(serve(connections(listener), parts, Arc::new(TestJoinHandler), credentials(), stop));
+    let clients = PeerClients::new(peer_settings(), Arc::default());
+    let until_references = async |count| {
+        let began = std::time::Instant::now();
+        while Arc::strong_count(&working) != count {
+            assert!(began.elapsed() < Duration::from_secs(20), "there are not {count} references");
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+
+    let mut hanging = Box::pin(clients.read(&peer, Vec::new(), within));
+    assert!(futures::poll!(&mut hanging).is_pending());
+    // These are more than a stream takes, and one of them is too large for it.
+    let bodies: Vec<Vec<u8>> = (0..1_100_u32).map(|n| n.to_le_bytes().to_vec()).chain([vec![7; 100_000]]).collect();
+    let reads = bodies.iter().map(|body| clients.read(&peer, body.clone(), within));
+    assert_eq!(futures::future::try_join_all(reads).await.unwrap(), bodies);
+    assert_eq!((clients.load(&peer), Arc::strong_count(&working)), (1, 3));
+    drop(hanging);
+    until_references(2).await;
+
+    let other = Peer { id: peer.id + 1, ..peer.clone() };
+    assert!(matches!(clients.read(&other, vec![1], within).await, Err(TransportError::Unreachable { .. })));
+    serving.abort();
+    until_references(1).await;
+    assert!(clients.read(&peer, vec![1], within).await.is_err());
+}

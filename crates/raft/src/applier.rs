@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::batch::BatchSize;
 use crate::encoding::{self, Command, Entry, LogId, NodeId, Reply, Snapshot, SnapshotMeta, StoredMembers, Types};
 use crate::group::NoRoom;
+use crate::lease::Leases;
 use crate::log_store::io_error;
 use crate::operations::Operations;
 use crate::{Committed, Position, Proposed, StateMachine, runtime};
@@ -52,6 +53,9 @@ pub(crate) struct Progress {
     /// One past the last entry that the archive has, as far as this node knows; or [`NO_ARCHIVE`], [`ARCHIVE_CLOSED`].
     archived_end: AtomicU64,
     pub(crate) operations: Arc<Operations>,
+    pub(crate) leases: Leases,
+    /// One past the last entry of the last large append to the log.
+    pub(crate) large_end: AtomicU64,
 }
 
 /// There is no archive.
@@ -92,6 +96,8 @@ impl Progress {
             no_room: Mutex::default(),
             archived_end: AtomicU64::new(NO_ARCHIVE),
             operations: Arc::default(),
+            leases: Leases::default(),
+            large_end: AtomicU64::new(0),
         }
     }
 

@@ -9,7 +9,7 @@
 //! A refusal may be wrong, as when a device between the nodes closes the connections of a leader that is well. That is safe:
 //! - Leases only make elections rare. Votes and logs alone ensure that there is one leader per term, with all committed entries.
 //!   A leader that does not know that it was replaced commits nothing, and answers no reads, as each needs a round of heartbeats
-//!   ([`Group::read_barrier`]).
+//!   ([`Group::read_barrier`]) or a [read lease](crate::lease), which ends before another leader can be elected.
 //! - A follower gives up the lease for itself only, until the next term, and an election begins with a pre-vote. So a leader that a
 //!   majority hears stays.
 

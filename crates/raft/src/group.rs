@@ -25,6 +25,7 @@ use crate::contacts::Contacts;
 use crate::encoding::{Command, CommittedLeaderId, NodeId, Snapshot, Types, Vote};
 use crate::flusher::Flusher;
 use crate::heartbeats::Heartbeats;
+use crate::lease::WaitingRead;
 use crate::operations::{CommandRequest, CommandResponse, InFlight, Lookup, OperationIds};
 use crate::pacing::Pacing;
 use crate::quiescence::Sleep;
@@ -72,6 +73,10 @@ pub struct Group {
     /// When this node last heard from the leader it follows. Held briefly.
     pub(crate) last_leader_contact: Arc<Mutex<Option<Instant>>>,
     pub(crate) ids: Arc<OperationIds>,
+    /// See [`crate::Node::enable_read_leases`].
+    pub(crate) has_read_leases: Arc<AtomicBool>,
+    /// The reads that will share the next request for the read index.
+    pub(crate) waiting_reads: mpsc::Sender<WaitingRead>,
     /// One permit per proposal in flight.
     pub(crate) queue_entries: Arc<Semaphore>,
     /// One permit per byte of proposals in flight, of `queue_bytes_max` in all.
@@ -198,7 +203,7 @@ impl Group {
     }
 
     /// Waits for the [`settled_term`].
-    async fn leader_term(&self) -> Result<u64, ProposeError> {
+    pub(crate) async fn leader_term(&self) -> Result<u64, ProposeError> {
         #[cfg(test)]
         if simulation::has(Mutant::ProposesEarly) {
             return Ok(self.status().term);
@@ -303,6 +308,14 @@ impl Group {
         if self.is_alone.swap(false, Ordering::AcqRel) {
             self.raft.runtime_config().tick(true);
             self.has_others.notify_one();
+        }
+        let suspension = match change {
+            Change::SetVoters(_) | Change::TransferLeader(_) => Some(self.progress.leases.suspend().await),
+            Change::AddLearner(_) | Change::RemoveLearner(_) => None,
+        };
+        if suspension.as_ref().is_some_and(|suspension| suspension.has_waited) {
+            // The caller may have checked that a quorum responds, which has to be true still.
+            self.read_index().await?;
         }
         self.wake_to_lead().await;
         let changed = match change {
@@ -438,7 +451,7 @@ impl Group {
 
     /// The index of the last entry applied here; 0 if there is none.
     pub fn applied_index(&self) -> u64 {
-        self.raft.metrics().borrow_watched().last_applied.map_or(0, |log_id| log_id.index)
+        self.progress.applied_index().unwrap_or(0)
     }
 
     /// Whether the group has ended, by an error or a shutdown. It does nothing until it is started again.
@@ -590,7 +603,7 @@ impl GroupHandle for Group {
 
 /// openraft's answer to a request. `None`: the group has stopped. What is sent at that moment may stay in openraft's channel, and is
 /// then neither answered nor dropped.
-async fn answer<T>(stopped: &Semaphore, request: impl Future<Output = T>) -> Option<T> {
+pub(crate) async fn answer<T>(stopped: &Semaphore, request: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
         answer = request => Some(answer),

@@ -16,7 +16,8 @@
 //! - Every replica accepts proposals and reads, and sends them to the leader (`client`). If an attempt may have had an
 //!   effect, only a command is sent again: its id keeps it from taking effect twice (`operations`).
 //! - A received snapshot replaces the state atomically.
-//! - No read and no write relies on a leader's lease, as followers may give it up (`failover`).
+//! - No read and no write relies on openraft's leader lease, as followers may give it up (`failover`). Read leases rest on
+//!   promises that are always kept (`lease`).
 //!
 //! Not here: how bytes reach another node ([`Transport`]), and who the members of a group should be.
 
@@ -34,6 +35,7 @@ pub mod fuzzing;
 mod group;
 mod heartbeats;
 mod joining;
+mod lease;
 mod removed_replica;
 mod log_store;
 mod lost_voter;

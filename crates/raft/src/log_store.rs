@@ -4,6 +4,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::stream::{self, Stream, StreamExt, TryStreamExt};
 use openraft::storage::{IOFlushed, RaftLogStorage};
@@ -15,9 +16,12 @@ use tokio::sync::{mpsc, oneshot};
 use crate::applier::Progress;
 use crate::encoding::{self, EncodedEntry, Entry, LogId, Types, Vote};
 use crate::flusher::Flusher;
+use crate::runtime;
 
 /// Bytes of entries read into memory at once when they are applied or sent.
 const READ_BYTES_MAX: u64 = 4 << 20;
+/// An append with more bytes than this is written and read back on a blocking thread. For less, changing threads costs more than it saves.
+const LARGE_BYTES: usize = 256 << 10;
 
 /// A handle on one group's log. openraft's log readers are clones of it.
 #[derive(Clone)]
@@ -42,9 +46,23 @@ impl LogStore {
         self.progress.retry_while_disk_full(|| std::future::ready(Ok(write()))).await
     }
 
-    fn entries(&self, indexes: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        let records = self.logs.read(self.shard, indexes, bytes_max).map_err(io_error)?;
-        records.into_iter().map(encoding::decode_entry).collect()
+    /// Accesses the log. If the entries are large, that happens on a blocking thread, so that it delays no messages.
+    async fn access<T: Send + 'static>(
+        &self,
+        is_large: bool,
+        work: impl FnOnce(&LogStore) -> T + Send + 'static,
+    ) -> io::Result<T> {
+        if !is_large {
+            return Ok(work(self));
+        }
+        let store = self.clone();
+        runtime::spawn_blocking(move || work(&store)).await.map_err(io_error)
+    }
+
+    async fn entries(&self, indexes: Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+        let is_large = indexes.start < self.progress.large_end.load(Ordering::Relaxed);
+        let records = self.access(is_large, move |store| store.logs.read(store.shard, indexes, bytes_max)).await?;
+        records.map_err(io_error)?.into_iter().map(encoding::decode_entry).collect()
     }
 }
 
@@ -86,11 +104,11 @@ impl RaftLogReader<Types> for LogStore {
         range: RB,
     ) -> io::Result<Vec<Entry>> {
         // Not limited: openraft looks for memberships here when it starts, 64 entries at a time, and would overlook those left out.
-        self.entries(indexes(&range), u64::MAX)
+        self.entries(indexes(&range), u64::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.entries(start..end, READ_BYTES_MAX)
+        self.entries(start..end, READ_BYTES_MAX).await
     }
 
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<Entry>> + OptionalSend
@@ -100,9 +118,9 @@ impl RaftLogReader<Types> for LogStore {
         // In chunks: after a restart, the entries to apply may be the whole log.
         let store = self.clone();
         let chunks = stream::try_unfold(indexes(&range), move |rest| {
-            let chunk = store.entries(rest.clone(), READ_BYTES_MAX);
+            let store = store.clone();
             async move {
-                let chunk = chunk?;
+                let chunk = store.entries(rest.clone(), READ_BYTES_MAX).await?;
                 let next = chunk.last().map(|entry| entry.log_id.index + 1);
                 Ok::<_, io::Error>(next.map(|next| (stream::iter(chunk).map(Ok), next..rest.end)))
             }
@@ -131,16 +149,16 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let vote = encoding::encode_vote(vote);
+        let (term, vote) = (vote.leader_id.term, encoding::encode_vote(vote));
+        self.progress.leases.wait_to_vote(term).await;
         self.retry_while_disk_full(|| self.logs.put_vote(self.shard, &vote)).await?;
         let (done, synced) = oneshot::channel();
         self.flusher.after_sync(move |outcome| {
             let _ = done.send(outcome);
         });
-        match synced.await {
-            Ok(outcome) => outcome.map_err(io_error),
-            Err(_) => Err(io::Error::other("the flusher thread has ended")),
-        }
+        synced.await.map_err(|_| io::Error::other("the flusher thread has ended"))?.map_err(io_error)?;
+        self.progress.leases.note_saved_vote(term);
+        Ok(())
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
@@ -148,9 +166,19 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<_> = entries.into_iter().map(|entry| EncodedEntry::new(&entry)).collect::<io::Result<_>>()?;
-        let append = || self.logs.append_vectored(self.shard, entries.iter().map(|entry| (entry.index, entry.parts())));
-        self.retry_while_disk_full(append).await?;
+        let entries: Arc<[_]> =
+            entries.into_iter().map(|entry| EncodedEntry::new(&entry)).collect::<io::Result<_>>()?;
+        let is_large = entries.iter().map(EncodedEntry::size_bytes).sum::<usize>() > LARGE_BYTES;
+        if is_large && let Some(last) = entries.last() {
+            self.progress.large_end.store(last.index + 1, Ordering::Relaxed);
+        }
+        let append = || {
+            let entries = Arc::clone(&entries);
+            self.access(is_large, move |store| {
+                store.logs.append_vectored(store.shard, entries.iter().map(|entry| (entry.index, entry.parts())))
+            })
+        };
+        self.progress.retry_while_disk_full(append).await?;
         self.flusher.after_sync(move |outcome: Result<(), Arc<StorageError>>| {
             callback.io_completed(outcome.map_err(io_error));
         });

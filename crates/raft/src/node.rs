@@ -17,11 +17,12 @@ use tokio::sync::{Semaphore, mpsc};
 
 use crate::applier::{Applier, Progress};
 use crate::contacts::Contacts;
-use crate::encoding::{LogId, NodeId, Types};
+use crate::encoding::{LogId, NodeId, Types, decode_vote};
 use crate::failover::replace_ended_leaders;
 use crate::flusher::Flusher;
 use crate::group::Group;
 use crate::heartbeats::Heartbeats;
+use crate::lease::{WAITING_READS_MAX, WaitingRead, serve_waiting_reads};
 use crate::log_store::{LogStore, io_error, last_log_id};
 use crate::operations::OperationIds;
 use crate::pacing::{Pacing, rest_when_idle};
@@ -128,6 +129,7 @@ pub struct Node {
     ids: Arc<OperationIds>,
     pub(crate) contacts: Arc<Contacts>,
     pacing: Arc<Pacing>,
+    has_read_leases: Arc<AtomicBool>,
     state: Mutex<State>,
 }
 
@@ -194,7 +196,14 @@ impl Node {
         let exports = Arc::new(Semaphore::new(EXPORTS_MAX));
         let contacts = Contacts::new(Arc::clone(&transport));
         let pacing = Arc::new(Pacing::new(&settings));
-        Node { logs, settings, transport, scratch, exports, ids, contacts, pacing, state: Mutex::default() }
+        let (has_read_leases, state) = Default::default();
+        Node { logs, settings, transport, scratch, exports, ids, contacts, pacing, has_read_leases, state }
+    }
+
+    /// Lets the groups of this node hold, grant and support read leases. These assume that the clocks of all nodes run at about the
+    /// same rate.
+    pub fn enable_read_leases(&self) {
+        self.has_read_leases.store(true, Ordering::Relaxed);
     }
 
     /// Opens the group of `shard`, or creates it with this node as the lone voter. Returns a lone voter once it leads
@@ -257,9 +266,14 @@ impl Node {
         self.logs.check_begins(shard, applier.applied().map(|applied| applied.index)).map_err(StartError::Storage)?;
         saved_operations::restore(&self.logs, shard, applier.applied(), &progress.operations)
             .map_err(StartError::Storage)?;
+        let vote = self.logs.vote(shard).map_err(StartError::Storage)?;
+        // openraft reports a vote that cannot be decoded.
+        if let Some(Ok(vote)) = vote.as_deref().map(decode_vote) {
+            progress.leases.restore(vote.leader_id.term);
+        }
         if let Some(applied) = applier.applied() {
             // A node that has applied entries has voted. If that vote is lost, it could vote twice.
-            if self.logs.vote(shard).map_err(StartError::Storage)?.is_none() {
+            if vote.is_none() {
                 let what = format!("shard {shard} has data but no vote: its Raft log is lost");
                 return Err(StartError::Storage(self.logs.damaged(what)));
             }
@@ -295,6 +309,7 @@ impl Node {
             Raft::new(node_id, config, peers, log_store, applier).await.map_err(|error| failed(error.to_string()))?;
         heartbeats.set_metrics(raft.metrics());
         let is_alone = Arc::new(AtomicBool::new(false));
+        let (waiting_reads, read_queue) = mpsc::channel(WAITING_READS_MAX);
         let group = Group {
             shard,
             node_id,
@@ -313,6 +328,8 @@ impl Node {
             is_joining: Arc::new(AtomicBool::new(is_joining)),
             last_leader_contact: Arc::default(),
             ids: Arc::clone(&self.ids),
+            has_read_leases: Arc::clone(&self.has_read_leases),
+            waiting_reads,
             queue_entries: Arc::new(Semaphore::new(self.settings.queue_entries_max)),
             queue_bytes: Arc::new(Semaphore::new(self.settings.queue_bytes_max)),
             queue_bytes_max: self.settings.queue_bytes_max,
@@ -325,14 +342,14 @@ impl Node {
         };
         let mut tasks = vec![
             runtime::spawn(trigger_snapshots(group.clone(), self.settings)),
-            runtime::spawn(supervise(group.clone())),
+            runtime::spawn(supervise(group.clone(), read_queue)),
         ];
         if is_joining {
             let removed = removed.and_then(|removed| removed.last);
             tasks.push(runtime::spawn(joining::stand_for_election(group.clone(), removed)));
         }
         let running = Running { group: group.clone(), machine, tasks, released };
-        match initialize(&raft, node_id, start, is_joining, self.settings.start_timeout).await {
+        match initialize(&group, start, is_joining, self.settings.start_timeout).await {
             Ok(true) if group.members().learners.is_empty() => {
                 // It has nobody to send heartbeats to, or to miss them from.
                 raft.runtime_config().tick(false);
@@ -511,6 +528,7 @@ impl Running {
     /// Returns once the group no longer uses its storage.
     async fn stop(mut self) {
         self.group.progress.stop();
+        self.group.progress.leases.stop();
         self.group.with_contacts(|contacts| contacts.remove(self.group.shard));
         self.tasks.iter().for_each(JoinHandle::abort);
         if let Err(error) = self.group.raft.shutdown().await {
@@ -521,11 +539,16 @@ impl Running {
     }
 }
 
-/// Watches the leader and the timers of a group, once it has several members. Runs until it is aborted.
-async fn supervise(group: Group) {
+/// Watches the leader and the timers of a group and serves its reads, once it has several members. Runs until it is aborted.
+async fn supervise(group: Group, read_queue: mpsc::Receiver<WaitingRead>) {
     group.has_others.notified().await;
     // Boxed: lone voters need no memory for it.
-    Box::pin(futures::future::join(replace_ended_leaders(&group), rest_when_idle(&group))).await;
+    Box::pin(futures::future::join3(
+        replace_ended_leaders(&group),
+        rest_when_idle(&group),
+        serve_waiting_reads(&group, read_queue),
+    ))
+    .await;
 }
 
 fn members(founders: Vec<Peer>) -> BTreeMap<NodeId, BasicNode> {
@@ -533,13 +556,8 @@ fn members(founders: Vec<Peer>) -> BTreeMap<NodeId, BasicNode> {
 }
 
 /// Initializes the group if necessary. Returns whether this node is its lone voter; then it leads and has recovered.
-async fn initialize(
-    raft: &Raft<Types, Applier>,
-    node_id: NodeId,
-    start: Start,
-    is_joining: bool,
-    timeout: Duration,
-) -> Result<bool, String> {
+async fn initialize(group: &Group, start: Start, is_joining: bool, timeout: Duration) -> Result<bool, String> {
+    let (raft, node_id) = (&group.raft, group.node_id);
     let is_initialized = raft.is_initialized().await.map_err(|error| error.to_string())?;
     let is_lone_voter = match (is_initialized, start) {
         (false, Start::Wait | Start::Join) => false,
@@ -557,6 +575,7 @@ async fn initialize(
             };
             let is_lone_voter = raft.with_raft_state(lone_voter).await.map_err(|error| error.to_string())?;
             if is_lone_voter {
+                group.progress.leases.forget_promise();
                 // No need to wait for the election timeout.
                 raft.trigger().elect(false).await.map_err(|error| error.to_string())?;
             }

@@ -24,6 +24,7 @@ use crate::applier::{Progress, SnapshotData};
 use crate::encoding::{self, LogId, NodeId, Snapshot, SnapshotMeta, Types, Vote};
 use crate::group::NoRoom;
 use crate::heartbeats::Heartbeats;
+use crate::lease::{Horizon, notify_holders};
 use crate::quiescence::{Sleep, State};
 use crate::runtime::{self, Instant};
 use crate::transport::{Message, MessageKind, Peer, SnapshotFiles, Transport, TransportError};
@@ -328,7 +329,9 @@ impl RaftNetworkV2<Types> for Link {
             }
             self.ask(MessageKind::Heartbeat, wire::encode_append(&rpc), option.soft_ttl()).await
         } else {
-            self.send_entries(&rpc).await
+            let (progress, transport) = (Arc::clone(&self.progress), Arc::clone(&self.transport));
+            let notices = notify_holders(&progress.leases, (&*transport, self.shard), self.to.id, Horizon::of(&rpc));
+            futures::future::join(notices, self.send_entries(&rpc)).await.1
         };
         let answer = answer.and_then(|answer| self.check_kept(&rpc, &answer).map(|()| answer));
         self.has_failed = answer.is_err();

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::applier::SnapshotData;
 use crate::encoding::{Snapshot, SnapshotMeta, Types, Vote, decode_position};
+use crate::lease::Horizon;
 use crate::node::Node;
 use crate::quiescence::State;
 use crate::removed_replica::RemovedReplicaVote;
@@ -62,6 +63,7 @@ impl Node {
                 };
                 let _shared = group.snapshot_handoff.read().await;
                 let append = wire::decode_append(body)?;
+                group.progress.leases.extend_horizon(Horizon::of(&append));
                 let (term, committed) = (append.vote.leader_id.term, append.leader_commit);
                 let response = running(shard, group.wake_after(raft.append_entries(append)).await)?;
                 if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
@@ -112,6 +114,7 @@ impl Node {
                 wire::encode(&Answer::<u64>::Ok(0))
             }
             MessageKind::ReadIndex => wire::encode(&group.read_index().await.map_err(wire::RemoteError::from)),
+            MessageKind::Lease => group.answer_about_lease(&body).await,
             MessageKind::Change => {
                 let change = wire::decode::<Change>(&body)?;
                 let outcome: Answer<()> = group.change_if_leader(change).await.map_err(wire::RemoteError::from);

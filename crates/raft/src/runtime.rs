@@ -4,6 +4,8 @@
 #[cfg(not(test))]
 pub(crate) use openraft::impls::TokioRuntime as Runtime;
 #[cfg(not(test))]
+pub(crate) use quiver_runtime::clock::lease_clock;
+#[cfg(not(test))]
 pub(crate) use quiver_runtime::task::{spawn, spawn_blocking};
 #[cfg(not(test))]
 pub(crate) use tokio::task::JoinHandle;
@@ -27,5 +29,5 @@ pub(crate) fn unix_micros() -> u64 {
 
 #[cfg(test)]
 pub(crate) use crate::simulation::runtime::{
-    Instant, JoinHandle, Runtime, random, sleep, spawn, spawn_blocking, timeout, unix_micros,
+    Instant, JoinHandle, Runtime, lease_clock, random, sleep, spawn, spawn_blocking, timeout, unix_micros,
 };

@@ -45,6 +45,8 @@ pub enum MessageKind {
     Sleep,
     /// To the node of a sleeping group's leader: ask whether it is still there. Concerns no group.
     Contact,
+    /// Request a read lease or a promise, or notify the holder of a lease.
+    Lease,
 }
 
 /// A request to a group on another node.

@@ -1,5 +1,6 @@
-//! What all async crates share: the functions that spawn tasks, and the timeouts of requests between nodes.
+//! What all async crates share: the functions that spawn tasks, the clock of leases, and the timeouts of requests between nodes.
 
+pub mod clock;
 pub mod task;
 pub mod timing;
 

@@ -173,6 +173,33 @@ pub const FIELD_INDEX_RETRY_MAX: Duration = Duration::from_secs(1);
 
 const _: () = assert!(is_longer(CATCH_UP_TIMEOUT, LOCAL_WAIT_MAX));
 
+// Read leases
+
+/// How long a voter refrains from voting in a later term after it has promised that to its leader. No read lease lasts longer.
+pub const LEASE_PROMISE: Duration = Duration::from_millis(300);
+
+/// How much slower the clock of one node may run than that of another. A holder shortens its lease by this share.
+pub const LEASE_DRIFT_PERCENT: u32 = 10;
+
+/// The leader renews its own lease before it grants a shorter one than this.
+pub const LEASE_GRANT_MIN: Duration = Duration::from_millis(200);
+
+/// A read renews a lease in the background if less than this is left of it.
+pub const LEASE_RENEWAL: Duration = Duration::from_millis(70);
+
+/// How long a replica that has failed to get a lease does without one.
+pub const LEASE_RETRY: Duration = Duration::from_secs(1);
+
+/// A holder that delays a write for longer than the first time gets no lease for the second.
+pub const LEASE_NOTICE_MAX: Duration = Duration::from_millis(50);
+pub const LEASE_PENALTY: Duration = Duration::from_secs(5);
+
+/// How long a read waits for a barrier that another task or node obtains for it. After that, it asks the leader itself.
+pub const SHARED_BARRIER_MAX: Duration = Duration::from_millis(400);
+
+const _: () = assert!(!is_longer(LEASE_PROMISE, LEADER_SILENCE_MAX), "promises must not delay a failover");
+const _: () = assert!(is_longer(LEASE_GRANT_MIN, LEASE_RENEWAL.saturating_mul(2)));
+
 // The `meta` state
 
 /// For how long after a read barrier a node looks up names in its own copy. A change is acknowledged once every node has it,

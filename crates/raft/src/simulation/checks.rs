@@ -37,6 +37,8 @@ pub(super) struct Counts {
     /// Writes without an answer: the asked node crashed, or the client timed out.
     pub(super) unanswered: u64,
     pub(super) reads: u64,
+    /// Reads in a group of several replicas that a lease has allowed.
+    pub(super) leased_reads: u64,
     pub(super) reads_refused: u64,
     /// Installed snapshots.
     pub(super) imports: u64,
@@ -54,6 +56,7 @@ impl Counts {
         self.unknown += other.unknown;
         self.unanswered += other.unanswered;
         self.reads += other.reads;
+        self.leased_reads += other.leased_reads;
         self.reads_refused += other.reads_refused;
         self.imports += other.imports;
         self.terms += other.terms;

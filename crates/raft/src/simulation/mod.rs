@@ -11,6 +11,7 @@
 
 mod checks;
 mod executor;
+mod lease_tests;
 mod machine;
 mod network;
 pub(crate) mod runtime;
@@ -29,7 +30,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use self::checks::Counts;
-use self::scenarios::{ANY_GROUP, LOST_DISK, LOST_DISKS, POWER_CUTS, Plan};
+use self::scenarios::{ANY_GROUP, LOST_DISK, LOST_DISKS, MANY_READS, POWER_CUTS, Plan};
 use crate::flusher::FlushWorker;
 
 /// A deliberate defect that the checks must detect.
@@ -51,6 +52,10 @@ pub(crate) enum Mutant {
     ProposesEarly,
     /// A voter goes on alone after the loss of another one, also if there are more.
     GoesOnAlone,
+    /// A replica uses its read lease after that has ended.
+    IgnoresEndOfLease,
+    /// The leader commits entries without telling the holders of read leases.
+    SendsNoNotices,
 }
 
 thread_local! {
@@ -140,10 +145,10 @@ fn variable(name: &str) -> Option<u64> {
 /// Runs the plan with several seeds, on all cores. All must end well. Returns their number and what happened.
 ///
 /// `QUIVER_SIMULATION_SEED=S` runs that seed alone, `QUIVER_SIMULATION_SEEDS=N` the first N instead of the first few.
-fn check_seeds(plan: &'static Plan) -> (u64, Counts) {
+fn check_seeds(plan: &'static Plan, default_count: u64) -> (u64, Counts) {
     let seeds = match variable("QUIVER_SIMULATION_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..variable("QUIVER_SIMULATION_SEEDS").unwrap_or(20),
+        None => 0..variable("QUIVER_SIMULATION_SEEDS").unwrap_or(default_count),
     };
     let (begin, count) = (Instant::now(), seeds.end - seeds.start);
     let (next, runs) = (AtomicU64::new(seeds.start), Mutex::new(Vec::new()));
@@ -181,7 +186,7 @@ fn check_seeds(plan: &'static Plan) -> (u64, Counts) {
 
 #[test]
 fn every_seed_ends_well() {
-    let (count, sum) = check_seeds(&ANY_GROUP);
+    let (count, sum) = check_seeds(&ANY_GROUP, 20);
     // With enough seeds, every fault and outcome occurs.
     if count >= 20 {
         assert!(scenarios::FAULTS.iter().all(|fault| sum.faults.contains_key(fault)), "{:?}", sum.faults);
@@ -193,11 +198,17 @@ fn every_seed_ends_well() {
 
 #[test]
 fn every_seed_ends_well_although_disks_are_lost() {
-    let (count, sum) = check_seeds(&LOST_DISKS);
+    let (count, sum) = check_seeds(&LOST_DISKS, 20);
     if count >= 20 {
         assert!(sum.faults.get(LOST_DISK).is_some_and(|lost| *lost >= count / 2), "{:?}", sum.faults);
         assert!(sum.acknowledged > 10 * count, "{sum:?}");
     }
+}
+
+#[test]
+fn every_seed_ends_well_with_many_reads_under_leases() {
+    let (count, sum) = check_seeds(&MANY_READS, 6);
+    assert!(count < 6 || sum.leased_reads > sum.reads / 4, "{sum:?}");
 }
 
 #[test]
@@ -300,6 +311,7 @@ fn check_detected(mutant: Mutant, texts: &[&str]) {
     let plan = match mutant {
         Mutant::AcknowledgesEarly => &POWER_CUTS,
         Mutant::GoesOnAlone => &LOST_DISKS,
+        Mutant::IgnoresEndOfLease | Mutant::SendsNoNotices => &MANY_READS,
         _ => &ANY_GROUP,
     };
     let is_detected = |seed| {
@@ -307,7 +319,9 @@ fn check_detected(mutant: Mutant, texts: &[&str]) {
         println!("{mutant:?}: seed {seed}: {failure}");
         texts.iter().any(|text| failure.contains(text))
     };
-    assert!((0..200).any(is_detected), "{mutant:?} was not detected");
+    // This defect needs a rare history. Beginning with a seed that had one saves time.
+    let first = if mutant == Mutant::ForgetsCommands { 16 } else { 0 };
+    assert!((first..first + 200).any(is_detected), "{mutant:?} was not detected");
 }
 
 #[test]
@@ -328,6 +342,16 @@ fn a_read_without_a_barrier_is_detected() {
 #[test]
 fn a_read_that_does_not_wait_for_its_index_is_detected() {
     check_detected(Mutant::ReadsWithoutWaiting, &["had been seen before"]);
+}
+
+#[test]
+fn a_read_after_the_end_of_a_lease_is_detected() {
+    check_detected(Mutant::IgnoresEndOfLease, &["had been seen before"]);
+}
+
+#[test]
+fn a_commit_that_a_holder_of_a_lease_has_not_heard_of_is_detected() {
+    check_detected(Mutant::SendsNoNotices, &["had been seen before"]);
 }
 
 #[test]

@@ -88,6 +88,12 @@ pub(crate) fn unix_micros() -> u64 {
     executor::try_current().map_or_else(real, |executor| executor.now()).as_micros() as u64
 }
 
+/// In a simulation, the clock of each process is slow, exact or fast. The rates differ by as much as leases tolerate.
+pub(crate) fn lease_clock() -> Duration {
+    let Some(executor) = executor::try_current() else { return quiver_runtime::clock::lease_clock() };
+    executor.now() * [945, 1_000, 1_050][executor.process() as usize % 3] / 1_000
+}
+
 /// A point in time: since the simulation began, or else since the first call of `now`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Instant(Duration);

@@ -35,10 +35,15 @@ pub(super) struct Plan {
     /// How many nodes found the group: one of these numbers.
     founder_counts: &'static [usize],
     faults: &'static [&'static str],
+    /// Whether each node has another client, which reads often enough to keep a lease.
+    has_readers: bool,
 }
 
 /// Groups of all sizes, which move from node to node.
-pub(super) const ANY_GROUP: Plan = Plan { founder_counts: &[1, 3, 3, 5], faults: &FAULTS };
+pub(super) const ANY_GROUP: Plan = Plan { founder_counts: &[1, 3, 3, 5], faults: &FAULTS, has_readers: false };
+
+/// The same faults under a read-heavy load.
+pub(super) const MANY_READS: Plan = Plan { founder_counts: &[2, 3, 3, 5], faults: &FAULTS, has_readers: true };
 
 /// Groups of two and three voters, which lose one disk after the other.
 pub(super) const LOST_DISKS: Plan = Plan {
@@ -59,10 +64,11 @@ pub(super) const LOST_DISKS: Plan = Plan {
         "slow disk",
         "handed over",
     ],
+    has_readers: false,
 };
 
 /// A single voter that loses power again and again, while it may be writing.
-pub(super) const POWER_CUTS: Plan = Plan { founder_counts: &[1], faults: &["power cut"] };
+pub(super) const POWER_CUTS: Plan = Plan { founder_counts: &[1], faults: &["power cut"], has_readers: false };
 
 pub(super) const LOST_DISK: &str = "disk lost";
 
@@ -99,7 +105,7 @@ fn choose_several(of: &[NodeId], count: usize) -> Vec<NodeId> {
 }
 
 /// Ends the world at the end of a scenario, also after a failure.
-struct WorldGuard(Arc<World>);
+pub(super) struct WorldGuard(pub(super) Arc<World>);
 
 impl Drop for WorldGuard {
     fn drop(&mut self) {
@@ -139,6 +145,9 @@ pub(super) async fn random_faults(
     let clients: Vec<_> = (0..CLIENTS)
         .map(|client| current().spawn_on(ENVIRONMENT, work(Arc::clone(&world), client, mutant, faults_end)).1)
         .collect();
+    for id in ids.into_iter().filter(|_| plan.has_readers) {
+        current().spawn_detached(ENVIRONMENT, keep_reading(Arc::clone(&world), id, faults_end));
+    }
     let (kinds, next_id, lost) = (plan.faults, HOST_COUNT + 1, BTreeSet::new());
     let mut faults = Faults { world: Arc::clone(&world), folder: folder.path().to_owned(), kinds, next_id, lost };
     faults.run_until(faults_end).await;
@@ -174,6 +183,14 @@ async fn work(world: Arc<World>, client: u64, mutant: Option<Mutant>, until: Dur
         } else {
             read(&world, id, is_remote, mutant).await;
         }
+    }
+}
+
+/// A client that only reads, always from the same node.
+async fn keep_reading(world: Arc<World>, id: NodeId, until: Duration) {
+    while current().now() < until {
+        runtime::sleep(up_to(30)).await;
+        read(&world, id, false, None).await;
     }
 }
 
@@ -226,6 +243,7 @@ async fn read(world: &Arc<World>, id: NodeId, is_remote: bool, mutant: Option<Mu
         };
         // A read index is valid on every replica.
         let reader = if is_remote { choose(&world.hosts())? } else { id };
+        let of_call = Arc::clone(world);
         let call = world.on(reader, |group, machine| async move {
             if !group.is_active_voter() {
                 return None;
@@ -234,7 +252,10 @@ async fn read(world: &Arc<World>, id: NodeId, is_remote: bool, mutant: Option<Mu
                 Some(_) if mutant == Some(Mutant::ReadsWithoutWaiting) => {}
                 Some(upto) => group.wait_applied(upto).await.ok()?,
                 None if mutant == Some(Mutant::ReadsWithoutBarrier) => {}
-                None => group.read_barrier().await.ok()?,
+                None => match group.leased_barrier_index().await.ok()? {
+                    Some(index) => group.wait_applied(index).await.ok()?,
+                    None => of_call.checks.lock().counts.leased_reads += u64::from(!group.is_alone()),
+                },
             }
             let applied = machine.live.lock().applied;
             Some((reader, applied?))
@@ -449,7 +470,7 @@ impl Faults {
 }
 
 /// Polls `holds` until it is true.
-async fn wait_until(holds: impl Fn() -> bool) {
+pub(super) async fn wait_until(holds: impl Fn() -> bool) {
     while !holds() {
         runtime::sleep(up_to(2)).await;
     }
@@ -570,7 +591,7 @@ pub(super) async fn stopped_after_a_lost_answer() -> Result<(), String> {
 }
 
 /// Three replicas, of which the first leads, maybe while the group sleeps.
-async fn three_replicas(is_asleep: bool) -> (tempfile::TempDir, WorldGuard) {
+pub(super) async fn three_replicas(is_asleep: bool) -> (tempfile::TempDir, WorldGuard) {
     let folder = tempfile::tempdir_in(temp_folder()).unwrap();
     let everyone: Vec<NodeId> = vec![1, 2, 3];
     let world = World::new(settings(), None, everyone.clone());

@@ -237,6 +237,10 @@ impl World {
         }
         let transport = SimulatedTransport { world: Arc::clone(self), own: id };
         let node = Arc::new(Node::connected(Arc::clone(&logs), self.settings, Arc::new(transport)));
+        // The others have to work with a node that takes no part in leases.
+        if id != 5 {
+            node.enable_read_leases();
+        }
         let running = Running { process, node, logs, group: None };
         self.state.lock().hosts.entry(id).and_modify(|host| host.running = Some(running));
         let world = Arc::clone(self);
