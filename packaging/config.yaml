@@ -207,6 +207,9 @@ cluster:
   # receives replicas from the other nodes. It does so only when every shard that it holds has a quorum (majority) on
   # other nodes. The old data is deleted once all replicas have been restored.
   replace_damaged: true
+  # If true, a replica that is being read holds a short lease, and serves consistent reads without asking other nodes.
+  # This assumes that the clocks of all nodes run at the same rate, within 10%. See docs/cluster.md, "Read leases".
+  read_leases: true
 
 # TLS certificates, in PEM format. See docs/secure.md.
 tls:

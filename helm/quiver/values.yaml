@@ -43,7 +43,8 @@ tls:
   allowPlainNodes: false
 
 # Quiver's settings, as in packaging/config.yaml. Secrets are not accepted here (put S3 credentials in extraEnv). Neither are
-# the settings that the chart manages: addresses, paths, and all of `cluster` except replace_after_s and replace_damaged.
+# the settings that the chart manages: addresses, paths, and all of `cluster` except replace_after_s, replace_damaged and
+# read_leases.
 config:
   logger:
     format: json

@@ -124,6 +124,9 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
     if let Some(settings) = scrub_settings(&config.storage) {
         service.start_scrubbing(settings);
     }
+    if config.cluster.read_leases {
+        service.enable_read_leases();
+    }
     let is_ready = Arc::new(AtomicBool::new(true));
     let node_id = node_id::read_or_create(&config.storage.storage_path)
         .map_err(|source| Failure::System { what: "cannot read or store the node's id", source })?;

@@ -22,6 +22,9 @@ use crate::{ControlPlane, Error, Overload, RecallSettings, own_time};
 
 /// Vectors that a thread links before it goes to the next shard. A removal of the shard waits for them.
 const WORK_BUDGET: usize = 64;
+/// The same while writes are paced. The thread then yields its core, for which a search may be waiting. A lower thread priority
+/// would apply at all times, and let other work starve the index while unindexed vectors pile up.
+const PACED_WORK_BUDGET: usize = 4;
 /// How often due checkpoints are looked for, shards that do not use the GPU yet, and memory to give back.
 const UPKEEP_TICK: Duration = Duration::from_secs(1);
 /// How often an idle thread looks for searches whose recall it can measure.
@@ -213,7 +216,11 @@ fn build_indexes(signal: &Signal, shards: &Shards, number: usize) {
                 return;
             }
             if let Some(shard) = waiting.get((turn.wrapping_add(step)) % count) {
-                was_busy |= shard.index_work(WORK_BUDGET);
+                let is_paced = shard.pacing.is_active();
+                was_busy |= shard.index_work(if is_paced { PACED_WORK_BUDGET } else { WORK_BUDGET });
+                if is_paced {
+                    std::thread::yield_now();
+                }
             }
         }
         if signal.is_stopping() {

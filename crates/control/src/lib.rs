@@ -52,6 +52,7 @@ mod shard_settings;
 mod shards;
 mod topology;
 mod turns;
+mod write_pacing;
 
 pub use clock::own_time;
 pub use data::open as open_databases;
@@ -68,6 +69,7 @@ pub use settings::{ClusterSettings, NodeSettings, OpenError, RecallSettings};
 pub use shard_settings::unquantized_reason;
 pub use shards::{NotRunning, RunningShard, ShardTable, Shards};
 pub use turns::Turn;
+pub use write_pacing::PacedWrite;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -309,6 +309,7 @@ impl Membership {
                 }
             }
         };
+        led().for_each(|group| group.pause_leases(HAND_OVER_MAX));
         let hand_overs = led().map(|group| group.in_turn(hand_over(group)));
         if tokio::time::timeout(HAND_OVER_MAX, join_all(hand_overs)).await.is_err() {
             tracing::warn!("not all leaderships were handed over in time: some shards wait for an election");

@@ -62,6 +62,27 @@ pub enum PeerRequest {
     DataFormat,
     /// The time by the node's own clock. Earlier versions refuse this.
     Clock,
+    /// Like `Read`, but the replica passes a read barrier first. Earlier versions refuse this.
+    ReadLatest {
+        shard: ShardId,
+        meta_index: u64,
+        kind: ReadKind,
+        #[serde(with = "as_bytes")]
+        body: Vec<u8>,
+    },
+}
+
+/// Copies a `Vec<u8>` at once. By default, serde handles each byte separately.
+mod as_bytes {
+    use serde::{Deserialize, Deserializer, Serializer};
+
+    pub(super) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_bytes(bytes)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
+        <&[u8]>::deserialize(deserializer).map(<[u8]>::to_vec)
+    }
 }
 
 /// Kinds of reads. Nodes send each other the position in this list, so its order must not change.

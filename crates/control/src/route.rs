@@ -1,7 +1,7 @@
 //! Where a shard is: a replica on this node, or replicas on others.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use quiver_cluster::{ClusterNode, Collection, MetaState, NodeId, NodeState, ShardPlace, shard_of_slot};
@@ -38,6 +38,10 @@ pub struct RemoteShard {
     pub replicas: Vec<Peer>,
     /// Log index that a replica must have applied to answer; 0: any.
     pub at_least: AtomicU64,
+    /// The request has left its read barrier to the replica that answers its first read.
+    pub needs_barrier: AtomicBool,
+    /// The log index at which the request has passed its read barrier, or 0 if it has not.
+    pub barrier_index: AtomicU64,
 }
 
 impl ShardRoute {
@@ -73,15 +77,7 @@ impl ShardRoute {
         match self {
             ShardRoute::Local(running) => running.group.read_barrier().await,
             // Boxed: it is rare and its future is large.
-            ShardRoute::Remote(remote) => {
-                remote.check_not_lost()?;
-                Box::pin(async {
-                    let index = remote.group.read_index().await?;
-                    remote.at_least.fetch_max(index, Ordering::AcqRel);
-                    Ok(())
-                })
-                .await
-            }
+            ShardRoute::Remote(remote) => Box::pin(remote.barrier()).await,
         }
     }
 
@@ -100,6 +96,22 @@ impl ShardRoute {
 }
 
 impl RemoteShard {
+    /// Asks the leader how far a replica must have applied the log to answer this request.
+    pub async fn barrier(&self) -> Result<(), ProposeError> {
+        self.check_not_lost()?;
+        self.pass_barrier(self.group.read_index().await?);
+        Ok(())
+    }
+
+    /// Records that the log up to `index` has every write that was acknowledged before this request.
+    pub fn pass_barrier(&self, index: u64) {
+        self.at_least.fetch_max(index, Ordering::AcqRel);
+        // Concurrent reads of one request may each pass a barrier. All of them see the lowest index.
+        let lowest = |known| (known == 0 || index < known).then_some(index);
+        let _ = self.barrier_index.fetch_update(Ordering::AcqRel, Ordering::Acquire, lowest);
+        self.needs_barrier.store(false, Ordering::Release);
+    }
+
     fn check_not_lost(&self) -> Result<(), ProposeError> {
         match self.replicas.is_empty() {
             false => Ok(()),
@@ -166,7 +178,8 @@ impl ControlPlane {
     /// The same with any number of replicas. `None`: the collection has no such shard.
     fn elsewhere(&self, collection: &Collection, id: ShardId) -> Option<RemoteShard> {
         let own = self.node_id;
-        let replicas = holders(&self.meta.state(), id, own);
+        let load = |id| self.clients().map_or(0, |clients| clients.load(&Peer { id, address: String::new() }));
+        let replicas = holders_by_load(&self.meta.state(), id, own, load);
         let meta = Arc::clone(&self.meta);
         // Includes this node: its replica may become a voter, and the leader, during the call.
         let members = Arc::new(move || {
@@ -176,12 +189,18 @@ impl ControlPlane {
         });
         let group = self.node.remote_group(id, members, self.leader_hint(id));
         let (number, place) = (collection.shard_number(id), collection.place(id)?);
-        Some(RemoteShard { id, number, place, group, replicas, at_least: AtomicU64::new(0) })
+        let (at_least, needs_barrier, barrier_index) = Default::default();
+        Some(RemoteShard { id, number, place, group, replicas, at_least, needs_barrier, barrier_index })
     }
 }
 
 /// The other nodes that hold a shard: those of this node's zone first, otherwise in random order.
 pub fn holders(state: &MetaState, id: ShardId, own: NodeId) -> Vec<Peer> {
+    holders_by_load(state, id, own, |_| 0)
+}
+
+/// Like [`holders`], but within a zone the nodes with the least `load` come first.
+fn holders_by_load(state: &MetaState, id: ShardId, own: NodeId, load: impl Fn(NodeId) -> usize) -> Vec<Peer> {
     let layout = state.layout();
     let zone = layout.nodes().get(&own).and_then(|node| node.site.zone.as_deref());
     let leaving = layout.leaving_replicas(id);
@@ -189,7 +208,7 @@ pub fn holders(state: &MetaState, id: ShardId, own: NodeId) -> Vec<Peer> {
     let known = holders.filter_map(|node| layout.nodes().get(node).map(|known| (*node, known)));
     let rank = |(id, node): (NodeId, &ClusterNode)| {
         let is_far = zone.is_some() && node.site.zone.as_deref() != zone;
-        (node.site.state.is_away(), is_far, fastrand::u32(..), id)
+        (node.site.state.is_away(), is_far, load(id), fastrand::u32(..), id)
     };
     let mut ranked: Vec<_> = known.filter(|(_, node)| node.site.state != NodeState::Lost).map(rank).collect();
     ranked.sort_unstable();

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use crate::Error;
 use crate::closed_shards::ClosedShards;
 use crate::turns::Turns;
+use crate::write_pacing::WritePacing;
 
 /// How often to look for stopped groups, at most: there may be thousands.
 const STOPPED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -46,6 +47,7 @@ pub struct RunningShard {
     progressed: Notify,
     /// Of the writers that wait for the index.
     pub(crate) turns: Arc<Turns>,
+    pub(crate) pacing: WritePacing,
     /// A call had it since [`RunningShard::is_unused`] was last asked.
     is_used: AtomicBool,
 }
@@ -71,6 +73,7 @@ impl RunningShard {
             saved_generation: AtomicU64::new(0),
             progressed: Notify::new(),
             turns: Turns::new(),
+            pacing: WritePacing::default(),
             is_used: AtomicBool::new(true),
         }
     }

@@ -15,17 +15,43 @@ use crate::error_conversions::from_group;
 use crate::route::CollectionRoute;
 use crate::{Consistency, Engine, Error, ReadOptions, with_deadline};
 
+/// When the barrier of a shard on other nodes is passed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Remote {
+    Now,
+    WithFirstRead,
+}
+
 impl Engine {
     /// A read barrier: waits until the shards have applied every write acknowledged before this call. Lagging replicas of this
     /// node are replaced in the route by those of other nodes.
-    pub async fn barrier(&self, mut route: CollectionRoute, options: ReadOptions) -> Result<CollectionRoute, Error> {
+    pub async fn barrier(&self, route: CollectionRoute, options: ReadOptions) -> Result<CollectionRoute, Error> {
+        self.pass_barrier(route, options, Remote::Now).await
+    }
+
+    /// Like [`Engine::barrier`], but a shard on other nodes passes its barrier as part of its first read, which saves a round trip.
+    /// The route must then be read only through `Engine::gather`.
+    pub(crate) async fn lazy_barrier(
+        &self,
+        route: CollectionRoute,
+        options: ReadOptions,
+    ) -> Result<CollectionRoute, Error> {
+        self.pass_barrier(route, options, Remote::WithFirstRead).await
+    }
+
+    async fn pass_barrier(
+        &self,
+        mut route: CollectionRoute,
+        options: ReadOptions,
+        remote: Remote,
+    ) -> Result<CollectionRoute, Error> {
         if options.consistency == Consistency::Any {
             route.context.trace.note_applied_indexes(&route);
             return Ok(route);
         }
         let passed = route.shards.iter().map(|shard_route| {
             let collection = route.collection_of(shard_route.id());
-            self.barrier_or_redirect(collection, shard_route).map_err(|error| from_group(error, collection))
+            self.barrier_or_redirect(collection, shard_route, remote).map_err(|error| from_group(error, collection))
         });
         let passed = with_deadline(options.deadline, "waiting for earlier writes", try_join_all(passed));
         let passed = passed.await?;
@@ -47,9 +73,17 @@ impl Engine {
         &self,
         collection: &Collection,
         shard_route: &ShardRoute,
+        remote: Remote,
     ) -> Result<Option<ShardRoute>, ProposeError> {
-        let ShardRoute::Local(running) = shard_route else { return shard_route.barrier().await.map(|()| None) };
-        let Some(index) = running.group.barrier_index().await? else { return Ok(None) };
+        let running = match shard_route {
+            ShardRoute::Local(running) => running,
+            ShardRoute::Remote(shard) if remote == Remote::WithFirstRead => {
+                shard.needs_barrier.store(true, Ordering::Release);
+                return Ok(None);
+            }
+            ShardRoute::Remote(_) => return shard_route.barrier().await.map(|()| None),
+        };
+        let Some(index) = running.group.leased_barrier_index().await? else { return Ok(None) };
         let mut applied = pin!(running.group.wait_applied(index));
         if let Ok(applied) = tokio::time::timeout(LOCAL_WAIT_MAX, &mut applied).await {
             return applied.map(|()| None);
@@ -60,7 +94,7 @@ impl Engine {
         }
         match self.control.remote(collection, running.id) {
             Some(remote) => {
-                remote.at_least.fetch_max(index, Ordering::AcqRel);
+                remote.pass_barrier(index);
                 Ok(Some(ShardRoute::Remote(Arc::new(remote))))
             }
             None => applied.await.map(|()| None),

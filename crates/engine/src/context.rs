@@ -2,6 +2,8 @@
 //!
 //! [`Engine::read`](crate::Engine::read) creates the context and puts it into the [`CollectionRoute`], which every step receives.
 
+use std::time::Instant;
+
 use crate::pool::Admission;
 use crate::route::CollectionRoute;
 use crate::seen::TraceRecorder;
@@ -15,12 +17,14 @@ pub struct RequestContext {
     pub(crate) admission: Admission,
     /// Whether an earlier attempt has failed. Rate limits charge only the first attempt.
     pub(crate) is_retry: bool,
+    /// When the request looked up its collection for the first time.
+    pub(crate) began: Instant,
 }
 
 impl RequestContext {
     /// Creates a context that records into the enclosing [`with_trace`](crate::with_trace), if there is one.
     pub(crate) fn new(admission: Admission) -> RequestContext {
-        RequestContext { trace: TraceRecorder::current(), admission, is_retry: false }
+        RequestContext { trace: TraceRecorder::current(), admission, is_retry: false, began: Instant::now() }
     }
 }
 

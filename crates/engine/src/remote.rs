@@ -13,22 +13,22 @@ use std::time::Instant;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quiver_cluster::NodeId;
+use quiver_cluster::{Collection, NodeId};
 use quiver_control::{ALL_LOST, Overload, PeerRequest, ReadKind, RemoteShard, RunningShard, decode, encode};
 use quiver_core::index::{ExpectedDistances, Stop};
 use quiver_model::{Path, ShardId};
 use quiver_peer::PeerClients;
 use quiver_raft::Peer;
-use quiver_runtime::timing::{HEDGE_AFTER, REMOTE_READ_TIMEOUT};
+use quiver_runtime::timing::{HEDGE_AFTER, REMOTE_READ_TIMEOUT, SHARED_BARRIER_MAX};
 use quiver_shard::Shard;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::error_conversions::from_read;
+use crate::error_conversions::{from_group, from_read};
 use crate::explain::{PartPlan, STAGES_MAX};
 use crate::fan_out::{MadePart, ShardRead, make_part};
 use crate::pool::Admission;
-use crate::{Engine, Error, ReadOptions};
+use crate::{Engine, Error, ReadOptions, with_deadline};
 
 /// Why a replica did not answer a read.
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +47,19 @@ pub enum ReadFailure {
 
 /// The answers, and the log index that the replica had applied.
 pub type ReadReply = Result<(u64, Vec<u8>), ReadFailure>;
+
+/// The response to [`PeerRequest::ReadLatest`]. The first index is the one that the replica had applied before the reads.
+pub type LatestReply = Result<(u64, (u64, Vec<u8>)), ReadFailure>;
+
+/// A replica's successful response.
+struct Response {
+    node: NodeId,
+    /// The log index at which it has passed a barrier, if it was asked to.
+    barrier_index: Option<u64>,
+    /// The log index that it had applied after the reads.
+    applied: u64,
+    parts: Vec<u8>,
+}
 
 impl From<Error> for ReadFailure {
     fn from(error: Error) -> ReadFailure {
@@ -100,6 +113,25 @@ enum ReplicaFailure {
 }
 
 impl Engine {
+    /// Like [`Engine::read_remote`], for a route that may have come from `Engine::lazy_barrier`.
+    pub(crate) async fn read_remote_after_barrier<A: ShardRead>(
+        &self,
+        (collection, shard): (&Collection, &RemoteShard),
+        asked: &EncodedReads<A>,
+        options: ReadOptions,
+    ) -> Result<(NodeId, Vec<MadePart<A>>), Error> {
+        if shard.needs_barrier.load(Ordering::Acquire) {
+            match self.read_remote(shard, asked, options).await {
+                // The shard may be electing a leader, or its nodes may run an earlier version.
+                Err(Error::Unavailable { .. }) => {}
+                outcome => return outcome,
+            }
+            let barrier = async { shard.barrier().await.map_err(|error| from_group(error, collection)) };
+            with_deadline(options.deadline, "waiting for earlier writes", Box::pin(barrier)).await?;
+        }
+        self.read_remote(shard, asked, options).await
+    }
+
     /// Runs reads on a shard that is on other nodes. Returns the node that answered, too.
     pub async fn read_remote<A: ShardRead>(
         &self,
@@ -128,11 +160,16 @@ impl Engine {
         options: ReadOptions,
         accept: &mut (dyn FnMut(&[u8]) -> Result<(), String> + Send),
     ) -> Result<NodeId, Error> {
+        // This is read first, because `at_least` is raised before the flag is cleared.
+        let needs_barrier = shard.needs_barrier.load(Ordering::Acquire);
         let (at_least, meta_index) = (shard.at_least.load(Ordering::Acquire), self.control.meta_group.applied_index());
         // Made for each replica that is asked, so that none is kept while one of them answers.
         let request = || {
             let body = body.to_vec();
-            encode(&PeerRequest::Read { shard: shard.id, at_least, meta_index, kind, body })
+            match needs_barrier {
+                true => PeerRequest::ReadLatest { shard: shard.id, meta_index, kind, body },
+                false => PeerRequest::Read { shard: shard.id, at_least, meta_index, kind, body },
+            }
         };
         let until = options.deadline.unwrap_or_else(|| Instant::now() + REMOTE_READ_TIMEOUT);
         let unavailable =
@@ -149,18 +186,23 @@ impl Engine {
                 _ => tokio::time::timeout(HEDGE_AFTER, waiting.next()).await.unwrap_or(None),
             };
             let accepted = answer.map(|answer| {
-                answer.and_then(|(node, applied, parts)| match accept(&parts) {
-                    Ok(()) => Ok((node, applied)),
+                answer.and_then(|response| match accept(&response.parts) {
+                    Ok(()) => Ok(response),
                     Err(why) => Err(ReplicaFailure::TryAnother(why)),
                 })
             });
             match accepted {
-                Some(Ok((node, applied))) => {
+                Some(Ok(Response { node, barrier_index, applied, .. })) => {
                     // Later reads of this call must not see an older state.
                     shard.at_least.fetch_max(applied, Ordering::AcqRel);
+                    if let Some(index) = barrier_index {
+                        shard.pass_barrier(index);
+                    }
                     return Ok(node);
                 }
                 Some(Err(ReplicaFailure::Final(error))) => return Err(error),
+                // The barrier has to find a leader now, and must not wait for a replica that is silent.
+                Some(Err(ReplicaFailure::TryAnother(why))) if needs_barrier => return Err(unavailable(why)),
                 // The caller can wait for that, which is better than failing.
                 Some(Err(ReplicaFailure::TryAnother(_)))
                     if matches!(last, Error::FieldBuilding { .. } | Error::Overloaded(_)) => {}
@@ -187,6 +229,19 @@ impl Engine {
             // The caller asks another replica, too, if this takes long.
             running.group.wait_applied(at_least).await?;
         }
+        Ok(running)
+    }
+
+    /// This node's replica, once it has applied every write that was acknowledged before this call.
+    pub async fn latest_replica(&self, id: ShardId) -> Result<Arc<RunningShard>, Error> {
+        let running = self.replica(id, 0).await?;
+        // If there is no leader, it is the caller that waits for one.
+        let index = tokio::time::timeout(SHARED_BARRIER_MAX, running.group.leased_barrier_index()).await;
+        let no_leader = |_| Error::Unavailable { why: format!("the leader of shard {id} does not respond") };
+        if let Some(index) = index.map_err(no_leader)?? {
+            running.group.wait_applied(index).await?;
+        }
+        self.check_not_replaced([&running].into_iter()).await?;
         Ok(running)
     }
 
@@ -245,20 +300,42 @@ fn decode_parts<P: DeserializeOwned>(bytes: &[u8]) -> postcard::Result<Vec<(P, O
     Ok(parts.into_iter().zip(plans).collect())
 }
 
-/// Returns the node, the log index that it had applied, and the encoded parts.
+/// Whether a request may share a stream with searches, which a large response would delay.
+fn has_small_response(request: &PeerRequest) -> bool {
+    /// This is enough for the IDs of a page of results.
+    const GET_BYTES_MAX: usize = 1_024;
+    let (PeerRequest::Read { kind, body, .. } | PeerRequest::ReadLatest { kind, body, .. }) = request else {
+        return false;
+    };
+    match kind {
+        ReadKind::Level | ReadKind::Formula | ReadKind::Count | ReadKind::Corpus | ReadKind::Texts => true,
+        ReadKind::Get => body.len() <= GET_BYTES_MAX,
+        _ => false,
+    }
+}
+
 async fn read_replica(
     clients: &PeerClients,
     peer: &Peer,
-    request: Vec<u8>,
+    request: PeerRequest,
     until: Instant,
     what: &'static str,
-) -> Result<(NodeId, u64, Vec<u8>), ReplicaFailure> {
+) -> Result<Response, ReplicaFailure> {
     let within = until.saturating_duration_since(Instant::now());
-    let answer =
-        clients.call(peer, request, within).await.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
-    let answer: ReadReply = decode(&answer).map_err(ReplicaFailure::TryAnother)?;
-    match answer {
-        Ok((applied, parts)) => Ok((peer.id, applied, parts)),
+    let (has_barrier, body) = (matches!(request, PeerRequest::ReadLatest { .. }), encode(&request));
+    let is_small = has_small_response(&request);
+    drop(request);
+    let answer = match is_small {
+        true => clients.read(peer, body, within).await,
+        false => Box::pin(clients.call(peer, body, within)).await,
+    };
+    let answer = answer.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
+    let answer = match has_barrier {
+        true => decode::<LatestReply>(&answer).map(|reply| reply.map(|(index, read)| (Some(index), read))),
+        false => decode::<ReadReply>(&answer).map(|reply| reply.map(|read| (None, read))),
+    };
+    match answer.map_err(ReplicaFailure::TryAnother)? {
+        Ok((barrier_index, (applied, parts))) => Ok(Response { node: peer.id, barrier_index, applied, parts }),
         Err(ReadFailure::TryAnother(why)) => Err(ReplicaFailure::TryAnother(why)),
         Err(ReadFailure::FieldBuilding(key)) => Err(ReplicaFailure::Later(Error::FieldBuilding { key })),
         Err(ReadFailure::Overloaded) => Err(ReplicaFailure::Later(Error::Overloaded(Overload::Searches))),

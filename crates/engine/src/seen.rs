@@ -257,17 +257,26 @@ impl TraceRecorder {
             for shard_route in route.shards.iter().filter(is_of_first) {
                 let index = match shard_route {
                     ShardRoute::Local(running) => running.group.applied_index(),
-                    ShardRoute::Remote(remote) => remote.at_least.load(Ordering::Acquire),
+                    ShardRoute::Remote(remote) => remote.barrier_index.load(Ordering::Acquire),
                 };
                 // Without a barrier the index of a remote replica is not known.
                 if index > 0 {
                     // If a shard is read twice, the smaller index counts.
                     let (collection, id) = (&route.collection, shard_route.id());
                     let base = collection.index_base(id, route.has_data_format_2);
-                    notes.indexes.entry(collection.shard_number(id)).or_insert(base + index);
+                    let noted = notes.indexes.entry(collection.shard_number(id)).or_insert(u64::MAX);
+                    *noted = (base + index).min(*noted);
                 }
             }
         });
+    }
+
+    /// Adds the shards on other nodes that have passed their barriers with a read.
+    pub(crate) fn note_remote_indexes(&self, route: &CollectionRoute) {
+        let has_passed = |shard: &ShardRoute| matches!(shard, ShardRoute::Remote(remote) if remote.barrier_index.load(Ordering::Acquire) > 0);
+        if route.shards.iter().any(has_passed) {
+            self.note_applied_indexes(route);
+        }
     }
 }
 

@@ -12,13 +12,13 @@ use quiver_admin::vector_names::DroppedLeft;
 use quiver_backup::backups::VersionsRead;
 use quiver_backup::snapshots::ManifestRead;
 use quiver_cluster::DATA_FORMAT;
-use quiver_control::{MembersReport, PeerRequest, ReadKind, decode, encode, own_time, waiting_replicas};
+use quiver_control::{MembersReport, PeerRequest, ReadKind, RunningShard, decode, encode, own_time, waiting_replicas};
 use quiver_engine::counts::ValueStatsRead;
 use quiver_engine::facet::Facet;
 use quiver_engine::fan_out::Get;
 use quiver_engine::query::{CorpusCounts, FormulaRead, LevelRead, TextCounts};
 use quiver_engine::read::{Count, ScrollRead};
-use quiver_engine::remote::{ReadFailure, ReadReply};
+use quiver_engine::remote::{LatestReply, ReadFailure, ReadReply};
 use quiver_engine::strict::{SizesRead, TenantSizesRead};
 use quiver_engine::versions::PointVersions;
 use quiver_peer::{AnswerStream, RequestHandler};
@@ -84,11 +84,21 @@ impl Parts {
                     if at_least > 0 {
                         self.engine.check_not_replaced([&replica].into_iter()).await?;
                     }
-                    let parts = self.run_reads(replica.shard(), kind, &body, until).await?;
-                    replica.check_not_removed()?;
-                    Ok::<_, Error>((replica.group.applied_index(), parts))
+                    self.read_replica(&replica, kind, &body, until).await
                 };
                 let answer: ReadReply = answer.await.map_err(ReadFailure::from);
+                Ok(encode(&answer))
+            }
+            PeerRequest::ReadLatest { shard, meta_index, kind, body } => {
+                let answer = async {
+                    self.engine.control.catch_up_to(meta_index).await?;
+                    let replica = self.engine.latest_replica(shard).await?;
+                    Ok::<_, Error>((
+                        replica.group.applied_index(),
+                        self.read_replica(&replica, kind, &body, until).await?,
+                    ))
+                };
+                let answer: LatestReply = answer.await.map_err(ReadFailure::from);
                 Ok(encode(&answer))
             }
             PeerRequest::Digests { shard, at_least, from, version } => {
@@ -104,6 +114,19 @@ impl Parts {
                 Ok(Vec::new())
             }
         }
+    }
+
+    /// Returns the log index that the replica has applied after the reads, and their encoded results.
+    async fn read_replica(
+        &self,
+        replica: &RunningShard,
+        kind: ReadKind,
+        body: &[u8],
+        until: Instant,
+    ) -> Result<(u64, Vec<u8>), Error> {
+        let parts = self.run_reads(replica.shard(), kind, body, until).await?;
+        replica.check_not_removed()?;
+        Ok((replica.group.applied_index(), parts))
     }
 
     async fn run_reads(

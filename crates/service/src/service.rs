@@ -98,6 +98,12 @@ impl Service {
         self.parts.scrubber.start(settings);
     }
 
+    /// Lets replicas serve consistent reads under leases, without asking other nodes. This assumes that the clocks of all nodes run at
+    /// the same rate, within 10 %.
+    pub fn enable_read_leases(&self) {
+        self.engine.control.node.enable_read_leases();
+    }
+
     /// Why this node should get no requests; `None`: it is ready.
     pub fn not_ready_reason(&self) -> Option<&'static str> {
         self.engine.control.not_ready_reason()

@@ -113,6 +113,7 @@ impl Shard {
             replaced: Replaced::default(),
             batches: Batches::default(),
             sampling: Sampling::default(),
+            is_searched: false.into(),
             maintenance: Maintenance { sweep: Mutex::new(sweep), ..Maintenance::default() },
             checkpoints: Checkpoints {
                 last_stamp: Mutex::new(stamps.last().copied().unwrap_or_default()),

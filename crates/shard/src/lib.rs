@@ -68,7 +68,7 @@ use std::collections::BTreeMap;
 use std::ops::AddAssign;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::{Mutex, RwLock};
@@ -209,6 +209,8 @@ pub struct Shard {
     batches: Batches,
     /// Searches whose recall is to be measured.
     sampling: Sampling,
+    /// See [`Shard::take_searched`].
+    is_searched: AtomicBool,
 
     // Background work.
     maintenance: Maintenance,
@@ -299,6 +301,18 @@ impl Shard {
     fn by_name<T>(&self, of: impl Fn(&Column) -> T) -> BTreeMap<VectorName, T> {
         let columns = self.columns.read().clone();
         columns.iter().map(|(stored, column)| (split_stored_name(stored).0.to_owned(), of(column))).collect()
+    }
+
+    /// Returns the size of the dense vectors that a search has to scan because they are not indexed yet, for the name that has most.
+    pub fn unindexed_bytes(&self) -> usize {
+        let columns = self.columns.read();
+        let dense = columns.values().filter_map(Column::dense);
+        dense.map(|index| index.waiting_len() * index.params().dim * size_of::<f32>()).max().unwrap_or(0)
+    }
+
+    /// Returns whether there was a search since the last call that unindexed vectors would slow down.
+    pub fn take_searched(&self) -> bool {
+        self.is_searched.swap(false, Ordering::Relaxed)
     }
 
     /// How many points there are.

@@ -389,6 +389,11 @@ impl Shard {
     /// The nearest points; none if the shard has no such vector.
     pub fn search(&self, query: &Nearest<'_>, stop: &Stop) -> Result<Found, ReadError> {
         let Some(column) = self.column(query.using) else { return Ok(Found::default()) };
+        // The flag is read first, so that searches do not contend for its cache line.
+        if !self.is_searched.load(Ordering::Relaxed) && !query.exact && !query.indexed_only && column.dense().is_some()
+        {
+            self.is_searched.store(true, Ordering::Relaxed);
+        }
         let pin = self.slots.pin();
         let plan = self.plan(&pin, query.filter, stop)?;
         let k = query.k.saturating_add(plan.excluded.len());

@@ -174,6 +174,8 @@ pub struct Cluster {
     /// Whether a node with damaged data sets it aside and joins again as a new, empty node, once the others have all of
     /// the data.
     pub replace_damaged: bool,
+    /// Whether replicas serve consistent reads under short leases, without asking other nodes.
+    pub read_leases: bool,
 }
 
 /// `cluster.p2p`.
@@ -408,6 +410,7 @@ impl Default for Cluster {
             zone: None,
             replace_after_s: 300,
             replace_damaged: true,
+            read_leases: true,
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::explain::{PartPlan, ShardAnswer};
 use crate::route::CollectionRoute;
 use crate::seen::StageEnd;
 
-/// A whole read whose route has a single shard, which is on this node.
+/// A whole read whose shards are all on this node.
 pub(super) struct LocalJob<R: FanOutRead> {
     pub(super) read: Arc<R>,
     pub(super) route: CollectionRoute,
@@ -27,33 +27,37 @@ pub(super) struct LocalJob<R: FanOutRead> {
     pub(super) now: Timestamp,
     /// Whether the plan of the request has a stage for this read.
     pub(super) has_stage: bool,
-    /// The part of the shard, if a GPU has already computed it.
+    /// The part of the only shard, if a GPU has already computed it.
     pub(super) from_gpu: Option<MadePart<R::PerShard>>,
 }
 
 impl<R: FanOutRead> LocalJob<R> {
-    /// Reads the shard, fetches the points that were found, and builds the result.
+    /// Reads one shard after the other, fetches the points that were found, and builds the result.
     pub(super) fn run(self, stop: &Stop) -> Result<(R::Output, StageEnd), Error> {
-        let LocalJob { read, route, memory, node, now, has_stage, from_gpu } = self;
+        let LocalJob { read, route, memory, node, now, has_stage, mut from_gpu } = self;
         let moved = || Error::Unavailable { why: "a shard has moved".to_owned() };
-        let running = route.only_local().ok_or_else(moved)?;
-        let (made, searched) = match R::per_shard(&read, 1).pop() {
-            Some(shard_read) if from_gpu.is_none() => {
-                let shard = running.shard();
-                let before = shard.moment();
-                let made = make_part(&*shard_read, has_stage, (&shard, now), stop);
-                (Some(made.map_err(|error| from_read(error, R::WHAT))?), before.map(|moment| (shard, moment)))
-            }
-            // Points that a GPU or an earlier read has found may have changed already.
-            _ => (from_gpu, None),
-        };
-        let (part, plan) = made.unzip();
-        let answered = Instant::now();
-        let outcome = finish_locally(&*read, Vec::from_iter(part), &route, &memory, (searched.as_ref(), now), stop)?;
+        let count = route.shards.len();
+        let (mut parts, mut answers, mut searched) = (Vec::with_capacity(count), Vec::with_capacity(count), None);
+        for (shard_route, shard_read) in route.shards.iter().zip(R::per_shard(&read, count)) {
+            let running = shard_route.local().ok_or_else(moved)?;
+            let (part, how) = match from_gpu.take() {
+                // Its points may have changed already, so `searched` stays empty.
+                Some(made) => made,
+                None => {
+                    let shard = running.shard();
+                    searched = shard.moment().map(|moment| (Arc::clone(&shard), moment));
+                    make_part(&*shard_read, has_stage, (&shard, now), stop)
+                        .map_err(|error| from_read(error, R::WHAT))?
+                }
+            };
+            let shard = route.collection_of(running.id).shard_number(running.id);
+            parts.push(part);
+            answers.push(ShardAnswer { shard, node, answered: Instant::now(), how });
+        }
+        let finishing = Instant::now();
+        let outcome = finish_locally(&*read, parts, &route, &memory, (searched.as_ref(), now), stop)?;
         let LocalOutcome::Done(output) = outcome else { return Err(moved()) };
-        let shard = route.collection_of(running.id).shard_number(running.id);
-        let answer = plan.map(|how| ShardAnswer { shard, node, answered, how });
-        Ok((output, StageEnd::now(answered.elapsed(), Vec::from_iter(answer))))
+        Ok((output, StageEnd::now(finishing.elapsed(), answers)))
     }
 }
 

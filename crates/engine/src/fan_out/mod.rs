@@ -3,8 +3,8 @@
 //! Each shard computes a part ([`ShardRead`]). The parts are merged, the payloads and vectors of the hits are fetched, and the result
 //! is built ([`FanOutRead`]). Every read becomes a [`Stage`] in the plan of its request.
 //!
-//! With one shard on this node, all of this is a single job (`local`). Several or remote shards take the branch to `scatter`, and
-//! a batch is first offered to the GPU (`gpu`).
+//! If all shards are on this node and parallel work would gain nothing, all of this is a single job (`local`). Other reads take the
+//! branch to `scatter`, and a batch is first offered to the GPU (`gpu`).
 
 mod fetch;
 mod gpu;
@@ -28,6 +28,9 @@ use crate::seen::{self, OpenStage};
 use crate::{Engine, Error, ReadOptions, RequestContext};
 use local::LocalJob;
 
+/// Quick parts of up to this many shards are computed one after the other.
+const QUICK_PARTS_MAX: usize = 4;
+
 impl Engine {
     /// Runs `reads` of the caller's points on the search pool and on other nodes, or a single quick one on this thread.
     /// Answers in their order.
@@ -48,10 +51,17 @@ impl Engine {
             true => trace.answer_memory(self.memory()),
             false => Arc::new(self.memory().request()),
         };
-        let outputs = if let Some(running) = route.only_local() {
+        let (shard_count, single) = (route.shards.len(), reads.first().filter(|_| reads.len() == 1));
+        let is_local = route.local().count() == shard_count;
+        let has_quick_parts = is_local
+            && shard_count <= QUICK_PARTS_MAX
+            && single.is_some_and(|read| route.local().all(|running| read.has_quick_part(&running.shard())));
+        let outputs = if is_local && (shard_count == 1 || has_quick_parts) {
             let (node, now) = (self.control.node_id, self.control.read_time());
             let mut from_gpu = Vec::new().into_iter();
-            if reads.len() > 1 {
+            if reads.len() > 1
+                && let Some(running) = route.only_local()
+            {
                 let batch: Vec<Arc<R::PerShard>> = reads.iter().flat_map(|read| R::per_shard(read, 1)).collect();
                 from_gpu = Box::pin(self.parts_of_gpu(admission, &running.shard(), &batch, options.deadline))
                     .await?
@@ -69,8 +79,10 @@ impl Engine {
                 };
                 move |stop: &Stop| job.run(stop)
             });
-            let results = match reads.as_slice() {
-                [read] if read.is_quick(&running.shard()) => pool.run_here(R::WHAT, options.deadline, jobs)?,
+            let results = match single {
+                Some(read) if has_quick_parts && read.is_quick_to_finish(shard_count) => {
+                    pool.run_here(R::WHAT, options.deadline, jobs)?
+                }
                 _ => pool.run_all(admission, R::WHAT, options.deadline, jobs.collect()).await?,
             };
             let end_stage = |((output, end), stage)| {

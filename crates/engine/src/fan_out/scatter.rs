@@ -11,6 +11,7 @@ use quiver_control::ShardRoute;
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
 
+use super::QUICK_PARTS_MAX;
 use super::fetch::{Fetch, FetchedPoints, Get};
 use super::local::{LocalOutcome, finish_locally, make_part};
 use super::traits::{FanOutRead, ShardRead};
@@ -54,7 +55,10 @@ impl Engine {
         });
         let jobs: Vec<_> = jobs.collect();
         let (pool, admission) = (&self.shared.pool, &route.context.admission);
-        let merged = pool.run_all(admission, R::WHAT, options.deadline, jobs).await?;
+        let merged = match reads.as_slice() {
+            [read] if read.is_quick_to_finish(count) => pool.run_here(R::WHAT, options.deadline, jobs.into_iter())?,
+            _ => pool.run_all(admission, R::WHAT, options.deadline, jobs).await?,
+        };
         let wholes = &Results::new(reads.len());
         let ending = reads.into_iter().zip(stages).zip(merged).enumerate();
         let ending = ending.map(|(at, ((read, stage), (merged, finished_in, shards)))| {
@@ -138,7 +142,9 @@ impl Engine {
     ) -> Result<Vec<Vec<(A::Part, ShardAnswer)>>, Error> {
         let parts = &Results::new(asked.iter().map(|(_, asked)| asked.len()).sum());
         let (own, is_one) = (self.control.node_id, asked.iter().all(|(_, asked)| asked.len() < 2));
-        let mut work = ShardWork { what: A::WHAT, is_long: A::IS_LONG, is_one, local: Vec::new(), remote: Vec::new() };
+        let is_quick = is_one && route.local().count() <= QUICK_PARTS_MAX;
+        let mut work =
+            ShardWork { what: A::WHAT, is_long: A::IS_LONG, is_one, is_quick, local: Vec::new(), remote: Vec::new() };
         let (mut encoded, mut next, now) = (None, 0, self.control.read_time());
         for (place, asked) in asked.iter().filter(|(_, asked)| !asked.is_empty()) {
             let first = next;
@@ -148,6 +154,7 @@ impl Engine {
                 .map_or(0, |shard_route| route.collection_of(shard_route.id()).shard_number(shard_route.id()));
             match shard_route {
                 Some(ShardRoute::Local(running)) => {
+                    work.is_quick = work.is_quick && asked.iter().all(|read| read.is_quick(&running.shard()));
                     let tasks = async move {
                         let replica = running.shard();
                         let known =
@@ -173,7 +180,8 @@ impl Engine {
                     encoded = Some(Arc::clone(&asked));
                     let bytes = asked.bytes();
                     let request = async move {
-                        let (node, made) = self.read_remote(remote_shard, &asked, options).await?;
+                        let remote = (&**route.collection_of(remote_shard.id), &**remote_shard);
+                        let (node, made) = self.read_remote_after_barrier(remote, &asked, options).await?;
                         let answered = Instant::now();
                         for (at, (part, how)) in made.into_iter().enumerate() {
                             let how = how.filter(|_| at < told);
@@ -187,6 +195,7 @@ impl Engine {
             }
         }
         work.run(&self.shared.pool, &route.context.admission, options.deadline).await?;
+        route.context.trace.note_remote_indexes(route);
         let mut parts = parts.take(A::WHAT)?.into_iter();
         Ok(asked.iter().map(|(_, asked)| parts.by_ref().take(asked.len()).collect()).collect())
     }
@@ -201,6 +210,8 @@ struct ShardWork<'a> {
     is_long: bool,
     /// Whether no shard has more than one read.
     is_one: bool,
+    /// Whether the tasks on this node take less time than handing them to the search pool.
+    is_quick: bool,
     /// The tasks of each shard on this node.
     local: Vec<BoxFuture<'a, Result<Vec<Task>, Error>>>,
     /// The requests to other nodes, with their bytes.
@@ -209,11 +220,12 @@ struct ShardWork<'a> {
 
 impl ShardWork<'_> {
     async fn run(self, pool: &SearchPool, admission: &Admission, deadline: Option<Instant>) -> Result<(), Error> {
-        let ShardWork { what, is_long, is_one, local, remote } = self;
+        let ShardWork { what, is_long, is_one, is_quick, local, remote } = self;
         let here = async {
             let tasks: Vec<Task> = try_join_all(local).await?.into_iter().flatten().collect();
             match is_long {
                 true => pool.run_tasks_apart(what, deadline, tasks).await,
+                false if is_quick && !tasks.is_empty() => pool.run_here(what, deadline, tasks.into_iter()).map(drop),
                 // Its parts would wait one after the other, and no thread is free to share the work.
                 false if is_one && tasks.len() > 1 && pool.is_busy() => {
                     let all: Task = Box::new(move |stop: &Stop| tasks.into_iter().try_for_each(|task| task(stop)));
@@ -222,7 +234,7 @@ impl ShardWork<'_> {
                 false => pool.run_tasks(admission, what, deadline, tasks).await,
             }
         };
-        futures::try_join!(here, try_join_all(within(SENT_BYTES_MAX, remote)))?;
+        futures::try_join!(try_join_all(within(SENT_BYTES_MAX, remote)), here)?;
         Ok(())
     }
 }

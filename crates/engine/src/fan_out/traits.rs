@@ -28,6 +28,11 @@ pub trait ShardRead: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// Runs the read.
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Self::Part, ReadError>;
 
+    /// Whether the shard answers sooner than a job on another thread would start.
+    fn is_quick(&self, _shard: &Shard) -> bool {
+        false
+    }
+
     /// The read without the points that `unexpired` leaves out, which has a `must_not` only. `None`: it shows no points and counts none
     /// for callers, or takes them from a read that has left these out.
     fn without_expired(&self, _unexpired: &Filter) -> Option<Self> {
@@ -75,8 +80,13 @@ pub trait FanOutRead: Sized + Send + Sync + 'static {
     /// The reads of the `count` shards, in their order; none: [`FanOutRead::merge`] gets no parts.
     fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<Self::PerShard>>;
 
-    /// Whether one shard answers sooner than a job on another thread would start.
-    fn is_quick(&self, _shard: &Shard) -> bool {
+    /// Whether the read of this shard [is quick](ShardRead::is_quick).
+    fn has_quick_part(&self, _shard: &Shard) -> bool {
+        false
+    }
+
+    /// Whether it is as quick to merge the parts of so many shards and to build the result.
+    fn is_quick_to_finish(&self, _shard_count: usize) -> bool {
         false
     }
 

@@ -131,7 +131,7 @@ impl Engine {
         (has_ids_once, at_once): (bool, usize),
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
-        let route = self.barrier(route.read_by(selector)?, options).await?;
+        let route = self.lazy_barrier(route.read_by(selector)?, options).await?;
         let plans = self.plans(&route, requests, options).await?;
         if !plans.iter().all(|plan| plan.root.is_plain()) {
             return Box::pin(self.run_trees(&route, plans, at_once, options)).await;

@@ -72,10 +72,6 @@ impl LevelRead {
         }
     }
 
-    fn is_quick(&self, shard: &Shard) -> bool {
-        self.as_nearest().is_some_and(|query| shard.is_quick(&query))
-    }
-
     /// Results of prefetches become a filter by their ids: since they were found, an id may have become another's.
     fn within(&self, tenant: &Tenant) -> LevelRead {
         let Core { filter, options, .. } = &*self.core;
@@ -229,6 +225,10 @@ impl ShardRead for LevelRead {
         }
     }
 
+    fn is_quick(&self, shard: &Shard) -> bool {
+        self.as_nearest().is_some_and(|query| shard.is_quick(&query))
+    }
+
     /// If they differ in their vectors only.
     fn are_for_gpu(reads: &[Arc<LevelRead>], shard: &Shard) -> bool {
         let Some(first) = reads.first().and_then(|read| read.as_nearest()) else { return false };
@@ -377,8 +377,14 @@ impl FanOutRead for PlainRead {
         vec![Arc::clone(&read.level); count]
     }
 
-    fn is_quick(&self, shard: &Shard) -> bool {
-        self.fields.is_bare() && self.level.is_quick(shard)
+    fn has_quick_part(&self, shard: &Shard) -> bool {
+        self.level.is_quick(shard)
+    }
+
+    fn is_quick_to_finish(&self, shard_count: usize) -> bool {
+        /// Merging this many hits takes some tens of microseconds.
+        const HITS_MAX: usize = 1_024;
+        self.fields.is_bare() && self.level.wanted.saturating_mul(shard_count) <= HITS_MAX
     }
 
     fn merge(&self, mut parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {

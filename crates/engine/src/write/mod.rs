@@ -22,7 +22,8 @@ use std::time::Instant;
 use bytes::Bytes;
 use futures::future::join_all;
 use quiver_cluster::Collection;
-use quiver_control::{ShardRoute, Turn};
+use quiver_control::{PacedWrite, ShardRoute, Turn};
+use quiver_model::point::vectors_bytes;
 use quiver_model::{PointId, PointOp, Vector};
 use quiver_raft::ProposeError;
 use quiver_runtime::task;
@@ -39,6 +40,9 @@ use crate::{Engine, Error, Scope, WriteAck, WriteOptions, WriteStatus, seen, wit
 
 /// The answer to a write whose deadline has passed.
 pub const TIMED_OUT: WriteAck = WriteAck { operation_id: 0, status: WriteStatus::WaitTimeout };
+
+/// A write with more bytes of vectors is validated and encoded on a blocking thread, so that it delays no searches.
+const LARGE_BYTES: usize = 128 << 10;
 
 impl Engine {
     /// Applies one change. Cancel safe, as [`Engine::write_batch`].
@@ -81,10 +85,17 @@ impl Engine {
             route => route?,
         };
         let (mut plans, first_use) = (Vec::with_capacity(ops.len()), self.first_use_of_format_2(scope, &ops));
-        for (place, op) in ops.into_iter().enumerate() {
+        for (place, mut op) in ops.into_iter().enumerate() {
             let targets = route.written_by(scope.selector(place))?;
             let guard = self.guard(&targets, &op, scope.precondition(place)).await?;
-            plans.push(plan_write(targets, op, guard.as_ref())?);
+            let is_large = op.vectors_mut().map(|vectors| vectors_bytes(vectors)).sum::<usize>() > LARGE_BYTES;
+            let plan = move || plan_write(targets, op, guard.as_ref());
+            plans.push(match is_large {
+                true => task::spawn_blocking(plan)
+                    .await
+                    .map_err(|ended| Error::Unavailable { why: ended.to_string() })??,
+                false => plan()?,
+            });
         }
         // Only now: there is no way back, which an invalid request must not cause.
         if let Some(what) = first_use {
@@ -147,6 +158,8 @@ impl Engine {
             for part in &mut parts {
                 // For shards on other nodes their leaders check this.
                 if let Some(running) = part.shard.local() {
+                    let bytes = part.commands.iter().map(Bytes::len).sum();
+                    part.paced = self.control.pace_write(running, bytes, route.context.began, options.deadline).await;
                     part.turn = self.control.wait_for_turn(running, options.deadline).await?;
                 }
             }
@@ -189,7 +202,7 @@ impl Engine {
     async fn send_to_shard(
         &self,
         collection: &Collection,
-        ShardCommands { mut shard, mut commands, turn: _turn }: ShardCommands,
+        ShardCommands { mut shard, mut commands, turn: _turn, paced: _paced }: ShardCommands,
     ) -> Result<Applied, Error> {
         let (began, mut applied, mut count, mut refused_since) = (Instant::now(), Applied::default(), 0, None);
         while let Some(command) = commands.get(count) {
@@ -238,11 +251,13 @@ pub struct ShardCommands {
     pub(crate) commands: Vec<Bytes>,
     /// Ends once they are applied, whatever the write's other shards wait for.
     pub(crate) turn: Option<Turn>,
+    /// It ends at the same time.
+    paced: Option<PacedWrite>,
 }
 
 impl ShardCommands {
     pub fn new(shard: ShardRoute, commands: Vec<Bytes>) -> ShardCommands {
-        ShardCommands { shard, commands, turn: None }
+        ShardCommands { shard, commands, turn: None, paced: None }
     }
 
     /// The size of the largest one: they are sent one after the other.
