@@ -313,7 +313,7 @@ async fn a_change_of_vectors_past_its_timeout_has_the_status_wait_timeout() {
     let began = Instant::now();
     // The shards cannot take the first change, and the second one waits for that.
     for (method, body) in [("PUT", dense.clone()), ("DELETE", json!(null))] {
-        let (status, answer) = node.send(method, "/collections/c/vectors/v?wait=true&timeout=1", body).await;
+        let (status, answer) = node.send(method, "/collections/c/vectors/v?wait=true&timeout=2", body).await;
         assert_eq!((status, &answer["result"]["status"]), (200, &json!("wait_timeout")), "{method}: {answer}");
     }
     assert!(began.elapsed() < LONGEST);

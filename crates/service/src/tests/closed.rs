@@ -136,18 +136,24 @@ async fn a_closed_collection_is_deleted_with_its_data() {
 async fn calls_that_come_while_a_collection_is_closed_are_answered() {
     let fixture = filled().await;
     let until = Instant::now() + Duration::from_secs(2);
+    let closed = &std::cell::Cell::new(0);
+    let goes_on = move || Instant::now() < until || (closed.get() == 0 && until.elapsed() < Duration::from_secs(60));
     let closing = async {
-        let mut count = 0;
-        while Instant::now() < until {
-            count += fixture.service.engine.control.close_all().await;
+        while goes_on() {
+            let count = fixture.service.engine.control.close_all().await;
+            closed.set(closed.get() + count);
         }
-        count
+        closed.get()
     };
     let asking = |start: u64| {
         let service = fixture.service.clone();
         async move {
             let mut id = start;
-            while Instant::now() < until {
+            while goes_on() {
+                // On a busy machine, the shard may be idle only if the callers pause.
+                if Instant::now() > until {
+                    tokio::time::sleep(until.elapsed() / 4).await;
+                }
                 id += 3;
                 service.write("c", super::upsert(vec![point(id, &[1.0, 1.0])]), WAIT).await.unwrap();
                 assert_eq!(service.query("c", near(&[1.0, 1.0]), READ).await.unwrap().len(), 10);

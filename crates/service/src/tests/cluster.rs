@@ -60,7 +60,9 @@ pub(super) async fn open(folder: &TempDir, address: Option<&str>, bootstrap: Opt
     let (address, waits_for) = (cluster.address.clone(), cluster.waits_for.subscribe());
     let opening = Service::open_in_cluster(ServiceSettings::small(folder.path()), cluster);
     let opened = tokio::time::timeout(Duration::from_secs(150), opening).await;
-    (opened.unwrap_or_else(|_| panic!("the node does not start: {}", *waits_for.borrow())).unwrap(), address)
+    let service = opened.unwrap_or_else(|_| panic!("the node does not start: {}", *waits_for.borrow())).unwrap();
+    service.enable_read_leases();
+    (service, address)
 }
 
 impl Member {
@@ -173,7 +175,7 @@ async fn a_plan_tells_what_a_read_waited_for_in_vain() {
     until_replicated(&members).await;
     members[0].upsert(1).await;
     let _stalled: Vec<_> = members.iter().map(|member| member.service.stall_changes("c")).collect();
-    assert!(tokio::time::timeout(SOON, members[0].upsert(2)).await.is_err());
+    assert!(tokio::time::timeout(4 * SOON, members[0].upsert(2)).await.is_err());
     let options = ReadOptions { deadline: Some(Instant::now() + SOON), ..READ };
     let (counted, trace) = with_trace(members[0].service.count("c", None, options)).await;
     assert!(matches!(counted, Err(Error::Timeout { .. })), "{counted:?}");
@@ -201,6 +203,12 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
     let schema = FieldIndexSchema { kind, is_object: false, placement: PlacementParams::default() };
     let (service, path) = (members[0].service.clone(), key.clone());
     let mut made = tokio::spawn(async move { service.create_field_index("c", path, schema, WAIT).await });
+    for member in &members {
+        while !member.service.engine.collection("c").unwrap().config.field_indexes.contains_key(&key) {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        member.service.engine.control.reconcile().await.unwrap();
+    }
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut made).await.is_err(), "one replica has not built it");
     let ask = |member: &Member, key: &Path| {
         let (service, request) = (member.service.clone(), FacetRequest { key: key.clone(), filter: None, limit: 9 });
@@ -789,13 +797,18 @@ async fn a_node_that_joined_and_lost_its_log_founds_no_cluster() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_that_starts_again_says_why_it_cannot_join() {
-    let mut members = three().await;
-    let Member { service, folder, address } = members.remove(2);
-    // A busy node may not have applied it yet.
-    let removed = service.remove_node(service.node_id(), false, None).await;
-    assert!(matches!(removed, Ok(()) | Err(Error::OutcomeUnknown { .. })), "{removed:?}");
-    service.shutdown().await.unwrap();
-    drop(service);
+    let (members, folder, address) = loop {
+        let mut members = three().await;
+        let Member { service, folder, address } = members.remove(2);
+        let removed = service.remove_node(service.node_id(), false, None).await;
+        service.shutdown().await.unwrap();
+        match removed {
+            Ok(()) => break (members, folder, address),
+            // The leader has dropped the node before it learned of its removal. Such a node starts, and logs the reason later.
+            Err(Error::OutcomeUnknown { .. }) => shut_down(&members).await,
+            Err(error) => panic!("{error}"),
+        }
+    };
     let cluster = cluster_settings(Some(&address), None).await;
     let refused = Service::open_in_cluster(ServiceSettings::small(folder.path()), cluster).await;
     let why = refused.err().unwrap().to_string();

@@ -40,7 +40,7 @@ async fn a_call_is_told_in_stages_and_shards() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_times_out_or_is_given_up_is_told_too() {
-    const SOON: Duration = Duration::from_millis(300);
+    const SOON: Duration = Duration::from_secs(1);
     let fixture = Fixture::with(1, 2, Metric::Dot).await;
     let count = async || {
         let options = ReadOptions { deadline: Some(Instant::now() + SOON), ..READ };

@@ -567,6 +567,10 @@ fn concurrent_searches_miss_nothing_live_and_find_nothing_dead() {
             while index.tail_len() + index.repair_len() > 400 && !done.load(Ordering::Relaxed) {
                 std::thread::yield_now();
             }
+            // This lets a searcher that the scheduler has interrupted release its pin.
+            if slots.bound() as u64 > rounds / 4 {
+                std::thread::park_timeout(std::time::Duration::from_millis(1));
+            }
             let slot = slots.allocate(PointId::Num(round), round).unwrap();
             let vector = data.vector();
             index.put(slot, &vector);
