@@ -153,6 +153,8 @@ class Faults:
         self.cluster.network.split(minority, [number for number in self.cluster.network.nodes if number not in minority])
         refused = self.refused
         if must_refuse:
+            # Read leases from before the partition end first.
+            time.sleep(0.3)
             self.check_refuses(chosen)
         self.hold()
         if must_refuse:
@@ -226,8 +228,11 @@ class Faults:
         if how == "wall":
             node.clock.set(wall_s=by)
         elif how == "monotonic":
-            # As after a machine was suspended.
+            # As after a machine was suspended, for longer than any read lease.
+            node.pause()
+            time.sleep(0.5)
             node.clock.set(monotonic_jump_s=by)
+            node.resume()
         else:
             node.clock.set(rate_ppm=by)
         self.hold()

@@ -54,6 +54,8 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "clients"))
 from certificates import Authority  # noqa: E402
 
 CALM_S = (1.0, 2.0)
+#: The shares of reads, writes and deletions with --read-heavy.
+READ_HEAVY = (90, 9, 1)
 ONE_NODE = ["kill-all", "pause", "clock"]
 SHORT = ["leader-kill", "partition", "pause", "reshard", "kill-all"]
 LONG = ["leader-kill", "leader-restart", "follower-kill", "partition", "one-way", "slow-link", "pause", "clock", "membership", "catch-up", "reshard", "kill-all", "replace", "damage"]
@@ -193,7 +195,8 @@ def soak(run, kinds, **options):
     plan = kinds * run.arguments.each
     run.random.shuffle(plan)
     coverage, recoveries = Counter(), []
-    with run.cluster(**options) as cluster, run.clients(cluster, conditional_share=CONDITIONAL_SHARE) as clients:
+    mix = READ_HEAVY if run.arguments.read_heavy else Workload.mix
+    with run.cluster(**options) as cluster, run.clients(cluster, mix=mix, conditional_share=CONDITIONAL_SHARE) as clients:
         faults = Faults(cluster, run.random, clients.workload)
         for at, kind in enumerate(plan, 1):
             time.sleep(run.random.uniform(*CALM_S))
@@ -395,7 +398,8 @@ def spread(values, digits=3):
 def failover(run):
     """Measures how long writes fail after the leader is killed: for each client, until its next acknowledged write."""
     waits, slowest = [], []
-    with run.cluster() as cluster, run.clients(cluster, mix=(0, 1, 0), think_s=0.002, timeouts_s=(5,)) as clients:
+    mix = READ_HEAVY if run.arguments.read_heavy else (0, 1, 0)
+    with run.cluster() as cluster, run.clients(cluster, mix=mix, think_s=0.002, timeouts_s=(5,)) as clients:
         for at in range(run.arguments.kills):
             time.sleep(run.random.uniform(*CALM_S))
             leader = cluster.wait_leader()
@@ -420,7 +424,7 @@ def first_acknowledged(clients, since):
     while len(gaps) < len(clients.clients):
         for client in clients.clients:
             if client.number not in gaps:
-                found = (op for op in list(client.ops)[-500:] if op.invoked >= since and op.outcome == OK)
+                found = (op for op in list(client.ops)[-500:] if op.invoked >= since and op.outcome == OK and op.kind != READ)
                 if (op := next(found, None)) is not None:
                     gaps[client.number] = (op.returned - since) / 1e9
         if time.monotonic() > until:
@@ -628,6 +632,7 @@ def main():
     parser.add_argument("--each", type=int, help="how often each kind of fault is injected; default: 6, in a short run 1")
     parser.add_argument("--operations", type=int, help="minimum of acknowledged operations; default: 60000 in a long linearizability run")
     parser.add_argument("--kinds", type=lambda text: text.split(","), help=f"faults of linearizability, of {','.join(LONG)},power-one,power-all")
+    parser.add_argument("--read-heavy", action="store_true", help="of linearizability and failover: most requests are reads, under leases")
     parser.add_argument("--kills", type=int, default=20, help="of failover")
     parser.add_argument("--restart", action="store_true", help="of failover: starts the killed leader again at once, as a supervisor does")
     parser.add_argument("--minutes", type=float, default=3, help="of elections: how long each of its two parts takes at least")
