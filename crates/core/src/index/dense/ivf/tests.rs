@@ -152,8 +152,7 @@ fn a_vector_is_found_while_others_come_and_go() {
             for slot in (0..5_000).map(Slot).cycle().take_while(|_| !done.load(Ordering::Relaxed)) {
                 let pin = slots.pin();
                 let query = index.vector(&pin, slot).unwrap();
-                // New centroids can come nearer to a vector than its own, which may then not be among the first dozen.
-                let found = index.search(&pin, &mut scratch, &query, &approximate(1, 20), &Stop::new()).unwrap();
+                let found = index.search(&pin, &mut scratch, &query, &approximate(1, 12), &Stop::new()).unwrap();
                 assert_eq!(found.hits[0].1, 0.0, "{slot:?}");
             }
         });
