@@ -19,6 +19,7 @@ mod widest;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
+pub(crate) use codes::matrix::{CodeMatrix, MatrixQuery, TILE};
 pub use codes::{CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
 pub use max_sim::max_sim_distance;
 use quiver_model::Metric;

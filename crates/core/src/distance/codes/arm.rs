@@ -6,7 +6,7 @@ use std::arch::asm;
 use super::wide::{Register, kernels};
 use super::{QueryTerms, Shape, distance_of};
 
-kernels!(neon, Neon, "neon,dotprod");
+kernels!(neon, super::Neon, "neon,dotprod");
 
 #[derive(Clone, Copy)]
 struct Neon(uint8x16_t);
@@ -34,6 +34,11 @@ impl Register for Neon {
     #[inline(always)]
     unsafe fn load(at: *const u8) -> Neon {
         Neon(vld1q_u8(at))
+    }
+
+    #[inline(always)]
+    unsafe fn splat(word: i32) -> Neon {
+        Neon(vreinterpretq_u8_s32(vdupq_n_s32(word)))
     }
 
     #[inline(always)]
@@ -73,8 +78,11 @@ impl Register for Neon {
     }
 
     #[inline(always)]
-    unsafe fn add_small_products(self, [a, b]: [Neon; 2], [x, y]: [Neon; 2]) -> Neon {
-        Neon(sdot(sdot(self.0, a.0, x.0), b.0, y.0))
+    unsafe fn add_small_products<const N: usize>(mut self, unsigned: [Neon; N], signed: [Neon; N]) -> Neon {
+        for at in 0..N {
+            self = Neon(sdot(self.0, unsigned[at].0, signed[at].0));
+        }
+        self
     }
 
     #[inline(always)]

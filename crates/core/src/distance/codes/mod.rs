@@ -33,6 +33,7 @@ macro_rules! of_kind {
 
 #[cfg(target_arch = "aarch64")]
 mod arm;
+pub(crate) mod matrix;
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
 mod wide;
 #[cfg(target_arch = "x86_64")]
@@ -136,15 +137,15 @@ fn kernel(simd: Simd, kind: u32, shape: Shape) -> Kernel {
     let is_short = kind == FOUR && shape.row_bytes < BLOCK;
     match (simd, is_short) {
         #[cfg(target_arch = "aarch64")]
-        (Simd::Neon, _) => arm::neon(kind),
+        (Simd::Neon, _) => arm::neon::rows(kind),
         #[cfg(target_arch = "x86_64")]
-        (Simd::Avx2, _) | (Simd::Avx512 | Simd::Avx512Vnni, true) => x86::avx2(kind),
+        (Simd::Avx2, _) | (Simd::Avx512 | Simd::Avx512Vnni, true) => x86::avx2::rows(kind),
         #[cfg(target_arch = "x86_64")]
-        (Simd::AvxVnni, _) => x86::avx_vnni(kind),
+        (Simd::AvxVnni, _) => x86::avx_vnni::rows(kind),
         #[cfg(target_arch = "x86_64")]
-        (Simd::Avx512, false) => x86::avx512(kind),
+        (Simd::Avx512, false) => x86::avx512::rows(kind),
         #[cfg(target_arch = "x86_64")]
-        (Simd::Avx512Vnni, false) => x86::avx512_vnni(kind),
+        (Simd::Avx512Vnni, false) => x86::avx512_vnni::rows(kind),
         _ => of_kind!(scalar, kind),
     }
 }
@@ -386,6 +387,14 @@ impl CodeDistances {
         let of_probe = z_max * z_max * z.len() as f32 / 12.0;
         let deviation = (variance * square as f32 + of_probe).sqrt() * self.layout.sum_factor() as f32;
         (DEVIATIONS * deviation / self.layout.sum_offset_per_z() as f32).ceil() as i32
+    }
+
+    /// An upper bound for the standard deviation of the errors of [`CodeDistances::row_distances`] among rows with this row's step.
+    pub(crate) fn row_error(&self, row: &[u8]) -> f32 {
+        let CodeTerms { step, bias, .. } = CodeTerms::read(&row[..self.shape.part_bytes]);
+        // Each of two rows has a variance of 1/12 per dimension, which is multiplied by at most 127 steps of the other.
+        let rounding = self.factor.abs() * step * step * 127.0 * (self.shape.dim as f32 / 6.0).sqrt();
+        rounding + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
     }
 
     /// Distances from a query code to `rows`; of split rows only the first part is used. NaN becomes infinity.

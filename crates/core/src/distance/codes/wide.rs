@@ -3,6 +3,7 @@
 //!
 //! Nothing here is a closure, and all is inlined by force: only so does it get the instructions of the function that it is in.
 
+use super::matrix::{Line, PANEL, TILE, WORDS_AT_ONCE};
 use super::{BLOCK, COARSE, FINE, FOUR, ONE, QueryTerms, ROW, Shape};
 
 /// A register of bytes, or of sums of their products.
@@ -17,6 +18,9 @@ pub(super) trait Register: Copy {
 
     /// `at` points to [`Register::BYTES`] readable bytes.
     unsafe fn load(at: *const u8) -> Self;
+
+    /// The same four bytes in every lane.
+    unsafe fn splat(word: i32) -> Self;
 
     /// A byte of 0 or 1 for each bit at `at`, the lowest first.
     unsafe fn load_bits(at: *const u8) -> Self;
@@ -36,36 +40,50 @@ pub(super) trait Register: Copy {
     /// Adds the products of unsigned bytes and signed ones.
     unsafe fn add_products(self, unsigned: Self, signed: Self) -> Self;
 
-    /// The same of two pairs, whose unsigned bytes are below 16.
-    #[inline(always)]
-    unsafe fn add_small_products(self, unsigned: [Self; 2], signed: [Self; 2]) -> Self {
-        // SAFETY: as the caller guarantees.
-        unsafe { self.add_products(unsigned[0], signed[0]).add_products(unsigned[1], signed[1]) }
-    }
+    /// The same for one to eight pairs, whose unsigned bytes are below 16.
+    unsafe fn add_small_products<const N: usize>(self, unsigned: [Self; N], signed: [Self; N]) -> Self;
 
     /// The distances to four rows, of their sums and their terms.
     unsafe fn finish<const KIND: u32>(sums: [Self; 4], terms: QueryTerms, at: [*const u8; 4], shape: Shape)
     -> [f32; 4];
 }
 
-/// Defines a function that returns the kernel of a kind, compiled for a register with these features of the processor.
+/// Defines a module with the kernels for a register, compiled with these CPU features.
 macro_rules! kernels {
     ($name:ident, $register:ty, $features:literal) => {
-        pub(super) fn $name(kind: u32) -> super::Kernel {
+        pub(super) mod $name {
+            use $crate::distance::codes::matrix::{Line, PANEL, TILE};
+            use $crate::distance::codes::{Kernel, QueryTerms, Shape, wide};
+
+            /// The kernel that compares one query with rows of this kind.
+            pub(in crate::distance::codes) fn rows(kind: u32) -> Kernel {
+                of_kind!(kernel, kind)
+            }
+
             /// # Safety
             /// As every kernel.
             #[target_feature(enable = $features)]
             unsafe fn kernel<const KIND: u32>(
                 query: &[u8],
-                terms: super::QueryTerms,
-                shape: super::Shape,
+                terms: QueryTerms,
+                shape: Shape,
                 rows: &[*const u8],
                 out: &mut [f32],
             ) {
                 // SAFETY: as the caller of a kernel guarantees.
-                unsafe { super::wide::distances::<$register, KIND>(query, terms, shape, rows, out) }
+                unsafe { wide::distances::<$register, KIND>(query, terms, shape, rows, out) }
             }
-            of_kind!(kernel, kind)
+
+            /// # Safety
+            /// See `PanelKernel`.
+            #[target_feature(enable = $features)]
+            pub(in crate::distance::codes) unsafe fn panel(
+                queries: &[&[i8]; TILE],
+                panel: &[Line],
+            ) -> [[i32; PANEL]; TILE] {
+                // SAFETY: as the caller of a kernel guarantees.
+                unsafe { wide::panel::<$register>(queries, panel) }
+            }
         }
     };
 }
@@ -157,4 +175,33 @@ unsafe fn sums<R: Register, const KIND: u32>(query: *const u8, shape: Shape, at:
         }
         sums
     }
+}
+
+/// # Safety
+/// See [`super::matrix::PanelKernel`].
+#[inline(always)]
+pub(super) unsafe fn panel<R: Register>(queries: &[&[i8]; TILE], panel: &[Line]) -> [[i32; PANEL]; TILE] {
+    let mut out = [[0; PANEL]; TILE];
+    // SAFETY: a line and a row of `out` both consist of whole registers, and each query has a word for each line.
+    unsafe {
+        for offset in (0..size_of::<Line>()).step_by(R::BYTES) {
+            let mut sums = [R::zero(); TILE];
+            for (number, lines) in panel.as_chunks::<WORDS_AT_ONCE>().0.iter().enumerate() {
+                let (mut codes, mut z) = ([R::zero(); WORDS_AT_ONCE], [R::zero(); WORDS_AT_ONCE]);
+                for (code, line) in codes.iter_mut().zip(lines) {
+                    *code = R::load(std::ptr::from_ref(line).cast::<u8>().add(offset));
+                }
+                for (sum, query) in sums.iter_mut().zip(queries) {
+                    for (at, z) in z.iter_mut().enumerate() {
+                        *z = R::splat(query.as_ptr().cast::<i32>().add(number * WORDS_AT_ONCE + at).read_unaligned());
+                    }
+                    *sum = sum.add_small_products(codes, z);
+                }
+            }
+            for (out, sum) in out.iter_mut().zip(sums) {
+                out.as_mut_ptr().byte_add(offset).cast::<R>().write_unaligned(sum);
+            }
+        }
+    }
+    out
 }

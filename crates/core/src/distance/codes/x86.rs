@@ -8,10 +8,10 @@ use std::arch::x86_64::*;
 use super::wide::{Register, kernels};
 use super::{BYTES, COARSE, QueryTerms, Shape, shift};
 
-kernels!(avx2, Ymm<false>, "avx2");
-kernels!(avx_vnni, Ymm<true>, "avx2,avxvnni");
-kernels!(avx512, Zmm<false>, "avx512f,avx512bw,avx512vl");
-kernels!(avx512_vnni, Zmm<true>, "avx512f,avx512bw,avx512vl,avx512vnni");
+kernels!(avx2, super::Ymm<false>, "avx2");
+kernels!(avx_vnni, super::Ymm<true>, "avx2,avxvnni");
+kernels!(avx512, super::Zmm<false>, "avx512f,avx512bw,avx512vl");
+kernels!(avx512_vnni, super::Zmm<true>, "avx512f,avx512bw,avx512vl,avx512vnni");
 
 #[derive(Clone, Copy)]
 struct Ymm<const HAS_VNNI: bool>(__m256i);
@@ -31,6 +31,11 @@ impl<const HAS_VNNI: bool> Register for Ymm<HAS_VNNI> {
     #[inline(always)]
     unsafe fn load(at: *const u8) -> Self {
         Ymm(_mm256_loadu_si256(at.cast()))
+    }
+
+    #[inline(always)]
+    unsafe fn splat(word: i32) -> Self {
+        Ymm(_mm256_set1_epi32(word))
     }
 
     #[inline(always)]
@@ -79,12 +84,18 @@ impl<const HAS_VNNI: bool> Register for Ymm<HAS_VNNI> {
     }
 
     #[inline(always)]
-    unsafe fn add_small_products(self, [a, b]: [Self; 2], [x, y]: [Self; 2]) -> Self {
+    unsafe fn add_small_products<const N: usize>(mut self, unsigned: [Self; N], signed: [Self; N]) -> Self {
         if HAS_VNNI {
-            return self.add_products(a, x).add_products(b, y);
+            for at in 0..N {
+                self = self.add_products(unsigned[at], signed[at]);
+            }
+            return self;
         }
-        let fours = _mm256_add_epi16(_mm256_maddubs_epi16(a.0, x.0), _mm256_maddubs_epi16(b.0, y.0));
-        Ymm(_mm256_add_epi32(self.0, _mm256_madd_epi16(fours, _mm256_set1_epi16(1))))
+        let mut pairs = _mm256_maddubs_epi16(unsigned[0].0, signed[0].0);
+        for at in 1..N {
+            pairs = _mm256_add_epi16(pairs, _mm256_maddubs_epi16(unsigned[at].0, signed[at].0));
+        }
+        Ymm(_mm256_add_epi32(self.0, _mm256_madd_epi16(pairs, _mm256_set1_epi16(1))))
     }
 
     #[inline(always)]
@@ -113,6 +124,11 @@ impl<const HAS_VNNI: bool> Register for Zmm<HAS_VNNI> {
     #[inline(always)]
     unsafe fn load(at: *const u8) -> Self {
         Zmm(_mm512_loadu_si512(at.cast()))
+    }
+
+    #[inline(always)]
+    unsafe fn splat(word: i32) -> Self {
+        Zmm(_mm512_set1_epi32(word))
     }
 
     #[inline(always)]
@@ -159,12 +175,18 @@ impl<const HAS_VNNI: bool> Register for Zmm<HAS_VNNI> {
     }
 
     #[inline(always)]
-    unsafe fn add_small_products(self, [a, b]: [Self; 2], [x, y]: [Self; 2]) -> Self {
+    unsafe fn add_small_products<const N: usize>(mut self, unsigned: [Self; N], signed: [Self; N]) -> Self {
         if HAS_VNNI {
-            return self.add_products(a, x).add_products(b, y);
+            for at in 0..N {
+                self = self.add_products(unsigned[at], signed[at]);
+            }
+            return self;
         }
-        let fours = _mm512_add_epi16(_mm512_maddubs_epi16(a.0, x.0), _mm512_maddubs_epi16(b.0, y.0));
-        Zmm(_mm512_add_epi32(self.0, _mm512_madd_epi16(fours, _mm512_set1_epi16(1))))
+        let mut pairs = _mm512_maddubs_epi16(unsigned[0].0, signed[0].0);
+        for at in 1..N {
+            pairs = _mm512_add_epi16(pairs, _mm512_maddubs_epi16(unsigned[at].0, signed[at].0));
+        }
+        Zmm(_mm512_add_epi32(self.0, _mm512_madd_epi16(pairs, _mm512_set1_epi16(1))))
     }
 
     #[inline(always)]

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
+use super::hnsw::{Batch, Progress};
 use super::ivf::{Indexed, InvertedFile};
 use super::recall::Recall;
 use super::repair::Sweep;
@@ -96,6 +97,7 @@ pub(super) enum Structure {
 enum Task {
     /// With its previous stage.
     Link(Slot, Stage),
+    Batch(Arc<Batch>),
     Sweep(Arc<Sweep>),
 }
 
@@ -162,6 +164,11 @@ impl<R: Rows> VectorIndex<R> {
     /// The lengths of dense vectors under Dot.
     pub(super) fn norms(&self) -> Option<&Norms> {
         self.rows.dense()?.norms.as_ref()
+    }
+
+    /// Whether searches walk through a graph, as opposed to scanning or probing lists.
+    pub fn has_graph(&self) -> bool {
+        self.graph().is_some()
     }
 
     /// Whether every search scans.
@@ -324,6 +331,11 @@ impl<R: Rows> VectorIndex<R> {
                     }
                     self.finish_link(slot);
                 }
+                (Some(Task::Batch(batch)), Structure::Graph(graph)) => {
+                    if self.work_on_batch(graph, &pin, scratch, &batch) == Progress::Prepared {
+                        return done + 1;
+                    }
+                }
                 (Some(Task::Link(slot, _)), Structure::Inverted(inverted)) => {
                     self.encode(&pin, slot, &mut scratch.code);
                     inverted.insert(self.indexed(&pin), scratch, slot);
@@ -349,8 +361,12 @@ impl<R: Rows> VectorIndex<R> {
             work.sweep = Some(Arc::new(self.start_sweep(&mut work)));
         }
         let sweep = work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned();
-        if let Some(sweep) = sweep.filter(|_| !prefers_link || work.to_link.is_empty()) {
+        if let Some(sweep) = sweep.filter(|_| !prefers_link) {
             return Some(Task::Sweep(sweep));
+        }
+        self.update_batch(&mut work);
+        if let Some(batch) = &work.batch {
+            return Some(Task::Batch(Arc::clone(batch)));
         }
         if let Some((slot, stage)) = work.next_link() {
             return Some(Task::Link(slot, stage));
@@ -429,10 +445,15 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Encodes a slot that no link names in this generation yet.
     pub(super) fn encode(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
+        self.write_code(pin, slot, buffer);
+        self.graph().iter().for_each(|graph| graph.outposts.offer(self, pin, slot));
+    }
+
+    /// Like [`VectorIndex::encode`], but does not offer the slot as an outpost.
+    pub(super) fn write_code(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
         self.rows.encode(pin, slot, || self.sample(), buffer);
         self.encoded.grow_to(slot);
         self.encoded.set(slot);
-        self.graph().iter().for_each(|graph| graph.outposts.offer(self, pin, slot));
     }
 
     /// Encodes the slots of a loaded graph, once their vectors were put back.

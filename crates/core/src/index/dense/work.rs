@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use quiver_model::Slot;
 
+use super::hnsw::Batch;
 use super::repair::Sweep;
 use crate::index::slots::{Bitmap, LiveBits};
 
@@ -27,6 +28,8 @@ pub(super) struct WorkQueue {
     pub(super) stages: Vec<SlotState>,
     /// Slots to be linked, oldest first. Entries whose slot is no longer in the tail are ignored.
     pub(super) to_link: VecDeque<Slot>,
+    /// Slots that were taken from `to_link` to be linked in bulk.
+    pub(super) batch: Option<Arc<Batch>>,
     /// Dead linked slots that are in no sweep yet.
     pub(super) to_repair: Vec<Slot>,
     pub(super) repairs: Repairs,

@@ -298,6 +298,10 @@ impl Codes {
         self.kernel.walk_bytes()
     }
 
+    pub(in crate::index) fn kernel(&self) -> &CodeDistances {
+        &self.kernel
+    }
+
     pub(in crate::index) fn arena(&self) -> &Arena<u8> {
         &self.rows
     }

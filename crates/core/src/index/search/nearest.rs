@@ -66,6 +66,11 @@ pub(in crate::index) struct Nearest {
 }
 
 impl Nearest {
+    /// Starts to look for the `k` nearest, with all the memory that this will need.
+    pub(in crate::index) fn with_capacity(k: usize) -> Nearest {
+        Nearest { kept: Vec::with_capacity(2 * k), k, bound: None }
+    }
+
     pub(in crate::index) fn start(&mut self, k: usize) {
         self.kept.clear();
         self.k = k;
@@ -177,6 +182,14 @@ impl Pool {
         self.start(sorted.len());
         self.sorted.extend_from_slice(sorted);
         self.eligible = sorted.len();
+    }
+
+    /// Replaces the contents by these slots, which are all eligible.
+    pub(in crate::index) fn replace(&mut self, slots: &[Slot], distances: &[f32]) {
+        self.start(slots.len());
+        self.sorted.extend(slots.iter().zip(distances).map(|(slot, distance)| Candidate::new(*distance, *slot, true)));
+        self.sorted.sort_unstable();
+        self.eligible = slots.len();
     }
 
     /// Adds a candidate that is not in the pool yet, if it is near enough.

@@ -107,6 +107,11 @@ impl DenseRows {
         self.codes.as_ref().filter(|codes| !codes.is_exact())
     }
 
+    /// The codes if they have 8 bits, also if they are the vectors themselves.
+    pub(in crate::index) fn byte_codes(&self) -> Option<&Codes> {
+        self.codes.as_ref().filter(|codes| codes.kernel().takes_rows())
+    }
+
     /// The vector that the code of an encoded slot stands for, if it can be decoded.
     pub(in crate::index) fn decoded(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vec<f32>> {
         self.codes()?.decode(pin, slot)

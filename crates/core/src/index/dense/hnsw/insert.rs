@@ -35,6 +35,13 @@ impl<R: Rows> VectorIndex<R> {
         self.link_among(graph, pin, scratch, slot, None);
     }
 
+    /// Whether a slot that was not found through a link may become a neighbor.
+    pub(in crate::index::dense) fn has_links(&self, graph: &Graph, slot: Slot) -> bool {
+        self.live.contains(slot)
+            && self.encoded.contains(slot)
+            && (!self.tail.contains(slot) || graph.neighbors(slot, 0).next().is_some())
+    }
+
     /// As [`VectorIndex::link`]. If there are `candidates`, neighbors on level 0 are chosen among them, without a walk.
     /// They are encoded, and linked or being linked.
     pub(in crate::index::dense) fn link_among(
@@ -49,6 +56,7 @@ impl<R: Rows> VectorIndex<R> {
         let level_count = self.choose_neighbors(graph, pin, scratch, slot, candidates);
         let chosen = std::mem::take(&mut scratch.chosen);
         for (level, neighbors) in chosen.iter().enumerate().take(level_count) {
+            neighbors.iter().for_each(|neighbor| graph.prefetch(*neighbor));
             graph.edit(slot, level, &self.live).replace(neighbors);
             for neighbor in neighbors {
                 self.link_back(graph, pin, scratch, (*neighbor, level), slot);
@@ -116,7 +124,8 @@ impl<R: Rows> VectorIndex<R> {
         let stop = Stop::new();
         let mut buffer = std::mem::take(&mut scratch.code);
         let fine = self.rows.slot_query(pin, slot);
-        let coarse = self.rows.coarse_slot_query(pin, slot, &mut buffer);
+        let needs_walk = found.is_none() || graph.level(slot) > 0;
+        let coarse = if needs_walk { self.rows.coarse_slot_query(pin, slot, &mut buffer) } else { None };
         let walk = Walk { index: self, graph, pin, query: coarse.unwrap_or(fine), linked: Some(slot), stop: &stop };
         let chosen = self.walk_to_neighbors(&walk, scratch, slot, (coarse.map(|_| fine), found));
         scratch.code = buffer;
@@ -133,8 +142,8 @@ impl<R: Rows> VectorIndex<R> {
         (fine, found): (Option<R::Query<'a>>, Option<&[Slot]>),
     ) -> Result<usize, CodesMislead> {
         let mut cost = Cost::default();
-        let top = walk.graph.entry().map_or(0, |entry| entry.level).min(walk.graph.level(slot));
-        let Some(mut start) = walk.descend(scratch, top, &mut cost) else { return Ok(0) };
+        let Some(entry) = walk.graph.entry() else { return Ok(0) };
+        let (top, mut nearest_above) = (entry.level.min(walk.graph.level(slot)), None);
         scratch.chosen.resize_with(scratch.chosen.len().max(top + 1), Vec::new);
         for level in (0..=top).rev() {
             scratch.visited.clear();
@@ -142,6 +151,7 @@ impl<R: Rows> VectorIndex<R> {
             if let Some(found) = found.filter(|_| level == 0) {
                 self.gather(walk, scratch, found);
             } else {
+                let Some(start) = nearest_above.or_else(|| walk.descend(scratch, top, &mut cost)) else { return Ok(0) };
                 scratch.pool.start(self.params.ef_construction);
                 // A slot that is linked again may be the start itself: it is expanded, but is no neighbor of itself.
                 scratch.visited.insert(start.slot());
@@ -149,9 +159,7 @@ impl<R: Rows> VectorIndex<R> {
                 scratch.pool.offer(Candidate::new(start.distance(), start.slot(), is_candidate(start.slot())));
                 let ended = walk.walk_level(scratch, level, is_candidate, &mut cost);
                 debug_assert!(ended.is_ok(), "nothing raises this stop flag");
-                if let Some(nearest) = scratch.pool.sorted().first() {
-                    start = *nearest;
-                }
+                nearest_above = Some(scratch.pool.sorted().first().copied().unwrap_or(start));
             }
             if level == 0 {
                 self.look_beyond_crowd(walk, scratch, slot);
@@ -163,7 +171,9 @@ impl<R: Rows> VectorIndex<R> {
                 self.check_estimates(walk.pin, scratch, slot, scratch.pool.sorted().len() / CHECKED)?;
                 self.refine(&Walk { query: fine, ..*walk }, scratch);
             }
-            self.check_estimates(walk.pin, scratch, slot, 1)?;
+            if !self.are_clearly_apart(walk.pin, slot, scratch.pool.sorted()) {
+                self.check_estimates(walk.pin, scratch, slot, 1)?;
+            }
             let candidates: Vec<Candidate> =
                 scratch.pool.sorted().iter().filter(|candidate| candidate.is_eligible()).copied().collect();
             // On level 0 the paper takes m of the 2 m a row holds. Taking all that are diverse costs a sixth more
@@ -232,6 +242,15 @@ impl<R: Rows> VectorIndex<R> {
         }
     }
 
+    /// Whether the nearest candidates differ by far more than the errors of 8-bit codes. This is known without reading their vectors.
+    fn are_clearly_apart(&self, pin: &Pin<'_>, slot: Slot, candidates: &[Candidate]) -> bool {
+        let codes = self.rows.dense().and_then(|rows| rows.byte_codes()).filter(|_| !self.has_relative_distances());
+        let (Some(codes), Some(nearest)) = (codes, candidates.first_chunk::<CHECKED>()) else { return false };
+        let range = nearest[CHECKED - 1].distance() - nearest[0].distance();
+        let mut slots = nearest.iter().map(|candidate| candidate.slot()).chain([slot]);
+        range.is_finite() && slots.all(|slot| 8.0 * codes.kernel().row_error(codes.stored(pin, slot)) < range)
+    }
+
     /// Compares one in `every` candidates of the pool exactly, nearest first, if their distances from `slot` are
     /// estimates.
     fn check_estimates(
@@ -262,8 +281,7 @@ impl<R: Rows> VectorIndex<R> {
         found.iter().filter(|other| self.live.contains(**other)).for_each(|other| _ = visited.insert(*other));
         let fresh = visited.since(before);
         walk.distances(fresh, distances);
-        pool.start(fresh.len());
-        pool.offer_all(fresh, distances, |_| true);
+        pool.replace(fresh, distances);
     }
 
     /// Sorts the eligible candidates of the pool by the distances of a finer query.
@@ -272,8 +290,7 @@ impl<R: Rows> VectorIndex<R> {
         fresh.clear();
         fresh.extend(pool.sorted().iter().filter(|candidate| candidate.is_eligible()).map(|of| of.slot()));
         fine.distances(fresh, distances);
-        pool.start(fresh.len());
-        pool.offer_all(fresh, distances, |_| true);
+        pool.replace(fresh, distances);
     }
 
     /// Adds some of the sorted candidates to the neighbors of `slot` in `chosen`, until there are `count`.

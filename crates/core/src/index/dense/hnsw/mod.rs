@@ -1,15 +1,19 @@
 //! Searches and builds the HNSW [graph](crate::index::graph) of an index.
 //!
-//! `walk` is the beam search, `filtered_walk` restricts it to a filter, and `insert` links new vectors. The other modules preserve
-//! recall on hard data: `relative` handles widely differing lengths, and `crowds` and `outposts` handle near-duplicates.
+//! `walk` is the beam search, `filtered_walk` restricts it to a filter, and `insert` links new vectors. `bulk` and `partitions` find
+//! the candidates for many insertions at once. The other modules preserve recall on hard data: `relative` handles widely differing
+//! lengths, and `crowds` and `outposts` handle near-duplicates.
 
+mod bulk;
 mod crowds;
 mod filtered_walk;
 mod insert;
 mod outposts;
+mod partitions;
 mod relative;
 mod walk;
 
+pub(super) use bulk::{Batch, Progress};
 pub(super) use filtered_walk::{Ended, Members, RARE};
 pub(super) use walk::Walk;
 

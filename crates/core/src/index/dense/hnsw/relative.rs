@@ -27,6 +27,11 @@ impl<R: Rows> VectorIndex<R> {
         self.make_relative(slot, others, out);
     }
 
+    pub(super) fn has_relative_distances(&self) -> bool {
+        let spread = self.rows.dense().and_then(|rows| rows.spread.as_ref());
+        spread.is_some_and(|spread| f32::from_bits(spread.offset.load(Ordering::Relaxed)) != 0.0)
+    }
+
     /// Turns the plain `distances` from `slot` to `others` into those by which links are chosen.
     #[inline]
     pub(super) fn make_relative(&self, slot: Slot, others: &[Slot], distances: &mut [f32]) {

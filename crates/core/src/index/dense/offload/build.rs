@@ -52,11 +52,10 @@ impl DenseIndex {
         if found.is_ok() {
             attached.gpu.counts.linked.fetch_add(taken.len() as u64, Ordering::Relaxed);
         }
-        let is_linked = |slot: &Slot| !self.tail.contains(*slot) || graph.neighbors(*slot, 0).next().is_some();
         let mut found = found.unwrap_or_default().into_iter();
         for (slot, _) in &taken {
             let mut candidates = found.next().unwrap_or_default();
-            candidates.retain(is_linked);
+            candidates.retain(|other| self.has_links(graph, *other));
             let candidates = Some(candidates.as_slice()).filter(|candidates| !candidates.is_empty());
             self.link_among(graph, pin, scratch, *slot, candidates);
         }

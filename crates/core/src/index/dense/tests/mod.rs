@@ -21,13 +21,13 @@ pub(in crate::index) const METRICS: [Metric; 4] = [Metric::Cosine, Metric::Dot, 
 
 /// Vectors in clusters, like embeddings: 64 centers, each surrounded by a cloud.
 pub(in crate::index) struct Clusters {
-    pub(super) centers: Vec<Vec<f32>>,
+    pub(in crate::index) centers: Vec<Vec<f32>>,
     metric: Metric,
     numbers: Numbers,
     /// Added to every number.
     pub(in crate::index) shift: f32,
     /// The spread of a cloud, relative to that of the centers.
-    pub(super) spread: f32,
+    pub(in crate::index) spread: f32,
 }
 
 impl Clusters {
@@ -126,7 +126,7 @@ impl Fixture {
     }
 
     /// The true nearest: compares all eligible vectors.
-    pub(super) fn flat(&self, k: usize, query: &[f32], eligible: impl Fn(Slot) -> bool) -> Vec<(Slot, f32)> {
+    pub(in crate::index) fn flat(&self, k: usize, query: &[f32], eligible: impl Fn(Slot) -> bool) -> Vec<(Slot, f32)> {
         let pin = self.slots.pin();
         let slots = (0..self.slots.bound() as u32).map(Slot).filter(|slot| eligible(*slot));
         let mut all: Vec<_> = slots.filter_map(|slot| Some((slot, self.index.distance(&pin, query, slot)?))).collect();

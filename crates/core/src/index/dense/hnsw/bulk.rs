@@ -1,0 +1,314 @@
+//! Links a large backlog of vectors with matrix products instead of graph searches.
+//!
+//! The vectors of a [`Batch`] are still linked one after the other, and their neighbors are chosen as usual. Only the candidates on
+//! level 0 come from elsewhere: from scans of [partitions](super::partitions), whose distances cost a small fraction of a walk's.
+//!
+//! Any number of threads work on a batch in short steps. They first assign all vectors to partitions, and then scan and link in turns.
+//! A thread that needs the result of another thread's step waits for its `OnceLock`.
+
+use std::ops::Range;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use parking_lot::Mutex;
+use quiver_model::Slot;
+
+use super::partitions::{OrderedCodes, Query, k_means, nearest_centroids, nearest_earlier, probes};
+use crate::distance::{CodeMatrix, Simd};
+use crate::index::dense::vector_index::VectorIndex;
+use crate::index::dense::work::WorkQueue;
+use crate::index::graph::Graph;
+use crate::index::quantization::{CodeBuffer, Errors};
+use crate::index::search::{Candidate, Scratch};
+use crate::index::slots::Pin;
+use crate::index::vectors::Rows;
+
+/// A batch needs this many vectors, and one for every [`LINKED_PER_NEW_MAX`] of the graph, which it has to partition too.
+const BATCH_MIN: usize = 2_048;
+const LINKED_PER_NEW_MAX: usize = 8;
+/// A batch has at most this many vectors for each one in the graph, so that the partitions suit its first vectors as well as its last.
+const NEW_PER_LINKED_MAX: usize = 3;
+/// In larger graphs, scans cost as much as walks.
+const GRAPH_MAX: usize = 400_000;
+/// With more dimensions, partitioning would take many seconds, in which no vector is linked and writers may wait.
+const DIM_MAX: usize = 2_048;
+/// The size of the sample for k-means, per centroid and in all.
+const SAMPLED_PER_CENTROID: usize = 32;
+const SAMPLE_BYTES_MAX: usize = 12 << 20;
+/// With more candidates, too few queries would share a scan.
+const EF_MAX: usize = 512;
+/// The number of vectors that one step assigns to partitions.
+const ASSIGNED_AT_ONCE: usize = 1_024;
+/// The number of candidates that one step finds. Each takes 16 bytes during that step.
+const CANDIDATES_AT_ONCE: usize = 400_000;
+/// This bounds the memory of the candidates that wait for their turn.
+const SCANS_AHEAD_MAX: usize = 16;
+/// Enough partitions are probed to find this share of the nearest neighbors of a sample.
+const RECALL_PERMILLE: usize = 940;
+const SAMPLE_SIZE: usize = 256;
+const SAMPLE_NEIGHBORS: usize = 10;
+/// In clustered data the nearest neighbors share a partition, but links to other clusters need candidates too.
+const PROBES_MIN: usize = 12;
+const SCANNED_PER_CANDIDATE_MIN: usize = 8;
+/// A scan computes about this many distances in the time that a walk needs for one.
+const SCANNED_PER_WALKED: usize = 12;
+
+/// Slots that are linked together. They are in the stage `Linking` until it is their turn.
+#[derive(Debug)]
+pub(in crate::index::dense) struct Batch {
+    slots: Vec<Slot>,
+    layout: OnceLock<Layout>,
+    /// `None` means that walks are cheaper or more accurate for this data.
+    plan: OnceLock<Option<Plan>>,
+    /// The number of slots for which one step scans.
+    scan_len: usize,
+    /// The candidates of each slot, by step. They are taken out when the slot is linked.
+    scans: Vec<OnceLock<Vec<Mutex<Vec<Candidate>>>>>,
+    next_assignment: AtomicUsize,
+    next_scan: AtomicUsize,
+    next_link: AtomicUsize,
+}
+
+#[derive(Debug)]
+struct Layout {
+    /// The slots of the graph, followed by those of the batch.
+    order: Vec<Slot>,
+    /// The position of the batch in that order.
+    first_new: usize,
+    centroids: CodeMatrix,
+    /// Positions and their partitions, by step.
+    assignments: Vec<OnceLock<Vec<(u32, u32)>>>,
+}
+
+#[derive(Debug)]
+struct Plan {
+    partitions: Vec<Vec<u32>>,
+    probe_count: usize,
+}
+
+/// What a thread did for a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::index::dense) enum Progress {
+    /// It prepared the links of many slots, which takes as long as linking hundreds.
+    Prepared,
+    /// It linked at most one slot.
+    Linked,
+}
+
+impl<R: Rows> VectorIndex<R> {
+    /// Ends the current batch if all its slots are taken, and begins another one if that pays.
+    pub(in crate::index::dense) fn update_batch(&self, work: &mut WorkQueue) {
+        work.batch.take_if(|batch| batch.next_link.load(Ordering::Relaxed) >= batch.slots.len());
+        if work.batch.is_some() || work.to_link.len() < BATCH_MIN || !self.can_link_in_bulk() {
+            return;
+        }
+        let linked = self.indexed_len();
+        let count = self.tail_len().min(linked * NEW_PER_LINKED_MAX).min(GRAPH_MAX.saturating_sub(linked));
+        if count >= BATCH_MIN.max(linked / LINKED_PER_NEW_MAX) {
+            let slots = std::iter::from_fn(|| work.next_link()).take(count).map(|(slot, _)| slot).collect();
+            work.batch = Some(Batch::new(slots, self.params.ef_construction).into());
+        }
+    }
+
+    /// Scans need SIMD kernels and 8-bit codes in memory, and know only plain distances. A GPU has its own scans.
+    fn can_link_in_bulk(&self) -> bool {
+        #[cfg(feature = "gpu")]
+        if self.gpu.get().is_some() {
+            return false;
+        }
+        let codes = self.rows.dense().and_then(|rows| rows.byte_codes());
+        codes.is_some_and(|codes| !codes.arena().segments().has_files())
+            && self.graph().is_some()
+            && self.params.dim <= DIM_MAX
+            && self.params.ef_construction <= EF_MAX
+            && !self.has_relative_distances()
+            && (Simd::in_use() != Simd::Scalar || cfg!(test))
+    }
+
+    /// Does the next step of a batch.
+    pub(in crate::index::dense) fn work_on_batch(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        batch: &Batch,
+    ) -> Progress {
+        let layout = batch.layout.get_or_init(|| self.lay_out(pin, &batch.slots));
+        let step = Step { index: self, batch, layout, codes: self.ordered_codes(pin, &layout.order) };
+        if let Some(number) = claim(&batch.next_assignment, layout.assignments.len()) {
+            step.assignment(number);
+            return Progress::Prepared;
+        }
+        // The codes may have moved to files since the batch began.
+        let plan = batch.plan.get_or_init(|| step.plan()).as_ref().filter(|_| self.can_link_in_bulk());
+        let needed = batch.next_link.load(Ordering::Relaxed) / batch.scan_len;
+        if let Some(plan) = plan
+            && batch.scans.get(needed).is_some_and(|scan| scan.get().is_none())
+            && let Some(number) = claim(&batch.next_scan, batch.scans.len().min(needed + SCANS_AHEAD_MAX))
+        {
+            step.scan(plan, number);
+            return Progress::Prepared;
+        }
+        let Some(at) = claim(&batch.next_link, batch.slots.len()) else { return Progress::Linked };
+        let take = |plan| std::mem::take(&mut *step.scan(plan, at / batch.scan_len)[at % batch.scan_len].lock());
+        let (slot, mut candidates) = (batch.slots[at], plan.map(take).unwrap_or_default());
+        if self.live.contains(slot) {
+            graph.outposts.offer(self, pin, slot);
+            candidates.retain(|candidate| self.has_links(graph, candidate.slot()));
+            let is_usable = candidates.len() > self.params.ef_construction / 2 && step.are_accurate(slot, &candidates);
+            let candidates: Vec<Slot> = candidates.iter().map(|candidate| candidate.slot()).collect();
+            self.link_among(graph, pin, scratch, slot, is_usable.then_some(&candidates));
+        }
+        self.finish_link(slot);
+        Progress::Linked
+    }
+
+    /// Puts all slots in order, and computes the centroids. More of them would shorten the scans, but all slots are compared with them.
+    fn lay_out(&self, pin: &Pin<'_>, new: &[Slot]) -> Layout {
+        let mut linked = self.encoded.snapshot(self.slots.bound());
+        new.iter().for_each(|slot| linked.clear(*slot));
+        let order: Vec<Slot> =
+            linked.iter().filter(|slot| self.live.contains(*slot)).chain(new.iter().copied()).collect();
+        let (codes, first_new) = (self.ordered_codes(pin, &order), order.len() - new.len());
+        let (count, mut buffer) = (2 * new.len().isqrt(), CodeBuffer::default());
+        let sample = sample(0..order.len(), (count * SAMPLED_PER_CENTROID).min(SAMPLE_BYTES_MAX / self.params.dim));
+        sample.iter().filter(|at| **at >= first_new).for_each(|at| self.encode_once(pin, order[*at], &mut buffer));
+        let centroids = k_means(codes.codes, &codes.queries(sample.into_iter()), count);
+        let assignments = vec![OnceLock::new(); order.len().div_ceil(ASSIGNED_AT_ONCE)];
+        Layout { order, first_new, centroids, assignments }
+    }
+
+    /// The slot does not become an outpost yet, because walks could not start from it for a long time.
+    fn encode_once(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
+        if !self.encoded.contains(slot) {
+            self.write_code(pin, slot, buffer);
+        }
+    }
+
+    fn ordered_codes<'a>(&'a self, pin: &'a Pin<'a>, slots: &'a [Slot]) -> OrderedCodes<'a> {
+        let codes = self.rows.dense().and_then(|rows| rows.byte_codes()).expect("only 8-bit codes are linked in bulk");
+        OrderedCodes { slots, codes, live: &self.live, encoded: &self.encoded, pin }
+    }
+}
+
+impl Batch {
+    fn new(slots: Vec<Slot>, ef_construction: usize) -> Batch {
+        let scan_count = slots.len().div_ceil(CANDIDATES_AT_ONCE.div_ceil(ef_construction.max(100))).max(1);
+        Batch {
+            scan_len: slots.len().div_ceil(scan_count).max(1),
+            scans: (0..scan_count).map(|_| OnceLock::new()).collect(),
+            slots,
+            layout: OnceLock::new(),
+            plan: OnceLock::new(),
+            next_assignment: AtomicUsize::new(0),
+            next_scan: AtomicUsize::new(0),
+            next_link: AtomicUsize::new(0),
+        }
+    }
+}
+
+/// One thread's view of a batch, under one pin.
+struct Step<'a, R> {
+    index: &'a VectorIndex<R>,
+    batch: &'a Batch,
+    layout: &'a Layout,
+    codes: OrderedCodes<'a>,
+}
+
+impl<'a, R: Rows> Step<'a, R> {
+    /// Assigns some positions to partitions, after encoding those that are new.
+    fn assignment(&self, number: usize) -> &'a [(u32, u32)] {
+        let Layout { order, first_new, centroids, assignments } = self.layout;
+        assignments[number].get_or_init(|| {
+            let positions = (number * ASSIGNED_AT_ONCE..order.len()).take(ASSIGNED_AT_ONCE);
+            let mut buffer = CodeBuffer::default();
+            for position in positions.clone().filter(|position| position >= first_new) {
+                self.index.encode_once(self.codes.pin, order[position], &mut buffer);
+            }
+            let queries = self.codes.queries(positions);
+            let assigned = queries.iter().zip(nearest_centroids(centroids, &queries));
+            assigned.map(|(query, centroid)| (query.position as u32, centroid as u32)).collect()
+        })
+    }
+
+    /// Collects the partitions, and finds out by an exhaustive search for a sample how many of them have to be probed.
+    fn plan(&self) -> Option<Plan> {
+        let (Layout { order, first_new, centroids, assignments }, params) = (self.layout, &self.index.params);
+        let mut partitions = vec![Vec::new(); centroids.len().max(1)];
+        let mut partition_of = vec![0; order.iter().max()?.index() + 1];
+        for (position, partition) in (0..assignments.len()).flat_map(|number| self.assignment(number)) {
+            partitions[*partition as usize].push(*position);
+            partition_of[order[*position as usize].index()] = *partition;
+        }
+        if !self.index.can_link_in_bulk() {
+            return None;
+        }
+        let sample = self.codes.queries(sample(*first_new..order.len(), SAMPLE_SIZE).into_iter());
+        let probes = probes(centroids, &sample, centroids.len());
+        let nearest = nearest_earlier(self.codes, &partitions, (&sample, &probes), params.ef_construction);
+        let is_accurate = |(query, found): &(&Query, &Vec<Candidate>)| self.are_accurate(order[query.position], found);
+        if sample.iter().zip(&nearest).filter(is_accurate).count() < sample.len() / 2 {
+            return None;
+        }
+        let mut ranks = Vec::new();
+        for (probes, nearest) in probes.iter().zip(&nearest) {
+            let needed = nearest.iter().take(SAMPLE_NEIGHBORS).map(|of| partition_of[of.slot().index()] as usize);
+            ranks.extend(needed.filter_map(|needed| probes.iter().position(|probe| *probe == needed)));
+        }
+        ranks.sort_unstable();
+        let probes_min = (SCANNED_PER_CANDIDATE_MIN * params.ef_construction * centroids.len())
+            .div_ceil(order.len())
+            .max(PROBES_MIN);
+        let probe_count = probes_min.max(ranks.get(ranks.len() * RECALL_PERMILLE / 1_000)? + 1);
+        let probed = probes.iter().flat_map(|probes| probes.iter().take(probe_count));
+        let scanned = probed.map(|probe| partitions[*probe].len()).sum::<usize>() / sample.len();
+        let walked = params.ef_construction.saturating_mul(params.m);
+        (scanned / SCANNED_PER_WALKED <= walked).then_some(Plan { partitions, probe_count })
+    }
+
+    /// Finds the candidates of some slots.
+    fn scan(&self, plan: &Plan, number: usize) -> &'a [Mutex<Vec<Candidate>>] {
+        self.batch.scans[number].get_or_init(|| {
+            let (len, count) = (self.batch.scan_len, candidate_count(self.index.params.ef_construction));
+            let first = self.layout.first_new + number * len;
+            let queries = self.codes.queries((first..self.layout.order.len()).take(len));
+            let probes = probes(&self.layout.centroids, &queries, plan.probe_count);
+            let nearest = nearest_earlier(self.codes, &plan.partitions, (&queries, &probes), count);
+            let mut lists = vec![Vec::new(); len];
+            queries.iter().zip(nearest).for_each(|(query, nearest)| lists[query.position - first] = nearest);
+            lists.into_iter().map(Mutex::new).collect()
+        })
+    }
+
+    /// Whether the 4 bits that scans compare were enough to tell the candidates of a slot apart.
+    fn are_accurate(&self, slot: Slot, candidates: &[Candidate]) -> bool {
+        const CHECKED: usize = 8;
+        let checked = candidates.iter().step_by((candidates.len() / CHECKED).max(1)).take(CHECKED);
+        let (slots, mut distances): (Vec<Slot>, _) = (checked.clone().map(|of| of.slot()).collect(), Vec::new());
+        self.index.link_distances(self.codes.pin, slot, &slots, &mut distances);
+        let mut errors = Errors::default();
+        checked.zip(distances).for_each(|(candidate, distance)| errors.add(candidate.distance(), distance));
+        errors.check(0.5).is_ok()
+    }
+}
+
+/// With three quarters of a walk's candidates, searches need no more distances for the same recall.
+fn candidate_count(ef_construction: usize) -> usize {
+    ef_construction - ef_construction / 4
+}
+
+/// Takes the next number below `end`.
+fn claim(next: &AtomicUsize, end: usize) -> Option<usize> {
+    next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |number| (number < end).then_some(number + 1)).ok()
+}
+
+/// Returns random positions in ascending order. Evenly spaced ones could follow a period of the data.
+fn sample(positions: Range<usize>, count: usize) -> Vec<usize> {
+    let mut chosen = fastrand::Rng::with_seed(positions.len() as u64).choose_multiple(positions, count);
+    chosen.sort_unstable();
+    chosen
+}
+
+#[cfg(test)]
+#[path = "bulk_tests.rs"]
+mod tests;
