@@ -143,6 +143,7 @@ pub struct ControlPlane {
     pub points: PointDb,
     /// Last known leaders of shards on other nodes. Locked briefly.
     leader_hints: Mutex<BTreeMap<ShardId, LeaderHint>>,
+    remote_pacing: write_pacing::RemotePacing,
     /// Nodes known to run a later version than the first. Locked briefly.
     after_first_version: Mutex<BTreeSet<NodeId>>,
     /// `None`: the nodes have not been asked for their time, or there is no cluster. Locked briefly.
@@ -245,6 +246,7 @@ impl ControlPlane {
             background: Arc::clone(&background),
             tail_vectors_max: settings.tail_vectors_max,
             memory: Arc::clone(&settings.memory),
+            read_cache: Arc::new(quiver_shard::ReadCache::new(settings.block_cache_bytes / 2)),
             start_pauses: Pauses::default(),
             leave_pauses: Pauses::default(),
             retired: Mutex::default(),
@@ -264,6 +266,7 @@ impl ControlPlane {
             logs,
             points,
             leader_hints: Mutex::default(),
+            remote_pacing: Default::default(),
             after_first_version: Mutex::default(),
             clock: RwLock::default(),
             topology: topology.map_err(OpenError::Thread)?,
@@ -319,7 +322,7 @@ impl ControlPlane {
     }
 
     /// For calls to other nodes; `None` without a cluster.
-    pub fn clients(&self) -> Option<&PeerClients> {
+    pub fn clients(&self) -> Option<&Arc<PeerClients>> {
         self.membership.clients()
     }
 

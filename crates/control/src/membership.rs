@@ -266,8 +266,8 @@ impl Membership {
     }
 
     /// For calls to other nodes; `None` without a cluster.
-    pub(crate) fn clients(&self) -> Option<&PeerClients> {
-        self.identity.as_ref().map(|identity| &*identity.clients)
+    pub(crate) fn clients(&self) -> Option<&Arc<PeerClients>> {
+        self.identity.as_ref().map(|identity| &identity.clients)
     }
 
     /// From here on this node can say whether the cluster can do without another one.

@@ -70,6 +70,8 @@ pub enum PeerRequest {
         #[serde(with = "as_bytes")]
         body: Vec<u8>,
     },
+    /// Answered once the replica's searches can bear a write of this size, with whether there are any. Earlier versions refuse this.
+    PaceWrite { shard: ShardId, bytes: usize },
 }
 
 /// Copies a `Vec<u8>` at once. By default, serde handles each byte separately.

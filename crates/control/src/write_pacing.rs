@@ -5,13 +5,20 @@
 //!
 //! Pacing never rejects a write. The hard limit for unindexed vectors is in `background`.
 
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
+use quiver_cluster::NodeId;
+use quiver_model::ShardId;
+use quiver_runtime::task;
 use tokio::sync::OwnedMutexGuard;
 
+use crate::peer_requests::{PeerRequest, ask};
+use crate::route::holders;
 use crate::{ControlPlane, RunningShard};
 
 /// Scanning this many bytes of vectors takes about as long as a graph search.
@@ -22,6 +29,11 @@ const BULK_BYTES_MIN: usize = 32 << 10;
 const SEARCHED_WITHIN: Duration = Duration::from_secs(1);
 /// The longest delay of a write. The official clients give up after five seconds.
 const DELAY_MAX: Duration = Duration::from_secs(1);
+
+/// How often a load asks the replicas on other nodes whether they are being searched.
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
+/// A write from another node keeps its turn for about as long as it takes to arrive.
+const REMOTE_TURN: Duration = Duration::from_millis(5);
 
 /// The pacing of one shard.
 #[derive(Default)]
@@ -39,6 +51,16 @@ impl WritePacing {
     }
 }
 
+/// What is known about the pacing of replicas on other nodes.
+#[derive(Clone, Default)]
+pub(crate) struct RemotePacing(Arc<Mutex<HashMap<(ShardId, NodeId), Probe>>>);
+
+/// The latest request to a replica.
+struct Probe {
+    sent_at: Instant,
+    is_searched: bool,
+}
+
 /// The next delayed write of the shard waits until this is dropped.
 pub struct PacedWrite {
     _turn: OwnedMutexGuard<()>,
@@ -54,17 +76,11 @@ impl ControlPlane {
         began: Instant,
         deadline: Option<Instant>,
     ) -> Option<PacedWrite> {
-        // A GPU builds a graph from large batches.
-        let has_gpu = self.gpu.as_ref().is_some_and(|gpu| gpu.device().is_some());
-        if bytes < BULK_BYTES_MIN || has_gpu {
+        if bytes < BULK_BYTES_MIN || !self.needs_pacing(shard) {
             return None;
         }
-        if shard.shard().take_searched() {
-            *shard.pacing.searched_at.lock() = Some(Instant::now());
-        }
         let queue = &shard.pacing.queue;
-        if !shard.pacing.is_active() || (shard.shard().unindexed_bytes() <= UNINDEXED_BYTES && queue.try_lock().is_ok())
-        {
+        if shard.shard().unindexed_bytes() <= UNINDEXED_BYTES && queue.try_lock().is_ok() {
             return None;
         }
         let wait = async {
@@ -85,7 +101,67 @@ impl ControlPlane {
                 progressed.await;
             }
         };
-        let delay = deadline.map_or(DELAY_MAX, |deadline| DELAY_MAX.min(deadline.saturating_duration_since(began) / 4));
-        tokio::time::timeout_at((began + delay).into(), wait).await.ok()?
+        tokio::time::timeout_at(delay_end(began, deadline).into(), wait).await.ok()?
     }
+
+    /// Delays a write for the replicas on other nodes. It waits only for those that were being searched at their last response, so a
+    /// load without searches has no extra round trip, and a node that fails delays only the writes in flight.
+    pub async fn pace_remote_replicas(&self, shard: ShardId, bytes: usize, began: Instant, deadline: Option<Instant>) {
+        if bytes < BULK_BYTES_MIN {
+            return;
+        }
+        let mut awaited = Vec::new();
+        for node in holders(&self.meta.state(), shard, self.node_id).iter().map(|peer| peer.id) {
+            let mut probes = self.remote_pacing.0.lock();
+            probes.retain(|_, probe| {
+                probe.sent_at.elapsed() < if probe.is_searched { 2 * DELAY_MAX } else { PROBE_INTERVAL }
+            });
+            let known = probes.get(&(shard, node)).map(|probe| probe.is_searched);
+            if known != Some(false) {
+                let is_searched = known.is_some();
+                probes.insert((shard, node), Probe { sent_at: Instant::now(), is_searched });
+                // A write without bytes is not delayed, so the response comes at once.
+                let probe = self.probe(shard, node, if is_searched { bytes } else { 0 }).map(task::spawn);
+                awaited.extend(probe.filter(|_| is_searched));
+            }
+        }
+        let _ = tokio::time::timeout_at(delay_end(began, deadline).into(), join_all(awaited)).await;
+    }
+
+    fn probe(&self, shard: ShardId, node: NodeId, bytes: usize) -> Option<impl Future<Output = ()> + use<>> {
+        let (clients, probes) = (Arc::clone(self.clients()?), self.remote_pacing.clone());
+        Some(async move {
+            let is_searched =
+                ask(&clients, node, &PeerRequest::PaceWrite { shard, bytes }, DELAY_MAX).await == Ok(true);
+            probes.0.lock().entry((shard, node)).and_modify(|probe| probe.is_searched = is_searched);
+        })
+    }
+
+    /// Handles [`PeerRequest::PaceWrite`].
+    pub async fn pace_for_peer(&self, shard: ShardId, bytes: usize, deadline: Instant) -> bool {
+        let Some(shard) = self.shards.table().running.get(&shard).cloned() else { return false };
+        // Only a part of the time is used, because a late response would count as a failure.
+        if let Some(turn) = self.pace_write(&shard, bytes, Instant::now(), Some(deadline)).await {
+            task::spawn(async move {
+                tokio::time::sleep(REMOTE_TURN).await;
+                drop(turn);
+            });
+        }
+        self.needs_pacing(&shard)
+    }
+
+    /// Whether a shard that is being loaded is also being searched.
+    fn needs_pacing(&self, shard: &RunningShard) -> bool {
+        // A GPU builds a graph from large batches.
+        let has_gpu = self.gpu.as_ref().is_some_and(|gpu| gpu.device().is_some());
+        if !has_gpu && shard.shard().take_searched() {
+            *shard.pacing.searched_at.lock() = Some(Instant::now());
+        }
+        shard.pacing.is_active()
+    }
+}
+
+/// A request is delayed for at most a quarter of its time.
+fn delay_end(began: Instant, deadline: Option<Instant>) -> Instant {
+    began + deadline.map_or(DELAY_MAX, |deadline| DELAY_MAX.min(deadline.saturating_duration_since(began) / 4))
 }

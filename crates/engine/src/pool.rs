@@ -18,6 +18,7 @@
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -245,19 +246,20 @@ impl SearchPool {
         }
         let stop = Stop::default();
         let _guard = StopOnDrop(stop.clone());
-        // Capacity for the end of every task, so that no thread ever blocks on this request.
-        let (sender, mut receiver) = mpsc::channel::<Result<(), Error>>(task_count);
+        // The request is woken once: by the first failure, or by the last success.
+        let (sender, mut receiver) = mpsc::channel::<Result<(), Error>>(1);
+        let unfinished = Arc::new(AtomicUsize::new(task_count));
         let jobs: Vec<Job> = tasks
             .into_iter()
             .map(|task| {
-                let (stop, sender) = (stop.clone(), sender.clone());
+                let (stop, sender, unfinished) = (stop.clone(), sender.clone(), Arc::clone(&unfinished));
                 Box::new(move || {
                     if stop.is_raised() {
                         return;
                     }
                     let ended = caught(what, || task(&stop));
                     // What was stopped has no result. Fails if the caller is gone.
-                    if !stop.is_raised() {
+                    if !stop.is_raised() && (ended.is_err() || unfinished.fetch_sub(1, Ordering::AcqRel) == 1) {
                         let _ = sender.try_send(ended);
                     }
                 }) as Job
@@ -267,12 +269,7 @@ impl SearchPool {
         // What would begin after its deadline is refused, too.
         self.push(admission, jobs, &stop, self.wait_max.min(left))?;
 
-        let all_ended = async {
-            for _ in 0..task_count {
-                receiver.recv().await.unwrap_or_else(|| Err(lost(what)))?;
-            }
-            Ok::<(), Error>(())
-        };
+        let all_ended = async { receiver.recv().await.unwrap_or_else(|| Err(lost(what))) };
         let ended = with_deadline(deadline, what, all_ended).await;
         admission.advance(Progress::Begun);
         ended

@@ -83,7 +83,7 @@ pub struct EncodedReads<A> {
 
 impl<A: ShardRead> EncodedReads<A> {
     pub fn new(reads: &[Arc<A>]) -> EncodedReads<A> {
-        EncodedReads { reads: reads.to_vec(), body: postcard::to_stdvec(reads).unwrap_or_default() }
+        EncodedReads { reads: reads.to_vec(), body: A::encode(reads).unwrap_or_default() }
     }
 
     /// As [`EncodedReads::new`]. `last`: those of the shard before. Often they are the same, and have lists of very many ids.
@@ -254,7 +254,7 @@ impl Engine {
         let unreadable = |error: postcard::Error| Error::Unavailable {
             why: format!("unreadable request from another node: {error}"),
         };
-        let reads: Vec<A> = postcard::from_bytes(body).map_err(unreadable)?;
+        let reads = A::decode(body).map_err(unreadable)?;
         let reads: Vec<Arc<A>> = reads.into_iter().map(Arc::new).collect();
         let known = self.parts_of_gpu(&Admission::EACH_TIME, &shard, &reads, Some(until)).await?;
         if shard.has_expiry() {

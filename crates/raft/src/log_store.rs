@@ -20,8 +20,8 @@ use crate::runtime;
 
 /// Bytes of entries read into memory at once when they are applied or sent.
 const READ_BYTES_MAX: u64 = 4 << 20;
-/// An append with more bytes than this is written and read back on a blocking thread. For less, changing threads costs more than it saves.
-const LARGE_BYTES: usize = 256 << 10;
+/// An append with more bytes than this is written, read and encoded on a blocking thread. For less, changing threads costs more than it saves.
+pub(crate) const LARGE_BYTES: usize = 256 << 10;
 
 /// A handle on one group's log. openraft's log readers are clones of it.
 #[derive(Clone)]

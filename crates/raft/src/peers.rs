@@ -21,10 +21,11 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::applier::{Progress, SnapshotData};
-use crate::encoding::{self, LogId, NodeId, Snapshot, SnapshotMeta, Types, Vote};
+use crate::encoding::{self, EncodedEntry, LogId, NodeId, Snapshot, SnapshotMeta, Types, Vote};
 use crate::group::NoRoom;
 use crate::heartbeats::Heartbeats;
 use crate::lease::{Horizon, notify_holders};
+use crate::log_store::LARGE_BYTES;
 use crate::quiescence::{Sleep, State};
 use crate::runtime::{self, Instant};
 use crate::transport::{Message, MessageKind, Peer, SnapshotFiles, Transport, TransportError};
@@ -137,6 +138,17 @@ fn unreachable(error: impl ToString) -> Unreachable<Types> {
     Unreachable::from_string(error)
 }
 
+/// Encodes an append, on a blocking thread if it is large. Its commands are shared with that thread.
+async fn encode_entries(append: &wire::Append) -> io::Result<Vec<u8>> {
+    let sizes = append.entries.iter().map(|entry| EncodedEntry::new(entry).map(|encoded| encoded.size_bytes()));
+    if sizes.sum::<io::Result<usize>>()? <= LARGE_BYTES {
+        return wire::encode_append(append);
+    }
+    let append = append.clone();
+    let encoded = runtime::spawn_blocking(move || wire::encode_append(&append)).await;
+    encoded.map_err(|error| io::Error::other(error.to_string()))?
+}
+
 impl Link {
     async fn ask<T: DeserializeOwned>(
         &self,
@@ -170,7 +182,7 @@ impl Link {
                 return Ok(answer);
             }
         }
-        let body = wire::encode_append(rpc).map_err(unreachable)?;
+        let body = encode_entries(rpc).await.map_err(unreachable)?;
         let (began, within) = (Instant::now(), APPEND_TIMEOUT + transfer_time(body.len()) * self.slowness);
         let answer = self.ask(MessageKind::Append, Ok(body), within).await;
         self.slowness = match answer.is_err() && Instant::now() - began >= within {

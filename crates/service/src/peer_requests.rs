@@ -101,6 +101,9 @@ impl Parts {
                 let answer: LatestReply = answer.await.map_err(ReadFailure::from);
                 Ok(encode(&answer))
             }
+            PeerRequest::PaceWrite { shard, bytes } => {
+                Ok(encode(&self.engine.control.pace_for_peer(shard, bytes, until).await))
+            }
             PeerRequest::Digests { shard, at_least, from, version } => {
                 Ok(encode(&self.scrubber.digests(shard, at_least, from, &version).await?))
             }

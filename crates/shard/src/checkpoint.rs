@@ -121,7 +121,7 @@ impl Shard {
                 field_changes: AtomicU64::new(payloads_read),
                 rebuilt,
             },
-            settings: Rcu::new(Settings { tuning: BTreeMap::new(), expiry }),
+            settings: Rcu::new(Settings { tuning: BTreeMap::new(), expiry, shard_count: 1, cache: None }),
             capacity,
             index_dir: dir,
             spill: files.spill,

@@ -89,6 +89,16 @@ pub(crate) fn note_filter(change: impl FnOnce(&mut FilterPlan)) {
     note(|plan| change(plan.filter.get_or_insert_default()));
 }
 
+/// Evaluates a filter and returns its notes, also outside of [`explained`].
+pub(crate) fn noted_filter<T>(evaluate: impl FnOnce() -> T) -> (T, FilterPlan) {
+    let outer = NOTES.take();
+    let (result, notes) = explained(evaluate);
+    NOTES.set(outer);
+    let plan = notes.filter.unwrap_or_default();
+    note_filter(|outer| outer.clone_from(&plan));
+    (result, plan)
+}
+
 /// Notes a condition. `is_open`: the indexes do not decide it for all points.
 pub(crate) fn note_condition(condition: &Condition, is_open: bool) {
     note_filter(|filter| {

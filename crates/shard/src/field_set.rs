@@ -53,6 +53,7 @@ pub(crate) struct FieldSet {
     abandoned: BTreeMap<Path, Abandoned>,
     /// The ready and the abandoned text indexes; replaced when they change.
     texts: Arc<TextFields>,
+    generation: u64,
     capacity: Capacity,
     /// A field whose index is full or abandoned, as of the last change.
     full: Arc<ArcSwapOption<Path>>,
@@ -113,7 +114,7 @@ impl FieldSet {
         let ready = ready.into_iter().map(|index| (index.spec().path.clone(), index)).collect();
         let abandoned = abandoned.into_iter().map(|one| (one.spec.path.clone(), one)).collect();
         let (building, texts, full) = Default::default();
-        let mut set = FieldSet { present, ready, building, abandoned, texts, capacity, full };
+        let mut set = FieldSet { present, ready, building, abandoned, texts, generation: 0, capacity, full };
         set.update_texts();
         set.update_full();
         set
@@ -170,6 +171,11 @@ impl FieldSet {
     /// The ready ones that the collection lists.
     pub(crate) fn of_collection(&self) -> impl Iterator<Item = &FieldIndex> {
         self.ready().filter(|index| !matches!(index.spec().kind, FieldIndexKind::Expiry(_)))
+    }
+
+    /// A number that grows whenever an index is completed, abandoned or removed.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// The text indexes that full-text conditions use.
@@ -339,6 +345,7 @@ impl FieldSet {
     }
 
     fn update_texts(&mut self) {
+        self.generation += 1;
         let abandoned =
             self.abandoned.values().map(|one| &one.spec).filter(|spec| !self.ready.contains_key(&spec.path));
         let specs = self.ready.values().map(FieldIndex::spec).chain(abandoned);

@@ -16,7 +16,7 @@
 //! - the parts of a shard and their locks: `state`;
 //! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `lazy_payload`,
 //!   `guard`, `dropped`, `resharding`;
-//! - reads: `plan` (which slots pass a filter), `read`, `score`, `visit`, `replaced`;
+//! - reads: `plan` (which slots pass a filter), `read`, `read_cache`, `score`, `visit`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`, `expiry`;
 //! - the whole shard: `checkpoint` and `saved_vectors` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`,
 //!   `compact`, `convert`, `memory`, `capacity`.
@@ -48,6 +48,7 @@ mod lost;
 mod memory;
 mod plan;
 mod read;
+mod read_cache;
 mod recall;
 mod recall_history;
 mod replaced;
@@ -110,6 +111,7 @@ pub use quiver_core::filter::has_wide_bounds;
 pub use quiver_core::index::VectorSettings;
 pub use quiver_core::index::payload::TextStats;
 pub use read::{Found, FoundBy, Hit, Moment, Nearest, ReadError, hit_order};
+pub use read_cache::ReadCache;
 pub use recall_history::{RecallHistory, RecallMinute};
 pub use replica::Replica;
 pub use resharding::{CopyBatch, CopyCommand, Fence, Refused};
@@ -217,7 +219,7 @@ pub struct Shard {
     checkpoints: Checkpoints,
 
     // Configuration and lifecycle.
-    /// They change only under `writer`.
+    /// Once the shard is in use, they change only under `writer`.
     settings: Rcu<Settings>,
     capacity: Capacity,
     index_dir: PathBuf,
@@ -487,6 +489,8 @@ mod convert_tests;
 mod dropped_tests;
 #[cfg(test)]
 mod field_tests;
+#[cfg(test)]
+mod read_cache_tests;
 #[cfg(test)]
 mod replica_tests;
 #[cfg(test)]

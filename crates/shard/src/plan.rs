@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use quiver_core::filter::{CompiledFilter, PointView, TextFields, ValueTest, without_last_each};
 use quiver_core::index::payload::{Answer, FieldIndex};
-use quiver_core::index::{Bitmap, Column, Pin, Stop};
+use quiver_core::index::{Column, Pin, Stop};
 use quiver_model::filter::{EffectivePredicates, FieldCondition, MinShould, Predicate, Range};
 use quiver_model::payload::Segment;
 use quiver_model::{Condition, Filter, Path, Payload, PointId, Slot, VectorName};
@@ -440,15 +440,6 @@ fn joined(inside: &Path, key: &Path) -> Path {
     whole.rest.push(Segment::Key(key.first.clone()));
     whole.rest.extend(key.rest.iter().cloned());
     whole
-}
-
-/// Converts `slots`, which are below `bound`, for vector searches.
-pub(crate) fn bitmap_of(slots: &RoaringBitmap, bound: usize) -> Bitmap {
-    let mut bitmap = Bitmap::new(bound);
-    for slot in slots {
-        bitmap.set(Slot(slot));
-    }
-    bitmap
 }
 
 pub(crate) fn check(stop: &Stop, seen: usize) -> Result<(), ReadError> {

@@ -6,6 +6,7 @@
 use std::cell::LazyCell;
 use std::cmp;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{Ordering, fence};
 
 use quiver_core::filter::CompiledFilter;
@@ -22,7 +23,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::batches::can_batch_on_gpu;
 use crate::explain::note_search;
-use crate::plan::bitmap_of;
 use crate::recall::Sample;
 use crate::replaced::Mark;
 use crate::score::similarity;
@@ -77,6 +77,20 @@ pub struct Nearest<'a> {
 }
 
 impl Nearest<'_> {
+    /// The search of one of `count` shards. Its graph is smaller, and only its best few hits will be in the result. So fewer
+    /// candidates give the merged result the recall that `ef` gives a single shard.
+    fn for_one_of(self, count: usize, column: &Column) -> Self {
+        const EXPONENT: f64 = -0.4;
+        /// With fewer candidates, a walk often misses the right region altogether.
+        const EF_MIN: usize = 16;
+        if count <= 1 {
+            return self;
+        }
+        let ef = self.ef.unwrap_or(column.default_ef());
+        let reduced = (ef as f64 * (count as f64).powf(EXPONENT)).ceil() as usize;
+        Nearest { ef: Some(reduced.max(ef / 3).max(ef.min(EF_MIN))), ..self }
+    }
+
     /// As the column's index takes it.
     fn params<'a>(&self, column: &Column, k: usize, filter: Option<&'a Bitmap>) -> SearchParams<'a> {
         SearchParams {
@@ -224,16 +238,15 @@ impl Shard {
         with_payload: &PayloadSelector,
         with_vectors: &VectorSelector,
     ) -> Result<Option<Vec<Record>>, StorageError> {
-        let pin = self.slots.pin();
-        let points: Vec<(PointId, Slot)> = {
+        let (pin, since) = (self.slots.pin(), self.moment());
+        let points: Vec<(PointId, PointLocation)> = {
             let known = self.ids.read();
-            ids.iter().filter_map(|id| known.get(id).map(|location| (id.clone(), location.slot))).collect()
+            ids.iter().filter_map(|id| known.get(id).map(|location| (id.clone(), location))).collect()
         };
         let payloads: Vec<Option<Option<Payload>>> = match (with_payload, passes) {
             (PayloadSelector::None, None) => vec![Some(None); points.len()],
             _ => {
-                let present: Vec<PointId> = points.iter().map(|(id, _)| id.clone()).collect();
-                let stored = present.iter().zip(self.store.payloads(&present)?);
+                let stored = points.iter().map(|(id, _)| id).zip(self.cached_payloads(&points, since)?);
                 let is_shown = |id, payload: &Payload| passes.is_none_or(|passes| passes(id, payload));
                 let passing = stored.map(|(id, payload)| payload.filter(|payload| is_shown(id, payload)));
                 passing.map(|payload| payload.map(|payload| with_payload.select(payload))).collect()
@@ -242,7 +255,7 @@ impl Shard {
         // Those without a payload have been deleted meanwhile, or do not pass.
         let present_points =
             points.into_iter().zip(payloads).filter_map(|(location, payload)| Some((location, payload?)));
-        let record = |((id, slot), payload)| {
+        let record = |((id, PointLocation { slot, .. }), payload)| {
             let vectors = match with_vectors {
                 VectorSelector::None => None,
                 select => Some(self.select_vectors(&pin, slot, select)?),
@@ -377,9 +390,23 @@ impl Shard {
         }
     }
 
+    /// Declares that points are spread over this many shards by the hashes of their IDs, and that every search merges the hits of all
+    /// of them. Unfiltered graph searches then keep fewer candidates.
+    pub fn set_shard_count(&self, count: usize) {
+        self.settings.update(|settings| settings.shard_count = count.max(1));
+    }
+
+    /// The number of shards that share the `ef` of an unfiltered search. The `ef` of a recall target is measured for this shard alone.
+    fn sharing_shards(&self, query: &Nearest<'_>, column: &Column) -> usize {
+        let is_tuned = query.ef.is_none() && self.sampling.has_target();
+        let is_shared = !is_tuned && column.dense().is_some_and(|index| index.has_graph());
+        if is_shared { self.settings.load().shard_count } else { 1 }
+    }
+
     /// Whether [`Shard::search`] takes less time than starting it on another thread, and need not wait for a lock now.
     pub fn is_quick(&self, query: &Nearest<'_>) -> bool {
         let Some(column) = self.column(query.using) else { return true };
+        let query = query.for_one_of(self.sharing_shards(query, &column), &column);
         query.filter.is_none_or(Filter::is_empty)
             && !self.has_expiry()
             && column.is_quick(&query.params(&column, query.k, None))
@@ -397,9 +424,11 @@ impl Shard {
         let pin = self.slots.pin();
         let plan = self.plan(&pin, query.filter, stop)?;
         let k = query.k.saturating_add(plan.excluded.len());
-        let mut extra_hits = 1;
+        let (mut extra_hits, names_ef) = (1, query.ef.is_some());
+        let sharing = if plan.matching.is_none() { self.sharing_shards(query, &column) } else { 1 };
+        let query = &query.for_one_of(sharing, &column);
         let found = loop {
-            let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_ref());
+            let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_deref());
             let found = if can_batch_on_gpu(&column, query.vector, &params) {
                 self.search_batched(&column, &pin, query.vector, &params, stop)?
             } else {
@@ -418,9 +447,10 @@ impl Shard {
             self.sampling.put(Sample {
                 using: query.using.to_owned(),
                 vector: query.vector.clone(),
-                params: query.params(&column, k, None),
+                // Only the hits that are likely to survive the merge count.
+                params: query.params(&column, k.min((k / sharing).saturating_add(1)), None),
                 matching: plan.matching,
-                names_ef: query.ef.is_some(),
+                names_ef,
             });
         }
         Ok(found)
@@ -444,7 +474,7 @@ impl Shard {
         let pin = self.slots.pin();
         let plan = self.plan(&pin, first.filter, stop)?;
         let k = first.k.saturating_add(plan.excluded.len());
-        let params = first.params(&column, k.saturating_add(1), plan.matching.as_ref());
+        let params = first.params(&column, k.saturating_add(1), plan.matching.as_deref());
         let found = self.with_scratch(|scratch| index.search_on_gpu(&pin, scratch, &vectors, &params, stop))?;
         found.iter().flatten().for_each(|found| note_search(&found.cost, None));
         let answers = queries.iter().zip(found).map(|(query, found)| {
@@ -466,31 +496,21 @@ impl Shard {
     ) -> Result<(Found, bool), ReadError> {
         let is_cut = found.hits.len() >= wanted;
         let mut runs = Runs::default();
-        // Each hit is paired with its run, if the index found it. Until they are updated below, the versions are those of the vectors.
+        let ids = self.ids.read();
+        let is_unchanged = plan.since.is_some() && self.moment() == plan.since;
+        // Each hit is paired with its run, if the index found it.
         let mut hits: Vec<(Hit, Option<usize>)> = Vec::with_capacity(found.hits.len());
         for (slot, distance) in found.hits {
             let run = runs.add(distance);
-            hits.extend(self.slots.get(slot).map(|(id, version)| (Hit { id, version, distance }, Some(run))));
-        }
-        // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
-        hits.sort_by(|(a, _), (b, _)| a.id.cmp(&b.id).then(b.version.cmp(&a.version)));
-        hits.dedup_by(|(a, _), (b, _)| a.id == b.id);
-        let is_hit = |id: &PointId| hits.binary_search_by(|(hit, _)| hit.id.cmp(id)).is_ok();
-        let replaced = self.replaced.since(plan.mark, |id| plan.rest.is_some() && is_hit(id));
-        hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
-        for id in self.passing(plan.rest.as_ref(), replaced)? {
-            let current = self.at_location(&id, |PointLocation { slot, .. }| {
-                Some((self.vectors_version(slot), column.distance(pin, query.vector, slot)?))
-            });
-            hits.extend(current.map(|(version, distance)| (Hit { id, version, distance }, None)));
-        }
-        hits.retain(|(hit, _)| !plan.excluded.contains(&hit.id));
-        let ids = self.ids.read();
-        for (hit, _) in &mut hits {
-            // A point that was deleted during the search existed when it started.
-            hit.version = ids.get(&hit.id).map_or(hit.version, |location| location.version);
+            let Some((id, version)) = self.slots.get(slot) else { continue };
+            let version = if is_unchanged { ids.version_at(slot, version) } else { version };
+            hits.push((Hit { id, version, distance }, Some(run)));
         }
         drop(ids);
+        if !is_unchanged {
+            self.recheck_hits(&mut hits, query.vector, (column, pin), plan)?;
+        }
+        hits.retain(|(hit, _)| !plan.excluded.contains(&hit.id));
         let distance = |stored: &Vector| similarity(column.metric(), query.vector, stored).map(|score| 0.0 - score);
         self.correct((query.using, column), (pin, &found.intact), hits.iter_mut().map(|(hit, _)| hit), distance)?;
         for (hit, run) in &mut hits {
@@ -504,6 +524,34 @@ impl Shard {
         let is_complete = !is_cut || (hits.len() == query.k && ends_before_last_run);
         let hits = hits.into_iter().map(|(hit, _)| hit).collect();
         Ok((Found { hits, cost: found.cost }, is_complete))
+    }
+
+    /// Accounts for the changes during a search. The hits come with the versions of their vectors, and get those of their points.
+    fn recheck_hits(
+        &self,
+        hits: &mut Vec<(Hit, Option<usize>)>,
+        query: &Vector,
+        (column, pin): (&Column, &Pin<'_>),
+        plan: &SearchPlan,
+    ) -> Result<(), ReadError> {
+        // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
+        hits.sort_by(|(a, _), (b, _)| a.id.cmp(&b.id).then(b.version.cmp(&a.version)));
+        hits.dedup_by(|(a, _), (b, _)| a.id == b.id);
+        let is_hit = |id: &PointId| hits.binary_search_by(|(hit, _)| hit.id.cmp(id)).is_ok();
+        let replaced = self.replaced.since(plan.mark, |id| plan.rest.is_some() && is_hit(id));
+        hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
+        for id in self.passing(plan.rest.as_ref(), replaced)? {
+            let current = self.at_location(&id, |PointLocation { slot, .. }| {
+                Some((self.vectors_version(slot), column.distance(pin, query, slot)?))
+            });
+            hits.extend(current.map(|(version, distance)| (Hit { id, version, distance }, None)));
+        }
+        let ids = self.ids.read();
+        for (hit, _) in hits {
+            // A point that was deleted during the search existed when it started.
+            hit.version = ids.get(&hit.id).map_or(hit.version, |location| location.version);
+        }
+        Ok(())
     }
 
     /// The number of points that have the sparse vector `using` and match `corpus`, and how many of them have each of
@@ -527,7 +575,7 @@ impl Shard {
 
     /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.
     fn plan(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
-        let mut plan = SearchPlan { mark: self.replaced.mark(), ..SearchPlan::default() };
+        let mut plan = SearchPlan { mark: self.replaced.mark(), since: self.moment(), ..SearchPlan::default() };
         let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return Ok(plan) };
         let mut rest = filter.clone();
         rest.must_not.retain(|condition| match condition {
@@ -538,7 +586,7 @@ impl Shard {
             _ => true,
         });
         if !rest.is_empty() {
-            plan.matching = Some(self.matching_slots(pin, &rest, stop)?);
+            plan.matching = Some(self.cached_matching_slots(pin, &rest, stop)?);
             plan.rest = Some(rest);
         }
         Ok(plan)
@@ -549,7 +597,7 @@ impl Shard {
         let bounds = self.bounds(pin, filter, stop)?;
         let matching = self.resolve(bounds, pin, filter, stop)?;
         // The bound is read last: points that were added meanwhile may have higher slots.
-        Ok(bitmap_of(&matching, self.slots.bound()))
+        Ok(Bitmap::from_roaring(&matching, self.slots.bound()))
     }
 }
 
@@ -579,12 +627,14 @@ impl Runs {
 struct SearchPlan {
     /// Points that have changed since are looked at again.
     mark: Mark,
+    /// When the search began.
+    since: Option<Moment>,
     /// Excluded from the hits; few.
     excluded: BTreeSet<PointId>,
     /// The rest of the filter.
     rest: Option<Filter>,
     /// The slots that pass `rest`.
-    matching: Option<Bitmap>,
+    matching: Option<Arc<Bitmap>>,
 }
 
 /// Sorts in the order of [`hit_order`].
@@ -672,7 +722,7 @@ mod tests {
         let shown = Filter { must: vec![Condition::IsEmpty("hidden".parse().unwrap())], ..Filter::default() };
         let plan = shard.plan(&pin, Some(&shown), &stop).unwrap();
         let find = |k| {
-            let params = query.params(&column, k, plan.matching.as_ref());
+            let params = query.params(&column, k, plan.matching.as_deref());
             shard.with_scratch(|scratch| column.search(&pin, scratch, &vector, &params, &stop)).unwrap()
         };
         let finish = |found, wanted| {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use quiver_core::index::{Bitmap, SearchParams, Stop, Stopped};
@@ -24,7 +24,7 @@ pub(crate) struct Sample {
     pub(crate) params: SearchParams<'static>,
     /// The slots that passed the filter. Some may have other points by now, which does not matter: all repetitions are
     /// among the same ones.
-    pub(crate) matching: Option<Bitmap>,
+    pub(crate) matching: Option<Arc<Bitmap>>,
     /// Whether the caller said how many candidates are kept.
     pub(crate) names_ef: bool,
 }
@@ -46,6 +46,11 @@ impl Sampling {
     /// Counts a search. Returns whether it is to be the next sample.
     pub(crate) fn is_due(&self) -> bool {
         self.left.load(Ordering::Relaxed) > 0 && self.left.fetch_sub(1, Ordering::Relaxed) == 1
+    }
+
+    /// Whether the default `ef` follows a recall target.
+    pub(crate) fn has_target(&self) -> bool {
+        self.is_restored.get().is_some()
     }
 
     pub(crate) fn put(&self, sample: Sample) {
@@ -71,7 +76,7 @@ impl Shard {
         }
         let Some(sample) = self.sampling.take(one_in) else { return Ok(false) };
         let Some(column) = self.column(&sample.using) else { return Ok(false) };
-        let params = SearchParams { filter: sample.matching.as_ref(), ..sample.params };
+        let params = SearchParams { filter: sample.matching.as_deref(), ..sample.params };
         let target = (target > 0.0 && !sample.names_ef).then_some(target);
         let (pin, ef) = (self.slots.pin(), column.default_ef());
         let recall =
@@ -184,6 +189,24 @@ mod tests {
         assert!((0.0..=1.0).contains(&recall.latest()), "{recall:?}");
         let minutes: Vec<_> = shard.recall_history()[""].minutes().collect();
         assert_eq!(minutes, [RecallMinute { began_s: 120, search_count: 1, recall: recall.latest() }]);
+    }
+
+    #[test]
+    fn one_of_several_shards_keeps_fewer_candidates_unless_there_is_a_filter_or_a_target() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+        let (shard, stop, query) = (filled(&db, dir.path()), Stop::new(), Vector::Dense(vec![500.0; 4]));
+        let used = |ef, filter| explained(|| shard.search(&nearest(&query, ef, false, filter), &stop).unwrap()).1.ef;
+        for (shard_count, ef, reduced) in [(1, 40, 40), (256, 90, 30), (4, 20, 16), (4, 12, 12), (4, 40, 23)] {
+            shard.set_shard_count(shard_count);
+            assert_eq!(used(Some(ef), None), Some(reduced));
+        }
+        let most = Filter { must: vec![Condition::HasId((0..1_900).map(PointId::Num).collect())], ..Filter::default() };
+        assert_eq!(used(Some(40), Some(&most)), Some(40));
+        shard.column("").unwrap().restore_ef(40);
+        assert_eq!(used(None, None), Some(23));
+        shard.measure_recall(1, 0.9, NOW, &stop).unwrap();
+        assert_eq!(used(None, None), Some(40));
     }
 
     #[test]

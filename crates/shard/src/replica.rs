@@ -147,6 +147,8 @@ impl Replica {
         // If this fails, the indexes are rebuilt.
         let _ = import_checkpoint(folder, &index_dir);
         let new = open(store.clone(), &old_settings)?;
+        new.set_shard_count(old.settings.load().shard_count);
+        old.settings.load().cache.iter().for_each(|cache| new.use_cache(&cache.shared));
         // Opening takes a while: settings may have changed since.
         let settings = self.settings.lock();
         apply_settings(&new, &old_settings, &settings)?;

@@ -41,6 +41,7 @@ use quiver_model::collection::Expiry;
 use crate::convert::Conversions;
 use crate::dropped::{Dropped, Sweep};
 use crate::lost::LostPoints;
+use crate::read_cache::ShardCache;
 use crate::resharding::ReshardingState;
 
 /// What the shard knows about its stored points as a whole, as of the last applied command.
@@ -53,11 +54,14 @@ pub(crate) struct Metadata {
     pub(crate) lost: LostPoints,
 }
 
-/// The parts of [`crate::ShardSettings`] that are needed outside the indexes.
+/// The settings that are needed outside the indexes.
 #[derive(Clone)]
 pub(crate) struct Settings {
     pub(crate) tuning: BTreeMap<VectorName, Tuning>,
     pub(crate) expiry: Option<Expiry>,
+    /// See [`crate::Shard::set_shard_count`].
+    pub(crate) shard_count: usize,
+    pub(crate) cache: Option<ShardCache>,
 }
 
 impl Settings {

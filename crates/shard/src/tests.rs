@@ -116,7 +116,7 @@ fn payload(value: serde_json::Value) -> Payload {
     }
 }
 
-fn color_is(color: &str) -> Filter {
+pub(crate) fn color_is(color: &str) -> Filter {
     use quiver_model::filter::{FieldCondition, Match, Predicate};
     let predicates = vec![Predicate::Match(Match::Keyword(color.to_owned()))];
     let condition = FieldCondition { key: "color".parse().unwrap(), predicates };

@@ -87,20 +87,23 @@ pub(super) enum LocalOutcome<R: FanOutRead> {
 /// Merges the parts and builds the answer, unless points have to be fetched from other nodes first.
 pub(super) fn finish_locally<R: FanOutRead>(
     read: &R,
-    parts: Vec<<R::PerShard as ShardRead>::Part>,
+    mut parts: Vec<<R::PerShard as ShardRead>::Part>,
     route: &CollectionRoute,
     memory: &Arc<RequestMemory>,
     (searched, now): (Option<&Searched>, Timestamp),
     stop: &Stop,
 ) -> Result<LocalOutcome<R>, Error> {
     read.count_parts(&parts, memory)?;
+    let fetched = R::take_fetched(&mut parts);
     let merged = read.merge(parts, &route.origins());
     let fetch = read.fetch(&merged);
     if fetch.is_none() {
         memory.add_answer(read.result_bytes(&merged))?;
     }
     let mut found = FetchedPoints::new(route, fetch.as_ref(), memory);
-    if let Some(fetch) = fetch {
+    if let Some(records) = fetched {
+        found.add(0, records)?;
+    } else if let Some(fetch) = fetch {
         if route.shards.iter().any(|shard_route| shard_route.local().is_none()) {
             return Ok(LocalOutcome::ToFetch(merged, fetch));
         }

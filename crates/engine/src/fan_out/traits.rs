@@ -5,7 +5,7 @@ use std::sync::Arc;
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
-use quiver_model::Filter;
+use quiver_model::{Filter, Record};
 use quiver_shard::{ReadError, Shard};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -27,6 +27,15 @@ pub trait ShardRead: Serialize + DeserializeOwned + Send + Sync + 'static {
 
     /// Runs the read.
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Self::Part, ReadError>;
+
+    /// Encodes reads for another node.
+    fn encode(reads: &[Arc<Self>]) -> postcard::Result<Vec<u8>> {
+        postcard::to_stdvec(reads)
+    }
+
+    fn decode(bytes: &[u8]) -> postcard::Result<Vec<Self>> {
+        postcard::from_bytes(bytes)
+    }
 
     /// Whether the shard answers sooner than a job on another thread would start.
     fn is_quick(&self, _shard: &Shard) -> bool {
@@ -97,6 +106,11 @@ pub trait FanOutRead: Sized + Send + Sync + 'static {
         _memory: &RequestMemory,
     ) -> Result<(), Error> {
         Ok(())
+    }
+
+    /// Takes the points that the only shard has sent along with its part. They stand in for those of [`FanOutRead::fetch`].
+    fn take_fetched(_parts: &mut [<Self::PerShard as ShardRead>::Part]) -> Option<Vec<Record>> {
+        None
     }
 
     /// Merges the shards' parts, which are in the order of the shards.

@@ -60,7 +60,7 @@ impl Engine {
             score_threshold: None,
             limit: sample,
         };
-        let sampled = LevelRead { core: Arc::new(core), among: None, wanted: sample };
+        let sampled = LevelRead::new(Arc::new(core), sample);
         let mut hits = self.gather_one(&route, sampled, options).await?;
         if hits.len() < 2 {
             return Ok(Matrix::default());

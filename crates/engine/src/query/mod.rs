@@ -41,6 +41,7 @@ pub use rescoring::FormulaRead;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use quiver_control::ShardRoute;
 use quiver_model::ScoredPoint;
 use quiver_model::collection::ShardKeySelector;
 use quiver_model::query::QueryRequest;
@@ -137,11 +138,12 @@ impl Engine {
             return Box::pin(self.run_trees(&route, plans, at_once, options)).await;
         }
         let has_ids_once = has_ids_once && route.collections().iter().any(|one| one.is_custom_sharded());
-        let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| PlainRead {
-            level: Arc::new(LevelRead { core: root.core, among: None, wanted: page.needed() }),
-            page,
-            fields,
-            has_ids_once,
+        // Several shards would send the payloads of many hits that the merge drops.
+        let is_one_request = plans.len() == 1 && matches!(*route.shards, [ShardRoute::Remote(_)]);
+        let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| {
+            let level = LevelRead::new(root.core, page.needed());
+            let level = if is_one_request { level.fetching(&fields) } else { level };
+            PlainRead { level: Arc::new(level), page, fields, has_ids_once }
         });
         self.gather(&route, reads.collect(), options).await
     }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quiver_control::ReadKind;
 use quiver_core::index::{QuantizationParams, Stop};
 use quiver_model::query::{Direction, OrderBy, OrderValue, SearchOptions};
-use quiver_model::{Condition, Filter, Metric, PointId, ScoredPoint, Vector};
-use quiver_shard::{Among, Hit, Nearest, Rank, ReadError, Scoring, Shard, TextSearch};
+use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Record, ScoredPoint, Vector};
+use quiver_shard::{Among, FoundBy, Hit, Nearest, Rank, ReadError, Scoring, Shard, TextSearch};
 use serde::{Deserialize, Serialize};
 
 use super::resolve::{Core, Resolved};
@@ -26,6 +26,9 @@ pub struct LevelRead {
     pub among: Option<Vec<PointId>>,
     /// Number of hits.
     pub wanted: usize,
+    /// What a search for a vector returns with its hits. It is sent after all reads, where earlier versions ignore it.
+    #[serde(skip)]
+    fields: Option<ResultFields>,
 }
 
 /// One shard's hits.
@@ -37,6 +40,8 @@ pub enum Part {
     /// With a random key each.
     Sampled(Vec<(u64, PointId)>),
     Texts(Vec<(PointId, f32)>),
+    /// Hits with their points, for a read that has asked for `fields`.
+    Fetched(Vec<Hit>, Vec<Record>),
 }
 
 fn code_use(options: &SearchOptions) -> QuantizationParams {
@@ -48,6 +53,30 @@ fn code_use(options: &SearchOptions) -> QuantizationParams {
 }
 
 impl LevelRead {
+    /// A read of the `wanted` best points of the whole collection.
+    pub fn new(core: Arc<Core>, wanted: usize) -> LevelRead {
+        LevelRead { core, among: None, wanted, fields: None }
+    }
+
+    /// Asks for payloads and vectors in the same round trip, if there are few hits.
+    pub(super) fn fetching(self, fields: &ResultFields) -> LevelRead {
+        const HITS_MAX: usize = 64;
+        LevelRead { fields: (!fields.is_bare() && self.wanted <= HITS_MAX).then(|| fields.clone()), ..self }
+    }
+
+    fn search(&self, shard: &Shard, vector: &Vector, stop: &Stop) -> Result<Part, ReadError> {
+        let (query, since) = (self.nearest(vector), shard.moment());
+        let hits = shard.search(&query, stop)?.hits;
+        let Some(ResultFields { with_payload, with_vectors }) = &self.fields else { return Ok(Part::Hits(hits)) };
+        let (ids, mut records): (Vec<PointId>, _) = (hits.iter().map(|hit| hit.id.clone()).collect(), Vec::new());
+        let found_by = query.filter.map(|filter| FoundBy { filter, since });
+        shard.get_found(&ids, found_by, (with_payload, with_vectors), stop, &mut |some| {
+            records.extend(some);
+            true
+        })?;
+        Ok(Part::Fetched(hits, records))
+    }
+
     /// A search for a vector, as the shard takes it.
     fn nearest<'a>(&'a self, vector: &'a Vector) -> Nearest<'a> {
         let core = &*self.core;
@@ -83,7 +112,9 @@ impl LevelRead {
             ),
         };
         let core = Core { filter: Some(Arc::new(tenant.within(filter))), options, ..Core::clone(&self.core) };
-        LevelRead { core: Arc::new(core), among: None, wanted: self.wanted }
+        // Whole payloads show whose points they are.
+        let fields = self.fields.clone().map(|fields| ResultFields { with_payload: PayloadSelector::All, ..fields });
+        LevelRead { fields, ..LevelRead::new(Arc::new(core), self.wanted) }
     }
 
     fn rank(&self, shard: &Shard, scoring: &Scoring, order: Metric, stop: &Stop) -> Result<Part, ReadError> {
@@ -101,7 +132,7 @@ impl LevelRead {
         for (place, part) in parts.into_iter().enumerate() {
             match part {
                 Part::Ids(part) => ids.push(part),
-                Part::Hits(part) => hits.push(part),
+                Part::Hits(part) | Part::Fetched(part, _) => hits.push(part),
                 Part::Ordered(part) => ordered.extend(part.into_iter().map(|(value, id)| (value, id, place))),
                 Part::Sampled(part) => samples.extend(part.into_iter().map(|(key, id)| (key, id, place))),
                 Part::Texts(part) => texts.extend(part.into_iter().map(|(id, score)| (id, score, place))),
@@ -199,7 +230,7 @@ impl ShardRead for LevelRead {
         let filter = core.filter.as_deref().filter(|_| among.is_none());
         match &core.ranking {
             Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } if among.is_none() => {
-                shard.search(&self.nearest(vector), stop).map(|found| Part::Hits(found.hits))
+                self.search(shard, vector, stop)
             }
             Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } => {
                 self.rank(shard, &Scoring::Nearest(vector.clone()), core.metric, stop)
@@ -225,6 +256,17 @@ impl ShardRead for LevelRead {
         }
     }
 
+    fn encode(reads: &[Arc<LevelRead>]) -> postcard::Result<Vec<u8>> {
+        postcard::to_stdvec(&(reads, reads.iter().map(|read| &read.fields).collect::<Vec<_>>()))
+    }
+
+    fn decode(bytes: &[u8]) -> postcard::Result<Vec<LevelRead>> {
+        let (mut reads, rest): (Vec<LevelRead>, _) = postcard::take_from_bytes(bytes)?;
+        let fields: Vec<Option<ResultFields>> = postcard::from_bytes(rest).unwrap_or_default();
+        reads.iter_mut().zip(fields).for_each(|(read, fields)| read.fields = fields);
+        Ok(reads)
+    }
+
     fn is_quick(&self, shard: &Shard) -> bool {
         self.as_nearest().is_some_and(|query| shard.is_quick(&query))
     }
@@ -248,7 +290,8 @@ impl ShardRead for LevelRead {
     fn without_expired(&self, unexpired: &Filter) -> Option<LevelRead> {
         self.among.is_none().then(|| {
             let filter = Some(Arc::new(and_unexpired(self.core.filter.as_deref(), unexpired)));
-            LevelRead { core: Arc::new(Core { filter, ..Core::clone(&self.core) }), among: None, wanted: self.wanted }
+            let core = Arc::new(Core { filter, ..Core::clone(&self.core) });
+            LevelRead { fields: self.fields.clone(), ..LevelRead::new(core, self.wanted) }
         })
     }
 }
@@ -314,7 +357,7 @@ impl AmongRead {
                 ids.push(hit.id.clone());
             }
         }
-        let of_shard = |ids| Arc::new(LevelRead { core: Arc::clone(core), among: Some(ids), wanted });
+        let of_shard = |ids| Arc::new(LevelRead { core: Arc::clone(core), among: Some(ids), wanted, fields: None });
         AmongRead { of_shards: found.into_iter().map(of_shard).collect() }
     }
 }
@@ -384,7 +427,12 @@ impl FanOutRead for PlainRead {
     fn is_quick_to_finish(&self, shard_count: usize) -> bool {
         /// Merging this many hits takes some tens of microseconds.
         const HITS_MAX: usize = 1_024;
-        self.fields.is_bare() && self.level.wanted.saturating_mul(shard_count) <= HITS_MAX
+        let reads_no_points = self.fields.is_bare() || self.level.fields.is_some();
+        reads_no_points && self.level.wanted.saturating_mul(shard_count) <= HITS_MAX
+    }
+
+    fn take_fetched(parts: &mut [Part]) -> Option<Vec<Record>> {
+        if let [Part::Fetched(_, records)] = parts { Some(std::mem::take(records)) } else { None }
     }
 
     fn merge(&self, mut parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {

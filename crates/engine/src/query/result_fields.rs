@@ -5,13 +5,14 @@ use std::sync::Arc;
 use quiver_core::index::Stop;
 use quiver_model::{Filter, PayloadSelector, Record, ScoredPoint, VectorSelector};
 use quiver_shard::ReadError;
+use serde::{Deserialize, Serialize};
 
 use crate::fan_out::{Fetch, FetchOf, FetchRead, FetchedPoints};
 use crate::merge::ScoredHit;
 use crate::route::ShardLabel;
 
 /// The payload and vectors that hits are returned with.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct ResultFields {
     pub with_payload: PayloadSelector,
     pub with_vectors: VectorSelector,

@@ -55,7 +55,7 @@ impl Engine {
     ) -> Running<'a> {
         Box::pin(async move {
             if level.is_plain() {
-                let read = LevelRead { core: Arc::clone(&level.core), among: None, wanted: page.needed() };
+                let read = LevelRead::new(Arc::clone(&level.core), page.needed());
                 return self.gather_one(route, read, options).await;
             }
             let lists = self.run_prefetches(route, level, options).await?;
@@ -129,7 +129,7 @@ impl Engine {
     ) -> Result<Vec<ScoredHit>, Error> {
         let wanted = mmr.candidates_limit.unwrap_or(page.limit);
         let mut candidates = if level.prefetches.is_empty() {
-            let read = LevelRead { core: Arc::clone(&level.core), among: None, wanted };
+            let read = LevelRead::new(Arc::clone(&level.core), wanted);
             self.gather_one(route, read, options).await?
         } else {
             self.gather_one(route, AmongRead::new(&level.core, lists, route.shards.len(), wanted), options).await?

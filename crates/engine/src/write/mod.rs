@@ -155,11 +155,16 @@ impl Engine {
         let mut parts: Vec<ShardCommands> =
             parts.filter_map(|(place, commands)| Some(ShardCommands::new(shard(*place)?, commands.clone()))).collect();
         let apply = async {
+            let (began, bytes) =
+                (route.context.began, |part: &ShardCommands| part.commands.iter().map(Bytes::len).sum());
+            let pace = |part: &ShardCommands| {
+                self.control.pace_remote_replicas(part.shard.id(), bytes(part), began, options.deadline)
+            };
+            join_all(parts.iter().map(pace).collect::<Vec<_>>()).await;
             for part in &mut parts {
-                // For shards on other nodes their leaders check this.
                 if let Some(running) = part.shard.local() {
-                    let bytes = part.commands.iter().map(Bytes::len).sum();
-                    part.paced = self.control.pace_write(running, bytes, route.context.began, options.deadline).await;
+                    part.paced = self.control.pace_write(running, bytes(part), began, options.deadline).await;
+                    // For shards on other nodes their leaders check this.
                     part.turn = self.control.wait_for_turn(running, options.deadline).await?;
                 }
             }

@@ -17,6 +17,7 @@ mod partial_snapshots;
 mod points;
 mod query;
 mod reads;
+mod remote_reads;
 mod replicate_points;
 mod resharding;
 mod scrub;

@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use quiver_model::{Metric, Point};
+use quiver_model::{CollectionConfig, Metric, Point};
 
-use super::{Fixture, config, near, point};
+use super::cluster::{Member, cluster_settings, shut_down};
+use super::{Fixture, READ, WAIT, config, name_of, near, point, upsert};
 use crate::{Service, ServiceSettings};
 
 const DIM: usize = 256;
@@ -42,4 +43,37 @@ async fn a_bulk_write_is_delayed_for_a_limited_time_if_searches_scan_many_vector
     let began = Instant::now();
     fixture.upsert(points(64)).await;
     assert!(began.elapsed() >= Duration::from_secs(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bulk_write_also_waits_for_a_searched_replica_on_another_node() {
+    let (writer, folder) = (Member::start(None).await, tempfile::tempdir().unwrap());
+    let mut settings = ServiceSettings::small(folder.path());
+    settings.node.index_threads = 0;
+    let reader = Service::open_in_cluster(settings, cluster_settings(None, Some(&writer.address)).await).await.unwrap();
+    let members = [writer, Member { service: reader, folder, address: String::new() }];
+    let [writer, reader] = members.each_ref().map(|member| &member.service);
+    let config = CollectionConfig { replication_factor: 2, ..config(1, &[("", DIM as u64, Metric::Euclid)]) };
+    writer.create_collection(name_of("c"), config, None).await.unwrap();
+    writer.write("c", upsert(points(1_000)), WAIT).await.unwrap();
+    let shard = writer.engine.route("c").await.unwrap().shards[0].id();
+    let delay = async || {
+        let began = Instant::now();
+        let mut paced = Box::pin(writer.engine.control.pace_remote_replicas(shard, 64 << 10, began, None));
+        if futures::poll!(&mut paced).is_ready() {
+            return Duration::ZERO;
+        }
+        paced.await;
+        began.elapsed()
+    };
+    for _ in 0..5 {
+        assert_eq!(delay().await, Duration::ZERO, "nobody has searched");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let began = Instant::now();
+    while delay().await < Duration::from_millis(200) {
+        assert!(began.elapsed() < Duration::from_secs(30), "writes are not delayed");
+        reader.query("c", near(&[1.0; DIM]), READ).await.unwrap();
+    }
+    shut_down(&members).await;
 }

@@ -585,6 +585,8 @@ impl<'a, R: Rows> Search<'a, R> {
                 if !ranking.has(candidate.slot()) {
                     estimates[fresh.len()] = candidate.distance();
                     fresh.push(candidate.slot());
+                    // The caller looks up the IDs of the hits next.
+                    self.index.slots.prefetch(candidate.slot());
                 }
             }
             match fine {

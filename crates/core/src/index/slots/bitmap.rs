@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quiver_model::Slot;
+use roaring::RoaringBitmap;
 
 use crate::distance::{Loop, widest};
 use crate::index::pager::Arena;
@@ -23,6 +24,34 @@ impl Bitmap {
     /// An empty set that can hold the slots below `bound`.
     pub fn new(bound: usize) -> Bitmap {
         Bitmap { words: vec![0; bound.div_ceil(WORD_BITS)], bound }
+    }
+
+    /// The slots of a compressed set that are below `bound`. Dense ranges are copied by words.
+    pub fn from_roaring(slots: &RoaringBitmap, bound: usize) -> Bitmap {
+        // The crate shows its containers only in the portable Roaring format. Without runs, that has a cookie, the number of
+        // containers, their keys and sizes, their offsets, and their contents.
+        const COOKIE_WITHOUT_RUNS: u32 = 12_346;
+        const ARRAY_LEN_MAX: usize = 4_096;
+        const CONTAINER_WORDS: usize = 1_024;
+        let (mut bitmap, mut bytes) = (Bitmap::new(bound), Vec::with_capacity(slots.serialized_size()));
+        if slots.serialize_into(&mut bytes).is_err() || !bytes.starts_with(&COOKIE_WITHOUT_RUNS.to_le_bytes()) {
+            slots.iter().for_each(|slot| _ = bitmap.set(Slot(slot)));
+            return bitmap;
+        }
+        let header = |at: usize| u32::from_le_bytes(bytes.as_chunks().0[at]) as usize;
+        for at in 2..2 + header(1) {
+            let (key, len, contents) = (header(at) & 0xFFFF, (header(at) >> 16) + 1, &bytes[header(at + header(1))..]);
+            if len <= ARRAY_LEN_MAX {
+                for low in &contents.as_chunks().0[..len] {
+                    bitmap.set(Slot((key << 16) as u32 | u32::from(u16::from_le_bytes(*low))));
+                }
+            } else {
+                let words = bitmap.words.iter_mut().skip(key * CONTAINER_WORDS).take(CONTAINER_WORDS);
+                words.zip(contents.as_chunks().0).for_each(|(word, bytes)| *word = u64::from_le_bytes(*bytes));
+            }
+        }
+        bitmap.trim();
+        bitmap
     }
 
     /// One more than the largest slot the set can hold.
@@ -342,6 +371,20 @@ mod tests {
             push_slots(3, &words, &mut got);
             let want = (3 * BLOCK_WORDS..).zip(words).flat_map(|(i, word)| slots_of_word(i, word));
             assert_eq!(got, [Slot(7)].into_iter().chain(want).collect::<Vec<_>>());
+        }
+    }
+
+    #[test]
+    fn every_kind_of_roaring_container_is_converted() {
+        let spaced = |key: u32, len: u32| (0..len).map(move |at| (key << 16) + 3 * at + 1);
+        let mixed: RoaringBitmap = spaced(0, 4_096).chain(spaced(2, 4_097)).chain(spaced(3, 1)).collect();
+        let mut with_runs = mixed.clone();
+        with_runs.insert_range(70_000..90_000);
+        with_runs.optimize();
+        for slots in [RoaringBitmap::new(), mixed, with_runs] {
+            for bound in [0, 131_100, 300_000] {
+                assert!(Bitmap::from_roaring(&slots, bound as usize).iter().eq(slots.range(..bound).map(Slot)));
+            }
         }
     }
 

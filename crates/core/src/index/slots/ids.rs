@@ -144,8 +144,13 @@ impl Ids {
 
     fn point(&self, slot: Slot) -> (PointId, PointLocation) {
         let (id, vectors_version) = entry(&self.slots, slot);
-        let version = vectors_version.wrapping_add(self.later.get(slot.index()).copied().unwrap_or(0));
-        (id, PointLocation { slot, version })
+        (id, PointLocation { slot, version: self.version_at(slot, vectors_version) })
+    }
+
+    /// The version of the point whose current slot this is, without a lookup by ID.
+    #[inline]
+    pub fn version_at(&self, slot: Slot, vectors_version: PointVersion) -> PointVersion {
+        vectors_version.wrapping_add(self.later.get(slot.index()).copied().unwrap_or(0))
     }
 }
 

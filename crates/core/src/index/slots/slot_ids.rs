@@ -100,6 +100,13 @@ impl SlotIds {
         };
         Some((id, last >> KIND_BITS))
     }
+
+    #[inline]
+    pub(super) fn prefetch(&self, slot: Slot) {
+        if !self.entries.segments().has_files() {
+            self.entries.prefetch(slot.0, 1);
+        }
+    }
 }
 
 #[inline]

@@ -192,6 +192,12 @@ impl Slots {
         self.entries.get(slot)
     }
 
+    /// Prefetches what [`Slots::get`] reads.
+    #[inline]
+    pub(in crate::index) fn prefetch(&self, slot: Slot) {
+        self.entries.prefetch(slot);
+    }
+
     /// Makes `slot` dead, to be reused after its last release. Returns whether it was live. For the writer only.
     pub fn retire(&self, slot: Slot) -> bool {
         let was_live = self.live.clear(slot);

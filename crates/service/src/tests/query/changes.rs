@@ -69,7 +69,7 @@ async fn points_that_no_longer_pass_the_filter_are_not_shown() {
 
         begin().await;
         let level = service.engine.resolved(&route, upwards().among(filter.clone()), READ).await.unwrap();
-        let level = Arc::new(LevelRead { core: level.core, among: None, wanted: PAGE.needed() });
+        let level = Arc::new(LevelRead::new(level.core, PAGE.needed()));
         let read = Arc::new(PlainRead { level, page: PAGE, fields: fields.clone(), has_ids_once: false });
         let read = Overtaken { read, change: Arc::clone(&change) };
         assert_eq!(shown(&service.engine.gather_one(&route, read, READ).await.unwrap()), [(3, 3.0), (1, 1.0)]);
