@@ -153,7 +153,26 @@ class WideText(Text):
     name, LAYERS = "wide-text", 4
 
 
-SOURCES = {"fashion": Fashion, "glove": Glove, "text": Text, "wide-text": WideText, "clustered": Clustered}
+class Sentences:
+    """The definitions of Princeton's WordNet 3.0, embedded by the same model as `Text`. Other definitions are the queries."""
+
+    name, metric, points = "sentences", "cosine", 115_000
+
+    def __init__(self, cache: pathlib.Path) -> None:
+        self.folder = cache / "wordnet"
+
+    def rows(self, points: int) -> tuple[np.ndarray, np.ndarray]:
+        debian.unpack(["wordnet-base"], self.folder)
+        lines = [line for path in sorted(self.folder.glob("usr/share/wordnet/data.*")) for line in path.read_text().splitlines()]
+        # The definition follows a vertical bar, and examples in quotes follow the definition.
+        texts = [line.partition("|")[2].partition('; "')[0].strip() for line in lines if "|" in line]
+        order = np.random.default_rng(1).permutation(len(texts))[: QUERIES + points]
+        vectors = manuals.embed([texts[at] for at in order])[:, -1]
+        vectors /= np.linalg.norm(vectors, axis=1, keepdims=True)
+        return vectors[QUERIES:], vectors[:QUERIES]
+
+
+SOURCES = {"fashion": Fashion, "glove": Glove, "text": Text, "wide-text": WideText, "sentences": Sentences, "clustered": Clustered}
 
 
 # --- the exact answers ------------------------------------------------------------------------------------------------

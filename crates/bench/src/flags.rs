@@ -164,6 +164,9 @@ pub(crate) struct SearchFlags {
     /// match any and range conditions
     #[arg(long, value_parser = json)]
     pub(crate) filter: Option<Value>,
+    /// Request the payloads of the hits
+    #[arg(long)]
+    pub(crate) with_payload: bool,
     /// Number of queries per request
     #[arg(long, default_value = "1")]
     pub(crate) batch: NonZeroUsize,

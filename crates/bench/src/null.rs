@@ -64,7 +64,7 @@ async fn paces(flags: &NullFlags, transport: Transport, server: &NullServer) -> 
         http_url: None,
     };
     with_connections!(&target, connections => {
-        let params = SearchParams { limit: 10, ef: None, is_exact: false, filter: None };
+        let params = SearchParams { limit: 10, ef: None, is_exact: false, filter: None, with_payload: false };
         let searches = Searches::prepare(&connections, &params, &queries(flags.dim.get()), flags.batch)?;
         let mut paces = Vec::new();
         for in_flight in &flags.in_flight {

@@ -127,7 +127,13 @@ fn ef_values(flags: &SearchFlags) -> Vec<Option<u64>> {
 }
 
 fn params(flags: &SearchFlags, ef: Option<u64>) -> SearchParams {
-    SearchParams { limit: flags.limit.get(), ef, is_exact: flags.exact, filter: flags.filter.clone() }
+    SearchParams {
+        limit: flags.limit.get(),
+        ef,
+        is_exact: flags.exact,
+        filter: flags.filter.clone(),
+        with_payload: flags.with_payload,
+    }
 }
 
 fn name(ef: Option<u64>, is_exact: bool) -> String {

@@ -75,6 +75,9 @@ impl Client {
             collection_name: self.collection.clone(),
             query: Some(pb::Query { variant: Some(pb::query::Variant::Nearest(nearest)) }),
             filter: params.filter.as_ref().map(wire_from_json).transpose()?,
+            with_payload: params.with_payload.then_some(pb::WithPayloadSelector {
+                selector_options: Some(pb::with_payload_selector::SelectorOptions::Enable(true)),
+            }),
             params: Some(pb::SearchParams {
                 hnsw_ef: params.ef,
                 exact: params.is_exact.then_some(true),

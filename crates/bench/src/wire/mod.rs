@@ -97,4 +97,5 @@ pub(crate) struct SearchParams {
     pub(crate) ef: Option<u64>,
     pub(crate) is_exact: bool,
     pub(crate) filter: Option<Value>,
+    pub(crate) with_payload: bool,
 }

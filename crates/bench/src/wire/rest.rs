@@ -127,6 +127,8 @@ struct Query<'a> {
     params: Params,
     #[serde(skip_serializing_if = "Option::is_none")]
     filter: Option<&'a Value>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    with_payload: bool,
 }
 
 #[derive(Serialize)]
@@ -198,6 +200,7 @@ impl Connection for Client {
             limit: params.limit,
             params: Params { hnsw_ef: params.ef, exact: params.is_exact },
             filter: params.filter.as_ref(),
+            with_payload: params.with_payload,
         };
         let (body, is_batch) = match *vectors {
             [vector] => (bytes(&query(vector)), false),
