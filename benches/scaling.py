@@ -100,9 +100,9 @@ class Build:
         self.load(self.single, "four", 4)
         wait_until(self.is_replicated)
         recall = self.search(self.single, "one", 8, seconds=0)["recall"]
-        efs = range(12, arguments.ef, 2)
+        efs = range(arguments.ef // 3, 2 * arguments.ef, 2)
         enough = (ef for ef in efs if self.search(self.single, "four", 8, ef=ef, seconds=0)["recall"] >= recall)
-        self.ef_of_four = next(enough, arguments.ef)
+        self.ef_of_four = next(enough)
 
     def bench(self, node: Server, *flags: object) -> Any:
         with tempfile.NamedTemporaryFile() as record:
@@ -148,7 +148,8 @@ class Build:
         for title, node, name, ef in [("4 shards at equal recall", self.single, "four", self.ef_of_four), *cases]:
             # The speed of a shared machine changes within seconds, so each case has its own baseline.
             alone = self.search(self.single, "one", 8)
-            figures[f"{title}: CPU ratio"] = self.search(node, name, 8, ef=ef)["cpu_us"] / alone["cpu_us"]
+            case = self.search(node, name, 8, ef=ef)
+            figures |= {f"{title}: CPU ratio": case["cpu_us"] / alone["cpu_us"], f"{title}: recall@10": case["recall"]}
         figures |= {"one node: CPU µs per search": alone["cpu_us"], "one node: recall@10": alone["recall"]}
         other, _, holder = sorted(self.nodes, key=lambda node: self.replicas(node, "1x1"))
         remote, local = (self.search(node, "1x1", 1)["p50_ms"] for node in [other, holder])

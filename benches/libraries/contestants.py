@@ -32,6 +32,7 @@ CONTESTANTS = [
     Contestant("quiver-uint8", "quiver", "Quiver, uint8", lambda data: data.is_bytes, ("--datatype=uint8",)),
     Contestant("quiver-4bits", "quiver", "Quiver, f32 with 4-bit quantization", wide, ("--bits=4",)),
     Contestant("hnswlib", "hnswlib", "HNSW, f32"),
+    Contestant("symphonyqg", "symphonyqg", "SymphonyQG, f32 with RaBitQ codes of the neighbors"),
     Contestant("faiss", "faiss", "`IndexHNSWFlat`, f32"),
     Contestant("faiss-sq8", "faiss", "`IndexHNSWSQ`, 8 bits, with `IndexRefine` unless the data are bytes", wide),
     Contestant("usearch-f32", "usearch", "HNSW, f32"),

@@ -10,6 +10,7 @@ COLORS = {
     "quiver": "#d62728",
     "hnswlib": "#1f77b4",
     "faiss": "#2ca02c",
+    "symphonyqg": "#8c564b",
     "usearch": "#9467bd",
     "svs": "#e08214",
     "zvec": "#17a2b8",

@@ -37,7 +37,14 @@ WARM_UP_EF = 64
 MEASURED_S, REPEATS_MAX = 0.2, 8
 
 ROOT = pathlib.Path(__file__).parents[2]
-PACKAGES = {"hnswlib": "hnswlib", "faiss": "faiss-cpu", "usearch": "usearch", "svs": "scalable-vs", "zvec": "zvec"}
+PACKAGES = {
+    "hnswlib": "hnswlib",
+    "faiss": "faiss-cpu",
+    "usearch": "usearch",
+    "svs": "scalable-vs",
+    "zvec": "zvec",
+    "symphonyqg": "rabitqlib",
+}
 
 
 def machine():

@@ -17,6 +17,7 @@ import pathlib
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 
 import numpy as np
 
@@ -51,6 +52,37 @@ class Hnswlib:
     def search(self, ef):
         self.index.set_ef(ef)
         return lambda: self.index.knn_query(self.queries, k=K, num_threads=1)[0]
+
+
+class SymphonyQg:
+    """A static graph with 2 M neighbors per point. Unit vectors have the same neighbors under Euclid as under cosine."""
+
+    #: Shorter vectors are padded with zeros, because the library refuses them.
+    DIM_MIN = 64
+
+    def __init__(self, case: "Case") -> None:
+        import rabitqlib
+
+        self.padding = max(self.DIM_MIN - case.dim, 0)
+        self.index = rabitqlib.SymqgIndex(case.dim + self.padding, max_degree=2 * M, ef_construction=EF_CONSTRUCTION, seed=1)
+
+    def padded(self, vectors: np.ndarray) -> np.ndarray:
+        return np.pad(vectors, ((0, 0), (0, self.padding))) if self.padding else vectors
+
+    def build(self, base: np.ndarray, threads: int) -> None:
+        self.index.add(self.padded(base), num_threads=threads)
+
+    def save(self, path: str) -> None:
+        self.index.save(path)
+
+    def load(self, path: str) -> None:
+        self.index = self.index.load(path)
+
+    def prepare(self, queries: np.ndarray) -> None:
+        self.queries = self.padded(queries)
+
+    def search(self, ef: int) -> Callable[[], np.ndarray]:
+        return lambda: self.index.search(self.queries, K, ef, num_threads=1)[0]
 
 
 class Faiss:
@@ -250,6 +282,7 @@ class Zvec:
 
 LIBRARIES = {
     "hnswlib": lambda case: Hnswlib(case),
+    "symphonyqg": SymphonyQg,
     "faiss": lambda case: Faiss(case),
     "faiss-sq8": lambda case: Faiss(case, "sq8"),
     "usearch-f32": lambda case: Usearch(case, "f32"),

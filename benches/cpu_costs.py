@@ -1,0 +1,142 @@
+#!/usr/bin/env python3
+"""Measures the server's CPU time for loading and searching, beside SymphonyQG and hnswlib in this process.
+
+    benches/cpu_costs.py --data DIRECTORY --recall 0.98 "$(scripts/build)" "$(scripts/released-binary)"
+
+The directory is a data set that `benches/libraries/data.py` prepared, and the packages of `benches/libraries/requirements.txt` must
+be installed. Each build has one column. Everything is built once with the server's default `m` and `ef_construct`. Searches run in
+turns, at the smallest `ef` that reaches the recall, and their figures are the medians of the rounds.
+"""
+
+import argparse
+import bisect
+import contextlib
+import json
+import os
+import pathlib
+import random
+import statistics
+import string
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "libraries"))
+
+import worker
+from quiver_server import Server
+from versions import Figures, bench
+
+EF_CONSTRUCT = 100
+EFS = sorted({round(12 * 1.06**step) for step in range(63)})
+
+
+def smallest_ef(recall_at: Callable[[int], float], recall: float) -> int:
+    at = bisect.bisect_left(EFS, recall, key=recall_at)
+    if at == len(EFS):
+        raise SystemExit(f"no ef up to {EFS[-1]} reaches a recall of {recall}")
+    return EFS[at]
+
+
+class Library:
+    """An index in this process, which is built with as many threads as the server uses."""
+
+    def __init__(self, name: str, arguments: argparse.Namespace) -> None:
+        worker.EF_CONSTRUCTION = EF_CONSTRUCT
+        case = worker.Case(arguments.data / "base.npy", arguments.shape["metric"], os.cpu_count(), "", False)
+        self.index, base = worker.LIBRARIES[name](case), np.load(case.base_path)
+        began = time.process_time()
+        self.index.build(base, case.threads)
+        self.build_s = time.process_time() - began
+        self.index.prepare(np.load(arguments.data / "queries.npy"))
+        self.truth = np.load(arguments.data / "neighbors.npy")[:, : worker.K]
+        self.ef = smallest_ef(self.recall, arguments.recall)
+        print(f"{name}: built in {self.build_s:.1f} CPU s, searched in {self.search_us():.0f} µs at ef {self.ef}", flush=True)
+
+    def recall(self, ef: int) -> float:
+        return float((self.index.search(ef)()[:, :, None] == self.truth[:, None]).any(axis=1).mean())
+
+    def search_us(self) -> float:
+        search, began = self.index.search(self.ef), time.process_time()
+        count = sum(len(search()) for _ in range(3))
+        return (time.process_time() - began) * 1e6 / count
+
+
+class Build:
+    """A server with one collection."""
+
+    def __init__(self, server: Server, arguments: argparse.Namespace) -> None:
+        self.server, self.arguments, self.ef = server, arguments, 0
+
+    def load(self, *flags: object) -> float:
+        """Returns the CPU seconds until all vectors are indexed."""
+        data = ["--base", self.arguments.data / "base.npy", "--metric", self.arguments.shape["metric"], "--ef-construct", EF_CONSTRUCT]
+        loaded = bench(self.arguments.binaries[0], self.server, "grpc", "load", *data, "--on-existing", "replace", *flags)
+        self.ef = smallest_ef(lambda ef: self.search(ef, 0.01, "--batch", 100)["recall"], self.arguments.recall)
+        return float(loaded["server_cpu_s"])
+
+    def search(self, ef: int, seconds: float, *flags: object) -> Any:
+        data = ["--query", self.arguments.data / "queries.npy", "--truth", self.arguments.data / "neighbors.npy"]
+        load = ["--ef", ef, "--in-flight", 8, "--seconds", seconds, "--warm-up", 0]
+        return bench(self.arguments.binaries[0], self.server, self.arguments.transport, "search", *data, *load, *flags)["cells"][0]
+
+    def search_us(self, *flags: object) -> float:
+        return float(self.search(self.ef, 0.5, *flags)["server_cpu_us_per_query"])
+
+    def bare_searches(self, peer: Library) -> Figures:
+        single, theirs, batch = self.search_us(), peer.search_us(), self.search_us("--batch", 100)
+        figures = {"hnsw_ef": self.ef, "single search: CPU µs": single}
+        return figures | {"single search: to SymphonyQG": single / theirs, "batch of 100: to SymphonyQG": batch / theirs}
+
+    def application_searches(self) -> Figures:
+        cases = {"ten payloads of 1 KB": ["--with-payload"]}
+        for percent in [1, 10, 50]:
+            cases[f"a range that keeps {percent} %"] = ["--filter", json.dumps({"must": [{"key": "n", "range": {"lt": 100 * percent}}]})]
+        return {f"{name}: to a bare search": self.search_us(*flags) / self.search_us() for name, flags in cases.items()}
+
+
+def write_payloads(path: pathlib.Path, count: int) -> None:
+    rng = random.Random(1)
+    words = ["".join(rng.choices(string.ascii_lowercase, k=6)) for _ in range(3_000)]
+    with path.open("w") as file:
+        for number in range(count):
+            text = " ".join(rng.choices(words, k=135))
+            print(json.dumps({"n": rng.randrange(10_000), "source": f"{number}.md", "tags": rng.sample(words, 2), "text": text}), file=file)
+
+
+def show(rounds: list[list[Figures]]) -> None:
+    for name in rounds[0][0]:
+        medians = [statistics.median(figures[name] for figures in of_build) for of_build in zip(*rounds, strict=True)]
+        print(f"{name:<46}", *(f"{median:>9.3g}" for median in medians), flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binaries", type=pathlib.Path, nargs="+", metavar="BINARY")
+    parser.add_argument("--data", type=pathlib.Path, required=True)
+    parser.add_argument("--recall", type=float, default=0.98)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--transport", choices=["grpc", "rest"], default="grpc", help="how searches are sent")
+    parser.add_argument("--payloads", action="store_true", help="also measure searches with payloads and with filters")
+    arguments = parser.parse_args()
+    arguments.shape = json.loads((arguments.data / "shape.json").read_text())
+    with contextlib.ExitStack() as stack:
+        builds = [Build(stack.enter_context(Server(binary)), arguments) for binary in arguments.binaries]
+        hnswlib, symphony = Library("hnswlib", arguments), Library("symphonyqg", arguments)
+        loads, fastest = [build.load() for build in builds], min(hnswlib.build_s, symphony.build_s)
+        show([[{"load and build: CPU s": cpu_s, "load and build: to the faster library": cpu_s / fastest} for cpu_s in loads]])
+        show([[build.bare_searches(symphony) for build in builds] for _ in range(arguments.rounds)])
+        if arguments.payloads:
+            payloads = builds[0].server.scratch / "payloads.jsonl"
+            write_payloads(payloads, arguments.shape["points"])
+            for build in builds:
+                build.load("--payload", payloads, "--index", "n:integer")
+            show([[build.application_searches() for build in builds] for _ in range(arguments.rounds)])
+
+
+if __name__ == "__main__":
+    main()
