@@ -224,6 +224,24 @@ fn replicas_are_shown_moved_added_and_dropped() {
 }
 
 #[test]
+fn without_read_leases_every_read_needs_a_majority() {
+    let nodes = Nodes::start_with(2, &[("CLUSTER__READ_LEASES", "false")]);
+    let config = json!({"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 1, "replication_factor": 2});
+    nodes.result(0, Method::PUT, "/collections/c", &config);
+    nodes.result(0, Method::PUT, WRITE, &points(0..10));
+    wait_until("both replicas are active", || nodes.holders(1)[0].len() == 2);
+    let (client, url) = (client(), nodes.servers[1].url("/collections/c/points/count?timeout=1"));
+    let is_answered = || client.post(&url).json(&json!({})).send().unwrap().status() == 200;
+    // This many reads would obtain a lease.
+    wait_until("reads are answered", || (0..100).all(|_| is_answered()));
+    nodes.servers[0].signal("STOP");
+    // The threads of the other node do not all stop at the same moment.
+    let answered = (0..5).take_while(|_| is_answered()).count();
+    nodes.servers[0].signal("CONT");
+    assert!(answered < 5);
+}
+
+#[test]
 fn the_number_of_shards_is_increased_and_decreased() {
     let nodes = Nodes::start(2);
     let config = json!({"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 1});

@@ -80,14 +80,13 @@ impl Nearest<'_> {
     /// The search of one of `count` shards. Its graph is smaller, and only its best few hits will be in the result. So fewer
     /// candidates give the merged result the recall that `ef` gives a single shard.
     fn for_one_of(self, count: usize, column: &Column) -> Self {
-        const EXPONENT: f64 = -0.4;
         /// With fewer candidates, a walk often misses the right region altogether.
         const EF_MIN: usize = 16;
         if count <= 1 {
             return self;
         }
         let ef = self.ef.unwrap_or(column.default_ef());
-        let reduced = (ef as f64 * (count as f64).powf(EXPONENT)).ceil() as usize;
+        let reduced = (ef as f64 / (count as f64).cbrt()).ceil() as usize;
         Nearest { ef: Some(reduced.max(ef / 3).max(ef.min(EF_MIN))), ..self }
     }
 

@@ -197,14 +197,14 @@ mod tests {
         let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
         let (shard, stop, query) = (filled(&db, dir.path()), Stop::new(), Vector::Dense(vec![500.0; 4]));
         let used = |ef, filter| explained(|| shard.search(&nearest(&query, ef, false, filter), &stop).unwrap()).1.ef;
-        for (shard_count, ef, reduced) in [(1, 40, 40), (256, 90, 30), (4, 20, 16), (4, 12, 12), (4, 40, 23)] {
+        for (shard_count, ef, reduced) in [(1, 40, 40), (256, 90, 30), (4, 20, 16), (4, 12, 12), (4, 40, 26)] {
             shard.set_shard_count(shard_count);
             assert_eq!(used(Some(ef), None), Some(reduced));
         }
         let most = Filter { must: vec![Condition::HasId((0..1_900).map(PointId::Num).collect())], ..Filter::default() };
         assert_eq!(used(Some(40), Some(&most)), Some(40));
         shard.column("").unwrap().restore_ef(40);
-        assert_eq!(used(None, None), Some(23));
+        assert_eq!(used(None, None), Some(26));
         shard.measure_recall(1, 0.9, NOW, &stop).unwrap();
         assert_eq!(used(None, None), Some(40));
     }
