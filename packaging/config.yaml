@@ -121,7 +121,7 @@ storage:
     # Move parts of the largest indexes to disk before that threshold is reached. See docs/vectors.md.
     spill_to_disk: true
   # Size in MiB of the cache for blocks read from disk. Each of the two RocksDB databases has one. The default is 128 or
-  # 1/16 of the memory, whichever is smaller.
+  # 1/16 of the memory, whichever is smaller. A cache of half this size holds the payloads and filter results of searches.
   #block_cache_mb: 128
   # Size in MiB of one memtable, which buffers recent writes. A few memtables exist at a time. The default is 64 or 1/32
   # of the memory, whichever is smaller.
