@@ -48,7 +48,8 @@ class Library:
     def __init__(self, name: str, arguments: argparse.Namespace) -> None:
         worker.EF_CONSTRUCTION = EF_CONSTRUCT
         case = worker.Case(arguments.data / "base.npy", arguments.shape["metric"], os.cpu_count(), "", False)
-        self.index, base = worker.LIBRARIES[name](case), np.load(case.base_path)
+        self.index: Any = worker.LIBRARIES[name](case)
+        base = np.load(case.base_path)
         began = time.process_time()
         self.index.build(base, case.threads)
         self.build_s = time.process_time() - began
