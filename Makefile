@@ -77,7 +77,7 @@ chart: ## Test the Helm chart and run its pods under load in a simulated Kuberne
 	@scripts/chart-test
 	@scripts/chart-simulate
 
-install-test: ## Install the last commit with cargo, as a user would, and test it (about 40 minutes)
+install-test: ## Install the last commit with cargo, as a user would, and test it (about 100 CPU minutes)
 	@scripts/setup build python
 	@scripts/install-test
 
