@@ -20,7 +20,7 @@ import string
 import sys
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -48,7 +48,7 @@ class Library:
     def __init__(self, name: str, arguments: argparse.Namespace) -> None:
         worker.EF_CONSTRUCTION = EF_CONSTRUCT
         case = worker.Case(arguments.data / "base.npy", arguments.shape["metric"], os.cpu_count(), "", False)
-        self.index: Any = worker.LIBRARIES[name](case)
+        self.index = cast(Any, worker.LIBRARIES[name](case))
         base = np.load(case.base_path)
         began = time.process_time()
         self.index.build(base, case.threads)

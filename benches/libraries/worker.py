@@ -282,7 +282,7 @@ class Zvec:
 
 LIBRARIES = {
     "hnswlib": lambda case: Hnswlib(case),
-    "symphonyqg": SymphonyQg,
+    "symphonyqg": lambda case: SymphonyQg(case),
     "faiss": lambda case: Faiss(case),
     "faiss-sq8": lambda case: Faiss(case, "sq8"),
     "usearch-f32": lambda case: Usearch(case, "f32"),
