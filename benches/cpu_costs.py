@@ -15,7 +15,6 @@ import json
 import os
 import pathlib
 import random
-import statistics
 import string
 import sys
 import time
@@ -29,6 +28,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "libraries"))
 
 import worker
 from quiver_server import Server
+from scaling import show
 from versions import Figures, bench
 
 EF_CONSTRUCT = 100
@@ -107,12 +107,6 @@ def write_payloads(path: pathlib.Path, count: int) -> None:
         for number in range(count):
             text = " ".join(rng.choices(words, k=135))
             print(json.dumps({"n": rng.randrange(10_000), "source": f"{number}.md", "tags": rng.sample(words, 2), "text": text}), file=file)
-
-
-def show(rounds: list[list[Figures]]) -> None:
-    for name in rounds[0][0]:
-        medians = [statistics.median(figures[name] for figures in of_build) for of_build in zip(*rounds, strict=True)]
-        print(f"{name:<46}", *(f"{median:>9.3g}" for median in medians), flush=True)
 
 
 def main() -> None:

@@ -197,6 +197,13 @@ class Build:
         return figures
 
 
+def show(rounds: list[list[Figures]]) -> None:
+    """Prints the medians of the rounds, with one column per build."""
+    for name in rounds[0][0]:
+        medians = [statistics.median(figures[name] for figures in of_build) for of_build in zip(*rounds, strict=True)]
+        print(f"{name:<46}", *(f"{median:>9.4g}" for median in medians), flush=True)
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("binaries", type=pathlib.Path, nargs="+", metavar="BINARY")
@@ -212,10 +219,7 @@ def main() -> None:
         if arguments.cgroup:
             measures.insert(1, Build.throughput)
         for measure in measures:
-            rounds = [[measure(build, turn) for build in builds] for turn in range(arguments.rounds)]
-            for name in rounds[0][0]:
-                medians = [statistics.median(figures[name] for figures in of_build) for of_build in zip(*rounds, strict=True)]
-                print(f"{name:<46}", *(f"{median:>9.4g}" for median in medians), flush=True)
+            show([[measure(build, turn) for build in builds] for turn in range(arguments.rounds)])
 
 
 if __name__ == "__main__":
