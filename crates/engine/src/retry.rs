@@ -94,12 +94,21 @@ struct RetryState {
     backoff: Duration,
     /// Whether the read has already been retried without a change of the `meta` state.
     is_reconciled: bool,
+    /// When a shard was first found unavailable. That attempt may have waited long for a group that was being removed.
+    failed_at: Option<Instant>,
 }
 
 impl RetryState {
     fn new(engine: &Engine) -> RetryState {
         let (began, meta) = (Instant::now(), engine.control.meta.state());
-        RetryState { began, attempt_began: began, meta, backoff: FIELD_INDEX_RETRY_MIN, is_reconciled: false }
+        RetryState {
+            began,
+            attempt_began: began,
+            meta,
+            backoff: FIELD_INDEX_RETRY_MIN,
+            is_reconciled: false,
+            failed_at: None,
+        }
     }
 
     /// Waits until the read of `name` that failed with `error` can be retried. Fails if another attempt would not help.
@@ -124,7 +133,7 @@ impl RetryState {
                     // The collection may have been deleted. If the name leads to another one by now, that one is read.
                     engine.collection(name)?;
                 }
-                if self.began.elapsed() >= MOVED_RETRY_MAX {
+                if self.failed_at.get_or_insert_with(Instant::now).elapsed() >= MOVED_RETRY_MAX {
                     return Err(error);
                 }
                 let latest = Box::pin(async { Ok(engine.control.latest_state().await?) });
