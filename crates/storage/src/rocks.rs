@@ -103,7 +103,9 @@ pub(crate) fn common_options() -> Options {
     options.set_max_open_files(512);
     options.set_max_background_jobs(2);
     options.set_keep_log_file_num(4);
-    options.set_max_log_file_size(256 << 10);
+    // `LOG` is kept small by its level, not by a size limit: if RocksDB cannot create the next file, as on a full disk, it
+    // flushes the closed one and crashes.
+    options.set_log_level(rocksdb::LogLevel::Warn);
     options.set_stats_dump_period_sec(0);
     options
 }
