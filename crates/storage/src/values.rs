@@ -102,19 +102,24 @@ pub(crate) fn encode_vector(vector: &Vector) -> Vec<u8> {
     }
     indices.iter().for_each(|index| out.extend_from_slice(&index.to_le_bytes()));
     match number_type {
-        NUMBERS_U8 => out.extend(values.iter().map(|value| *value as u8)),
+        NUMBERS_U8 => out.extend(values.iter().map(|value| low_byte(*value))),
         NUMBERS_F16 => values.iter().for_each(|value| out.extend_from_slice(&f16::from_f32(*value).to_le_bytes())),
         _ => out.extend(values.iter().flat_map(|value| value.to_le_bytes())),
     }
     out
 }
 
-/// Usually decided by the first number.
+/// Equals `value as u8` for integers from 0 to 255. Unlike that cast, it compiles to SIMD instructions.
+fn low_byte(value: f32) -> u8 {
+    (value + (1 << 23) as f32).to_bits() as u8
+}
+
+/// Usually decided by the first numbers.
 fn smallest_number_type(values: &[f32]) -> u8 {
-    let is_u8 = |value: &f32| f32::from(*value as u8).to_bits() == value.to_bits();
+    let is_u8 = |value: &f32| f32::from(low_byte(*value)).to_bits() == value.to_bits();
     let is_f16 = |value: &f32| f16::from_f32(*value).to_f32().to_bits() == value.to_bits();
     match () {
-        () if values.iter().all(is_u8) => NUMBERS_U8,
+        () if values.chunks(32).all(|chunk| chunk.iter().fold(true, |all, value| all & is_u8(value))) => NUMBERS_U8,
         () if values.iter().all(is_f16) => NUMBERS_F16,
         () => NUMBERS_F32,
     }

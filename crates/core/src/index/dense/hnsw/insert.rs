@@ -152,7 +152,9 @@ impl<R: Rows> VectorIndex<R> {
                 self.gather(walk, scratch, found);
             } else {
                 let Some(start) = nearest_above.or_else(|| walk.descend(scratch, top, &mut cost)) else { return Ok(0) };
-                scratch.pool.start(self.params.ef_construction);
+                // Upper levels only lead searches to the right region. In bulk linking, full walks on them would take a tenth of the time.
+                let ef = self.params.ef_construction;
+                scratch.pool.start(if found.is_some() { (ef / 3).max(2 * self.params.m).min(ef) } else { ef });
                 // A slot that is linked again may be the start itself: it is expanded, but is no neighbor of itself.
                 scratch.visited.insert(start.slot());
                 let is_candidate = |other: Slot| other != slot && self.live.contains(other);
