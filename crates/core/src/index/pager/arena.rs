@@ -261,16 +261,26 @@ impl<T: Cell> Arena<T> {
         const LINES_MAX: usize = 16;
         let lines = bytes.div_ceil(LINE_BYTES).min(LINES_MAX);
         self.read_ahead(slots);
+        // A core fetches a few dozen lines at a time. Further prefetches would block it, while it could score the rows that it has.
+        let at_once = (SCORED_AT_ONCE / lines.next_power_of_two()).max(4);
         let fetch = |slots: &[Slot], rows: &mut [*const T; SCORED_AT_ONCE]| {
             for (row, slot) in rows.iter_mut().zip(slots) {
                 *row = self.grown_ptr(slot.0);
-                prefetch(row.cast(), lines);
+                prefetch_line(row.cast());
+            }
+            // The kernels read four rows side by side.
+            for four in &rows.as_chunks::<4>().0[..slots.len().div_ceil(4)] {
+                for line in 1..lines {
+                    four.iter().for_each(|row| prefetch_line(row.cast::<u8>().wrapping_add(line * LINE_BYTES)));
+                }
             }
         };
-        let (mut now, mut next) = (&mut [std::ptr::null(); SCORED_AT_ONCE], &mut [std::ptr::null(); SCORED_AT_ONCE]);
-        let mut ahead = slots.chunks(SCORED_AT_ONCE);
+        // Unused places point to memory that exists, because prefetching any other costs a walk of the page table.
+        let unused = [out.as_ptr().cast(); SCORED_AT_ONCE];
+        let (mut now, mut next) = (&mut { unused }, &mut { unused });
+        let mut ahead = slots.chunks(at_once);
         fetch(ahead.next().unwrap_or_default(), now);
-        for out in out[..slots.len()].chunks_mut(SCORED_AT_ONCE) {
+        for out in out[..slots.len()].chunks_mut(at_once) {
             fetch(ahead.next().unwrap_or_default(), next);
             score(&now[..out.len()], out);
             std::mem::swap(&mut now, &mut next);

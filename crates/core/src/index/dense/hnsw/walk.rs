@@ -15,7 +15,9 @@ use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 /// Rows of links that are prefetched: those of the next hop.
-pub(super) const ROWS_AHEAD: usize = 2;
+pub(super) const ROWS_AHEAD: usize = 4;
+/// While a walk expands candidates up to this rank, it is still approaching the query, and soon finds better ones.
+const APPROACH_RANK: usize = 4;
 
 /// One query in one graph.
 pub(in crate::index::dense) struct Walk<'a, R: Rows> {
@@ -74,8 +76,8 @@ impl<R: Rows> Walk<'_, R> {
         Ok(())
     }
 
-    /// Expands `slot`, and the next candidate with it, so that their cache misses overlap: at equal recall a fifth more queries per
-    /// second if a code is one cache line (GloVe 50), a twentieth if it is thirteen.
+    /// Expands `slot` together with the next candidates, so that their cache misses overlap. It takes two during the approach, and
+    /// four afterwards, when nearly all of them would be expanded anyway.
     #[inline(always)]
     pub(super) fn hop(
         &self,
@@ -86,12 +88,13 @@ impl<R: Rows> Walk<'_, R> {
     ) {
         let Scratch { visited, pool, .. } = &mut *scratch;
         let before = visited.len();
-        let other = pool.expand().inspect(|other| self.graph.prefetch(*other));
-        cost.visited += 1;
-        visited.insert_row(self.graph.row(slot, level));
-        if let Some(other) = other {
+        let count = if pool.next_rank() < APPROACH_RANK { 2 } else { ROWS_AHEAD };
+        let others: [_; ROWS_AHEAD - 1] = std::array::from_fn(|at| {
+            if at + 1 < count { pool.expand().inspect(|other| self.graph.prefetch(*other)) } else { None }
+        });
+        for slot in std::iter::once(slot).chain(others.into_iter().flatten()) {
             cost.visited += 1;
-            visited.insert_row(self.graph.row(other, level));
+            visited.insert_row(self.graph.row(slot, level));
         }
         self.offer_visited(scratch, (before, ROWS_AHEAD), is_eligible, cost);
     }
