@@ -147,19 +147,21 @@ impl Search<'_> {
         cost.distances += add_all(&plan.essential, sums);
         match needed {
             // Vectors without a product are excluded by their sum of 0.
-            Some(needed) => mark_reaching(&sums[..], (needed - plan.nonessential_gain) as f32, found),
-            None => plan.essential.iter().for_each(|term| term.mark(found)),
+            Some(needed) => {
+                found.copy_from_slice(eligible);
+                keep_reaching(&sums[..], (needed - plan.nonessential_gain) as f32, found);
+            }
+            None => {
+                plan.essential.iter().for_each(|term| term.mark(found));
+                found.iter_mut().zip(eligible.iter()).for_each(|(word, eligible)| *word &= eligible);
+            }
         }
-        found.iter_mut().zip(eligible.iter()).for_each(|(word, eligible)| *word &= eligible);
         let nonessential_len: u64 = plan.nonessential.iter().map(|term| term.list.offsets.len() as u64).sum();
         let found_len = found.iter().map(|word| u64::from(word.count_ones())).sum::<u64>();
         let completes = nonessential_len > 0 && nonessential_len < found_len * POSTINGS_PER_VECTOR;
         if let Some(needed) = needed.filter(|_| completes) {
             cost.distances += add_all(&plan.nonessential, sums);
-            eligible.copy_from_slice(found);
-            found.fill(0);
-            mark_reaching(&sums[..], needed as f32, found);
-            found.iter_mut().zip(eligible.iter()).for_each(|(word, eligible)| *word &= eligible);
+            keep_reaching(&sums[..], needed as f32, found);
         }
         let found = || found.iter().enumerate().flat_map(|(i, word)| slots_of_word(window * WINDOW_WORDS + i, *word));
         if plan.nonessential.is_empty() {
@@ -228,15 +230,16 @@ fn add_all(terms: &[Term<'_>], sums: &mut [f32; WINDOW_SLOTS]) -> u64 {
     terms.iter().map(|term| term.list.offsets.len() as u64).sum()
 }
 
-/// Marks the slots whose sum is at least `needed`, or NaN.
-#[allow(clippy::neg_cmp_op_on_partial_ord, reason = "marks NaN, too, with one comparison")]
-fn mark_reaching(sums: &[f32], needed: f32, found: &mut [u64]) {
+/// Keeps those of the `found` slots whose sum is at least `needed`, or NaN.
+fn keep_reaching(sums: &[f32], needed: f32, found: &mut [u64]) {
     // The next smaller number, since the conversion may have rounded up.
     let needed = needed.next_down();
-    for (word, sums) in found.iter_mut().zip(sums.chunks_exact(64)) {
-        for (bit, sum) in sums.iter().enumerate() {
-            *word |= u64::from(!(*sum < needed)) << bit;
+    for (word, sums) in found.iter_mut().zip(sums.as_chunks::<64>().0).filter(|(word, _)| **word != 0) {
+        // Most words have no such slot, which SIMD instructions find out quickly.
+        if sums.iter().fold(true, |all, sum| all & (*sum < needed)) {
+            *word = 0;
         }
+        slots_of_word(0, *word).for_each(|Slot(bit)| *word &= !(u64::from(sums[bit as usize] < needed) << bit));
     }
 }
 
