@@ -18,6 +18,8 @@ const LEN_MIN: usize = 32;
 const NEIGHBORS: usize = 16;
 /// Of 2-means.
 const ROUNDS: usize = 4;
+/// An entry is an outlier if its squared distance from its centroid is more than this many times the median.
+const OUTLIER_FACTOR: f32 = 2.0;
 
 pub(super) fn is_short(len: usize) -> bool {
     len < LEN_MIN
@@ -47,13 +49,25 @@ impl InvertedFile {
         };
         let centroid = self.centroid(pin, list);
         let decoded = self.decode(indexed, &entries, &centroid);
-        let near = self.nearest(pin, scratch, &centroid, (NEIGHBORS + 1, EF));
-        let near: Vec<Slot> = near.into_iter().map(|(other, _)| other).filter(|other| *other != list).collect();
+        let mut lists_near = |vector: &[f32]| -> Vec<Slot> {
+            let near = self.nearest(pin, scratch, vector, (NEIGHBORS + 1, EF));
+            near.into_iter().map(|(other, _)| other).filter(|other| *other != list).collect()
+        };
+        let near = lists_near(&centroid);
         let (centroids, is_second) = self.bisect(&decoded);
+        let firsts = decoded.iter().zip(&is_second).filter(|((entry, _), _)| entry.is_first());
+        let mut distances: Vec<f32> =
+            firsts.map(|((_, vector), side)| self.distance(vector, &centroids[usize::from(*side)])).collect();
+        distances.sort_by(f32::total_cmp);
+        let far = distances.get(distances.len() / 2).map_or(0.0, |median| OUTLIER_FACTOR * median);
         let mut halves = centroids.map(|centroid| Half { centroid, entries: Vec::new() });
         for ((entry, vector), is_second) in decoded.iter().zip(is_second) {
             let half = &mut halves[usize::from(is_second)];
-            half.entries.extend(self.offer((indexed.rows, pin), &near, (*entry, vector), &half.centroid));
+            // The best list for an outlier need not be a neighbor of this one.
+            let is_outlier = entry.is_first() && self.distance(vector, &half.centroid) > far;
+            let own_near = is_outlier.then(|| lists_near(vector));
+            let near = own_near.as_ref().unwrap_or(&near);
+            half.entries.extend(self.offer((indexed.rows, pin), near, (*entry, vector), &half.centroid));
         }
         for Half { centroid, mut entries } in halves {
             entries.shrink_to_fit();
@@ -174,7 +188,10 @@ impl InvertedFile {
         }
         let to_own = self.distance(vector, own);
         let distances = near.iter().map(|other| (self.distance(vector, &self.centroid(pin, *other)), *other));
-        let nearest = distances.filter(|(distance, _)| *distance < to_own).min_by(|a, b| a.0.total_cmp(&b.0));
+        let has_room = |other: Slot| self.list(pin, other).lock().entries.len() < LEN_MAX;
+        let nearest = distances
+            .filter(|(distance, other)| *distance < to_own && has_room(*other))
+            .min_by(|a, b| a.0.total_cmp(&b.0));
         match nearest.map(|(_, other)| (other, self.list(pin, other).lock())) {
             Some((other, mut locked)) if locked.entries.len() < LEN_MAX => {
                 (!self.add_entry((rows, pin), (other, &mut locked), entry)).then(|| Entry::new(entry.slot(), false))
