@@ -736,6 +736,14 @@ async fn paths_are_normalised_and_cors_and_compression_work() {
         assert!(answer.bytes.len() < 1_000);
     }
     assert!(api.get("/collections/c/points/4").await.bytes.len() > 10_000);
+    for (count, is_compressed) in [(1, false), (7, true)] {
+        let searches = json!({"searches": vec![json!({"query": [4, 0], "with_payload": true}); count]});
+        let batch = Request::post("/collections/c/points/query/batch")
+            .header("accept-encoding", "gzip")
+            .header("content-type", "application/json");
+        let answer = api.send(batch.body(Body::from(searches.to_string())).unwrap()).await;
+        assert_eq!((answer.status.as_u16(), answer.headers.contains_key("content-encoding")), (200, is_compressed));
+    }
 
     let closed = Api::with(|settings| settings.is_cors_enabled = false).await;
     let answer = closed.send(request("/collections", "origin", "https://example.com")).await;

@@ -11,7 +11,7 @@ use std::time::Instant;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Version, header};
+use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Version, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, SizeHint};
@@ -39,6 +39,13 @@ const OF_A_COLLECTION: &str = "/collections/{name}";
 
 /// Smaller responses fit one packet. Compressing them saves nothing, and takes longer than a search.
 const ONE_PACKET_BYTES: u64 = 1400;
+
+/// Smaller search results are not compressed. For ten payloads of 1 KB, gzip would take more CPU time than the search.
+const SEARCH_RESULT_BYTES: u64 = 64 << 10;
+
+/// Marks a response that is not to be compressed.
+#[derive(Clone)]
+struct Uncompressed;
 
 /// Snapshots hardly get smaller, and a compressed response has no `Content-Length`: clients could neither show progress nor notice
 /// that a download was cut off.
@@ -80,18 +87,21 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
     let settings = Arc::clone(&rest.settings);
     let is_cors_enabled = settings.is_cors_enabled;
     let gate = Arc::new(Gate { settings: Arc::clone(&settings), service, needs });
+    let is_unmarked = |_, _, _: &HeaderMap, extensions: &Extensions| extensions.get::<Uncompressed>().is_none();
+    let is_compressed = SizeAbove::new(ONE_PACKET_BYTES).and(NOT_FOR_FILES).and(is_unmarked);
     let mut routes = routes
         .with_state(rest)
-        .layer(middleware::from_fn_with_state(gate, check_caller))
-        .layer(CatchPanicLayer::custom(panic_response))
-        .layer(middleware::from_fn_with_state(settings, observe))
-        .layer(RequestDecompressionLayer::new().pass_through_unaccepted(true))
-        .layer(
-            CompressionLayer::new()
-                .quality(CompressionLevel::Fastest)
-                .compress_when(SizeAbove::new(ONE_PACKET_BYTES).and(NOT_FOR_FILES)),
-        )
-        .layer(middleware::from_fn(announce_close));
+        // Each call of `layer` adds a box that is cloned for every request. In a tuple, the first layer is the outermost.
+        .layer((
+            middleware::from_fn_with_state(settings, observe),
+            CatchPanicLayer::custom(panic_response),
+            middleware::from_fn_with_state(gate, check_caller),
+        ))
+        .layer((
+            middleware::from_fn(announce_close),
+            CompressionLayer::new().quality(CompressionLevel::Fastest).compress_when(is_compressed),
+            RequestDecompressionLayer::new().pass_through_unaccepted(true),
+        ));
     if is_cors_enabled {
         // A wildcard, the default, does not stand for `Authorization`.
         routes = routes.layer(CorsLayer::permissive().allow_headers(AllowHeaders::mirror_request()));
@@ -200,6 +210,10 @@ async fn observe(State(settings): State<Arc<RestSettings>>, request: Request, ne
         response.headers_mut().insert(APPLIED_INDEX, value);
     }
     add_warnings(response.headers_mut(), &seen);
+    let is_search = route.contains("/points/query") || route.contains("/points/search");
+    if is_search && response.body().size_hint().lower() < SEARCH_RESULT_BYTES {
+        response.extensions_mut().insert(Uncompressed);
+    }
     response
 }
 
