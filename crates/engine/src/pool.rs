@@ -330,9 +330,18 @@ impl SearchPool {
     where
         F: FnOnce(&Stop) -> Result<T, Error>,
     {
+        self.run_one_here(what, deadline, |stop| jobs.map(|job| job(stop)).collect())
+    }
+
+    /// Like [`SearchPool::run_here`], for one job.
+    pub(crate) fn run_one_here<T>(
+        &self,
+        what: &'static str,
+        deadline: Option<Instant>,
+        job: impl FnOnce(&Stop) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         self.begin_here(what, deadline)?;
-        let stop = Stop::default();
-        jobs.map(|job| caught(what, || job(&stop))).collect()
+        caught(what, || job(&Stop::default()))
     }
 
     fn begin_here(&self, what: &'static str, deadline: Option<Instant>) -> Result<(), Error> {

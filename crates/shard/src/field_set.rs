@@ -23,6 +23,7 @@ use roaring::RoaringBitmap;
 
 use crate::ReadError;
 use crate::capacity::{Capacity, Full};
+use crate::changed_slots::ChangedSlots;
 
 /// The settings of a field index.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +49,7 @@ impl From<FieldIndexKind> for FieldSettings {
 pub(crate) struct FieldSet {
     /// Slots that have a point.
     present: RoaringBitmap,
+    changed: ChangedSlots,
     ready: BTreeMap<Path, FieldIndex>,
     building: BTreeMap<Path, Building>,
     abandoned: BTreeMap<Path, Abandoned>,
@@ -113,8 +115,8 @@ impl FieldSet {
     ) -> FieldSet {
         let ready = ready.into_iter().map(|index| (index.spec().path.clone(), index)).collect();
         let abandoned = abandoned.into_iter().map(|one| (one.spec.path.clone(), one)).collect();
-        let (building, texts, full) = Default::default();
-        let mut set = FieldSet { present, ready, building, abandoned, texts, generation: 0, capacity, full };
+        let (changed, building, texts, full) = Default::default();
+        let mut set = FieldSet { present, changed, ready, building, abandoned, texts, generation: 0, capacity, full };
         set.update_texts();
         set.update_full();
         set
@@ -137,6 +139,10 @@ impl FieldSet {
     /// Slots that have a point.
     pub(crate) fn present(&self) -> &RoaringBitmap {
         &self.present
+    }
+
+    pub(crate) fn changed(&self) -> &ChangedSlots {
+        &self.changed
     }
 
     /// The index of this path, if it is complete.
@@ -247,6 +253,7 @@ impl FieldSet {
 
     /// Records that a point has moved from slot `old`, unless it is new, to `new`, unless it was deleted.
     pub(crate) fn move_point(&mut self, old: Option<Slot>, new: Option<Slot>) {
+        old.into_iter().chain(new).for_each(|slot| self.changed.push(slot));
         if let Some(Slot(slot)) = old {
             self.present.remove(slot);
         }

@@ -312,7 +312,7 @@ impl Shard {
         let mut fields = self.fields.read();
         let mut selected = None;
         if let Some(filter) = filter {
-            let bounds = self.bounds_in(&fields, &columns, &pin, filter, stop)?;
+            let bounds = self.bounds_in((&fields, fields.present()), &columns, &pin, filter, stop)?;
             selected = Some(if bounds.is_exact() {
                 bounds.lower
             } else {

@@ -28,6 +28,7 @@ mod apply;
 mod batches;
 mod bounds;
 mod capacity;
+mod changed_slots;
 mod checkpoint;
 mod command;
 mod compact;

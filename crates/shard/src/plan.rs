@@ -43,13 +43,14 @@ impl Shard {
     pub(crate) fn bounds(&self, pin: &Pin<'_>, filter: &Filter, stop: &Stop) -> Result<Bounds, ReadError> {
         let columns = self.columns.read().clone();
         let fields = self.fields.read();
-        self.bounds_in(&fields, &columns, pin, filter, stop)
+        self.bounds_in((&fields, fields.present()), &columns, pin, filter, stop)
     }
 
-    /// As [`Shard::bounds`], for callers that hold the lock of the indexes, and have read the columns before.
+    /// As [`Shard::bounds`], for callers that hold the lock of the indexes, and have read the columns before. Only the slots
+    /// of `within` are considered, which must have points.
     pub(crate) fn bounds_in(
         &self,
-        fields: &FieldSet,
+        (fields, within): (&FieldSet, &RoaringBitmap),
         columns: &BTreeMap<VectorName, Column>,
         _pin: &Pin<'_>,
         filter: &Filter,
@@ -57,9 +58,9 @@ impl Shard {
     ) -> Result<Bounds, ReadError> {
         note_filter(|plan| *plan = FilterPlan::default());
         let planner = Planner { shard: self, fields, columns, stop };
-        let known = planner.filter(filter, &Slots::Indexed(fields.present()))?;
+        let known = planner.filter(filter, &Slots::Indexed(within))?;
         let lower = known.lower().clone();
-        let bounds = Bounds { lower, upper: known.upper.into_owned(), present: fields.present().clone() };
+        let bounds = Bounds { lower, upper: known.upper.into_owned(), present: within.clone() };
         note_filter(|plan| {
             plan.open_count = bounds.upper.len() - bounds.lower.len();
             plan.point_count = bounds.is_exact().then(|| bounds.lower.len());

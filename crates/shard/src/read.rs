@@ -405,10 +405,15 @@ impl Shard {
     /// Whether [`Shard::search`] takes less time than starting it on another thread, and need not wait for a lock now.
     pub fn is_quick(&self, query: &Nearest<'_>) -> bool {
         let Some(column) = self.column(query.using) else { return true };
-        let query = query.for_one_of(self.sharing_shards(query, &column), &column);
-        query.filter.is_none_or(Filter::is_empty)
-            && !self.has_expiry()
-            && column.is_quick(&query.params(&column, query.k, None))
+        let (query, matching) = match query.filter.filter(|filter| !filter.is_empty()) {
+            Some(filter) => {
+                let Some(matching) = self.known_matching_slots(filter) else { return false };
+                (*query, Some(matching))
+            }
+            None => (query.for_one_of(self.sharing_shards(query, &column), &column), None),
+        };
+        !self.has_expiry()
+            && column.is_quick(&query.params(&column, query.k, matching.as_deref()))
             && self.ids.try_read().is_some()
     }
 
@@ -566,10 +571,10 @@ impl Shard {
         let Some(Column::Sparse(index)) = self.column(using) else { return Ok(none) };
         let pin = self.slots.pin();
         let matching = match corpus.filter(|corpus| !corpus.is_empty()) {
-            Some(corpus) => Some(self.matching_slots(&pin, corpus, stop)?),
+            Some(corpus) => Some(self.cached_matching_slots(&pin, corpus, stop)?),
             None => None,
         };
-        Ok(index.counts(&pin, indices, matching.as_ref(), stop)?)
+        Ok(index.counts(&pin, indices, matching.as_deref(), stop)?)
     }
 
     /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.

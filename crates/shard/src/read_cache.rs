@@ -1,8 +1,9 @@
 //! Caches what searches read again and again: the slots that match a filter, and the payloads of hits.
 //!
 //! All shards of a node share one cache, so that its size does not depend on their number. Writes never touch it. Instead, each
-//! entry records the state that it was read from, and is ignored once that state has changed.
+//! entry records the state that it was read from, and is updated or ignored once that state has changed.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
@@ -11,20 +12,27 @@ use quiver_core::filter::needs_vectors;
 use quiver_core::index::{Bitmap, Pin, PointLocation, Stop};
 use quiver_model::{Filter, Payload, PointId, Slot};
 use quiver_storage::StorageError;
+use roaring::RoaringBitmap;
 
 use crate::explain::{note_filter, noted_filter};
+use crate::field_set::FieldSet;
 use crate::{FilterPlan, Moment, ReadError, Shard};
 
 /// Filters with a longer encoding are not cached.
 const FILTER_BYTES_MAX: usize = 1_024;
 /// Larger payloads are not cached.
 const PAYLOAD_BYTES_MAX: usize = 32 << 10;
+/// Longer reads are usually scrolls, which do not come back.
+const POINTS_MAX: usize = 50;
 /// The approximate memory of an entry beside its contents.
 const ENTRY_BYTES: usize = 160;
 
+/// The owner and the encoded filter.
+type FilterKey = (u64, Vec<u8>);
+
 /// The cache of a node.
 pub struct ReadCache {
-    filters: Cache<(u64, Vec<u8>), Arc<Matches>, ByBytes>,
+    filters: Cache<FilterKey, Arc<Matches>, ByBytes>,
     payloads: Cache<(u64, Slot), CachedPayload, ByBytes>,
     next_owner: AtomicU64,
 }
@@ -38,10 +46,23 @@ pub(crate) struct ShardCache {
 }
 
 struct Matches {
-    /// The state of the points and the generation of the payload indexes.
-    state: (Moment, u64),
+    /// The generation of the payload indexes.
+    generation: u64,
+    /// The position in the log of changed slots.
+    change_count: u64,
     slots: Arc<Bitmap>,
     plan: FilterPlan,
+}
+
+impl Matches {
+    /// The slots that have to be evaluated again, or `None` for all.
+    fn outdated(&self, fields: &FieldSet) -> Option<RoaringBitmap> {
+        (self.generation == fields.generation()).then(|| fields.changed().since(self.change_count))?
+    }
+
+    fn is_current(&self, fields: &FieldSet) -> bool {
+        (self.generation, self.change_count) == (fields.generation(), fields.changed().count())
+    }
 }
 
 #[derive(Clone)]
@@ -53,8 +74,8 @@ struct CachedPayload {
 #[derive(Clone)]
 struct ByBytes;
 
-impl quick_cache::Weighter<(u64, Vec<u8>), Arc<Matches>> for ByBytes {
-    fn weight(&self, (_, filter): &(u64, Vec<u8>), matches: &Arc<Matches>) -> u64 {
+impl quick_cache::Weighter<FilterKey, Arc<Matches>> for ByBytes {
+    fn weight(&self, (_, filter): &FilterKey, matches: &Arc<Matches>) -> u64 {
         (ENTRY_BYTES * (2 + matches.plan.conditions.len()) + filter.len() + matches.slots.bound() / 8) as u64
     }
 }
@@ -84,30 +105,90 @@ impl Shard {
         self.settings.update(|settings| settings.cache = Some(cache.clone()));
     }
 
-    /// Like [`Shard::matching_slots`], but reuses the last result for the same filter if the shard has not changed since.
+    /// Returns the cache and the key for a filter, if it can be cached.
+    fn filter_key(&self, filter: &Filter) -> Option<(Arc<ReadCache>, FilterKey)> {
+        // With expiry, every filter contains the current time. Named vectors come and go without a change of points.
+        let cache = self.settings.load().cache.clone().filter(|_| !self.has_expiry() && !needs_vectors(filter))?;
+        Some((cache.shared, (cache.owner, postcard::to_slice(filter, &mut [0; FILTER_BYTES_MAX]).ok()?.to_vec())))
+    }
+
+    /// Whether the cache has the current result of this filter.
+    pub fn has_cached_filter(&self, filter: &Filter) -> bool {
+        self.known_matching_slots(filter).is_some()
+    }
+
+    /// Returns the slots that match a filter if that takes neither an evaluation nor waiting for a lock.
+    pub(crate) fn known_matching_slots(&self, filter: &Filter) -> Option<Arc<Bitmap>> {
+        let (cache, key) = self.filter_key(filter)?;
+        let matches = cache.filters.peek(&key)?;
+        matches.is_current(&*self.fields.try_read()?).then(|| Arc::clone(&matches.slots))
+    }
+
+    /// Like [`Shard::matching_slots`], but evaluates the filter only for the slots that have changed since its last use.
     pub(crate) fn cached_matching_slots(
         &self,
         pin: &Pin<'_>,
         filter: &Filter,
         stop: &Stop,
     ) -> Result<Arc<Bitmap>, ReadError> {
-        let (settings, mut buffer) = (self.settings.load(), [0; FILTER_BYTES_MAX]);
-        // With expiry, every filter contains the current time. Named vectors come and go without a change of points.
-        let cache = settings.cache.as_ref().filter(|_| !self.has_expiry() && !needs_vectors(filter));
-        let (Some(cache), Some(moment), Ok(encoded)) = (cache, self.moment(), postcard::to_slice(filter, &mut buffer))
-        else {
+        let Some((cache, key)) = self.filter_key(filter) else {
             return self.matching_slots(pin, filter, stop).map(Arc::new);
         };
-        // If the shard changes during the evaluation, this state never returns, and so the entry is never used.
-        let (key, state) = ((cache.owner, encoded.to_vec()), (moment, self.fields.read().generation()));
-        if let Some(matches) = cache.shared.filters.get(&key).filter(|matches| matches.state == state) {
-            note_filter(|plan| plan.clone_from(&matches.plan));
-            return Ok(Arc::clone(&matches.slots));
+        let matches = match cache.filters.get(&key) {
+            Some(matches) if matches.is_current(&self.fields.read()) => matches,
+            earlier => {
+                let matches = Arc::new(self.update_matches(earlier.as_deref(), pin, filter, stop)?);
+                cache.filters.insert(key, Arc::clone(&matches));
+                matches
+            }
+        };
+        note_filter(|plan| plan.clone_from(&matches.plan));
+        Ok(Arc::clone(&matches.slots))
+    }
+
+    /// Stored payloads may be newer than the indexes. The slots of such points enter the log later, so the next update sees them.
+    fn update_matches(
+        &self,
+        earlier: Option<&Matches>,
+        pin: &Pin<'_>,
+        filter: &Filter,
+        stop: &Stop,
+    ) -> Result<Matches, ReadError> {
+        let fields = self.fields.read();
+        let (generation, change_count) = (fields.generation(), fields.changed().count());
+        // A plan from a much smaller shard would not show which conditions lack an index.
+        let is_few = |outdated: &RoaringBitmap| outdated.len() < fields.present().len() / 2;
+        let earlier = earlier.and_then(|earlier| Some((earlier, earlier.outdated(&fields).filter(is_few)?)));
+        let within = earlier.as_ref().map(|(_, outdated)| outdated & fields.present());
+        let (matching, mut plan) = noted_filter(|| {
+            let within = within.as_ref().unwrap_or(fields.present());
+            let bounds = self.bounds_in((&fields, within), &BTreeMap::new(), pin, filter, stop)?;
+            drop(fields);
+            self.resolve(bounds, pin, filter, stop)
+        });
+        let matching = matching?;
+        let mut slots = Bitmap::from_roaring(&matching, self.slots.bound());
+        if let Some((earlier, outdated)) = earlier {
+            slots.add_all(&earlier.slots);
+            (outdated - matching).iter().for_each(|slot| slots.clear(Slot(slot)));
+            plan = FilterPlan { point_count: Some(slots.count() as u64), ..earlier.plan.clone() };
         }
-        let (slots, plan) = noted_filter(|| self.matching_slots(pin, filter, stop));
-        let slots = Arc::new(slots?);
-        cache.shared.filters.insert(key, Arc::new(Matches { state, slots: Arc::clone(&slots), plan }));
-        Ok(slots)
+        Ok(Matches { generation, change_count, slots: Arc::new(slots), plan })
+    }
+
+    /// Whether the payloads of these points are small and cached, so that reading them is quicker than a change of threads.
+    pub fn has_quick_payloads<'a>(&self, mut ids: impl ExactSizeIterator<Item = &'a PointId>) -> bool {
+        const BYTES_MAX: usize = 32 << 10;
+        let settings = self.settings.load();
+        let (Some(cache), Some(locations), Some(_)) = (&settings.cache, self.ids.try_read(), self.moment()) else {
+            return false;
+        };
+        let add = |bytes: usize, id: &PointId| {
+            let location = locations.get(id)?;
+            let cached = cache.shared.payloads.peek(&(cache.owner, location.slot))?;
+            (cached.point.1 == location).then(|| bytes + cached.json.len())
+        };
+        ids.len() <= POINTS_MAX && ids.try_fold(0, add).is_some_and(|bytes| bytes <= BYTES_MAX)
     }
 
     /// Returns the payloads of points whose locations were looked up after the moment `since`.
@@ -116,8 +197,6 @@ impl Shard {
         points: &[(PointId, PointLocation)],
         since: Option<Moment>,
     ) -> Result<Vec<Option<Payload>>, StorageError> {
-        /// Longer reads are usually scrolls, which do not come back.
-        const POINTS_MAX: usize = 50;
         let settings = self.settings.load();
         // During a change, the store may be ahead of the locations, and another read may have returned its payloads already.
         let cache = settings.cache.as_ref().filter(|_| since.is_some() && points.len() <= POINTS_MAX);

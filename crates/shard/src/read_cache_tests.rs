@@ -4,7 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
-use quiver_model::{PayloadSelector, ShardId, VectorSelector};
+use quiver_model::write::UpsertMode;
+use quiver_model::{Payload, PayloadSelector, Point, PointId, PointOp, ShardId, VectorSelector};
 use quiver_storage::PointDb;
 
 use crate::tests::{DB, Reference, Rng, color_is, settings};
@@ -64,4 +65,31 @@ fn a_filter_is_evaluated_again_when_an_index_is_removed_and_a_payload_is_read_on
     batch.put_payload_json(id, br#"{"unnoticed":true}"#);
     shard.store.commit(batch).unwrap();
     assert_eq!(read(), before);
+}
+
+#[test]
+fn after_a_write_only_the_changed_points_are_read_again() {
+    let (dir, cache) = (tempfile::tempdir().unwrap(), Arc::new(ReadCache::new(4 << 20)));
+    let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+    let (shard, red) = (open(&db, dir.path(), 1, &cache), color_is("red"));
+    shard.reconfigure_fields(&Default::default());
+    let put = |index: u64, ids: std::ops::Range<u64>, json: &[u8]| {
+        let payload = Payload::from_json(json).unwrap();
+        let points =
+            ids.map(|id| Point { id: PointId::Num(id), vectors: Default::default(), payload: payload.clone() });
+        let op = PointOp::Upsert { points: points.collect(), mode: UpsertMode::Upsert, update_filter: None };
+        shard.apply(&[Entry { index, command: Some(&encode_command(&op)) }], &index.to_be_bytes()).unwrap();
+    };
+    let count = || shard.cached_matching_slots(&shard.slots.pin(), &red, &Stop::new()).unwrap().count();
+    let is_cached = || (shard.has_cached_filter(&red), shard.has_quick_payloads([PointId::Num(0)].iter()));
+    put(1, 0..100, br#"{"color":"red"}"#);
+    shard.get(&[PointId::Num(0)], &PayloadSelector::All, &VectorSelector::None).unwrap();
+    assert_eq!((count(), is_cached()), (100, (true, true)));
+
+    let mut batch = shard.store.batch();
+    batch.put_payload_json(&PointId::Num(50), br#"{"color":"unnoticed"}"#);
+    shard.store.commit(batch).unwrap();
+    put(2, 0..3, br#"{"color":"green"}"#);
+    put(3, 100..110, br#"{"color":"red"}"#);
+    assert_eq!((is_cached(), count()), ((false, false), 107));
 }

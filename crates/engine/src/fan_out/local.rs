@@ -31,14 +31,25 @@ pub(super) struct LocalJob<R: FanOutRead> {
     pub(super) from_gpu: Option<MadePart<R::PerShard>>,
 }
 
+/// A [`LocalJob`] whose shards have been read.
+pub(super) struct LocalParts<R: FanOutRead> {
+    job: LocalJob<R>,
+    parts: Vec<<R::PerShard as ShardRead>::Part>,
+    answers: Vec<ShardAnswer>,
+    searched: Option<Searched>,
+}
+
+fn moved() -> Error {
+    Error::Unavailable { why: "a shard has moved".to_owned() }
+}
+
 impl<R: FanOutRead> LocalJob<R> {
-    /// Reads one shard after the other, fetches the points that were found, and builds the result.
-    pub(super) fn run(self, stop: &Stop) -> Result<(R::Output, StageEnd), Error> {
-        let LocalJob { read, route, memory, node, now, has_stage, mut from_gpu } = self;
-        let moved = || Error::Unavailable { why: "a shard has moved".to_owned() };
+    /// Reads one shard after the other.
+    pub(super) fn run(mut self, stop: &Stop) -> Result<LocalParts<R>, Error> {
+        let LocalJob { ref read, ref route, node, now, has_stage, ref mut from_gpu, .. } = self;
         let count = route.shards.len();
         let (mut parts, mut answers, mut searched) = (Vec::with_capacity(count), Vec::with_capacity(count), None);
-        for (shard_route, shard_read) in route.shards.iter().zip(R::per_shard(&read, count)) {
+        for (shard_route, shard_read) in route.shards.iter().zip(R::per_shard(read, count)) {
             let running = shard_route.local().ok_or_else(moved)?;
             let (part, how) = match from_gpu.take() {
                 // Its points may have changed already, so `searched` stays empty.
@@ -54,6 +65,21 @@ impl<R: FanOutRead> LocalJob<R> {
             parts.push(part);
             answers.push(ShardAnswer { shard, node, answered: Instant::now(), how });
         }
+        Ok(LocalParts { job: self, parts, answers, searched })
+    }
+}
+
+impl<R: FanOutRead> LocalParts<R> {
+    /// Whether finishing takes less time than a change of threads.
+    pub(super) fn is_quick(&self) -> bool {
+        let LocalJob { read, route, .. } = &self.job;
+        read.is_quick_to_finish(route.shards.len())
+            || route.only_local().is_some_and(|running| read.is_quick_to_fetch(&self.parts, &running.shard()))
+    }
+
+    /// Merges the parts, fetches the points that were found, and builds the result.
+    pub(super) fn finish(self, stop: &Stop) -> Result<(R::Output, StageEnd), Error> {
+        let LocalParts { job: LocalJob { read, route, memory, now, .. }, parts, answers, searched } = self;
         let finishing = Instant::now();
         let outcome = finish_locally(&*read, parts, &route, &memory, (searched.as_ref(), now), stop)?;
         let LocalOutcome::Done(output) = outcome else { return Err(moved()) };

@@ -18,13 +18,15 @@ pub(crate) use local::make_part;
 pub use traits::{FanOutRead, FetchRead, NoShardRead, ShardRead};
 pub(crate) use traits::{MadePart, and_unexpired};
 
+use std::ops::ControlFlow::{Break, Continue};
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
 
 use crate::explain::Stage;
+use crate::pool::Admission;
 use crate::route::CollectionRoute;
-use crate::seen::{self, OpenStage};
+use crate::seen::{self, OpenStage, StageEnd};
 use crate::{Engine, Error, ReadOptions, RequestContext};
 use local::LocalJob;
 
@@ -67,23 +69,22 @@ impl Engine {
                     .await?
                     .into_iter();
             }
-            let jobs = reads.iter().zip(&stages).map(|(read, stage)| {
-                let job = LocalJob {
-                    read: Arc::clone(read),
-                    route: route.clone(),
-                    memory: Arc::clone(&memory),
-                    node,
-                    now,
-                    has_stage: stage.is_some(),
-                    from_gpu: from_gpu.next().flatten(),
-                };
-                move |stop: &Stop| job.run(stop)
+            let mut jobs = reads.iter().zip(&stages).map(|(read, stage)| LocalJob {
+                read: Arc::clone(read),
+                route: route.clone(),
+                memory: Arc::clone(&memory),
+                node,
+                now,
+                has_stage: stage.is_some(),
+                from_gpu: from_gpu.next().flatten(),
             });
-            let results = match single {
-                Some(read) if has_quick_parts && read.is_quick_to_finish(shard_count) => {
-                    pool.run_here(R::WHAT, options.deadline, jobs)?
-                }
-                _ => pool.run_all(admission, R::WHAT, options.deadline, jobs.collect()).await?,
+            // A search that may need the pool later must not do its work only to be refused by it.
+            let begins_here = has_quick_parts && (reads[0].is_quick_to_finish(shard_count) || !pool.is_busy());
+            let results = if begins_here && let Some(job) = jobs.next() {
+                vec![self.run_quick_job(job, admission, options).await?]
+            } else {
+                let jobs: Vec<_> = jobs.map(|job| move |stop: &Stop| job.run(stop)?.finish(stop)).collect();
+                pool.run_all(admission, R::WHAT, options.deadline, jobs).await?
             };
             let end_stage = |((output, end), stage)| {
                 seen::end_stage(stage, end);
@@ -96,6 +97,25 @@ impl Engine {
         };
         route.local().try_for_each(|running| running.check_not_removed())?;
         Ok(outputs)
+    }
+
+    /// Reads the shards on this thread. It moves to the search pool only if points have to be read from storage.
+    async fn run_quick_job<R: FanOutRead>(
+        &self,
+        job: LocalJob<R>,
+        admission: &Admission,
+        ReadOptions { deadline, .. }: ReadOptions,
+    ) -> Result<(R::Output, StageEnd), Error> {
+        let begin = |stop: &Stop| {
+            let parts = job.run(stop)?;
+            if parts.is_quick() { parts.finish(stop).map(Break) } else { Ok(Continue(parts)) }
+        };
+        match self.shared.pool.run_one_here(R::WHAT, deadline, begin)? {
+            Break(result) => Ok(result),
+            Continue(parts) => {
+                Box::pin(self.shared.pool.run_one(admission, R::WHAT, deadline, |stop| parts.finish(stop))).await
+            }
+        }
     }
 
     /// As `Engine::gather`, for one read.

@@ -99,6 +99,11 @@ pub trait FanOutRead: Sized + Send + Sync + 'static {
         false
     }
 
+    /// Whether it is as quick to finish a read of this shard alone, because it has cached all points that will be fetched.
+    fn is_quick_to_fetch(&self, _parts: &[<Self::PerShard as ShardRead>::Part], _shard: &Shard) -> bool {
+        false
+    }
+
     /// Counts the memory of the shards' parts, if there may be far more in them than in the result.
     fn count_parts(
         &self,
@@ -142,6 +147,10 @@ pub trait FetchRead: Send + Sync + 'static {
 
     fn fetch(&self) -> Option<Fetch>;
 
+    fn is_quick_to_fetch(&self, _shard: &Shard) -> bool {
+        false
+    }
+
     fn result_bytes(&self) -> usize {
         0
     }
@@ -166,6 +175,15 @@ impl<R: FetchRead> FanOutRead for R {
 
     fn per_shard(_read: &Arc<Self>, _count: usize) -> Vec<Arc<NoShardRead>> {
         Vec::new()
+    }
+
+    fn has_quick_part(&self, shard: &Shard) -> bool {
+        FetchRead::is_quick_to_fetch(self, shard)
+    }
+
+    /// This is asked only after `has_quick_part` was true.
+    fn is_quick_to_fetch(&self, _parts: &[()], _shard: &Shard) -> bool {
+        true
     }
 
     fn merge(&self, _parts: Vec<()>, _origins: &Origins) {}

@@ -19,6 +19,9 @@ use crate::route::CollectionRoute;
 use crate::several::Origins;
 use crate::{Engine, Error, Forbidden, ReadOptions, Tenant};
 
+/// Counting this many indices is quicker than a change of threads.
+const QUICK_INDICES_MAX: usize = 256;
+
 /// The weights of indices of a sparse vector.
 pub(super) type IdfWeights = HashMap<u32, f32>;
 
@@ -154,6 +157,15 @@ impl FanOutRead for CorpusCounts {
 
     fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<CorpusCounts>> {
         vec![Arc::clone(read); count]
+    }
+
+    /// Without a filter, a shard only looks up one number for each index.
+    fn has_quick_part(&self, _shard: &Shard) -> bool {
+        self.corpus.is_none() && self.indices.len() <= QUICK_INDICES_MAX
+    }
+
+    fn is_quick_to_finish(&self, _shard_count: usize) -> bool {
+        self.indices.len() <= QUICK_INDICES_MAX
     }
 
     fn merge(&self, parts: Vec<(u64, Vec<u64>)>, _origins: &Origins) -> (u64, Vec<u64>) {

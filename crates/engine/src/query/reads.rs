@@ -327,6 +327,12 @@ impl FanOutRead for LevelRead {
         vec![Arc::clone(read); count]
     }
 
+    fn is_quick_to_finish(&self, shard_count: usize) -> bool {
+        /// Merging this many hits takes some tens of microseconds.
+        const HITS_MAX: usize = 1_024;
+        self.wanted.saturating_mul(shard_count) <= HITS_MAX
+    }
+
     fn merge(&self, parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {
         self.best_of(parts, self.whole(), origins)
     }
@@ -425,10 +431,12 @@ impl FanOutRead for PlainRead {
     }
 
     fn is_quick_to_finish(&self, shard_count: usize) -> bool {
-        /// Merging this many hits takes some tens of microseconds.
-        const HITS_MAX: usize = 1_024;
         let reads_no_points = self.fields.is_bare() || self.level.fields.is_some();
-        reads_no_points && self.level.wanted.saturating_mul(shard_count) <= HITS_MAX
+        reads_no_points && self.level.is_quick_to_finish(shard_count)
+    }
+
+    fn is_quick_to_fetch(&self, parts: &[Part], shard: &Shard) -> bool {
+        matches!(parts, [Part::Hits(hits)] if self.fields.are_quick(hits.iter().map(|hit| &hit.id), shard))
     }
 
     fn take_fetched(parts: &mut [Part]) -> Option<Vec<Record>> {

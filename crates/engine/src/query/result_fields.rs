@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
-use quiver_model::{Filter, PayloadSelector, Record, ScoredPoint, VectorSelector};
-use quiver_shard::ReadError;
+use quiver_model::{Filter, PayloadSelector, PointId, Record, ScoredPoint, VectorSelector};
+use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
 use crate::fan_out::{Fetch, FetchOf, FetchRead, FetchedPoints};
@@ -22,6 +22,11 @@ impl ResultFields {
     /// Whether hits have ids, versions and scores only.
     pub(super) fn is_bare(&self) -> bool {
         self.with_payload == PayloadSelector::None && self.with_vectors == VectorSelector::None
+    }
+
+    /// Whether the shard returns these fields of some points sooner than a job on another thread would start.
+    pub(super) fn are_quick<'a>(&self, ids: impl ExactSizeIterator<Item = &'a PointId>, shard: &Shard) -> bool {
+        self.with_vectors == VectorSelector::None && shard.has_quick_payloads(ids)
     }
 
     /// The fields of `hits`, which were found by `filter`, to be fetched.
@@ -77,6 +82,12 @@ impl FetchRead for ResultFieldsRead {
 
     fn fetch(&self) -> Option<Fetch> {
         self.fields.fetch(&self.hits, self.filter.as_ref())
+    }
+
+    fn is_quick_to_fetch(&self, shard: &Shard) -> bool {
+        // The hits are checked against the filter again. Only short filters are cached.
+        self.filter.as_deref().is_none_or(|filter| shard.has_cached_filter(filter))
+            && self.fields.are_quick(self.hits.iter().map(|hit| &hit.id), shard)
     }
 
     fn result_bytes(&self) -> usize {

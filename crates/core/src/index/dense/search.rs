@@ -25,11 +25,16 @@ use crate::index::vectors::{Norms, Rows, SHORTER_BY};
 const SCAN_BATCH: usize = 1024;
 
 impl<R: Rows> VectorIndex<R> {
-    /// Whether a search takes at most some tens of microseconds, less than handing it to another thread. Never with a
-    /// filter.
+    /// Whether a search takes at most some tens of microseconds, less than handing it to another thread.
     pub fn is_quick(&self, params: &SearchParams<'_>) -> bool {
         const DISTANCES_MAX: usize = 2_048;
         const BYTES_MAX: usize = 512 << 10;
+        if let Some(filter) = params.filter {
+            // Any filtered search may end with a scan of the members.
+            let members_max = DISTANCES_MAX.min(BYTES_MAX / self.rows.walked_bytes());
+            let is_short = filter.bound() <= BYTES_MAX && filter.count() + self.tail_len() <= members_max;
+            return is_short && !params.exact && !params.codes.is_ignored && !self.rows.has_files();
+        }
         let ef = params.candidates();
         let is_scanned = !params.exact && self.is_scanned(self.live_len());
         // See `may_miss_short_vectors`.
@@ -43,7 +48,7 @@ impl<R: Rows> VectorIndex<R> {
         let distances_max = if is_scanned { DISTANCES_MAX * R::SCANNED_PER_WALKED as usize } else { DISTANCES_MAX };
         let distances = scored + self.tail_len();
         let bytes = scored.saturating_mul(self.rows.walked_bytes()) + self.tail_len() * self.params.dim * 4;
-        params.filter.is_none() && distances <= distances_max && bytes <= BYTES_MAX
+        distances <= distances_max && bytes <= BYTES_MAX
     }
 
     /// The `k` nearest live vectors to `query`.

@@ -140,7 +140,7 @@ impl Bitmap {
     }
 
     /// Adds the slots of `other`, and grows to its bound.
-    pub(in crate::index) fn add_all(&mut self, other: &Bitmap) {
+    pub fn add_all(&mut self, other: &Bitmap) {
         self.bound = self.bound.max(other.bound);
         self.words.resize(self.bound.div_ceil(WORD_BITS), 0);
         self.words.iter_mut().zip(&other.words).for_each(|(word, other)| *word |= other);
