@@ -85,9 +85,10 @@ fuzz: ## Run the fuzz targets (10 minutes per target, two at a time)
 	@scripts/setup build
 	@scripts/fuzz
 
-bench: ## Benchmark the index against other libraries (benches/RESULTS.md) and the server against hnswlib
+bench: ## Benchmark the index against other libraries (benches/RESULTS.md) and the server against SymphonyQG and hnswlib
 	@scripts/setup build python python-headers
 	@scripts/bench-libraries
+	@scripts/bench-cpu
 	@scripts/bench
 
 bench-query: ## Benchmark filters, facets, order_by, sparse search and grouping against numpy and SQLite

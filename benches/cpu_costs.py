@@ -1,10 +1,12 @@
 #!/usr/bin/env python3
 """Measures the server's CPU time for loading and searching, beside SymphonyQG and hnswlib in this process.
 
-    benches/cpu_costs.py --data DIRECTORY --recall 0.98 "$(scripts/build)" "$(scripts/released-binary)"
+    benches/cpu_costs.py --data DIRECTORY --recall 0.98 --payloads "$(scripts/build)" "$(scripts/released-binary)"
 
-The directory is a data set that `benches/libraries/data.py` prepared, and the packages of `benches/libraries/requirements.txt` must
-be installed. Each build has one column. Everything is built once with the server's default `m` and `ef_construct`. Searches run in
+`scripts/bench-cpu` runs this on three data sets. The directory is one that `benches/libraries/data.py` prepared, and the packages
+of `benches/libraries/requirements.txt` must be installed. Each build has one column.
+
+Everything is built once with the server's default `m` and `ef_construct`. Searches run in
 turns, at the smallest `ef` that reaches the recall, and their figures are the medians of the rounds.
 """
 
@@ -14,8 +16,7 @@ import contextlib
 import json
 import os
 import pathlib
-import random
-import string
+import subprocess
 import sys
 import time
 from collections.abc import Callable
@@ -27,8 +28,9 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "libraries"))
 
 import worker
+import workloads
 from quiver_server import Server
-from scaling import show
+from scaling import cpu_seconds, show
 from versions import Figures, bench
 
 EF_CONSTRUCT = 100
@@ -40,6 +42,10 @@ def smallest_ef(recall_at: Callable[[int], float], recall: float) -> int:
     if at == len(EFS):
         raise SystemExit(f"no ef up to {EFS[-1]} reaches a recall of {recall}")
     return EFS[at]
+
+
+def recall_of(rows: np.ndarray, truth: np.ndarray) -> float:
+    return float((rows[:, :, None] == truth[:, None]).any(axis=1).mean())
 
 
 class Library:
@@ -59,12 +65,29 @@ class Library:
         print(f"{name}: built in {self.build_s:.1f} CPU s, searched in {self.search_us():.0f} µs at ef {self.ef}", flush=True)
 
     def recall(self, ef: int) -> float:
-        return float((self.index.search(ef)()[:, :, None] == self.truth[:, None]).any(axis=1).mean())
+        return recall_of(self.index.search(ef)(), self.truth)
 
     def search_us(self) -> float:
         search, began = self.index.search(self.ef), time.process_time()
         count = sum(len(search()) for _ in range(3))
         return (time.process_time() - began) * 1e6 / count
+
+
+def index_alone(peer: Library, arguments: argparse.Namespace) -> list[list[Figures]]:
+    """Compares the index without the server, in the program that `cargo bench --bench index` builds."""
+    data = [arguments.data / "base.npy", arguments.data / "queries.npy", arguments.shape["metric"], str(os.cpu_count())]
+    command = [arguments.index_binary, "--lines", f"--ef-construct={EF_CONSTRUCT}", *data]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+        lines = map(json.loads, process.stdout or [])
+        next(lines)
+
+        def search(ef: int) -> Any:
+            print(ef, file=process.stdin, flush=True)
+            return next(lines)
+
+        ef = smallest_ef(lambda ef: recall_of(np.array(search(ef)["rows"]), peer.truth), arguments.recall)
+        times = (sum(search(ef)["seconds"] for _ in range(3)) * 1e6 / 3 / len(peer.truth) for _ in range(arguments.rounds))
+        return [[{"the index alone: to SymphonyQG": ours / peer.search_us()}] for ours in times]
 
 
 class Build:
@@ -80,33 +103,35 @@ class Build:
         self.ef = smallest_ef(lambda ef: self.search(ef, 0.01, "--batch", 100)["recall"], self.arguments.recall)
         return float(loaded["server_cpu_s"])
 
-    def search(self, ef: int, seconds: float, *flags: object) -> Any:
+    def search(self, ef: int, seconds: float, *flags: object, transport: str | None = None) -> Any:
         data = ["--query", self.arguments.data / "queries.npy", "--truth", self.arguments.data / "neighbors.npy"]
         load = ["--ef", ef, "--in-flight", 8, "--seconds", seconds, "--warm-up", 0]
-        return bench(self.arguments.binaries[0], self.server, self.arguments.transport, "search", *data, *load, *flags)["cells"][0]
+        transport = transport or self.arguments.transport
+        return bench(self.arguments.binaries[0], self.server, transport, "search", *data, *load, *flags)["cells"][0]
 
-    def search_us(self, *flags: object) -> float:
-        return float(self.search(self.ef, 0.5, *flags)["server_cpu_us_per_query"])
+    def search_us(self, *flags: object, transport: str | None = None) -> float:
+        return float(self.search(self.ef, 0.5, *flags, transport=transport)["server_cpu_us_per_query"])
 
     def bare_searches(self, peer: Library) -> Figures:
         single, theirs, batch = self.search_us(), peer.search_us(), self.search_us("--batch", 100)
-        figures = {"hnsw_ef": self.ef, "single search: CPU µs": single}
+        figures = {"hnsw_ef": self.ef, "SymphonyQG: CPU µs": theirs, "single search: CPU µs": single}
         return figures | {"single search: to SymphonyQG": single / theirs, "batch of 100: to SymphonyQG": batch / theirs}
 
     def application_searches(self) -> Figures:
-        cases = {"ten payloads of 1 KB": ["--with-payload"]}
+        """Returns CPU times relative to a bare search that is measured next to them."""
+        rest, bare = self.search_us(transport="rest"), self.search_us()
+        figures = {"ten payloads of 1 KB": self.search_us("--with-payload") / bare, "REST": rest / bare}
+        figures["REST with payloads, to REST without"] = self.search_us("--with-payload", transport="rest") / rest
         for percent in [1, 10, 50]:
-            cases[f"a range that keeps {percent} %"] = ["--filter", json.dumps({"must": [{"key": "n", "range": {"lt": 100 * percent}}]})]
-        return {f"{name}: to a bare search": self.search_us(*flags) / self.search_us() for name, flags in cases.items()}
+            figures[f"a range that keeps {percent} %"] = self.search_us(*workloads.range_flags(percent)) / self.search_us()
+        with workloads.writing(self.server.http_port, self.arguments.shape["points"]):
+            figures["the same at 50 %, both during writes"] = self.search_us(*workloads.range_flags(50)) / self.search_us()
+        return figures
 
-
-def write_payloads(path: pathlib.Path, count: int) -> None:
-    rng = random.Random(1)
-    words = ["".join(rng.choices(string.ascii_lowercase, k=6)) for _ in range(3_000)]
-    with path.open("w") as file:
-        for number in range(count):
-            text = " ".join(rng.choices(words, k=135))
-            print(json.dumps({"n": rng.randrange(10_000), "source": f"{number}.md", "tags": rng.sample(words, 2), "text": text}), file=file)
+    def hybrid_searches(self) -> Figures:
+        queries, began = np.load(self.arguments.data / "queries.npy")[:1_000], cpu_seconds([self.server])
+        count = workloads.search_hybrid(self.server.http_port, queries)
+        return {"hybrid query: CPU µs": (cpu_seconds([self.server]) - began) * 1e6 / count}
 
 
 def main() -> None:
@@ -114,9 +139,10 @@ def main() -> None:
     parser.add_argument("binaries", type=pathlib.Path, nargs="+", metavar="BINARY")
     parser.add_argument("--data", type=pathlib.Path, required=True)
     parser.add_argument("--recall", type=float, default=0.98)
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--transport", choices=["grpc", "rest"], default="grpc", help="how searches are sent")
-    parser.add_argument("--payloads", action="store_true", help="also measure searches with payloads and with filters")
+    parser.add_argument("--payloads", action="store_true", help="also measure searches with payloads and with filters, and hybrid queries")
+    parser.add_argument("--index-binary", type=pathlib.Path, help="also measure the index alone, with this build of its benchmark")
     arguments = parser.parse_args()
     arguments.shape = json.loads((arguments.data / "shape.json").read_text())
     with contextlib.ExitStack() as stack:
@@ -125,12 +151,14 @@ def main() -> None:
         loads, fastest = [build.load() for build in builds], min(hnswlib.build_s, symphony.build_s)
         show([[{"load and build: CPU s": cpu_s, "load and build: to the faster library": cpu_s / fastest} for cpu_s in loads]])
         show([[build.bare_searches(symphony) for build in builds] for _ in range(arguments.rounds)])
+        if arguments.index_binary:
+            show(index_alone(symphony, arguments))
         if arguments.payloads:
-            payloads = builds[0].server.scratch / "payloads.jsonl"
-            write_payloads(payloads, arguments.shape["points"])
+            flags = workloads.payload_flags(builds[0].server.scratch, arguments.shape["points"])
             for build in builds:
-                build.load("--payload", payloads, "--index", "n:integer")
-            show([[build.application_searches() for build in builds] for _ in range(arguments.rounds)])
+                build.load(*flags)
+                workloads.load_hybrid(build.server.http_port, np.load(arguments.data / "base.npy"))
+            show([[build.application_searches() | build.hybrid_searches() for build in builds] for _ in range(arguments.rounds)])
 
 
 if __name__ == "__main__":

@@ -80,3 +80,9 @@ server_pid() {
     pid="$(cat "$PID_FILE" 2>/dev/null)" || return 1
     grep -qszF "$DATA/storage" "/proc/$pid/cmdline" && echo "$pid"
 }
+
+# Builds the benchmark of the index alone, and prints its path.
+index_benchmark() {
+    cargo bench --no-run --locked -p quiver-core --bench index --message-format json-render-diagnostics |
+        sed -n 's/.*"kind":\["bench"\].*"name":"index".*"executable":"\([^"]*\)".*/\1/p'
+}
