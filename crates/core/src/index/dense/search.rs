@@ -584,10 +584,7 @@ impl<'a, R: Rows> Search<'a, R> {
             }
             let mut estimates = [0.0; BATCH];
             fresh.clear();
-            // Once there are enough hits, few more candidates are needed. Reads from files are cheaper together.
-            let missing = ring.end().max(count_min).saturating_sub(rescored.count);
-            let count = if self.index.rows.has_files() { BATCH } else { missing.clamp(1, BATCH).next_multiple_of(4) };
-            while fresh.len() < count
+            while fresh.len() < BATCH
                 && let Some(candidate) = pool.take()
             {
                 if !ranking.has(candidate.slot()) {
