@@ -21,7 +21,7 @@ pub struct Tokenizer {
     kind: TokenizerKind,
     is_lowercasing: bool,
     is_folding: bool,
-    stopwords: HashSet<String>,
+    stopwords: HashSet<Cow<'static, str>>,
     stemmer: Option<WordStemmer>,
     /// Characters.
     length_min: usize,
@@ -48,7 +48,11 @@ impl Tokenizer {
         let listed = given.clone().flat_map(|stopwords| &stopwords.languages);
         let listed = listed.filter_map(|name| language::stopwords(name)).flatten().copied();
         let custom = given.flat_map(|stopwords| &stopwords.custom).map(String::as_str);
-        let stopwords = listed.chain(custom).map(prepared).collect();
+        // Every BM25 query builds this set, so it is allocated once, and most words are not copied.
+        let is_prepared = |word: &str| word.is_ascii() && !word.bytes().any(|byte| byte.is_ascii_uppercase());
+        let listed = listed.map(|word| if is_prepared(word) { word.into() } else { prepared(word).into() });
+        let words: Vec<Cow<'static, str>> = listed.chain(custom.map(|word| prepared(word).into())).collect();
+        let stopwords = HashSet::from_iter(words);
         let stemmer = match &params.stemmer {
             Some(Stemmer::Snowball(name)) => language::stemmer(name),
             Some(Stemmer::None) | None => None,
