@@ -406,6 +406,10 @@ impl Shard {
     pub fn is_quick(&self, query: &Nearest<'_>) -> bool {
         let Some(column) = self.column(query.using) else { return true };
         let (query, matching) = match query.filter.filter(|filter| !filter.is_empty()) {
+            // A search takes these conditions out of the filter, so it would look for another entry of the cache.
+            Some(filter) if filter.must_not.iter().any(|condition| matches!(condition, Condition::HasId(_))) => {
+                return false;
+            }
             Some(filter) => {
                 let Some(matching) = self.known_matching_slots(filter) else { return false };
                 (*query, Some(matching))

@@ -112,7 +112,7 @@ impl Shard {
         Some((cache.shared, (cache.owner, postcard::to_slice(filter, &mut [0; FILTER_BYTES_MAX]).ok()?.to_vec())))
     }
 
-    /// Whether the cache has the current result of this filter.
+    /// Whether the cache has the current result of this filter, and payload indexes decided it.
     pub fn has_cached_filter(&self, filter: &Filter) -> bool {
         self.known_matching_slots(filter).is_some()
     }
@@ -120,7 +120,8 @@ impl Shard {
     /// Returns the slots that match a filter if that takes neither an evaluation nor waiting for a lock.
     pub(crate) fn known_matching_slots(&self, filter: &Filter) -> Option<Arc<Bitmap>> {
         let (cache, key) = self.filter_key(filter)?;
-        let matches = cache.filters.peek(&key)?;
+        // If a write comes before the search, updating the entry must not need stored payloads.
+        let matches = cache.filters.get(&key).filter(|matches| matches.plan.open_count == 0)?;
         matches.is_current(&*self.fields.try_read()?).then(|| Arc::clone(&matches.slots))
     }
 

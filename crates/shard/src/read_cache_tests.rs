@@ -56,8 +56,10 @@ fn a_filter_is_evaluated_again_when_an_index_is_removed_and_a_payload_is_read_on
     let decided_by = || explained(evaluate).1.filter.unwrap().conditions[0].decided_by;
     evaluate();
     assert_eq!(decided_by(), DecidedBy::Index);
+    assert!(shard.has_cached_filter(&color_is("red")));
     shard.reconfigure_fields(&Default::default());
     assert_eq!(decided_by(), DecidedBy::Payload);
+    assert!(!shard.has_cached_filter(&color_is("red")));
 
     let id = reference.0.keys().next().unwrap();
     let read = || shard.get(std::slice::from_ref(id), &PayloadSelector::All, &VectorSelector::None).unwrap();
@@ -81,15 +83,15 @@ fn after_a_write_only_the_changed_points_are_read_again() {
         shard.apply(&[Entry { index, command: Some(&encode_command(&op)) }], &index.to_be_bytes()).unwrap();
     };
     let count = || shard.cached_matching_slots(&shard.slots.pin(), &red, &Stop::new()).unwrap().count();
-    let is_cached = || (shard.has_cached_filter(&red), shard.has_quick_payloads([PointId::Num(0)].iter()));
+    let is_cached = || shard.has_quick_payloads([PointId::Num(0)].iter());
     put(1, 0..100, br#"{"color":"red"}"#);
     shard.get(&[PointId::Num(0)], &PayloadSelector::All, &VectorSelector::None).unwrap();
-    assert_eq!((count(), is_cached()), (100, (true, true)));
+    assert_eq!((count(), is_cached()), (100, true));
 
     let mut batch = shard.store.batch();
     batch.put_payload_json(&PointId::Num(50), br#"{"color":"unnoticed"}"#);
     shard.store.commit(batch).unwrap();
     put(2, 0..3, br#"{"color":"green"}"#);
     put(3, 100..110, br#"{"color":"red"}"#);
-    assert_eq!((is_cached(), count()), ((false, false), 107));
+    assert_eq!((is_cached(), count()), (false, 107));
 }

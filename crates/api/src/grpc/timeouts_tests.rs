@@ -89,9 +89,9 @@ impl Node {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_read_past_its_timeout_is_answered_with_408_over_rest() {
     let node = Node::new().await;
-    // With payload, so that the search needs a thread: small searches of the index alone run without one.
-    let near = json!({"query": [1.0, 0.0], "with_payload": true});
-    let searched = json!({"vector": [1.0, 0.0], "limit": 1, "with_payload": true});
+    // With vectors, so that the search needs a thread: small searches of the index alone run without one.
+    let near = json!({"query": [1.0, 0.0], "with_vector": true});
+    let searched = json!({"vector": [1.0, 0.0], "limit": 1, "with_vector": true});
     let reads = [
         ("POST", "/points", json!({"ids": [1]})),
         ("GET", "/points/1", json!(null)),

@@ -116,6 +116,7 @@ impl FetchedPoints {
     /// Fails if there is no memory for them.
     pub(super) fn add(&mut self, place: usize, records: Vec<Record>) -> Result<(), Error> {
         let (label, tenant, repeats, mut bytes) = (self.label(place), &self.tenant, &self.repeats, 0);
+        self.records.reserve(records.len());
         let seen = records.into_iter().filter_map(|record| match tenant {
             Some((tenant, wanted)) => tenant.shown(record, wanted),
             None => Some(record),
@@ -231,7 +232,7 @@ impl Fetch {
         };
         found.memory.add_answer(count * size_of::<Record>())?;
         let shards = &route.shards;
-        let mut seen = HashSet::new();
+        let mut seen = HashSet::with_capacity(count);
         let mut ids: Vec<Vec<PointId>> = vec![Vec::new(); shards.len()];
         match self.of {
             FetchOf::Hits(hits) => {

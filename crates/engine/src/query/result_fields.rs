@@ -26,7 +26,10 @@ impl ResultFields {
 
     /// Whether the shard returns these fields of some points sooner than a job on another thread would start.
     pub(super) fn are_quick<'a>(&self, ids: impl ExactSizeIterator<Item = &'a PointId>, shard: &Shard) -> bool {
-        self.with_vectors == VectorSelector::None && shard.has_quick_payloads(ids)
+        /// Each key of a payload is compared with all paths.
+        const PATHS_MAX: usize = 32;
+        let is_long = matches!(&self.with_payload, PayloadSelector::Include(paths) | PayloadSelector::Exclude(paths) if paths.len() > PATHS_MAX);
+        !is_long && self.with_vectors == VectorSelector::None && shard.has_quick_payloads(ids)
     }
 
     /// The fields of `hits`, which were found by `filter`, to be fetched.

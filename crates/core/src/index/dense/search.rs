@@ -31,8 +31,10 @@ impl<R: Rows> VectorIndex<R> {
         const BYTES_MAX: usize = 512 << 10;
         if let Some(filter) = params.filter {
             // Any filtered search may end with a scan of the members.
-            let members_max = DISTANCES_MAX.min(BYTES_MAX / self.rows.walked_bytes());
-            let is_short = filter.bound() <= BYTES_MAX && filter.count() + self.tail_len() <= members_max;
+            let members = if filter.bound() <= BYTES_MAX { filter.count() } else { return false };
+            let compared = params.candidates().saturating_add(self.tail_len()).min(members);
+            let bytes = members * self.rows.walked_bytes() + compared * self.params.dim * 4;
+            let is_short = members <= DISTANCES_MAX && bytes <= BYTES_MAX;
             return is_short && !params.exact && !params.codes.is_ignored && !self.rows.has_files();
         }
         let ef = params.candidates();
