@@ -9,28 +9,22 @@ PostgreSQL is started here; as `nobody` if this runs as root. With `--rows 1000`
 
 import argparse
 import concurrent.futures
-import contextlib
 import itertools
-import os
 import pathlib
-import shutil
 import subprocess
 import sys
-import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
-from typing import Any
 
 import numpy as np
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
 
 from copies import differing, write
-from quiver_server import Server, free_ports
+from quiver_server import Server
 from rest_calls import call
+from stores.postgres_server import PASSWORD, postgres
 
-PASSWORD = "not-to-be-shown"
 KINDS = """
     CREATE TABLE kinds (key text PRIMARY KEY, "Half" halfvec(2), free vector, words sparsevec(9), price numeric, tags text[],
         "made at" timestamptz, p jsonb);
@@ -58,7 +52,8 @@ def from_server(target: Server, words: pathlib.Path) -> int:
         # Without a graph, here and in the copy: building one is not what is measured.
         call(source, "PUT", "/collections/words", {"vectors": {"size": len(points[0]), "distance": "Cosine"}, "hnsw_config": {"m": 0}})
         for first in range(0, len(points), 5000):
-            batch = [{"id": key, "vector": points[key].tolist(), "payload": {"n": key}} for key in range(first, min(first + 5000, len(points)))]
+            keys = range(first, min(first + 5000, len(points)))
+            batch = [{"id": key, "vector": points[key].tolist(), "payload": {"n": key}} for key in keys]
             call(source, "PUT", "/collections/words/points?wait=true", {"points": batch})
         writes = pool.submit(write, source, points, stopping)
         try:
@@ -68,28 +63,6 @@ def from_server(target: Server, words: pathlib.Path) -> int:
         print(f"{len(writes.result())} writes meanwhile; now they have stopped")
         migrate(target, source.url)
     return differing(target, points)
-
-
-@contextlib.contextmanager
-def postgres(programs: pathlib.Path) -> Iterator[tuple[str, pathlib.Path, Callable[[str], object]]]:
-    """A server with a password and TLS: its URL, its certificate, and a way to run SQL."""
-    user, (port,) = "nobody" if os.getuid() == 0 else None, free_ports(1)
-    with tempfile.TemporaryDirectory() as scratch:
-        folder, url = pathlib.Path(scratch), f"postgresql://me:{PASSWORD}@127.0.0.1:{port}/postgres"
-        shutil.chown(folder, user or os.getuid())
-
-        def run(*command: Any, text: str = "") -> None:
-            subprocess.run(command, input=text, text=True, cwd=folder, user=user, check=True, stdout=subprocess.DEVNULL)
-
-        (folder / "password").write_text(PASSWORD)
-        run(programs / "initdb", "-D", "data", "-U", "me", "-A", "scram-sha-256", "--pwfile", "password", "--no-sync")
-        certificate = "req -x509 -config /dev/null -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=db -keyout data/server.key -out data/server.crt"
-        run("openssl", *certificate.split(), "-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE")
-        run(programs / "pg_ctl", "-D", "data", "-l", "log", "-o", f"-p {port} -h 127.0.0.1 -k {folder} -c ssl=on", "start")
-        try:
-            yield url, folder / "data" / "server.crt", lambda sql: run(programs / "psql", "-v", "ON_ERROR_STOP=1", url, text=sql)
-        finally:
-            run(programs / "pg_ctl", "-D", "data", "-m", "immediate", "stop")
 
 
 def check_kinds(target: Server, url: str) -> None:
@@ -106,7 +79,8 @@ def check_kinds(target: Server, url: str) -> None:
     assert full["vector"] == {"Half": [0.099975586, 2], "free": [1e-7, 2, 3], "words": {"indices": [0, 8], "values": [0.5, 2]}}
     assert full["payload"] == {"price": 1.5, "tags": ["x", "y"], "made at": "2020-01-02T03:04:00+00:00", "p": {"a": [None]}}
     indexes = call(target, "GET", "/collections/kinds")["payload_schema"]
-    assert {field: (index["data_type"], index["points"]) for field, index in indexes.items()} == {'"made at"': ("datetime", 1), "tags": ("keyword", 1)}
+    found = {field: (index["data_type"], index["points"]) for field, index in indexes.items()}
+    assert found == {'"made at"': ("datetime", 1), "tags": ("keyword", 1)}
 
 
 def from_postgres(target: Server, words: pathlib.Path, programs: pathlib.Path, rows: int) -> int:
@@ -117,7 +91,8 @@ def from_postgres(target: Server, words: pathlib.Path, programs: pathlib.Path, r
         check_kinds(target, url)
         table = f"CREATE TABLE words (id bigint PRIMARY KEY, title text, embedding vector({len(points[0])}));"
         lines = "".join(f"{key}\tword {key}\t{vector.tolist()}\n" for key, vector in points.items())
-        run_sql(f"{table}\nCOPY words FROM STDIN;\n{lines}\\.\nCREATE INDEX ON words USING ivfflat (embedding vector_cosine_ops) WITH (lists = 2);")
+        run_sql(f"{table}\nCOPY words FROM STDIN;\n{lines}\\.\n")
+        run_sql("CREATE INDEX ON words USING ivfflat (embedding vector_cosine_ops) WITH (lists = 2);")
         migrate(target, url, "--table", "words", "--from-ca-cert", str(certificate))
     assert call(target, "GET", f"/collections/words/points/{rows - 1}")["payload"] == {"title": f"word {rows - 1}"}
     return differing(target, points)

@@ -1,7 +1,7 @@
 """`quiver migrate` copies what a source has, follows its writes, and leaves other collections alone.
 
 Another Quiver stands in for the old server. stores/make.py says how the files of other programs were made; what needs
-PostgreSQL is checked by benches/migrate.py.
+PostgreSQL is checked by test_migrate_postgres.py.
 """
 
 import contextlib
@@ -13,6 +13,7 @@ import pathlib
 import subprocess
 import tarfile
 import threading
+import urllib.parse
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -62,14 +63,19 @@ def alias(server: Server, name: str, collection: str) -> None:
 
 
 @contextlib.contextmanager
-def proxy(server: Server, before: Callable[[str, str | None], int | None]) -> Iterator[str]:
-    """Calls `before` with each request's line and key, and passes the request on unless that returns a status."""
+def proxy(server: Server, before: Callable[[str, str | None], int | None], searched: Server | None = None) -> Iterator[str]:
+    """Calls `before` with each request's line and key, and passes the request on unless that returns a status.
+
+    Searches go to `searched` if it is given.
+    """
 
     class Handler(http.server.BaseHTTPRequestHandler):
         def answer(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "null")
             status = before(f"{self.command} {self.path}", self.headers.get("api-key"))
-            text = json.dumps({} if status else {"result": call(server, self.command, self.path, body)}).encode()
+            path = urllib.parse.urlsplit(self.path)._replace(scheme="", netloc="").geturl()
+            asked = searched if searched and path.endswith("/query") else server
+            text = json.dumps({} if status else {"result": call(asked, self.command, path, body)}).encode()
             with contextlib.suppress(ConnectionError):
                 self.send_response(status or 200)
                 self.send_header("Content-Length", str(len(text)))
@@ -98,7 +104,8 @@ def test_settings_indexes_aliases_and_every_kind_of_point(old: Server, new: Serv
     settings |= {"replication_factor": 3, "write_consistency_factor": 2, "on_disk_payload": False}
     settings |= {"optimizers_config": {"indexing_threshold": 123}, "quantization_config": {"scalar": {"type": "int8"}}}
     call(old, "PUT", f"/collections/{name}", settings)
-    vector = {"angle": [1, 2, 3], "half": [0.1, 7], "bytes": [3, 255], "rows": [[1, 2], [3, 1e-30]], "words": {"indices": [9, 2], "values": [1, 2]}}
+    vector = {"angle": [1, 2, 3], "half": [0.1, 7], "bytes": [3, 255], "rows": [[1, 2], [3, 1e-30]]}
+    vector |= {"words": {"indices": [9, 2], "values": [1, 2]}}
     payload = {"title": "Émile", "deep": {"list": [1, 2.5, None, 2**63 - 1]}}
     ids = [0, 2**64 - 1, "5c56c793-69f3-4fbf-87e6-c4bf54c28c26", "docs/a.md#1", "7"]
     upsert(old, name, [{"id": key, "vector": vector, "payload": payload} for key in ids] + [{"id": 7, "vector": {}}])
@@ -110,8 +117,10 @@ def test_settings_indexes_aliases_and_every_kind_of_point(old: Server, new: Serv
     monkeypatch.setenv("QUIVER__SERVICE__API_KEY", "of-the-target")
     requests = set()
     with proxy(old, lambda line, key: requests.add((line.replace(name, "C"), key))) as url:
-        assert "both have 6 points" in migrate(new, url, "--collection", name)
-    assert requests == {(line, "") for line in ["GET /collections", "GET /collections/C", "POST /collections/C/points/scroll", "GET /aliases"]}
+        printed = migrate(new, url, "--collection", name)
+    assert "both have 6 points" in printed and "12 exact searches have the same scores" in printed
+    reads = ["GET /collections", "GET /collections/C", "POST /collections/C/points/scroll", "POST /collections/C/points/query"]
+    assert requests == {(line, "") for line in [*reads, "GET /aliases"]}
     source, copy = (call(server, "GET", f"/collections/{name}") for server in (old, new))
     assert (copy["config"], copy["payload_schema"]) == (source["config"], source["payload_schema"])
     assert points(new, f"{name}-alias", limit=4) + points(new, name, limit=4, offset=before[4]["id"]) == before
@@ -136,7 +145,8 @@ def test_writes_behind_the_scroll_and_a_busy_source(old: Server, new: Server, na
     def write(line: str, _: str | None) -> int | None:
         scrolls.extend([line] * line.endswith("scroll"))
         if len(scrolls) == 3:
-            upsert(old, name, [{"id": 1, "vector": [1, 0.1], "payload": {"key": "other"}}, {"id": 2, "vector": [2, 0.2], "payload": {"key": 2}}])
+            upsert(old, name, [{"id": 1, "vector": [1, 0.1], "payload": {"key": "other"}}])
+            upsert(old, name, [{"id": 2, "vector": [2, 0.2], "payload": {"key": 2}}])
             call(old, "POST", f"/collections/{name}/points/delete?wait=true", {"points": [3]})
         return 503 if len(scrolls) == 2 else None
 
@@ -152,6 +162,38 @@ def test_a_source_that_never_rests_is_not_called_equal(old: Server, new: Server,
         assert "stop the writes" in migrate(new, url, "--collection", name, code=2)
         keys.clear()
         migrate(new, url, "--collection", name)
+    assert points(new, name) == points(old, name)
+
+
+def test_a_source_with_other_scores_is_not_called_equal(old: Server, new: Server, name: str) -> None:
+    fill(old, name)
+    with Server() as other, proxy(old, lambda *_: None, searched=other) as url:
+        fill(other, name, 40)
+        printed = migrate(new, url, "--collection", name, code=2)
+    assert "the points are equal, but a search" in printed and "both have" not in printed
+    assert "migrating_from" in call(new, "GET", f"/collections/{name}")["config"]["metadata"]
+
+
+def test_a_source_that_refuses_exact_searches_is_still_copied(old: Server, new: Server, name: str) -> None:
+    fill(old, name)
+    call(old, "PATCH", f"/collections/{name}", {"strict_mode_config": {"enabled": True, "search_allow_exact": False}})
+    printed = migrate(new, old.url, "--collection", name)
+    assert "searches could not be compared" in printed and "both have 50 points" in printed
+
+
+def test_only_a_remote_source_is_reached_through_the_proxy(old: Server, new: Server, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill(old, name)
+    requests = []
+    with proxy(old, lambda line, _: requests.append(line)) as url, monkeypatch.context() as patch:
+        for variable in [variable for variable in os.environ if variable.lower().endswith("_proxy")]:
+            patch.delenv(variable)
+        patch.setenv("HTTP_PROXY", url)
+        assert "both have 50 points" in migrate(new, "http://source.invalid:6333", "--collection", name)
+        assert all(" http://source.invalid:6333/" in line for line in requests)
+        requests.clear()
+        for host in ["127.0.0.1", "localhost"]:
+            migrate(new, f"http://{host}:{old.http_port}", "--collection", name)
+        assert not requests
     assert points(new, name) == points(old, name)
 
 
@@ -223,7 +265,7 @@ def test_hnswlib(new: Server, tmp_path: pathlib.Path) -> None:
     assert_holds(new, "items", expected)
 
 
-@pytest.mark.parametrize("store", ["chroma-0.5.3", "chroma-1.5.9"])
+@pytest.mark.parametrize("store", ["chroma-0.4.14", "chroma-0.4.24", "chroma-0.5.3", "chroma-1.5.9"])
 def test_chroma(tmp_path: pathlib.Path, store: str) -> None:
     collections = unpacked(store, tmp_path)
     with Server() as new:

@@ -1,12 +1,12 @@
 //! A client of one node's REST API.
 
 use std::error::Error;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use reqwest::blocking;
 use reqwest::header::{HeaderMap, HeaderValue};
-use reqwest::{Certificate, Identity, StatusCode, Url};
+use reqwest::{Certificate, Identity, StatusCode, Url, blocking};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -59,7 +59,21 @@ struct ErrorStatus {
 }
 
 impl Client {
+    /// A client that connects directly.
     pub(crate) fn new(flags: &Connection) -> Result<Client, Failure> {
+        Client::build(flags, blocking::Client::builder().no_proxy())
+    }
+
+    /// A client that follows `HTTP_PROXY`, `HTTPS_PROXY`, `ALL_PROXY` and `NO_PROXY`, unless the server is on this machine.
+    pub(crate) fn with_proxy(flags: &Connection) -> Result<Client, Failure> {
+        let url = Url::parse(&flags.url).ok();
+        let host = url.as_ref().and_then(Url::host_str).unwrap_or_default().trim_matches(['[', ']']);
+        let is_local =
+            host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback() || ip.is_unspecified());
+        if is_local { Client::new(flags) } else { Client::build(flags, blocking::Client::builder()) }
+    }
+
+    fn build(flags: &Connection, http: blocking::ClientBuilder) -> Result<Client, Failure> {
         // Fails if a provider is installed already, which is fine.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let scheme = if flags.url.contains("://") { "" } else { "http://" };
@@ -73,7 +87,7 @@ impl Client {
             headers.insert("api-key", key);
         }
         let timeout = Duration::from_secs(flags.timeout);
-        let mut http = blocking::Client::builder().default_headers(headers).timeout(timeout).no_proxy();
+        let mut http = http.default_headers(headers).timeout(timeout);
         if let Some(path) = &flags.ca_cert {
             http = http.tls_certs_only(from_file(path, Certificate::from_pem_bundle)?);
         } else if !url.to_ascii_lowercase().starts_with("https://") {

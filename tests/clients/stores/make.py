@@ -3,7 +3,10 @@
 
     python3 make.py faiss        # needs faiss-cpu; made with 1.16.1
     python3 make.py hnswlib      # needs hnswlib; made with 0.8.0
-    python3 make.py chroma       # needs chromadb; made with 0.5.3 and with 1.5.9
+    python3 make.py chroma       # needs chromadb; made with 0.4.14 and 0.4.24 (both need numpy<2), 0.5.3 and 1.5.9
+
+Chroma 0.x writes uninitialized memory to its files. Run it with `env -i MALLOC_PERTURB_=255` to keep the archive small.
+The archives of Chroma 0.5.3 and 1.5.9 do not have the collection `modified`.
 """
 
 import json
@@ -72,7 +75,8 @@ def make_chroma(folder: pathlib.Path) -> tuple[str, Expected]:
     client, expected = chromadb.PersistentClient(str(folder / "chroma"), chromadb.Settings(anonymized_telemetry=False)), {}
     is_old = chromadb.__version__.startswith("0.")
     # The graph is saved every 8 writes, or never: some vectors or all are only in the log.
-    for name, space, distance, saved_every in [("notes", "l2", "Euclid", 8), ("angles", "cosine", "Cosine", 8), ("fresh", "ip", "Dot", 1000)]:
+    kinds = [("notes", "l2", "Euclid", 8), ("angles", "cosine", "Cosine", 8), ("fresh", "ip", "Dot", 1000)]
+    for name, space, distance, saved_every in kinds:
         metadata = {"owner": "me", "hnsw:space": space, "hnsw:sync_threshold": saved_every, "hnsw:batch_size": 4}
         made = client.create_collection(name, metadata=metadata, embedding_function=None)
         for number, vector in enumerate(VECTORS[:25].tolist()):
@@ -87,8 +91,15 @@ def make_chroma(folder: pathlib.Path) -> tuple[str, Expected]:
         made.update("note-6", metadatas={"number": -6})
         made.upsert("note-1", VECTORS[33].tolist())
         got = made.get(include=["embeddings", "metadatas", "documents"])
-        payloads = [(about or {}) | ({"text": text} if text else {}) for about, text in zip(got["metadatas"], got["documents"], strict=True)]
+        records = zip(got["metadatas"], got["documents"], strict=True)
+        payloads = [(about or {}) | ({"text": text} if text else {}) for about, text in records]
         expected[name] = collection(distance, got["ids"], got["embeddings"], payloads)
+    # Replacing the metadata removes `hnsw:space` from the collection, but the index still uses that space.
+    made = client.create_collection("modified", metadata={"hnsw:space": "cosine"}, embedding_function=None)
+    made.add(["a", "b"], VECTORS[:2].tolist())
+    made.modify(metadata={"owner": "me"})
+    assert made.query((VECTORS[0] * 9).tolist(), n_results=1)["distances"][0][0] < 1e-5
+    expected["modified"] = collection("Cosine", ["a", "b"], VECTORS[:2])
     return f"chroma-{chromadb.__version__}", expected
 
 

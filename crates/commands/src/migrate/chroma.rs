@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 
-use rusqlite::types::ValueRef;
+use rusqlite::types::{FromSql, ValueRef};
 use rusqlite::{Connection, OpenFlags, OptionalExtension, Row};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -18,13 +18,16 @@ use crate::Failure;
 
 const DATABASE: &str = "chroma.sqlite3";
 
-/// With the name, the names of the tenant and the database unless they are the default ones.
 const COLLECTIONS: &str = "
-    SELECT c.id, iif(d.tenant_id = 'default_tenant', '', d.tenant_id || '.')
-            || iif(d.name = 'default_database', '', d.name || '.') || c.name,
+    SELECT c.id, c.name,
         (SELECT id FROM segments WHERE collection = c.id AND scope = 'METADATA'),
         (SELECT id FROM segments WHERE collection = c.id AND scope = 'VECTOR')
-    FROM collections c JOIN databases d ON d.id = c.database_id";
+    FROM collections c";
+
+/// The names of a collection's tenant and database, unless they are the default ones. Early versions have neither.
+const PREFIX: &str = "
+    SELECT iif(d.tenant_id = 'default_tenant', '', d.tenant_id || '.') || iif(d.name = 'default_database', '', d.name || '.')
+    FROM collections c JOIN databases d ON d.id = c.database_id WHERE c.id = ?";
 
 // The operations of the log.
 const ADD: i64 = 0;
@@ -78,10 +81,21 @@ pub(super) fn collections(folder: &Path) -> Result<Vec<Box<dyn Source>>, Failure
     with_database(folder, |database| {
         let folder = folder.canonicalize()?;
         let collection = |row: &Row| {
-            let (id, name, record_segment, vector_segment) = row.try_into()?;
-            Ok(Box::new(Collection { folder: folder.clone(), id, name, record_segment, vector_segment }) as _)
+            let (id, mut name, record_segment, vector_segment): (String, String, _, _) = row.try_into()?;
+            if database.table_exists(None, "databases")? {
+                // The collections of a deleted database may remain.
+                let Some(prefix) = database.query_row(PREFIX, [&id], |row| row.get::<_, String>(0)).optional()? else {
+                    return Ok(None);
+                };
+                name.insert_str(0, &prefix);
+            }
+            Ok(Some(Box::new(Collection { folder: folder.clone(), id, name, record_segment, vector_segment }) as _))
         };
-        Ok(database.prepare(COLLECTIONS)?.query_map([], collection)?.collect::<Result<_, _>>()?)
+        Ok(database
+            .prepare(COLLECTIONS)?
+            .query_map([], collection)?
+            .filter_map(Result::transpose)
+            .collect::<Result<_, _>>()?)
     })
 }
 
@@ -96,15 +110,19 @@ impl Source for Collection {
 
     fn schema(&mut self) -> Result<Schema, Failure> {
         with_database(&self.folder, |database| {
-            let all = "SELECT key, str_value, int_value, float_value, bool_value FROM collection_metadata";
-            let mut metadata = Map::from_iter(entries(database, &format!("{all} WHERE collection_id = ?"), &self.id)?);
+            let mut metadata = Map::from_iter(entries(database, "collection_metadata", "collection_id", &self.id)?);
+            // The index keeps the space that it was created with, even if the collection's metadata is replaced.
+            let of_index = Map::from_iter(entries(database, "segment_metadata", "segment_id", &self.vector_segment)?);
             let (size, space) = database.query_row("SELECT * FROM collections WHERE id = ?", [&self.id], |row| {
                 let setting = |column: &str, pointer: &str| {
                     let settings: Value = serde_json::from_str(&row.get::<_, String>(column).ok()?).ok()?;
                     settings.pointer(pointer).cloned()
                 };
                 // Each generation of Chroma has it in another place.
-                let space = setting("schema_str", "/keys/#embedding/float_list/vector_index/config/space")
+                let space = of_index
+                    .get("hnsw:space")
+                    .cloned()
+                    .or_else(|| setting("schema_str", "/keys/#embedding/float_list/vector_index/config/space"))
                     .or_else(|| setting("config_json_str", "/vector_index/hnsw/space"))
                     .or_else(|| metadata.get("hnsw:space").cloned());
                 Ok((row.get::<_, Option<u32>>("dimension")?, space))
@@ -141,22 +159,32 @@ impl Source for Collection {
     }
 }
 
-/// The rows of a query for a key, and for a text, an integer, a float and a boolean, of which one is set.
-fn entries(database: &Connection, query: &str, owner: impl rusqlite::ToSql) -> Outcome<Vec<(String, Value)>> {
+/// Returns the keys and values of a metadata table whose `column` is `owner`. Its value columns differ between versions.
+fn entries(
+    database: &Connection,
+    table: &str,
+    column: &str,
+    owner: impl rusqlite::ToSql,
+) -> Outcome<Vec<(String, Value)>> {
     let entry = |row: &Row| {
-        let (key, text, integer, float, boolean): (_, Option<String>, Option<i64>, Option<f64>, Option<bool>) =
-            row.try_into()?;
-        let values = [json!(text), json!(boolean), json!(integer), json!(float)];
-        Ok((key, values.into_iter().find(|value| !value.is_null()).unwrap_or_default()))
+        let values = [
+            json!(cell::<String>(row, "string_value")?.or(cell(row, "str_value")?)),
+            json!(cell::<bool>(row, "bool_value")?),
+            json!(cell::<i64>(row, "int_value")?),
+            json!(cell::<f64>(row, "float_value")?),
+        ];
+        Ok((row.get("key")?, values.into_iter().find(|value| !value.is_null()).unwrap_or_default()))
     };
-    Ok(database.prepare(query)?.query_map([owner], entry)?.collect::<Result<_, _>>()?)
+    let query = format!("SELECT * FROM {table} WHERE {column} = ? ORDER BY rowid");
+    Ok(database.prepare(&query)?.query_map([owner], entry)?.collect::<Result<_, _>>()?)
+}
+
+fn cell<T: FromSql>(row: &Row, column: &str) -> rusqlite::Result<Option<T>> {
+    row.as_ref().column_index(column).map_or(Ok(None), |index| row.get(index))
 }
 
 fn payload(database: &Connection, record: i64, has_arrays: bool) -> Outcome<Map<String, Value>> {
-    let from = |table: &str| {
-        let columns = "key, string_value, int_value, float_value, bool_value";
-        entries(database, &format!("SELECT {columns} FROM {table} WHERE id = ? ORDER BY rowid"), record)
-    };
+    let from = |table: &str| entries(database, table, "id", record);
     let mut payload = Map::from_iter(from("embedding_metadata")?);
     for (key, item) in if has_arrays { from("embedding_metadata_array")? } else { Vec::new() } {
         match payload.get_mut(&key) {

@@ -1,6 +1,7 @@
 //! `quiver migrate`: copies collections from a server of the protocol, or from another store of vectors.
 
 mod source;
+mod searches;
 mod server;
 mod pgvector;
 mod binary;
@@ -17,6 +18,7 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use self::pass::{Pass, Tally};
+use self::searches::Verdict;
 use self::server::Server;
 use self::source::{Distance, Source};
 use self::target::Target;
@@ -44,6 +46,9 @@ pub struct Flags {
     /// Maximum number of passes. The migration fails if every pass finds that the source has changed
     #[arg(long, default_value = "3", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(2..))]
     passes: u32,
+    /// Finish without comparing the results of some exact searches in the source and the copy
+    #[arg(long)]
+    no_searches: bool,
     /// Number of points per request [default: depends on the vector size, at most 2000]
     #[arg(long, value_name = "NUMBER")]
     batch: Option<NonZeroUsize>,
@@ -127,7 +132,9 @@ fn chosen(mut sources: Sources, flags: &Flags) -> Result<Sources, Failure> {
 /// Makes passes until one finds no difference.
 fn copy(source: &mut dyn Source, target: &Target, flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
     let name = target.name;
-    let writes = target.claim(&source.schema()?, &source.origin())? || flags.overwrite;
+    let (schema, points) = (source.schema()?, Points { client: target.client, collection: name });
+    schema.notes.iter().try_for_each(|note| writeln!(out, "{name}: {note}"))?;
+    let writes = target.claim(&schema, &source.origin())? || flags.overwrite;
     let foreign = |how: &str| {
         let advice = "`--as` names another collection, `--overwrite` makes this one equal to the source";
         Failure::Refused(format!("it exists, and is left as it is: {how}; {advice}"))
@@ -140,7 +147,7 @@ fn copy(source: &mut dyn Source, target: &Target, flags: &Flags, out: &mut dyn W
             return Err(foreign("it lacks shard keys of the source"));
         }
         let pass = Pass {
-            target: Points { client: target.client, collection: name },
+            target: points,
             writes,
             batch: flags.batch.map_or_else(|| schema.batch(), NonZeroUsize::get),
             progress: Progress::new(format!("{name}, pass {number}"), schema.points),
@@ -149,6 +156,20 @@ fn copy(source: &mut dyn Source, target: &Target, flags: &Flags, out: &mut dyn W
         drop(pass);
         let Tally { read, missing, changed, surplus, held, digests: [digest, _] } = tally;
         if tally.is_equal() {
+            match if flags.no_searches { Ok(Verdict::Same(0)) } else { searches::compare(source, &schema, points) } {
+                Ok(Verdict::Same(0)) => {}
+                Ok(Verdict::Same(count)) => {
+                    writeln!(out, "{name}: {count} exact searches have the same scores on both sides")?
+                }
+                // The source may have been changed since the pass.
+                Ok(Verdict::Different(_)) if number < flags.passes => continue,
+                Ok(Verdict::Different(how)) => {
+                    return Err(Failure::Refused(format!(
+                        "the points are equal, but {how}; `--no-searches` accepts that"
+                    )));
+                }
+                Err(why) => writeln!(out, "{name}: searches could not be compared: {why}")?,
+            }
             if writes {
                 target.finish(&schema)?;
             }

@@ -14,13 +14,16 @@ use serde_json::{Value, json};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::Flags;
+use super::searches::Search;
 use super::source::{Distance, Point, Schema, Sink, Source, signed_id, text_id};
 use crate::Failure;
 use crate::client::with_causes;
 
-/// Tables and views with a vector: the name, as SQL spells it, too. A partition is read through its parent.
+/// Tables and views with a vector: the name, its spelling in SQL, the OID, and whether other tables inherit from it.
+/// A partition is read through its parent.
 const TABLES: &str = "
-    SELECT CASE WHEN pg_table_is_visible(c.oid) THEN '' ELSE n.nspname || '.' END || c.relname, c.oid::regclass::text
+    SELECT CASE WHEN pg_table_is_visible(c.oid) THEN '' ELSE n.nspname || '.' END || c.relname, c.oid::regclass::text,
+        c.oid, c.relkind = 'r' AND c.relhassubclass
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE (c.relkind IN ('r', 'p') AND NOT c.relispartition OR $1 AND c.relkind IN ('r', 'v', 'm', 'f')) AND EXISTS (
         SELECT FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
@@ -32,13 +35,21 @@ const COLUMNS: &str = "
         EXISTS (SELECT FROM pg_index i
             WHERE i.indrelid = a.attrelid AND i.indisprimary AND i.indnkeyatts = 1 AND i.indkey[0] = a.attnum),
         ARRAY(SELECT DISTINCT o.opcname::text FROM pg_index i JOIN pg_opclass o ON o.oid = i.indclass[0]
-            WHERE i.indrelid = a.attrelid AND i.indkey[0] = a.attnum)
+            WHERE i.indrelid = a.attrelid AND (i.indkey[0] = a.attnum
+                OR i.indkey[0] = 0 AND t.typname IN ('vector', 'halfvec')
+                    AND strpos(pg_get_indexdef(i.indexrelid, 1, true), '(' || quote_ident(a.attname) || '::') = 1))
     FROM pg_attribute a JOIN pg_type t ON t.oid = a.atttypid
     WHERE a.attrelid = $1::text::regclass AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attnum";
 
-/// Rows that a policy hides are an error, not left out. Floats are printed with all their digits.
-const SESSION: &str =
-    "SET default_transaction_read_only = on; SET row_security = off; SET extra_float_digits = 3; SET timezone = 'UTC'";
+/// Rows that a policy hides are an error, not left out. Floats are printed with all their digits. A pass is one long statement.
+const SESSION: &str = "
+    SET default_transaction_read_only = on; SET row_security = off; SET extra_float_digits = 3; SET timezone = 'UTC';
+    SET statement_timeout = 0; SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'transaction_timeout'";
+
+/// The functions of pgvector may be in a schema of their own.
+const FIND_FUNCTIONS: &str = "
+    SELECT set_config('search_path', current_setting('search_path') || ',' || extnamespace::regnamespace, false)
+    FROM pg_extension WHERE extname = 'vector'";
 
 struct Database {
     config: Config,
@@ -49,6 +60,8 @@ struct Table {
     database: Arc<Database>,
     name: String,
     sql: String,
+    /// The `FROM` and `WHERE` clauses that select its rows as `t`.
+    rows: String,
     id_column: Option<String>,
     distance: Option<Distance>,
 }
@@ -60,7 +73,7 @@ struct Column {
     /// Of a vector; negative if its type has none.
     size: i32,
     is_key: bool,
-    /// The operator classes of the indexes that begin with it.
+    /// The operator classes of the indexes that begin with it, or with a cast of its vectors.
     indexes: Vec<String>,
 }
 
@@ -83,9 +96,19 @@ pub(super) fn tables(flags: &Flags) -> Result<Vec<Box<dyn Source>>, Failure> {
     let database = Arc::new(Database { config, tls: tls(flags.from_ca_cert.as_deref())? });
     // A view repeats the rows of a table, so it is copied only if it is named.
     let rows = database.connect()?.query(TABLES, &[&!flags.collection.is_empty()]).map_err(failure)?;
+    let copied = rows.iter().filter(|row| flags.collection.is_empty() || flags.collection.contains(&row.get(0)));
+    let copied: Vec<String> = copied.map(|row| row.get::<_, u32>(2).to_string()).collect();
     let table = |row: &Row| {
         let (database, id_column, distance) = (database.clone(), flags.id_column.clone(), flags.distance);
-        Ok(Box::new(Table { database, name: row.try_get(0)?, sql: row.try_get(1)?, id_column, distance }) as _)
+        let (sql, oid): (String, u32) = (row.try_get(1)?, row.try_get(2)?);
+        // A parent also shows the rows of its children, which may be copied by themselves.
+        let own = format!(
+            "t.tableoid IN (WITH RECURSIVE own(id) AS (SELECT {oid}::oid UNION
+                SELECT inhrelid FROM pg_inherits JOIN own ON inhparent = id WHERE inhrelid NOT IN ({})) SELECT id FROM own)",
+            copied.join(", ")
+        );
+        let rows = format!("FROM {sql} t WHERE {}", if row.try_get(3)? { &own } else { "true" });
+        Ok(Box::new(Table { database, name: row.try_get(0)?, sql, rows, id_column, distance }) as _)
     };
     rows.iter().map(table).collect::<Result<_, _>>().map_err(failure)
 }
@@ -269,7 +292,20 @@ impl Source for Table {
         let estimate = "SELECT greatest(reltuples, 0)::int8 FROM pg_class WHERE oid = $1::text::regclass";
         let points: i64 = client.query_one(estimate, &[&self.sql]).and_then(|row| row.try_get(0)).map_err(failure)?;
         let indexes = columns.payload.iter().filter_map(index).collect();
-        Ok(Schema { settings, indexes, shard_keys: None, points: points.unsigned_abs() })
+        let unsearchable = columns
+            .payload
+            .iter()
+            .filter(|column| matches!(&*column.kind, "_vector" | "_halfvec" | "_sparsevec" | "bit"));
+        let note = |column: &Column| {
+            format!("the column {} is copied as payload, so its vectors cannot be searched", column.name)
+        };
+        Ok(Schema {
+            settings,
+            indexes,
+            shard_keys: None,
+            points: points.unsigned_abs(),
+            notes: unsearchable.map(note).collect(),
+        })
     }
 
     /// By one statement, which sees the table as it is at one moment.
@@ -278,14 +314,36 @@ impl Source for Table {
         let columns = self.columns(&mut client)?;
         let payload: Vec<_> = columns.payload.iter().map(|column| format!("t.{}", column.sql)).collect();
         let vectors: String = columns.vectors.iter().map(|column| format!(", t.{}::text", column.sql)).collect();
-        let (id, payload, table) = (&columns.id.sql, payload.join(", "), &self.sql);
-        let select = format!(
-            "SELECT t.{id}::text, (SELECT to_json(p.*) FROM (SELECT {payload}) p)::text{vectors} FROM {table} t"
-        );
+        let (id, payload, rows) = (&columns.id.sql, payload.join(", "), &self.rows);
+        let select =
+            format!("SELECT t.{id}::text, (SELECT to_json(p.*) FROM (SELECT {payload}) p)::text{vectors} {rows}");
         let mut rows = client.query_raw(&select, [0; 0]).map_err(failure)?;
         while let Some(row) = rows.next().map_err(failure)? {
             sink(columns.point(&row)?)?;
         }
         Ok(())
+    }
+
+    /// No index serves these expressions, so the search is exact.
+    fn search(&mut self, Search { using, vector, limit }: &Search) -> Result<Option<Vec<f64>>, Failure> {
+        let mut client = self.database.connect()?;
+        let columns = self.columns(&mut client)?;
+        let Some(column) = columns.vectors.iter().find(|column| columns.vector_name(column) == *using) else {
+            return Ok(None);
+        };
+        client.batch_execute(FIND_FUNCTIONS).map_err(failure)?;
+        let both = format!("t.{}, $1::text::{}", column.sql, column.kind);
+        let (score, order) = match self.distance.or(column.distance()) {
+            // The similarity to a zero vector is NaN there, and 0 here.
+            Some(Distance::Cosine) => (format!("coalesce(1 - nullif(cosine_distance({both}), 'NaN'), 0)"), "DESC"),
+            Some(Distance::Dot) => (format!("inner_product({both})"), "DESC"),
+            Some(Distance::Euclid) => (format!("l2_distance({both})"), "ASC"),
+            Some(Distance::Manhattan) => (format!("l1_distance({both})"), "ASC"),
+            None => return Ok(None),
+        };
+        let select =
+            format!("SELECT {score} {} AND t.{} IS NOT NULL ORDER BY 1 {order} LIMIT {limit}", self.rows, column.sql);
+        let rows = client.query(&select, &[&vector.to_string()]).map_err(failure)?;
+        rows.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>().map(Some).map_err(failure)
     }
 }

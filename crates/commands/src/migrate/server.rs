@@ -7,6 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::Flags;
+use super::searches::Search;
 use super::source::{Schema, Sink, Source};
 use crate::Failure;
 use crate::client::{Client, Connection};
@@ -38,7 +39,7 @@ impl Server {
             cert: None,
             timeout: flags.connection.timeout,
         };
-        Client::new(&connection).map(|client| Server { client }).map_err(of_source)
+        Client::with_proxy(&connection).map(|client| Server { client }).map_err(of_source)
     }
 
     pub(super) fn collections(&self) -> Result<Vec<Box<dyn Source>>, Failure> {
@@ -70,6 +71,10 @@ impl Source for Collection {
         let request = json!({ "limit": batch, "with_payload": true, "with_vector": true, "shard_key": shard_key });
         let mut pages = Points { client: &self.client, collection: &self.name }.pages(request);
         pages.try_for_each(|page| page.map_err(of_source)?.points.into_iter().try_for_each(&mut *sink))
+    }
+
+    fn search(&mut self, search: &Search) -> Result<Option<Vec<f64>>, Failure> {
+        search.run(Points { client: &self.client, collection: &self.name }).map(Some).map_err(of_source)
     }
 }
 
@@ -121,6 +126,7 @@ pub(super) fn describe(client: &Client, name: &str) -> Result<Schema, Failure> {
         shard_keys: (settings["sharding_method"] == "custom").then(|| shard_keys(client, name)).transpose()?,
         points: info["points_count"].as_u64().unwrap_or(0),
         settings,
+        notes: Vec::new(),
     })
 }
 

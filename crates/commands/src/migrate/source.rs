@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
+use super::searches::Search;
 use crate::Failure;
 use crate::points::PointId;
 
@@ -30,6 +31,11 @@ pub(super) trait Source: Send {
 
     /// All points, or those of a shard key. A source that reads in pages asks for `batch` points at once.
     fn read(&mut self, shard_key: Option<&Value>, batch: usize, sink: Sink) -> Result<(), Failure>;
+
+    /// Returns the scores of the nearest points as the protocol defines them, or `None` if the source cannot search.
+    fn search(&mut self, _search: &Search) -> Result<Option<Vec<f64>>, Failure> {
+        Ok(None)
+    }
 }
 
 /// A collection without its points.
@@ -43,6 +49,8 @@ pub(super) struct Schema {
     pub(super) shard_keys: Option<Vec<(Value, u64)>>,
     /// An estimate of the number of points.
     pub(super) points: u64,
+    /// What is copied in another form than the user may expect.
+    pub(super) notes: Vec<String>,
 }
 
 impl Schema {
