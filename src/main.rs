@@ -58,7 +58,7 @@ enum Command {
 fn main() {
     match Cli::parse().command {
         Command::Serve(flags) => end(serve(&flags), Failure::exit_code),
-        Command::Import(flags) => end(import::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
+        Command::Import(flags) => end(import::run_isolated(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Export(flags) => end(export::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Migrate(flags) => end(migrate::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Eval(flags) => end(eval::run(&flags, &mut io::stdout()), CommandFailure::exit_code),

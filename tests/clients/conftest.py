@@ -13,6 +13,7 @@ from qdrant_client import QdrantClient
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent))
 
+from importing import Importer
 from quiver_server import Server
 
 _serial = itertools.count()
@@ -47,3 +48,8 @@ def client(server, transport):
 def name():
     """The name of a collection that no other test uses."""
     return f"test-{next(_serial)}"
+
+
+@pytest.fixture
+def importer(server, name, tmp_path):
+    return Importer(server, name, tmp_path)

@@ -5,7 +5,6 @@ import datetime
 import gzip
 import io
 import json
-import pathlib
 import shutil
 import struct
 import subprocess
@@ -15,54 +14,8 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from quiver_server import REPOSITORY, Server
-from rest_calls import call
-
-Point = dict[str, Any]
-
-
-class Importer:
-    """Imports into one collection, from one folder."""
-
-    def __init__(self, server: Server, name: str, folder: pathlib.Path) -> None:
-        self.server, self.name, self.folder = server, name, folder
-
-    def write(self, path: str, content: str | bytes) -> str:
-        (self.folder / path).parent.mkdir(parents=True, exist_ok=True)
-        (self.folder / path).write_bytes(content.encode() if isinstance(content, str) else content)
-        return path
-
-    def command(self, *arguments: str) -> list[str]:
-        return [str(self.server.binary), "import", self.name, *arguments, "--url", self.server.url]
-
-    def run(self, *arguments: str, code: int = 0) -> str:
-        done = subprocess.run(self.command(*arguments), cwd=self.folder, capture_output=True, text=True, timeout=120, check=False)
-        assert done.returncode == code and "panicked" not in done.stderr, done.stdout + done.stderr
-        return done.stdout + done.stderr
-
-    def call(self, method: str, part: str, body: object = None) -> Any:
-        return call(self.server, method, f"/collections/{self.name}{part}", body)
-
-    def points(self) -> list[Point]:
-        return self.call("POST", "/points/scroll", {"limit": 100_000, "with_vector": True})["points"]
-
-    def values(self, *keys: str) -> list[tuple[Any, ...]]:
-        return sorted(tuple(point["payload"].get(key) for key in keys) for point in self.points())
-
-    def texts(self) -> list[str]:
-        return [text for (text,) in self.values("text")]
-
-    def check_variants(self, variants: dict[str, bytes], keys: list[str], want: list[tuple[Any, ...]], *flags: str) -> None:
-        """Each of the files gives these values."""
-        self.run(*(self.write(path, content) for path, content in variants.items()), *flags)
-        found = self.values("source", *keys)
-        for path in variants:
-            assert [row[1:] for row in found if row[0] == path] == sorted(want), path
-
-
-@pytest.fixture
-def importer(server: Server, name: str, tmp_path: pathlib.Path) -> Importer:
-    return Importer(server, name, tmp_path)
+from importing import Importer, pdf, shown
+from quiver_server import REPOSITORY
 
 
 def saved(text: str, ending: str) -> dict[str, bytes]:
@@ -100,33 +53,14 @@ def test_passages_know_their_source_heading_and_line(importer: Importer, ending:
     assert config["params"]["sparse_vectors"]["words"]["modifier"] == "idf"
 
 
-def pdf(*pages: str) -> bytes:
-    """A document with these streams of operators."""
-    kids = " ".join(f"{4 + 2 * number} 0 R" for number in range(len(pages)))
-    objects = ["<</Type/Catalog/Pages 2 0 R>>", f"<</Type/Pages/Kids[{kids}]/Count {len(pages)}/MediaBox[0 0 600 800]>>"]
-    objects.append("<</Type/Font/Subtype/Type1/BaseFont/Helvetica/Encoding/WinAnsiEncoding>>")
-    for page in pages:
-        objects.append(f"<</Type/Page/Parent 2 0 R/Resources<</Font<</F 3 0 R>>/XObject<</Self {len(objects) + 2} 0 R>>>>/Contents {len(objects) + 2} 0 R>>")
-        objects.append(f"<</Length {len(page)}>>\nstream\n{page}\nendstream")
-    text, table = "%PDF-1.4\n", "0000000000 65535 f \n"
-    for number, body in enumerate(objects, 1):
-        table += f"{len(text):010} 00000 n \n"
-        text += f"{number} 0 obj\n{body}\nendobj\n"
-    size = len(objects) + 1
-    return f"{text}xref\n0 {size}\n{table}trailer\n<</Size {size}/Root 1 0 R>>\nstartxref\n{len(text)}\n%%EOF\n".encode("cp1252")
-
-
-def shown(text: str, font: str = "F") -> str:
-    return f"BT /{font} 12 Tf 50 700 Td ({text}) Tj ET"
-
-
 def test_a_pdf_is_read_by_pages_and_a_bad_page_is_listed(importer: Importer) -> None:
-    importer.write("docs/a.pdf.gz", gzip.compress(pdf(shown(CAFE), shown("lost", font="Unknown"), shown("Third."), "/Self Do")))
+    damaged = pdf(shown(CAFE), shown("lost"), shown("Third."), "/Self Do").replace(b"/Contents 7", b"/Contents 3")
+    importer.write("docs/a.pdf.gz", gzip.compress(damaged))
     importer.write("docs/scan.pdf", pdf("0 0 9 9 re f"))
     importer.write("docs/cut.pdf", pdf(shown(CAFE))[:200])
     output = importer.run("docs", code=2)
     assert importer.values("page", "text") == [(1, CAFE), (3, "Third.")]
-    assert "page 4: it is damaged: it contains itself" in output
+    assert "page 4: it has no text" in output
     assert "a.pdf.gz: page 2: it is damaged" in output and "scan.pdf: it has no text" in output and "cut.pdf: it is no PDF" in output
 
 
@@ -168,7 +102,7 @@ def test_a_cell_that_keeps_a_column_as_text_is_named(importer: Importer) -> None
 
 def test_rows_that_are_not_taken_are_listed_with_line_and_reason(importer: Importer) -> None:
     importer.write("in/a.csv", 'key,text\n1,"good\nrow"\n\n2,too,many\n3,\n4,\n1,again\nx,fine\n6,"open\n7,lost\n')
-    importer.write("in/b.csv", "key,remark\n1,x\n")
+    importer.write("in/b.csv", "key,amount\n1,2\n")
     importer.write("in/c.jsonl", '{"key": 8, "text": "json"}\n{"key": 9, \n[]\n{"key": -1, "text": "x"}\n')
     importer.write("in/d.txt", "café\n".encode() + "café\n".encode("cp1252"))
     importer.write("in/e.parquet", b"PAR1")
@@ -179,7 +113,7 @@ def test_rows_that_are_not_taken_are_listed_with_line_and_reason(importer: Impor
         "a.csv: lines 6 to 7: it has neither text nor a vector",
         "a.csv: line 8: an earlier row has the id 1",
         "a.csv: line 10: a quote opens here",
-        "b.csv: no column of text or of vectors among: key, remark; name one by `--text`",
+        "b.csv: line 2: no column of text or of vectors among: amount, key; name one by `--text`",
         "c.jsonl: line 2: it is not JSON",
         "c.jsonl: line 3: it is not a JSON object",
         "c.jsonl: line 4: its id is neither",

@@ -8,7 +8,8 @@ use serde_json::{Map, Value, json};
 
 use super::Flags;
 use super::draft::Draft;
-use super::files::{File, Format};
+use super::files::File;
+use super::format::Format;
 use super::input::{Input, Stop};
 use crate::client::Client;
 use crate::export::settings::{self, Settings};
@@ -79,6 +80,10 @@ impl Collection {
             };
         }
         Ok(Collection { dense, sparse: settings.sparse_vectors.keys().cloned().collect(), models })
+    }
+
+    pub(super) fn takes_text(&self) -> bool {
+        !self.models.is_empty()
     }
 
     /// Whether text goes through a neural model, which takes time.
@@ -178,7 +183,8 @@ fn for_vectors(vectors: &Map<String, Value>, distance: &Value) -> Settings {
 fn distance(flags: &Flags, file: &File) -> Value {
     let of_file = match (flags.distance, file.format) {
         (Some(distance), _) => return json!(distance),
-        (None, Format::Hdf5) => Input::new(file, flags).seekable(|path| matrices::distance(path).map_err(Stop::file)),
+        (None, Format::Hdf5) => Input::new(&file.source.path, file.format, file.size, flags)
+            .seekable(|path| matrices::distance(path).map_err(Stop::file)),
         (None, _) => Ok(None),
     };
     of_file.ok().flatten().unwrap_or("Cosine").into()

@@ -5,8 +5,8 @@ use std::io::{self, BufRead, BufReader, Cursor, Read};
 use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
-use super::files::Format;
-use super::input::{Input, Stop};
+use super::format::Format;
+use super::input::{Input, Stop, too_large};
 
 /// The bytes at the beginning that tell text from other data.
 const HEAD_BYTES: u64 = 4096;
@@ -15,18 +15,19 @@ const SAMPLE_BYTES: usize = 1 << 20;
 
 /// The whole text.
 pub(super) fn text(input: &Input) -> Result<String, Stop> {
+    input.check_whole()?;
     Ok(io::read_to_string(open(input, encoding(input)?)?)?)
 }
 
 /// The text as a stream.
 pub(super) fn open(input: &Input, encoding: &'static Encoding) -> io::Result<impl BufRead + use<>> {
-    let (bytes, decoder) = (BufReader::new(input.open()?), Some(encoding.new_decoder()));
+    let (bytes, decoder) = (BufReader::new(LimitedLines::open(input)?), Some(encoding.new_decoder()));
     Ok(BufReader::new(Decoded { bytes, decoder, ready: Cursor::default(), after_return: false, line: 1 }))
 }
 
 /// Reads the file to its end, unless its beginning or a flag tells the encoding.
 pub(super) fn encoding(input: &Input) -> Result<&'static Encoding, Stop> {
-    let (mut bytes, mut head) = (input.open()?, Vec::new());
+    let (mut bytes, mut head) = (LimitedLines::open(input)?, Vec::new());
     bytes.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
     if head.starts_with(&[0xff, 0xfe, 0, 0]) || head.starts_with(&[0, 0, 0xfe, 0xff]) {
         return Err(Stop::file("it is in UTF-32; save it as UTF-8"));
@@ -39,10 +40,15 @@ pub(super) fn encoding(input: &Input) -> Result<&'static Encoding, Stop> {
         (0, 0) => {}
         (even, odd) if odd > head.len() / 4 && odd > even * 10 => return Ok(UTF_16LE),
         (even, odd) if even > head.len() / 4 && even > odd * 10 => return Ok(UTF_16BE),
-        _ if head.starts_with(b"PK") => return Err(Stop::file("it is a ZIP or Office file; save it as text or CSV")),
+        _ if head.starts_with(b"PK") => {
+            return Err(Stop::file("it is a ZIP or Office file; unpack it, or give it its usual extension"));
+        }
+        _ if head.starts_with(&[0xd0, 0xcf]) => {
+            return Err(Stop::file("it is in an old Office format; save it as .docx or .pptx"));
+        }
         _ => return Err(Stop::file("it has NUL bytes, unlike text; `--format` or `--encoding` tells what it is")),
     }
-    let declared = declared(&head).filter(|_| input.file.format == Format::Html);
+    let declared = declared(&head).filter(|_| input.format == Format::Html);
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     let (mut valid, mut invalid, mut first_invalid, mut sampled) = (0, 0, None, 0);
     for (number, line) in (1_u64..).zip(BufReader::new(Cursor::new(head).chain(bytes)).split(b'\n')) {
@@ -65,7 +71,7 @@ pub(super) fn encoding(input: &Input) -> Result<&'static Encoding, Stop> {
         (_, Some(declared)) => Ok(declared),
         _ => {
             let guess = detector.guess(None, Utf8Detection::Deny);
-            input.notes.borrow_mut().insert(format!("it is read as {}; `--encoding` names another", guess.name()));
+            input.note(format!("it is read as {}; `--encoding` names another", guess.name()));
             Ok(guess)
         }
     }
@@ -77,6 +83,28 @@ fn declared(head: &[u8]) -> Option<&'static Encoding> {
     let label = head.split_once("charset=")?.1.trim_start_matches(['"', '\'']);
     let label = label.split(['"', '\'', ' ', ';', '/', '>']).next()?;
     Encoding::for_label_no_replacement(label.as_bytes()).filter(|encoding| encoding.output_encoding() != UTF_8)
+}
+
+/// Fails at a line that is too long to be held in memory.
+struct LimitedLines {
+    bytes: Box<dyn Read>,
+    line_bytes: u64,
+    bytes_max: u64,
+}
+
+impl LimitedLines {
+    fn open(input: &Input) -> io::Result<LimitedLines> {
+        Ok(LimitedLines { bytes: input.open()?, line_bytes: 0, bytes_max: input.bytes_max() })
+    }
+}
+
+impl Read for LimitedLines {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.bytes.read(buffer)?;
+        let has_end = buffer[..count].contains(&b'\n') || buffer[..count].contains(&b'\r');
+        self.line_bytes = if has_end { 0 } else { self.line_bytes + count as u64 };
+        if self.line_bytes > self.bytes_max { Err(too_large("one of its lines", self.bytes_max)) } else { Ok(count) }
+    }
 }
 
 struct Decoded<R> {

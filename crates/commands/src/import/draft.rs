@@ -8,7 +8,8 @@ use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
 use super::Flags;
-use super::files::Source;
+use super::files::File;
+use super::format::Format;
 use super::input::Place;
 use super::passages::{Passage, Splitter, normalized};
 use crate::points::PointId;
@@ -37,18 +38,20 @@ pub(super) enum Rejection {
 /// Makes the points of one file.
 pub(super) struct Drafter<'a> {
     flags: &'a Flags,
-    source: &'a Source,
+    file: &'a File,
+    /// The payload fields of the current document.
+    pub(super) fields: Map<String, Value>,
     /// How often each content has occurred, so that equal ones get ids of their own.
     occurrences: HashMap<[u8; 16], u64>,
 }
 
 impl<'a> Drafter<'a> {
-    pub(super) fn new(flags: &'a Flags, source: &'a Source) -> Drafter<'a> {
-        Drafter { flags, source, occurrences: HashMap::new() }
+    pub(super) fn new(flags: &'a Flags, file: &'a File) -> Drafter<'a> {
+        Drafter { flags, file, fields: Map::new(), occurrences: HashMap::new() }
     }
 
     pub(super) fn passage(&mut self, passage: Passage) -> Draft {
-        self.draft(None, passage, Map::new(), Map::new())
+        self.draft(None, passage, Map::new(), self.fields.clone())
     }
 
     pub(super) fn row(&mut self, place: Place, mut row: Map<String, Value>) -> Result<Vec<Draft>, Rejection> {
@@ -82,7 +85,7 @@ impl<'a> Drafter<'a> {
             row.insert("text_column".to_owned(), unused);
         }
         if id.is_some() || !vectors.is_empty() {
-            return Ok(vec![self.draft(id, Passage { place, heading, text }, vectors, row)]);
+            return Ok(vec![self.draft(id, Passage { place, end_line: 0, heading, text }, vectors, row)]);
         }
         let mut splitter = Splitter::new(self.flags.passage_chars as usize);
         let passages = splitter.push(place, &heading, &text).into_iter().chain(splitter.finish());
@@ -97,10 +100,10 @@ impl<'a> Drafter<'a> {
         vectors: Map<String, Value>,
         columns: Map<String, Value>,
     ) -> Draft {
-        let Passage { place, heading, text } = passage;
+        let Passage { place, end_line, heading, text } = passage;
         let id = id.unwrap_or_else(|| {
             let own = if text.is_empty() { serde_json::to_string(&vectors).unwrap_or_default() } else { String::new() };
-            let content = digest(&[&self.source.key_text(), &heading, &text, &own]);
+            let content = digest(&[&self.file.source.key_text(), &heading, &text, &own]);
             let occurrence = self.occurrences.entry(content).and_modify(|count| *count += 1).or_default();
             let bytes = (u128::from_be_bytes(content) ^ u128::from(*occurrence)).to_be_bytes();
             PointId::Text(uuid::Builder::from_custom_bytes(bytes).into_uuid().to_string())
@@ -109,8 +112,13 @@ impl<'a> Drafter<'a> {
         let document = (!text.is_empty()).then(|| format!("{heading}\n{text}").trim_start().to_owned());
         let (unit, number) = place.parts();
         let mut payload = Map::new();
-        payload.insert("source".to_owned(), self.source.shown.to_string_lossy().into());
+        payload.insert("source".to_owned(), self.file.source.shown.to_string_lossy().into());
         payload.insert(unit.to_owned(), number.into());
+        if let Place::Sheet { sheet, .. } = place {
+            payload.insert("sheet".to_owned(), sheet.into());
+        } else if self.file.format == Format::Code {
+            payload.insert("end_line".to_owned(), end_line.into());
+        }
         if document.is_some() {
             payload.extend([("text".to_owned(), text.into()), ("heading".to_owned(), heading.into())]);
         }
@@ -130,7 +138,7 @@ pub(super) fn digest(parts: &[&str]) -> [u8; 16] {
     std::array::from_fn(|at| whole[at])
 }
 
-fn is_whole_point(row: &Map<String, Value>) -> bool {
+pub(super) fn is_whole_point(row: &Map<String, Value>) -> bool {
     let is_member = |(key, value): (&String, &Value)| match key.as_str() {
         "payload" => value.is_object() || value.is_null(),
         key => key == "id" || key == "vector",
@@ -149,7 +157,9 @@ fn words(value: &Value) -> String {
 
 /// The id as the server will return it.
 fn point_id(value: &Value) -> Result<PointId, Rejection> {
-    match (value.as_u64(), value.as_str()) {
+    // Data frames turn integers into floats if one is missing. From 2^53 on, these may have lost digits.
+    let whole = value.as_f64().filter(|number| number.fract() == 0.0 && (0.0..(1_u64 << 53) as f64).contains(number));
+    match (value.as_u64().or(whole.map(|number| number as u64)), value.as_str()) {
         (Some(number), _) => Ok(PointId::Number(number)),
         (_, Some(text)) if (1..=1024).contains(&text.len()) => {
             Ok(PointId::Text(Uuid::try_parse(text).map_or_else(|_| text.to_owned(), |uuid| uuid.to_string())))

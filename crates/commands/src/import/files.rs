@@ -1,29 +1,14 @@
 //! Finds the files of an import, and their formats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use super::Flags;
+use super::format::{self, Format};
+use super::selection::Selection;
 use crate::Failure;
-
-/// Documents that go by these names have any ending, such as `README.Debian`.
-const PLAIN_NAMES: [&str; 3] = ["readme", "news", "changelog"];
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(super) enum Format {
-    Text,
-    Markdown,
-    Html,
-    Pdf,
-    Csv,
-    Jsonl,
-    Parquet,
-    Npy,
-    Fvecs,
-    Bvecs,
-    Hdf5,
-}
 
 /// A file or a folder.
 #[derive(Clone, Debug)]
@@ -52,6 +37,18 @@ pub(super) struct File {
     pub(super) source: Source,
     pub(super) format: Format,
     pub(super) size: u64,
+    /// Its inode and the time of its last change.
+    pub(super) version: (u64, i64, i64),
+    /// Whether it is source code or JSON in a directory. Such files often lie next to vectors, and must not decide what kind of
+    /// collection is created.
+    pub(super) is_incidental: bool,
+}
+
+impl File {
+    fn new(source: Source, format: Format, metadata: &fs::Metadata) -> File {
+        let version = (metadata.ino(), metadata.ctime(), metadata.ctime_nsec());
+        File { source, format, size: metadata.len(), version, is_incidental: false }
+    }
 }
 
 /// All that is under the paths of an import.
@@ -63,6 +60,12 @@ pub(super) struct Listing {
     pub(super) unreadable: Vec<(Source, String)>,
     /// How many files in folders have each unknown ending.
     pub(super) skipped: BTreeMap<String, u64>,
+    /// What `--no-ignore` would add.
+    pub(super) ignored: Vec<Source>,
+    /// The keys of these, and of what `--include` and `--exclude` leave out.
+    deselected: HashSet<PathBuf>,
+    /// The keys of files that `--watch` has imported already.
+    pub(super) unchanged: HashSet<PathBuf>,
 }
 
 impl Listing {
@@ -80,39 +83,51 @@ impl Listing {
             let root = Source { path: path.clone(), shown: shown.collect(), key };
             let before = listing.files.len();
             if metadata.is_dir() {
-                listing.walk(&root, flags.format);
+                listing.walk(&root, &mut Selection::new(flags, path)?, flags.format);
             } else if metadata.is_file() {
-                let unknown = if ending(path).1 == "json" { Format::Jsonl } else { Format::Text };
-                let format = flags.format.or_else(|| format(path)).unwrap_or(unknown);
-                listing.files.push(File { source: root.clone(), format, size: metadata.len() });
+                let format = flags.format.or_else(|| format::by_name(path)).unwrap_or(Format::Text);
+                listing.files.push(File::new(root.clone(), format, &metadata));
             } else {
                 return Err(unusable("it is neither a file nor a folder; save it to a file first".to_owned()));
             }
             // It may be a disk that is not mounted, so its points stay.
             if listing.files.len() == before && !listing.is_unreadable(&root.key) {
-                listing.unreadable.push((root.clone(), "it holds no file of a known format".to_owned()));
+                let others = if listing.deselected.is_empty() { "" } else { " that is not ignored or excluded" };
+                listing.unreadable.push((root.clone(), format!("it holds no file of a known format{others}")));
             }
             listing.roots.push(root);
         }
         listing.files.sort_by(|one, other| one.source.key.cmp(&other.source.key));
         listing.files.dedup_by(|one, other| one.source.key == other.source.key);
+        listing.files.sort_by_key(|file| file.is_incidental);
+        listing.ignored.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(listing)
     }
 
-    fn walk(&mut self, folder: &Source, forced: Option<Format>) {
+    fn walk(&mut self, folder: &Source, selection: &mut Selection, forced: Option<Format>) {
         let entries = match fs::read_dir(&folder.path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Ok(entries) => entries,
             Err(error) => return self.unreadable.push((folder.clone(), error.to_string())),
         };
         for entry in entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b".")) {
-            let source = folder.join(entry.file_name().as_ref());
-            match (fs::metadata(&source.path), forced.or_else(|| format(&source.path))) {
+            let (name, is_directory) =
+                (PathBuf::from(entry.file_name()), entry.file_type().is_ok_and(|kind| kind.is_dir()));
+            let (source, is_excluded) = (folder.join(&name), selection.excludes(&name, is_directory));
+            if is_excluded || selection.ignores(&name, is_directory) {
+                self.deselected.insert(source.key.clone());
+                self.ignored.extend((!is_excluded).then_some(source));
+                continue;
+            }
+            match (fs::metadata(&source.path), forced.or_else(|| format::by_name(&name))) {
                 (Err(error), _) => self.unreadable.push((source, error.to_string())),
                 // Links to folders may form a cycle.
-                (Ok(found), _) if found.is_dir() && !source.path.is_symlink() => self.walk(&source, forced),
+                _ if is_directory => selection.within(&name, |selection| self.walk(&source, selection, forced)),
                 (Ok(found), _) if !found.is_file() => {}
-                (Ok(found), Some(format)) => self.files.push(File { source, format, size: found.len() }),
-                (Ok(_), None) => *self.skipped.entry(ending(&source.path).1).or_default() += 1,
+                (Ok(found), Some(format)) => {
+                    let is_incidental = forced.is_none() && matches!(format, Format::Code | Format::Json);
+                    self.files.push(File { is_incidental, ..File::new(source, format, &found) });
+                }
+                (Ok(_), None) => *self.skipped.entry(format::ending(&name).1).or_default() += 1,
             }
         }
     }
@@ -122,6 +137,11 @@ impl Listing {
         self.roots.iter().any(|root| key.starts_with(&root.key))
     }
 
+    /// Whether the file with this key is ignored or excluded.
+    pub(super) fn is_deselected(&self, key: &Path) -> bool {
+        key.ancestors().any(|key| self.deselected.contains(key))
+    }
+
     /// Whether the file with this key is under one of the paths, and known to exist no more.
     pub(super) fn is_gone(&self, key: &Path) -> bool {
         let path = self.roots.iter().find_map(|root| Some(root.path.join(key.strip_prefix(&root.key).ok()?)));
@@ -129,7 +149,7 @@ impl Listing {
         !self.is_unreadable(key) && path.is_some_and(|path| fs::symlink_metadata(path).is_err_and(missing))
     }
 
-    fn is_unreadable(&self, key: &Path) -> bool {
+    pub(super) fn is_unreadable(&self, key: &Path) -> bool {
         self.unreadable.iter().any(|(source, _)| key.starts_with(&source.key))
     }
 }
@@ -141,31 +161,4 @@ fn absolute(path: &Path) -> io::Result<PathBuf> {
         (Some(parent), Some(name)) => Ok(parent.canonicalize()?.join(name)),
         _ => path.canonicalize(),
     }
-}
-
-/// The name in lower case without `.gz`, as what is before its last dot and what is after it.
-fn ending(path: &Path) -> (String, String) {
-    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
-    let name = name.strip_suffix(".gz").unwrap_or(&name);
-    let (stem, ending) = name.rsplit_once('.').unwrap_or((name, ""));
-    (stem.to_owned(), ending.to_owned())
-}
-
-fn format(path: &Path) -> Option<Format> {
-    let (stem, ending) = ending(path);
-    Some(match ending.as_str() {
-        "" | "txt" | "text" | "rst" | "adoc" => Format::Text,
-        "md" | "markdown" | "mdx" => Format::Markdown,
-        "html" | "htm" | "xhtml" => Format::Html,
-        "pdf" => Format::Pdf,
-        "csv" | "tsv" => Format::Csv,
-        "jsonl" | "ndjson" => Format::Jsonl,
-        "parquet" => Format::Parquet,
-        "npy" => Format::Npy,
-        "fvecs" => Format::Fvecs,
-        "bvecs" => Format::Bvecs,
-        "hdf5" | "h5" => Format::Hdf5,
-        _ if PLAIN_NAMES.contains(&stem.as_str()) => Format::Text,
-        _ => return None,
-    })
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use encoding_rs::Encoding;
 
-use super::files::Format;
+use super::format::Format;
 use crate::client::Connection;
 
 /// The columns that count as the text, the heading and the vector unless a flag names one, the best first.
@@ -13,7 +13,7 @@ const HEADING_COLUMNS: [&str; 2] = ["heading", "title"];
 const VECTOR_COLUMNS: [&str; 4] = ["vector", "embedding", "embeddings", "emb"];
 
 /// `quiver import`.
-#[derive(Debug, clap::Args)]
+#[derive(Clone, Debug, clap::Args)]
 // The server may have to embed a batch before it answers.
 #[command(mut_arg("timeout", |timeout| timeout.default_value("300")))]
 pub struct Flags {
@@ -39,6 +39,30 @@ pub struct Flags {
     /// Keep the points of passages, rows and files that have been removed since the last import
     #[arg(long)]
     pub(super) keep: bool,
+    /// Read the files and report what would change, but write nothing
+    #[arg(long)]
+    pub(super) dry_run: bool,
+    /// Keep running, and import files whenever they are added, changed or removed
+    #[arg(long, conflicts_with = "dry_run")]
+    pub(super) watch: bool,
+    /// Import only the files that match this pattern, written as in .gitignore. May be repeated
+    #[arg(long, value_name = "GLOB", help_heading = "Directories")]
+    pub(super) include: Vec<String>,
+    /// Skip the files and directories that match this pattern. May be repeated
+    #[arg(long, value_name = "GLOB", help_heading = "Directories")]
+    pub(super) exclude: Vec<String>,
+    /// Also import files that .gitignore lists, dependencies and generated files
+    #[arg(long, visible_alias = "no-gitignore", help_heading = "Directories")]
+    pub(super) no_ignore: bool,
+    /// Remove the points of files that are now ignored or excluded
+    #[arg(long, conflicts_with = "keep", help_heading = "Directories")]
+    pub(super) prune: bool,
+    /// Maximum decompressed size of a document that is not streamed, and of one line, in MiB
+    #[arg(long, value_name = "MIB", default_value_t = 512, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Limits")]
+    pub(super) max_size: u32,
+    /// Seconds that a parser may work without producing output; one second is added for each MiB of the file
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, help_heading = "Limits")]
+    pub(super) parse_timeout: u32,
     /// Format of all files [default: detected from the file names]
     #[arg(long)]
     pub(super) format: Option<Format>,
@@ -101,6 +125,20 @@ pub(super) struct Roles {
 }
 
 impl Flags {
+    pub(super) fn bytes_max(&self) -> u64 {
+        u64::from(self.max_size) << 20
+    }
+
+    /// Whether any of these columns holds the text or the vector.
+    pub(super) fn finds_content<'a>(&self, columns: impl Iterator<Item = &'a str> + Clone) -> bool {
+        self.lacking(&self.roles(columns.clone()), columns).is_none()
+    }
+
+    /// Whether the user has said which columns hold the content.
+    pub(super) fn names_content(&self) -> bool {
+        !self.text.is_empty() || self.vector.is_some()
+    }
+
     /// Finds the columns that the flags mean, whatever their case.
     pub(super) fn roles<'a>(&self, columns: impl Iterator<Item = &'a str> + Clone) -> Roles {
         let find = |name: &str| {

@@ -8,21 +8,31 @@ use std::rc::Rc;
 use std::{fmt, fs};
 
 use flate2::bufread::MultiGzDecoder;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::Flags;
-use super::files::File;
+use super::format::Format;
 use crate::Failure;
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 /// Where something is in its file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Place {
     Line(u64),
     Page(u64),
     /// Counted from 0, as NumPy and pandas do.
     Row(u64),
+    Paragraph(u64),
+    Slide(u64),
+    Chapter(u64),
+    Message(u64),
+    /// Both are counted from 1, as spreadsheet programs do.
+    Sheet {
+        sheet: u64,
+        row: u64,
+    },
 }
 
 impl Place {
@@ -31,7 +41,20 @@ impl Place {
         match self {
             Place::Line(number) => ("line", number),
             Place::Page(number) => ("page", number),
-            Place::Row(number) => ("row", number),
+            Place::Row(number) | Place::Sheet { row: number, .. } => ("row", number),
+            Place::Paragraph(number) => ("paragraph", number),
+            Place::Slide(number) => ("slide", number),
+            Place::Chapter(number) => ("chapter", number),
+            Place::Message(number) => ("message", number),
+        }
+    }
+
+    /// The number of the page, or of a similar part, beyond which a passage does not continue.
+    pub(super) fn section(self) -> Option<u64> {
+        match self {
+            Place::Line(_) | Place::Row(_) | Place::Paragraph(_) => None,
+            Place::Sheet { sheet, .. } => Some(sheet),
+            _ => Some(self.parts().1),
         }
     }
 }
@@ -44,14 +67,46 @@ impl fmt::Display for Place {
 }
 
 /// A part of a file.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Item {
-    /// A paragraph, under its headings.
-    Paragraph { heading: String, text: String },
+    Block(Block),
+    /// Begins a new document, whose passages all get these payload fields.
+    Fields(Map<String, Value>),
     /// The values of a table's row by their columns.
     Row(Map<String, Value>),
     /// Why a row or a page cannot be read.
     Unreadable(String),
+    /// What is left out here, although the file is intact.
+    Note(String),
+}
+
+/// A part of a document.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Block {
+    Paragraph(String),
+    /// A level and a text. Level 1 is the highest, and an empty text only ends sections.
+    Heading(usize, String),
+    /// A heading of level 1 that the first real one usually repeats.
+    Title(String),
+}
+
+impl Item {
+    pub(super) fn paragraph(text: impl Into<String>) -> Item {
+        Item::Block(Block::Paragraph(text.into()))
+    }
+
+    pub(super) fn heading(level: usize, text: impl Into<String>) -> Item {
+        Item::Block(Block::Heading(level, text.into()))
+    }
+}
+
+/// What the report says about a file as a whole.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Notes {
+    /// What was taken in a way that may surprise.
+    pub(super) lines: BTreeSet<String>,
+    /// The kinds of text that were left out on purpose. Many files share them, so each kind is reported once.
+    pub(super) omitted: BTreeSet<String>,
 }
 
 /// Why a file is not read to its end.
@@ -80,32 +135,64 @@ pub(super) type Sink<'a> = &'a mut dyn FnMut(Place, Item) -> Result<(), Stop>;
 
 /// A file that is being read.
 pub(super) struct Input<'a> {
-    pub(super) file: &'a File,
+    path: &'a Path,
+    pub(super) format: Format,
+    size: u64,
     pub(super) flags: &'a Flags,
-    /// What was taken in a way that may surprise.
-    pub(super) notes: RefCell<BTreeSet<String>>,
+    pub(super) notes: RefCell<Notes>,
     position: Rc<Cell<u64>>,
 }
 
 impl<'a> Input<'a> {
-    pub(super) fn new(file: &'a File, flags: &'a Flags) -> Input<'a> {
-        Input { file, flags, notes: RefCell::default(), position: Rc::default() }
+    pub(super) fn new(path: &'a Path, format: Format, size: u64, flags: &'a Flags) -> Input<'a> {
+        Input { path, format, size, flags, notes: RefCell::default(), position: Rc::default() }
+    }
+
+    pub(super) fn note(&self, line: String) {
+        self.notes.borrow_mut().lines.insert(line);
+    }
+
+    pub(super) fn omit(&self, kind: &str) {
+        self.notes.borrow_mut().omitted.insert(kind.to_owned());
+    }
+
+    /// The most bytes that may be held at once. Large data sets come as one JSON array, so only its expansion is limited.
+    pub(super) fn bytes_max(&self) -> u64 {
+        self.flags.bytes_max().max(if matches!(self.format, Format::Json | Format::Jsonl) { self.size } else { 0 })
+    }
+
+    pub(super) fn check_size(&self, bytes: u64) -> Result<(), Stop> {
+        if bytes <= self.bytes_max() { Ok(()) } else { Err(too_large("its content", self.bytes_max()).into()) }
+    }
+
+    /// Fails if the file is too large to be read into memory. Finding that out takes no memory.
+    pub(super) fn check_whole(&self) -> Result<(), Stop> {
+        self.check_size(self.size)?;
+        self.check_size(io::copy(&mut self.open()?.take(self.bytes_max() + 1), &mut io::sink())?)
+    }
+
+    /// All bytes, decompressed if they are gzip.
+    pub(super) fn bytes(&self) -> Result<Vec<u8>, Stop> {
+        self.check_whole()?;
+        let mut bytes = Vec::with_capacity(self.size as usize);
+        self.open()?.read_to_end(&mut bytes)?;
+        Ok(bytes)
     }
 
     /// How many of the file's bytes are done.
     pub(super) fn position(&self) -> u64 {
-        self.position.get().min(self.file.size)
+        self.position.get().min(self.size)
     }
 
     /// Sets the position, for a reader that does not go through the bytes in order.
     pub(super) fn reached(&self, done: usize, total: usize) {
-        self.position.set((self.file.size as f64 * done as f64 / total.max(1) as f64) as u64);
+        self.position.set((self.size as f64 * done as f64 / total.max(1) as f64) as u64);
     }
 
     /// The bytes from the beginning on, decompressed if they are gzip.
     pub(super) fn open(&self) -> io::Result<Box<dyn Read>> {
         self.position.set(0);
-        let file = fs::File::open(&self.file.source.path)?;
+        let file = fs::File::open(self.path)?;
         let mut bytes = BufReader::new(Counted { file, position: Rc::clone(&self.position) });
         Ok(if bytes.fill_buf()?.starts_with(GZIP_MAGIC) {
             Box::new(MultiGzDecoder::new(bytes))
@@ -116,14 +203,24 @@ impl<'a> Input<'a> {
 
     /// For readers that seek: calls `read` with the file, or with a decompressed copy of it.
     pub(super) fn seekable<T>(&self, read: impl FnOnce(&Path) -> Result<T, Stop>) -> Result<T, Stop> {
-        let path = &self.file.source.path;
+        let path = self.path;
         if !BufReader::new(fs::File::open(path)?).fill_buf()?.starts_with(GZIP_MAGIC) {
             return read(path);
+        }
+        if !matches!(self.format, Format::Parquet | Format::Hdf5) {
+            self.check_whole()?;
         }
         let mut copy = tempfile::NamedTempFile::new()?;
         io::copy(&mut self.open()?, &mut copy)?;
         read(copy.path())
     }
+}
+
+pub(super) fn too_large(what: &str, bytes_max: u64) -> io::Error {
+    io::Error::other(format!(
+        "{what} is larger than the limit of {} MiB; split it, or raise `--max-size`",
+        bytes_max >> 20
+    ))
 }
 
 struct Counted {

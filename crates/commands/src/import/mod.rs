@@ -1,17 +1,22 @@
 //! `quiver import`: makes points of documents, tables and files of vectors. docs/import.md describes it.
 //!
-//! Modules are in reading order.
+//! All text of a file is imported, or the report says what was left out. Modules are in reading order.
 
 mod flags;
+mod format;
+mod selection;
 mod files;
 mod input;
 mod decode;
-mod passages;
 mod formats;
+mod reader;
+mod passages;
+mod document;
 mod draft;
 mod collection;
 mod report;
 mod upload;
+mod watch;
 
 pub use flags::Flags;
 
@@ -20,35 +25,32 @@ use std::io::Write;
 use crate::Failure;
 use crate::client::Client;
 use crate::progress::Progress;
+use document::Document;
 use draft::{Drafter, Rejection};
 use files::Listing;
-use input::{Input, Item, Stop};
-use passages::Splitter;
+use input::{Item, Stop};
+use reader::Reader;
 use report::Report;
 use upload::Upload;
 
 /// Runs the command. If something was not taken, it fails after it has imported the rest.
 pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
+    run_with(flags, Reader::InProcess, out)
+}
+
+/// Like [`run`], but parses files in a child process with limits on time and memory. The child is this program with the same
+/// arguments, so the program must call this function before it does anything else, and exit afterwards.
+pub fn run_isolated(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
+    if reader::is_child() { Ok(reader::serve(flags)?) } else { run_with(flags, Reader::Isolated(None), out) }
+}
+
+fn run_with(flags: &Flags, mut reader: Reader, out: &mut dyn Write) -> Result<(), Failure> {
     let client = Client::new(&flags.connection)?;
-    let listing = Listing::new(flags)?;
-    let mut upload = Upload::begin(&client, flags, &listing, Report::new(out))?;
-    for (source, why) in &listing.unreadable {
-        upload.report.reject(source, why)?;
+    let mut import = |listing: &Listing, out: &mut dyn Write| import_all(flags, &client, listing, &mut reader, out);
+    if flags.watch {
+        return watch::run(flags, out, &mut import);
     }
-    let progress = Progress::new("KiB imported", listing.files.iter().map(|file| file.size.div_ceil(1024)).sum());
-    let mut files = listing.files.iter().enumerate();
-    let outcome = files.try_for_each(|(at, file)| import(&Input::new(file, flags), at, &mut upload, &progress));
-    let outcome = outcome.and_then(|()| upload.finish());
-    drop(progress);
-    let report = &mut upload.report;
-    report.flush()?;
-    outcome?;
-    if !listing.skipped.is_empty() {
-        let endings: Vec<_> = listing.skipped.iter().map(|(ending, count)| format!("{count} .{ending}")).collect();
-        report.line(&format!("files of other formats are skipped: {}", endings.join(", ")))?;
-    }
-    report.sum_up(&flags.collection)?;
-    match report.rejected {
+    match import(&Listing::new(flags)?, out)? {
         0 => Ok(()),
         count => {
             Err(Failure::Refused(format!("not taken, for the reasons listed: {count} of the rows, pages and files")))
@@ -56,40 +58,83 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
     }
 }
 
+/// Returns the number of rows, pages and files that were rejected.
+fn import_all(
+    flags: &Flags,
+    client: &Client,
+    listing: &Listing,
+    reader: &mut Reader,
+    out: &mut dyn Write,
+) -> Result<u64, Failure> {
+    let mut upload = Upload::begin(client, flags, listing, Report::new(out))?;
+    for (source, why) in &listing.unreadable {
+        upload.report.reject(source, why)?;
+    }
+    let progress = Progress::new("KiB imported", listing.files.iter().map(|file| file.size.div_ceil(1024)).sum());
+    let outcome = (0..listing.files.len()).try_for_each(|at| import_file(at, reader, &mut upload, &progress));
+    let outcome = outcome.and_then(|()| upload.finish());
+    drop(progress);
+    upload.report.flush()?;
+    outcome?;
+    upload.report.sum_up(flags, listing)?;
+    Ok(upload.report.rejected)
+}
+
 /// Imports the file at position `at` of the listing.
-fn import(input: &Input, at: usize, upload: &mut Upload, progress: &Progress) -> Result<(), Failure> {
-    let source = &input.file.source;
-    let mut drafter = Drafter::new(input.flags, source);
-    let mut splitter = Splitter::new(input.flags.passage_chars as usize);
-    let mut done_kib = 0;
-    let outcome = formats::read(input, &mut |place, item| {
-        let kib = (input.position() / 1024).max(done_kib);
+fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload, progress: &Progress) -> Result<(), Failure> {
+    let (flags, file) = (upload.flags, &upload.listing.files[at]);
+    let source = &file.source;
+    if file.is_incidental && !upload.takes_text() {
+        return Ok(upload.report.note(source, "it is skipped, because the collection has no model for text")?);
+    }
+    let (mut drafter, mut document) = (Drafter::new(flags, file), Document::new(flags.passage_chars as usize));
+    let (mut done_kib, mut points, rejected) = (0, 0, upload.report.rejected);
+    let mut take = |position: u64, place, item| {
+        let kib = (position / 1024).max(done_kib);
         progress.advance(kib - std::mem::replace(&mut done_kib, kib));
         let drafts = match item {
-            Item::Paragraph { heading, text } => {
-                Ok(splitter.push(place, &heading, &text).into_iter().map(|passage| drafter.passage(passage)).collect())
+            Item::Block(block) => {
+                document.push(place, block).into_iter().map(|passage| drafter.passage(passage)).collect()
             }
-            Item::Row(row) => drafter.row(place, row),
-            Item::Unreadable(why) => Err(Rejection::Faulty(why)),
+            Item::Fields(fields) => {
+                let drafts = document.finish().into_iter().map(|passage| drafter.passage(passage)).collect();
+                drafter.fields = fields;
+                drafts
+            }
+            Item::Row(row) => match drafter.row(place, row) {
+                Ok(drafts) => drafts,
+                Err(Rejection::Faulty(why)) => return upload.reject(at, Some(place), why),
+                Err(Rejection::Empty) => {
+                    return Ok(upload.report.reject_at(
+                        source,
+                        place,
+                        "it has neither text nor a vector".to_owned(),
+                    )?);
+                }
+            },
+            Item::Unreadable(why) => return upload.reject(at, Some(place), why),
+            Item::Note(note) => return Ok(upload.report.note_at(source, place, note)?),
         };
-        let outcome = match drafts {
-            Ok(drafts) => drafts.into_iter().try_for_each(|draft| upload.add(at, draft)),
-            Err(Rejection::Faulty(why)) => upload.reject(at, Some(place), why),
-            Err(Rejection::Empty) => upload
-                .report
-                .reject_at(source, place, "it has neither text nor a vector".to_owned())
-                .map_err(Failure::from),
-        };
-        outcome.map_err(Stop::Import)
-    });
+        points += drafts.len();
+        drafts.into_iter().try_for_each(|draft| upload.add(at, draft))
+    };
+    let (outcome, notes) =
+        reader.read(file, flags, &mut |position, place, item| take(position, place, item).map_err(Stop::Import));
     match outcome {
-        Ok(()) => splitter.finish().into_iter().try_for_each(|passage| upload.add(at, drafter.passage(passage)))?,
+        Ok(()) => {
+            let last = document.finish();
+            points += last.len();
+            last.into_iter().try_for_each(|passage| upload.add(at, drafter.passage(passage)))?;
+        }
         Err(Stop::File(why)) => upload.reject(at, None, why)?,
         Err(Stop::Import(failure)) => return Err(failure),
     }
-    for note in input.notes.take() {
-        upload.report.line(&format!("{}: {note}", source.shown.display()))?;
+    upload.report.notes(source, notes)?;
+    if points == 0 && upload.report.rejected == rejected {
+        upload.report.note(source, "it has no text, so it gave no point")?;
+    } else if flags.dry_run {
+        upload.report.note(source, &format!("{points} point{}", if points == 1 { "" } else { "s" }))?;
     }
-    progress.advance(input.file.size.div_ceil(1024) - done_kib);
+    progress.advance(file.size.div_ceil(1024) - done_kib);
     Ok(())
 }

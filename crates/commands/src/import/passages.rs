@@ -12,6 +12,8 @@ const BREAKS: [&[&str]; 4] =
 pub(super) struct Passage {
     /// Where it begins.
     pub(super) place: Place,
+    /// The number of its last line, if its place is a line.
+    pub(super) end_line: u64,
     pub(super) heading: String,
     pub(super) text: String,
 }
@@ -35,11 +37,16 @@ impl Splitter {
             let place = if let Place::Line(line) = place { Place::Line(line + lines_before) } else { place };
             let chars = piece.chars().count();
             complete.extend(self.open.take_if(|open| {
-                let is_new_page = matches!(place, Place::Page(_)) && open.place != place;
+                let is_new_page = open.place.section() != place.section();
                 is_new_page || open.heading != heading || open.text.chars().count() + 2 + chars > self.chars_max
             }));
-            let open =
-                self.open.get_or_insert_with(|| Passage { place, heading: heading.clone(), text: String::new() });
+            let open = self.open.get_or_insert_with(|| Passage {
+                place,
+                end_line: 0,
+                heading: heading.clone(),
+                text: String::new(),
+            });
+            open.end_line = place.parts().1 + piece.matches('\n').count() as u64;
             open.text.extend([if open.text.is_empty() { "" } else { "\n\n" }, piece]);
             // Were passages only filled to the brim, an insertion could move the ends of all that follow. So about
             // every fourth paragraph, chosen by its content, ends one.
@@ -86,27 +93,6 @@ fn pieces(text: &str, chars_max: usize) -> Vec<(u64, &str)> {
         rest = &begun[end..];
     }
     pieces
-}
-
-/// The headings above a place in a document.
-#[derive(Default)]
-pub(super) struct Outline(Vec<(usize, String)>);
-
-impl Outline {
-    /// Enters a heading; a lower `level` is a higher one.
-    pub(super) fn enter(&mut self, level: usize, title: &str) {
-        self.0.retain(|(above, _)| *above < level);
-        // Generated pages end their headings with a link to themselves.
-        let words = title.trim().trim_end_matches(['¶', '§']).split_whitespace().take(40);
-        let title = words.collect::<Vec<_>>().join(" ");
-        if !title.is_empty() && self.0.last().is_none_or(|(_, above)| *above != title) {
-            self.0.push((level, title));
-        }
-    }
-
-    pub(super) fn heading(&self) -> String {
-        self.0.iter().map(|(_, title)| title.as_str()).collect::<Vec<_>>().join(" > ")
-    }
 }
 
 #[cfg(test)]

@@ -1,9 +1,11 @@
 //! Lists what was not taken as it happens, and sums an import up.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use super::files::Source;
-use super::input::Place;
+use super::Flags;
+use super::files::{Listing, Source};
+use super::input::{Notes, Place};
 
 /// What became of the points.
 #[derive(Default)]
@@ -15,6 +17,8 @@ pub(super) struct Counts {
     pub(super) removed: u64,
     /// Those that were not found again in a file that is empty or could not be read completely.
     pub(super) kept: u64,
+    /// Those of files that are now ignored or excluded.
+    pub(super) deselected: u64,
 }
 
 /// Neighboring rows that have the same reason, and so share a line of the report.
@@ -31,17 +35,27 @@ pub(super) struct Report<'a> {
     /// Rows, pages and files that were not taken.
     pub(super) rejected: u64,
     run: Option<Run>,
+    /// The files in which each kind of text was left out on purpose.
+    omitted: BTreeMap<String, Vec<String>>,
 }
 
 impl Report<'_> {
     pub(super) fn new(out: &mut dyn Write) -> Report<'_> {
-        Report { out, counts: Counts::default(), rejected: 0, run: None }
+        Report { out, counts: Counts::default(), rejected: 0, run: None, omitted: BTreeMap::new() }
     }
 
     /// Lists a row or a page.
     pub(super) fn reject_at(&mut self, source: &Source, place: Place, why: String) -> io::Result<()> {
         self.rejected += 1;
-        let (file, number) = (name(source), place.parts().1);
+        self.note_at(source, place, why)
+    }
+
+    /// Says something about a row or a page that is no failure.
+    pub(super) fn note_at(&mut self, source: &Source, place: Place, why: String) -> io::Result<()> {
+        let (mut file, number) = (name(source), place.parts().1);
+        if let Place::Sheet { sheet, .. } = place {
+            file = format!("{file}: sheet {sheet}");
+        }
         match &mut self.run {
             Some(run) if run.file == file && run.why == why && (run.last..=run.last + 1).contains(&number) => {
                 run.last = number
@@ -57,7 +71,16 @@ impl Report<'_> {
     /// Lists a file or a folder.
     pub(super) fn reject(&mut self, source: &Source, why: &str) -> io::Result<()> {
         self.rejected += 1;
-        self.line(&format!("{}: {why}", name(source)))
+        self.note(source, why)
+    }
+
+    pub(super) fn note(&mut self, source: &Source, note: &str) -> io::Result<()> {
+        self.line(&format!("{}: {note}", name(source)))
+    }
+
+    pub(super) fn notes(&mut self, source: &Source, Notes { lines, omitted }: Notes) -> io::Result<()> {
+        omitted.into_iter().for_each(|kind| self.omitted.entry(kind).or_default().push(name(source)));
+        lines.iter().try_for_each(|line| self.note(source, line))
     }
 
     pub(super) fn line(&mut self, line: &str) -> io::Result<()> {
@@ -73,16 +96,43 @@ impl Report<'_> {
         }
     }
 
-    pub(super) fn sum_up(&mut self, collection: &str) -> io::Result<()> {
-        let Counts { written, updated, unchanged, removed, kept } = self.counts;
+    pub(super) fn sum_up(&mut self, flags: &Flags, listing: &Listing) -> io::Result<()> {
+        let Counts { written, updated, unchanged, removed, kept, deselected } = self.counts;
+        for (kind, files) in std::mem::take(&mut self.omitted) {
+            self.line(&format!("left out on purpose: {kind} in {}", some_of(&files, flags)))?;
+        }
+        if !listing.ignored.is_empty() {
+            let names: Vec<String> = listing.ignored.iter().map(name).collect();
+            self.line(&format!("ignored without `--no-ignore`: {}", some_of(&names, flags)))?;
+        }
+        if !listing.skipped.is_empty() {
+            let endings: Vec<_> = listing.skipped.iter().map(|(ending, count)| format!("{count} .{ending}")).collect();
+            self.line(&format!("files of other formats are skipped: {}", endings.join(", ")))?;
+        }
+        if deselected > 0 {
+            self.line(&format!(
+                "{deselected} earlier points of ignored or excluded files are kept; `--prune` removes them"
+            ))?;
+        }
         if kept > 0 {
             self.line(&format!(
                 "{kept} earlier points are kept, because their files are empty or were not read completely"
             ))?;
         }
+        let (collection, would) = (&flags.collection, if flags.dry_run { "would be " } else { "" });
         self.line(&format!(
-            "{collection}: {written} points written, {updated} updated, {unchanged} unchanged, {removed} removed"
+            "{collection}: {written} points {would}written, {updated} updated, {unchanged} unchanged, {removed} removed"
         ))
+    }
+}
+
+/// Lists the first few names, or all of them in a dry run.
+fn some_of(names: &[String], flags: &Flags) -> String {
+    match names.split_at_checked(5) {
+        Some((first, rest @ [_, ..])) if !flags.dry_run => {
+            format!("{} and {} more (see `--dry-run`)", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
     }
 }
 

@@ -47,9 +47,9 @@ struct Pending {
 
 /// Files are given by their positions in the listing.
 pub(super) struct Upload<'a> {
-    flags: &'a Flags,
+    pub(super) flags: &'a Flags,
     points: Points<'a>,
-    listing: &'a Listing,
+    pub(super) listing: &'a Listing,
     pub(super) report: Report<'a>,
     collection: Option<Collection>,
     /// The points of earlier runs over these paths that this run has not come across.
@@ -68,12 +68,22 @@ impl<'a> Upload<'a> {
         client: &'a Client,
         flags: &'a Flags,
         listing: &'a Listing,
-        report: Report<'a>,
+        mut report: Report<'a>,
     ) -> Result<Upload<'a>, Failure> {
         let points = Points { client, collection: &flags.collection };
-        let collection = Collection::find(client, flags)?;
-        let earlier = if collection.is_some() { stamps(points, listing)? } else { HashMap::new() };
-        let (seen, filled, incomplete) = Default::default();
+        let collection = match Collection::find(client, flags) {
+            Err(Failure::Unreachable { url, .. }) if flags.dry_run => {
+                report.line(&format!("{url} does not respond, so all points count as new"))?;
+                None
+            }
+            found => found?,
+        };
+        let mut earlier = if collection.is_some() { stamps(points, listing)? } else { HashMap::new() };
+        let seen = earlier
+            .extract_if(|_, stamp| listing.unchanged.contains(Path::new(&stamp.file)))
+            .map(|(id, _)| id)
+            .collect();
+        let (filled, incomplete) = Default::default();
         Ok(Upload {
             flags,
             points,
@@ -89,10 +99,18 @@ impl<'a> Upload<'a> {
         })
     }
 
+    pub(super) fn takes_text(&self) -> bool {
+        self.collection.as_ref().is_none_or(Collection::takes_text)
+    }
+
     pub(super) fn add(&mut self, file: usize, mut draft: Draft) -> Result<(), Failure> {
         let listed = &self.listing.files[file];
         let collection = match &mut self.collection {
             Some(collection) => collection,
+            None if self.flags.dry_run => {
+                self.report.counts.written += 1;
+                return Ok(());
+            }
             none => none.insert(Collection::create(self.points.client, self.flags, listed, &draft)?),
         };
         let batch_max = if draft.document.is_some() && collection.embeds() { BATCH_EMBEDDED } else { BATCH };
@@ -147,18 +165,32 @@ impl<'a> Upload<'a> {
             .collect();
         let mut gone = Vec::new();
         for (id, stamp) in mem::take(&mut self.earlier) {
-            match is_known.entry(stamp.file).or_insert_with_key(|key| self.listing.is_gone(Path::new(key))) {
+            let is_deselected = self.listing.is_deselected(Path::new(&stamp.file));
+            let is_gone = |key: &String| {
+                if is_deselected {
+                    self.flags.prune && !self.listing.is_unreadable(Path::new(key))
+                } else {
+                    self.listing.is_gone(Path::new(key))
+                }
+            };
+            match is_known.entry(stamp.file).or_insert_with_key(is_gone) {
                 true => gone.push(id),
+                false if is_deselected => self.report.counts.deselected += 1,
                 false => self.report.counts.kept += 1,
             }
         }
         self.report.counts.removed = gone.len() as u64;
-        self.points.delete(&gone)
+        if self.flags.dry_run { Ok(()) } else { self.points.delete(&gone) }
     }
 
     fn flush(&mut self) -> Result<(), Failure> {
         self.batch_bytes = 0;
         let (whole, payloads): (Vec<_>, Vec<_>) = self.batch.drain(..).partition(|pending| pending.vectors.is_some());
+        if self.flags.dry_run {
+            self.report.counts.written += whole.len() as u64;
+            self.report.counts.updated += payloads.len() as u64;
+            return Ok(());
+        }
         self.overwrite_payloads(&payloads)?;
         self.upsert(&whole)
     }

@@ -66,6 +66,9 @@ fn element(kind: &Datatype) -> Result<Element, FileError> {
     let little = ByteOrder::LittleEndian;
     match *kind {
         Datatype::FixedPoint { size: 1, signed: false, .. } => Ok(Element::U8),
+        Datatype::FixedPoint { size: 1, signed: true, .. } => Ok(Element::I8),
+        Datatype::FixedPoint { size: 2, signed: true, byte_order } if byte_order == little => Ok(Element::I16),
+        Datatype::FixedPoint { size: 2, signed: false, byte_order } if byte_order == little => Ok(Element::U16),
         Datatype::FixedPoint { size: 4, signed: true, byte_order } if byte_order == little => Ok(Element::I32),
         Datatype::FixedPoint { size: 4, signed: false, byte_order } if byte_order == little => Ok(Element::U32),
         Datatype::FixedPoint { size: 8, signed: true, byte_order } if byte_order == little => Ok(Element::I64),

@@ -43,6 +43,9 @@ impl<T> Matrix<T> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Element {
     U8,
+    I8,
+    I16,
+    U16,
     I32,
     U32,
     I64,
@@ -55,8 +58,8 @@ pub(super) enum Element {
 impl Element {
     pub(super) fn size_bytes(self) -> usize {
         match self {
-            Element::U8 => 1,
-            Element::F16 => 2,
+            Element::U8 | Element::I8 => 1,
+            Element::F16 | Element::I16 | Element::U16 => 2,
             Element::I32 | Element::U32 | Element::F32 => 4,
             Element::I64 | Element::U64 | Element::F64 => 8,
         }
@@ -65,6 +68,9 @@ impl Element {
     fn name(self) -> &'static str {
         match self {
             Element::U8 => "uint8",
+            Element::I8 => "int8",
+            Element::I16 => "int16",
+            Element::U16 => "uint16",
             Element::I32 => "int32",
             Element::U32 => "uint32",
             Element::I64 => "int64",
@@ -100,6 +106,9 @@ impl Raw {
         let bytes = &self.bytes[self.start..];
         let values = match self.element {
             Element::U8 => bytes.iter().map(|byte| f32::from(*byte)).collect(),
+            Element::I8 => each(bytes, |one| f32::from(i8::from_le_bytes(one))),
+            Element::I16 => each(bytes, |two| f32::from(i16::from_le_bytes(two))),
+            Element::U16 => each(bytes, |two| f32::from(u16::from_le_bytes(two))),
             Element::I32 => each(bytes, |four| i32::from_le_bytes(four) as f32),
             Element::U32 => each(bytes, |four| u32::from_le_bytes(four) as f32),
             Element::I64 => each(bytes, |eight| i64::from_le_bytes(eight) as f32),
@@ -115,6 +124,9 @@ impl Raw {
         let bytes = &self.bytes[self.start..];
         let values = match self.element {
             Element::U8 => bytes.iter().map(|byte| i64::from(*byte)).collect(),
+            Element::I8 => each(bytes, |one| i64::from(i8::from_le_bytes(one))),
+            Element::I16 => each(bytes, |two| i64::from(i16::from_le_bytes(two))),
+            Element::U16 => each(bytes, |two| i64::from(u16::from_le_bytes(two))),
             Element::I32 => each(bytes, |four| i64::from(i32::from_le_bytes(four))),
             Element::U32 => each(bytes, |four| i64::from(u32::from_le_bytes(four))),
             Element::I64 => each(bytes, i64::from_le_bytes),

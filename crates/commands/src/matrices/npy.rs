@@ -55,6 +55,9 @@ fn quoted(text: &str) -> Option<&str> {
 fn element(descr: &str) -> Result<Element, FileError> {
     match descr {
         "|u1" | "<u1" => Ok(Element::U8),
+        "|i1" | "<i1" => Ok(Element::I8),
+        "<i2" => Ok(Element::I16),
+        "<u2" => Ok(Element::U16),
         "<i4" => Ok(Element::I32),
         "<u4" => Ok(Element::U32),
         "<i8" => Ok(Element::I64),

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::dates;
+use super::rows::exact_number;
 use crate::import::Flags;
 use crate::import::flags::{DateOrder, DecimalMark};
 
@@ -10,6 +11,8 @@ use crate::import::flags::{DateOrder, DecimalMark};
 const MISSING: [&str; 11] = ["#div/0!", "#value!", "#ref!", "na", "n/a", "#n/a", "null", "none", "nan", "-", "\\n"];
 /// Marks between thousands, besides the one of point and comma that is not the decimal mark.
 const GROUP_MARKS: [char; 5] = [' ', '\u{a0}', '\u{202f}', '\'', '’'];
+
+const CURRENCIES: [&str; 10] = ["$", "€", "£", "¥", "₹", "%", "USD", "EUR", "GBP", "CHF"];
 
 /// After this many cells of no type, a column is plainly text.
 const UNTYPED_MAX: u64 = 100;
@@ -48,6 +51,8 @@ pub(super) struct Column {
     /// How many cells were seen, and how many of them are of no type.
     cells: u64,
     untyped: u64,
+    /// How many of these are amounts with a currency or a percent sign.
+    amounts: u64,
     first_untyped: Option<(u64, String)>,
 }
 
@@ -57,7 +62,15 @@ impl Column {
         let orders = flags.dates.map_or(vec![DateOrder::DayFirst, DateOrder::MonthFirst], |order| vec![order]);
         let readings = marks.into_iter().map(Reading::Number).chain(orders.into_iter().map(Reading::Date));
         let allowed: Vec<_> = readings.chain([Reading::Bool]).collect();
-        Column { readings: allowed.clone(), allowed, ambiguous: None, cells: 0, untyped: 0, first_untyped: None }
+        Column {
+            readings: allowed.clone(),
+            allowed,
+            ambiguous: None,
+            cells: 0,
+            untyped: 0,
+            amounts: 0,
+            first_untyped: None,
+        }
     }
 
     pub(super) fn see(&mut self, line: u64, cell: &str) {
@@ -72,13 +85,18 @@ impl Column {
         }
         if values.is_empty() && self.allowed.iter().all(|reading| reading.value(cell).is_none()) {
             self.untyped += 1;
+            let bare = CURRENCIES.iter().fold(cell.to_owned(), |cell, sign| cell.replace(sign, ""));
+            self.amounts += u64::from(
+                [DecimalMark::Point, DecimalMark::Comma].iter().any(|mark| number(bare.trim(), *mark).is_some()),
+            );
             self.first_untyped.get_or_insert_with(|| (line, cell.chars().take(40).collect()));
         }
     }
 
-    /// The first of a few cells that keep a column of numbers or dates as text, and its line.
+    /// The first of a few cells, or of many amounts, that keep a column of numbers or dates as text, and its line.
     pub(super) fn outlier(&self) -> Option<&(u64, String)> {
-        self.first_untyped.as_ref().filter(|_| self.untyped < UNTYPED_MAX && self.untyped * 5 <= self.cells)
+        let are_few = self.untyped < UNTYPED_MAX && self.untyped * 5 <= self.cells;
+        self.first_untyped.as_ref().filter(|_| are_few || self.amounts * 2 > self.untyped)
     }
 
     /// The reading, if the cells leave no doubt about their values.
@@ -127,6 +145,7 @@ fn number(cell: &str, mark: DecimalMark) -> Option<Value> {
     let plain = format!("{sign}{digits}{}", rest.replace(decimal, "."));
     match rest {
         "" => plain.parse::<i64>().ok().map(Value::from),
+        _ if plain.len() > 16 && !plain.contains(['e', 'E']) => exact_number(&plain),
         _ => plain.parse::<f64>().ok().filter(|number| number.is_finite()).map(Value::from),
     }
 }

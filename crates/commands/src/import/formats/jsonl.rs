@@ -1,15 +1,17 @@
 //! JSON Lines. Objects that go over several lines, and one array of objects, are read too, but not streamed.
 
+use std::borrow::Cow;
 use std::io::BufRead;
 
 use serde_json::{Deserializer, Value};
 
 use super::Lines;
+use super::rows::{Rows, exact_number};
 use crate::import::decode;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
-    let mut is_first = true;
+    let (mut is_first, mut rows) = (true, Rows::new(input));
     for (number, line) in (1..).zip(decode::open(input, decode::encoding(input)?)?.lines()) {
         let line = line?;
         // Files that were joined have a byte order mark at each seam.
@@ -18,11 +20,11 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
             continue;
         }
         if std::mem::take(&mut is_first) && (line == "{" || line.starts_with('[')) {
-            return read_whole(input, sink);
+            return read_values(input, &with_valid_numbers(&decode::text(input)?, input), 1, sink);
         }
-        for value in Deserializer::from_str(line.trim_end_matches(',')).into_iter() {
+        for value in Deserializer::from_str(&with_valid_numbers(line.trim_end_matches(','), input)).into_iter() {
             let is_error = value.is_err();
-            sink(Place::Line(number), value.map_or_else(|error| no_json(&error), row))?;
+            sink(Place::Line(number), value.map_or_else(|error| no_json(&error), |value| row(value, line, &mut rows)))?;
             if is_error {
                 break;
             }
@@ -31,21 +33,21 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     Ok(())
 }
 
-fn read_whole(input: &Input, sink: Sink) -> Result<(), Stop> {
-    let text = decode::text(input)?;
-    let mut lines = Lines::new(&text);
-    let (mut rest, end) = text.trim_start().strip_prefix('[').map_or((text.as_str(), ""), |rest| (rest, "]"));
+/// Reads an array or a sequence of objects, which begins on the line `first`.
+pub(super) fn read_values(input: &Input, text: &str, first: u64, sink: Sink) -> Result<(), Stop> {
+    let (mut lines, mut rows) = (Lines::new(text), Rows::new(input));
+    let (mut rest, end) = text.trim_start().strip_prefix('[').map_or((text, ""), |rest| (rest, "]"));
     loop {
         rest = rest.trim_start_matches(|c: char| c.is_whitespace() || c == ',');
         if rest.trim_end() == end {
             return Ok(());
         }
         let offset = text.len() - rest.len();
-        let line = lines.at(offset);
+        let line = first - 1 + lines.at(offset);
         input.reached(offset, text.len());
         let mut values = Deserializer::from_str(rest).into_iter();
         match values.next().ok_or_else(|| Stop::file("it ends within its array"))? {
-            Ok(value) => sink(Place::Line(line), row(value))?,
+            Ok(value) => sink(Place::Line(line), row(value, &rest[..values.byte_offset()], &mut rows))?,
             Err(error) => {
                 sink(Place::Line(line + error.line() as u64 - 1), no_json(&error))?;
                 return Err(Stop::file("the rest of it cannot be read"));
@@ -55,9 +57,9 @@ fn read_whole(input: &Input, sink: Sink) -> Result<(), Stop> {
     }
 }
 
-fn row(value: Value) -> Item {
+fn row(value: Value, source: &str, rows: &mut Rows) -> Item {
     match value {
-        Value::Object(fields) => Item::Row(fields),
+        Value::Object(fields) => rows.item(fields, |key| source.find(&format!("\"{key}\""))),
         _ => Item::Unreadable("it is not a JSON object".to_owned()),
     }
 }
@@ -67,4 +69,30 @@ fn no_json(error: &serde_json::Error) -> Item {
     let words = error.to_string();
     let cause = words.rsplit_once(" at line ").map_or(words.as_str(), |(cause, _)| cause);
     Item::Unreadable(format!("it is not JSON: {cause} at column {}", error.column()))
+}
+
+/// Replaces Python's `NaN` and `Infinity` by null, and quotes the fields that have more digits than a number can hold.
+pub(super) fn with_valid_numbers<'a>(text: &'a str, input: &Input) -> Cow<'a, str> {
+    let (bytes, mut mended, mut done) = (text.as_bytes(), String::new(), 0);
+    let (mut at, mut is_in_string) = (0, false);
+    while let Some(byte) = bytes.get(at) {
+        let is_word = |byte: &&u8| !is_in_string && (byte.is_ascii_alphanumeric() || b"+-.".contains(byte));
+        let len = bytes[at..].iter().take_while(is_word).count();
+        if len == 0 {
+            is_in_string ^= *byte == b'"';
+            at += if *byte == b'\\' { 2 } else { 1 };
+            continue;
+        }
+        let word = &text[at..at + len];
+        let is_long = len > 17 && text[..at].trim_end().ends_with(':') && !word.contains(char::is_alphabetic);
+        if matches!(word, "NaN" | "Infinity" | "-Infinity") {
+            input.note("NaN and infinite values are left out".to_owned());
+            mended.extend([&text[std::mem::replace(&mut done, at + len)..at], "null"]);
+        } else if is_long && exact_number(word).is_none() {
+            input.note("numbers that would lose digits are stored as text".to_owned());
+            mended.extend([&text[std::mem::replace(&mut done, at + len)..at], "\"", word, "\""]);
+        }
+        at += len;
+    }
+    if done == 0 { text.into() } else { (mended + &text[done..]).into() }
 }

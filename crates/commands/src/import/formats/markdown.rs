@@ -1,13 +1,14 @@
-//! Markdown: the text without its markup and its front matter.
+//! Markdown: the text without its markup. Front matter becomes payload.
 
 use std::mem;
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
+use serde_json::{Map, Value};
 
+use super::inline::{HIDDEN, Position, mark_position, one_line};
 use super::{Lines, html};
 use crate::import::decode;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
-use crate::import::passages::Outline;
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     // With a no-break space after it, `#` would begin no heading.
@@ -17,7 +18,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         | Options::ENABLE_HEADING_ATTRIBUTES
         | Options::ENABLE_YAML_STYLE_METADATA_BLOCKS
         | Options::ENABLE_PLUSES_DELIMITED_METADATA_BLOCKS;
-    let (mut outline, mut lines) = (Outline::default(), Lines::new(&source));
+    let (mut lines, mut is_in_row, mut tag_start) = (Lines::new(&source), false, None);
     let (mut text, mut start) = (String::new(), 0);
     for (event, range) in Parser::new_ext(&source, options).into_offset_iter() {
         if text.is_empty() {
@@ -27,13 +28,28 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
             Event::Text(words) | Event::Code(words) | Event::Html(words) => text.push_str(&words),
             Event::SoftBreak | Event::HardBreak => text.push('\n'),
             Event::InlineHtml(tag) if tag.starts_with("<br") => text.push(' '),
-            Event::Start(Tag::TableCell) if !text.is_empty() => text.push_str(" | "),
-            Event::End(TagEnd::MetadataBlock(_)) => text.clear(),
-            Event::End(TagEnd::Heading(level)) => outline.enter(level as usize, &mem::take(&mut text)),
+            Event::InlineHtml(tag) => match (&*tag, tag_start) {
+                ("<sup>" | "<sub>" | "<del>" | "<s>", _) => tag_start = Some(text.len()),
+                ("</sup>", Some(start)) => mark_position(&mut text, start, Position::Raised),
+                ("</sub>", Some(start)) => mark_position(&mut text, start, Position::Lowered),
+                ("</del>" | "</s>", Some(start)) if text.is_char_boundary(start) => {
+                    input.omit(HIDDEN);
+                    text.truncate(start);
+                }
+                _ => {}
+            },
+            Event::Start(Tag::TableHead | Tag::TableRow) => is_in_row = false,
+            Event::Start(Tag::TableCell) => text.push_str(if mem::replace(&mut is_in_row, true) { " | " } else { "" }),
+            Event::End(TagEnd::MetadataBlock(_)) if source[..range.start].trim().is_empty() => {
+                front_matter(&mem::take(&mut text), sink)?
+            }
+            Event::End(TagEnd::Heading(level)) => {
+                sink(Place::Line(lines.at(start)), Item::heading(level as usize, mem::take(&mut text)))?
+            }
             Event::End(TagEnd::HtmlBlock) => {
                 let first = lines.at(start);
-                html::paragraphs(&mem::take(&mut text), &mut outline, &mut |_, line, paragraph| {
-                    sink(Place::Line(first + line - 1), paragraph)
+                html::blocks(input, &mem::take(&mut text), &mut |line, item| {
+                    sink(Place::Line(first + line - 1), item)
                 })?;
             }
             // The text of a tight list's item is no paragraph, so the block after it ends it.
@@ -45,15 +61,50 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
                 | Tag::HtmlBlock
                 | Tag::Table(_),
             )
-            | Event::End(TagEnd::Paragraph | TagEnd::Item | TagEnd::CodeBlock | TagEnd::TableHead | TagEnd::TableRow)
-                if !text.is_empty() =>
-            {
+            | Event::End(
+                TagEnd::Paragraph
+                | TagEnd::Item
+                | TagEnd::CodeBlock
+                | TagEnd::TableHead
+                | TagEnd::TableRow
+                | TagEnd::MetadataBlock(_),
+            ) if !text.is_empty() => {
                 input.reached(start, source.len());
                 let text = mem::take(&mut text).lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
-                sink(Place::Line(lines.at(start)), Item::Paragraph { heading: outline.heading(), text })?;
+                tag_start = None;
+                if !text.trim_matches([' ', '|']).is_empty() {
+                    sink(Place::Line(lines.at(start)), Item::paragraph(text))?;
+                }
             }
             _ => {}
         }
     }
     Ok(())
+}
+
+/// The top-level keys of YAML or TOML become the payload field `front_matter`. Prose among them also becomes a passage.
+fn front_matter(source: &str, sink: Sink) -> Result<(), Stop> {
+    const PROSE: [&str; 5] = ["title", "subtitle", "description", "summary", "abstract"];
+    /// A longer value is not repeated in every payload.
+    const VALUE_BYTES_MAX: usize = 256;
+    let mut entries = vec![("", String::new())];
+    let mut is_in_table = false;
+    for line in source.lines() {
+        is_in_table |= line.starts_with('[');
+        match line.split_once([':', '=']).filter(|_| !is_in_table && line.starts_with(char::is_alphanumeric)) {
+            None if line.starts_with('[') => entries.push((line.trim_matches(['[', ']', ' ']), String::new())),
+            Some((key, value)) => entries.push((key.trim(), value.to_owned())),
+            None => entries.iter_mut().rev().take(1).for_each(|(_, value)| value.extend([" ", line])),
+        }
+    }
+    let mut fields = Map::new();
+    for (key, value) in entries {
+        let value = one_line(value.trim_start_matches([' ', '>', '|']).trim_matches([' ', '"', '\'']));
+        let is_field = !key.is_empty() && !fields.contains_key(key) && value.len() <= VALUE_BYTES_MAX;
+        if !is_field || PROSE.contains(&key) {
+            sink(Place::Line(1), Item::paragraph(&value))?;
+        }
+        fields.extend(is_field.then(|| (key.to_owned(), value.into())));
+    }
+    sink(Place::Line(1), Item::Fields(Map::from_iter([("front_matter".to_owned(), Value::Object(fields))])))
 }

@@ -4,21 +4,31 @@ use std::path::Path;
 
 use serde_json::{Map, Value};
 
-use crate::import::files::Format;
+use crate::import::format::Format;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
-use crate::matrices::{self, Blocks};
+use crate::matrices::{self, Blocks, FileError};
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
-    match input.file.format {
-        Format::Npy => rows(input, matrices::npy_blocks(input.open()?).map_err(Stop::file)?, sink),
+    match input.format {
+        Format::Npy => rows(input, matrices::npy_blocks(input.open()?).map_err(unreadable)?, sink),
         Format::Hdf5 => input.seekable(|path| {
             let dataset = dataset(path, input.flags.dataset.as_deref())?;
-            rows(input, matrices::hdf5_blocks(path, &dataset).map_err(Stop::file)?, sink)
+            rows(input, matrices::hdf5_blocks(path, &dataset).map_err(unreadable)?, sink)
         }),
         format => {
-            let blocks = matrices::vecs_blocks(input.open()?, format == Format::Bvecs).map_err(Stop::file)?;
+            let blocks = matrices::vecs_blocks(input.open()?, format == Format::Bvecs).map_err(unreadable)?;
             rows(input, (0, blocks), sink)
         }
+    }
+}
+
+fn unreadable(error: FileError) -> Stop {
+    match error {
+        FileError::Hdf5(hdf5_reader::error::Error::UnsupportedFilter(filter)) => Stop::File(format!(
+            "it is compressed with LZF or another plugin ({filter}); convert it with h5py: \
+             `new.create_dataset(name, data=old[name], compression=\"gzip\")`"
+        )),
+        other => Stop::file(other),
     }
 }
 
@@ -27,7 +37,7 @@ fn rows(input: &Input, (total, blocks): (usize, Blocks), sink: Sink) -> Result<(
     let column = input.flags.vector.as_deref().unwrap_or("vector");
     let mut number = 0;
     for block in blocks {
-        for row in block.map_err(Stop::file)?.rows() {
+        for row in block.map_err(unreadable)?.rows() {
             if total > 0 {
                 input.reached(number, total);
             }

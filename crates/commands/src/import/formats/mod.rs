@@ -1,22 +1,34 @@
 //! The readers of the formats. Each turns a file into paragraphs or rows.
 
+mod inline;
 mod text;
+mod code;
 mod markdown;
 mod html;
 mod pdf;
+mod xml;
+mod archive;
+mod office;
+mod epub;
+mod rtf;
+mod mail;
+mod rows;
 mod dates;
 mod cells;
 mod csv;
+mod sheets;
 mod jsonl;
+mod json;
 mod parquet;
 mod matrix;
 
 use std::cell::Cell;
+use std::io::Read;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-use super::files::Format;
-use super::input::{Input, Sink, Stop};
+use super::format::{self, Format};
+use super::input::{Block, Input, Item, Sink, Stop};
 
 thread_local! {
     /// Whether a panic would be caught and listed.
@@ -24,17 +36,42 @@ thread_local! {
 }
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
-    let read = match input.file.format {
+    let mut format = input.format;
+    if format == Format::Text && input.flags.format.is_none() {
+        let mut head = Vec::new();
+        input.open()?.take(16 << 10).read_to_end(&mut head)?;
+        format = format::by_content(&head);
+    }
+    let read = match format {
         Format::Text => text::read,
         Format::Markdown => markdown::read,
         Format::Html => html::read,
         Format::Pdf => pdf::read,
+        Format::Docx => office::read_docx,
+        Format::Pptx => office::read_pptx,
+        Format::Odt => office::read_odf,
+        Format::Epub => epub::read,
+        Format::Rtf => rtf::read,
+        Format::Eml => mail::read_message,
+        Format::Mbox => mail::read_mailbox,
+        Format::Xml => xml::read,
+        Format::Code => code::read,
+        Format::Xlsx => sheets::read,
+        Format::Json => json::read,
         Format::Csv => csv::read,
         Format::Jsonl => jsonl::read,
         Format::Parquet => parquet::read,
         Format::Npy | Format::Fvecs | Format::Bvecs | Format::Hdf5 => matrix::read,
     };
-    guarded(|| read(input, sink)).map_err(Stop::File)?
+    let mut checked = |place, mut item| {
+        if let Item::Block(Block::Paragraph(text)) = &mut item
+            && inline::remove_base64(text)
+        {
+            sink(place, Item::Note("Base64 data is left out".to_owned()))?;
+        }
+        sink(place, item)
+    };
+    guarded(|| read(input, &mut checked)).map_err(Stop::File)?
 }
 
 /// Turns a panic into a reason: the libraries for PDF and Parquet panic at some of what they do not understand.

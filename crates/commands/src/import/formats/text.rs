@@ -5,7 +5,6 @@ use std::mem;
 
 use crate::import::decode;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
-use crate::import::passages::Outline;
 
 /// A paragraph ends at the next line after this many bytes, so that a file without empty lines is streamed, too.
 const PARAGRAPH_BYTES_MAX: usize = 1 << 16;
@@ -13,7 +12,7 @@ const PARAGRAPH_BYTES_MAX: usize = 1 << 16;
 const UNDERLINES: [char; 6] = ['=', '-', '~', '*', '^', '#'];
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
-    let (mut outline, mut underlines) = (Outline::default(), Vec::new());
+    let mut underlines = Vec::new();
     let (mut paragraph, mut first) = (String::new(), 1);
     let lines = decode::open(input, decode::encoding(input)?)?.lines().chain([Ok(String::new())]);
     for (number, line) in (1..).zip(lines) {
@@ -24,7 +23,8 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
             if !underlines.contains(&mark) {
                 underlines.push(mark);
             }
-            outline.enter(underlines.iter().take_while(|other| **other != mark).count(), &mem::take(&mut paragraph));
+            let level = 1 + underlines.iter().take_while(|other| **other != mark).count();
+            sink(Place::Line(first), Item::heading(level, mem::take(&mut paragraph)))?;
         } else if !line.is_empty() && rule.is_none() {
             paragraph.extend([line, "\n"]);
             if paragraph.len() < PARAGRAPH_BYTES_MAX {
@@ -32,7 +32,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
             }
         }
         if !paragraph.is_empty() {
-            sink(Place::Line(first), Item::Paragraph { heading: outline.heading(), text: mem::take(&mut paragraph) })?;
+            sink(Place::Line(first), Item::paragraph(mem::take(&mut paragraph)))?;
         }
         first = number + 1;
     }

@@ -1,0 +1,76 @@
+//! A `.json` file. It is a table if it has records, also inside a wrapping object. Otherwise its values are read as a document.
+
+use std::collections::BTreeMap;
+use std::io::BufRead;
+
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::rows::{ERROR_RESPONSE, flatten, is_error_response};
+use super::{Lines, code, jsonl};
+use crate::import::decode;
+use crate::import::draft::is_whole_point;
+use crate::import::input::{Input, Item, Place, Sink, Stop};
+
+pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
+    if has_record_per_line(input)? {
+        return jsonl::read(input, sink);
+    }
+    let source = decode::text(input)?;
+    let text = &*jsonl::with_valid_numbers(&source, input);
+    let is_array_of_objects =
+        |text: &str| text.trim_start().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
+    if let Err(error) = serde_json::from_str::<&RawValue>(text) {
+        // Configuration files often have comments, or commas before closing brackets.
+        let wrong = text
+            .lines()
+            .nth(error.line().saturating_sub(1))
+            .and_then(|line| line.as_bytes().get(error.column().checked_sub(1)?));
+        let is_config = error.is_syntax() && matches!(wrong, Some(b'/' | b'}' | b']')) && !is_array_of_objects(text);
+        return if is_config { code::read(input, sink) } else { jsonl::read_values(input, text, 1, sink) };
+    }
+    let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
+    let has_records = |text: &str| is_array_of_objects(text) && is_record(input, &text[1..]);
+    // A data set may have a description beside its records, and a record may have a list of comments.
+    let own = input.flags.roles(fields.keys().map(String::as_str));
+    let has_own = own.vector.is_some()
+        || own.id.is_some()
+        || own.texts.iter().any(|key| key != "description" && fields[key].get().starts_with('"'));
+    let is_wrapper = !has_own && fields.values().any(|value| has_records(value.get()));
+    if is_array_of_objects(text) || (!is_wrapper && is_record(input, text)) {
+        return jsonl::read_values(input, text, 1, sink);
+    }
+    if is_error_response(fields.keys()) {
+        return Err(Stop::file(ERROR_RESPONSE));
+    }
+    let mut parts: Vec<(&str, &str)> = fields.iter().map(|(key, value)| (key.as_str(), value.get())).collect();
+    parts.sort_by_key(|(_, value)| value.as_ptr());
+    parts.extend(parts.is_empty().then_some(("", text)));
+    let mut lines = Lines::new(text);
+    for (key, value) in parts {
+        let line = lines.at(value.as_ptr().addr() - text.as_ptr().addr());
+        if has_records(value) {
+            jsonl::read_values(input, value, line, sink)?;
+        } else if is_wrapper && !value.contains(' ') {
+            sink(Place::Line(line), Item::Note(format!("the field `{key}` beside the records is left out")))?;
+        } else {
+            let mut texts = Vec::new();
+            flatten(key, &serde_json::from_str(value).map_err(Stop::file)?, &mut texts);
+            texts.into_iter().try_for_each(|text| sink(Place::Line(line), Item::paragraph(text)))?;
+        }
+    }
+    Ok(())
+}
+
+/// JSON Lines often have this extension, and may be too large for memory.
+fn has_record_per_line(input: &Input) -> Result<bool, Stop> {
+    let lines = decode::open(input, decode::encoding(input)?)?.lines().map_while(Result::ok);
+    Ok(lines.filter(|line| !line.trim().is_empty()).take(2).filter(|line| line.trim_start().starts_with('{')).count()
+        == 2)
+}
+
+/// Whether the text begins with an object that has a text or a vector.
+fn is_record(input: &Input, text: &str) -> bool {
+    let first = serde_json::Deserializer::from_str(text).into_iter().next();
+    matches!(first, Some(Ok(Value::Object(row))) if is_whole_point(&row) || input.flags.finds_content(row.keys().map(String::as_str)))
+}

@@ -1,0 +1,102 @@
+//! Email: single messages and mbox files. The subject is the heading, and the main headers become payload.
+
+use std::io::{BufRead, BufReader, Read};
+
+use mail_parser::{Address, Message, MessageParser, MimeHeaders, PartType};
+use serde_json::{Value, json};
+
+use super::html;
+use crate::import::input::{Block, Input, Item, Place, Sink, Stop};
+
+/// How deeply forwarded messages may be nested.
+const DEPTH_MAX: usize = 16;
+
+pub(super) fn read_message(input: &Input, sink: Sink) -> Result<(), Stop> {
+    message(input, &input.bytes()?, 1, sink)
+}
+
+/// Holds one message at a time.
+pub(super) fn read_mailbox(input: &Input, sink: Sink) -> Result<(), Stop> {
+    let (mut lines, mut line, mut bytes, mut number) = (BufReader::new(input.open()?), Vec::new(), Vec::new(), 0);
+    loop {
+        line.clear();
+        lines.by_ref().take(input.bytes_max() + 1).read_until(b'\n', &mut line)?;
+        if !line.is_empty() && !is_separator(&line) {
+            bytes.extend(&line[usize::from(line.starts_with(b">From "))..]);
+            input.check_size(bytes.len() as u64)?;
+        } else if !bytes.trim_ascii().is_empty() {
+            number += 1;
+            message(input, &std::mem::take(&mut bytes), number, sink)?;
+        }
+        if line.is_empty() {
+            return Ok(());
+        }
+    }
+}
+
+/// Not all programs escape the lines of a text that begin with "From", so the line must also have a weekday and a time.
+fn is_separator(line: &[u8]) -> bool {
+    let Some(rest) = without_bom(line).strip_prefix(b"From ").map(String::from_utf8_lossy) else { return false };
+    let has_day = rest.split([' ', ',']).any(|word| ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].contains(&word));
+    (has_day && rest.contains(':')) || rest.trim_matches(['-', ' ', '\r', '\n']).is_empty()
+}
+
+fn without_bom(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
+}
+
+fn message(input: &Input, bytes: &[u8], number: u64, sink: Sink) -> Result<(), Stop> {
+    let (place, parsed) =
+        (Place::Message(number), MessageParser::default().parse(without_bom(bytes).trim_ascii_start()));
+    let Some(message) = parsed.filter(|message| message.headers().iter().any(|header| !header.name.is_other())) else {
+        return sink(place, Item::Unreadable("it is not an email, because it has no headers".to_owned()));
+    };
+    let fields = [
+        ("from", addresses(message.from())),
+        ("to", addresses(message.to())),
+        ("cc", addresses(message.cc())),
+        ("date", json!(message.date().map(|date| date.to_rfc3339()))),
+    ];
+    let fields = fields.into_iter().filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.to_owned(), value));
+    sink(place, Item::Fields(fields.collect()))?;
+    body(input, &message, 1, &mut |item| sink(place, item))
+}
+
+fn addresses(list: Option<&Address>) -> Value {
+    let text = |one: &mail_parser::Addr| match (one.name(), one.address()) {
+        (Some(name), Some(address)) => format!("{name} <{address}>"),
+        (name, address) => name.or(address).unwrap_or_default().to_owned(),
+    };
+    list.map(|list| list.iter().map(text).collect()).unwrap_or_default()
+}
+
+fn body(
+    input: &Input,
+    message: &Message,
+    depth: usize,
+    take: &mut dyn FnMut(Item) -> Result<(), Stop>,
+) -> Result<(), Stop> {
+    take(Item::heading(depth, message.subject().unwrap_or_default()))?;
+    // The plain alternative may only say that the message is in HTML.
+    for part in message.html_bodies().filter(|part| part.is_text()).chain(message.attachments()) {
+        let subtype = part.content_type().and_then(|kind| kind.subtype()).unwrap_or("plain");
+        if part.is_encoding_problem || part.text_contents().is_some_and(|text| text.contains('\u{fffd}')) {
+            take(Item::Note("a part of it is not encoded as it claims, so some text may be wrong".to_owned()))?;
+        }
+        match &part.body {
+            PartType::Html(page) => html::blocks(input, page, &mut |_, item| match item {
+                Item::Block(Block::Heading(level, text)) => take(Item::heading(DEPTH_MAX + level, text)),
+                Item::Block(Block::Title(_)) => Ok(()),
+                other => take(other),
+            })?,
+            PartType::Text(text) if matches!(subtype, "plain" | "markdown" | "csv") => {
+                text.replace("\r\n", "\n").split("\n\n").try_for_each(|text| take(Item::paragraph(text)))?;
+            }
+            PartType::Message(forwarded) if depth < DEPTH_MAX => body(input, forwarded, depth + 1, take)?,
+            _ => {
+                take(Item::Note(format!("the attachment {:?} is left out", part.attachment_name().unwrap_or(subtype))))?
+            }
+        }
+    }
+    Ok(())
+}

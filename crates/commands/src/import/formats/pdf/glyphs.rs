@@ -1,0 +1,148 @@
+//! Interprets a page, and records its glyphs instead of painting them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use hayro_interpret::font::{self, GlyphRun};
+use hayro_interpret::hayro_cmap::WritingMode;
+use hayro_interpret::hayro_syntax::Pdf;
+use hayro_interpret::hayro_syntax::object::{Array, Dict, Stream};
+use hayro_interpret::hayro_syntax::page::Page;
+use hayro_interpret::kurbo::{BezPath, Point, Rect, Vec2};
+use hayro_interpret::{
+    BlendMode, ClipPath, Context, Device, DrawMode, DrawProps, Image, ImageDrawProps, InterpreterCache,
+    InterpreterSettings, InterpreterWarning, SoftMask, TransformExt, interpret_page,
+};
+
+use super::unicode::{Unicode, text_string};
+
+/// Glyph coordinates are in thousandths of the font size.
+const EM: f64 = 1000.0;
+
+/// A glyph on a page that is turned so that its text runs to the right. Lengths are in points, and `y` grows downwards.
+pub(super) struct Glyph {
+    pub(super) text: String,
+    /// The angle of that turn in degrees.
+    pub(super) angle: i32,
+    pub(super) x: f64,
+    pub(super) y: f64,
+    pub(super) end: f64,
+    pub(super) size: f64,
+    /// Whether it is upright, and in the top or bottom part of the page.
+    pub(super) is_near_edge: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Drawn {
+    pub(super) glyphs: Vec<Glyph>,
+    pub(super) has_unknown_glyphs: bool,
+    pub(super) is_mostly_image: bool,
+    pub(super) damage: Option<&'static str>,
+}
+
+pub(super) struct Interpreter<'a> {
+    cache: InterpreterCache<'a>,
+    unicode: Unicode<'a>,
+    bounds: Rect,
+    drawn: Drawn,
+    /// Each open marked sequence may have a text that replaces the glyphs from some position on.
+    marked: Vec<Option<(usize, String)>>,
+}
+
+impl<'a> Interpreter<'a> {
+    pub(super) fn new(pdf: &'a Pdf) -> Interpreter<'a> {
+        let (cache, unicode) = (InterpreterCache::new(), Unicode::new(pdf));
+        Interpreter { cache, unicode, bounds: Rect::ZERO, drawn: Drawn::default(), marked: Vec::new() }
+    }
+
+    pub(super) fn draw(&mut self, page: &Page<'a>) -> Drawn {
+        let ((width, height), lacks_font) = (page.render_dimensions(), Arc::new(AtomicBool::new(false)));
+        (self.drawn, self.marked) = Default::default();
+        self.bounds = Rect::new(0.0, 0.0, width.into(), height.into());
+        let flag = Arc::clone(&lacks_font);
+        let warn =
+            move |warning| _ = flag.fetch_or(matches!(warning, InterpreterWarning::UnsupportedFont), Ordering::Relaxed);
+        let settings = InterpreterSettings { warning_sink: Arc::new(warn), ..InterpreterSettings::default() };
+        let mut context =
+            Context::new(page.initial_transform(true).to_kurbo(), self.bounds, &self.cache, page.xref(), settings);
+        interpret_page(page, &mut context, self);
+        let damage = match lacks_font.load(Ordering::Relaxed) {
+            true => Some("one of its fonts cannot be read"),
+            false => (!has_all_streams(page)).then_some("its content cannot be decoded"),
+        };
+        Drawn { damage, ..std::mem::take(&mut self.drawn) }
+    }
+}
+
+/// The library silently skips the streams that it cannot decode.
+fn has_all_streams(page: &Page) -> bool {
+    match page.raw().get::<Array>("Contents") {
+        Some(parts) => parts.iter::<Stream>().filter(|part| part.decoded().is_ok()).count() == parts.raw_iter().count(),
+        None => page.page_stream().is_some() || page.raw().get_ref("Contents").is_none(),
+    }
+}
+
+fn advance(glyph: &font::Glyph) -> f64 {
+    let width = match glyph {
+        font::Glyph::Outline(glyph) => glyph.advance_width(),
+        font::Glyph::Type3(glyph) => glyph.advance_width(),
+    };
+    width.map_or(EM / 2.0, f64::from)
+}
+
+impl<'a> Device<'a> for Interpreter<'a> {
+    fn draw_glyph_run(&mut self, run: &GlyphRun<'_, 'a>, props: DrawProps<'a>, _: &DrawMode) {
+        let Some(first) = run.glyphs().first() else { return };
+        // A substitute font is stretched glyph by glyph, which is not part of the advance.
+        let is_stretched =
+            run.glyphs().iter().any(|glyph| glyph.transform().as_coeffs()[..2] != first.transform().as_coeffs()[..2]);
+        // A Type 3 font may have any scale, so its size has to be estimated from its widths.
+        let mean = run.glyphs().iter().map(|glyph| advance(glyph).abs()).sum::<f64>() / run.glyphs().len() as f64;
+        let has_own_scale =
+            matches!(**first, font::Glyph::Type3(_)) && mean > 0.0 && !(0.2 * EM..1.5 * EM).contains(&mean);
+        let is_replaced = self.marked.iter().any(Option::is_some);
+        for glyph in run.glyphs() {
+            let [a, b, c, d, x, y] = (props.transform * glyph.transform()).as_coeffs();
+            let (right, up, origin) = (Vec2::new(a, b), Vec2::new(c, d), Vec2::new(x, y));
+            let size = up.length() * if has_own_scale { 2.0 * mean } else { EM };
+            let (along, width) = match run.writing_mode() {
+                WritingMode::Vertical => (-up.normalize(), size),
+                WritingMode::Horizontal => {
+                    (right.normalize(), advance(glyph) * if is_stretched { up } else { right }.length())
+                }
+            };
+            if !self.bounds.inflate(self.bounds.width(), size).contains(Point::new(x, y)) || !along.is_finite() {
+                continue;
+            }
+            let (text, angle) = (self.unicode.of(glyph), along.atan2().to_degrees().round() as i32);
+            self.drawn.has_unknown_glyphs |= text.is_none() && !is_replaced;
+            let is_near_edge = angle == 0 && !(0.2..0.8).contains(&(y / self.bounds.height()));
+            let (text, x, y) = (text.unwrap_or_else(|| " ".to_owned()), along.dot(origin), along.cross(origin));
+            self.drawn.glyphs.push(Glyph { text, angle, x, y, end: x + width, size, is_near_edge });
+        }
+    }
+
+    fn begin_marked_content(&mut self, _: &[u8], properties: Option<&Dict<'_>>) {
+        let actual = properties.and_then(|properties| properties.get("ActualText"));
+        self.marked.push(actual.map(|text| (self.drawn.glyphs.len(), text_string(&text))));
+    }
+
+    fn end_marked_content(&mut self) {
+        let Some((start, text)) = self.marked.pop().flatten() else { return };
+        let replaced = self.drawn.glyphs.split_off(start);
+        let whole =
+            replaced.into_iter().reduce(|all, one| Glyph { x: all.x.min(one.x), end: all.end.max(one.end), ..all });
+        self.drawn.glyphs.extend(whole.map(|glyph| Glyph { text, ..glyph }));
+    }
+
+    fn draw_image(&mut self, image: Image<'a, '_>, props: ImageDrawProps<'a>) {
+        let area = props.transform.determinant().abs() * f64::from(image.width()) * f64::from(image.height());
+        self.drawn.is_mostly_image |= area > 0.7 * self.bounds.area();
+    }
+
+    fn draw_path(&mut self, _: &BezPath, _: DrawProps<'a>, _: &DrawMode) {}
+    fn push_clip_path(&mut self, _: &ClipPath) {}
+    fn push_transparency_group(&mut self, _: f32, _: Option<SoftMask<'a>>, _: BlendMode) {}
+    fn pop_clip(&mut self) {}
+    fn pop_transparency_group(&mut self) {}
+}

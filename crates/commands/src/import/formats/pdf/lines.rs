@@ -1,0 +1,173 @@
+//! Joins glyphs into lines, in the order in which they are drawn. Distances are measured in font sizes.
+
+use std::collections::HashSet;
+
+use super::glyphs::Glyph;
+use super::unicode::combining;
+use crate::import::formats::inline::{Position, mark_position, one_line};
+
+/// A wider gap separates words.
+const WORD_GAP: f64 = 0.11;
+/// A wider gap may separate the cells of a table.
+const CELL_GAP: f64 = 1.05;
+
+pub(super) struct Line {
+    /// Its parts between wide gaps. There is at least one.
+    pub(super) cells: Vec<Cell>,
+    pub(super) y: f64,
+    pub(super) size: f64,
+    pub(super) is_near_edge: bool,
+}
+
+pub(super) struct Cell {
+    pub(super) text: String,
+    pub(super) x: f64,
+    pub(super) end: f64,
+}
+
+impl Line {
+    pub(super) fn text(&self) -> String {
+        self.cells.iter().map(|cell| cell.text.as_str()).collect::<Vec<_>>().join(" ")
+    }
+}
+
+pub(super) fn of_page(glyphs: &[Glyph]) -> Vec<Line> {
+    // Outlines and imitated bold type draw the same glyph again.
+    let mut seen = HashSet::new();
+    let is_new = |glyph: &&Glyph| {
+        let [x, y] = [glyph.x, glyph.y].map(|at| (at / glyph.size * 16.0) as i64);
+        let is_new =
+            [x.saturating_sub(1), x.saturating_add(1)].iter().all(|x| !seen.contains(&(*x, y, glyph.text.clone())));
+        is_new && seen.insert((x, y, glyph.text.clone()))
+    };
+    let glyphs: Vec<&Glyph> = glyphs.iter().filter(is_new).collect();
+    glyphs
+        .chunk_by(|a, b| a.angle == b.angle && (a.y - b.y).abs() <= 0.6 * a.size.max(b.size))
+        .filter_map(line)
+        .collect()
+}
+
+fn line(glyphs: &[&Glyph]) -> Option<Line> {
+    let mut glyphs = glyphs.to_vec();
+    let is_right_to_left = glyphs.iter().any(|glyph| glyph.text.contains(runs_leftwards));
+    if is_right_to_left {
+        glyphs.sort_by(|a, b| a.x.total_cmp(&b.x));
+    }
+    let mut visible: Vec<usize> = (0..glyphs.len()).filter(|at| !glyphs[*at].text.trim().is_empty()).collect();
+    let is_near = |a: &Glyph, b: &Glyph| (-3.0..CELL_GAP).contains(&((b.x - a.end) / a.size.max(b.size)));
+    let cell = |members: &[usize]| {
+        let glyphs = &glyphs[members[0]..=members[members.len() - 1]];
+        let text = if is_right_to_left { logical_order(&words(glyphs)) } else { words(glyphs) };
+        Cell { text: one_line(&text), x: glyphs[0].x, end: glyphs[glyphs.len() - 1].end }
+    };
+    let cells = visible.chunk_by(|a, b| is_near(glyphs[*a], glyphs[*b])).map(cell).collect();
+    visible.sort_by(|a, b| glyphs[*a].size.total_cmp(&glyphs[*b].size));
+    let usual = glyphs[*visible.get(visible.len() / 2)?];
+    Some(Line { cells, y: usual.y, size: usual.size, is_near_edge: usual.is_near_edge })
+}
+
+/// Returns the text of some glyphs from left to right.
+fn words(glyphs: &[&Glyph]) -> String {
+    // Letter-spaced words have wide gaps between all their letters, and still wider ones between each other.
+    let gaps = || glyphs.windows(2).map(|pair| (pair[1].x - pair[0].end) / pair[0].size);
+    let spacing = gaps().reduce(f64::min).filter(|gap| (0.0..0.2).contains(gap) && glyphs.len() > 4).unwrap_or(0.0);
+    let (mut text, mut last, mut base, mut accent) = (String::new(), glyphs[0], glyphs[0], None);
+    let (mut position, mut start) = (Position::Baseline, 0);
+    for (at, glyph) in glyphs.iter().enumerate() {
+        let is_over = |other: &Glyph| {
+            (other.x..other.end).contains(&glyph.x.midpoint(glyph.end)) && other.text.ends_with(char::is_alphabetic)
+        };
+        match glyph.text.parse().ok().and_then(combining) {
+            Some(mark) if at > 0 && is_over(last) => text.push(mark),
+            Some(mark) if glyphs.get(at + 1).is_some_and(|next| is_over(next)) => accent = Some(mark),
+            _ => {
+                let now = position_of(glyph, base);
+                if now != position {
+                    mark_position(&mut text, start, position);
+                    (position, start) = (now, text.len());
+                }
+                let size = glyph.size.max(last.size);
+                // Justified lines are stretched between the characters of scripts that have no spaces.
+                let gap = if last.text.ends_with(is_unspaced) && glyph.text.starts_with(is_unspaced) {
+                    0.45
+                } else {
+                    WORD_GAP
+                };
+                if glyph.x - last.end > (gap + spacing) * size
+                    || glyph.end < last.x - 0.1 * size
+                    || is_stacked(last, glyph)
+                {
+                    text.push(' ');
+                }
+                match glyph.text.as_str() {
+                    "ı" if accent.is_some() => text.push('i'),
+                    ligature if ligature.contains(runs_leftwards) => text.extend(ligature.chars().rev()),
+                    other => text.push_str(other),
+                }
+                text.extend(accent.take());
+                last = if glyph.end > glyph.x || glyph.end > last.end { glyph } else { last };
+                base = if now == Position::Baseline { glyph } else { base };
+            }
+        }
+    }
+    mark_position(&mut text, start, position);
+    text
+}
+
+fn position_of(glyph: &Glyph, base: &Glyph) -> Position {
+    match (base.y - glyph.y) / base.size {
+        _ if glyph.size > 1.05 * base.size => Position::Baseline,
+        rise if rise > 0.2 && (glyph.size < 0.95 * base.size || base.text.ends_with(char::is_numeric)) => {
+            Position::Raised
+        }
+        rise if rise < -0.1 && glyph.size < 0.95 * base.size => Position::Lowered,
+        _ => Position::Baseline,
+    }
+}
+
+/// Whether a digit is followed by text on a much lower baseline, as the mark of a footnote or the numerator of a fraction is.
+fn is_stacked(last: &Glyph, glyph: &Glyph) -> bool {
+    last.text.ends_with(char::is_numeric)
+        && glyph.text.starts_with(char::is_alphanumeric)
+        && glyph.y - last.y > 0.3 * last.size
+        && glyph.size >= last.size
+}
+
+/// Whether a character belongs to Chinese or Japanese, which have no spaces between words.
+pub(super) fn is_unspaced(c: char) -> bool {
+    matches!(c, '\u{3001}'..='\u{30ff}' | '\u{3400}'..='\u{9fff}')
+}
+
+fn runs_leftwards(c: char) -> bool {
+    matches!(c, '\u{590}'..='\u{8ff}') && !c.is_numeric()
+}
+
+/// Turns text with Hebrew or Arabic from the order on the page into the order of reading.
+fn logical_order(visual: &str) -> String {
+    let runs_rightwards = |c: char| c.is_alphanumeric() && !runs_leftwards(c);
+    let mut chars: Vec<char> = visual.chars().collect();
+    let is_mostly_leftwards = visual.matches(runs_leftwards).count() > visual.matches(runs_rightwards).count();
+    let [outer, inner]: [fn(char) -> bool; 2] = if is_mostly_leftwards {
+        chars.reverse();
+        [runs_leftwards, runs_rightwards]
+    } else {
+        [runs_rightwards, runs_leftwards]
+    };
+    for run in chars.split_mut(|c| outer(*c)) {
+        if let (Some(first), Some(last)) = (run.iter().position(|c| inner(*c)), run.iter().rposition(|c| inner(*c))) {
+            run[first..=last].reverse();
+        }
+    }
+    chars.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hebrew_is_reversed_but_its_numbers_are_not() {
+        assert_eq!(logical_order("\u{5d3} 12 \u{5d2}\u{5d1}\u{5d0}"), "\u{5d0}\u{5d1}\u{5d2} 12 \u{5d3}");
+        assert_eq!(logical_order("the \u{5d1}\u{5d0} word"), "the \u{5d0}\u{5d1} word");
+    }
+}

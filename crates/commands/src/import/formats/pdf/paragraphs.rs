@@ -1,0 +1,106 @@
+//! Joins lines into paragraphs, and undoes hyphenation and page breaks.
+
+use super::lines::{Line, is_unspaced};
+use super::tables;
+
+/// Lines that are more font sizes apart belong to different paragraphs.
+const LINE_DISTANCE_MAX: f64 = 1.5;
+const SENTENCE_ENDS: [char; 5] = ['.', '!', '?', ':', '。'];
+
+pub(super) struct Paragraph {
+    pub(super) text: String,
+    size: f64,
+    /// Whether its last line is a row of a table.
+    ends_with_row: bool,
+}
+
+pub(super) fn of_page(lines: &[Line], is_heading: impl Fn(&str) -> bool) -> Vec<Paragraph> {
+    let (mut paragraphs, mut last_y) = (Vec::<Paragraph>::new(), 0.0);
+    for (line, row) in lines.iter().zip(tables::rows(lines)) {
+        let next =
+            Paragraph { ends_with_row: row.is_some(), text: row.unwrap_or_else(|| line.text()), size: line.size };
+        let distance = (line.y - std::mem::replace(&mut last_y, line.y)) / line.size;
+        let is_near = distance.abs() <= LINE_DISTANCE_MAX;
+        match paragraphs.last_mut() {
+            Some(open) if open.size > 1.05 * next.size && is_heading(&open.text) => paragraphs.push(next),
+            Some(open) if next.size > 1.05 * open.size && is_heading(&next.text) => paragraphs.push(next),
+            Some(open)
+                if is_near && (open.ends_with_row || next.ends_with_row) && !is_hyphenated(&open.text, &next.text) =>
+            {
+                open.text.extend(["\n", &next.text]);
+                open.ends_with_row = next.ends_with_row;
+            }
+            // A sentence also continues in the next column, and in widely spaced lines.
+            Some(open)
+                if is_near
+                    || is_hyphenated(&open.text, &next.text)
+                    || (distance < 2.5 && open.text.len() > 40 && open.is_continued_by(&next)) =>
+            {
+                append(&mut open.text, &next.text);
+                open.ends_with_row = false;
+            }
+            _ => paragraphs.push(next),
+        }
+    }
+    paragraphs
+}
+
+impl Paragraph {
+    fn has_size_of(&self, other: &Paragraph) -> bool {
+        (self.size / other.size - 1.0).abs() < 0.05
+    }
+
+    fn is_continued_by(&self, next: &Paragraph) -> bool {
+        let is_inner = |c: char| c.is_lowercase() || is_unspaced(c);
+        self.may_be_continued_by(next) && next.text.starts_with(is_inner)
+    }
+
+    fn may_be_continued_by(&self, next: &Paragraph) -> bool {
+        let is_open = self.text.ends_with(|c: char| c.is_alphanumeric() || ",、-\u{2010}\u{ad}".contains(c));
+        is_open && self.has_size_of(next) && !self.ends_with_row && !next.ends_with_row
+    }
+}
+
+/// Moves the rest of a page's last sentence from the first paragraph of the next page. Footnotes may lie in between.
+pub(super) fn complete_sentence(page: &mut [Paragraph], next: &mut Paragraph) {
+    let Some(last) = page.iter_mut().rfind(|paragraph| paragraph.size > 0.95 * next.size) else { return };
+    let is_end = |at: &usize| {
+        next.text[..*at].ends_with('。') || next.text[*at..].chars().next().is_none_or(char::is_whitespace)
+    };
+    let end = next.text.match_indices(SENTENCE_ENDS).map(|(at, mark)| at + mark.len()).find(is_end);
+    // The rest may begin with a name or a number, but a new slide or list also begins that way.
+    let is_prose = end.is_some() && last.text.split(' ').count() > 3;
+    if last.is_continued_by(next) || (is_prose && last.may_be_continued_by(next)) {
+        append(&mut last.text, next.text.drain(..end.unwrap_or(next.text.len())).as_str());
+    }
+}
+
+fn is_hyphenated(text: &str, line: &str) -> bool {
+    let stem = text.strip_suffix(['-', '\u{2010}']);
+    text.ends_with('\u{ad}')
+        || (stem.is_some_and(|stem| stem.ends_with(char::is_lowercase)) && line.starts_with(char::is_lowercase))
+}
+
+fn append(text: &mut String, line: &str) {
+    if is_hyphenated(text, line) {
+        // The hyphens of a URL or a command-line flag belong to it.
+        if !text.rsplit(' ').next().is_some_and(|word| word.contains("://") || word.starts_with("--")) {
+            text.pop();
+        }
+    } else if !(text.ends_with(is_unspaced) && line.starts_with(is_unspaced)) {
+        text.push(' ');
+    }
+    text.push_str(line);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn line_breaks_are_undone() {
+        let mut text = "an im-".to_owned();
+        ["port of", "Non-", "English 東", "京"].iter().for_each(|line| append(&mut text, line));
+        assert_eq!(text, "an import of Non- English 東京");
+    }
+}

@@ -1,0 +1,120 @@
+//! Spreadsheets. A sheet with a text or vector column gives a point for each row, like CSV. Any other is read as a document.
+
+use std::io::Cursor;
+
+use calamine::{Data, Range, Reader, SheetType};
+use serde_json::{Map, Value};
+
+use super::inline::table_row;
+use super::office::{SheetExtras, sheet_extras};
+use super::rows::{Rows, column_names};
+use crate::import::input::{Input, Item, Place, Sink, Stop};
+
+/// The rows among which the header is looked for.
+const HEAD_ROWS: usize = 50;
+
+pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
+    let bytes = input.bytes()?;
+    let mut extras = if bytes.starts_with(b"PK") {
+        sheet_extras(input)?
+    } else {
+        input.omit("comments, text boxes and formatting of .xls files");
+        SheetExtras::default()
+    };
+    let workbook = calamine::open_workbook_auto_from_rs(Cursor::new(&bytes));
+    let mut workbook = workbook.map_err(|_| Stop::file("it is damaged, has a password, or is not a spreadsheet"))?;
+    let mut others = std::mem::take(&mut extras.of_sheets).into_iter();
+    for (sheet, about) in (1..).zip(workbook.sheets_metadata().to_vec()) {
+        let mut take = |row: usize, item: Item| sink(Place::Sheet { sheet, row: row as u64 + 1 }, item);
+        match workbook.worksheet_range(&about.name) {
+            Ok(cells) => read_sheet(input, &about.name, &cells, &extras, &mut take)?,
+            Err(_) if about.typ != SheetType::WorkSheet => {}
+            Err(error) => take(0, Item::Unreadable(format!("the sheet cannot be read: {error}")))?,
+        }
+        for item in others.next().unwrap_or_default() {
+            take(0, Item::heading(1, &about.name))?;
+            take(0, item)?;
+        }
+    }
+    Ok(())
+}
+
+type Take<'a> = &'a mut dyn FnMut(usize, Item) -> Result<(), Stop>;
+
+fn read_sheet(input: &Input, name: &str, cells: &Range<Data>, extras: &SheetExtras, take: Take) -> Result<(), Stop> {
+    let (flags, top) = (input.flags, cells.start().map_or(0, |(row, _)| row as usize));
+    let rows = || {
+        let rows = cells.rows().map(|row| row.iter().map(|cell| value(cell, extras)).collect::<Vec<_>>());
+        (top..).zip(rows).filter(|(_, row)| !row.iter().all(Value::is_null))
+    };
+    let width = |row: &[Value]| row.iter().filter(|cell| !cell.is_null()).count();
+    // A header is wider than a title above it. In a form, a label such as "Description" is not.
+    let (mut header, mut widest) = (None, 0);
+    for (number, row) in rows().take(HEAD_ROWS) {
+        let names = column_names(&texts(&row));
+        let columns = names.iter().map(String::as_str);
+        if width(&row) > widest
+            && number + 1 < top + cells.height()
+            && (flags.finds_content(columns.clone()) || flags.roles(columns).id.is_some())
+        {
+            header = Some((number, names));
+        }
+        widest = widest.max(width(&row));
+    }
+    if header.is_none() && widest > 0 && (flags.names_content() || flags.id.is_some()) {
+        input.note(format!("the sheet {name:?} lacks the columns that the flags name, so it is read as a document"));
+    }
+    if let Some((number, names)) = header.as_ref().filter(|(_, names)| names.len() == 2 && !flags.names_content()) {
+        take(*number, Item::Note(format!("it is taken as the header: {:.200}", names.join(", "))))?;
+    }
+    let mut table = Rows::new(input);
+    for (number, row) in rows().filter(|(number, _)| header.as_ref().is_none_or(|(own, _)| own != number)) {
+        if let Some((_, names)) = header.as_ref().filter(|(own, _)| *own < number) {
+            let roles = flags.roles(names.iter().map(String::as_str));
+            let mut fields: Map<String, Value> = names.iter().cloned().zip(row.iter().cloned()).collect();
+            // A row of totals has no text, and is kept as a paragraph.
+            if flags.id.is_some() || roles.texts.iter().chain(&roles.vector).any(|column| !fields[column].is_null()) {
+                fields.extend(roles.heading.is_none().then(|| ("heading".to_owned(), name.into())));
+                take(number, table.item(fields, |column| names.iter().position(|name| name == column)))?;
+                continue;
+            }
+        }
+        take(number, Item::heading(1, name))?;
+        take(number, Item::paragraph(table_row(&texts(&row))))?;
+    }
+    Ok(())
+}
+
+fn texts(row: &[Value]) -> Vec<String> {
+    let text = |cell: &Value| match cell {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    row.iter().map(text).collect()
+}
+
+fn value(cell: &Data, extras: &SheetExtras) -> Value {
+    match cell {
+        Data::Empty => Value::Null,
+        Data::String(text) if text.trim().is_empty() => Value::Null,
+        Data::String(text) => extras.formatted.get(text).unwrap_or(text).trim().into(),
+        Data::Bool(value) => (*value).into(),
+        Data::Int(number) => (*number).into(),
+        Data::Float(number) if number.fract() == 0.0 && number.abs() < 1e18 => (*number as i64).into(),
+        // Spreadsheet programs show 15 digits, which hides the rounding errors of formulas.
+        Data::Float(number) => format!("{number:.14e}").parse::<f64>().ok().into(),
+        Data::DateTime(time) if time.is_duration() || time.as_f64() < 1.0 => {
+            let (sign, seconds) =
+                (if time.as_f64() < 0.0 { "-" } else { "" }, (time.as_f64().abs() * 86_400.0).round() as u64);
+            format!("{sign}{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60).into()
+        }
+        Data::DateTime(time) => {
+            let (year, month, day, hour, minute, second, _) = time.to_ymd_hms_milli();
+            format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")
+                .trim_end_matches("T00:00:00")
+                .into()
+        }
+        Data::DateTimeIso(_) | Data::DurationIso(_) | Data::Error(_) => cell.to_string().into(),
+    }
+}

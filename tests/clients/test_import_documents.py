@@ -1,0 +1,200 @@
+"""`quiver import` stores all text of a file, or says what it left out."""
+
+import decimal
+import email.message
+import gzip
+import json
+import mailbox
+import pathlib
+import tarfile
+import zipfile
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from importing import pdf, shown
+
+DOCUMENTS = pathlib.Path(__file__).with_name("documents")
+LAUNCH = "The launch is on Tuesday."
+TABLE = ["Item | 2023 | 2024", "Kettle | | 40", "Lamp | 15"]
+TEXTS = {
+    "quote-operator.pdf": ["First line. Second line. Third line."],
+    "one-byte-bfrange.pdf": ["Plain words on the page."],
+    "char-spacing.pdf": ["they are read."],
+    "nfkc.pdf": ["Take 1½ tablets. 10³ cells. 5 m²."],
+    "table.pdf": ["\n".join(TABLE)],
+    "header-footer.pdf": ["The end.", "The warranty lasts for two years."],
+    "cjk-cmap.pdf": ["東京"],
+    "plan.docx": [LAUNCH],
+    "plan.xlsx": [LAUNCH],
+    "plan.epub": [LAUNCH],
+    "plan.rtf": ["Plan", LAUNCH],
+    "plan.eml": [" ".join(["Der Start ist am Dienstag. Grüße aus München."] * 3)],
+    "plan.json": [LAUNCH],
+    "wrapped.json": [LAUNCH],
+    "quotes.tsv": ['"Hello, she said', '"Hi" she said', 'a 5" disk', "last", "second"],
+    "title.xhtml": ["Text"],
+    "sup.html": ["10⁶ cells cost 15 euros.\n\nA red kettle"],
+    "headings-only.md": ["Buy milk", "On Monday.", "Renew passport"],
+    "front-matter.md": ["It lasts two years, see the terms.", "Kettle warranty"],
+    "no-text-column.csv": ["How long is the warranty?\n\nTwo years."],
+    "nan.jsonl": ["one"],
+}
+NOTES = {
+    "scan-page.pdf": "page 2: it has no text",
+    "header-footer.pdf": "left out on purpose: page headers and footers in",
+    "app.html": "it has no text",
+    "sup.html": "left out on purpose: hidden or deleted text in",
+    "plan.eml": 'message 1: the attachment "a.bin" is left out',
+    "bytes.parquet": "has binary data, which is left out",
+    "currency.csv": "the column `price` is stored as text, because line 2 has `$12.50`",
+    "nan.jsonl": "NaN and infinite values are left out",
+}
+
+
+@pytest.mark.parametrize("file", TEXTS | NOTES)
+def test_a_sample_is_read_whole(importer, file):
+    importer.write(f"in/{file}", (DOCUMENTS / file).read_bytes())
+    assert NOTES.get(file, "points written") in importer.run("in")
+    assert file not in TEXTS or importer.texts() == TEXTS[file]
+
+
+@pytest.mark.parametrize(("file", "ids"), [("decimal.parquet", [7, 9007199254740993]), ("float-id.csv", [1, 2])])
+def test_whole_numbers_are_ids(importer, file, ids):
+    importer.run(str(DOCUMENTS / file), "--id", "id")
+    assert [point["id"] for point in importer.points()] == ids
+
+
+def test_numbers_keep_their_digits(importer):
+    numbers = {"a": "9007199254740993", "b": "1234567890123456789012345678.1234567891", "c": "-0.25"}
+    columns = {name: pa.array([decimal.Decimal(text)], pa.decimal128(38, 10)) for name, text in numbers.items()}
+    pq.write_table(pa.table(columns | {"text": ["x"]}), importer.folder / "a.parquet")
+    importer.write("a.csv", "text,a,b,c\nx,{a},{b},{c}".format(**numbers))
+    importer.write("a.jsonl", '{{"text": "x", "a": {a}, "b": {b}, "c": {c}}}'.format(**numbers))
+    importer.run(".")
+    assert importer.values("a", "b", "c") == [(9007199254740993, numbers["b"], -0.25)] * 3
+
+
+def test_vectors_are_read_or_their_conversion_is_explained(importer):
+    importer.write("in/z.npy", (DOCUMENTS / "int8.npy").read_bytes())
+    importer.write("in/config.json", '{"model": "a small one"}')
+    assert "config.json: it is skipped" in importer.run("in", "--distance", "dot")
+    assert sorted(point["vector"] for point in importer.points()) == sorted(np.load(DOCUMENTS / "int8.npy").tolist())
+    assert 'compression="gzip"' in importer.run(str(DOCUMENTS / "lzf.h5"), code=2)
+
+
+def import_office_files(importer, endings):
+    """Returns the payloads of each file."""
+    with tarfile.open(DOCUMENTS / "office.tar.xz") as archive:
+        archive.extractall(importer.folder, filter="data")
+    files = [str(path.relative_to(importer.folder)) for path in importer.folder.glob("*/*") if path.suffix[1:] in endings.split()]
+    importer.run(*files)
+    return {file: [point["payload"] for point in importer.points() if point["payload"]["source"] == file] for file in files}
+
+
+def test_documents_of_two_programs(importer):
+    files = import_office_files(importer, "docx odt epub rtf pptx odp pdf")
+    assert len(files) == 12
+    for file, payloads in files.items():
+        text = "\n".join(payload["text"] for payload in payloads)
+        assert "Grüße aus Köln, Москва and 東京 🙂: 10³ cells in 1½ cups." in text and "Measured on Tuesday." in text, file
+        (table,) = (payload for payload in payloads if "Lamp" in payload["text"])
+        rows = [line.rstrip(" |") for line in table["text"].splitlines() if "|" in line]
+        # In books, LibreOffice marks no headings, and drops the header of the table.
+        assert (table["heading"], rows) == (("", TABLE[1:]) if file == "libreoffice/a.epub" else ("Prices", TABLE)), file
+        assert table.get("slide") == (2 if file.endswith(("pptx", "odp")) else None)
+
+
+def test_workbooks_of_two_programs(importer):
+    files = import_office_files(importer, "xlsx ods xls")
+    assert len(files) == 5
+    for file, payloads in files.items():
+        sheets = {payload["heading"]: payload for payload in payloads}
+        row = [sheets["Products"][key] for key in ["text", "sku", "price", "since", "sheet", "row"]]
+        assert json.dumps(row) == '["A red kettle", 7, 12.5, "2024-02-01", 1, 3]', file
+        assert sheets["Prices"]["text"].split("\n\n") == TABLE, file
+        if file not in ["first/a.ods", "libreoffice/a.xls"]:
+            assert sorted(sheets["Notes"]["text"].split("\n\n")) == ["10³ cells", "Counted twice.", "In a box."], file
+
+
+def test_a_mailbox_without_an_extension(importer):
+    box = mailbox.mbox(importer.folder / "Inbox")
+    for subject, body, subtype in [("Grüße", "Hello\nFrom here on.", "plain"), ("Second", "<p>Привет <b>мир</b>", "html")]:
+        message = email.message.EmailMessage()
+        message["From"], message["Subject"] = f"{subtype}@example.org", subject
+        message.set_content(body, subtype, charset="koi8-r", cte="base64" if subtype == "html" else "8bit")
+        box.add(message)
+    box.close()
+    importer.run(".")
+    want = [(1, "Grüße", "Hello\nFrom here on.", ["plain@example.org"]), (2, "Second", "Привет мир", ["html@example.org"])]
+    assert importer.values("message", "heading", "text", "from") == want
+
+
+def test_code_is_split_at_its_definitions(importer):
+    importer.run(importer.write("a.py", "import os\n\nclass Kettle:\n    size = 1\n\n    @property\n    def hot(self):\n\n        return 1\n\nmain()\n"))
+    assert importer.values("line", "end_line", "heading") == [(1, 1, ""), (3, 4, "class Kettle"), (6, 9, "class Kettle > def hot"), (11, 11, "")]
+
+
+@pytest.mark.parametrize(
+    ("file", "content", "text"),
+    [
+        ("a.html", "<ul><li hidden>no<li>one</ul><p style='display: none'>no<p>two<img hidden> three", "one\n\ntwo three"),
+        ("a.html", "<table><tr><td><td>2024<tr><td colspan=2>a<td>b</table>", "| 2024\n\na | | b"),
+        ("a.html", "<td><p>10<td><math><msup><mn>10</mn><mn>3</mn></msup><mfrac><mn>1</mn><mn>2</mn></mfrac></math>", "10 | 10³ 1/2"),
+        ("a.md", "2<sup>10</sup> <del>no</del>bytes\n\n---\nnot: front matter\n---\n", "2¹⁰ bytes\n\nnot: front matter"),
+        ("a.json", '{"name": "kettle", "icon": "data:;base64,' + "QUJD" * 9 + '", "a": {"b": [1, 2]}}', "name: kettle\n\nicon: data:;base64,\n\na.b: 1, 2"),
+        ("a.jsonl", '{"question": "Why?", "answer": "Because."}', "Why?\n\nBecause."),
+        ("a.xml", '<?xml version="1.0"?><a><b>one <i>two</i></b><b>three</b></a>', "one two\n\nthree"),
+        ("a.doc", r"{\rtf1\ansi\ansicpg1251{\*\unknown no}\'e4\'e0 {\deleted no}yes}", "да yes"),
+        ("a.pdf", pdf("BT /F 12 Tf 50 700 Td (10) Tj /F 8 Tf 5 Ts (3) Tj /F 12 Tf 0 Ts [( K) (¨) 444 (oln)] TJ ET"), "10³ Köln"),
+        ("a.pdf", pdf(shown("bold") + " " + shown("bold")), "bold"),
+    ],
+    ids=lambda value: str(value)[:8],
+)
+def test_markup_does_not_change_the_text(importer, file, content, text):
+    importer.run(importer.write(file, content))
+    assert importer.texts() == [text]
+
+
+def test_a_stray_quote_does_not_swallow_rows_silently(importer):
+    output = importer.run(importer.write("a.csv", 'n,text\n1,"open\n2,second\n3,a 5" disk\n4,last\n'), code=2)
+    assert "line 2: a quote opens here and takes in all lines up to 4" in output and importer.texts() == ["last"]
+
+
+@pytest.mark.parametrize("content", ['{"error": "rate limit exceeded"}', '[{"text": "a // b', "<html>\n<h1>Bad Gateway</h1>\n</html>"])
+def test_a_failed_download_does_not_replace_a_table(importer, content):
+    files = [importer.write("a.json", '[{"text": "kept"}]'), importer.write("a.jsonl", '{"text": "kept"}'), importer.write("a.csv", "text\nkept")]
+    importer.run(*files)
+    importer.run(*(importer.write(file, content) for file in files), code=2)
+    assert importer.texts() == ["kept"] * 3
+
+
+def test_ids_are_those_of_earlier_versions(importer):
+    importer.write("in/a.md", "---\ntitle: T\n---\nIntro\n\n# A\n\n| x | y |\n|---|---|\n| 1 | 2 |\n")
+    importer.write("in/a.html", "<title>T</title><h1>A</h1><p>H<sub>2</sub>O<ul><li>one<li>two</ul>")
+    importer.write("in/a.pdf", pdf("BT /F 12 Tf 50 700 Td (An im-) Tj 0 -14 Td (port.) Tj 0 -30 Td (More.) Tj ET"))
+    importer.run("in", "--name", "fixed")
+    assert {point["id"][:8] for point in importer.points()} >= {"57fc9841", "78f2dd33", "7d06cf1e", "91612f1a"}
+
+
+def test_files_beyond_the_limits_fail_alone(importer):
+    spaces = gzip.compress(b" " * (1 << 20)) * 3
+    importer.write("in/a.md.gz", spaces)
+    importer.write("in/b.txt.gz", spaces)
+    for name, content in [("c.odt", " " * (3 << 20)), ("d.odt", "<a>" * 300 + "</a>" * 300), ("e.odt", "<a>" * 600_000)]:
+        with zipfile.ZipFile(importer.folder / "in" / name, "w", zipfile.ZIP_DEFLATED) as archive:
+            archive.writestr("content.xml", content)
+    importer.write("in/z.txt", "last")
+    output = importer.run("in", "--max-size", "2", code=2)
+    for reason in ["a.md.gz: its content is larger", "b.txt.gz: one of its lines", "c.odt: its content", "d.odt: its XML is nested", "e.odt: it"]:
+        assert reason in output
+    assert importer.texts() == ["last"]
+
+
+def test_a_parser_that_hangs_is_replaced(importer):
+    # The page draws itself twice, so the work doubles with each level.
+    importer.write("in/a.pdf", pdf("/Self Do /Self Do").replace(b"<</Length", b"<</Subtype/Form/BBox[0 0 9 9]/Length"))
+    importer.write("in/z.txt", "last")
+    assert "a.pdf: its parser made no progress for 3 seconds" in importer.run("in", "--parse-timeout", "3", code=2)
+    assert importer.texts() == ["last"]
