@@ -75,4 +75,4 @@ def test_vectors_of_mixed_sizes_are_refused(database: str, new: Server) -> None:
 def test_searches_have_the_scores_of_pgvector(database: str, new: Server, distance: str) -> None:
     printed = migrate(new, database, "--table", "searched", "--as", distance, "--distance", distance)
     # A zero vector is no query under Cosine.
-    assert f"{5 if printed.startswith('cosine') else 6} exact searches have the same scores" in printed and "both have 30 points" in printed
+    assert f"{5 if distance == 'cosine' else 6} exact searches have the same scores" in printed and "both have 30 points" in printed

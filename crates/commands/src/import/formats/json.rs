@@ -7,7 +7,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::rows::{ERROR_RESPONSE, flatten, is_error_response};
-use super::{Lines, code, jsonl};
+use super::{Lines, jsonl, lenient_json};
 use crate::import::decode;
 use crate::import::draft::is_whole_point;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
@@ -17,17 +17,11 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         return jsonl::read(input, sink);
     }
     let source = decode::text(input)?;
-    let text = &*jsonl::with_valid_numbers(&source, input);
+    let text = &*lenient_json::repaired(&source, input);
     let is_array_of_objects =
         |text: &str| text.trim_start().strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with('{'));
-    if let Err(error) = serde_json::from_str::<&RawValue>(text) {
-        // Configuration files often have comments, or commas before closing brackets.
-        let wrong = text
-            .lines()
-            .nth(error.line().saturating_sub(1))
-            .and_then(|line| line.as_bytes().get(error.column().checked_sub(1)?));
-        let is_config = error.is_syntax() && matches!(wrong, Some(b'/' | b'}' | b']')) && !is_array_of_objects(text);
-        return if is_config { code::read(input, sink) } else { jsonl::read_values(input, text, 1, sink) };
+    if serde_json::from_str::<&RawValue>(text).is_err() {
+        return jsonl::read_values(input, text, 1, sink);
     }
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
     let has_records = |text: &str| is_array_of_objects(text) && is_record(input, &text[1..]);

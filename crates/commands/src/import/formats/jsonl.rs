@@ -1,12 +1,12 @@
 //! JSON Lines. Objects that go over several lines, and one array of objects, are read too, but not streamed.
 
-use std::borrow::Cow;
 use std::io::BufRead;
 
 use serde_json::{Deserializer, Value};
 
 use super::Lines;
-use super::rows::{Rows, exact_number};
+use super::lenient_json::repaired;
+use super::rows::Rows;
 use crate::import::decode;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
 
@@ -20,9 +20,9 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
             continue;
         }
         if std::mem::take(&mut is_first) && (line == "{" || line.starts_with('[')) {
-            return read_values(input, &with_valid_numbers(&decode::text(input)?, input), 1, sink);
+            return read_values(input, &repaired(&decode::text(input)?, input), 1, sink);
         }
-        for value in Deserializer::from_str(&with_valid_numbers(line.trim_end_matches(','), input)).into_iter() {
+        for value in Deserializer::from_str(&repaired(line.trim_end_matches(','), input)).into_iter() {
             let is_error = value.is_err();
             sink(Place::Line(number), value.map_or_else(|error| no_json(&error), |value| row(value, line, &mut rows)))?;
             if is_error {
@@ -69,30 +69,4 @@ fn no_json(error: &serde_json::Error) -> Item {
     let words = error.to_string();
     let cause = words.rsplit_once(" at line ").map_or(words.as_str(), |(cause, _)| cause);
     Item::Unreadable(format!("it is not JSON: {cause} at column {}", error.column()))
-}
-
-/// Replaces Python's `NaN` and `Infinity` by null, and quotes the fields that have more digits than a number can hold.
-pub(super) fn with_valid_numbers<'a>(text: &'a str, input: &Input) -> Cow<'a, str> {
-    let (bytes, mut mended, mut done) = (text.as_bytes(), String::new(), 0);
-    let (mut at, mut is_in_string) = (0, false);
-    while let Some(byte) = bytes.get(at) {
-        let is_word = |byte: &&u8| !is_in_string && (byte.is_ascii_alphanumeric() || b"+-.".contains(byte));
-        let len = bytes[at..].iter().take_while(is_word).count();
-        if len == 0 {
-            is_in_string ^= *byte == b'"';
-            at += if *byte == b'\\' { 2 } else { 1 };
-            continue;
-        }
-        let word = &text[at..at + len];
-        let is_long = len > 17 && text[..at].trim_end().ends_with(':') && !word.contains(char::is_alphabetic);
-        if matches!(word, "NaN" | "Infinity" | "-Infinity") {
-            input.note("NaN and infinite values are left out".to_owned());
-            mended.extend([&text[std::mem::replace(&mut done, at + len)..at], "null"]);
-        } else if is_long && exact_number(word).is_none() {
-            input.note("numbers that would lose digits are stored as text".to_owned());
-            mended.extend([&text[std::mem::replace(&mut done, at + len)..at], "\"", word, "\""]);
-        }
-        at += len;
-    }
-    if done == 0 { text.into() } else { (mended + &text[done..]).into() }
 }

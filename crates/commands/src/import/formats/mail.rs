@@ -12,7 +12,12 @@ use crate::import::input::{Block, Input, Item, Place, Sink, Stop};
 const DEPTH_MAX: usize = 16;
 
 pub(super) fn read_message(input: &Input, sink: Sink) -> Result<(), Stop> {
-    message(input, &input.bytes()?, 1, sink)
+    let mut bytes = input.bytes()?;
+    // Old Mac programs end their lines with a carriage return alone.
+    if !bytes.contains(&b'\n') {
+        bytes.iter_mut().filter(|byte| **byte == b'\r').for_each(|byte| *byte = b'\n');
+    }
+    message(input, &bytes, 1, sink)
 }
 
 /// Holds one message at a time.

@@ -17,6 +17,7 @@ mod dates;
 mod cells;
 mod csv;
 mod sheets;
+mod lenient_json;
 mod jsonl;
 mod json;
 mod parquet;

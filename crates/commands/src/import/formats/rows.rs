@@ -4,6 +4,7 @@ use serde_json::{Map, Value};
 
 use super::inline::remove_base64;
 use crate::import::draft::is_whole_point;
+use crate::import::format::Format;
 use crate::import::input::{Input, Item};
 
 /// A longer value is not also kept as payload, which every passage of its row would repeat.
@@ -17,7 +18,8 @@ pub(super) struct Rows<'a> {
 
 impl<'a> Rows<'a> {
     pub(super) fn new(input: &'a Input<'a>) -> Rows<'a> {
-        Rows { input, joins_columns: None }
+        // The objects of a `.json` file often differ from each other, so the first says nothing about the rest.
+        Rows { input, joins_columns: (input.format == Format::Json).then_some(true) }
     }
 
     /// `position` returns where a column is in the file.
