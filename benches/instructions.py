@@ -23,7 +23,7 @@ sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "
 
 import workloads
 from quiver_server import Server
-from scaling import show
+from scaling import pid, show
 from versions import Figures, bench
 
 POINTS, QUERIES, DIMENSIONS = 10_000, 200, 384
@@ -57,7 +57,7 @@ def restart_under_callgrind(server: Server) -> None:
 
 
 def control(server: Server, *command: str) -> None:
-    subprocess.run(["vgdb", f"--pid={server.process.pid}", *command], check=True, capture_output=True)
+    subprocess.run(["vgdb", f"--pid={pid(server)}", *command], check=True, capture_output=True)
 
 
 def count(server: Server, name: str, search: Callable[[], int], keep: pathlib.Path | None) -> Figures:

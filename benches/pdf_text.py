@@ -111,7 +111,8 @@ def report(name: str, texts: Texts, files: list[pathlib.Path]) -> None:
         rows.append((missing.total() / wanted.total(), path.name, [word for word, _ in missing.most_common(8)]))
     shares = [share for share, _, _ in rows]
     above = sum(share > 0.01 for share in shares)
-    print(f"{name}: {above} of {len(files)} files miss more than 1 %; median {statistics.median(shares):.2%}, mean {statistics.mean(shares):.2%}")
+    median, mean = statistics.median(shares), statistics.mean(shares)
+    print(f"{name}: {above} of {len(files)} files miss more than 1 %; median {median:.2%}, mean {mean:.2%}")
     for share, file, examples in sorted(rows, reverse=True)[:above]:
         print(f"  {share:6.1%} {file}: {' '.join(examples):.80}", flush=True)
 

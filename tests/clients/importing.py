@@ -55,7 +55,8 @@ def pdf(*pages: str) -> bytes:
     objects = ["<</Type/Catalog/Pages 2 0 R>>", f"<</Type/Pages/Kids[{kids}]/Count {len(pages)}/MediaBox[0 0 600 800]>>"]
     objects.append("<</Type/Font/Subtype/Type1/BaseFont/Helvetica/Encoding/WinAnsiEncoding>>")
     for page in pages:
-        objects.append(f"<</Type/Page/Parent 2 0 R/Resources<</Font<</F 3 0 R>>/XObject<</Self {len(objects) + 2} 0 R>>>>/Contents {len(objects) + 2} 0 R>>")
+        content = f"{len(objects) + 2} 0 R"
+        objects.append(f"<</Type/Page/Parent 2 0 R/Resources<</Font<</F 3 0 R>>/XObject<</Self {content}>>>>/Contents {content}>>")
         objects.append(f"<</Length {len(page)}>>\nstream\n{page}\nendstream")
     text, table = "%PDF-1.4\n", "0000000000 65535 f \n"
     for number, body in enumerate(objects, 1):

@@ -10,7 +10,12 @@ IGNORED = ["node_modules/x/README.md", "private.txt", "src/deep/secret.txt", "ta
 def write_project(importer):
     for path in TAKEN + IGNORED:
         importer.write(path, path)
-    for path, content in {".git/HEAD": "", ".gitignore": "\ufeff*.txt\r\n!out.txt\r\n", "src/.gitignore": "!keep.txt", "Cargo.toml": ""}.items():
+    for path, content in {
+        ".git/HEAD": "",
+        ".gitignore": "\ufeff*.txt\r\n!out.txt\r\n",
+        "src/.gitignore": "!keep.txt",
+        "Cargo.toml": "",
+    }.items():
         importer.write(path, content)
 
 

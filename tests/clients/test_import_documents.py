@@ -132,8 +132,17 @@ def test_a_mailbox_without_an_extension(importer):
 
 
 def test_code_is_split_at_its_definitions(importer):
-    importer.run(importer.write("a.py", "import os\n\nclass Kettle:\n    size = 1\n\n    @property\n    def hot(self):\n\n        return 1\n\nmain()\n"))
-    assert importer.values("line", "end_line", "heading") == [(1, 1, ""), (3, 4, "class Kettle"), (6, 9, "class Kettle > def hot"), (11, 11, "")]
+    importer.run(
+        importer.write(
+            "a.py", "import os\n\nclass Kettle:\n    size = 1\n\n    @property\n    def hot(self):\n\n        return 1\n\nmain()\n"
+        )
+    )
+    assert importer.values("line", "end_line", "heading") == [
+        (1, 1, ""),
+        (3, 4, "class Kettle"),
+        (6, 9, "class Kettle > def hot"),
+        (11, 11, ""),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -143,7 +152,11 @@ def test_code_is_split_at_its_definitions(importer):
         ("a.html", "<table><tr><td><td>2024<tr><td colspan=2>a<td>b</table>", "| 2024\n\na | | b"),
         ("a.html", "<td><p>10<td><math><msup><mn>10</mn><mn>3</mn></msup><mfrac><mn>1</mn><mn>2</mn></mfrac></math>", "10 | 10³ 1/2"),
         ("a.md", "2<sup>10</sup> <del>no</del>bytes\n\n---\nnot: front matter\n---\n", "2¹⁰ bytes\n\nnot: front matter"),
-        ("a.json", '{"name": "kettle", "icon": "data:;base64,' + "QUJD" * 9 + '", "a": {"b": [1, 2]}}', "name: kettle\n\nicon: data:;base64,\n\na.b: 1, 2"),
+        (
+            "a.json",
+            '{"name": "kettle", "icon": "data:;base64,' + "QUJD" * 9 + '", "a": {"b": [1, 2]}}',
+            "name: kettle\n\nicon: data:;base64,\n\na.b: 1, 2",
+        ),
         ("a.json", '// note\n{"items": [{"text": "a \\" // NaN,] \\\\", /* note */},]}', 'a " // NaN,] \\'),
         ("a.eml", "Subject: Hello\r\rThe text.\r", "The text."),
         ("a.jsonl", '{"question": "Why?", "answer": "Because."}', "Why?\n\nBecause."),
@@ -167,7 +180,11 @@ def test_a_stray_quote_does_not_swallow_rows_silently(importer):
 
 @pytest.mark.parametrize("content", ['{"error": "rate limit exceeded"}', '[{"text": "a // b', "<html>\n<h1>Bad Gateway</h1>\n</html>"])
 def test_a_failed_download_does_not_replace_a_table(importer, content):
-    files = [importer.write("a.json", '[{"text": "kept"}]'), importer.write("a.jsonl", '{"text": "kept"}'), importer.write("a.csv", "text\nkept")]
+    files = [
+        importer.write("a.json", '[{"text": "kept"}]'),
+        importer.write("a.jsonl", '{"text": "kept"}'),
+        importer.write("a.csv", "text\nkept"),
+    ]
     importer.run(*files)
     importer.run(*(importer.write(file, content) for file in files), code=2)
     assert importer.texts() == ["kept"] * 3
@@ -190,7 +207,13 @@ def test_files_beyond_the_limits_fail_alone(importer):
             archive.writestr("content.xml", content)
     importer.write("in/z.txt", "last")
     output = importer.run("in", "--max-size", "2", code=2)
-    for reason in ["a.md.gz: its content is larger", "b.txt.gz: one of its lines", "c.odt: its content", "d.odt: its XML is nested", "e.odt: it"]:
+    for reason in [
+        "a.md.gz: its content is larger",
+        "b.txt.gz: one of its lines",
+        "c.odt: its content",
+        "d.odt: its XML is nested",
+        "e.odt: it",
+    ]:
         assert reason in output
     assert importer.texts() == ["last"]
 
