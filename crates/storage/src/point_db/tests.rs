@@ -468,9 +468,24 @@ fn checksums_use_instructions_of_the_processor() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let _db = open(folder.path());
+    // Only the default log level shows this.
+    let _db = rocksdb::DB::open_default(folder.path().join("db")).unwrap();
     let log = std::fs::read_to_string(folder.path().join("db/LOG")).unwrap();
     assert!(log.contains("Fast CRC32 supported: Supported on x86"), "{log}");
+}
+
+#[test]
+fn the_process_survives_if_no_new_log_file_can_be_created() {
+    let (folder, mut options) = (tempfile::tempdir().unwrap(), crate::rocks::common_options());
+    options.create_if_missing(true);
+    options.set_db_log_dir(folder.path().join("logs"));
+    let db = rocksdb::DB::open(&options, folder.path().join("db")).unwrap();
+    std::fs::remove_dir_all(folder.path().join("logs")).unwrap();
+    for number in 0..150_u8 {
+        db.put([0], [number]).unwrap();
+        db.flush().unwrap();
+    }
+    assert_eq!(db.get([0]).unwrap().unwrap(), [149]);
 }
 
 #[test]
