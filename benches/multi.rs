@@ -1,6 +1,6 @@
 //! Multivectors without a server: the cost of a comparison, and graph search compared with exact search.
 //!
-//! `cargo bench --bench multi -- POINTS` (4000 is what docs/measurements.md reports): vectors of 16 rows of 128 numbers in
+//! `cargo bench --bench multi -- POINTS` (such as 4000): vectors of 16 rows of 128 numbers in
 //! clusters. Does nothing without arguments, so that it can be built and run with all other benchmarks.
 
 use std::error::Error;

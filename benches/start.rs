@@ -1,7 +1,7 @@
 //! How long a shard takes to start, with a checkpoint and without: points with six indexed fields and a sparse vector.
 //! Also the longest time that a write is blocked while a checkpoint is written.
 //!
-//! `cargo bench --bench start -- POINTS` (400000 is what docs/measurements.md reports). Does nothing without arguments, so
+//! `cargo bench --bench start -- POINTS` (such as 400000). Does nothing without arguments, so
 //! that it can be built and run with all other benchmarks.
 
 use std::collections::BTreeMap;

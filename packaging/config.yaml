@@ -155,8 +155,7 @@ storage:
     recall_target: 0
     # SIMD instruction set for distance computations: avx512_vnni, avx512, avx_vnni, avx2, neon or scalar. By default,
     # the server uses the first one in this list that the CPU supports, and logs its choice. Set this for benchmarks or
-    # to rule out a fault. On a CPU with AVX-512 but without VNNI, avx2 may be faster for small collections. See
-    # docs/measurements.md.
+    # to rule out a fault. On a CPU with AVX-512 but without VNNI, avx2 may be faster for small collections.
     #simd: avx2
 
 # The archive stores backups and a copy of every write, so that a collection can be restored to any point in time

@@ -1,0 +1,58 @@
+#!/usr/bin/env python3
+"""Measures the CPU time and peak memory with which `quiver import` reads documents of a usual size and of ten times that.
+
+    benches/large_files.py "$(scripts/build)"
+
+It needs pandoc and LibreOffice. The imports are dry runs, so they include neither the server's work nor embedding.
+"""
+
+import argparse
+import gzip
+import pathlib
+import random
+import subprocess
+import sys
+
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
+
+from quiver_server import Server
+from workloads import text
+
+SECTIONS, WORDS_PER_SECTION, ROWS_PER_SECTION = 100, 200, 100
+
+
+def write_files(directory: pathlib.Path, sections: int) -> None:
+    rng = random.Random(1)
+    parts = [(text(rng, 3), text(rng, WORDS_PER_SECTION)) for _ in range(sections)]
+    (directory / "a.md").write_text("".join(f"# {title}\n\n{body}.\n\n" for title, body in parts))
+    (directory / "a.mbox").write_text("".join(f"From - Mon Jan 1 00:00:00 2024\nSubject: {title}\n\n{body}\n\n" for title, body in parts))
+    (directory / "a.csv").write_text("n,text\n" + "".join(f"{row},{text(rng, 8)}\n" for row in range(sections * ROWS_PER_SECTION)))
+    for ending in ["docx", "odt", "epub", "rtf", "pptx"]:
+        subprocess.run(["pandoc", "--quiet", "-s", "-f", "commonmark", "a.md", "-o", f"a.{ending}"], cwd=directory, check=True)
+    for source, ending in [("a.odt", "pdf"), ("a.csv", "xlsx"), ("a.csv", "ods")]:
+        subprocess.run(["soffice", "--headless", "--convert-to", ending, source], cwd=directory, check=True, capture_output=True)
+
+
+def measure(server: Server, path: pathlib.Path) -> None:
+    """GNU time reports the larger peak of the command and its parser."""
+    command = ["time", "--format", "%U %S %M", server.binary, "import", "large", path, "--dry-run", "--url", server.url]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    user, system, kib = map(float, done.stderr.split()[-3:])
+    print(f"{user + system:6.2f} s {kib / 1024:5.0f} MiB  {done.stdout.splitlines()[0].removeprefix(str(server.scratch))}", flush=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("binary", type=pathlib.Path)
+    with Server(parser.parse_args().binary) as server:
+        for sections in [SECTIONS, 10 * SECTIONS]:
+            (directory := server.scratch / str(sections)).mkdir()
+            write_files(directory, sections)
+            for path in sorted(directory.iterdir()):
+                measure(server, path)
+        (bomb := server.scratch / "3-gib.md.gz").write_bytes(gzip.compress(b"a word.\n" * (1 << 17)) * 3_072)
+        measure(server, bomb)
+
+
+if __name__ == "__main__":
+    main()
