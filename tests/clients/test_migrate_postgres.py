@@ -1,9 +1,9 @@
 """`quiver migrate` copies each row of a real PostgreSQL server once, and compares searches with those of pgvector.
 
-The tests are skipped unless QUIVER_TEST_POSTGRES names the directory of `initdb`:
+The tests are skipped unless TEST_POSTGRES_BIN names the directory of `initdb`:
 
     micromamba create -y -p /tmp/pg -c conda-forge postgresql pgvector
-    export QUIVER_TEST_POSTGRES=/tmp/pg/bin
+    export TEST_POSTGRES_BIN=/tmp/pg/bin
 """
 
 import os
@@ -16,8 +16,8 @@ from rest_calls import call
 from stores.postgres_server import postgres
 from test_migrate import migrate, points
 
-PROGRAMS = os.environ.get("QUIVER_TEST_POSTGRES", "")
-pytestmark = pytest.mark.skipif(not PROGRAMS, reason="QUIVER_TEST_POSTGRES does not name the directory of initdb")
+PROGRAMS = os.environ.get("TEST_POSTGRES_BIN", "")
+pytestmark = pytest.mark.skipif(not PROGRAMS, reason="TEST_POSTGRES_BIN does not name the directory of initdb")
 
 # The view takes longer than the role's `statement_timeout` on any machine, so `big` can be small.
 # The first three rows of `searched` are the queries. They include a zero vector and NULL.
