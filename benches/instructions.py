@@ -27,6 +27,7 @@ from scaling import pid, show
 from versions import Figures, bench
 
 POINTS, QUERIES, DIMENSIONS = 10_000, 200, 384
+ROUNDS = 4
 CASES = {
     "gRPC": ["grpc"],
     "gRPC, batch": ["grpc", "--batch", "100"],
@@ -60,18 +61,20 @@ def control(server: Server, *command: str) -> None:
     subprocess.run(["vgdb", f"--pid={pid(server)}", *command], check=True, capture_output=True)
 
 
-def count(server: Server, name: str, search: Callable[[], int], keep: pathlib.Path | None) -> Figures:
-    """Counts the cheapest of three passes. The first fills the caches, and a checkpoint may be written during another."""
-    passes = []
-    for _ in range(3):
-        control(server, "zero")
-        searches = search()
-        control(server, "dump")
-        (dump,) = server.scratch.glob("callgrind.out.*.*")
-        profile = dump.read_text()
-        dump.unlink()
-        passes.append((int(re.findall(r"^totals: (\d+)", profile, re.MULTILINE)[0]), profile))
-    instructions, profile = min(passes)
+def run_pass(server: Server, search: Callable[[], int]) -> tuple[int, int, str]:
+    """Returns the number of instructions, the number of searches and the profile of one pass."""
+    control(server, "zero")
+    searches = search()
+    control(server, "dump")
+    (dump,) = server.scratch.glob("callgrind.out.*.*")
+    profile = dump.read_text()
+    dump.unlink()
+    return int(re.findall(r"^totals: (\d+)", profile, re.MULTILINE)[0]), searches, profile
+
+
+def count(name: str, passes: list[tuple[int, int, str]], keep: pathlib.Path | None) -> Figures:
+    """Counts the cheapest pass. The first fills the caches, and the server may do background work during others."""
+    instructions, searches, profile = min(passes)
     if keep:
         (keep / re.sub(r"\W+", "-", name)).write_text(profile)
     allocations = sum(map(int, re.findall(r"^cfn=(?:malloc|calloc|realloc|posix_memalign)\ncalls=(\d+)", profile, re.MULTILINE)))
@@ -93,9 +96,12 @@ def measure(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | 
         bench(generator, server, "grpc", "load", "--base", data / "base.npy", "--metric", "cosine", *workloads.payload_flags(data, POINTS))
         workloads.load_hybrid(server.http_port, base)
         restart_under_callgrind(server)
-        for name, flags in CASES.items():
-            figures |= count(server, name, functools.partial(search_once, generator, server, *flags), keep)
-        return figures | count(server, "REST, hybrid", lambda: workloads.search_hybrid(server.http_port, queries), keep)
+        cases = {name: functools.partial(search_once, generator, server, *flags) for name, flags in CASES.items()}
+        cases["REST, hybrid"] = functools.partial(workloads.search_hybrid, server.http_port, queries)
+        rounds = [{name: run_pass(server, search) for name, search in cases.items()} for _ in range(ROUNDS)]
+        for name in cases:
+            figures |= count(name, [passes[name] for passes in rounds], keep)
+        return figures
 
 
 def main() -> None:
