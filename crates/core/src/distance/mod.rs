@@ -20,7 +20,7 @@ mod widest;
 mod x86;
 
 pub(crate) use codes::matrix::{CodeMatrix, MatrixQuery, TILE};
-pub use codes::{CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
+pub use codes::{Code, CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
 pub use max_sim::max_sim_distance;
 use quiver_model::Metric;
 pub use simd::{PinError, Simd};

@@ -3,7 +3,7 @@
 //! A [`CodeMatrix`] stores the upper four bits of its codes transposed, so that each lane of a SIMD register belongs to another code.
 //! A register is loaded once for [`TILE`] queries, and no sums across lanes are needed.
 
-use super::{CodeDistances, CodeTerms, Layout, coarse_step};
+use super::{Code, CodeDistances, CodeTerms, Layout, coarse_step};
 use crate::distance::Simd;
 
 /// The number of queries that are compared with a matrix at once.
@@ -59,8 +59,8 @@ pub(crate) struct MatrixQuery {
 }
 
 impl MatrixQuery {
-    pub(crate) fn new(codes: &CodeDistances, row: &[u8]) -> MatrixQuery {
-        let (dim, (first, second)) = (codes.shape.dim, row.split_at(codes.shape.part_bytes));
+    pub(crate) fn new(codes: &CodeDistances, Code { first, second }: Code<'_>) -> MatrixQuery {
+        let dim = codes.shape.dim;
         let (mut z, signed) = (vec![0; 4 * words(dim)], |byte: u8| (byte ^ 128) as i8);
         if codes.is_split() {
             let (low, high) = z[..dim].split_at_mut(dim.div_ceil(2));
@@ -110,8 +110,8 @@ impl CodeMatrix {
     }
 
     /// Appends a stored code.
-    pub(crate) fn push(&mut self, row: &[u8]) {
-        let (dim, part) = (self.codes.shape.dim, &row[..self.codes.shape.part_bytes]);
+    pub(crate) fn push(&mut self, row: Code<'_>) {
+        let (dim, part) = (self.codes.shape.dim, row.first);
         let terms = CodeTerms::read(part);
         let step = if self.codes.is_split() {
             let (low, high) = self.halves[..dim].split_at_mut(dim.div_ceil(2));
@@ -245,8 +245,8 @@ mod tests {
                     false => CodeTerms::new(1.0, square as f32, sum),
                 };
                 codes.write_row(z, terms, &mut row);
-                matrix.push(&row);
-                queries.push(MatrixQuery::new(&codes, &row));
+                matrix.push(codes.parts(&row));
+                queries.push(MatrixQuery::new(&codes, codes.parts(&row)));
             }
             let mut count = 0;
             matrix.scan(std::array::from_fn(|at| &queries[at]), [f32::INFINITY; TILE], |query, code, estimate| {

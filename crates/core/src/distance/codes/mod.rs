@@ -11,7 +11,7 @@
 //!
 //! Codes of 8 bits that take several cache lines are split: the upper halves of all numbers come first, with the terms,
 //! then the lower halves. A walk reads only the first part, which halves its memory and time; whole codes are compared
-//! where more precision is needed.
+//! where more precision is needed. The two parts need not be adjacent in memory.
 //!
 //! Vectors of uint8 are used as codes of 8 bits without change. Their distances are exact integers.
 
@@ -38,6 +38,8 @@ pub(crate) mod matrix;
 mod wide;
 #[cfg(target_arch = "x86_64")]
 mod x86;
+
+use std::slice::from_raw_parts;
 
 use super::Simd;
 
@@ -110,10 +112,27 @@ struct QueryTerms {
     sum_offset: i32,
 }
 
+/// A row or a query code in two parts. Only a split row has a second part.
+#[derive(Clone, Copy, Debug)]
+pub struct Code<'a> {
+    pub(crate) first: &'a [u8],
+    pub(crate) second: &'a [u8],
+}
+
+impl<'a> Code<'a> {
+    /// A code without a second part.
+    pub(crate) fn whole(first: &'a [u8]) -> Code<'a> {
+        Code { first, second: &[] }
+    }
+}
+
+/// The addresses of the first parts of some rows, and as many of their second parts, which only [`FINE`] and [`ROW`] read.
+type Parts<'a> = [&'a [*const u8]; 2];
+
 /// # Safety
-/// The query has the length that the kernel needs, every row has `row_bytes` readable bytes, there are as many
+/// The query has the length that the kernel needs, all parts that it reads are readable, there are as many
 /// distances as rows, and the processor has the kernel's instructions.
-type Kernel = unsafe fn(query: &[u8], terms: QueryTerms, shape: Shape, rows: &[*const u8], out: &mut [f32]);
+type Kernel = unsafe fn(query: Code<'_>, terms: QueryTerms, shape: Shape, rows: Parts<'_>, out: &mut [f32]);
 
 // What a kernel compares; each is compiled once per kind.
 /// A query code with rows of 1 bit.
@@ -390,8 +409,8 @@ impl CodeDistances {
     }
 
     /// An upper bound for the standard deviation of the errors of [`CodeDistances::row_distances`] among rows with this row's step.
-    pub(crate) fn row_error(&self, row: &[u8]) -> f32 {
-        let CodeTerms { step, bias, .. } = CodeTerms::read(&row[..self.shape.part_bytes]);
+    pub(crate) fn row_error(&self, row: Code<'_>) -> f32 {
+        let CodeTerms { step, bias, .. } = CodeTerms::read(row.first);
         // Each of two rows has a variance of 1/12 per dimension, which is multiplied by at most 127 steps of the other.
         let rounding = self.factor.abs() * step * step * 127.0 * (self.shape.dim as f32 / 6.0).sqrt();
         rounding + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
@@ -403,7 +422,7 @@ impl CodeDistances {
     /// If `out` is not as long as `rows`, or the query code has another length.
     ///
     /// # Safety
-    /// Each of `rows` points to [`CodeDistances::row_bytes`] readable bytes that do not change during the call.
+    /// Each of `rows` points to [`CodeDistances::walk_bytes`] readable bytes that do not change during the call.
     #[inline]
     pub unsafe fn distances(&self, query_code: &[u8], rows: &[*const u8], out: &mut [f32]) {
         assert_eq!((rows.len(), query_code.len()), (out.len(), self.query_bytes()));
@@ -412,7 +431,7 @@ impl CodeDistances {
         let terms = QueryTerms { step: self.factor * step, bias, sum_offset: self.layout.sum_offset_per_z() * sum };
         // SAFETY: the lengths are as asserted, the rows as the caller guarantees, and the kernel was chosen for this
         // processor.
-        unsafe { (self.walk)(query_code, terms, self.shape, rows, out) }
+        unsafe { (self.walk)(Code::whole(query_code), terms, self.shape, [rows, rows], out) }
     }
 
     /// As [`CodeDistances::distances`], but split rows are compared as a whole.
@@ -421,18 +440,11 @@ impl CodeDistances {
     /// As there.
     ///
     /// # Safety
-    /// As there.
+    /// Each of `rows` points to [`CodeDistances::row_bytes`] readable bytes that do not change during the call.
     #[inline]
     pub unsafe fn fine_distances(&self, query_code: &[u8], rows: &[*const u8], out: &mut [f32]) {
-        if self.layout != Layout::Split {
-            // SAFETY: as the caller guarantees.
-            return unsafe { self.distances(query_code, rows, out) };
-        }
-        assert_eq!((rows.len(), query_code.len()), (out.len(), self.query_bytes()));
-        let CodeTerms { step, bias, sum, .. } = CodeTerms::read(query_code);
-        let terms = QueryTerms { step: self.factor * step, bias, sum_offset: 128 * sum };
-        // SAFETY: as in `distances`.
-        unsafe { (self.fine)(query_code, terms, self.shape, rows, out) }
+        // SAFETY: as the caller guarantees.
+        unsafe { self.whole_distances(Code::whole(query_code), [rows, &self.second_parts(rows)], out) }
     }
 
     /// As [`CodeDistances::fine_distances`], with a row as the query.
@@ -444,22 +456,53 @@ impl CodeDistances {
     /// As there.
     #[inline]
     pub unsafe fn row_distances(&self, row: &[u8], rows: &[*const u8], out: &mut [f32]) {
-        assert_eq!((rows.len(), row.len()), (out.len(), self.shape.row_bytes));
         assert!(self.takes_rows());
-        let CodeTerms { step, bias, sum, .. } = CodeTerms::read(&row[..self.shape.part_bytes]);
-        let step = if self.is_exact() { 1.0 } else { step };
+        // SAFETY: as the caller guarantees.
+        unsafe { self.whole_distances(self.parts(row), [rows, &self.second_parts(rows)], out) }
+    }
+
+    /// Distances from a query code or a row to both parts of `rows`.
+    ///
+    /// # Safety
+    /// The parts are readable, and do not change during the call.
+    #[inline]
+    pub(crate) unsafe fn whole_distances(&self, query: Code<'_>, rows: Parts<'_>, out: &mut [f32]) {
+        if self.layout != Layout::Split {
+            // SAFETY: as the caller guarantees.
+            return unsafe { self.distances(query.first, rows[0], out) };
+        }
+        let Shape { part_bytes, row_bytes, .. } = self.shape;
+        let (kernel, lengths) = match query.second {
+            [] => (self.fine, (self.query_bytes(), 0)),
+            _ => (self.of_row, (part_bytes, row_bytes - part_bytes)),
+        };
+        assert_eq!((query.first.len(), query.second.len()), lengths);
+        assert_eq!((rows[0].len(), rows[1].len()), (out.len(), out.len()));
+        let CodeTerms { step, bias, sum, .. } = CodeTerms::read(query.first);
         let terms = QueryTerms { step: self.factor * step, bias, sum_offset: 128 * sum };
         // SAFETY: as in `distances`.
-        unsafe { (self.of_row)(row, terms, self.shape, rows, out) }
+        unsafe { kernel(query, terms, self.shape, rows, out) }
+    }
+
+    /// The parts of a row that [`CodeDistances::write_row`] wrote.
+    pub(crate) fn parts<'a>(&self, row: &'a [u8]) -> Code<'a> {
+        assert_eq!(row.len(), self.shape.row_bytes);
+        let (first, second) = row.split_at(self.shape.part_bytes);
+        Code { first, second }
+    }
+
+    fn second_parts(&self, rows: &[*const u8]) -> Vec<*const u8> {
+        rows.iter().filter(|_| self.is_split()).map(|row| row.wrapping_add(self.shape.part_bytes)).collect()
     }
 }
 
 impl Layout {
     fn of(bits: CodeBits, dim: usize) -> Layout {
+        let lines = |layout: Layout| layout.part_bytes(dim).div_ceil(BLOCK);
         match bits {
             CodeBits::Eight if dim > I32_SUM_DIM_MAX => Layout::Eight,
             // Only if a walk reads less then.
-            CodeBits::Eight if Layout::Split.part_bytes(dim) < Layout::Eight.part_bytes(dim) => Layout::Split,
+            CodeBits::Eight if lines(Layout::Split) < lines(Layout::Eight) => Layout::Split,
             CodeBits::Eight => Layout::Eight,
             CodeBits::Four => Layout::Four,
             CodeBits::One => Layout::One,
@@ -484,8 +527,8 @@ impl Layout {
         }
     }
 
-    /// A multiple of cache lines, or half of one. Longer codes of 4 bits, which are for when memory is short, are padded only as far as
-    /// kernels read.
+    /// A multiple of cache lines, or half of one. Longer codes of 4 bits are padded only as far as kernels read, so that more of them fit
+    /// into the CPU's caches. They still touch no more cache lines than aligned ones.
     fn part_bytes(self, dim: usize) -> usize {
         let code_bytes = match self {
             Layout::Bytes | Layout::Eight => dim,
@@ -495,7 +538,9 @@ impl Layout {
         let coarse_step_bytes = if self == Layout::Split { COARSE_STEP_BYTES } else { 0 };
         match code_bytes + coarse_step_bytes + TERMS_BYTES {
             bytes @ ..=BLOCK if matches!(self, Layout::Four | Layout::One) => bytes.next_power_of_two().max(32),
-            bytes if self == Layout::Four => bytes.next_multiple_of(16).max(code_bytes.next_multiple_of(BLOCK)),
+            bytes if matches!(self, Layout::Four | Layout::Split) => {
+                bytes.next_multiple_of(16).max(code_bytes.next_multiple_of(BLOCK))
+            }
             bytes => bytes.next_multiple_of(BLOCK),
         }
     }
@@ -514,7 +559,7 @@ fn coarse_step(part: &[u8]) -> f32 {
 
 /// # Safety
 /// As [`Kernel`].
-unsafe fn scalar<const KIND: u32>(query: &[u8], terms: QueryTerms, shape: Shape, rows: &[*const u8], out: &mut [f32]) {
+unsafe fn scalar<const KIND: u32>(query: Code<'_>, terms: QueryTerms, shape: Shape, rows: Parts<'_>, out: &mut [f32]) {
     let half = shape.dim.div_ceil(2);
     let upper = half.next_multiple_of(BLOCK);
     let is_halved = matches!(KIND, FOUR | COARSE | FINE);
@@ -522,22 +567,25 @@ unsafe fn scalar<const KIND: u32>(query: &[u8], terms: QueryTerms, shape: Shape,
     fn half_byte(bytes: &[u8], half: usize, i: usize) -> i32 {
         i32::from(if i < half { bytes[i] & 15 } else { bytes[i - half] >> 4 })
     }
-    let code = |row: &[u8], i: usize| match KIND {
+    let code = |Code { first: row, second }: Code<'_>, i: usize| match KIND {
         ONE => i32::from(row[i / 8] >> (i % 8) & 1),
         FOUR | COARSE => half_byte(row, half, i),
-        FINE | ROW => 16 * half_byte(row, half, i) + half_byte(&row[shape.part_bytes..], half, i),
+        FINE | ROW => 16 * half_byte(row, half, i) + half_byte(second, half, i),
         _ => i32::from(row[i]),
     };
     let z = |i: usize| match KIND {
         ROW => code(query, i) - 128,
-        _ if is_halved && i >= half => i32::from(query[upper + i - half]) - 128,
-        _ => i32::from(query[i]) - 128,
+        _ if is_halved && i >= half => i32::from(query.first[upper + i - half]) - 128,
+        _ => i32::from(query.first[i]) - 128,
     };
-    for (row, out) in rows.iter().zip(out) {
+    let second_bytes = if matches!(KIND, FINE | ROW) { shape.row_bytes - shape.part_bytes } else { 0 };
+    for ((first, second), out) in rows[0].iter().zip(rows[1]).zip(out) {
         // SAFETY: as the caller guarantees.
-        let row = unsafe { std::slice::from_raw_parts(*row, shape.row_bytes) };
+        let row = unsafe {
+            Code { first: from_raw_parts(*first, shape.part_bytes), second: from_raw_parts(*second, second_bytes) }
+        };
         let sum: i32 = (0..shape.dim).map(|i| code(row, i) * z(i)).sum();
-        *out = distance_of::<KIND>(sum, terms, &row[..shape.part_bytes]);
+        *out = distance_of::<KIND>(sum, terms, row.first);
     }
 }
 

@@ -4,7 +4,7 @@
 //! Nothing here is a closure, and all is inlined by force: only so does it get the instructions of the function that it is in.
 
 use super::matrix::{Line, PANEL, TILE, WORDS_AT_ONCE};
-use super::{BLOCK, COARSE, FINE, FOUR, ONE, QueryTerms, ROW, Shape};
+use super::{BLOCK, COARSE, Code, FINE, FOUR, ONE, Parts, QueryTerms, ROW, Shape};
 
 /// A register of bytes, or of sums of their products.
 ///
@@ -53,7 +53,7 @@ macro_rules! kernels {
     ($name:ident, $register:ty, $features:literal) => {
         pub(super) mod $name {
             use $crate::distance::codes::matrix::{Line, PANEL, TILE};
-            use $crate::distance::codes::{Kernel, QueryTerms, Shape, wide};
+            use $crate::distance::codes::{Code, Kernel, Parts, QueryTerms, Shape, wide};
 
             /// The kernel that compares one query with rows of this kind.
             pub(in crate::distance::codes) fn rows(kind: u32) -> Kernel {
@@ -64,10 +64,10 @@ macro_rules! kernels {
             /// As every kernel.
             #[target_feature(enable = $features)]
             unsafe fn kernel<const KIND: u32>(
-                query: &[u8],
+                query: Code<'_>,
                 terms: QueryTerms,
                 shape: Shape,
-                rows: &[*const u8],
+                rows: Parts<'_>,
                 out: &mut [f32],
             ) {
                 // SAFETY: as the caller of a kernel guarantees.
@@ -93,22 +93,24 @@ pub(super) use kernels;
 /// As [`super::Kernel`]. The first part of a row is no shorter than a register, unless it has codes of 1 bit.
 #[inline(always)]
 pub(super) unsafe fn distances<R: Register, const KIND: u32>(
-    query: &[u8],
+    query: Code<'_>,
     terms: QueryTerms,
     shape: Shape,
-    rows: &[*const u8],
+    rows: Parts<'_>,
     out: &mut [f32],
 ) {
-    let ((quads, rest), (outs, out_rest)) = (rows.as_chunks::<4>(), out.as_chunks_mut::<4>());
+    let ((quads, rest), (outs, out_rest)) = (rows[0].as_chunks::<4>(), out.as_chunks_mut::<4>());
+    let (second_quads, second_rest) = rows[usize::from(matches!(KIND, FINE | ROW))].as_chunks::<4>();
     // SAFETY: as the caller guarantees.
     unsafe {
-        for (at, out) in quads.iter().zip(outs) {
-            *out = R::finish::<KIND>(sums::<R, KIND>(query.as_ptr(), shape, *at), terms, *at, shape);
+        for ((at, second), out) in quads.iter().zip(second_quads).zip(outs) {
+            *out = R::finish::<KIND>(sums::<R, KIND>(query, shape.dim, *at, *second), terms, *at, shape);
         }
         // The last row is repeated, so there is no branch on how many are left.
         if let Some(last) = rest.len().checked_sub(1) {
             let at = [rest[0], rest[last.min(1)], rest[last], rest[last]];
-            let all = R::finish::<KIND>(sums::<R, KIND>(query.as_ptr(), shape, at), terms, at, shape);
+            let second = [second_rest[0], second_rest[last.min(1)], second_rest[last], second_rest[last]];
+            let all = R::finish::<KIND>(sums::<R, KIND>(query, shape.dim, at, second), terms, at, shape);
             (out_rest[last], out_rest[last.min(1)], out_rest[0]) = (all[2], all[1], all[0]);
         }
     }
@@ -117,8 +119,13 @@ pub(super) unsafe fn distances<R: Register, const KIND: u32>(
 /// # Safety
 /// As [`distances`], of four rows.
 #[inline(always)]
-unsafe fn sums<R: Register, const KIND: u32>(query: *const u8, shape: Shape, at: [*const u8; 4]) -> [R; 4] {
-    let Shape { dim, part_bytes, .. } = shape;
+unsafe fn sums<R: Register, const KIND: u32>(
+    query: Code<'_>,
+    dim: usize,
+    at: [*const u8; 4],
+    second_at: [*const u8; 4],
+) -> [R; 4] {
+    let (query, query_second) = (query.first.as_ptr(), query.second.as_ptr());
     let half = dim.div_ceil(2);
     let upper = half.next_multiple_of(BLOCK);
     // SAFETY: the codes of a query are padded to whole blocks, and those of each part of a row to whole registers, or to 8 bytes if
@@ -138,13 +145,13 @@ unsafe fn sums<R: Register, const KIND: u32>(query: *const u8, shape: Shape, at:
             FINE | ROW => {
                 while i < half {
                     let z = if KIND == ROW {
-                        let [first, second] = R::load(query.add(i)).join(R::load(query.add(part_bytes + i)));
+                        let [first, second] = R::load(query.add(i)).join(R::load(query_second.add(i)));
                         [first.signed().first(half - i), second.signed().first(half - i)]
                     } else {
                         [R::load(query.add(i)).signed(), R::load(query.add(upper + i)).signed()]
                     };
                     for r in 0..4 {
-                        let [first, second] = R::load(at[r].add(i)).join(R::load(at[r].add(part_bytes + i)));
+                        let [first, second] = R::load(at[r].add(i)).join(R::load(second_at[r].add(i)));
                         sums[r] = sums[r].add_products(first, z[0]).add_products(second, z[1]);
                     }
                     i += R::BYTES;

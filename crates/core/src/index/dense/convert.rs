@@ -43,8 +43,7 @@ impl DenseIndex {
     /// links or codes. Walks and insertions read these anywhere, and become as slow as the disk.
     pub fn should_be_inverted(&self) -> bool {
         let Some(graph) = self.graph() else { return false };
-        let has_spilled =
-            graph.segments().has_spilled() || self.rows.code_segments().is_some_and(|codes| codes.has_spilled());
+        let has_spilled = graph.segments().has_spilled() || self.rows.code_segments().any(|codes| codes.has_spilled());
         (has_spilled && self.live_len() >= CONVERTED_MIN) || self.storage.lock().is_inverted
     }
 

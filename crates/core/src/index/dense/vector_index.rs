@@ -588,7 +588,7 @@ impl DenseIndex {
 
     fn segments(&self) -> impl Iterator<Item = &Segments> {
         let links = self.graph().map(Graph::segments);
-        [Some(self.rows.vector_segments()), self.rows.code_segments(), links].into_iter().flatten()
+        std::iter::once(self.rows.vector_segments()).chain(self.rows.code_segments()).chain(links)
     }
 }
 

@@ -23,6 +23,8 @@ use super::segments::{Segments, Usage};
 
 /// The most rows that [`Arena::score_rows`] passes on at once.
 pub(in crate::index) const SCORED_AT_ONCE: usize = 32;
+/// Of a longer row the processor fetches the rest by itself.
+const LINES_MAX: usize = 16;
 const SEGMENT_COUNT: usize = 32;
 /// Of rows in files, one in so many is looked for in the page cache before it is read: a call of the system costs as much as
 /// comparing fifty codes.
@@ -247,6 +249,16 @@ impl<T: Cell> Arena<T> {
         }
     }
 
+    /// Prefetches rows that exist, and writes their addresses to `rows`.
+    #[inline]
+    pub(in crate::index) fn fetch_rows(&self, slots: &[Slot], rows: &mut [*const T]) {
+        self.read_ahead(slots);
+        for (row, slot) in rows.iter_mut().zip(slots) {
+            *row = self.grown_ptr(slot.0);
+            prefetch(row.cast(), self.stride_bytes.div_ceil(LINE_BYTES).min(LINES_MAX));
+        }
+    }
+
     /// Passes the addresses of rows that exist to `score`, a batch at a time with its part of `out`, while the first `bytes` of
     /// the next rows are fetched.
     #[inline(always)]
@@ -257,8 +269,6 @@ impl<T: Cell> Arena<T> {
         out: &mut [f32],
         mut score: impl FnMut(&[*const T], &mut [f32]),
     ) {
-        /// Of a longer row the processor fetches the rest by itself.
-        const LINES_MAX: usize = 16;
         let lines = bytes.div_ceil(LINE_BYTES).min(LINES_MAX);
         self.read_ahead(slots);
         // A core fetches a few dozen lines at a time. Further prefetches would block it, while it could score the rows that it has.

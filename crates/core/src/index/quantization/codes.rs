@@ -32,8 +32,8 @@ use std::sync::OnceLock;
 use quiver_model::{Metric, Slot};
 
 use super::rotation::Rotation;
-use crate::distance::{CodeBits, CodeDistances, CodeTerms, Loop, widest};
-use crate::index::pager::{Arena, IndexFiles, Part, Segments};
+use crate::distance::{Code, CodeBits, CodeDistances, CodeTerms, Loop, widest};
+use crate::index::pager::{Arena, IndexFiles, Part, SCORED_AT_ONCE, Segments};
 use crate::index::slots::{LiveBits, Pin};
 
 /// Index threads write codes at the same time.
@@ -49,6 +49,8 @@ pub(in crate::index) struct Codes {
     kernel: CodeDistances,
     transform: Option<Transform>,
     rows: Arena<u8>,
+    /// The second parts of split codes. Next to the first parts, they would be fetched into the CPU's caches during every walk.
+    second_parts: Option<Box<Arena<u8>>>,
     /// Slots whose links are chosen by vectors, since codes do not tell their neighbors apart.
     too_coarse: LiveBits,
 }
@@ -69,7 +71,7 @@ pub enum CodeQuery<'a> {
     /// The same, compared with whole codes.
     Fine(&'a [u8]),
     /// The code of a stored vector, of 8 bits.
-    Row(&'a [u8]),
+    Row(Code<'a>),
 }
 
 /// Reusable memory for encoding.
@@ -128,8 +130,18 @@ impl Codes {
         transform: Option<Transform>,
         files: Option<&IndexFiles>,
     ) -> Codes {
-        let rows = Arena::packed(kernel.row_bytes()).with(Segments::shared(LOCK_COUNT, files, Part::Codes));
-        Codes { dim, is_euclid: metric == Metric::Euclid, kernel, transform, rows, too_coarse: LiveBits::new() }
+        let arena = |bytes| Arena::packed(bytes).with(Segments::shared(LOCK_COUNT, files, Part::Codes));
+        let rows = arena(kernel.walk_bytes());
+        let second_parts = kernel.is_split().then(|| Box::new(arena(kernel.row_bytes() - kernel.walk_bytes())));
+        Codes {
+            dim,
+            is_euclid: metric == Metric::Euclid,
+            kernel,
+            transform,
+            rows,
+            second_parts,
+            too_coarse: LiveBits::new(),
+        }
     }
 
     /// Whether the codes are the vectors themselves, so that estimates are exact.
@@ -176,16 +188,16 @@ impl Codes {
 
     /// As [`Codes::write`], of a code that is known.
     pub(in crate::index) fn store(&self, slot: Slot, code: &[u8]) {
-        assert_eq!(code.len(), self.rows.width());
+        let Code { first, second } = self.kernel.parts(code);
         // SAFETY: readers know a slot's code through a link while they hold a pin, all links were removed before the slot's last
         // generation ended, and `Slots` began this one after the pins of that time were dropped.
-        unsafe { self.rows.write(slot.0, code) };
+        self.arenas().zip([first, second]).for_each(|(arena, part)| unsafe { arena.write(slot.0, part) });
         self.too_coarse.clear(slot);
     }
 
     /// The vector that a slot's code stands for, if that has 4 bits.
     pub(in crate::index) fn decode(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vec<f32>> {
-        widest(Decoding { codes: self, row: self.stored(pin, slot) })
+        widest(Decoding { codes: self, row: self.stored(pin, slot).first })
     }
 
     /// What stored codes depend on: the center, and the checksum of a test vector's code, which changes with the rotation and the layout.
@@ -235,25 +247,25 @@ impl Codes {
 
     /// The code of a slot, which is linked or being linked, as a query. None if it is too coarse for that.
     #[inline]
-    pub(in crate::index) fn row<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<&'a [u8]> {
+    pub(in crate::index) fn row<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Code<'a>> {
         (self.kernel.takes_rows() && !self.is_too_coarse(slot)).then(|| self.stored(pin, slot))
     }
 
     /// The code of a slot that is encoded.
     #[inline]
-    pub(in crate::index) fn stored<'a>(&'a self, _pin: &'a Pin<'_>, slot: Slot) -> &'a [u8] {
-        let row = self.rows.grown_ptr(slot.0);
+    pub(in crate::index) fn stored<'a>(&'a self, _pin: &'a Pin<'_>, slot: Slot) -> Code<'a> {
         // SAFETY: the row is an allocated, initialised run of `width` bytes. It is written once per generation of its
         // slot, before a link (which is read in acquire order) names the slot, and the next generation does not begin
         // while the pin lives.
-        unsafe { std::slice::from_raw_parts(row, self.rows.width()) }
+        let part = |arena: &Arena<u8>| unsafe { std::slice::from_raw_parts(arena.grown_ptr(slot.0), arena.width()) };
+        Code { first: part(&self.rows), second: self.second_parts.as_deref().map_or(&[], part) }
     }
 
     /// A slot's vector of uint8, if the codes are the vectors.
     #[inline]
     pub(in crate::index) fn bytes<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> &'a [u8] {
         debug_assert!(self.is_exact());
-        &self.stored(pin, slot)[..self.dim]
+        &self.stored(pin, slot).first[..self.dim]
     }
 
     /// Asks the processor to fetch the first `bytes` of a slot's code.
@@ -264,15 +276,28 @@ impl Codes {
     /// Estimated distances from a query to `slots`; `out` has the same length.
     #[inline]
     pub(in crate::index) fn estimate(&self, _pin: &Pin<'_>, query: CodeQuery<'_>, slots: &[Slot], out: &mut [f32]) {
-        let bytes = if let CodeQuery::Coarse(_) = query { self.kernel.walk_bytes() } else { self.kernel.row_bytes() };
-        // SAFETY: the rows are as in `stored`.
-        self.rows.score_rows(slots, bytes, out, |rows, out| unsafe {
-            match query {
-                CodeQuery::Coarse(query_code) => self.kernel.distances(query_code, rows, out),
-                CodeQuery::Fine(query_code) => self.kernel.fine_distances(query_code, rows, out),
-                CodeQuery::Row(row) => self.kernel.row_distances(row, rows, out),
+        let query = match (query, &self.second_parts) {
+            (CodeQuery::Fine(query), Some(second)) => {
+                return self.estimate_whole(second, Code::whole(query), slots, out);
             }
-        });
+            (CodeQuery::Row(row), Some(second)) => return self.estimate_whole(second, row, slots, out),
+            (CodeQuery::Coarse(query) | CodeQuery::Fine(query) | CodeQuery::Row(Code { first: query, .. }), _) => query,
+        };
+        // SAFETY: the rows are as in `stored`.
+        let score = |rows: &[*const u8], out: &mut [f32]| unsafe { self.kernel.distances(query, rows, out) };
+        self.rows.score_rows(slots, self.rows.width(), out, score);
+    }
+
+    /// Compares both parts of split codes. The caller holds a pin.
+    fn estimate_whole(&self, second_parts: &Arena<u8>, query: Code<'_>, slots: &[Slot], out: &mut [f32]) {
+        let mut parts = [[std::ptr::null(); SCORED_AT_ONCE]; 2];
+        for (slots, out) in slots.chunks(SCORED_AT_ONCE).zip(out.chunks_mut(SCORED_AT_ONCE)) {
+            for (arena, parts) in [&self.rows, second_parts].into_iter().zip(&mut parts) {
+                arena.fetch_rows(slots, parts);
+            }
+            // SAFETY: the rows are as in `stored`.
+            unsafe { self.kernel.whole_distances(query, parts.each_ref().map(|parts| &parts[..slots.len()]), out) };
+        }
     }
 
     /// The same query for comparisons with whole codes, if walks compare only a part of them.
@@ -302,8 +327,13 @@ impl Codes {
         &self.kernel
     }
 
+    /// The arena that walks read.
     pub(in crate::index) fn arena(&self) -> &Arena<u8> {
         &self.rows
+    }
+
+    pub(in crate::index) fn arenas(&self) -> impl Iterator<Item = &Arena<u8>> {
+        std::iter::once(&self.rows).chain(self.second_parts.as_deref())
     }
 }
 

@@ -84,7 +84,7 @@ impl DenseRows {
         if storage.vectors_on_disk {
             self.vector_segments().keep_on_disk();
         }
-        self.code_segments().into_iter().filter(|_| storage.codes_on_disk).for_each(Segments::keep_on_disk);
+        self.code_segments().filter(|_| storage.codes_on_disk).for_each(Segments::keep_on_disk);
     }
 
     /// Where the vectors are.
@@ -98,8 +98,8 @@ impl DenseRows {
     }
 
     /// Where the codes are, if there are any beside the vectors.
-    pub(in crate::index) fn code_segments(&self) -> Option<&Segments> {
-        self.codes().map(|codes| codes.arena().segments())
+    pub(in crate::index) fn code_segments(&self) -> impl Iterator<Item = &Segments> {
+        self.codes().into_iter().flat_map(Codes::arenas).map(Arena::segments)
     }
 
     /// The codes, if there are any beside the vectors.
@@ -288,7 +288,7 @@ impl Rows for DenseRows {
         }
         if let Some(codes) = &self.codes {
             // A damaged link may lead here before the slot is encoded.
-            codes.arena().reserve(slot.0);
+            codes.arenas().for_each(|arena| arena.reserve(slot.0));
         }
         if self.checksums.is_some() {
             self.set_checksum(slot, checksum(vector));
@@ -419,6 +419,8 @@ impl Rows for DenseRows {
 
     fn walked_bytes(&self) -> usize {
         match (&self.codes, &self.vectors) {
+            // The planner's costs follow the cache lines that are read.
+            (Some(codes), _) if codes.kernel().is_split() => codes.walk_bytes().next_multiple_of(64),
             (Some(codes), _) => codes.walk_bytes(),
             (None, Vectors::Halves(vectors)) => vectors.width() * size_of::<f16>(),
             (None, _) => self.dim * size_of::<f32>(),
@@ -503,7 +505,7 @@ impl Rows for DenseRows {
             Vectors::Halves(vectors) => vectors.release(unused),
             Vectors::Codes => {}
         }
-        self.codes.iter().for_each(|codes| codes.arena().release(unused));
+        self.codes.iter().flat_map(Codes::arenas).for_each(|arena| arena.release(unused));
         self.checksums.iter().for_each(|checksums| checksums.release(unused));
         self.norms.iter().for_each(|norms| norms.release(unused));
         self.spread.iter().for_each(|spread| spread.release(unused));
@@ -512,7 +514,7 @@ impl Rows for DenseRows {
     fn memory(&self) -> IndexMemory {
         IndexMemory {
             vectors: self.vector_segments().usage(),
-            codes: self.code_segments().map(Segments::usage).unwrap_or_default(),
+            codes: self.code_segments().map(Segments::usage).sum(),
             slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default()
                 + self.norms.as_ref().map(Norms::usage).unwrap_or_default()
                 + self.spread.as_ref().map(Spread::usage).unwrap_or_default(),

@@ -117,7 +117,7 @@ impl<R: Rows> VectorIndex<R> {
             return false;
         }
         let codes = self.rows.dense().and_then(|rows| rows.byte_codes());
-        codes.is_some_and(|codes| !codes.arena().segments().has_files())
+        codes.is_some_and(|codes| codes.arenas().all(|arena| !arena.segments().has_files()))
             && self.graph().is_some()
             && self.params.dim <= DIM_MAX
             && self.params.ef_construction <= EF_MAX

@@ -7,7 +7,7 @@
 
 use quiver_model::Slot;
 
-use crate::distance::{CodeMatrix, Loop, MatrixQuery, TILE, widest};
+use crate::distance::{Code, CodeMatrix, Loop, MatrixQuery, TILE, widest};
 use crate::index::pager::prefetch;
 use crate::index::quantization::Codes;
 use crate::index::search::{Candidate, Nearest};
@@ -32,7 +32,7 @@ pub(super) struct OrderedCodes<'a> {
 
 impl<'a> OrderedCodes<'a> {
     /// The slots were listed under an earlier pin. A removed slot has no code, and a reused one has that of another vector.
-    pub(super) fn get(self, position: usize) -> Option<&'a [u8]> {
+    pub(super) fn get(self, position: usize) -> Option<Code<'a>> {
         let slot = self.slots[position];
         (self.live.contains(slot) && self.encoded.contains(slot)).then(|| self.codes.stored(self.pin, slot))
     }

@@ -68,7 +68,7 @@ impl DenseIndex {
         out.sized_section(&codes.map(|codes| codes.definition()).unwrap_or_default())?;
         for slot in linked.iter() {
             out.write(&self.rows.checksum(slot).to_le_bytes())?;
-            out.write(codes.map_or(&[], |codes| codes.stored(pin, slot)))?;
+            out.write(codes.map_or(&[], |codes| codes.stored(pin, slot).first))?;
         }
         out.end_section()?;
         inverted.write(&mut out, path, stamp)?;
