@@ -16,6 +16,8 @@ pub(super) struct Line {
     pub(super) cells: Vec<Cell>,
     pub(super) y: f64,
     pub(super) size: f64,
+    /// The size of its first glyph, which is smaller for the number of a footnote or of a list item.
+    pub(super) first_size: f64,
     pub(super) is_near_edge: bool,
 }
 
@@ -36,9 +38,8 @@ pub(super) fn of_page(glyphs: &[Glyph]) -> Vec<Line> {
     let mut seen = HashSet::new();
     let is_new = |glyph: &&Glyph| {
         let [x, y] = [glyph.x, glyph.y].map(|at| (at / glyph.size * 16.0) as i64);
-        let is_new =
-            [x.saturating_sub(1), x.saturating_add(1)].iter().all(|x| !seen.contains(&(*x, y, glyph.text.clone())));
-        is_new && seen.insert((x, y, glyph.text.clone()))
+        let key = |x: i64| (x, y, (glyph.size * 100.0).round() as i64, glyph.text.clone());
+        [x.saturating_sub(1), x.saturating_add(1)].iter().all(|x| !seen.contains(&key(*x))) && seen.insert(key(x))
     };
     let glyphs: Vec<&Glyph> = glyphs.iter().filter(is_new).collect();
     glyphs
@@ -61,9 +62,10 @@ fn line(glyphs: &[&Glyph]) -> Option<Line> {
         Cell { text: one_line(&text), x: glyphs[0].x, end: glyphs[glyphs.len() - 1].end }
     };
     let cells = visible.chunk_by(|a, b| is_near(glyphs[*a], glyphs[*b])).map(cell).collect();
+    let first_size = glyphs[*visible.first()?].size;
     visible.sort_by(|a, b| glyphs[*a].size.total_cmp(&glyphs[*b].size));
     let usual = glyphs[*visible.get(visible.len() / 2)?];
-    Some(Line { cells, y: usual.y, size: usual.size, is_near_edge: usual.is_near_edge })
+    Some(Line { cells, y: usual.y, size: usual.size, first_size, is_near_edge: usual.is_near_edge })
 }
 
 /// Returns the text of some glyphs from left to right.

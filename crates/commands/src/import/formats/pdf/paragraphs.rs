@@ -5,6 +5,8 @@ use super::tables;
 
 /// Lines that are more font sizes apart belong to different paragraphs.
 const LINE_DISTANCE_MAX: f64 = 1.5;
+/// Text at the top of a page may be a title up to this length.
+const TITLE_BYTES_MAX: usize = 200;
 const SENTENCE_ENDS: [char; 5] = ['.', '!', '?', ':', '。'];
 
 pub(super) struct Paragraph {
@@ -16,11 +18,15 @@ pub(super) struct Paragraph {
 
 pub(super) fn of_page(lines: &[Line], is_heading: impl Fn(&str) -> bool) -> Vec<Paragraph> {
     let (mut paragraphs, mut last_y) = (Vec::<Paragraph>::new(), 0.0);
+    let near = lines.windows(2).filter(|pair| (pair[1].y - pair[0].y).abs() <= LINE_DISTANCE_MAX * pair[1].size);
+    let is_widely_spaced = near.count() * 3 < lines.len();
     for (line, row) in lines.iter().zip(tables::rows(lines)) {
         let next =
             Paragraph { ends_with_row: row.is_some(), text: row.unwrap_or_else(|| line.text()), size: line.size };
         let distance = (line.y - std::mem::replace(&mut last_y, line.y)) / line.size;
-        let is_near = distance.abs() <= LINE_DISTANCE_MAX;
+        let is_near = distance.abs() * line.size
+            <= LINE_DISTANCE_MAX * if next.ends_with_row { line.size } else { line.first_size };
+        let may_continue = distance < if is_widely_spaced { 2.5 } else { LINE_DISTANCE_MAX };
         match paragraphs.last_mut() {
             Some(open) if open.size > 1.05 * next.size && is_heading(&open.text) => paragraphs.push(next),
             Some(open) if next.size > 1.05 * open.size && is_heading(&next.text) => paragraphs.push(next),
@@ -34,7 +40,7 @@ pub(super) fn of_page(lines: &[Line], is_heading: impl Fn(&str) -> bool) -> Vec<
             Some(open)
                 if is_near
                     || is_hyphenated(&open.text, &next.text)
-                    || (distance < 2.5 && open.text.len() > 40 && open.is_continued_by(&next)) =>
+                    || (may_continue && open.text.len() > 40 && open.is_continued_by(&next)) =>
             {
                 append(&mut open.text, &next.text);
                 open.ends_with_row = false;
@@ -63,7 +69,13 @@ impl Paragraph {
 
 /// Moves the rest of a page's last sentence from the first paragraph of the next page. Footnotes may lie in between.
 pub(super) fn complete_sentence(page: &mut [Paragraph], next: &mut Paragraph) {
-    let Some(last) = page.iter_mut().rfind(|paragraph| paragraph.size > 0.95 * next.size) else { return };
+    let Some(at) = page.iter().rposition(|paragraph| paragraph.size > 0.95 * next.size) else { return };
+    let bytes = |part: &[Paragraph]| part.iter().map(|paragraph| paragraph.text.len()).sum::<usize>();
+    // The smaller text below the title of a slide is not a footnote.
+    if bytes(&page[..=at]) < bytes(&page[at + 1..]).min(TITLE_BYTES_MAX) {
+        return;
+    }
+    let last = &mut page[at];
     let is_end = |at: &usize| {
         next.text[..*at].ends_with('。') || next.text[*at..].chars().next().is_none_or(char::is_whitespace)
     };
