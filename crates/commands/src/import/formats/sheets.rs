@@ -1,10 +1,14 @@
 //! Spreadsheets. A sheet with a text or vector column gives a point for each row, like CSV. Any other is read as a document.
 
-use std::io::Cursor;
+use std::io::{Cursor, Write};
 
 use calamine::{Data, Range, Reader, SheetType};
+use jiff::SignedDuration;
 use serde_json::{Map, Value};
+use zip::write::SimpleFileOptions;
+use zip::{CompressionMethod, ZipWriter};
 
+use super::archive::Archive;
 use super::inline::table_row;
 use super::office::{SheetExtras, sheet_extras};
 use super::rows::{Rows, column_names};
@@ -21,13 +25,26 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         input.omit("comments, text boxes and formatting of .xls files");
         SheetExtras::default()
     };
-    let workbook = calamine::open_workbook_auto_from_rs(Cursor::new(&bytes));
-    let mut workbook = workbook.map_err(|_| Stop::file("it is damaged, has a password, or is not a spreadsheet"))?;
+    let (open, mut repaired) = (|bytes| calamine::open_workbook_auto_from_rs(Cursor::new(bytes)).ok(), None);
+    let mut workbook = open(&bytes);
+    if workbook.is_none()
+        && let Some(bytes) = without_named_ranges(input)
+    {
+        workbook = open(repaired.insert(bytes));
+    }
+    let mut workbook = workbook.ok_or_else(|| Stop::file("it is damaged, has a password, or is not a spreadsheet"))?;
     let mut others = std::mem::take(&mut extras.of_sheets).into_iter();
     for (sheet, about) in (1..).zip(workbook.sheets_metadata().to_vec()) {
         let mut take = |row: usize, item: Item| sink(Place::Sheet { sheet, row: row as u64 + 1 }, item);
         match workbook.worksheet_range(&about.name) {
-            Ok(cells) => read_sheet(input, &about.name, &cells, &extras, &mut take)?,
+            Ok(cells) => {
+                if extras.is_uncalculated
+                    && let Ok(formulas) = workbook.worksheet_formula(&about.name)
+                {
+                    report_uncalculated(&formulas, &cells, &mut take)?;
+                }
+                read_sheet(input, &about.name, &cells, &extras, &mut take)?;
+            }
             Err(_) if about.typ != SheetType::WorkSheet => {}
             Err(error) => take(0, Item::Unreadable(format!("the sheet cannot be read: {error}")))?,
         }
@@ -40,6 +57,32 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
 }
 
 type Take<'a> = &'a mut dyn FnMut(usize, Item) -> Result<(), Stop>;
+
+/// Returns a copy of an `.ods` file without its list of named ranges. The library refuses that if it is indented, as by Gnumeric.
+fn without_named_ranges(input: &Input) -> Option<Vec<u8>> {
+    const END: &str = "</table:named-expressions>";
+    let (mut archive, mut copy) = (Archive::open(input).ok()?, ZipWriter::new(Cursor::new(Vec::new())));
+    for path in ["mimetype", "META-INF/manifest.xml", "content.xml"] {
+        copy.start_file(path, SimpleFileOptions::default().compression_method(CompressionMethod::Stored)).ok()?;
+        for part in archive.text(path).ok()?.split("<table:named-expressions>") {
+            copy.write_all(part.split_once(END).map_or(part, |(_, rest)| rest).as_bytes()).ok()?;
+        }
+    }
+    Some(copy.finish().ok()?.into_inner())
+}
+
+/// Libraries that write workbooks store nothing or 0 as the result of a formula.
+fn report_uncalculated(formulas: &Range<String>, cells: &Range<Data>, take: Take) -> Result<(), Stop> {
+    let (top, left) = formulas.start().unwrap_or_default();
+    let lacks_result = |at: &(u32, u32)| match cells.get_value(*at) {
+        Some(Data::DateTime(time)) => time.as_f64() == 0.0,
+        cell => matches!(cell, None | Some(Data::Empty | Data::Int(0) | Data::Float(0.0))),
+    };
+    let mut places = formulas.used_cells().map(|(row, column, _)| (top + row as u32, left + column as u32));
+    let Some((row, _)) = places.find(lacks_result) else { return Ok(()) };
+    let note = "formulas from here on were not calculated, and are read as empty or 0; recalculate and save the file";
+    take(row as usize, Item::Note(note.to_owned()))
+}
 
 fn read_sheet(input: &Input, name: &str, cells: &Range<Data>, extras: &SheetExtras, take: Take) -> Result<(), Stop> {
     let (flags, top) = (input.flags, cells.start().map_or(0, |(row, _)| row as usize));
@@ -104,17 +147,25 @@ fn value(cell: &Data, extras: &SheetExtras) -> Value {
         Data::Float(number) if number.fract() == 0.0 && number.abs() < 1e18 => (*number as i64).into(),
         // Spreadsheet programs show 15 digits, which hides the rounding errors of formulas.
         Data::Float(number) => format!("{number:.14e}").parse::<f64>().ok().into(),
-        Data::DateTime(time) if time.is_duration() || time.as_f64() < 1.0 => {
-            let (sign, seconds) =
-                (if time.as_f64() < 0.0 { "-" } else { "" }, (time.as_f64().abs() * 86_400.0).round() as u64);
-            format!("{sign}{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60).into()
-        }
+        Data::DateTime(time) if time.is_duration() || time.as_f64() < 1.0 => clock(time.as_f64() * 86_400.0).into(),
         Data::DateTime(time) => {
-            let (year, month, day, hour, minute, second, _) = time.to_ymd_hms_milli();
-            format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}")
+            let (year, month, day, hour, minute, second, millis) = time.to_ymd_hms_milli();
+            format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{}", fraction(millis.into()))
                 .trim_end_matches("T00:00:00")
                 .into()
         }
+        Data::DurationIso(text) if let Ok(time) = text.parse::<SignedDuration>() => clock(time.as_secs_f64()).into(),
         Data::DateTimeIso(_) | Data::DurationIso(_) | Data::Error(_) => cell.to_string().into(),
     }
+}
+
+/// Formats a time of day or a duration.
+fn clock(seconds: f64) -> String {
+    let (sign, millis) = (if seconds < 0.0 { "-" } else { "" }, (seconds.abs() * 1000.0).round() as u64);
+    let seconds = millis / 1000;
+    format!("{sign}{:02}:{:02}:{:02}{}", seconds / 3600, seconds / 60 % 60, seconds % 60, fraction(millis % 1000))
+}
+
+fn fraction(millis: u64) -> String {
+    format!(".{millis:03}").trim_end_matches(['0', '.']).to_owned()
 }

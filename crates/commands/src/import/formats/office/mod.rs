@@ -92,6 +92,8 @@ pub(super) struct SheetExtras {
     pub(super) of_sheets: Vec<Vec<Item>>,
     /// The texts with superscripts or subscripts, by what the library makes of them.
     pub(super) formatted: HashMap<String, String>,
+    /// Whether the writer left it to the next spreadsheet program to calculate the formulas.
+    pub(super) is_uncalculated: bool,
 }
 
 /// Large parts are parsed only if they may have any such text.
@@ -100,6 +102,9 @@ pub(super) fn sheet_extras(input: &Input) -> Result<SheetExtras, Stop> {
     office.archive.check_size()?;
     let is_odf = office.archive.has("content.xml");
     if !is_odf {
+        let main = office.main_part()?;
+        extras.is_uncalculated = xml::all(xml::parse(&office.archive.text(&main)?)?.root(), "calcPr")
+            .any(|node| matches!(node.attribute("fullCalcOnLoad"), Some("1" | "true")));
         extras.of_sheets =
             office.listed("sheet")?.iter().map(|path| office.attached(path)).collect::<Result<_, _>>()?;
     }
@@ -160,7 +165,9 @@ impl<'a> Office<'a> {
         let (mut paths, mut items, mut done) = (vec![path.to_owned()], Vec::new(), 0);
         while let Some(path) = paths.get(done) {
             for Relation { kind, path, .. } in self.archive.relations(path)? {
-                if ATTACHED.contains(&kind.as_str()) && !paths.contains(&path) {
+                // R's openxlsx links every sheet to a drawing, even if it writes none.
+                let is_unused = kind == "drawing" && !self.archive.has(&path);
+                if ATTACHED.contains(&kind.as_str()) && !is_unused && !paths.contains(&path) {
                     items.extend(self.part(&path)?);
                     paths.push(path);
                 }
