@@ -118,6 +118,35 @@ def test_workbooks_of_two_programs(importer):
             assert sorted(sheets["Notes"]["text"].split("\n\n")) == ["10³ cells", "Counted twice.", "In a box."], file
 
 
+def import_cells(importer, file):
+    """Returns the report, and the second cell of each row by the first."""
+    with tarfile.open(DOCUMENTS / "cells.tar.xz") as archive:
+        output = importer.run(importer.write(file, archive.extractfile(file).read()))
+    return output, dict(row.partition(" | ")[::2] for text in importer.texts() for row in text.split("\n\n"))
+
+
+@pytest.mark.parametrize("file", ["libreoffice.xlsx", "libreoffice.ods", "gnumeric.ods"])
+def test_cells_have_the_same_values_in_each_format(importer, file):
+    output, cells = import_cells(importer, file)
+    want = {"date": "2024-02-29", "time": "13:05:00", "span": "37:30:00", "share": "0.155", "long": "1234.56789012345", "sum": "0.3"}
+    # Gnumeric saves whole seconds.
+    want |= {} if file == "gnumeric.ods" else {"stamp": "2024-02-29T13:05:07.25", "lap": "00:01:02.34"}
+    assert {name: cells[name] for name in want} == want and cells["merged"] == "| right" and "formulas" not in output
+
+
+@pytest.mark.parametrize("file", ["openpyxl.xlsx", "xlsxwriter.xlsx"])
+def test_formulas_without_results_are_reported(importer, file):
+    assert "sheet 1: row 8: formulas from here on were not calculated" in import_cells(importer, file)[0]
+
+
+def test_a_sheet_may_link_to_a_drawing_that_was_not_written(importer):
+    with zipfile.ZipFile(importer.folder / importer.write("a.xlsx", (DOCUMENTS / "plan.xlsx").read_bytes()), "a") as archive:
+        link = '<Relationship Id="rId1" Type="relationships/drawing" Target="../drawings/drawing1.xml"/>'
+        archive.writestr("xl/worksheets/_rels/sheet1.xml.rels", f"<Relationships>{link}</Relationships>")
+    importer.run("a.xlsx")
+    assert importer.texts() == [LAUNCH]
+
+
 def test_a_mailbox_without_an_extension(importer):
     box = mailbox.mbox(importer.folder / "Inbox")
     for subject, body, subtype in [("Grüße", "Hello\nFrom here on.", "plain"), ("Second", "<p>Привет <b>мир</b>", "html")]:
@@ -171,6 +200,36 @@ def test_code_is_split_at_its_definitions(importer):
 def test_markup_does_not_change_the_text(importer, file, content, text):
     importer.run(importer.write(file, content))
     assert importer.texts() == [text]
+
+
+def page(*lines):
+    """Draws each text with its size at a distance from the left and from the top."""
+    return " ".join(f"BT /F {size} Tf {x} {800 - y} Td ({text}) Tj ET" for size, x, y, text in lines)
+
+
+def test_letters_of_different_sizes_are_not_duplicates(importer):
+    # Measured in font sizes, both lines begin at the same place.
+    importer.run(importer.write("a.pdf", pdf(page((10, 50, 200, "Some text."), (20, 100, 400, "Summary")))))
+    assert importer.texts() == ["Some text.\n\nSummary"]
+
+
+def test_the_title_of_a_slide_is_not_continued_by_the_next(importer):
+    slides = [page((20, 50, 200, title), (10, 50, 300, LAUNCH)) for title in ["Files", "debian/rules"]]
+    importer.run(importer.write("a.pdf", pdf(*slides)))
+    assert importer.texts() == [f"Files\n\n{LAUNCH}", f"debian/rules\n\n{LAUNCH}"]
+
+
+def test_only_widely_spaced_pages_continue_sentences_after_a_gap(importer):
+    lines = ["To build the program", "from its sources, you have to type", "make all"]
+    pages = [page(*((10, 50, y, line) for y, line in zip([200, 212, 232], lines, strict=True)))]
+    pages.append(page((10, 50, 200, " ".join(lines[:2])), (10, 50, 220, lines[2])))
+    importer.run(*(importer.write(f"{number}.pdf", pdf(one)) for number, one in enumerate(pages)))
+    assert importer.values("source", "text") == [("0.pdf", "{} {}\n\n{}".format(*lines)), ("1.pdf", " ".join(lines))]
+
+
+def test_a_small_number_begins_a_paragraph(importer):
+    importer.run(importer.write("a.pdf", pdf(page((10, 50, 200, "Steps:"), (6, 50, 213, "1"), (10, 58, 213, "Unpack it.")))))
+    assert importer.texts() == ["Steps:\n\n1 Unpack it."]
 
 
 def test_a_stray_quote_does_not_swallow_rows_silently(importer):
