@@ -174,6 +174,30 @@ def test_a_source_with_other_scores_is_not_called_equal(old: Server, new: Server
     assert "migrating_from" in call(new, "GET", f"/collections/{name}")["config"]["metadata"]
 
 
+def test_searches_can_be_left_out(old: Server, new: Server, name: str) -> None:
+    fill(old, name)
+    requests = []
+    with proxy(old, lambda line, _: requests.append(line)) as url:
+        assert "both have 50 points" in migrate(new, url, "--collection", name, "--no-searches")
+    assert not any("/query" in line for line in requests)
+
+
+def test_a_failed_search_is_not_repeated(old: Server, new: Server, name: str) -> None:
+    fill(old, name)
+    searches = []
+    with proxy(old, lambda line, _: (searches.append(line) or 503) if "/query" in line else None) as url:
+        assert "searches could not be compared" in migrate(new, url, "--collection", name)
+    assert len(searches) == 1
+
+
+def test_a_write_just_before_the_searches_is_copied(old: Server, new: Server, name: str) -> None:
+    fill(old, name)
+    late = [{"id": 99, "vector": [500, 500]}]
+    with proxy(old, lambda line, _: upsert(old, name, [late.pop()]) if late and "/query" in line else None) as url:
+        printed = migrate(new, url, "--collection", name, "--passes", "4")
+    assert "both have 51 points" in printed and "3 exact searches have the same scores" in printed
+
+
 def test_a_source_that_refuses_exact_searches_is_still_copied(old: Server, new: Server, name: str) -> None:
     fill(old, name)
     call(old, "PATCH", f"/collections/{name}", {"strict_mode_config": {"enabled": True, "search_allow_exact": False}})

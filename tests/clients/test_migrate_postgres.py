@@ -28,6 +28,25 @@ MORE = """
     UPDATE searched SET whole = '[0,0,0]' WHERE id = 2;
     UPDATE searched SET "Half" = NULL WHERE id = 3 OR id > 8;
     UPDATE searched SET whole = NULL WHERE id = 30;
+    CREATE TABLE top (id int PRIMARY KEY, v vector(2));
+    CREATE TABLE middle (PRIMARY KEY (id)) INHERITS (top);
+    CREATE TABLE bottom (PRIMARY KEY (id)) INHERITS (middle);
+    INSERT INTO top VALUES (1, '[1,0]'); INSERT INTO middle VALUES (2, '[2,0]'); INSERT INTO bottom VALUES (3, '[3,0]');
+    CREATE TABLE casts (id int PRIMARY KEY, v vector(2), vv vector(2), code text);
+    CREATE INDEX ON casts USING hnsw ((v::halfvec(2)) halfvec_l2_ops);
+    CREATE INDEX ON casts USING hnsw ((vv::halfvec(2)) halfvec_ip_ops);
+    CREATE INDEX ON casts ((code::int));
+    CREATE TABLE tiny (id int PRIMARY KEY, v vector(2));
+    INSERT INTO tiny VALUES (1, '[1e-30,0]'), (2, '[0,1]');
+    CREATE DATABASE hosted;
+    \\connect hosted
+    SET statement_timeout = 0;
+    CREATE SCHEMA extensions;
+    CREATE EXTENSION vector SCHEMA extensions;
+    CREATE TABLE items (id int PRIMARY KEY, v extensions.vector(2));
+    INSERT INTO items VALUES (1, '[1,2]'), (2, '[2,1]');
+    CREATE VIEW slow_items AS SELECT items.* FROM items, pg_sleep(1.1);
+    SELECT 'ALTER DATABASE hosted SET transaction_timeout = 1000' FROM pg_settings WHERE name = 'transaction_timeout' \\gexec
 """
 
 
@@ -54,6 +73,32 @@ def test_an_inherited_row_is_copied_once(database: str, new: Server) -> None:
     migrate(new, database, "--table", "parent", "--table", "child", "--distance", "dot")
     migrate(new, database, "--table", "parent", "--as", "alone", "--distance", "dot")
     assert [[point["id"] for point in points(new, name)] for name in ["parent", "child", "alone"]] == [[1], [2], [1, 2]]
+
+
+def test_a_grandchild_is_copied_with_its_nearest_copied_ancestor(database: str, new: Server) -> None:
+    migrate(new, database, "--table", "top", "--table", "middle", "--distance", "dot")
+    assert [[point["id"] for point in points(new, name)] for name in ["top", "middle"]] == [[1], [2, 3]]
+
+
+def test_a_pass_may_take_longer_than_the_transaction_timeout(database: str, new: Server) -> None:
+    flags = ["--table", "slow_items", "--id-column", "id", "--distance", "dot", "--no-searches"]
+    assert "both have 2 points" in migrate(new, database.replace("/postgres?", "/hosted?"), *flags)
+
+
+def test_pgvector_may_be_outside_the_search_path(database: str, new: Server) -> None:
+    printed = migrate(new, database.replace("/postgres?", "/hosted?"), "--table", "items", "--distance", "dot")
+    assert "2 exact searches have the same scores" in printed
+
+
+def test_a_vector_that_cannot_be_normalized_is_no_query(database: str, new: Server) -> None:
+    assert "1 exact searches have the same scores" in migrate(new, database, "--table", "tiny", "--distance", "cosine")
+
+
+def test_an_index_on_a_cast_counts_only_for_its_own_vector(database: str, new: Server) -> None:
+    migrate(new, database, "--table", "casts")
+    copy = call(new, "GET", "/collections/casts")
+    assert {name: one["distance"] for name, one in copy["config"]["params"]["vectors"].items()} == {"v": "Euclid", "vv": "Dot"}
+    assert not copy["payload_schema"]
 
 
 def test_an_array_of_vectors_is_reported_as_payload(database: str, new: Server) -> None:
