@@ -157,3 +157,20 @@ def test_a_server_does_not_start_with_a_model_that_it_would_compute_wrongly(tmp_
 def test_wrong_settings_are_named(model, why):
     with pytest.raises(ServerError, match=f"(?s)ended with 2.*{why}"), serving(model, HF_HUB_OFFLINE=1):
         pass
+
+
+def test_tokens_are_counted_with_the_prefix_and_without_truncation(tmp_path):
+    tokenizer = tokenizers.Tokenizer.from_buffer(tiny_model()["tokenizer.json"])
+    tokenizer.post_processor = tokenizers.processors.BertProcessing(("down", 1), ("up", 0))
+    local = folder_of(tmp_path, tiny_model() | {"tokenizer.json": tokenizer.to_str().encode()}) | {"passage_prefix": "up "}
+    with stand_in(lambda _: (500, b"")) as url, Server(settings={"INFERENCE__MODELS": json.dumps([local, {"name": "far", "url": url}])}) as server:
+        assert call(server, "POST", "/models/tokens", {"model": "M", "texts": ["", "up", "down " * 500]}) == {"tokens": [3, 4, 503]}
+        for model, texts, why in [
+            ("far", ["up"], "no tokenizer"),
+            ("qdrant/bm25", ["up"], "no tokenizer"),
+            ("other", [], "no model `other`"),
+            ("m", ["up"] * 1_001, "at most 1000 texts"),
+            ("m", ["up " * 400_000], "1048576 bytes"),
+        ]:
+            with pytest.raises(Refused, match=f"400.*{why}"):
+                call(server, "POST", "/models/tokens", {"model": model, "texts": texts})

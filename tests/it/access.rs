@@ -46,6 +46,7 @@ nothing:
 any-right:
     GET    /access
     GET    /models
+    POST   /models/tokens
     POST   /mcp
     GET    /openapi.json                                grpc.reflection.v1.ServerReflection/ServerReflectionInfo
     GET    /openapi.json                                grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo

@@ -23,6 +23,7 @@
 pub mod access;
 mod barrier;
 pub mod checks;
+mod cohorts;
 mod context;
 pub mod counts;
 mod engine;
@@ -48,6 +49,7 @@ pub mod several;
 pub mod strict;
 pub mod tenant;
 mod throttle;
+mod token_counts;
 pub mod unindexed;
 pub mod versions;
 mod warnings;

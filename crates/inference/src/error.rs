@@ -26,6 +26,11 @@ pub enum Error {
 }
 
 impl Error {
+    /// The error for counting the tokens of a model that has no tokenizer in this process.
+    pub fn no_tokenizer(model: &str) -> Error {
+        Error::Input(format!("cannot count tokens for `{model}`: the server has no tokenizer file for this model"))
+    }
+
     pub(crate) fn failed(why: impl ToString) -> Error {
         Error::Failed(why.to_string())
     }

@@ -8,6 +8,8 @@ pub(crate) enum Item {
     /// A query and a passage.
     Pair(Arc<str>, String),
     Image(String),
+    /// A text whose tokens are only counted. Its output has no values.
+    Count(String),
 }
 
 /// A vector, or one score.
@@ -20,7 +22,7 @@ impl Item {
     /// Stands for the work.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Item::Text(text) | Item::Image(text) => text.len(),
+            Item::Text(text) | Item::Image(text) | Item::Count(text) => text.len(),
             Item::Pair(query, passage) => query.len() + passage.len(),
         }
     }

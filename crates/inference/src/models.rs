@@ -17,6 +17,9 @@ use crate::{Error, HubSettings, LoadError, ModelSettings, Settings, Source, hub}
 const CACHED_TEXT_BYTES_MAX: usize = 1_024;
 /// A text is cut to so many bytes for each token that the model takes: the tokenizer would read all of it.
 const BYTES_PER_TOKEN_MAX: usize = 64;
+/// The limits of a request to count tokens. Tokenizing one text cannot be interrupted.
+const COUNTED_TEXTS_MAX: usize = 1_000;
+const COUNTED_TEXT_BYTES_MAX: usize = 1 << 20;
 /// How far the threads of queries, and of what is stored, are below searches.
 const NICENESS: [i32; 2] = [3, 15];
 /// Shows whether a model works, and the size of its vectors.
@@ -172,6 +175,24 @@ impl Models {
     /// How well each passage answers the query. Cancel safe, as [`Models::embed`].
     pub async fn rerank(&self, name: &str, query: &str, passages: &[&str]) -> Result<Scores, Error> {
         self.named(name)?.score(query, passages).await
+    }
+
+    /// The number of tokens in each text as a stored passage, before truncation and including the prefix and special tokens.
+    /// Cancel safe, as [`Models::embed`].
+    pub async fn count_tokens(&self, name: &str, texts: Vec<String>) -> Result<Vec<usize>, Error> {
+        let model = self.named(name)?;
+        let (Kind::Text | Kind::Reranker, Backend::Local(local, workers)) = (model.kind, &model.backend) else {
+            return Err(Error::no_tokenizer(&model.name));
+        };
+        if texts.len() > COUNTED_TEXTS_MAX || texts.iter().any(|text| text.len() > COUNTED_TEXT_BYTES_MAX) {
+            return Err(Error::Input(format!(
+                "one request can count at most {COUNTED_TEXTS_MAX} texts of up to {COUNTED_TEXT_BYTES_MAX} bytes each"
+            )));
+        }
+        let prefix = &model.prefixes[Purpose::Store as usize];
+        let items = texts.into_iter().map(|text| Item::Count(format!("{prefix}{text}")));
+        let outputs = workers[Purpose::Store as usize].run(local, items.collect()).await?;
+        Ok(outputs.iter().map(|output| output.tokens).collect())
     }
 
     fn named(&self, name: &str) -> Result<&Model, Error> {

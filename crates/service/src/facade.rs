@@ -124,6 +124,7 @@ delegate! {
     async fn facet([scope] request: FacetRequest, with_total: bool, options: ReadOptions)
         -> Result<(Vec<FacetHit>, Option<u64>), Error>;
     async fn models() -> Vec<Description>;
+    async fn count_tokens(model: String, texts: Vec<String>) -> Result<Vec<usize>, Error>;
     async fn query_groups([scope] request: GroupsRequest, options: ReadOptions)
         -> Result<Vec<Group>, Error>;
     async fn matrix([scope] request: MatrixRequest, options: ReadOptions) -> Result<Matrix, Error>;

@@ -1,11 +1,12 @@
-//! `GET /models`: what programs need to know of the configured models, to make collections for them.
+//! `/models`: what programs need to know about the configured models to create collections and to size passages.
 
 use quiver_inference::{Description, Kind};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use super::call::Call;
+use super::call::{BodyCall, Call};
 use super::envelope::Envelope;
+use crate::status::ApiError;
 
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Models")]
@@ -44,4 +45,31 @@ pub(super) async fn list(call: Call<()>) -> Envelope<ModelsOut> {
         ModelOut { name, kind, size, max_tokens: tokens_max }
     };
     call.answer(ModelsOut { models: call.service.models().await.into_iter().map(shown).collect() })
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[schemars(rename = "CountTokensRequest")]
+pub(super) struct TokensRequest {
+    /// A text model that runs in the server.
+    model: String,
+    /// At most 1,000 texts of up to 1 MiB each.
+    texts: Vec<String>,
+}
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "TokenCounts")]
+pub(super) struct TokensOut {
+    /// The number of tokens in each text as a stored passage, including the prefix and special tokens. A text fits the model if
+    /// this is at most its `max_tokens`.
+    tokens: Vec<usize>,
+}
+
+pub(super) async fn tokens(BodyCall { call, body }: BodyCall<(), TokensRequest>) -> Envelope<TokensOut> {
+    let counting = call.service.count_tokens(body.model, body.texts);
+    let late = |_| ApiError::timeout("counting the tokens took too long");
+    let tokens = match call.deadline()? {
+        Some(deadline) => tokio::time::timeout_at(deadline.into(), counting).await.map_err(late)??,
+        None => counting.await?,
+    };
+    call.answer(TokensOut { tokens })
 }

@@ -96,6 +96,8 @@ fn service_operations() -> Vec<Operation> {
         .query(TIMED),
         Operation::new(AnyRight, GET, "/access", "get_access", "What the caller may do", access::show),
         Operation::new(AnyRight, GET, "/models", "get_models", "The configured models", models::list),
+        Operation::new(AnyRight, POST, "/models/tokens", "count_tokens", "Count the tokens of texts", models::tokens)
+            .query(TIMED),
         Operation::new(
             AnyRight,
             POST,

@@ -74,7 +74,7 @@ impl LocalModel {
             Network::Image(model) => {
                 let output = |item: &&Item| match item {
                     Item::Image(image) => Ok(Output { values: model.run(image)?, tokens: model.tokens() }),
-                    Item::Text(_) | Item::Pair(..) => Err(unfit()),
+                    Item::Text(_) | Item::Pair(..) | Item::Count(_) => Err(unfit()),
                 };
                 items.iter().map(output).collect()
             }
@@ -84,6 +84,7 @@ impl LocalModel {
                     let sequence = match item {
                         Item::Text(text) => model.tokens(text.as_str())?,
                         Item::Pair(query, passage) => model.tokens((&**query, passage.as_str()))?,
+                        Item::Count(text) => return model.count_tokens(text),
                         Item::Image(_) => return Err(unfit()),
                     };
                     let tokens = sequence.len();
@@ -92,11 +93,14 @@ impl LocalModel {
                 };
                 let counts: Vec<Result<usize, Error>> = items.iter().map(tokenize).collect();
                 let mut results = model.run(&sequences).map(Vec::into_iter);
-                let output = |tokens: Result<usize, Error>| {
+                let output = |(item, tokens): (&&Item, Result<usize, Error>)| {
+                    if matches!(item, Item::Count(_)) {
+                        return Ok(Output { values: Vec::new(), tokens: tokens? });
+                    }
                     let (tokens, results) = (tokens?, results.as_mut().map_err(|error| error.clone())?);
                     Ok(Output { values: results.next().ok_or_else(unfit)?, tokens })
                 };
-                counts.into_iter().map(output).collect()
+                items.iter().zip(counts).map(output).collect()
             }
         }
     }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use serde::Deserialize;
 use serde_json::Value;
-use tokenizers::{EncodeInput, Encoding, Tokenizer, TruncationParams};
+use tokenizers::{EncodeInput, Encoding, Model, OffsetType, PostProcessor, PreTokenizer, Tokenizer, TruncationParams};
 
 use super::bert::Bert;
 use super::config::{Config, optional, unreadable};
@@ -95,8 +95,24 @@ impl TextModel {
         if tokens.is_empty() { Err(Error::Input("a text has no tokens".to_owned())) } else { Ok(tokens) }
     }
 
+    /// The number of tokens in a text before truncation, including special tokens. This runs the tokenizer's steps one by one,
+    /// because a second tokenizer without truncation would need another copy of the vocabulary.
+    pub(super) fn count_tokens(&self, text: &str) -> Result<usize, Error> {
+        let tokenizer = &self.tokenizer;
+        let mut words = tokenizer.get_added_vocabulary().extract_and_normalize(tokenizer.get_normalizer(), text);
+        if let Some(splitter) = tokenizer.get_pre_tokenizer() {
+            splitter.pre_tokenize(&mut words).map_err(Error::failed)?;
+        }
+        words.tokenize(|word| tokenizer.get_model().tokenize(word.get())).map_err(Error::failed)?;
+        let special = tokenizer.get_post_processor().map_or(0, |processor| processor.added_tokens(false));
+        Ok(words.into_encoding(None, 0, OffsetType::None).map_err(Error::failed)?.len() + special)
+    }
+
     /// For each sequence its vector, or its score.
     pub(super) fn run(&self, sequences: &[Encoding]) -> Result<Vec<Vec<f32>>, Error> {
+        if sequences.is_empty() {
+            return Ok(Vec::new());
+        }
         let outputs = match &self.encoder {
             Encoder::Bert(bert) => bert.run(sequences)?,
             Encoder::Onnx(onnx) => onnx.run(sequences)?,
