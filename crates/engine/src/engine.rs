@@ -9,6 +9,7 @@ use quiver_inference::Models;
 use quiver_runtime::task;
 
 use crate::Caller;
+use crate::cohorts::Cohorts;
 use crate::pool::SearchPool;
 use crate::strict::RateLimits;
 use crate::unindexed::UnindexedFields;
@@ -28,6 +29,7 @@ quiver_runtime::prove_send_and_sync!(Engine { caller, shared, control });
 /// The state that all callers share.
 pub(crate) struct Shared {
     pub(crate) pool: SearchPool,
+    pub(crate) cohorts: Cohorts,
     pub(crate) models: Arc<Models>,
     pub(crate) rate_limits: RateLimits,
     pub(crate) unindexed: UnindexedFields,
@@ -37,8 +39,8 @@ pub(crate) struct Shared {
 impl Engine {
     /// Creates an engine with full rights. [`Engine::for_caller`] restricts them.
     pub fn new(control: Arc<ControlPlane>, pool: SearchPool, models: Arc<Models>) -> Engine {
-        let (rate_limits, unindexed, warnings) = Default::default();
-        let shared = Arc::new(Shared { pool, models, rate_limits, unindexed, warnings });
+        let (cohorts, rate_limits, unindexed, warnings) = Default::default();
+        let shared = Arc::new(Shared { pool, cohorts, models, rate_limits, unindexed, warnings });
         Engine { caller: Caller::trusted(), shared, control }
     }
 
