@@ -174,7 +174,7 @@ fn tagged(tag: &str) -> pb::Filter {
     let value = pb::r#match::MatchValue::Keyword(tag.to_owned());
     let field = pb::FieldCondition {
         key: "tags".to_owned(),
-        r#match: Some(pb::Match { match_value: Some(value) }),
+        r#match: Some(pb::Match { match_value: Some(value), fuzzy: None }),
         ..Default::default()
     };
     let condition = pb::condition::ConditionOneOf::Field(field);
@@ -387,6 +387,30 @@ async fn values_are_counted_by_fields_that_only_this_server_has() {
     let wire = pb::QueryBatchPoints { collection_name: c(), query_points, ..Default::default() };
     let found = node.points.query_batch(wire).await.unwrap().into_inner().result;
     assert_eq!(found.iter().map(|one| one.total).collect::<Vec<_>>(), [None, Some(1)]);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_misspelled_word_is_found_and_highlighted() {
+    let mut node = Node::start().await;
+    node.create(pb::Distance::Dot).await;
+    node.upsert(vec![point(1, &[1.0, 0.0], json!({"body": "Once upon a time: ä Musical"}))]).await.unwrap();
+    let query = |fuzzy| {
+        let r#match = Some(pb::Match { match_value: Some(pb::r#match::MatchValue::Text("musicla".to_owned())), fuzzy });
+        let field = pb::FieldCondition { key: "body".to_owned(), r#match, ..Default::default() };
+        let must = vec![pb::Condition { condition_one_of: Some(pb::condition::ConditionOneOf::Field(field)) }];
+        let highlight = Some(pb::HighlightParams { field: Some("body".to_owned()), text: None, max_chars: Some(10) });
+        pb::QueryPoints {
+            collection_name: c(),
+            filter: Some(pb::Filter { must, ..Default::default() }),
+            highlight,
+            ..Default::default()
+        }
+    };
+    assert_eq!(node.query(query(None)).await.unwrap(), []);
+    let hit = node.points.query(query(Some(true))).await.unwrap().into_inner().result.remove(0);
+    let matches = vec![pb::HighlightMatch { start: 2, end: 9 }];
+    assert_eq!(hit.highlight, Some(pb::Highlight { fragment: "ä Musical".to_owned(), offset: 18, matches }));
     node.stop().await;
 }
 

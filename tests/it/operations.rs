@@ -71,6 +71,7 @@ impl Node {
             keys: keys.clone(),
             refuses_unknown_fields: false,
             is_cors_enabled: false,
+            hosts: rest::Hosts::default(),
             metrics: Arc::new(String::new),
             not_ready_reason: Arc::new(|| None),
             node_id: "the-node".to_owned(),
@@ -172,7 +173,7 @@ fn keyword_filter() -> pb::Filter {
     let value = pb::r#match::MatchValue::Keyword("a".to_owned());
     let field = pb::FieldCondition {
         key: "tag".to_owned(),
-        r#match: Some(pb::Match { match_value: Some(value) }),
+        r#match: Some(pb::Match { match_value: Some(value), fuzzy: None }),
         ..Default::default()
     };
     let condition = pb::Condition { condition_one_of: Some(pb::condition::ConditionOneOf::Field(field)) };

@@ -1,21 +1,16 @@
-//! Objects that stand for vectors. BM25 weights of texts are computed here, with the options that come with them (docs/protocol.md,
-//! "BM25 documents"). Other models are left to the service.
+//! Objects that stand for vectors. The options of BM25 are validated here, and the service computes the vectors.
 //!
 //! Whether the result fits the vector it is for is checked by the service.
 
 use std::collections::BTreeMap;
 
 use quiver_model::Vector;
-use quiver_model::field_index::{Stemmer, Stopwords, TokenizerKind};
 use quiver_model::inference::is_bm25;
-use schemars::JsonSchema;
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 use crate::checks::{Checked, ValidationErrors};
 use crate::status::ApiError;
-use quiver_core::text::{self, Bm25, Bm25Options};
+use quiver_core::text::{Bm25, WordSearch};
 pub use quiver_model::inference::{Inference, Input};
 
 /// What the computed vector is for.
@@ -48,7 +43,7 @@ impl Models {
         let (_, model) = self.bm25.insert(match known {
             Some(known) => known,
             None => {
-                let model = bm25_from_options(&options)?;
+                let model = WordSearch::new(&options)?.bm25;
                 (options, model)
             }
         });
@@ -56,126 +51,50 @@ impl Models {
     }
 }
 
-/// The vector, or what it is still to be computed from.
+/// Validates an object, and leaves its vector to the service, which knows the options of the collection.
+pub(crate) fn pending(errors: &mut ValidationErrors, inference: Inference) -> Checked<Vector> {
+    let Inference { input, model, options } = &inference;
+    if is_bm25(model) {
+        text_of(errors, input, model)?;
+        if !options.is_empty()
+            && let Err(error) = errors.models().bm25(options.clone())
+        {
+            return errors.add(ApiError::wrong_input(error));
+        }
+    }
+    Ok(Vector::Pending(Box::new(inference)))
+}
+
+fn text_of<'a>(errors: &mut ValidationErrors, input: &'a Input, model: &str) -> Checked<&'a str> {
+    match input {
+        Input::Text(text) => Ok(text),
+        _ => errors.add(ApiError::wrong_input(format_args!("Only text input is supported for {model}."))),
+    }
+}
+
+/// Computes a BM25 vector without a collection, for programs that use this library. Other models are left to the service.
 pub fn vector(errors: &mut ValidationErrors, inference: Inference, purpose: Purpose) -> Checked<Vector> {
     if !is_bm25(&inference.model) {
         return Ok(Vector::Pending(Box::new(inference)));
     }
     let Inference { input, model, options } = inference;
-    let Input::Text(text) = input else {
-        return errors.add(ApiError::wrong_input(format_args!("Only text input is supported for {model}.")));
-    };
+    let text = text_of(errors, &input, &model)?;
     let computed = errors.models().bm25(options).map(|bm25| match purpose {
-        Purpose::Store => bm25.weigh_document(&text),
-        Purpose::Search => bm25.weigh_query(&text),
+        Purpose::Store => bm25.weigh_document(text),
+        Purpose::Search => bm25.weigh_query(text),
     });
     match computed {
         Ok((weights, tokens)) => {
             *errors.models().tokens.entry(model).or_default() += tokens as u64;
             Ok(Vector::Sparse(weights))
         }
-        Err(error) => errors.add(ApiError::wrong_input(format_args!("Invalid BM25 config: {error}"))),
-    }
-}
-
-/// Options of BM25, and of a reranker. BM25 ignores unknown members.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "Bm25Options")]
-pub(crate) struct OptionsBody {
-    k: Option<f64>,
-    b: Option<f64>,
-    avg_len: Option<f64>,
-    tokenizer: Option<TokenizerName>,
-    language: Option<String>,
-    lowercase: Option<bool>,
-    ascii_folding: Option<bool>,
-    stopwords: Option<StopwordsBody>,
-    stemmer: Option<StemmerBody>,
-    min_token_len: Option<usize>,
-    max_token_len: Option<usize>,
-    /// For a reranker: the field with the text of a point, by default `text`.
-    #[serde(rename = "field")]
-    #[schemars(with = "Option<String>")]
-    _field: Option<IgnoredAny>,
-    /// For a reranker: milliseconds after which the order before it counts, by default 2,000.
-    #[serde(rename = "timeout_ms")]
-    #[schemars(with = "Option<u32>")]
-    _timeout_ms: Option<IgnoredAny>,
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "Bm25Tokenizer")]
-#[serde(rename_all = "snake_case")]
-enum TokenizerName {
-    Word,
-    Whitespace,
-    Prefix,
-    Multilingual,
-    Code,
-}
-
-/// A language, or lists of languages and words.
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "Bm25Stopwords")]
-#[serde(untagged)]
-enum StopwordsBody {
-    Language(String),
-    Set { languages: Option<Vec<String>>, custom: Option<Vec<String>> },
-}
-
-#[derive(Deserialize, JsonSchema)]
-#[schemars(rename = "Bm25Stemmer")]
-#[serde(tag = "type", rename_all = "snake_case")]
-enum StemmerBody {
-    None,
-    Snowball { language: String },
-}
-
-fn bm25_from_options(options: &Map<String, Value>) -> Result<Bm25, String> {
-    let body = OptionsBody::deserialize(options).map_err(|error| error.to_string())?;
-    let options = Bm25Options {
-        k: body.k,
-        b: body.b,
-        avg_len: body.avg_len,
-        tokenizer: body.tokenizer.map(|name| match name {
-            TokenizerName::Word => TokenizerKind::Word,
-            TokenizerName::Whitespace => TokenizerKind::Whitespace,
-            TokenizerName::Prefix => TokenizerKind::Prefix,
-            TokenizerName::Multilingual => TokenizerKind::Multilingual,
-            TokenizerName::Code => TokenizerKind::Code,
-        }),
-        language: body.language,
-        lowercase: body.lowercase,
-        ascii_folding: body.ascii_folding,
-        stopwords: body.stopwords.map(stopwords).transpose()?,
-        stemmer: body.stemmer.map(stemmer).transpose()?,
-        min_token_len: body.min_token_len,
-        max_token_len: body.max_token_len,
-    };
-    Bm25::new(&options).map_err(|error| error.to_string())
-}
-
-fn stopwords(body: StopwordsBody) -> Result<Stopwords, String> {
-    let (is_bare, languages, custom) = match body {
-        StopwordsBody::Language(language) => (true, vec![language], Vec::new()),
-        StopwordsBody::Set { languages, custom } => (false, languages.unwrap_or_default(), custom.unwrap_or_default()),
-    };
-    match languages.iter().find(|language| !text::has_stopwords(language)) {
-        Some(language) => Err(format!("there are no stopwords of the language `{language}`")),
-        None => Ok(Stopwords { is_bare, languages, custom: custom.into_iter().collect() }),
-    }
-}
-
-fn stemmer(body: StemmerBody) -> Result<Stemmer, String> {
-    match body {
-        StemmerBody::None => Ok(Stemmer::None),
-        StemmerBody::Snowball { language } if text::has_stemmer(&language) => Ok(Stemmer::Snowball(language)),
-        StemmerBody::Snowball { language } => Err(format!("there is no stemmer of the language `{language}`")),
+        Err(error) => errors.add(ApiError::wrong_input(error)),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use quiver_core::text::Bm25Options;
     use quiver_model::SparseVector;
     use serde_json::json;
 

@@ -167,7 +167,7 @@ pub fn text(
     }
     let k = checks::at_least(errors, at.field("k"), k.unwrap_or(TEXT_K_DEFAULT), 0.0);
     let b = checks::within(errors, at.field("b"), b.unwrap_or(TEXT_B_DEFAULT), 0.0, 1.0);
-    Ok(Ranking::Text { query, k: k?, b: b? })
+    Ok(Ranking::Text { query, k: k?, b: b?, is_fuzzy: false })
 }
 
 /// An order by the field `key`.

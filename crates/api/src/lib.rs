@@ -34,3 +34,4 @@ pub mod status;
 pub mod times;
 mod strict;
 pub mod version;
+mod words;

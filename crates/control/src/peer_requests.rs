@@ -110,6 +110,7 @@ pub enum ReadKind {
     PointVersions,
     ExpiredCount,
     MemoryParts,
+    Spellings,
 }
 
 /// The members of a group, as one of them knows it.

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quiver_cluster::Collection;
-use quiver_core::text::{Bm25, Bm25Options};
+use quiver_core::text::WordSearch;
 use quiver_inference::{self as models, Description, Embeddings, Kind, Purpose};
 use quiver_model::inference::{Inference, Input, is_bm25};
 use quiver_model::{CollectionConfig, NamedVectors, PointOp, Vector};
 use quiver_runtime::task;
+use serde_json::{Map, Value};
 
 use crate::explain::{Outline, Stage};
 use crate::seen::TraceRecorder;
@@ -19,6 +20,8 @@ use crate::{Engine, Error, with_deadline};
 
 /// The member of a collection's `metadata` that has the model of each vector. All clients can set that, and snapshots keep it.
 const MODELS_KEY: &str = "inference_models";
+/// The member that has the default options of the texts for each BM25 vector.
+const OPTIONS_KEY: &str = "inference_options";
 
 /// A vector that is still to be computed, with its name.
 pub(crate) type Pending<'a> = (&'a str, &'a mut Vector);
@@ -32,6 +35,17 @@ pub(crate) fn vector_models(config: &CollectionConfig) -> impl Iterator<Item = (
 
 pub(crate) fn model_of<'a>(config: &'a CollectionConfig, vector: &str) -> Option<&'a str> {
     vector_models(config).find(|(name, _)| *name == vector).map(|(_, model)| model)
+}
+
+/// The default options of all vectors.
+pub(crate) fn collection_options(config: &CollectionConfig) -> Option<&Value> {
+    config.metadata.as_ref()?.0.get(OPTIONS_KEY)
+}
+
+/// The options of a text for a vector: its own, and the collection's for those that it does not set.
+pub(crate) fn options_for(config: &CollectionConfig, vector: &str, own: &Map<String, Value>) -> Map<String, Value> {
+    let defaults = collection_options(config).and_then(|all| all.get(vector)?.as_object()).into_iter().flatten();
+    defaults.chain(own).filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
 impl Engine {
@@ -61,28 +75,41 @@ impl Engine {
             let all = vectors.iter_mut().map(|(name, vector)| (name.as_str(), vector));
             pending.extend(all.filter(|(_, vector)| vector.is_pending()));
         }
-        self.infer(&TraceRecorder::current(), std::slice::from_ref(&collection), pending, Purpose::Store, deadline)
-            .await
+        let (trace, collections) = (TraceRecorder::current(), std::slice::from_ref(&collection));
+        let of_bm25 = self.infer(&trace, collections, pending, Purpose::Store, deadline).await?;
+        weigh_documents(trace, collection, of_bm25).await
     }
 
-    /// Replaces each by its numbers. They are for all of `collections`.
-    pub(crate) async fn infer(
+    /// Replaces each by its numbers. They are for all of `collections`. Texts for BM25 only get the name of their model, and are
+    /// returned.
+    pub(crate) async fn infer<'a>(
         &self,
         trace: &TraceRecorder,
         collections: &[Arc<Collection>],
-        pending: Vec<Pending<'_>>,
+        pending: Vec<Pending<'a>>,
         purpose: Purpose,
         deadline: Option<Instant>,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Pending<'a>>, Error> {
         let mut by_model: BTreeMap<String, (Vec<Input>, Vec<&mut Vector>)> = BTreeMap::new();
+        let mut of_bm25 = Vec::new();
         for (name, vector) in pending {
-            let Vector::Pending(inference) = std::mem::replace(vector, Vector::Dense(Vec::new())) else { continue };
-            let Inference { input, mut model, .. } = *inference;
-            for collection in collections {
-                model = chosen(&collection.config, name, model)?;
+            let Vector::Pending(inference) = vector else { continue };
+            let Inference { input, model, options } = &mut **inference;
+            if model.is_empty() {
+                // The collection alone decides how such a text is tokenized.
+                options.retain(|key, _| key == "fuzzy");
             }
-            let (inputs, places) = by_model.entry(model).or_default();
-            inputs.push(input);
+            if !is_bm25(model) {
+                *model = collections
+                    .iter()
+                    .try_fold(std::mem::take(model), |model, one| chosen(&one.config, name, model))?;
+            }
+            if is_bm25(model) {
+                of_bm25.push((name, vector));
+                continue;
+            }
+            let (inputs, places) = by_model.entry(std::mem::take(model)).or_default();
+            inputs.push(std::mem::replace(input, Input::Other));
             places.push(vector);
         }
         for (model, (inputs, places)) in by_model {
@@ -94,15 +121,11 @@ impl Engine {
             places.into_iter().zip(vectors).for_each(|(place, vector)| *place = vector);
             trace.note_tokens(&model, tokens);
         }
-        Ok(())
+        Ok(of_bm25)
     }
 
     /// The vectors, and the number of tokens.
     async fn embed(&self, model: &str, purpose: Purpose, inputs: Vec<Input>) -> Result<(Vec<Vector>, u64), Error> {
-        if is_bm25(model) {
-            let weighed = task::spawn_blocking(move || bm25_weights(purpose, inputs)).await;
-            return weighed.map_err(|stopped| Error::Model(models::Error::Failed(stopped.to_string())))?;
-        }
         self.shared.models.kind(model).map_err(|error| self.model_error(error))?;
         let input = |input| match input {
             Input::Text(text) => Ok(models::Input::Text(text)),
@@ -151,19 +174,38 @@ fn chosen(config: &CollectionConfig, vector: &str, named: String) -> Result<Stri
     }
 }
 
-/// With the default options. The API weighs the texts that name this model themselves, and may have others.
-fn bm25_weights(purpose: Purpose, inputs: Vec<Input>) -> Result<(Vec<Vector>, u64), Error> {
-    let bm25 = Bm25::new(&Bm25Options::default()).map_err(|error| wrong_input(error.to_string()))?;
-    let mut all_tokens = 0;
-    let weigh = |input| {
-        let (weights, tokens) = match (input, purpose) {
-            (Input::Text(text), Purpose::Store) => bm25.weigh_document(&text),
-            (Input::Text(text), Purpose::Search) => bm25.weigh_query(&text),
-            _ => return Err(wrong_input("the model `qdrant/bm25` takes texts only".to_owned())),
+pub(crate) fn bm25_text(input: &Input) -> Result<&str, Error> {
+    match input {
+        Input::Text(text) => Ok(text),
+        Input::Image(_) | Input::Other => Err(wrong_input("the model `qdrant/bm25` takes texts only".to_owned())),
+    }
+}
+
+/// Replaces the texts of points by their BM25 weights.
+async fn weigh_documents(
+    trace: TraceRecorder,
+    collection: Arc<Collection>,
+    mut pending: Vec<Pending<'_>>,
+) -> Result<(), Error> {
+    let take =
+        |(name, vector): &mut Pending<'_>| ((*name).to_owned(), std::mem::replace(*vector, Vector::Dense(Vec::new())));
+    let texts: Vec<(String, Vector)> = pending.iter_mut().map(take).collect();
+    // The texts for one vector nearly always have the same options.
+    let mut recent: BTreeMap<String, (Map<String, Value>, WordSearch)> = BTreeMap::new();
+    let weigh = move |(name, vector): (String, Vector)| {
+        let Vector::Pending(inference) = vector else { return Ok(vector) };
+        let Inference { input, model, options } = *inference;
+        let search = match recent.remove(&name) {
+            Some((known, search)) if known == options => search,
+            _ => WordSearch::new(&options_for(&collection.config, &name, &options)).map_err(wrong_input)?,
         };
-        all_tokens += tokens as u64;
+        let (weights, tokens) = search.bm25.weigh_document(bm25_text(&input)?);
+        trace.note_tokens(&model, tokens as u64);
+        recent.insert(name, (options, search));
         Ok(Vector::Sparse(weights))
     };
-    let vectors = inputs.into_iter().map(weigh).collect::<Result<_, _>>()?;
-    Ok((vectors, all_tokens))
+    let weighed = task::spawn_blocking(move || texts.into_iter().map(weigh).collect::<Result<Vec<_>, Error>>()).await;
+    let weighed = weighed.map_err(|stopped| Error::Model(models::Error::Failed(stopped.to_string())))??;
+    pending.into_iter().zip(weighed).for_each(|((_, place), vector)| *place = vector);
+    Ok(())
 }

@@ -308,7 +308,12 @@ fn has_small_response(request: &PeerRequest) -> bool {
         return false;
     };
     match kind {
-        ReadKind::Level | ReadKind::Formula | ReadKind::Count | ReadKind::Corpus | ReadKind::Texts => true,
+        ReadKind::Level
+        | ReadKind::Formula
+        | ReadKind::Count
+        | ReadKind::Corpus
+        | ReadKind::Texts
+        | ReadKind::Spellings => true,
         ReadKind::Get => body.len() <= GET_BYTES_MAX,
         _ => false,
     }

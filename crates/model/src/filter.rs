@@ -188,6 +188,10 @@ pub enum Match {
     Prefix(String),
     /// Contains this, byte by byte.
     Substring(String),
+    /// Like [`Match::Text`], but words may differ by typos. Only reads have this and the next, so neither is ever stored.
+    FuzzyText(String),
+    /// Like [`Match::TextAny`], but words may differ by typos.
+    FuzzyTextAny(String),
 }
 
 /// Bounds on the number of values: an array counts its elements, null 0, anything else 1, a missing field 0.

@@ -41,12 +41,15 @@ pub fn is_bm25(model: &str) -> bool {
     ["qdrant/bm25", "bm25"].iter().any(|name| name.eq_ignore_ascii_case(model))
 }
 
-/// Ranks points by how well a cross-encoder finds one of their fields to answer a text.
+/// Ranks points by how well a cross-encoder finds their fields to answer a text.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rerank {
     pub query: String,
     pub model: String,
-    pub field: Path,
+    /// Their texts are joined in this order.
+    pub fields: Vec<Path>,
+    /// This times the logarithm of a point's rank before the reranking is subtracted from its score.
+    pub rank_weight: f32,
     /// After this the order before counts.
     pub timeout: Duration,
 }

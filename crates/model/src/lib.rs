@@ -15,6 +15,7 @@ pub mod field_index;
 pub mod filter;
 pub mod formula;
 pub mod geo;
+pub mod highlight;
 pub mod ids;
 pub mod inference;
 pub mod number;
@@ -27,6 +28,7 @@ pub mod shape;
 pub mod stop;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
+pub mod text_options;
 pub mod vector;
 pub mod write;
 

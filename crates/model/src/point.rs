@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::collection::ShardKey;
+use super::highlight::Highlight;
 use super::ids::{PointId, PointVersion};
 use super::payload::Payload;
 use super::query::OrderValue;
@@ -107,6 +108,8 @@ pub struct ScoredPoint {
     pub collection: Option<Arc<str>>,
     /// Empty unless the query asked for it.
     pub prefetch: PrefetchResults,
+    /// Present if the query asked for it, and the point has a text in that field.
+    pub highlight: Option<Box<Highlight>>,
 }
 
 /// One entry for each prefetch of a level, in their order. `None`: that prefetch did not find the point.

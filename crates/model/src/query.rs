@@ -6,6 +6,7 @@ use super::collection::ShardKeySelector;
 use super::datetime::Timestamp;
 use super::filter::Filter;
 use super::formula::Formula;
+use super::highlight::HighlightRequest;
 use super::ids::PointId;
 use super::inference::Rerank;
 use super::number::Number;
@@ -68,6 +69,8 @@ pub enum Ranking {
         query: String,
         k: f32,
         b: f32,
+        /// Whether words that no point has are corrected.
+        is_fuzzy: bool,
     },
     /// Of the prefetches' union; at least one prefetch.
     Rerank(Rerank),
@@ -306,6 +309,7 @@ pub struct QueryRequest {
     pub with_vectors: VectorSelector,
     /// Whether each hit tells what the prefetches made of it.
     pub with_prefetch_scores: bool,
+    pub highlight: Option<Box<HighlightRequest>>,
 }
 
 /// A query whose hits are grouped by a field. The root's `limit` is the number of groups.

@@ -16,7 +16,7 @@ use quiver_control::{MembersReport, PeerRequest, ReadKind, RunningShard, decode,
 use quiver_engine::counts::ValueStatsRead;
 use quiver_engine::facet::Facet;
 use quiver_engine::fan_out::Get;
-use quiver_engine::query::{CorpusCounts, FormulaRead, LevelRead, TextCounts};
+use quiver_engine::query::{CorpusCounts, FormulaRead, LevelRead, SpellingsRead, TextCounts};
 use quiver_engine::read::{Count, ScrollRead};
 use quiver_engine::remote::{LatestReply, ReadFailure, ReadReply};
 use quiver_engine::strict::{SizesRead, TenantSizesRead};
@@ -146,6 +146,7 @@ impl Parts {
             ReadKind::Level => self.engine.run_reads_as::<LevelRead>(shard, body, until).await,
             ReadKind::Formula => self.engine.run_reads_as::<FormulaRead>(shard, body, until).await,
             ReadKind::Corpus => self.engine.run_reads_as::<CorpusCounts>(shard, body, until).await,
+            ReadKind::Spellings => self.engine.run_reads_as::<SpellingsRead>(shard, body, until).await,
             ReadKind::Texts => self.engine.run_reads_as::<TextCounts>(shard, body, until).await,
             ReadKind::Facet => self.engine.run_reads_as::<Facet>(shard, body, until).await,
             ReadKind::Stats => self.engine.run_reads_as::<StatsRead>(shard, body, until).await,

@@ -57,6 +57,7 @@ mod replica;
 mod resharding;
 mod saved_vectors;
 mod score;
+mod spellings;
 mod state;
 mod state_entry;
 mod state_machine;
@@ -117,6 +118,7 @@ pub use recall_history::{RecallHistory, RecallMinute};
 pub use replica::Replica;
 pub use resharding::{CopyBatch, CopyCommand, Fence, Refused};
 pub use score::{Among, Inspected, Rank, Scoring, similarity};
+pub use spellings::Spellings;
 pub use summary::ShardSummary;
 pub use value_stats::{BUCKETS_MAX, Interval, ValueStats, as_float};
 

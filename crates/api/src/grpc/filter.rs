@@ -12,6 +12,7 @@ use super::pb::r#match::MatchValue;
 use super::point::{ids_from_wire, required};
 use crate::checks::{self, At, Checked, ValidationErrors, each};
 use crate::status::ApiError;
+use crate::words::fuzzy_match;
 
 /// A filter.
 pub(super) fn filter_from_wire(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Filter) -> Checked<Filter> {
@@ -133,7 +134,7 @@ fn field(errors: &mut ValidationErrors, at: At<'_>, wire: pb::FieldCondition) ->
 }
 
 fn match_from_wire(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Match) -> Checked<Match> {
-    Ok(match wire.match_value {
+    let exact = match wire.match_value {
         Some(MatchValue::Keyword(value)) => Match::Keyword(value),
         Some(MatchValue::Integer(value)) => Match::Integer(value),
         Some(MatchValue::Boolean(value)) => Match::Bool(value),
@@ -147,7 +148,8 @@ fn match_from_wire(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Match) -
         Some(MatchValue::ExceptKeywords(values)) => Match::ExceptKeyword(values.strings),
         Some(MatchValue::ExceptIntegers(values)) => Match::ExceptInteger(values.integers),
         None => return errors.add(ApiError::wrong_input(format_args!("`{at}` holds no value"))),
-    })
+    };
+    fuzzy_match(errors, at, exact, wire.fuzzy)
 }
 
 fn range(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Range) -> Checked<Range<Number>> {
@@ -360,11 +362,14 @@ mod tests {
             (MatchValue::ExceptIntegers(integers()), Match::ExceptInteger(vec![1, i64::MIN])),
         ];
         for (wire, want) in cases {
-            let wire =
-                pb::FieldCondition { r#match: Some(pb::Match { match_value: Some(wire) }), ..Default::default() };
+            let wire = pb::FieldCondition {
+                r#match: Some(pb::Match { match_value: Some(wire), fuzzy: None }),
+                ..Default::default()
+            };
             assert_eq!(field(wire), Ok(vec![Predicate::Match(want)]));
         }
-        let empty = pb::FieldCondition { r#match: Some(pb::Match { match_value: None }), ..Default::default() };
+        let empty =
+            pb::FieldCondition { r#match: Some(pb::Match { match_value: None, fuzzy: None }), ..Default::default() };
         assert_eq!(field(empty), Err("Wrong input: `filter.must[0].field.match` holds no value".to_owned()));
     }
 

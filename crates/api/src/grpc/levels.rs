@@ -17,6 +17,7 @@ use super::vector::{example_from_wire, target_from_wire};
 use crate::checks::{self, At, Checked, ValidationErrors, each};
 use crate::inference::Purpose;
 use crate::levels::{self, GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, LevelParts, MATRIX_LIMIT_DEFAULT, MATRIX_SAMPLE_DEFAULT};
+use crate::words::{HighlightParams, fuzzy_ranking};
 
 /// The `query` of a level.
 fn ranking(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Query) -> Checked<Ranking> {
@@ -79,12 +80,12 @@ fn ranking(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Query) -> Checke
         },
         Variant::Formula(wire) => formula(errors, at.field("formula"), wire).map(Ranking::Formula),
         Variant::Text(wire) => {
-            let pb::TextQuery { query, scoring } = wire;
+            let pb::TextQuery { query, scoring, fuzzy } = wire;
             let (k, b) = match scoring {
                 Some(pb::text_query::Scoring::Bm25(bm25)) => (bm25.k, bm25.b),
                 None => (None, None),
             };
-            levels::text(errors, at.field("text").field("bm25"), query, k, b)
+            levels::text(errors, at.field("text").field("bm25"), query, k, b).map(|text| fuzzy_ranking(text, fuzzy))
         }
     }
 }
@@ -240,6 +241,7 @@ fn request(errors: &mut ValidationErrors, root: Checked<QueryLevel>, wire: Outpu
         with_payload: with_payload?,
         with_vectors: with_vectors_from_wire(wire.with_vectors),
         with_prefetch_scores: false,
+        highlight: None,
     })
 }
 
@@ -260,7 +262,10 @@ pub(super) fn query(errors: &mut ValidationErrors, at: At<'_>, wire: pb::QueryPo
     let output = OutputWire { offset: wire.offset, with_payload: wire.with_payload, with_vectors: wire.with_vectors };
     let selected = wire.with_prefetch_scores.and_then(|selector| selector.selector_options);
     let with_prefetch_scores = selected == Some(pb::with_prefetch_scores_selector::SelectorOptions::Enable(true));
-    Ok(QueryRequest { with_prefetch_scores, ..request(errors, root, output)? })
+    let convert =
+        |pb::HighlightParams { field, text, max_chars }| HighlightParams { field, text, max_chars }.convert(errors, at);
+    let highlight = wire.highlight.map(convert).transpose()?;
+    Ok(QueryRequest { with_prefetch_scores, highlight, ..request(errors, root, output)? })
 }
 
 /// `Search`.

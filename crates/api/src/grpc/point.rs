@@ -1,5 +1,6 @@
 //! Conversion of ids, points and selectors (docs/protocol.md, "Point ids", "Vectors" and "Selectors").
 
+use quiver_model::highlight::Highlight;
 use quiver_model::point::{PrefetchResult, PrefetchResults};
 use quiver_model::write::PointVectors;
 use quiver_model::{PayloadSelector, Point, PointId, PointSelector, Record, ScoredPoint, VectorSelector};
@@ -180,7 +181,13 @@ pub(super) fn wire_from_hit(hit: ScoredPoint) -> pb::ScoredPoint {
         order_value: hit.order_value.map(wire_from_order_value),
         collection: hit.collection.as_deref().map(str::to_owned),
         prefetch: wire_from_prefetch_results(hit.prefetch),
+        highlight: hit.highlight.map(|highlight| wire_from_highlight(*highlight)),
     }
+}
+
+fn wire_from_highlight(Highlight { fragment, offset, matches }: Highlight) -> pb::Highlight {
+    let matches = matches.into_iter().map(|found| pb::HighlightMatch { start: found.start, end: found.end });
+    pb::Highlight { fragment, offset, matches: matches.collect() }
 }
 
 fn wire_from_prefetch_results(results: PrefetchResults) -> Vec<pb::PrefetchResult> {
@@ -301,6 +308,7 @@ mod tests {
     fn hits_and_records_have_only_the_selected_parts() {
         let payload = Payload(json!({"a": 1}).as_object().unwrap().clone());
         let hit = wire_from_hit(ScoredPoint {
+            highlight: None,
             id: PointId::Num(3),
             version: 9,
             prefetch: Vec::new(),

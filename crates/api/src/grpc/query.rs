@@ -239,6 +239,7 @@ mod tests {
             with_payload: PayloadSelector::None,
             with_vectors: VectorSelector::None,
             with_prefetch_scores: false,
+            highlight: None,
         }
     }
 
@@ -289,6 +290,7 @@ mod tests {
             with_payload: PayloadSelector::All,
             with_vectors: VectorSelector::All,
             with_prefetch_scores: false,
+            highlight: None,
         };
         assert_eq!(read(wire), Ok(want));
     }

@@ -52,9 +52,9 @@ fn vector_from_wire(errors: &mut ValidationErrors, at: At<'_>, wire: pb::Vector,
         Some(Form::Dense(vector)) => dense(errors, at.field("data"), vector.data, purpose),
         Some(Form::Sparse(vector)) => sparse(errors, at, vector.indices, vector.values),
         Some(Form::MultiDense(vectors)) => rows(errors, at, vectors),
-        Some(Form::Document(wire)) => document(errors, wire, purpose),
-        Some(Form::Image(wire)) => image(errors, wire, purpose),
-        Some(Form::Object(wire)) => not_a_text(errors, Input::Other, wire.model, purpose),
+        Some(Form::Document(wire)) => document(errors, wire),
+        Some(Form::Image(wire)) => image(errors, wire),
+        Some(Form::Object(wire)) => not_a_text(errors, Input::Other, wire.model),
         None => match (wire.indices, wire.vectors_count) {
             (Some(indices), _) => sparse(errors, at, indices.data, wire.data),
             (None, Some(row_count)) => flat_multi(errors, at, wire.data, row_count),
@@ -75,21 +75,21 @@ fn rows(errors: &mut ValidationErrors, at: At<'_>, wire: pb::MultiDenseVector) -
 }
 
 /// The vector computed from a text.
-fn document(errors: &mut ValidationErrors, wire: pb::Document, purpose: Purpose) -> Checked<Vector> {
+fn document(errors: &mut ValidationErrors, wire: pb::Document) -> Checked<Vector> {
     let Payload(options) = payload_from_wire(errors, wire.options)?;
-    inference::vector(errors, Inference { input: Input::Text(wire.text), model: wire.model, options }, purpose)
+    inference::pending(errors, Inference { input: Input::Text(wire.text), model: wire.model, options })
 }
 
-fn image(errors: &mut ValidationErrors, wire: pb::Image, purpose: Purpose) -> Checked<Vector> {
+fn image(errors: &mut ValidationErrors, wire: pb::Image) -> Checked<Vector> {
     let input = match wire.image.and_then(|image| image.kind) {
         Some(pb::value::Kind::StringValue(image)) => Input::Image(image),
         _ => Input::Other,
     };
-    not_a_text(errors, input, wire.model, purpose)
+    not_a_text(errors, input, wire.model)
 }
 
-fn not_a_text(errors: &mut ValidationErrors, input: Input, model: String, purpose: Purpose) -> Checked<Vector> {
-    inference::vector(errors, Inference { input, model, options: Map::new() }, purpose)
+fn not_a_text(errors: &mut ValidationErrors, input: Input, model: String) -> Checked<Vector> {
+    inference::pending(errors, Inference { input, model, options: Map::new() })
 }
 
 /// A vector or the id of a point in a query.
@@ -99,9 +99,9 @@ pub(super) fn target_from_wire(errors: &mut ValidationErrors, at: At<'_>, wire: 
         Some(Variant::Dense(vector)) => dense(errors, at.field("data"), vector.data, Purpose::Search),
         Some(Variant::Sparse(vector)) => sparse(errors, at, vector.indices, vector.values),
         Some(Variant::MultiDense(vectors)) => rows(errors, at, vectors),
-        Some(Variant::Document(wire)) => document(errors, wire, Purpose::Search),
-        Some(Variant::Image(wire)) => image(errors, wire, Purpose::Search),
-        Some(Variant::Object(wire)) => not_a_text(errors, Input::Other, wire.model, Purpose::Search),
+        Some(Variant::Document(wire)) => document(errors, wire),
+        Some(Variant::Image(wire)) => image(errors, wire),
+        Some(Variant::Object(wire)) => not_a_text(errors, Input::Other, wire.model),
         None => errors.add(ApiError::wrong_input(format_args!("`{at}` holds no vector and no point id"))),
     };
     vector.map(Target::Vector)
@@ -140,7 +140,6 @@ fn wire_from_vector(vector: Vector) -> pb::VectorOutput {
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::text::{Bm25, Bm25Options};
     use quiver_model::{MultiVector, PointId, SparseVector};
 
     use super::*;
@@ -247,19 +246,18 @@ mod tests {
     }
 
     #[test]
-    fn texts_become_document_weights_in_points_and_query_weights_in_queries() {
+    fn texts_keep_their_options_in_points_and_queries() {
         let options = [
             ("k", pb::value::Kind::DoubleValue(1.5)),
             ("avg_len", pb::value::Kind::IntegerValue(10)),
             ("language", pb::value::Kind::StringValue("none".to_owned())),
         ];
-        let with_options =
-            Bm25Options { k: Some(1.5), avg_len: Some(10.0), language: Some("none".to_owned()), ..Default::default() };
-        for (options, model) in [(&options[..0], Bm25Options::default()), (&options[..], with_options)] {
-            let bm25 = Bm25::new(&model).unwrap();
-            let document = || document_of("hello the hello world", "Qdrant/BM25", options);
-            let stored = Vector::Sparse(bm25.document("hello the hello world"));
-            let searched = Ok(Target::Vector(Vector::Sparse(bm25.query("hello the hello world"))));
+        let given = serde_json::json!({"k": 1.5, "avg_len": 10, "language": "none"}).as_object().unwrap().clone();
+        for (options, want) in [(&options[..0], Map::new()), (&options[..], given)] {
+            let document = || document_of("hello", "Qdrant/BM25", options);
+            let text = Inference { input: Input::Text("hello".into()), model: "Qdrant/BM25".into(), options: want };
+            let stored = Vector::Pending(Box::new(text));
+            let searched = Ok(Target::Vector(stored.clone()));
             let of = |name: &str| Ok(NamedVectors::from([(name.to_owned(), stored.clone())]));
             assert_eq!(read(bare(form(Form::Document(document())))), of(""));
             assert_eq!(read(named([("s", form(Form::Document(document())))])), of("s"));

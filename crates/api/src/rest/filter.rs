@@ -19,6 +19,7 @@ use serde_json::Value;
 use super::schemas::{any_of, closed, nullable, object, object_with, schema};
 use super::shapes::{Id, OneOrMany};
 use crate::checks::{self, At, Checked, ValidationErrors};
+use crate::words::fuzzy_match;
 
 /// A filter.
 #[derive(Debug, Default, Deserialize, JsonSchema)]
@@ -94,6 +95,7 @@ struct MatchBody {
     phrase: Option<String>,
     prefix: Option<String>,
     substring: Option<String>,
+    fuzzy: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -194,8 +196,8 @@ schema!(MatchBody, "Match", schemas => {
         closed(object([("value", schemas.subschema_for::<Scalar>())])),
         closed(object([("any", any.clone())])),
         closed(object([("except", any)])),
-        closed(object([("text", text.clone())])),
-        closed(object([("text_any", text.clone())])),
+        closed(object_with([("text", text.clone())], [("fuzzy", schemas.subschema_for::<Option<bool>>())])),
+        closed(object_with([("text_any", text.clone())], [("fuzzy", schemas.subschema_for::<Option<bool>>())])),
         closed(object([("phrase", text.clone())])),
         closed(object([("prefix", text.clone())])),
         closed(object([("substring", text)])),
@@ -471,7 +473,7 @@ impl ConditionBody {
 
 impl MatchBody {
     fn convert(self, errors: &mut ValidationErrors, at: At<'_>) -> Checked<Match> {
-        let MatchBody { value, any, except, text, text_any, phrase, prefix, substring } = self;
+        let MatchBody { value, any, except, text, text_any, phrase, prefix, substring, fuzzy } = self;
         let value = value.map(|value| match value {
             Scalar::Bool(value) => Match::Bool(value),
             Scalar::Integer(value) => Match::Integer(value),
@@ -497,7 +499,7 @@ impl MatchBody {
         ];
         let mut given = given.into_iter().flatten();
         match (given.next(), given.next()) {
-            (Some(one), None) => Ok(one),
+            (Some(one), None) => fuzzy_match(errors, at, one, fuzzy),
             _ => malformed(
                 errors,
                 at,

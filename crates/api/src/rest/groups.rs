@@ -83,6 +83,7 @@ impl From<Recommend> for QueryBody {
             shard_key: body.shard_key,
             with_total: None,
             with_prefetch_scores: None,
+            highlight: None,
         }
     }
 }
@@ -130,6 +131,7 @@ impl From<Discover> for QueryBody {
             shard_key: body.shard_key,
             with_total: None,
             with_prefetch_scores: None,
+            highlight: None,
         }
     }
 }
@@ -245,6 +247,7 @@ impl GroupsBody for QueryGroups {
             shard_key: self.shard_key,
             with_total: None,
             with_prefetch_scores: None,
+            highlight: None,
         };
         (body, grouping)
     }

@@ -1,6 +1,6 @@
 //! Parsing of writes, compared with the expected model or the exact error.
 
-use quiver_core::text::{Bm25, Bm25Options};
+use quiver_model::inference::Inference;
 use quiver_model::{Condition, Filter, MultiVector, PointId, SparseVector, Vector};
 use serde_json::json;
 
@@ -150,12 +150,21 @@ fn all_kinds_of_vectors_are_read() {
 }
 
 #[test]
-fn texts_become_document_weights_in_all_writes() {
-    let weights = |options: &Bm25Options| Vector::Sparse(Bm25::new(options).unwrap().document("hello hello world"));
-    let plain = Bm25Options { language: Some("none".to_owned()), k: Some(1.0), ..Bm25Options::default() };
+fn texts_keep_their_options_in_all_writes() {
+    let text = |model: &str, options| {
+        let options = serde_json::from_str(options).unwrap();
+        Vector::Pending(Box::new(Inference {
+            model: model.into(),
+            options,
+            ..Inference::bare("hello hello world".into())
+        }))
+    };
     for (object, vector) in [
-        (r#"{"text": "hello hello world", "model": "Qdrant/bm25"}"#, weights(&Bm25Options::default())),
-        (r#"{"options": {"k": 1, "language": "none"}, "model": "bm25", "text": "hello hello world"}"#, weights(&plain)),
+        (r#"{"text": "hello hello world", "model": "Qdrant/bm25"}"#, text("Qdrant/bm25", "{}")),
+        (
+            r#"{"options": {"k": 1, "language": "none"}, "model": "bm25", "text": "hello hello world"}"#,
+            text("bm25", r#"{"k": 1, "language": "none"}"#),
+        ),
     ] {
         let bare = NamedVectors::from([(String::new(), vector.clone())]);
         let named = NamedVectors::from([("text".to_owned(), vector)]);

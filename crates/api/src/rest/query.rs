@@ -20,6 +20,7 @@ use super::shapes::{Id, Keys, OneOrMany, shard_keys};
 use super::vectors::{OneVector, VectorOrId};
 use crate::checks::{self, At, Checked, ValidationErrors};
 use crate::levels::{self, LIMIT_DEFAULT, LevelParts};
+use crate::words::{HighlightParams, fuzzy_ranking};
 
 /// How much of an unknown kind of query an error quotes.
 const KIND_CHARS_MAX: usize = 64;
@@ -187,7 +188,7 @@ pub(super) enum SampleName {
 #[serde(untagged, expecting = "a text, or an object such as {\"query\": \"words\"}")]
 pub(super) enum TextBody {
     Bare(String),
-    Object { query: String, scoring: Option<TextScoring> },
+    Object { query: String, scoring: Option<TextScoring>, fuzzy: Option<bool> },
 }
 
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -424,9 +425,10 @@ impl Query {
                 formula::formula(errors, at.field("formula"), formula, defaults).map(Ranking::Formula)
             }
             Query::Text(TextBody::Bare(query)) => levels::text(errors, at.field("text"), query, None, None),
-            Query::Text(TextBody::Object { query, scoring }) => {
+            Query::Text(TextBody::Object { query, scoring, fuzzy }) => {
                 let (k, b) = scoring.and_then(|scoring| scoring.bm25).map_or((None, None), |bm25| (bm25.k, bm25.b));
                 levels::text(errors, at.field("text").field("scoring").field("bm25"), query, k, b)
+                    .map(|text| fuzzy_ranking(text, fuzzy))
             }
         }
     }
@@ -520,6 +522,7 @@ pub(super) struct QueryBody {
     pub(super) with_total: Option<bool>,
     /// Whether each hit has `prefetch`: the score that it had in each prefetch.
     pub(super) with_prefetch_scores: Option<bool>,
+    pub(super) highlight: Option<HighlightParams>,
 }
 
 impl QueryBody {
@@ -535,6 +538,7 @@ impl QueryBody {
             with_payload: with_payload?,
             with_vectors: selectors::vectors(self.with_vector),
             with_prefetch_scores: self.with_prefetch_scores == Some(true),
+            highlight: self.highlight.map(|params| params.convert(errors, at)).transpose()?,
         })
     }
 }

@@ -206,6 +206,7 @@ impl From<Search> for QueryBody {
             shard_key: search.shard_key,
             with_total: None,
             with_prefetch_scores: None,
+            highlight: None,
         }
     }
 }

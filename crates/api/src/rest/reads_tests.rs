@@ -1,8 +1,8 @@
 //! Parsing of reads, compared with the expected model or the exact error.
 
-use quiver_core::text::{Bm25, Bm25Options};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::formula::{Decay, Expression, Variable};
+use quiver_model::inference::Inference;
 use quiver_model::query::{
     ContextPair, Direction, Fusion, IdfCorpus, LookupFrom, Mmr, OrderBy, QueryLevel, QueryRequest, Ranking,
     RecommendStrategy, RelevanceFeedback, SearchOptions, StartFrom, Target,
@@ -39,9 +39,11 @@ fn nearest(values: &[f32]) -> Ranking {
 }
 
 #[test]
-fn texts_become_query_weights_in_all_queries() {
-    let weights = |text: &str| Target::Vector(Vector::Sparse(Bm25::new(&Bm25Options::default()).unwrap().query(text)));
-    let (a, b) = (weights("apples apples"), weights("big bananas"));
+fn texts_are_targets_in_all_queries() {
+    let target = |text: &str| {
+        Target::Vector(Vector::Pending(Box::new(Inference { model: "bm25".into(), ..Inference::bare(text.into()) })))
+    };
+    let (a, b) = (target("apples apples"), target("big bananas"));
     let queries = [
         r#"{"text": "apples apples", "model": "bm25"}"#,
         r#"{"nearest": {"text": "apples apples", "model": "bm25"}}"#,
@@ -98,6 +100,7 @@ fn a_query_has_defaults_and_null_is_absent() {
             with_payload: PayloadSelector::None,
             with_vectors: VectorSelector::None,
             with_prefetch_scores: false,
+            highlight: None,
         };
         assert_eq!(read(json).unwrap(), want, "{json}");
     }
@@ -270,7 +273,7 @@ fn every_kind_of_query_is_read() {
     assert!(matches!(&operands[1], Expression::Mult(inner) if matches!(inner[1], Expression::Condition(_))));
     assert!(matches!(operands[2], Expression::Decay { kind: Decay::Gaussian, scale: 5.0, midpoint: 0.5, .. }));
     let request = read(r#"{"query": {"text": "a b"}, "using": "body"}"#).unwrap();
-    assert_eq!(request.root.ranking, Ranking::Text { query: "a b".into(), k: 1.2, b: 0.75 });
+    assert_eq!(request.root.ranking, Ranking::Text { query: "a b".into(), k: 1.2, b: 0.75, is_fuzzy: false });
     let options = |params: &str| read(&format!(r#"{{"query": [1], "params": {params}}}"#)).unwrap().root.options;
     assert_eq!(options(r#"{"idf": "global"}"#).idf, Some(IdfCorpus::Global));
     assert!(matches!(options(r#"{"idf": {"corpus": {"must": []}}}"#).idf, Some(IdfCorpus::Filter(_))));

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use quiver_model::highlight::Highlight;
 use quiver_model::point::PrefetchResult;
 use quiver_model::query::OrderValue;
 use quiver_model::{NamedVectors, Payload, PointId, Record, ScoredPoint, Vector};
@@ -137,6 +138,7 @@ impl Serialize for ScoredPointOut {
         serialize_order_value::<S>(&mut out, self.0.order_value)?;
         serialize_if_given::<S>(&mut out, "collection", self.0.collection.as_deref())?;
         serialize_if_given::<S>(&mut out, "prefetch", prefetch_results(&self.0.prefetch))?;
+        serialize_if_given::<S>(&mut out, "highlight", self.0.highlight.as_deref())?;
         out.end()
     }
 }
@@ -150,7 +152,7 @@ schema!(ScoredPointOut, "ScoredPoint", schemas => {
             ("version", schemas.subschema_for::<u64>()),
             ("score", schemas.subschema_for::<f32>()),
         ],
-        [payload, vector, shard_key, order_value, collection, prefetch],
+        [payload, vector, shard_key, order_value, collection, prefetch, ("highlight", schemas.subschema_for::<Highlight>())],
     )
 });
 

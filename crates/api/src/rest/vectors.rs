@@ -3,6 +3,7 @@
 use std::fmt;
 
 use quiver_model::query::Target;
+use quiver_model::text_options::TextOptions;
 use quiver_model::{NamedVectors, Vector};
 use schemars::json_schema;
 use serde::de::value::SeqAccessDeserializer;
@@ -60,7 +61,7 @@ schema!(InferenceShape, "Document", schemas => object_with(
             "description": "`qdrant/bm25`, or one of `GET /models`. Empty: the one that the collection names for the vector.",
         })),
     ],
-    [("options", nullable(schemas.subschema_for::<inference::OptionsBody>()))],
+    [("options", nullable(schemas.subschema_for::<TextOptions>()))],
 ));
 
 impl OneVector {
@@ -70,7 +71,7 @@ impl OneVector {
             OneVector::Dense(values) => checks::dense(errors, at, values, purpose),
             OneVector::Multi { values, row_lengths } => checks::multi(errors, at, values, &row_lengths),
             OneVector::Sparse { indices, values } => checks::sparse(errors, at, indices, values),
-            OneVector::Inference(object) => inference::vector(errors, object, purpose),
+            OneVector::Inference(object) => inference::pending(errors, object),
             OneVector::UnknownObject(_) => errors.malformed(format_args!(
                 "{at}: an object that is neither a sparse vector nor a `text`, `image` or `object` with a `model`"
             )),

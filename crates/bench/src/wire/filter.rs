@@ -44,7 +44,7 @@ fn condition(json: &Value) -> Result<Condition, FilterError> {
     for (part, value) in object(json, "condition")? {
         match part.as_str() {
             "key" => field.key = value.as_str().ok_or(FilterError::Kind("key", "a text"))?.to_owned(),
-            "match" => field.r#match = Some(Match { match_value: Some(match_value(value)?) }),
+            "match" => field.r#match = Some(Match { match_value: Some(match_value(value)?), fuzzy: None }),
             "range" => field.range = Some(range(value)?),
             other => return Err(FilterError::Unknown(other.to_owned())),
         }
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     fn field(key: &str, value: Option<MatchValue>, range: Option<Range>) -> Condition {
-        let r#match = value.map(|value| Match { match_value: Some(value) });
+        let r#match = value.map(|value| Match { match_value: Some(value), fuzzy: None });
         let field = FieldCondition { key: key.to_owned(), r#match, range, ..Default::default() };
         Condition { condition_one_of: Some(ConditionOneOf::Field(field)) }
     }

@@ -139,6 +139,13 @@ fn any_condition(filter: &Filter, is_so: &dyn Fn(&Condition) -> bool) -> bool {
 pub fn has_text_conditions(filter: &Filter) -> bool {
     any_predicate(filter, &|predicate| {
         matches!(predicate, Predicate::Match(Match::Text(_) | Match::TextAny(_) | Match::Phrase(_)))
+    }) || has_fuzzy_conditions(filter)
+}
+
+/// Whether some condition, at any depth, tolerates typos.
+pub fn has_fuzzy_conditions(filter: &Filter) -> bool {
+    any_predicate(filter, &|predicate| {
+        matches!(predicate, Predicate::Match(Match::FuzzyText(_) | Match::FuzzyTextAny(_)))
     })
 }
 

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::words::{self, Words};
 use crate::index::payload::FieldSpec;
+use crate::text::{FuzzyWord, Tokenizer, is_unspaced};
 
 /// A prepared predicate on one value. Values of another type fail it.
 pub enum ValueTest<'a> {
@@ -30,6 +31,12 @@ pub enum ValueTest<'a> {
     AllTokens(&'a FieldSpec, HashSet<String>),
     SomeToken(&'a FieldSpec, HashSet<String>),
     TokenPhrase(&'a FieldSpec, Vec<String>),
+    /// Words that may have typos. They are tokens if the field has a text index.
+    Fuzzy {
+        tokenizer: Option<&'a Tokenizer>,
+        query: Vec<FuzzyWord>,
+        needs_all: bool,
+    },
     Prefix(&'a str),
     Substring(&'a str),
     /// Of numbers.
@@ -79,6 +86,12 @@ impl<'a> ValueTest<'a> {
                 Some((spec, tokenizer)) => ValueTest::TokenPhrase(spec, tokenizer.document(query)),
                 None => ValueTest::Phrase(words::of_query(query)),
             },
+            Match::FuzzyText(query) | Match::FuzzyTextAny(query) => {
+                let tokenizer = indexed.map(|(_, tokenizer)| tokenizer);
+                let query = tokenizer.map_or_else(|| words::of_query(query), |tokenizer| tokenizer.query(query));
+                let query = query.into_iter().map(FuzzyWord::new).collect();
+                ValueTest::Fuzzy { tokenizer, query, needs_all: matches!(operand, Match::FuzzyText(_)) }
+            }
             Match::Prefix(operand) => ValueTest::Prefix(operand),
             Match::Substring(operand) => ValueTest::Substring(operand),
         }
@@ -153,6 +166,14 @@ impl<'a> ValueTest<'a> {
             ValueTest::SomeToken(spec, query) => document(spec).iter().any(|token| query.contains(token)),
             ValueTest::TokenPhrase(spec, query) => {
                 !query.is_empty() && document(spec).windows(query.len()).any(|window| window == query)
+            }
+            ValueTest::Fuzzy { tokenizer, query, needs_all } => {
+                let tokens = tokenizer.map_or_else(|| words::of_query(text), |tokenizer| tokenizer.document(text));
+                let occurs = |word: &FuzzyWord| match tokenizer.is_none() && is_unspaced(word.as_str()) {
+                    true => tokens.iter().any(|run| run.contains(word.as_str())),
+                    false => tokens.iter().any(|token| word.matches(token)),
+                };
+                if *needs_all { !query.is_empty() && query.iter().all(occurs) } else { query.iter().any(occurs) }
             }
             ValueTest::Prefix(operand) => text.starts_with(operand),
             ValueTest::Substring(operand) => text.contains(operand),

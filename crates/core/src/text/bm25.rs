@@ -50,12 +50,13 @@ pub struct Bm25Error {
 const K_DEFAULT: f64 = 1.2;
 const B_DEFAULT: f64 = 0.75;
 const AVG_LEN_DEFAULT: f64 = 256.0;
-const LANGUAGE_DEFAULT: &str = "english";
+pub(super) const LANGUAGE_DEFAULT: &str = "english";
 
 /// A BM25 encoder with its options, for many texts.
 #[derive(Debug)]
 pub struct Bm25 {
-    tokenizer: Tokenizer,
+    /// One for each language.
+    tokenizers: Vec<Tokenizer>,
     k: f64,
     b: f64,
     avg_len: f64,
@@ -64,6 +65,15 @@ pub struct Bm25 {
 impl Bm25 {
     /// Checks ranges.
     pub fn new(options: &Bm25Options) -> Result<Bm25, Bm25Error> {
+        Bm25::of_languages(options, &[options.language.as_deref().unwrap_or(LANGUAGE_DEFAULT).to_owned()], false)
+    }
+
+    /// `languages` replace the one in `options`.
+    pub(super) fn of_languages(
+        options: &Bm25Options,
+        languages: &[String],
+        keeps_numbers: bool,
+    ) -> Result<Bm25, Bm25Error> {
         let checked = |option, value: f64, range, is_right: bool| match is_right {
             true => Ok(value),
             false => Err(Bm25Error { option, value, range }),
@@ -74,19 +84,26 @@ impl Bm25 {
         let b = checked("b", b, "from 0 to 1", (0.0..=1.0).contains(&b))?;
         let avg_len = options.avg_len.unwrap_or(AVG_LEN_DEFAULT);
         let avg_len = checked("avg_len", avg_len, "finite and above 0", avg_len.is_finite() && avg_len > 0.0)?;
-        let language = options.language.as_deref().unwrap_or(LANGUAGE_DEFAULT).to_lowercase();
-        let of_language = || Stopwords { languages: vec![language.clone()], ..Stopwords::default() };
-        let params = TextParams {
-            tokenizer: options.tokenizer,
-            lowercase: options.lowercase,
-            ascii_folding: options.ascii_folding,
-            min_token_len: options.min_token_len,
-            max_token_len: options.max_token_len,
-            stopwords: Some(options.stopwords.clone().unwrap_or_else(of_language)),
-            stemmer: Some(options.stemmer.clone().unwrap_or_else(|| Stemmer::Snowball(language.clone()))),
-            ..TextParams::default()
+        let tokenizer = |language: &String| {
+            let language = language.to_lowercase();
+            let of_language = || Stopwords { languages: vec![language.clone()], ..Stopwords::default() };
+            let params = TextParams {
+                tokenizer: options.tokenizer,
+                lowercase: options.lowercase,
+                ascii_folding: options.ascii_folding,
+                min_token_len: options.min_token_len,
+                max_token_len: options.max_token_len,
+                stopwords: Some(options.stopwords.clone().unwrap_or_else(of_language)),
+                stemmer: Some(options.stemmer.clone().unwrap_or_else(|| Stemmer::Snowball(language.clone()))),
+                ..TextParams::default()
+            };
+            Tokenizer::new(&params).keeping_numbers(keeps_numbers)
         };
-        Ok(Bm25 { tokenizer: Tokenizer::new(&params), k, b, avg_len })
+        Ok(Bm25 { tokenizers: languages.iter().map(tokenizer).collect(), k, b, avg_len })
+    }
+
+    pub fn into_tokenizers(self) -> Vec<Tokenizer> {
+        self.tokenizers
     }
 
     /// Weights of a stored text.
@@ -96,22 +113,27 @@ impl Bm25 {
 
     /// As [`Bm25::document`], with the number of the text's tokens.
     pub fn weigh_document(&self, text: &str) -> (SparseVector, usize) {
-        let tokens = self.tokenizer.document(text);
-        let length = tokens.len() as f64;
-        let mut frequencies: BTreeMap<&str, u32> = BTreeMap::new();
-        for token in &tokens {
-            *frequencies.entry(token).or_default() += 1;
+        let (mut frequencies, mut length) = (BTreeMap::<String, u32>::new(), 0);
+        for tokenizer in &self.tokenizers {
+            let mut tokens = tokenizer.document(text);
+            tokens.sort_unstable();
+            // A word that has the same stem in several languages counts once.
+            length = length.max(tokens.len());
+            for same in tokens.chunk_by_mut(|a, b| a == b) {
+                let frequency = frequencies.entry(std::mem::take(&mut same[0])).or_default();
+                *frequency = (*frequency).max(same.len() as u32);
+            }
         }
-        let norm = self.k * (1.0 - self.b + self.b * length / self.avg_len);
+        let norm = self.k * (1.0 - self.b + self.b * length as f64 / self.avg_len);
         // Of tokens with the same id the last one counts.
         let weights: BTreeMap<u32, f32> = frequencies
             .into_iter()
             .map(|(token, frequency)| {
                 let frequency = f64::from(frequency);
-                (token_id(token), (frequency * (self.k + 1.0) / (frequency + norm)) as f32)
+                (token_id(&token), (frequency * (self.k + 1.0) / (frequency + norm)) as f32)
             })
             .collect();
-        (SparseVector::new(weights.into_iter().collect()).unwrap_or_default(), tokens.len())
+        (SparseVector::new(weights.into_iter().collect()).unwrap_or_default(), length)
     }
 
     /// Every distinct token of a query weighs 1.
@@ -121,7 +143,7 @@ impl Bm25 {
 
     /// As [`Bm25::query`], with the number of the query's tokens.
     pub fn weigh_query(&self, text: &str) -> (SparseVector, usize) {
-        let tokens = self.tokenizer.query(text);
+        let tokens: Vec<String> = self.tokenizers.iter().flat_map(|tokenizer| tokenizer.query(text)).collect();
         let ids: BTreeSet<u32> = tokens.iter().map(|token| token_id(token)).collect();
         (SparseVector::new(ids.into_iter().map(|id| (id, 1.0)).collect()).unwrap_or_default(), tokens.len())
     }

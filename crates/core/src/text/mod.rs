@@ -9,13 +9,19 @@
 
 mod bm25;
 mod fold;
+mod highlight;
 mod language;
+mod options;
 mod tokenizer;
+mod typos;
 mod words;
 
 pub use bm25::{Bm25, Bm25Error, Bm25Options};
 pub use fold::composed;
+pub use highlight::Highlighter;
+pub use options::WordSearch;
 pub use tokenizer::Tokenizer;
+pub use typos::{FuzzyWord, words_to_correct};
 pub use words::{is_unspaced, runs};
 
 /// To be raised when the tokens of some text change. Stored tokens of another version are rebuilt.

@@ -21,6 +21,7 @@ pub struct Tokenizer {
     kind: TokenizerKind,
     is_lowercasing: bool,
     is_folding: bool,
+    keeps_numbers: bool,
     stopwords: HashSet<Cow<'static, str>>,
     stemmer: Option<WordStemmer>,
     /// Characters.
@@ -63,11 +64,17 @@ impl Tokenizer {
             kind,
             is_lowercasing,
             is_folding: params.ascii_folding.unwrap_or(false),
+            keeps_numbers: false,
             stopwords,
             stemmer,
             length_min: params.min_token_len.unwrap_or(0),
             length_max: if kind == TokenizerKind::Prefix { length_max.min(PREFIX_LENGTH_MAX) } else { length_max },
         }
+    }
+
+    /// Sets whether the `multilingual` tokenizer keeps words of digits, as all others do.
+    pub(super) fn keeping_numbers(self, keeps_numbers: bool) -> Tokenizer {
+        Tokenizer { keeps_numbers, ..self }
     }
 
     /// The tokens of a stored text, in order, repeated words repeated.
@@ -97,7 +104,7 @@ impl Tokenizer {
     /// What `add` makes of the stem of each word.
     fn tokens(&self, text: &str, drops_stopwords: bool, add: impl Fn(String, &mut Vec<String>)) -> Vec<String> {
         let mut tokens = Vec::new();
-        split(self.kind, &fold::composed(text), |word| {
+        split(self.kind, self.keeps_numbers, &fold::composed(text), |word| {
             if let Some(stem) = self.stem(word, drops_stopwords) {
                 add(stem, &mut tokens);
             }
@@ -153,7 +160,7 @@ impl Tokenizer {
 }
 
 /// Hands out the words of `text`, in order.
-fn split(kind: TokenizerKind, text: &str, mut word: impl FnMut(Cow<'_, str>)) {
+fn split(kind: TokenizerKind, keeps_numbers: bool, text: &str, mut word: impl FnMut(Cow<'_, str>)) {
     let words = words::words(text);
     match kind {
         TokenizerKind::Word | TokenizerKind::Prefix => words.for_each(|word_text| word(Cow::Borrowed(word_text))),
@@ -161,7 +168,7 @@ fn split(kind: TokenizerKind, text: &str, mut word: impl FnMut(Cow<'_, str>)) {
         TokenizerKind::Multilingual => {
             let text: String = text.nfkc().collect();
             let parts = words::runs(&text).flat_map(words::script_parts);
-            for part in parts.filter(|part| part.contains(char::is_alphabetic)) {
+            for part in parts.filter(|part| keeps_numbers || part.contains(char::is_alphabetic)) {
                 let part = fold::plain(part);
                 // The Arabic article is written together with its noun.
                 let noun = part.strip_prefix(ARABIC_ARTICLE).filter(|noun| !noun.is_empty()).unwrap_or(&part);

@@ -6,6 +6,7 @@ use futures::stream::{StreamExt, TryStreamExt};
 use quiver_model::ScoredPoint;
 use quiver_model::query::QueryRequest;
 
+use super::highlights;
 use super::texts::pending_vectors;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
@@ -43,7 +44,10 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Outcome>, Error> {
         let config = &route.collection.config;
-        let interpret = |request: &mut QueryRequest| self.interpret_texts(config, &mut request.root, request.offset);
+        let interpret = |request: &mut QueryRequest| {
+            highlights::choose_text(request)?;
+            self.interpret_texts(config, &mut request.root, request.offset)
+        };
         let interpreted: Vec<Result<(), Error>> = requests.iter_mut().map(interpret).collect();
         self.admit_queries(&route, &requests, options)?;
         let count = requests.len();

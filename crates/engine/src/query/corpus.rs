@@ -22,8 +22,17 @@ use crate::{Engine, Error, Forbidden, ReadOptions, Tenant};
 /// Counting this many indices is quicker than a change of threads.
 const QUICK_INDICES_MAX: usize = 256;
 
-/// The weights of indices of a sparse vector.
-pub(super) type IdfWeights = HashMap<u32, f32>;
+/// How many points have a sparse vector, and how many of them have each of some indices.
+pub struct Frequencies {
+    point_count: u64,
+    by_index: HashMap<u32, u64>,
+}
+
+impl Frequencies {
+    pub(super) fn of(&self, index: u32) -> u64 {
+        self.by_index.get(&index).copied().unwrap_or(0)
+    }
+}
 
 impl Engine {
     /// Weights the sparse vectors of levels by IDF, and gives their text queries the statistics of the field. The shards count for
@@ -58,8 +67,11 @@ impl Engine {
             for_each_sparse(&mut level.ranking, &mut |vector| *vector = weighted(vector, &weights));
         }
         for (level, of_field) in texts.into_iter().zip(stats) {
-            if let Resolved::Text { stats, .. } = &mut level.ranking {
+            if let Resolved::Text { key, stats, is_fuzzy, .. } = &mut level.ranking {
                 *stats = of_field;
+                if *is_fuzzy {
+                    self.correct_stats(route, key, stats, options).await?;
+                }
             }
         }
         Ok(())
@@ -78,8 +90,9 @@ fn idf(point_count: u64, frequency: u64) -> f32 {
 }
 
 /// `vector` with each value multiplied by its index's weight.
-pub(super) fn weighted(vector: &SparseVector, weights: &IdfWeights) -> SparseVector {
-    let entries = vector.iter().map(|(index, value)| (index, value * weights.get(&index).copied().unwrap_or(1.0)));
+pub(super) fn weighted(vector: &SparseVector, frequencies: &Frequencies) -> SparseVector {
+    let weight = |index| frequencies.by_index.get(&index).map_or(1.0, |count| idf(frequencies.point_count, *count));
+    let entries = vector.iter().map(|(index, value)| (index, value * weight(index)));
     SparseVector::new(entries.collect()).unwrap_or_default()
 }
 
@@ -149,7 +162,7 @@ impl FanOutRead for CorpusCounts {
     const WHAT: &'static str = "counting a corpus";
     type PerShard = CorpusCounts;
     type Merged = (u64, Vec<u64>);
-    type Output = IdfWeights;
+    type Output = Frequencies;
 
     fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
         Ok(CorpusCounts { corpus: Some(tenant.within(self.corpus)), ..self })
@@ -183,9 +196,8 @@ impl FanOutRead for CorpusCounts {
         (point_count, frequencies): (u64, Vec<u64>),
         _found: FetchedPoints,
         _stop: &Stop,
-    ) -> Result<IdfWeights, ReadError> {
-        let weight = |(index, frequency): (&u32, u64)| (*index, idf(point_count, frequency));
-        Ok(self.indices.iter().zip(frequencies).map(weight).collect())
+    ) -> Result<Frequencies, ReadError> {
+        Ok(Frequencies { point_count, by_index: self.indices.iter().copied().zip(frequencies).collect() })
     }
 }
 

@@ -10,7 +10,7 @@ use quiver_model::vector::normalize_rows;
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Vector, VectorSelector};
 use quiver_shard::{ReadError, similarity};
 
-use super::corpus::{CorpusCounts, IdfWeights, has_idf, weighted};
+use super::corpus::{CorpusCounts, Frequencies, has_idf, weighted};
 use super::reads::LevelRead;
 use super::resolve::{Core, Resolved};
 use super::result_fields::{ResultFields, ResultFieldsRead};
@@ -124,7 +124,7 @@ fn near_each_other(
 fn compared(
     points: &[(PointId, Vector)],
     metric: Metric,
-    (weights, near): (Option<&IdfWeights>, &[Near]),
+    (weights, near): (Option<&Frequencies>, &[Near]),
     limit: usize,
     stop: &Stop,
 ) -> Result<Matrix, ReadError> {

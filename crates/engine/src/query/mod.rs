@@ -7,6 +7,7 @@
 //! The other modules are branches for the queries that need them:
 //!
 //! - `texts` has models compute the vectors of texts, and `lookups` reads the vectors of points that a query names by ID.
+//! - `words` computes the vectors of BM25 texts, `typos` corrects their spelling, and `highlights` finds their words in the hits.
 //! - `corpus` collects the statistics for IDF weights and text queries.
 //! - `batch` splits a batch whose queries cannot run together.
 //! - `run` evaluates a tree of prefetches from its leaves up. A level ranks the results of its prefetches by a vector (`reads`), a
@@ -20,6 +21,7 @@ mod corpus;
 mod formula;
 mod fusion;
 pub mod groups;
+mod highlights;
 mod lookups;
 mod matrix;
 mod mmr;
@@ -31,12 +33,15 @@ mod resolve;
 pub mod result_fields;
 mod run;
 mod texts;
+mod typos;
+mod words;
 
 pub use corpus::{CorpusCounts, TextCounts};
 pub use formula::FormulaError;
 pub use formula::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
 pub use reads::{LevelRead, in_order};
 pub use rescoring::FormulaRead;
+pub use typos::SpellingsRead;
 
 use std::sync::Arc;
 
@@ -46,6 +51,7 @@ use quiver_model::ScoredPoint;
 use quiver_model::collection::ShardKeySelector;
 use quiver_model::query::QueryRequest;
 
+use crate::cohorts::yield_to_others;
 use crate::merge::Page;
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
@@ -111,6 +117,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
         for request in &mut requests {
+            highlights::choose_text(request)?;
             self.interpret_texts(&route.collection.config, &mut request.root, request.offset)?;
         }
         self.admit_queries(&route, &requests, options)?;
@@ -128,23 +135,46 @@ impl Engine {
         &self,
         route: CollectionRoute,
         selector: Option<&ShardKeySelector>,
-        requests: Vec<QueryRequest>,
+        mut requests: Vec<QueryRequest>,
         (has_ids_once, at_once): (bool, usize),
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
         let route = self.lazy_barrier(route.read_by(selector)?, options).await?;
-        let plans = self.plans(&route, requests, options).await?;
-        if !plans.iter().all(|plan| plan.root.is_plain()) {
-            return Box::pin(self.run_trees(&route, plans, at_once, options)).await;
+        let highlights = highlights::take(&route, &mut requests)?;
+        let texts = pending_vectors(requests.iter_mut().map(|request| &mut request.root));
+        if !texts.is_empty() {
+            Box::pin(self.weigh_words(&route, texts, options)).await?;
         }
-        let has_ids_once = has_ids_once && route.collections().iter().any(|one| one.is_custom_sharded());
-        // Several shards would send the payloads of many hits that the merge drops.
-        let is_one_request = plans.len() == 1 && matches!(*route.shards, [ShardRoute::Remote(_)]);
-        let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| {
-            let level = LevelRead::new(root.core, page.needed());
-            let level = if is_one_request { level.fetching(&fields) } else { level };
-            PlainRead { level: Arc::new(level), page, fields, has_ids_once }
-        });
-        self.gather(&route, reads.collect(), options).await
+        let plans = self.plans(&route, requests, options).await?;
+        let results = if plans.iter().all(|plan| plan.root.is_plain()) {
+            let reads = plain_reads(&route, plans, has_ids_once);
+            let has_company =
+                reads.len() == 1 && route.local().count() == route.shards.len() && self.shared.cohorts.join().await;
+            let results = self.gather(&route, reads, options).await?;
+            if has_company {
+                yield_to_others().await;
+            }
+            results
+        } else {
+            Box::pin(self.run_trees(&route, plans, at_once, options)).await?
+        };
+        if highlights.is_empty() {
+            Ok(results)
+        } else {
+            Box::pin(self.highlight(&route, highlights, results, options)).await
+        }
     }
+}
+
+/// The reads of queries that have no prefetches.
+fn plain_reads(route: &CollectionRoute, plans: Vec<QueryPlan>, has_ids_once: bool) -> Vec<PlainRead> {
+    let has_ids_once = has_ids_once && route.collections().iter().any(|one| one.is_custom_sharded());
+    // Several shards would send the payloads of many hits that the merge drops.
+    let is_one_request = plans.len() == 1 && matches!(*route.shards, [ShardRoute::Remote(_)]);
+    let reads = plans.into_iter().map(|QueryPlan { root, page, fields }| {
+        let level = LevelRead::new(root.core, page.needed());
+        let level = if is_one_request { level.fetching(&fields) } else { level };
+        PlainRead { level: Arc::new(level), page, fields, has_ids_once }
+    });
+    reads.collect()
 }

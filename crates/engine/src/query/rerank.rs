@@ -40,19 +40,22 @@ impl Engine {
             let why = format!("at most {CANDIDATES_MAX} points are reranked, and the prefetches found {count}");
             return Err(wrong_input(why));
         }
-        let read = PassagesRead { hits: hits.clone(), filter: level.passed(), field: rerank.field.clone() };
+        let read = PassagesRead { hits: hits.clone(), filter: level.passed(), fields: rerank.fields.clone() };
         let (mut scored, passages): (Vec<ScoredHit>, Vec<String>) =
             self.gather_one(route, read, options).await?.into_iter().unzip();
         let trace = &route.context.trace;
         if scored.is_empty() && count > 0 {
-            trace.note_warning(format!("no point that was to be reranked has a text in `{}`", rerank.field));
+            trace.note_warning(format!("no point that was to be reranked has a text in `{}`", listed(&rerank.fields)));
         }
         let Some(scores) = self.scores_in_time(trace, rerank, &passages, options).await? else {
             metrics::counter!("quiver_rerank_timeouts_total").increment(1);
             trace.note_warning("the reranker did not answer in time: order and scores are those before it".to_owned());
             return Ok(hits);
         };
-        scored.iter_mut().zip(scores).for_each(|(hit, score)| (hit.score, hit.order_value) = (score, None));
+        // A logit is a logarithm of odds, so this treats the earlier rank as a prior that falls by a power law.
+        for (rank, (hit, logit)) in (1_u16..).zip(scored.iter_mut().zip(scores)) {
+            (hit.score, hit.order_value) = (logit - rerank.rank_weight * f32::from(rank).ln(), None);
+        }
         scored.retain(|hit| level.core.score_threshold.is_none_or(|least| hit.score >= least));
         scored.sort_by(|a, b| b.score.total_cmp(&a.score));
         Ok(scored)
@@ -61,12 +64,12 @@ impl Engine {
     async fn scores_in_time(
         &self,
         trace: &TraceRecorder,
-        Rerank { query, model, field, timeout }: &Rerank,
+        Rerank { query, model, fields, timeout, .. }: &Rerank,
         passages: &[String],
         options: ReadOptions,
     ) -> Result<Option<Vec<f32>>, Error> {
         let _stage = trace.begin_stage(|| {
-            let outline = Outline { using: field.to_string(), limit: Some(passages.len()), ..Outline::default() };
+            let outline = Outline { using: listed(fields), limit: Some(passages.len()), ..Outline::default() };
             Stage { what: "reranking", outline, ..Stage::default() }
         });
         let left = options.deadline.map(|end| end.saturating_duration_since(Instant::now()).saturating_sub(RESERVE));
@@ -83,12 +86,16 @@ impl Engine {
     }
 }
 
-/// Fetches the texts in a field of hits. Those without any are left out.
+fn listed(fields: &[Path]) -> String {
+    Vec::from_iter(fields.iter().map(Path::to_string)).join(", ")
+}
+
+/// Fetches the texts in some fields of hits. Those without any are left out.
 struct PassagesRead {
     hits: Vec<ScoredHit>,
     /// What the hits have passed.
     filter: Option<Arc<Filter>>,
-    field: Path,
+    fields: Vec<Path>,
 }
 
 impl FetchRead for PassagesRead {
@@ -96,18 +103,16 @@ impl FetchRead for PassagesRead {
     type Output = Vec<(ScoredHit, String)>;
 
     fn fetch(&self) -> Option<Fetch> {
-        let with_payload = PayloadSelector::Include(vec![self.field.clone()]);
+        let with_payload = PayloadSelector::Include(self.fields.clone());
         ResultFields { with_payload, with_vectors: VectorSelector::None }.fetch(&self.hits, self.filter.as_ref())
     }
 
     fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
         let with_passage = |hit: &ScoredHit| {
-            let mut parts: Vec<&str> = Vec::new();
-            self.field.any(&found.at(hit.place, &hit.id)?.payload.as_ref()?.0, &mut |value| {
-                let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-                parts.extend(values.iter().filter_map(|value| value.as_str()));
-                false
-            });
+            let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?;
+            let mut parts = Vec::from_iter(self.fields.iter().flat_map(|field| field.strings(&payload.0)));
+            // A title is often the heading, too.
+            parts.dedup_by(|part, before| self.fields.len() > 1 && part == before);
             (!parts.is_empty()).then(|| (hit.clone(), parts.join("\n")))
         };
         Ok(self.hits.iter().filter_map(with_passage).collect())

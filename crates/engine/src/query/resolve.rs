@@ -86,6 +86,8 @@ pub enum Resolved {
         /// What the statistics are for. The shards need these only.
         #[serde(skip)]
         query: String,
+        #[serde(skip)]
+        is_fuzzy: bool,
         stats: TextStats,
         k: f32,
         b: f32,
@@ -154,7 +156,7 @@ impl Engine {
             let roots: Vec<&QueryLevel> = requests.iter().map(|request| &request.root).collect();
             lookups = Box::pin(self.look_up(route, &roots, options)).await?;
         }
-        let plan = |QueryRequest { root, offset, with_payload, with_vectors, with_prefetch_scores }| {
+        let plan = |QueryRequest { root, offset, with_payload, with_vectors, with_prefetch_scores, .. }| {
             route.check_shown(&with_vectors)?;
             // Random points have no order in which others could be skipped.
             let offset = if matches!(root.ranking, Ranking::Sample) { 0 } else { offset };
@@ -317,9 +319,9 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
                 let pairs = feedback_pairs(&scores, feedback.b, feedback.c);
                 Resolved::Custom(Scoring::Feedback { target, examples, a: feedback.a, pairs })
             }
-            Ranking::Text { query, k, b } => {
+            Ranking::Text { query, k, b, is_fuzzy } => {
                 let key = using.parse().map_err(|_| Error::TextFieldNeeded)?;
-                Resolved::Text { key, query, stats: TextStats::default(), k, b }
+                Resolved::Text { key, query, is_fuzzy, stats: TextStats::default(), k, b }
             }
         })
     }

@@ -65,6 +65,7 @@ impl ResultFields {
                 shard_key,
                 collection,
                 prefetch,
+                highlight: None,
             });
         }
         points

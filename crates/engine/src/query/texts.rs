@@ -5,10 +5,11 @@ use std::time::Duration;
 use quiver_inference::{Kind, Purpose};
 use quiver_model::inference::{Inference, Input, Rerank};
 use quiver_model::query::{Fusion, QueryLevel, Ranking, Target};
+use quiver_model::text_options::Names;
 use quiver_model::{CollectionConfig, Vector};
 use serde::Deserialize;
 
-use crate::inference::{Pending, model_of, wrong_input};
+use crate::inference::{Pending, collection_options, model_of, vector_models, wrong_input};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
 
@@ -16,18 +17,22 @@ use crate::{Engine, Error, ReadOptions};
 /// has the choices.
 const CANDIDATES_MIN: usize = 50;
 pub(super) const FUSION: Fusion = Fusion::Rrf { k: 10, weights: None };
+/// How much the order before a reranking counts by default. The same page has the measurements.
+const RANK_WEIGHT: f32 = 3.0;
+const RERANKED_FIELDS_MAX: usize = 16;
 
 /// `options` of a text for a reranker.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct RerankOptions {
-    field: String,
+    field: Option<Names>,
+    rank_weight: Option<f32>,
     timeout_ms: u32,
 }
 
 impl Default for RerankOptions {
     fn default() -> RerankOptions {
-        RerankOptions { field: "text".to_owned(), timeout_ms: 2_000 }
+        RerankOptions { field: None, rank_weight: None, timeout_ms: 2_000 }
     }
 }
 
@@ -44,21 +49,23 @@ impl Engine {
             "" => !self.vectors_of_texts(config).is_empty(),
             name => model_of(config, name).is_some(),
         };
-        if let Ranking::Text { query, .. } = &level.ranking
+        if let Ranking::Text { query, is_fuzzy, .. } = &level.ranking
             && has_model(&level.using)
         {
-            level.ranking = Ranking::Nearest(Target::Vector(Vector::Pending(Box::new(Inference::bare(query.clone())))));
+            let mut text = Inference::bare(query.clone());
+            text.options.extend(is_fuzzy.then(|| ("fuzzy".to_owned(), true.into())));
+            level.ranking = Ranking::Nearest(Target::Vector(Vector::Pending(Box::new(text))));
         }
         let Ranking::Nearest(Target::Vector(Vector::Pending(inference))) = &level.ranking else { return Ok(()) };
         if self.shared.models.kind(&inference.model) == Ok(Kind::Reranker) {
-            level.ranking = Ranking::Rerank(rerank(inference, &level.prefetch)?);
+            level.ranking = Ranking::Rerank(rerank(config, inference, &level.prefetch)?);
         } else if inference.is_bare() && level.using.is_empty() {
             search_all(level, self.vectors_of_texts(config), offset);
         }
         Ok(())
     }
 
-    /// Computes the vectors to search by.
+    /// Computes the vectors to search by, except those of BM25.
     pub(super) async fn infer_targets(
         &self,
         route: &CollectionRoute,
@@ -71,6 +78,7 @@ impl Engine {
         // Boxed: most queries have no use for this large future.
         Box::pin(self.infer(&route.context.trace, route.collections(), pending, Purpose::Search, options.deadline))
             .await
+            .map(drop)
     }
 }
 
@@ -104,13 +112,32 @@ fn search_all(level: &mut QueryLevel, mut vectors: Vec<String>, offset: usize) {
     level.ranking = Ranking::Fusion(FUSION);
 }
 
-fn rerank(inference: &Inference, prefetches: &[QueryLevel]) -> Result<Rerank, Error> {
+fn rerank(config: &CollectionConfig, inference: &Inference, prefetches: &[QueryLevel]) -> Result<Rerank, Error> {
     let Inference { input, model, options } = inference;
     let (Input::Text(query), false) = (input, prefetches.is_empty()) else {
         return Err(wrong_input(format!("the model `{model}` needs a text, and a `prefetch` whose hits it reranks")));
     };
     let invalid = |why: &dyn std::fmt::Display| wrong_input(format!("the options of a reranker are invalid: {why}"));
-    let RerankOptions { field, timeout_ms } = RerankOptions::deserialize(options).map_err(|error| invalid(&error))?;
-    let (field, timeout) = (field.parse().map_err(|error| invalid(&error))?, Duration::from_millis(timeout_ms.into()));
-    Ok(Rerank { query: query.clone(), model: model.clone(), field, timeout })
+    let RerankOptions { field, rank_weight, timeout_ms } =
+        RerankOptions::deserialize(options).map_err(|error| invalid(&error))?;
+    // These are the fields that `quiver import` embeds.
+    let embedded: &[&str] =
+        if vector_models(config).next().is_some() { &["title", "heading", "text"] } else { &["text"] };
+    let names = field.map_or_else(|| embedded.iter().map(|name| (*name).to_owned()).collect(), Names::into_vec);
+    if !(1..=RERANKED_FIELDS_MAX).contains(&names.len()) {
+        return Err(invalid(&format_args!("`field` must have 1 to {RERANKED_FIELDS_MAX} names")));
+    }
+    let fields = names.iter().map(|name| name.parse().map_err(|error| invalid(&error))).collect::<Result<_, _>>()?;
+    // Programs may rely on the plain logits in collections that were created without options.
+    let rank_weight = rank_weight.unwrap_or(if collection_options(config).is_some() { RANK_WEIGHT } else { 0.0 });
+    if !(0.0..=100.0).contains(&rank_weight) {
+        return Err(invalid(&"`rank_weight` must be from 0 to 100"));
+    }
+    Ok(Rerank {
+        query: query.clone(),
+        model: model.clone(),
+        fields,
+        rank_weight,
+        timeout: Duration::from_millis(timeout_ms.into()),
+    })
 }

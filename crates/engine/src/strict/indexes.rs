@@ -177,7 +177,7 @@ fn needed_by_match(value: &Match) -> Vec<Capability> {
         Match::AnyKeyword(texts) | Match::ExceptKeyword(texts) => needed_by_texts(texts),
         Match::AnyInteger(values) | Match::ExceptInteger(values) if values.is_empty() => Vec::new(),
         Match::AnyInteger(_) | Match::ExceptInteger(_) => vec![Capability::IntegerLookup],
-        Match::Text(_) | Match::TextAny(_) => vec![Capability::Text],
+        Match::Text(_) | Match::TextAny(_) | Match::FuzzyText(_) | Match::FuzzyTextAny(_) => vec![Capability::Text],
         Match::Phrase(_) => vec![Capability::TextPhrase],
         Match::Prefix(_) => vec![Capability::KeywordPrefix],
         Match::Substring(_) => vec![Capability::Keyword],

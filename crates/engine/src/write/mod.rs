@@ -23,6 +23,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quiver_cluster::Collection;
 use quiver_control::{PacedWrite, ShardRoute, Turn};
+use quiver_core::filter::has_fuzzy_conditions;
 use quiver_model::point::vectors_bytes;
 use quiver_model::{PointId, PointOp, Vector};
 use quiver_raft::ProposeError;
@@ -120,6 +121,9 @@ impl Engine {
     /// The route to all shards of the collection, if the changes are allowed.
     async fn admit(&self, scope: &Scope, ops: &[PointOp]) -> Result<CollectionRoute, Error> {
         let route = self.route(&scope.collection).await?;
+        if ops.iter().any(|op| op.filter().is_some_and(has_fuzzy_conditions)) {
+            return Err(Error::Unimplemented { what: "`fuzzy` in the filter of a write".to_owned() });
+        }
         self.admit_writes(&route, scope, ops).await?;
         if ops.iter().any(|op| op.filter().is_some_and(has_wide_bounds)) {
             let what = "a change is selected by integers from 2^53 on";

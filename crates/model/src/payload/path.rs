@@ -85,6 +85,17 @@ impl Path {
     pub fn any<'v>(&self, object: &'v Map<String, Value>, visit: &mut dyn FnMut(&'v Value) -> bool) -> bool {
         object.get(&self.first).is_some_and(|value| any_below(value, &self.rest, visit))
     }
+
+    /// The strings at this path, including those in a list.
+    pub fn strings<'v>(&self, object: &'v Map<String, Value>) -> Vec<&'v str> {
+        let mut strings = Vec::new();
+        self.any(object, &mut |value| {
+            let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+            strings.extend(values.iter().filter_map(Value::as_str));
+            false
+        });
+        strings
+    }
 }
 
 fn any_below<'v>(value: &'v Value, path: &[Segment], visit: &mut dyn FnMut(&'v Value) -> bool) -> bool {

@@ -325,6 +325,7 @@ async fn vectors_of_all_kinds_are_stored_searched_and_survive_a_restart() {
         with_payload: PayloadSelector::None,
         with_vectors: VectorSelector::None,
         with_prefetch_scores: false,
+        highlight: None,
     };
     for _ in 0..2 {
         let found =

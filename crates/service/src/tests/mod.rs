@@ -198,6 +198,7 @@ fn nearest(target: Target) -> QueryRequest {
         with_payload: PayloadSelector::None,
         with_vectors: VectorSelector::None,
         with_prefetch_scores: false,
+        highlight: None,
     }
 }
 

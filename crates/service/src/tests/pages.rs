@@ -68,8 +68,9 @@ fn levels(target: &[f32]) -> Vec<(&'static str, QueryLevel)> {
 async fn page(fixture: &Fixture, level: &QueryLevel, offset: usize, limit: usize) -> Vec<ScoredPoint> {
     let root = QueryLevel { limit, ..level.clone() };
     let (with_payload, with_vectors) = (PayloadSelector::None, VectorSelector::None);
-    let hits =
-        fixture.query(QueryRequest { root, offset, with_payload, with_vectors, with_prefetch_scores: false }).await;
+    let hits = fixture
+        .query(QueryRequest { root, offset, with_payload, with_vectors, with_prefetch_scores: false, highlight: None })
+        .await;
     let is_ascending = level.using == "b";
     assert!(hits.is_sorted_by(|a, b| if is_ascending { a.score <= b.score } else { a.score >= b.score }));
     hits

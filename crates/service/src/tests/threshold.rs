@@ -68,6 +68,7 @@ async fn answers(fixture: &Fixture, target: &[f32], options: &SearchOptions) -> 
             with_payload: with_payload.clone(),
             with_vectors: with_vectors.clone(),
             with_prefetch_scores: false,
+            highlight: None,
         };
         answers.push(ids(fixture.query(request).await));
     }

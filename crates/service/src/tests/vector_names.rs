@@ -63,7 +63,18 @@ impl Fixture {
         let (with_payload, with_vectors) = (PayloadSelector::None, VectorSelector::None);
         Ok(self
             .service
-            .query("c", QueryRequest { root, offset: 0, with_payload, with_vectors, with_prefetch_scores: false }, READ)
+            .query(
+                "c",
+                QueryRequest {
+                    root,
+                    offset: 0,
+                    with_payload,
+                    with_vectors,
+                    with_prefetch_scores: false,
+                    highlight: None,
+                },
+                READ,
+            )
             .await?
             .len())
     }

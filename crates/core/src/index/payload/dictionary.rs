@@ -8,6 +8,7 @@ use roaring::RoaringBitmap;
 use super::pairs::{Pair, Pairs, Seek};
 use crate::index::checkpoint::array;
 use crate::index::pager::{Fill, Placement, Ragged, Usage};
+use crate::text::FuzzyWord;
 
 /// A value with more slots gets a set, which takes some hundred bytes, and is always in memory.
 const FEW_MAX: usize = 32;
@@ -222,6 +223,16 @@ impl Dictionary {
     pub(super) fn beginning_with(&self, first: &[u8]) -> RoaringBitmap {
         let numbers = self.order.iter_from(self.find(first).0).map(|pair| pair.number);
         union(numbers.take_while(|number| self.key(*number).starts_with(first)).map(|number| self.posting_of(number)))
+    }
+
+    /// The numbers of the values that match a word with typos.
+    pub(super) fn similar(&self, word: &FuzzyWord) -> Vec<u32> {
+        word.search(|from| {
+            let number = self.order.get(self.find(from).0)?.number;
+            // Without this check, corrupted values could make the search go round in circles.
+            let key = Some(self.key(number)).filter(|key| *key >= from)?;
+            Some((str::from_utf8(key).ok()?, number))
+        })
     }
 
     /// The first 8 bytes and the number of each value of which these are in `prefixes`, ascending.

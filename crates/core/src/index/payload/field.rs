@@ -19,6 +19,7 @@ use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues, Values, is_plain};
 use super::token_index::{Bm25Scoring, TextStats, TokenIndex};
 use crate::index::pager::{Fill, Placement, Usage};
+use crate::text::FuzzyWord;
 
 /// A field index of one shard.
 ///
@@ -388,7 +389,14 @@ impl FieldIndex {
             Predicate::Match(Match::Prefix(prefix)) => {
                 Answer::sure(lookup.dictionary.beginning_with(prefix.as_bytes()) & within)
             }
-            Predicate::Match(Match::Text(_) | Match::TextAny(_) | Match::Phrase(_) | Match::Substring(_))
+            Predicate::Match(
+                Match::Text(_)
+                | Match::TextAny(_)
+                | Match::FuzzyText(_)
+                | Match::FuzzyTextAny(_)
+                | Match::Phrase(_)
+                | Match::Substring(_),
+            )
             | Predicate::DatetimeRange(_) => {
                 let passing = lookup.dictionary.iter().filter(|(key, _)| str::from_utf8(key).is_ok_and(passes));
                 Answer::sure(union(passing.map(|(_, posting)| posting)) & within)
@@ -521,6 +529,9 @@ impl FieldIndex {
         match predicate {
             Predicate::Match(Match::Text(query)) => Answer::sure(words.with_all(&self.query_tokens(query), within)),
             Predicate::Match(Match::TextAny(query)) => Answer::sure(words.with_any(&self.query_tokens(query), within)),
+            Predicate::Match(fuzzy @ (Match::FuzzyText(query) | Match::FuzzyTextAny(query))) => {
+                Answer::sure(words.with_similar(self.query_tokens(query), matches!(fuzzy, Match::FuzzyText(_)), within))
+            }
             Predicate::Match(Match::Phrase(query)) if self.spec.has_phrases() => {
                 Answer::sure(words.with_phrase(&self.document_tokens(query), within))
             }
@@ -577,6 +588,21 @@ impl FieldIndex {
             _ => return None,
         };
         Some(Order { ordered, of })
+    }
+
+    /// The tokens that differ from that of `word` by up to `edits`, with their numbers of slots among `within`. Returns `None` if the
+    /// word is too short for that many edits, or if this is no text index.
+    pub fn similar_tokens(
+        &self,
+        word: &str,
+        edits: usize,
+        within: Option<&RoaringBitmap>,
+    ) -> Option<Vec<(String, u64)>> {
+        let (Kind::Text(words), Ok([token])) = (&self.kind, <[String; 1]>::try_from(self.query_tokens(word))) else {
+            return None;
+        };
+        let word = FuzzyWord::new(token);
+        (edits <= word.edits_max()).then(|| words.similar_tokens(&word.limited(edits), within))
     }
 
     /// The statistics for a text query. `None`: not a text index with `scoring`.

@@ -121,6 +121,8 @@ fn any_predicate() -> impl Strategy<Value = Predicate> {
         texts().prop_map(Match::ExceptKeyword),
         any_text().prop_map(Match::Text),
         any_text().prop_map(Match::TextAny),
+        any_text().prop_map(Match::FuzzyText),
+        any_text().prop_map(Match::FuzzyTextAny),
         any_text().prop_map(Match::Phrase),
         any_text().prop_map(|text| Match::Prefix(text.chars().take(2).collect())),
         any_text().prop_map(|text| Match::Substring(text.chars().skip(1).take(3).collect())),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::dictionary::{Dictionary, Posting, union};
 use super::lookup::Value;
 use crate::index::pager::{Fill, Placement, Ragged, Usage};
+use crate::text::FuzzyWord;
 
 /// Separates the elements of an array of texts.
 pub(super) const ELEMENT_END: u32 = u32::MAX;
@@ -159,6 +160,30 @@ impl TokenIndex {
     /// Slots among `within` with a text that has one of `tokens`.
     pub(super) fn with_any(&self, tokens: &[String], within: &RoaringBitmap) -> RoaringBitmap {
         union(tokens.iter().map(|token| self.dictionary.posting(token.as_bytes()))) & within
+    }
+
+    /// Like [`TokenIndex::with_all`] or [`TokenIndex::with_any`], for tokens that may have typos.
+    pub(super) fn with_similar(&self, tokens: Vec<String>, needs_all: bool, within: &RoaringBitmap) -> RoaringBitmap {
+        let similar = Vec::from_iter(tokens.into_iter().map(|token| self.dictionary.similar(&FuzzyWord::new(token))));
+        let slots =
+            similar.iter().map(|numbers| union(numbers.iter().map(|number| self.dictionary.posting_of(*number))));
+        let mut found = slots.reduce(|a, b| if needs_all { a & b } else { a | b }).unwrap_or_default() & within;
+        if needs_all && !found.is_disjoint(&self.several) {
+            let has_all =
+                |element: &[u32]| similar.iter().all(|numbers| numbers.iter().any(|one| element.contains(one)));
+            found.retain(|slot| self.texts.get(slot).split(|number| *number == ELEMENT_END).any(has_all));
+        }
+        found
+    }
+
+    /// The other tokens that match a word with typos, with their numbers of slots among `within`.
+    pub(super) fn similar_tokens(&self, word: &FuzzyWord, within: Option<&RoaringBitmap>) -> Vec<(String, u64)> {
+        let counted = self.dictionary.similar(word).into_iter().map(|number| {
+            let posting = self.dictionary.posting_of(number);
+            let count = within.map_or_else(|| posting.len(), |within| posting.len_within(within));
+            (String::from_utf8_lossy(self.dictionary.key(number)).into_owned(), count)
+        });
+        counted.filter(|(token, count)| *count > 0 && token != word.as_str()).collect()
     }
 
     /// Slots among `within` with a text that has `tokens` one after another. Needs `keeps_order`.

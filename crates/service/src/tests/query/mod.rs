@@ -136,6 +136,7 @@ fn request(root: QueryLevel, offset: usize) -> QueryRequest {
         with_payload: PayloadSelector::None,
         with_vectors: VectorSelector::None,
         with_prefetch_scores: false,
+        highlight: None,
     }
 }
 

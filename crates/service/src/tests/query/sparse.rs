@@ -138,7 +138,9 @@ async fn texts_are_ranked_by_bm25() {
         let of = |id, text: &str| point(id, &[("", dense([id as f32, 0.0]))], json!({"text": text}));
         let points = vec![of(1, "red fish"), of(2, "blue blue fish, red"), of(3, "a boat"), of(4, ""), of(5, "fish")];
         let fixture = Fixture::new(shard_number, points).await;
-        let ask = |query: &str| level(Ranking::Text { query: query.to_owned(), k: 1.2, b: 0.75 }).using("text");
+        let ask = |query: &str| {
+            level(Ranking::Text { query: query.to_owned(), k: 1.2, b: 0.75, is_fuzzy: false }).using("text")
+        };
         // Four texts with tokens, 9 tokens in all; `blue` is in one, `red` in two.
         let average = 9.0 / 4.0;
         let norm = |len: f32| 1.2 * (0.25 + 0.75 * len / average);
@@ -153,7 +155,7 @@ async fn texts_are_ranked_by_bm25() {
         check(&fixture.run(ask("red blue").among(must(has_id([1, 3])))).await, &want[1..]);
         check(&fixture.run(ask("red blue").over([downwards().limit(1)])).await, &want[1..]);
         check(&fixture.run(upwards().over([ask("red blue")])).await, &[(2, 2.0), (1, 1.0)]);
-        let flat = level(Ranking::Text { query: "red".to_owned(), k: 0.0, b: 0.0 }).using("text");
+        let flat = level(Ranking::Text { query: "red".to_owned(), k: 0.0, b: 0.0, is_fuzzy: false }).using("text");
         check(&fixture.run(flat).await, &[(1, ln(2.0)), (2, ln(2.0))]);
         assert!(fixture.run(ask("green")).await.is_empty() && fixture.run(ask("")).await.is_empty());
         let failure = fixture.failure(ask("red").using("n")).await;

@@ -1,0 +1,88 @@
+//! Turns the texts of BM25 queries into sparse vectors.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quiver_cluster::Collection;
+use quiver_core::index::Stop;
+use quiver_core::text::{WordSearch, words_to_correct};
+use quiver_model::inference::Inference;
+use quiver_model::{SparseVector, Vector};
+
+use crate::inference::{Pending, bm25_text, options_for, wrong_input};
+use crate::route::CollectionRoute;
+use crate::{Engine, Error, ReadOptions};
+
+/// Longer texts are tokenized on the search pool.
+const INLINE_BYTES_MAX: usize = 4 << 10;
+
+/// A text as one set of options tokenizes it.
+pub(super) struct WordQuery {
+    pub(super) search: WordSearch,
+    exact: SparseVector,
+    token_count: usize,
+    /// The words that may have typos, each with its own vector.
+    pub(super) words: Vec<(String, SparseVector)>,
+}
+
+impl Engine {
+    /// Replaces the texts that `infer_targets` has left. It reads the shards, so it comes after the read barrier.
+    pub(super) async fn weigh_words(
+        &self,
+        route: &CollectionRoute,
+        pending: Vec<Pending<'_>>,
+        options: ReadOptions,
+    ) -> Result<(), Error> {
+        for (using, vector) in pending {
+            let Vector::Pending(inference) = std::mem::replace(vector, Vector::Dense(Vec::new())) else { continue };
+            let model = inference.model.clone();
+            let queries = if bm25_text(&inference.input)?.len() <= INLINE_BYTES_MAX {
+                word_queries(route.collections(), using, &inference)?
+            } else {
+                let (collections, using) = (route.collections().to_vec(), using.to_owned());
+                let job = move |_: &Stop| word_queries(&collections, &using, &inference);
+                self.shared.pool.run_one(&route.context.admission, "tokenizing", options.deadline, job).await?
+            };
+            let mut weights: BTreeMap<u32, f32> = BTreeMap::new();
+            for query in queries {
+                route.context.trace.note_tokens(&model, query.token_count as u64);
+                for (index, weight) in
+                    self.corrections(route, using, &query, options).await?.into_iter().chain(query.exact.iter())
+                {
+                    let sum = weights.entry(index).or_default();
+                    *sum = f32::min(*sum + weight, 1.0);
+                }
+            }
+            *vector = Vector::Sparse(SparseVector::new(weights.into_iter().collect()).unwrap_or_default());
+            // A large batch must not keep other requests from this thread.
+            tokio::task::consume_budget().await;
+        }
+        Ok(())
+    }
+}
+
+/// One for each distinct set of options among the collections. A query of several collections has the tokens of all.
+pub(super) fn word_searches(
+    collections: &[Arc<Collection>],
+    using: &str,
+    text: &Inference,
+) -> Result<Vec<WordSearch>, Error> {
+    let mut distinct = Vec::new();
+    for options in collections.iter().map(|one| options_for(&one.config, using, &text.options)) {
+        if !distinct.contains(&options) {
+            distinct.push(options);
+        }
+    }
+    distinct.iter().map(|options| WordSearch::new(options).map_err(wrong_input)).collect()
+}
+
+fn word_queries(collections: &[Arc<Collection>], using: &str, inference: &Inference) -> Result<Vec<WordQuery>, Error> {
+    let text = bm25_text(&inference.input)?;
+    let query = |search: WordSearch| {
+        let (exact, token_count) = search.bm25.weigh_query(text);
+        let words = if search.fuzzy_fields.is_empty() { Vec::new() } else { words_to_correct(text) };
+        let words = words.into_iter().map(|word| (word.to_owned(), search.bm25.query(word)));
+        WordQuery { words: words.filter(|(_, vector)| !vector.is_empty()).collect(), search, exact, token_count }
+    };
+    Ok(word_searches(collections, using, inference)?.into_iter().map(query).collect())
+}

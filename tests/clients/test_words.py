@@ -1,0 +1,170 @@
+"""docs/text.md: the BM25 options of a collection, typos and highlights."""
+
+import jwt
+import pytest
+from conftest import connect
+from qdrant_client import QdrantClient, models
+from quiver_server import Server
+from rest_calls import Refused, call
+
+TEXTS = [
+    "A violin is a musical instrument.",
+    "The planet has two moons.",
+    "Planes, planes and more planes.",
+    "Error E1042 happened in 2024.",
+    "Die Häuser in Köln.",
+    "パッケージをインストールする。",
+    "Which instruments measure pressure?",
+]
+OPTIONS = {"tokenizer": "multilingual", "keep_numbers": True, "language": ["english", "german"], "fuzzy": True}
+INDEX = {"type": "text", "tokenizer": "multilingual", "scoring": True}
+
+
+def create(server, name, texts=TEXTS, options=OPTIONS, index=INDEX):
+    metadata = {"inference_models": {"words": "qdrant/bm25"}, "inference_options": {"words": options}}
+    call(server, "PUT", f"/collections/{name}", {"sparse_vectors": {"words": {"modifier": "idf"}}, "metadata": metadata, "shard_number": 3})
+    if index:
+        call(server, "PUT", f"/collections/{name}/index?wait=true", {"field_name": "text", "field_schema": index})
+    points = [{"id": at, "vector": str(text), "payload": {"text": text, "n": at}} for at, text in enumerate(texts)]
+    call(server, "PUT", f"/collections/{name}/points?wait=true", {"points": points})
+    return name
+
+
+@pytest.fixture(scope="module")
+def words(server):
+    yield create(server, "words")
+    call(server, "DELETE", "/collections/words")
+
+
+@pytest.fixture(scope="module")
+def client(server, transport):
+    connected = connect(server, transport, cloud_inference=True)
+    yield connected
+    connected.close()
+
+
+def query(server, name, **body):
+    return call(server, "POST", f"/collections/{name}/points/query", body)["points"]
+
+
+def ids(server, name, **body):
+    return [hit["id"] for hit in query(server, name, **body)]
+
+
+def matching(**match):
+    return {"must": [{"key": "text", "match": match}]}
+
+
+def marked(hit):
+    return [hit["highlight"]["fragment"][one["start"] : one["end"]] for one in hit["highlight"]["matches"]]
+
+
+@pytest.mark.parametrize(
+    "text, want",
+    [
+        ("musicla instrumnet", [0, 6]),
+        ("voilin", [0]),
+        ("voilni", []),
+        ("insturmnet violin", [0, 6]),
+        ("mons", []),
+        ("planet", [1, 2]),
+        ("E1042", [3]),
+        ("E1043", []),
+        ("2024", [3]),
+        ("Haus", [4]),
+        ("Häuesr", [4]),
+        ("インストール", [5]),
+    ],
+)
+def test_texts_follow_the_options_of_their_collection(client, words, text, want):
+    for model in ["", "qdrant/bm25"]:
+        assert [hit.id for hit in client.query_points(words, models.Document(text=text, model=model), using="words").points] == want
+
+
+def test_a_corrected_word_scores_as_the_right_one_and_a_query_can_turn_corrections_off(server, words):
+    exact = {"model": "", "options": {"fuzzy": False}}
+    right = query(server, words, query=exact | {"text": "musical instrument"})
+    assert query(server, words, query={"text": "musicla instrumnet"}) == right == query(server, words, query={"text": "musical instrument"})
+    assert query(server, words, query=exact | {"text": "musicla instrumnet"}) == []
+
+
+def test_groups_and_text_queries_correct_typos(server, words):
+    groups = call(server, "POST", f"/collections/{words}/points/query/groups", {"query": {"text": "voilin"}, "group_by": "n"})
+    assert [group["id"] for group in groups["groups"]] == [0]
+    assert ids(server, words, using="text", query={"text": "voilin"}) == []
+    corrected = query(server, words, using="text", query={"text": {"query": "voilin", "fuzzy": True}})
+    assert corrected == query(server, words, using="text", query={"text": "violin"}) != []
+
+
+def test_each_of_several_collections_is_searched_with_its_own_options(server, words, name):
+    create(server, name, ["Häuser"], options={"language": "none"})
+    assert {hit["collection"] for hit in query(server, f"{words}%7C{name}", query={"text": "Häuser"})} == {words, name}
+
+
+@pytest.mark.parametrize("index", [None, "keyword", INDEX])
+def test_conditions_tolerate_typos_with_any_index(server, name, index):
+    create(server, name, [*TEXTS, ["musical", "instrument"]], index=index)
+    for match, want in [
+        ({"text": "musicla instrumnet"}, [0]),
+        ({"text_any": "musicla instrumnet"}, [0, 6, 7]),
+        ({"text": "planet"}, [1, 2]),
+        ({"text": "e1043"}, []),
+        ({"text": "インストール"}, [5]),
+        ({"text": ""}, []),
+    ]:
+        assert ids(server, name, filter=matching(fuzzy=True, **match)) == want, match
+    assert ids(server, name, filter=matching(text="musicla", fuzzy=False)) == []
+
+
+def test_the_words_of_other_tenants_do_not_change_corrections():
+    key = "k" * 32
+    with Server() as server:
+        create(server, "c", ["instrument", "insturmnet", "insturmnet", "insturmnat"])
+        server.settings = {"SERVICE__API_KEY": key, "SERVICE__JWT_RBAC": "true"}
+        server.restart("term")
+        token = jwt.encode({"access": [{"collection": "c", "access": "r", "payload": {"n": 0}}]}, key)
+        client = QdrantClient(server.url, headers={"api-key": token}, cloud_inference=True, check_compatibility=False)
+        assert [hit.id for hit in client.query_points("c", models.Document(text="insturmnet", model="")).points] == [0]
+
+
+@pytest.mark.parametrize(
+    "body, want",
+    [
+        ({"query": {"text": "musicla instruments"}}, [["musical", "instrument"], ["instruments"]]),
+        ({"query": {"text": "Haus Koln"}}, [["Häuser", "Köln"]]),
+        ({"query": {"text": "インストール"}}, [["インストール"]]),
+        ({"filter": matching(text="moons")}, [["moons"]]),
+        ({"prefetch": {"query": {"text": "E1042"}}, "query": {"fusion": "rrf"}}, [["E1042"]]),
+        ({"limit": 2, "highlight": {"text": "planet"}}, [[], ["planet"]]),
+    ],
+)
+def test_highlights_mark_the_words_of_the_query(server, words, body, want):
+    hits = query(server, words, **{"highlight": {}} | body)
+    assert [marked(hit) for hit in hits] == want
+    assert not any("payload" in hit for hit in hits)
+
+
+def test_the_fragment_has_the_most_distinct_words_and_is_not_changed(server, name):
+    text = "🙂 kettle kettle kettle " + "filler " * 50 + "🙂 <b>kettle</b> & warranty " + "filler " * 50
+    create(server, name, [text, {"kettle": 1}])
+    hit, other = query(server, name, highlight={"text": "kettle warranty", "max_chars": 50}, with_payload=["n"])
+    assert hit["highlight"]["fragment"] == "🙂 <b>kettle</b> & warranty filler filler"
+    assert text[hit["highlight"]["offset"] :].startswith(hit["highlight"]["fragment"])
+    assert (marked(hit), hit["payload"], "highlight" in other) == (["kettle", "warranty"], {"n": 0}, False)
+
+
+@pytest.mark.parametrize(
+    "path, body, why",
+    [
+        ("query", {"highlight": {}}, "400.*highlight.text"),
+        ("query", {"highlight": {"text": "a", "max_chars": 0}}, "422.*highlight.max_chars"),
+        ("query", {"filter": matching(phrase="a", fuzzy=True)}, "422.*`text` or `text_any`"),
+        ("query", {"filter": matching(text="a" * 513, fuzzy=True)}, "422.*512 bytes"),
+        ("query", {"query": {"text": "a", "model": "", "options": {"fuzzy": 2}}}, "400.*`fuzzy` must be"),
+        ("query", {"query": {"text": "a", "model": "bm25", "options": {"language": []}}, "using": "words"}, "400.*1 to 8 names"),
+        ("delete", {"filter": matching(text="planet", fuzzy=True)}, "501.*filter of a write"),
+    ],
+)
+def test_wrong_requests_are_refused(server, words, path, body, why):
+    with pytest.raises(Refused, match=why):
+        call(server, "POST", f"/collections/{words}/points/{path}", body)
