@@ -53,6 +53,9 @@ service:
   slow_query_secs: 1.2
   # Enable CORS, which allows web pages from any origin to use the REST API.
   enable_cors: false
+  # Public host names of this server, such as db.example.com or *.example.com. If there are any, a server without keys
+  # refuses all other public names, which prevents DNS rebinding. Pages on these hosts may use MCP. See docs/secure.md.
+  allowed_hosts: []
   # Serve the web console at /dashboard.
   enable_static_content: true
   # Reject requests that contain unknown fields or parameters. If false, the response contains a warning instead.

@@ -13,7 +13,7 @@ use quiver_api::auth::Keys;
 use quiver_api::connections::ConnectionLimit;
 use quiver_api::grpc::{self, GrpcSettings};
 use quiver_api::responses::Responses;
-use quiver_api::rest::{self, Console, RestSettings};
+use quiver_api::rest::{self, Console, Hosts, RestSettings};
 use quiver_api::tokens::Issuer;
 use quiver_core::distance::Simd;
 use quiver_peer::PeerTls;
@@ -136,7 +136,7 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
     let responses = responses(&config, &service, audit.as_ref(), traces.as_ref());
     let keys = keys(&config).await;
     let shared = (build, responses.clone(), keys.clone(), audit.as_ref());
-    let settings = rest_settings(&config.service, node_id, exporter, &is_ready, &service, shared);
+    let settings = rest_settings((&config.service, rest_address), node_id, exporter, &is_ready, &service, shared);
     if settings.console.is_served() {
         tracing::info!(url = %console_url(rest_address, config.service.enable_tls), "serving the console");
     }
@@ -284,7 +284,7 @@ fn responses(
 }
 
 fn rest_settings(
-    settings: &Listen,
+    (settings, address): (&Listen, SocketAddr),
     node_id: Uuid,
     exporter: Exporter,
     is_ready: &Arc<AtomicBool>,
@@ -299,6 +299,7 @@ fn rest_settings(
         keys,
         refuses_unknown_fields: settings.refuse_unknown_fields,
         is_cors_enabled: settings.enable_cors,
+        hosts: Hosts { allowed: settings.allowed_hosts.clone(), listener: Some(address) },
         metrics: Arc::new(move || exporter.render()),
         not_ready_reason: Arc::new(move || match is_ready.load(Ordering::Acquire) {
             true => service.not_ready_reason(),

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import subprocess
 import urllib.error
 import urllib.request
 
@@ -12,6 +13,7 @@ from mcp import ClientSession, McpError
 from mcp.client.streamable_http import streamable_http_client
 from model_samples import MINILM, RERANKER
 from quiver_server import Server
+from rest_calls import call
 
 KEY, READER = "k" * 32, "r" * 32
 
@@ -69,13 +71,74 @@ def test_what_is_stored_is_found_by_its_meaning(guarded):
     assert found(tool(guarded, "search", collection=name, query="invoices", fields={"source": "home"})) == [cat]
     want = [{"id": cat, "payload": {"source": "home", "text": "The cat sleeps on the sofa."}}]
     assert tool(guarded, "fetch", collection=name, ids=[cat, 7]) == {"passages": want}
-    listed = {"name": name, "entries": 2, "searchable_by_text": True, "indexed_fields": []}
+    listed = {"name": name, "entries": 2, "searchable_by_text": True, "indexed_fields": ["heading", "text"]}
     assert tool(guarded, "list_collections", containing="notes") == {"collections": [listed], "not_shown": 0}
 
 
 def test_a_server_without_models_finds_words(server, name):
     tool(server, "store", collection=name, text="Foxes are red.", id=1)
     assert found(tool(server, "search", collection=name, query="a fox")) == [1]
+
+
+def test_schemas_have_only_what_strict_providers_accept(server):
+    def check(schema):
+        assert set(schema) <= {"type", "description", "properties", "required", "items", "anyOf"}
+        if "anyOf" in schema:
+            parts = schema["anyOf"]
+        elif schema["type"] == "object":
+            assert schema["properties"]
+            parts = schema["properties"].values()
+        else:
+            assert isinstance(schema["type"], str)
+            parts = [schema["items"]] if schema["type"] == "array" else []
+        for part in parts:
+            check(part)
+
+    tools = in_session(server, KEY, lambda session: session.list_tools()).tools
+    for one in tools:
+        check(one.inputSchema)
+    assert [one.inputSchema.get("required") for one in tools] == [None, ["collection", "query"], ["collection", "ids"], ["collection", "text"]]
+
+
+def test_a_model_in_strict_mode_may_send_every_argument(server, name):
+    year = {"name": "year", "value": 2020}
+    red = tool(server, "store", collection=name, text="a fox", id="", fields=[year, {"name": "color", "value": "red"}])["id"]
+    assert tool(server, "store", collection=name, text="a fox", id=None, fields=None)["id"] != red
+    assert found(tool(server, "search", collection=name, query="fox", limit=None, fields=[year, {"name": "color", "value": ["red", "gray"]}])) == [red]
+    assert "`year` twice" in tool(server, "search", collection=name, query="fox", fields=[year, year])
+
+
+def test_stored_words_are_found_and_highlighted(server, name):
+    tool(server, "store", collection=name, text="🎻 <b>Musical</b> instruments of 1742, in a café. 東京に行きます。")
+    for query, words in [("musicla instrument", ["Musical", "instruments"]), ("1742", ["1742"]), ("cafe", ["café"]), ("東京", ["東京"])]:
+        [highlight] = [passage["highlight"] for passage in tool(server, "search", collection=name, query=query)["passages"]]
+        assert [highlight["fragment"][match["start"] : match["end"]] for match in highlight["matches"]] == words
+
+
+def test_store_and_import_set_up_the_same_word_search(server, name, tmp_path):
+    def word_search(collection):
+        info = call(server, "GET", f"/collections/{collection}")
+        options = info["config"]["metadata"]["inference_options"]["words"]
+        return options, [info["payload_schema"][field]["params"] for field in options["fuzzy"]["fields"]]
+
+    (tmp_path / "a.txt").write_text("Foxes are red.")
+    subprocess.run([server.binary, "import", name, tmp_path / "a.txt", "--url", server.url], check=True)
+    tool(server, "store", collection=f"{name}-stored", text="Foxes are red.")
+    assert word_search(f"{name}-stored") == word_search(name)
+
+
+@pytest.mark.parametrize("languages, is_reranked", [([None, "English", ["en"]], True), (["german"], False), (["english", ["english", "german"]], False)])
+def test_an_english_reranker_reads_only_english_collections(guarded, name, languages, is_reranked):
+    names = [f"{name}-{at}" for at in range(len(languages))]
+    with httpx.Client(base_url=f"{guarded.url}/collections", headers={"api-key": KEY}, timeout=60) as http:
+        for one, language in zip(names, languages, strict=True):
+            metadata = {"inference_models": {"words": "qdrant/bm25"}, "inference_options": {"words": {"language": language}}}
+            http.put(one, json={"sparse_vectors": {"words": {}}, "metadata": metadata}).raise_for_status()
+            tool(guarded, "store", collection=one, text="Berlin")
+        plain = http.post(f"{'|'.join(names)}/points/query", json={"query": {"text": "Berlin", "model": ""}}).json()["result"]["points"][0]
+    best = tool(guarded, "search", collection="|".join(names), query="Berlin")["passages"][0]
+    assert (best["score"] != plain["score"]) == is_reranked
+    assert best["highlight"]["matches"] == [{"start": 0, "end": 6}]
 
 
 def test_rights_are_those_of_the_key_or_token(guarded):

@@ -69,6 +69,7 @@ fn rest_settings(is_ready: Arc<AtomicBool>) -> RestSettings {
         keys: Keys::default(),
         refuses_unknown_fields: false,
         is_cors_enabled: true,
+        hosts: rest::Hosts::default(),
         metrics: Arc::new(|| "the_metrics 1\n".to_owned()),
         not_ready_reason: Arc::new(move || (!is_ready.load(Ordering::Relaxed)).then_some("not ready")),
         node_id: "the-node".to_owned(),

@@ -141,6 +141,13 @@ impl ApiError {
         let text = "Forbidden: web pages of other origins cannot change anything here (service.enable_cors)";
         ApiError::new(Kind::Forbidden, text.to_owned())
     }
+    /// A request names a host that `service.allowed_hosts` would have to list.
+    pub fn foreign_host(why: impl std::fmt::Display) -> ApiError {
+        ApiError::new(
+            Kind::Forbidden,
+            format!("Forbidden: {why}; if the host is yours, add it to service.allowed_hosts"),
+        )
+    }
     /// `Timeout: ...`.
     pub fn timeout(text: impl std::fmt::Display) -> ApiError {
         ApiError::new(Kind::Timeout, format!("Timeout: {text}"))

@@ -1,5 +1,6 @@
 //! Checks what the types of settings do not: ranges, and settings that need or exclude each other.
 
+use quiver_api::rest::Hosts;
 use quiver_service::AllowedHost;
 use quiver_tls::is_http;
 use tracing_subscriber::EnvFilter;
@@ -74,6 +75,9 @@ pub(super) fn check(config: &Config) -> Result<(), (&'static str, String)> {
     }
     if service.http_port != 0 && service.http_port == service.grpc_port {
         return Err(("service.grpc_port", format!("port {} is also service.http_port", service.grpc_port)));
+    }
+    for host in &service.allowed_hosts {
+        Hosts::check_entry(host).map_err(|why| ("service.allowed_hosts", why))?;
     }
     check_tokens(service)?;
     check_cluster(config)?;

@@ -121,6 +121,8 @@ pub struct Listen {
     pub slow_query_secs: f64,
     /// Allow REST calls from browsers of any origin.
     pub enable_cors: bool,
+    /// The public host names of a server without keys, and those of web pages that may use MCP.
+    pub allowed_hosts: Vec<String>,
     /// Serve the web console at `/dashboard`.
     pub enable_static_content: bool,
     /// Whether requests with fields that their operation does not know are refused. Otherwise the answer warns of them.
@@ -492,6 +494,7 @@ impl Default for Listen {
             drain_timeout_s: 30,
             slow_query_secs: 1.2,
             enable_cors: false,
+            allowed_hosts: Vec::new(),
             enable_static_content: true,
             refuse_unknown_fields: false,
             enable_tls: false,
@@ -594,6 +597,7 @@ impl std::fmt::Debug for Listen {
             .field("drain_timeout_s", &self.drain_timeout_s)
             .field("slow_query_secs", &self.slow_query_secs)
             .field("enable_cors", &self.enable_cors)
+            .field("allowed_hosts", &self.allowed_hosts)
             .field("enable_static_content", &self.enable_static_content)
             .field("refuse_unknown_fields", &self.refuse_unknown_fields)
             .field("enable_tls", &self.enable_tls)

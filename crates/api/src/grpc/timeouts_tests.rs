@@ -40,6 +40,7 @@ fn transports(service: &Service, request_timeout: Duration) -> (Router, PointsRp
         keys: Keys::default(),
         refuses_unknown_fields: false,
         is_cors_enabled: false,
+        hosts: rest::Hosts::default(),
         metrics: Arc::new(String::new),
         not_ready_reason: Arc::new(|| None),
         node_id: "the-node".to_owned(),

@@ -168,8 +168,8 @@ async fn check_caller(State(gate): State<Arc<Gate>>, mut request: Request, next:
     let extensions = request.extensions();
     let checked_origin = cross_origin::check(&gate.settings, need, &request);
     let service = async {
-        let caller = gate.settings.keys.caller(key, need)?;
         checked_origin?;
+        let caller = gate.settings.keys.caller(key, need)?;
         connections::admit(extensions, need).await?;
         Ok::<_, ApiError>(gate.service.for_caller(caller).await?)
     };

@@ -24,6 +24,7 @@ mod formula;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod groups;
+mod hosts;
 mod layers;
 mod mcp;
 mod memory;
@@ -53,6 +54,7 @@ mod vectors;
 
 pub use audit::{AuditReader, TakeLine};
 pub use console::Console;
+pub use hosts::Hosts;
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -87,6 +89,8 @@ pub struct RestSettings {
     pub refuses_unknown_fields: bool,
     /// Whether web pages of any origin may call.
     pub is_cors_enabled: bool,
+    /// The host names under which the server may be used.
+    pub hosts: Hosts,
     /// The recorded metrics of the process, in Prometheus' text format.
     pub metrics: Arc<dyn Fn() -> String + Send + Sync>,
     /// The reason why `/readyz` fails, or `None` if the node is ready.
@@ -130,7 +134,7 @@ fn router_of(rest: Rest, service: Service) -> Router {
     let needs: Vec<_> = needs.chain(unimplemented::needs()).chain(console::needs()).collect();
     let paths = Paths::new(&needs.iter().map(|(path, method, _)| (*path, method.clone())).collect::<Vec<_>>());
     let routes = console::add_routes(unimplemented::add_routes(routes(operations)));
-    let routes = routes.route("/mcp", get(mcp::only_post).delete(mcp::only_post));
+    let routes = routes.route(mcp::PATH, get(mcp::only_post).delete(mcp::only_post));
     let routes = routes.fallback(not_found).method_not_allowed_fallback(not_found);
     layers::wrap(routes, rest, service, Needs::new(needs.into_iter()), paths)
 }

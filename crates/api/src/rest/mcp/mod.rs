@@ -2,6 +2,9 @@
 //!
 //! Its `tools` are calls of the REST API with the caller's key, so rights, limits, metrics and the audit log are the same.
 
+mod arguments;
+mod revision;
+mod rpc;
 mod tools;
 
 use std::sync::Arc;
@@ -11,33 +14,21 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use quiver_service::Need;
-use serde::Deserialize;
 use serde_json::{Value, json};
 use tower::ServiceExt;
 
-use super::{Rest, cross_origin};
+use self::revision::{Era, REVISIONS};
+use self::rpc::{Error, INVALID_PARAMS, METHOD_NOT_FOUND, Message, reply};
+use super::Rest;
 use crate::connections::ConnectionState;
 use crate::status::ApiError;
 
-/// The revisions of the protocol that are spoken, the newest first.
-const REVISIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
+pub(super) const PATH: &str = "/mcp";
+
 /// A message has a text to store at most.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
-
-const PARSE_ERROR: i32 = -32700;
-const METHOD_NOT_FOUND: i32 = -32601;
-const INVALID_PARAMS: i32 = -32602;
-
-#[derive(Deserialize)]
-struct Message {
-    /// Notifications have none.
-    id: Option<Value>,
-    /// Responses have none.
-    method: Option<String>,
-    #[serde(default)]
-    params: Value,
-}
+/// How long clients may cache the descriptions of the server and its tools, which only an upgrade changes.
+const CACHE_MS: u32 = 300_000;
 
 /// The REST API, as the sender of a message may call it.
 struct Api {
@@ -53,21 +44,22 @@ struct Refusal {
 }
 
 pub(super) async fn serve(State(rest): State<Rest>, request: Request) -> Result<Response, ApiError> {
-    cross_origin::check(&rest.settings, Need::WritePoints, &request)?;
     let (sender, body) = request.into_parts();
     let router = rest.api.clone().ok_or_else(|| ApiError::internal("a tool has called MCP"))?;
     let api = Api { router, headers: sender.headers, connection: sender.extensions.get().cloned() };
     let body = tokio::time::timeout(rest.settings.request_timeout, to_bytes(body, MESSAGE_BYTES_MAX)).await;
     let body = body.map_err(|_| ApiError::timeout("the message did not arrive"))?;
     let body = body.map_err(|error| ApiError::bad_request(format_args!("a message has at most 1 MiB: {error}")))?;
-    Ok(match serde_json::from_slice(&body) {
-        Ok(Message { id: Some(id), method: Some(method), params }) => {
-            reply(id, answer(&api, &method, params).await).into_response()
+    let message = match Message::parse(&body) {
+        Ok(message) => message,
+        Err(error) => return Ok(reply(None, Err(error))),
+    };
+    Ok(match (revision::check(&api.headers, &message), message) {
+        (Ok(era), Message { id: id @ Some(_), method: Some(method), params }) => {
+            reply(id, answer(&api, era, &method, params).await)
         }
-        Ok(_) => StatusCode::ACCEPTED.into_response(),
-        Err(error) => {
-            (StatusCode::BAD_REQUEST, reply(Value::Null, Err((PARSE_ERROR, error.to_string())))).into_response()
-        }
+        (Ok(_), _) => StatusCode::ACCEPTED.into_response(),
+        (Err(error), message) => reply(message.id, Err(error)),
     })
 }
 
@@ -76,36 +68,51 @@ pub(super) async fn only_post() -> impl IntoResponse {
     (StatusCode::METHOD_NOT_ALLOWED, [(header::ALLOW, "POST")])
 }
 
-fn reply(id: Value, outcome: Result<Value, (i32, String)>) -> axum::Json<Value> {
-    axum::Json(match outcome {
-        Ok(result) => json!({"jsonrpc": "2.0", "id": id, "result": result}),
-        Err((code, message)) => json!({"jsonrpc": "2.0", "id": id, "error": {"code": code, "message": message}}),
-    })
+async fn answer(api: &Api, era: Era, method: &str, params: Value) -> Result<Value, Error> {
+    let server = json!({"name": "quiver", "version": env!("CARGO_PKG_VERSION")});
+    let mut result = match (method, era) {
+        ("initialize", Era::Handshake) => json!({
+            "protocolVersion": revision::negotiate(&params["protocolVersion"]),
+            "capabilities": {"tools": {}},
+            "serverInfo": server,
+            "instructions": tools::INSTRUCTIONS,
+        }),
+        ("ping", Era::Handshake) => json!({}),
+        ("server/discover", Era::Stateless) => {
+            json!({"supportedVersions": REVISIONS, "capabilities": {"tools": {}}, "instructions": tools::INSTRUCTIONS})
+        }
+        ("tools/list", _) => json!({"tools": tools::described()}),
+        ("tools/call", _) => call_tool(api, params).await?,
+        _ => {
+            // To an older client, 404 would mean that its session has ended.
+            let status = if era == Era::Stateless { StatusCode::NOT_FOUND } else { StatusCode::OK };
+            let message = format!("there is no method `{method}` for this protocol version");
+            return Err(Error { status, ..Error::new(METHOD_NOT_FOUND, message) });
+        }
+    };
+    if era == Era::Stateless {
+        result["resultType"] = json!("complete");
+        result["_meta"] = json!({"io.modelcontextprotocol/serverInfo": server});
+        if method != "tools/call" {
+            result["ttlMs"] = json!(CACHE_MS);
+            result["cacheScope"] = json!("public");
+        }
+    }
+    Ok(result)
 }
 
-async fn answer(api: &Api, method: &str, params: Value) -> Result<Value, (i32, String)> {
-    match method {
-        "initialize" => Ok(json!({
-            "protocolVersion": REVISIONS.into_iter().find(|one| params["protocolVersion"] == *one).unwrap_or(REVISIONS[0]),
-            "capabilities": {"tools": {}},
-            "serverInfo": {"name": "quiver", "version": env!("CARGO_PKG_VERSION")},
-            "instructions": tools::INSTRUCTIONS,
-        })),
-        "ping" => Ok(json!({})),
-        "tools/list" => Ok(json!({"tools": tools::described()})),
-        "tools/call" => {
-            let name = params["name"].as_str().unwrap_or_default();
-            let arguments = params.get("arguments").filter(|given| !given.is_null()).cloned().unwrap_or(json!({}));
-            // A failure is a result, so that the language model reads it and can try again.
-            match tools::call(api, name, arguments).await {
-                Some(Ok(result)) => {
-                    Ok(json!({"content": [{"type": "text", "text": result.to_string()}], "structuredContent": result}))
-                }
-                Some(Err(why)) => Ok(json!({"content": [{"type": "text", "text": why.message}], "isError": true})),
-                None => Err((INVALID_PARAMS, format!("there is no tool `{name}`"))),
-            }
+async fn call_tool(api: &Api, params: Value) -> Result<Value, Error> {
+    let name = params["name"].as_str().unwrap_or_default();
+    let arguments = params.get("arguments").filter(|given| !given.is_null()).cloned().unwrap_or(json!({}));
+    // A failure is a result, so that the language model reads it and can try again.
+    match tools::call(api, name, arguments).await {
+        Some(Ok(result)) => {
+            Ok(json!({"content": [{"type": "text", "text": result.to_string()}], "structuredContent": result}))
         }
-        other => Err((METHOD_NOT_FOUND, format!("there is no method `{other}`"))),
+        Some(Err(why)) => Ok(json!({"content": [{"type": "text", "text": why.message}], "isError": true})),
+        None => {
+            Err(Error { status: StatusCode::OK, ..Error::new(INVALID_PARAMS, format!("there is no tool `{name}`")) })
+        }
     }
 }
 

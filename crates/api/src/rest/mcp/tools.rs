@@ -1,15 +1,12 @@
-//! The tools of the MCP server. The doc comments of their arguments are what a language model reads.
-
-use std::collections::BTreeMap;
+//! The tools of the MCP server.
 
 use axum::http::{Method, StatusCode};
+use quiver_model::collection::{NAME_SEPARATOR, NAMES_MAX};
 use schemars::JsonSchema;
-use schemars::generate::SchemaSettings;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
+use super::arguments::{Fetch, ListCollections, Search, Store, parsed, schema};
 use super::{Api, Refusal};
 
 pub(super) const INSTRUCTIONS: &str = "Quiver stores passages of text in collections, and finds them by their meaning and \
@@ -20,68 +17,12 @@ const COLLECTIONS_MAX: usize = 50;
 const HITS_MAX: usize = 50;
 /// What a reranker chooses from, unless more hits are wanted.
 const CANDIDATES_MIN: usize = 20;
-
-/// Lists the collections, with their number of entries, whether they can be searched by text, and their indexed fields.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct ListCollections {
-    /// Only collections whose name contains this.
-    #[serde(default)]
-    containing: String,
-}
-
-/// Finds the passages of a collection that best answer a question, the best first. Each comes with its id, and a payload
-/// with its text and source.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Search {
-    /// The name of a collection. To search several, join their names by `|`.
-    collection: String,
-    /// A question or description in plain words. Names and exact terms help.
-    query: String,
-    /// How many passages to return.
-    #[serde(default = "five")]
-    #[schemars(range(min = 1, max = HITS_MAX))]
-    limit: usize,
-    /// Only passages whose fields have exactly these values, such as {"source": "intro.md"}.
-    #[serde(default)]
-    fields: BTreeMap<String, Value>,
-}
-
-fn five() -> usize {
-    5
-}
-
-/// Reads entries of a collection by their ids, as search and store return them. Unknown ids are left out.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Fetch {
-    /// The name of a collection.
-    collection: String,
-    /// Texts or integers.
-    ids: Vec<Value>,
-}
-
-/// Stores a text so that search finds it, and returns its id. Creates the collection if there is none. Store one fact or
-/// paragraph at a time: only the beginning of a long text is found by its meaning.
-#[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-struct Store {
-    /// The name of a collection.
-    collection: String,
-    /// What to store.
-    text: String,
-    /// Any text, or an integer. An entry that has this id is replaced. Without one a new id is made.
-    id: Option<Value>,
-    /// Further fields to keep with the text, such as {"source": "meeting of 3 May"}.
-    #[serde(default)]
-    fields: Map<String, Value>,
-}
+/// The text indexes of these fields correct the typos of a query.
+const FUZZY_FIELDS: [&str; 2] = ["text", "heading"];
 
 pub(super) fn described() -> [Value; 4] {
     fn tool<T: JsonSchema>(name: &str, is_read_only: bool) -> Value {
-        let mut schema = SchemaSettings::draft2020_12().into_generator().into_root_schema_for::<T>();
-        schema.remove("title");
+        let mut schema = schema::<T>();
         let (description, annotations) = (schema.remove("description"), json!({"readOnlyHint": is_read_only}));
         json!({"name": name, "description": description, "inputSchema": schema, "annotations": annotations})
     }
@@ -128,14 +69,45 @@ async fn list_collections(api: &Api, arguments: Value) -> Result<Value, Refusal>
 async fn search(api: &Api, arguments: Value) -> Result<Value, Refusal> {
     let Search { collection, query, limit, fields } = parsed(arguments)?;
     let (limit, by_text) = (limit.min(HITS_MAX), json!({"text": query, "model": ""}));
-    let must: Vec<Value> = fields.iter().map(|(key, value)| json!({"key": key, "match": {"value": value}})).collect();
-    let mut body = json!({"query": by_text, "filter": {"must": must}, "limit": limit, "with_payload": true});
-    if let Some(reranker) = first_model(api, "reranker").await? {
+    let condition = |(key, value): (&String, &Value)| {
+        let kind = if value.is_array() { "any" } else { "value" };
+        json!({"key": key, "match": {kind: value}})
+    };
+    let must: Vec<Value> = fields.iter().map(condition).collect();
+    let mut body =
+        json!({"query": by_text, "filter": {"must": must}, "limit": limit, "with_payload": true, "highlight": {}});
+    if let Some(reranker) = reranker_for(api, &collection).await? {
         body["prefetch"] = json!({"query": by_text, "limit": limit.max(CANDIDATES_MIN)});
         body["query"]["model"] = reranker["name"].clone();
     }
     let found = api.call(Method::POST, &path(&collection, "/points/query"), body).await?;
     Ok(json!({"passages": entries(&found["points"])}))
+}
+
+/// The first reranker that can read the collections. Those that were trained on MS MARCO know only English.
+async fn reranker_for(api: &Api, collections: &str) -> Result<Option<Value>, Refusal> {
+    let is_english_only =
+        |model: &Value| model["name"].as_str().is_some_and(|name| name.to_lowercase().contains("ms-marco"));
+    let mut rerankers = models(api, "reranker").await?;
+    if rerankers.first().is_some_and(is_english_only) && !are_english(api, collections).await {
+        rerankers.retain(|model| !is_english_only(model));
+    }
+    Ok(rerankers.into_iter().next())
+}
+
+/// Whether the collections are known to name no other language. A tenant cannot know, because it may not read their settings.
+async fn are_english(api: &Api, collections: &str) -> bool {
+    for name in collections.splitn(NAMES_MAX, NAME_SEPARATOR) {
+        let Ok(info) = api.call(Method::GET, &path(name, ""), Value::Null).await else { return false };
+        for options in info["config"]["metadata"]["inference_options"].as_object().into_iter().flat_map(Map::values) {
+            let named = &options["language"];
+            let languages = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
+            if languages.iter().filter_map(Value::as_str).any(|one| !matches!(&*one.to_lowercase(), "english" | "en")) {
+                return false;
+            }
+        }
+    }
+    true
 }
 
 async fn fetch(api: &Api, arguments: Value) -> Result<Value, Refusal> {
@@ -147,53 +119,68 @@ async fn fetch(api: &Api, arguments: Value) -> Result<Value, Refusal> {
 
 async fn store(api: &Api, arguments: Value) -> Result<Value, Refusal> {
     let Store { collection, text, id, mut fields } = parsed(arguments)?;
-    let id = id.unwrap_or_else(|| Uuid::new_v4().to_string().into());
+    let id = id.filter(|id| id != "").unwrap_or_else(|| Uuid::new_v4().to_string().into());
     fields.insert("text".to_owned(), text.as_str().into());
     let (points, body) =
         (path(&collection, "/points?wait=true"), json!({"points": [{"id": id, "vector": text, "payload": fields}]}));
     match api.call(Method::PUT, &points, body.clone()).await {
         Err(refusal) if refusal.status == StatusCode::NOT_FOUND => {
-            match api.call(Method::PUT, &path(&collection, ""), text_collection(api).await?).await {
-                // With a conflict another call has made it.
-                Err(refusal) if refusal.status != StatusCode::CONFLICT => return Err(refusal),
-                _ => api.call(Method::PUT, &points, body).await?,
-            }
+            create(api, &collection).await?;
+            api.call(Method::PUT, &points, body).await?
         }
         stored => stored?,
     };
     Ok(json!({"id": id}))
 }
 
-/// The settings that `quiver import` gives a collection of texts, too.
+/// Creates a collection with the settings and indexes that `quiver import` gives to one of English texts.
+async fn create(api: &Api, collection: &str) -> Result<(), Refusal> {
+    match api.call(Method::PUT, &path(collection, ""), text_collection(api).await?).await {
+        // Another call has just created it.
+        Err(refusal) if refusal.status == StatusCode::CONFLICT => return Ok(()),
+        created => created?,
+    };
+    for field in FUZZY_FIELDS {
+        let schema = json!({"type": "text", "tokenizer": "word", "ascii_folding": true});
+        let index = json!({"field_name": field, "field_schema": schema});
+        api.call(Method::PUT, &path(collection, "/index?wait=true"), index).await?;
+    }
+    Ok(())
+}
+
 async fn text_collection(api: &Api) -> Result<Value, Refusal> {
+    let words = json!({
+        "tokenizer": "multilingual",
+        "keep_numbers": true,
+        "ascii_folding": true,
+        "language": "english",
+        "avg_len": 100,
+        "fuzzy": {"fields": FUZZY_FIELDS},
+    });
     let mut settings = json!({
         "vectors": {},
         "sparse_vectors": {"words": {"modifier": "idf"}},
-        "metadata": {"inference_models": {"words": "qdrant/bm25"}},
+        "metadata": {"inference_models": {"words": "qdrant/bm25"}, "inference_options": {"words": words}},
     });
-    if let Some(model) = first_model(api, "text").await? {
+    if let Some(model) = models(api, "text").await?.first() {
         settings["vectors"]["dense"] = json!({"size": model["size"], "distance": "Cosine"});
         settings["metadata"]["inference_models"]["dense"] = model["name"].clone();
     }
     Ok(settings)
 }
 
-async fn first_model(api: &Api, kind: &str) -> Result<Option<Value>, Refusal> {
+async fn models(api: &Api, kind: &str) -> Result<Vec<Value>, Refusal> {
     let all = api.call(Method::GET, "/models", Value::Null).await?;
-    Ok(all["models"].as_array().into_iter().flatten().find(|model| model["kind"] == kind).cloned())
+    Ok(all["models"].as_array().into_iter().flatten().filter(|model| model["kind"] == kind).cloned().collect())
 }
 
 /// Points with what a reader needs of them.
 fn entries(points: &Value) -> Vec<Map<String, Value>> {
     let entry = |point: &Value| {
         let member = |name: &str| Some((name.to_owned(), point.get(name)?.clone()));
-        ["id", "collection", "score", "payload"].into_iter().filter_map(member).collect()
+        ["id", "collection", "score", "highlight", "payload"].into_iter().filter_map(member).collect()
     };
     points.as_array().into_iter().flatten().map(entry).collect()
-}
-
-fn parsed<T: DeserializeOwned>(arguments: Value) -> Result<T, Refusal> {
-    serde_json::from_value(arguments).map_err(|error| Refusal::because(format!("invalid arguments: {error}")))
 }
 
 /// The name is one segment of the path, whatever is in it.
