@@ -8,6 +8,7 @@ export type Filter = Schemas["Filter"];
 export type PointId = Schemas["PointId"];
 export type Point = Schemas["Record"];
 export type Hit = Schemas["ScoredPoint"];
+export type Highlight = Schemas["Highlight"];
 export type Plan = Schemas["Plan"];
 export type Model = Schemas["Model"];
 export type QueryRequest = Schemas["QueryRequest"];

@@ -3,11 +3,12 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import { spellId } from "../api/points";
-import type { Point } from "../api/types";
+import type { Hit, Payload } from "../api/types";
 import { stringify } from "../lib/json";
 import { useStored } from "../lib/store";
 import { t } from "../texts";
-import { UserText } from "../ui/text";
+import { HighlightedText, UserText } from "../ui/text";
+import { valuesOf } from "./describe";
 
 const TITLES = ["title", "name", "word", "heading", "label", "question"];
 const MEMBERS_SHOWN = 8;
@@ -15,6 +16,12 @@ const MEMBERS_SHOWN = 8;
 const isEmbedded = (value: unknown) => typeof value === "string" && /^data:image\/[\w+.-]+[;,]/.test(value);
 const isLinked = (value: unknown) =>
   typeof value === "string" && /^https?:\/\/\S+\.(png|jpe?g|webp|gif|avif|svg)(\?\S*)?$/i.test(value);
+
+/** The strings of a field, joined as the server joins them for a highlight. */
+const textAt = (payload: Payload, field: string): string =>
+  valuesOf(payload)
+    .flatMap(([path, value]) => (path === field && typeof value === "string" ? [value] : []))
+    .join("\n");
 
 /** Another server learns who looks at its pictures, so they are loaded only when asked for. */
 function Picture({ name, source }: { name: string; source: string }) {
@@ -28,7 +35,9 @@ function Picture({ name, source }: { name: string; source: string }) {
 }
 
 interface CardProps {
-  point: Pick<Point, "id" | "payload">;
+  point: Pick<Hit, "id" | "payload" | "highlight">;
+  /** The path of the field that the point's highlight is from. */
+  highlighted?: string;
   /** Stands before the title. */
   rank?: ComponentChildren;
   /** Stands after it. */
@@ -36,12 +45,19 @@ interface CardProps {
   children?: ComponentChildren;
 }
 
-export function Card({ point, rank, aside, children }: CardProps) {
+export function Card({ point, highlighted, rank, aside, children }: CardProps) {
   const [isWhole, setWhole] = useState(false);
   const payload = point.payload ?? {};
   const title = TITLES.find((name) => typeof payload[name] === "string" && payload[name]);
   const picture = Object.entries(payload).find(([, value]) => isEmbedded(value) || isLinked(value));
-  const members = Object.entries(payload).filter(([name, value]) => name !== title && !isEmbedded(value));
+  const marked = highlighted && point.highlight?.matches.length ? highlighted : undefined;
+  const fragment = marked && point.highlight && (
+    <HighlightedText text={textAt(payload, marked)} highlight={point.highlight} />
+  );
+  const hasFragmentRow = marked && marked !== title;
+  const members = Object.entries(payload).filter(
+    ([name, value]) => name !== title && name !== marked && !isEmbedded(value),
+  );
   const texts = members.map(([name, value]) => [name, typeof value === "string" ? value : stringify(value)] as const);
   const id = spellId(point.id);
   return (
@@ -51,9 +67,7 @@ export function Card({ point, rank, aside, children }: CardProps) {
         <header class="row">
           {rank}
           {title && (
-            <strong>
-              <UserText text={String(payload[title])} max={120} />
-            </strong>
+            <strong>{marked === title ? fragment : <UserText text={String(payload[title])} max={120} />}</strong>
           )}
           <span class="muted id">
             id <UserText text={id} max={60} />
@@ -63,8 +77,16 @@ export function Card({ point, rank, aside, children }: CardProps) {
             {children}
           </span>
         </header>
-        {texts.length > 0 && (
+        {(texts.length > 0 || hasFragmentRow) && (
           <dl class="payload">
+            {hasFragmentRow && (
+              <div class="long">
+                <dt>
+                  <UserText text={marked} max={60} />
+                </dt>
+                <dd>{fragment}</dd>
+              </div>
+            )}
             {(isWhole ? texts : texts.slice(0, MEMBERS_SHOWN)).map(([name, text]) => (
               <div key={name} class={text.length > 50 ? "long" : undefined}>
                 <dt>

@@ -44,6 +44,14 @@ const KEYWORD_LENGTH_MAX = 60;
 export const vectorLabel = (name: string): string => name || t.collection.unnamed;
 export const denseVectors = ({ vectors }: Collection): Vector[] => vectors.filter((one) => one.size && !one.isMulti);
 
+/** The field with the main text of the points: `text`, or else the one with the most prose. */
+export function proseField({ fields }: Collection): string | undefined {
+  const isProse = (value: unknown) => typeof value === "string" && !/^(data|https?):/.test(value);
+  const length = ({ seen }: Field) => seen.filter(isProse).join("").length;
+  const prose = fields.filter(({ type }) => type === "text").sort((one, other) => length(other) - length(one));
+  return (fields.find(({ path }) => path === "text") ?? prose[0])?.path;
+}
+
 const isPlace = (value: unknown) => isObject(value) && "lat" in value && "lon" in value;
 
 /** The values of a payload by their paths, as filters spell them. */

@@ -3,11 +3,11 @@
 import { call } from "../api/client";
 import { parseId } from "../api/points";
 import type { Filter, Hit, Plan, Point, QueryRequest, Schemas } from "../api/types";
-import type { Collection } from "../collection/describe";
+import { type Collection, proseField } from "../collection/describe";
 import { parse } from "../lib/json";
 import { t } from "../texts";
 import { formulaQuery } from "./formula";
-import { allStages, type Question, type Stage } from "./stages";
+import { allStages, PASSAGE, type Question, type Stage } from "./stages";
 
 /** All that a query is made of, but for its stages. */
 export interface Asked {
@@ -22,6 +22,8 @@ export interface Answer {
   stage: Stage;
   request: QueryRequest;
   hits: Hit[];
+  /** The field that the highlights of the hits are from. */
+  highlighted?: string;
   seconds: number;
   plan?: Plan;
   warning?: string;
@@ -91,8 +93,10 @@ function rankingOf(asked: Asked, stage: Stage): QueryRequest {
       return { query: stage.method === "rrf" ? { rrf: { k: stage.k } } : { fusion: "dbsf" } };
     case "formula":
       return { query: formulaQuery(stage.formula) };
-    case "rerank":
-      return { query: { text, model: stage.model, options: { field: stage.field } } as Schemas["Document"] };
+    case "rerank": {
+      const options = stage.field === PASSAGE ? undefined : { field: stage.field };
+      return { query: { text, model: stage.model, options } as Schemas["Document"] };
+    }
   }
 }
 
@@ -105,9 +109,21 @@ export function requestOf(asked: Asked, root: Stage): QueryRequest {
   return { ...level(root), filter: asked.filter };
 }
 
+/** A text search highlights the main text, unless it searches only the text indexes of other fields. */
+function highlightOf({ collection, question }: Asked, root: Stage): { field: string; text: string } | undefined {
+  const prose = proseField(collection);
+  const sources = allStages(root).filter((stage) => !stage.inputs.length);
+  const searched = sources.map((stage) => (stage.kind === "words" ? stage.field : prose));
+  const field = searched.includes(prose) ? prose : searched[0];
+  return question.kind === "text" && field ? { field, text: question.value } : undefined;
+}
+
 export async function answer(asked: Asked, stage: Stage, signal: AbortSignal, explain?: true): Promise<Answer> {
   const request = { ...requestOf(asked, stage), with_payload: true };
-  const options = { path: { collection_name: asked.collection.name }, query: { explain }, body: request, signal };
+  // It stays out of the request that users copy, because the official clients do not know it.
+  const highlight = explain ? undefined : highlightOf(asked, stage);
+  const body = { ...request, highlight };
+  const options = { path: { collection_name: asked.collection.name }, query: { explain }, body, signal };
   const { result, time, plan, warning } = await call("post", "/collections/{collection_name}/points/query", options);
-  return { stage, request, hits: result.points, seconds: time, plan, warning };
+  return { stage, request, hits: result.points, highlighted: highlight?.field, seconds: time, plan, warning };
 }

@@ -90,6 +90,7 @@ export function Results({ asked, answer, setting, other }: ResultsProps) {
         <Card
           key={keyOf(hit.id)}
           point={hit}
+          highlighted={answer.highlighted}
           rank={<span class="rank">{at + 1}</span>}
           aside={
             <>

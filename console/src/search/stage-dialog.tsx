@@ -7,7 +7,7 @@ import { t } from "../texts";
 import { type Closable, FormDialog } from "../ui/dialog";
 import { Checkbox, NumberInput, named, optionsOf, Select, TextInput } from "../ui/inputs";
 import { formulaQuery } from "./formula";
-import { type Question, type Stage, scoredFields, titleOf, withInput } from "./stages";
+import { hasPassages, PASSAGE, type Question, type Stage, scoredFields, titleOf, withInput } from "./stages";
 
 interface Editing<S> {
   collection: Collection;
@@ -115,10 +115,10 @@ function Fields(props: Editing<Stage>) {
             onChange={(model) => change({ ...stage, model })}
             options={named(models.filter((one) => one.kind === "reranker").map((one) => one.name))}
           />
-          {fieldAmong(
-            stage.field,
-            collection.fields.filter(({ type }) => type === "text" || type === "keyword").map((one) => one.path),
-          )}
+          {fieldAmong(stage.field, [
+            ...(hasPassages(collection) ? [PASSAGE] : []),
+            ...collection.fields.filter(({ type }) => type === "text" || type === "keyword").map((one) => one.path),
+          ])}
         </>
       );
   }

@@ -1,7 +1,7 @@
 // A search as a tree of stages, each of which ranks what those below it have found.
 
 import type { Model } from "../api/types";
-import { type Collection, denseVectors, vectorLabel } from "../collection/describe";
+import { type Collection, denseVectors, proseField, vectorLabel } from "../collection/describe";
 import { t } from "../texts";
 
 export interface Question {
@@ -25,6 +25,11 @@ const RESULTS = 10;
 const CANDIDATES = 50;
 /** As the server fuses the vectors of one text. */
 const FUSION: Ranking = { kind: "fusion", method: "rrf", k: 10 };
+
+/** Stands for the fields that the server gives a reranker by default, if the collection names its models. */
+export const PASSAGE = "title, heading, text";
+export const hasPassages = (collection: Collection): boolean =>
+  collection.vectors.some((one) => one.model) && proseField(collection) === "text";
 
 /** Fields whose index ranks by BM25. */
 export function scoredFields({ fields }: Collection): string[] {
@@ -52,7 +57,7 @@ export function defaultStage(collection: Collection, kind: Question["kind"]): St
 /** What may follow a stage, or what it may become. */
 export function followers(collection: Collection, models: Model[], kind: Question["kind"]): Ranking[] {
   const reranker = models.find((model) => model.kind === "reranker");
-  const prose = collection.fields.find((field) => field.type === "text")?.path ?? "text";
+  const prose = hasPassages(collection) ? PASSAGE : (proseField(collection) ?? "text");
   const number = collection.fields.findLast(
     ({ type, path }) => (type === "float" || type === "integer") && /^\w+$/.test(path),
   );

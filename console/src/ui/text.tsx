@@ -1,6 +1,7 @@
 // Texts of users: shown, never run, and unable to hide anything or to reorder what stands around them.
 
 import { useState } from "preact/hooks";
+import type { Highlight } from "../api/types";
 import { t } from "../texts";
 import { Scrolling } from "./layout";
 
@@ -9,28 +10,50 @@ const INVISIBLE = /((?![\t\n\r\u200c\u200d])[\p{Cc}\p{Cf}]|(?<!\P{ASCII})(?:\u20
 
 const codePoint = (character: string) => `U+${character.codePointAt(0)?.toString(16).toUpperCase().padStart(4, "0")}`;
 
+const visible = (text: string) =>
+  text.split(INVISIBLE).map((part, at) =>
+    at % 2 ? (
+      <span key={at} class="invisible">
+        {codePoint(part)}
+      </span>
+    ) : (
+      part
+    ),
+  );
+
+function More({ onClick }: { onClick: () => void }) {
+  return (
+    <button type="button" class="link" onClick={onClick}>
+      {t.common.more}
+    </button>
+  );
+}
+
 export function UserText({ text, max = 400 }: { text: string; max?: number }) {
   const [isWhole, setWhole] = useState(false);
   const isCut = !isWhole && text.length > max;
-  const parts = (isCut ? text.slice(0, max).toWellFormed() : text).split(INVISIBLE);
   return (
     <>
-      <bdi>
-        {parts.map((part, at) =>
-          at % 2 ? (
-            <span key={at} class="invisible">
-              {codePoint(part)}
-            </span>
-          ) : (
-            part
-          ),
-        )}
-      </bdi>
-      {isCut && (
-        <button type="button" class="link" onClick={() => setWhole(true)}>
-          {t.common.more}
-        </button>
-      )}
+      <bdi>{visible(isCut ? text.slice(0, max).toWellFormed() : text)}</bdi>
+      {isCut && <More onClick={() => setWhole(true)} />}
+    </>
+  );
+}
+
+/** Shows the best fragment of `text` with the matching words marked, and the rest after a click. */
+export function HighlightedText({ text, highlight }: { text: string; highlight: Highlight }) {
+  const [isWhole, setWhole] = useState(false);
+  const { fragment, offset, matches } = highlight;
+  // The server counts code points, whereas the indexes of a string count an emoji twice.
+  const characters = [...(isWhole ? text : fragment)];
+  const cuts = [0, ...matches.flatMap(({ start, end }) => [start, end]).map((at) => at + (isWhole ? offset : 0))];
+  const parts = cuts.map((from, at) => visible(characters.slice(from, cuts[at + 1]).join("")));
+  const isCut = !isWhole && fragment.trim() !== text.trim();
+  return (
+    <>
+      {isCut && offset > 0 && <span class="muted">… </span>}
+      <bdi>{parts.map((part, at) => (at % 2 ? <mark key={at}>{part}</mark> : part))}</bdi>
+      {isCut && <More onClick={() => setWhole(true)} />}
     </>
   );
 }
