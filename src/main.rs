@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use quiver::bench;
 use quiver::server::config::{self, Flags};
 use quiver::server::{self, Build, Failure};
-use quiver_commands::{Failure as CommandFailure, admin, eval, export, import, migrate};
+use quiver_commands::{Failure as CommandFailure, admin, eval, export, import, migrate, search};
 
 /// The Git commit of the build, from `QUIVER_COMMIT`. Read here, so that a new commit only recompiles this file.
 const COMMIT: Option<&str> = option_env!("QUIVER_COMMIT");
@@ -30,6 +30,8 @@ enum Command {
     Serve(Flags),
     /// Import documents, tables and vectors from files
     Import(import::Flags),
+    /// Search a collection for the passages that answer a question
+    Search(search::Flags),
     /// Export the points of a collection to a file
     Export(export::Flags),
     /// Copy collections from another database
@@ -59,6 +61,7 @@ fn main() {
     match Cli::parse().command {
         Command::Serve(flags) => end(serve(&flags), Failure::exit_code),
         Command::Import(flags) => end(import::run_isolated(&flags, &mut io::stdout()), CommandFailure::exit_code),
+        Command::Search(flags) => end(search::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Export(flags) => end(export::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Migrate(flags) => end(migrate::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Eval(flags) => end(eval::run(&flags, &mut io::stdout()), CommandFailure::exit_code),

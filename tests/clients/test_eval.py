@@ -160,7 +160,7 @@ def test_built_in_templates_follow_from_the_collection_and_the_models(server: Se
         mock.shutdown()
     words, dense = ({"query": {"text": "{{id}}", "model": model}, "using": vector} for vector, model in [("a", "qdrant/bm25"), ("b", "mini")])
     both = {"prefetch": [words | {"limit": 50}, dense | {"limit": 50}], "query": {"rrf": {"k": 10}}}
-    reranked = {"prefetch": both | {"limit": 15}, "query": {"text": "{{id}}", "model": "cross", "options": {"field": "text", "timeout_ms": 60000}}}
+    reranked = {"prefetch": both | {"limit": 15}, "query": {"text": "{{id}}", "model": "cross", "options": {"timeout_ms": 60000}}}
     assert [row["name"] for row in found["templates"]] == ["words", "dense", "both", "reranked"]
     assert bodies[-4:] == [body | {"limit": 10, "with_payload": False} for body in (words, dense, both, reranked)]
 

@@ -119,9 +119,22 @@ impl Client {
         self.parsed(request).map(|answer: Answer<T>| answer.result)
     }
 
+    /// As [`Client::answer`], with the server's warnings about the request.
+    pub(crate) fn answer_with_warnings<T: DeserializeOwned>(
+        &self,
+        request: blocking::RequestBuilder,
+    ) -> Result<(T, Vec<String>), Failure> {
+        let (body, warnings) = self.send(request)?;
+        self.decode(&body).map(|answer: Answer<T>| (answer.result, warnings))
+    }
+
     /// The body of a successful response, from JSON.
     pub(crate) fn parsed<T: DeserializeOwned>(&self, request: blocking::RequestBuilder) -> Result<T, Failure> {
-        serde_json::from_slice(&self.response(request)?).map_err(|error| {
+        self.decode(&self.response(request)?)
+    }
+
+    fn decode<T: DeserializeOwned>(&self, body: &[u8]) -> Result<T, Failure> {
+        serde_json::from_slice(body).map_err(|error| {
             let why = format!("unexpected response: {error}");
             Failure::Unreachable { url: self.url.clone(), why }
         })
@@ -129,12 +142,18 @@ impl Client {
 
     /// The body of a successful response.
     pub(crate) fn response(&self, request: blocking::RequestBuilder) -> Result<Vec<u8>, Failure> {
+        self.send(request).map(|(body, _)| body)
+    }
+
+    fn send(&self, request: blocking::RequestBuilder) -> Result<(Vec<u8>, Vec<String>), Failure> {
         let unreachable = |error: reqwest::Error| {
             let why = with_causes(&error.without_url());
             Failure::Unreachable { url: self.url.clone(), why }
         };
         let response = request.send().map_err(unreachable)?;
         let status = response.status();
+        let warnings = response.headers().get_all("quiver-warning").iter();
+        let warnings = warnings.map(|warning| String::from_utf8_lossy(warning.as_bytes()).into_owned()).collect();
         let body = response.bytes().map_err(unreachable)?;
         if !status.is_success() {
             let message = serde_json::from_slice::<ErrorBody>(&body).map(|error| error.status.error);
@@ -147,7 +166,7 @@ impl Client {
             let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
             return Err(if may_pass { Failure::Unavailable(message) } else { Failure::Refused(message) });
         }
-        Ok(body.into())
+        Ok((body.into(), warnings))
     }
 }
 

@@ -3,11 +3,15 @@
 mod failure;
 mod client;
 mod points;
+mod models;
+mod language;
+mod terminal;
 mod progress;
 pub mod admin;
 pub mod matrices;
 pub mod export;
 pub mod import;
+pub mod search;
 pub mod migrate;
 pub mod eval;
 

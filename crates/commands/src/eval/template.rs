@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::Flags;
 use super::files::{self, Query};
-use crate::Failure;
 use crate::client::Client;
+use crate::{Failure, models};
 
 /// The points that words and dense vectors each bring into a fusion, and its constant: as in the server's own hybrid search.
 const PREFETCHED: usize = 50;
@@ -132,7 +131,10 @@ fn built_in(flags: &Flags, client: &Client) -> Result<BTreeMap<&'static str, Val
     });
     let candidates = both.as_ref().or(dense.as_ref()).or(words.as_ref());
     let reranked = candidates.zip(reranker(flags, client)?).map(|(candidates, model)| {
-        let options = json!({ "field": flags.text_field, "timeout_ms": 60_000 });
+        let mut options = json!({ "timeout_ms": 60_000 });
+        if let Some(field) = &flags.text_field {
+            options["field"] = json!(field);
+        }
         let query = json!({ "text": "{{text}}", "model": model, "options": options });
         json!({ "prefetch": limited(candidates, flags.candidates.get()), "query": query })
     });
@@ -142,22 +144,8 @@ fn built_in(flags: &Flags, client: &Client) -> Result<BTreeMap<&'static str, Val
 
 /// The one of the flags, or the server's first.
 fn reranker(flags: &Flags, client: &Client) -> Result<Option<String>, Failure> {
-    #[derive(Deserialize)]
-    struct Models {
-        models: Vec<Model>,
-    }
-    #[derive(Deserialize)]
-    struct Model {
-        name: String,
-        kind: String,
-    }
     if flags.reranker.is_some() {
         return Ok(flags.reranker.clone());
     }
-    match client.answer(client.http.get(client.at("models"))) {
-        Ok(Models { models }) => Ok(models.into_iter().find(|model| model.kind == "reranker").map(|model| model.name)),
-        // Other servers of the protocol do not have the route.
-        Err(Failure::Refused(_)) => Ok(None),
-        Err(failure) => Err(failure),
-    }
+    Ok(models::of_kind(client, "reranker")?.into_iter().next().map(|model| model.name))
 }

@@ -1,5 +1,6 @@
 //! The settings without which exported points cannot be stored and searched as before.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -21,6 +22,12 @@ pub(crate) struct Settings {
 }
 
 impl Settings {
+    /// Returns `None` if the collection does not exist.
+    pub(crate) fn find(client: &Client, collection: &str) -> Result<Option<Settings>, Failure> {
+        let answer: Value = client.answer(client.http.get(client.at_collection(collection, "exists")))?;
+        (answer["exists"] == true).then(|| Settings::of(client, collection)).transpose()
+    }
+
     pub(crate) fn of(client: &Client, collection: &str) -> Result<Settings, Failure> {
         let about: Value = client.answer(client.http.get(client.at_collection(collection, "")))?;
         let object = |pointer| about.pointer(pointer).and_then(Value::as_object).cloned().unwrap_or_default();
@@ -43,6 +50,14 @@ impl Settings {
                 .response(client.http.put(&url).json(&json!({ "field_name": field, "field_schema": schema })))
                 .map(drop)
         })
+    }
+
+    /// The model of each vector that has one.
+    pub(crate) fn models(&self) -> BTreeMap<String, String> {
+        let vectors =
+            self.dense().into_iter().map(|(name, _)| name).chain(self.sparse_vectors.keys().map(String::as_str));
+        let model = |vector: &str| self.metadata.get("inference_models")?[vector].as_str();
+        vectors.filter_map(|vector| Some((vector.to_owned(), model(vector)?.to_owned()))).collect()
     }
 
     /// The name of each vector that is not sparse, and whether it is a multivector.

@@ -17,14 +17,66 @@ use crate::points::PointId;
 /// A point before the collection has told which vectors it has.
 pub(super) struct Draft {
     pub(super) id: PointId,
-    pub(super) place: Place,
+    /// Its text is empty if the point has only vectors.
+    pub(super) passage: Passage,
     pub(super) payload: Map<String, Value>,
-    /// The text to embed.
-    pub(super) document: Option<String>,
+    /// The passage's heading, or as much of it as leaves the model room for the text.
+    pub(super) embedded_heading: String,
+    /// Whether the model reads only the beginning of the text.
+    pub(super) is_cut: bool,
+    /// Whether the file gives the ID.
+    has_own_id: bool,
     /// The file's own vectors, by their names; the name of a bare one is empty.
     pub(super) vectors: Map<String, Value>,
     /// A whole point, as an export has it, is written as it is.
     pub(super) is_whole: bool,
+}
+
+impl Draft {
+    fn new(id: PointId, passage: Passage, payload: Map<String, Value>, vectors: Map<String, Value>) -> Draft {
+        let embedded_heading = passage.heading.clone();
+        Draft { id, passage, payload, embedded_heading, is_cut: false, has_own_id: false, vectors, is_whole: false }
+    }
+
+    pub(super) fn has_text(&self) -> bool {
+        !self.passage.text.is_empty()
+    }
+
+    /// The text to embed. A passage often says what it is about only in its heading.
+    pub(super) fn embedded(&self) -> String {
+        format!("{}\n{}", self.embedded_heading, self.passage.text).trim_start().to_owned()
+    }
+
+    /// The text for BM25, with the name of the file and the title of the document.
+    pub(super) fn searchable(&self, file: &File) -> String {
+        let Passage { heading, text, .. } = &self.passage;
+        // A row with its own ID keeps its vectors when it moves to another file.
+        let name = file.source.key.file_stem().filter(|_| !self.has_own_id).unwrap_or_default().to_string_lossy();
+        let title = self.payload.get("title").or_else(|| self.payload.get("front_matter")?.get("title"));
+        let title = title.map(words).filter(|title| !heading.contains(title)).unwrap_or_default();
+        format!("{name}\n{title}\n{heading}\n{text}")
+    }
+
+    /// A row with an ID or a vector has to stay one point.
+    pub(super) fn is_divisible(&self) -> bool {
+        !self.has_own_id && self.vectors.is_empty() && self.passage.text.chars().nth(1).is_some()
+    }
+
+    /// Drafts with at most `chars_max` characters of the text each.
+    pub(super) fn divided(&self, chars_max: usize) -> Vec<Draft> {
+        let part = |(at, passage): (usize, Passage)| {
+            let id = uuid_of(digest(&[&self.id.to_string(), &at.to_string(), &passage.text]));
+            let mut payload = self.payload.clone();
+            payload.insert("text".to_owned(), passage.text.clone().into());
+            if !passage.paragraphs.is_empty() {
+                for (key, number) in [passage.place.parts(), ("end_line", passage.end_line)] {
+                    payload.entry(key).and_modify(|value| *value = number.into());
+                }
+            }
+            Draft { embedded_heading: self.embedded_heading.clone(), ..Draft::new(id, passage, payload, Map::new()) }
+        };
+        self.passage.divided(chars_max).into_iter().enumerate().map(part).collect()
+    }
 }
 
 /// Why a row is not taken.
@@ -55,11 +107,13 @@ impl<'a> Drafter<'a> {
     }
 
     pub(super) fn row(&mut self, place: Place, mut row: Map<String, Value>) -> Result<Vec<Draft>, Rejection> {
+        let of_row = |heading, text| Passage { place, end_line: 0, heading, text, paragraphs: Vec::new() };
         if self.flags.text.is_empty() && is_whole_point(&row) {
             let id = point_id(&row["id"])?;
             let vectors = vectors(row.remove("vector").unwrap_or_default())?;
             let payload = row.get_mut("payload").and_then(Value::as_object_mut).map(mem::take).unwrap_or_default();
-            return Ok(vec![Draft { id, place, payload, document: None, vectors, is_whole: true }]);
+            let draft = Draft::new(id, of_row(String::new(), String::new()), payload, vectors);
+            return Ok(vec![Draft { has_own_id: true, is_whole: true, ..draft }]);
         }
         let columns = row.keys().map(String::as_str);
         let roles = self.flags.roles(columns.clone());
@@ -85,11 +139,11 @@ impl<'a> Drafter<'a> {
             row.insert("text_column".to_owned(), unused);
         }
         if id.is_some() || !vectors.is_empty() {
-            return Ok(vec![self.draft(id, Passage { place, end_line: 0, heading, text }, vectors, row)]);
+            return Ok(vec![self.draft(id, of_row(heading, text), vectors, row)]);
         }
         let mut splitter = Splitter::new(self.flags.passage_chars as usize);
         let passages = splitter.push(place, &heading, &text).into_iter().chain(splitter.finish());
-        Ok(passages.map(|passage| self.draft(None, Passage { place, ..passage }, Map::new(), row.clone())).collect())
+        Ok(passages.map(|part| self.draft(None, of_row(part.heading, part.text), Map::new(), row.clone())).collect())
     }
 
     /// Columns go before what the import knows: a table may name the true source of its rows.
@@ -100,16 +154,14 @@ impl<'a> Drafter<'a> {
         vectors: Map<String, Value>,
         columns: Map<String, Value>,
     ) -> Draft {
-        let Passage { place, end_line, heading, text } = passage;
+        let Passage { place, end_line, ref heading, ref text, .. } = passage;
+        let has_own_id = id.is_some();
         let id = id.unwrap_or_else(|| {
             let own = if text.is_empty() { serde_json::to_string(&vectors).unwrap_or_default() } else { String::new() };
-            let content = digest(&[&self.file.source.key_text(), &heading, &text, &own]);
+            let content = digest(&[&self.file.source.key_text(), heading, text, &own]);
             let occurrence = self.occurrences.entry(content).and_modify(|count| *count += 1).or_default();
-            let bytes = (u128::from_be_bytes(content) ^ u128::from(*occurrence)).to_be_bytes();
-            PointId::Text(uuid::Builder::from_custom_bytes(bytes).into_uuid().to_string())
+            uuid_of((u128::from_be_bytes(content) ^ u128::from(*occurrence)).to_be_bytes())
         });
-        // A passage often says what it is about only in its heading.
-        let document = (!text.is_empty()).then(|| format!("{heading}\n{text}").trim_start().to_owned());
         let (unit, number) = place.parts();
         let mut payload = Map::new();
         payload.insert("source".to_owned(), self.file.source.shown.to_string_lossy().into());
@@ -119,12 +171,16 @@ impl<'a> Drafter<'a> {
         } else if self.file.format == Format::Code {
             payload.insert("end_line".to_owned(), end_line.into());
         }
-        if document.is_some() {
-            payload.extend([("text".to_owned(), text.into()), ("heading".to_owned(), heading.into())]);
+        if !text.is_empty() {
+            payload.extend([("text".to_owned(), text.clone().into()), ("heading".to_owned(), heading.clone().into())]);
         }
         payload.extend(columns);
-        Draft { id, place, payload, document, vectors, is_whole: false }
+        Draft { has_own_id, ..Draft::new(id, passage, payload, vectors) }
     }
+}
+
+fn uuid_of(bytes: [u8; 16]) -> PointId {
+    PointId::Text(uuid::Builder::from_custom_bytes(bytes).into_uuid().to_string())
 }
 
 /// The first half of the SHA-256 of some texts.

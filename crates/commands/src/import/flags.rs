@@ -22,14 +22,19 @@ pub struct Flags {
     /// Files and directories to import
     #[arg(required = true, value_name = "PATH")]
     pub(super) paths: Vec<PathBuf>,
-    /// Embedding model [default: the collection's model, or else the server's first model]
+    /// Embedding model. It is added to a collection that is searched only by
+    /// words [default: the collection's model, or else the server's first model]
     #[arg(long)]
     pub(super) model: Option<String>,
+    /// Languages of a new collection, which choose its stemmers and stopwords, such as german, de,en or
+    /// none [default: detected]
+    #[arg(long, value_delimiter = ',', value_parser = crate::language::parse)]
+    pub(super) language: Vec<String>,
     /// Distance metric of a new collection, when the files contain
     /// vectors [default: the metric named in the file, or else cosine]
     #[arg(long, ignore_case = true)]
     pub(super) distance: Option<Distance>,
-    /// Maximum length of a passage (chunk), in characters
+    /// Maximum length of a passage (chunk), in characters. Passages that the model cannot read whole are divided further
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(20..))]
     pub(super) passage_chars: u32,
     /// Name that identifies PATH in the collection, so that a later import can read the same files from another

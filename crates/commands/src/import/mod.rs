@@ -13,6 +13,9 @@ mod reader;
 mod passages;
 mod document;
 mod draft;
+mod fit;
+mod sample;
+mod words;
 mod collection;
 mod report;
 mod upload;
@@ -66,7 +69,7 @@ fn import_all(
     reader: &mut Reader,
     out: &mut dyn Write,
 ) -> Result<u64, Failure> {
-    let mut upload = Upload::begin(client, flags, listing, Report::new(out))?;
+    let mut upload = Upload::begin(client, flags, listing, reader.another(), Report::new(out))?;
     for (source, why) in &listing.unreadable {
         upload.report.reject(source, why)?;
     }
@@ -88,7 +91,7 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload, progress: &P
         return Ok(upload.report.note(source, "it is skipped, because the collection has no model for text")?);
     }
     let (mut drafter, mut document) = (Drafter::new(flags, file), Document::new(flags.passage_chars as usize));
-    let (mut done_kib, mut points, rejected) = (0, 0, upload.report.rejected);
+    let (mut done_kib, rejected) = (0, upload.report.rejected);
     let mut take = |position: u64, place, item| {
         let kib = (position / 1024).max(done_kib);
         progress.advance(kib - std::mem::replace(&mut done_kib, kib));
@@ -115,20 +118,16 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload, progress: &P
             Item::Unreadable(why) => return upload.reject(at, Some(place), why),
             Item::Note(note) => return Ok(upload.report.note_at(source, place, note)?),
         };
-        points += drafts.len();
         drafts.into_iter().try_for_each(|draft| upload.add(at, draft))
     };
     let (outcome, notes) =
         reader.read(file, flags, &mut |position, place, item| take(position, place, item).map_err(Stop::Import));
     match outcome {
-        Ok(()) => {
-            let last = document.finish();
-            points += last.len();
-            last.into_iter().try_for_each(|passage| upload.add(at, drafter.passage(passage)))?;
-        }
+        Ok(()) => document.finish().into_iter().try_for_each(|passage| upload.add(at, drafter.passage(passage)))?,
         Err(Stop::File(why)) => upload.reject(at, None, why)?,
         Err(Stop::Import(failure)) => return Err(failure),
     }
+    let points = upload.end_file(at)?;
     upload.report.notes(source, notes)?;
     if points == 0 && upload.report.rejected == rejected {
         upload.report.note(source, "it has no text, so it gave no point")?;

@@ -16,6 +16,30 @@ pub(super) struct Passage {
     pub(super) end_line: u64,
     pub(super) heading: String,
     pub(super) text: String,
+    /// The line of `text`, from 0, at which each paragraph begins, and its place. The text of a row has none.
+    pub(super) paragraphs: Vec<(u64, Place)>,
+}
+
+impl Passage {
+    /// Parts of at most `chars_max` characters, each with its own place.
+    pub(super) fn divided(&self, chars_max: usize) -> Vec<Passage> {
+        let part = |(first, text): (u64, &str)| {
+            let (place, last) = (self.place_of(first), first + count_lines(text));
+            let paragraphs = self.paragraphs.iter().filter(|(line, _)| *line <= last).map(|(line, _)| first.max(*line));
+            let paragraphs = paragraphs.map(|line| (line - first, self.place_of(line))).collect();
+            let end_line = self.place_of(last).parts().1;
+            Passage { place, end_line, heading: self.heading.clone(), text: text.to_owned(), paragraphs }
+        };
+        pieces(&self.text, chars_max).into_iter().map(part).collect()
+    }
+
+    fn place_of(&self, line: u64) -> Place {
+        match self.paragraphs.iter().rfind(|(first, _)| *first <= line) {
+            Some((first, Place::Line(number))) => Place::Line(number + line - first),
+            Some((_, place)) => *place,
+            None => self.place,
+        }
+    }
 }
 
 /// Makes passages of the paragraphs of one document. None goes across a heading or a page.
@@ -45,9 +69,12 @@ impl Splitter {
                 end_line: 0,
                 heading: heading.clone(),
                 text: String::new(),
+                paragraphs: Vec::new(),
             });
-            open.end_line = place.parts().1 + piece.matches('\n').count() as u64;
-            open.text.extend([if open.text.is_empty() { "" } else { "\n\n" }, piece]);
+            open.end_line = place.parts().1 + count_lines(piece);
+            open.text += if open.text.is_empty() { "" } else { "\n\n" };
+            open.paragraphs.push((count_lines(&open.text), place));
+            open.text += piece;
             // Were passages only filled to the brim, an insertion could move the ends of all that follow. So about
             // every fourth paragraph, chosen by its content, ends one.
             let is_chosen = piece.bytes().fold(0_u8, u8::wrapping_add).is_multiple_of(4);
@@ -74,9 +101,12 @@ pub(super) fn normalized(text: &str) -> String {
     text.chars().filter(|c| !is_invisible(*c)).map(|c| if c == '\u{a0}' { ' ' } else { c }).nfc().collect()
 }
 
+fn count_lines(text: &str) -> u64 {
+    text.matches('\n').count() as u64
+}
+
 /// Parts of at most `chars_max` characters, each with the number of lines before it.
 fn pieces(text: &str, chars_max: usize) -> Vec<(u64, &str)> {
-    let count_lines = |text: &str| text.matches('\n').count() as u64;
     let (mut pieces, mut rest, mut lines) = (Vec::new(), text.trim_end(), 0);
     while !rest.is_empty() {
         let (blank, begun) = rest.split_at(rest.len() - rest.trim_start().len());

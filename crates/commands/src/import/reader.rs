@@ -46,6 +46,11 @@ pub(super) enum Reader {
 }
 
 impl Reader {
+    /// A reader of the same kind, which can work while this one is in the middle of a file.
+    pub(super) fn another(&self) -> Reader {
+        if matches!(self, Reader::InProcess) { Reader::InProcess } else { Reader::Isolated(None) }
+    }
+
     pub(super) fn read(&mut self, file: &File, flags: &Flags, take: Take) -> (Result<(), Stop>, Notes) {
         let request = Request { path: file.source.path.clone().into(), format: file.format, size: file.size };
         let Reader::Isolated(idle) = self else { return parse(&request, flags, take) };

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use super::Flags;
 use super::files::{Listing, Source};
 use super::input::{Notes, Place};
+use crate::terminal::printable;
 
 /// What became of the points.
 #[derive(Default)]
@@ -37,11 +38,20 @@ pub(super) struct Report<'a> {
     run: Option<Run>,
     /// The files in which each kind of text was left out on purpose.
     omitted: BTreeMap<String, Vec<String>>,
+    /// The places of each note that many points may share.
+    collected: BTreeMap<String, Vec<String>>,
 }
 
 impl Report<'_> {
     pub(super) fn new(out: &mut dyn Write) -> Report<'_> {
-        Report { out, counts: Counts::default(), rejected: 0, run: None, omitted: BTreeMap::new() }
+        Report {
+            out,
+            counts: Counts::default(),
+            rejected: 0,
+            run: None,
+            omitted: BTreeMap::new(),
+            collected: BTreeMap::new(),
+        }
     }
 
     /// Lists a row or a page.
@@ -68,6 +78,15 @@ impl Report<'_> {
         Ok(())
     }
 
+    /// Keeps a note for the summary, which prints it once with its places.
+    pub(super) fn collect(&mut self, note: String, source: &Source, place: Place) {
+        let sheet = if let Place::Sheet { sheet, .. } = place { format!(" sheet {sheet}") } else { String::new() };
+        let (places, place) = (self.collected.entry(note).or_default(), format!("{}{sheet} {place}", name(source)));
+        if places.last() != Some(&place) {
+            places.push(place);
+        }
+    }
+
     /// Lists a file or a folder.
     pub(super) fn reject(&mut self, source: &Source, why: &str) -> io::Result<()> {
         self.rejected += 1;
@@ -85,11 +104,12 @@ impl Report<'_> {
 
     pub(super) fn line(&mut self, line: &str) -> io::Result<()> {
         self.flush()?;
-        writeln!(self.out, "{line}")
+        writeln!(self.out, "{}", printable(line))
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
         let Some(Run { file, first, last, why }) = self.run.take() else { return Ok(()) };
+        let (file, why) = (printable(&file), printable(&why));
         match first.parts() {
             (unit, first) if first < last => writeln!(self.out, "{file}: {unit}s {first} to {last}: {why}"),
             _ => writeln!(self.out, "{file}: {first}: {why}"),
@@ -100,6 +120,9 @@ impl Report<'_> {
         let Counts { written, updated, unchanged, removed, kept, deselected } = self.counts;
         for (kind, files) in std::mem::take(&mut self.omitted) {
             self.line(&format!("left out on purpose: {kind} in {}", some_of(&files, flags)))?;
+        }
+        for (note, places) in std::mem::take(&mut self.collected) {
+            self.line(&format!("{note}: {}", some_of(&places, flags)))?;
         }
         if !listing.ignored.is_empty() {
             let names: Vec<String> = listing.ignored.iter().map(name).collect();

@@ -10,12 +10,13 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::Flags;
 use super::collection::Collection;
 use super::draft::{Draft, digest};
 use super::files::Listing;
 use super::input::Place;
+use super::reader::Reader;
 use super::report::Report;
+use super::{Flags, sample};
 use crate::Failure;
 use crate::client::Client;
 use crate::points::{PointId, Points, retrying};
@@ -52,6 +53,12 @@ pub(super) struct Upload<'a> {
     pub(super) listing: &'a Listing,
     pub(super) report: Report<'a>,
     collection: Option<Collection>,
+    /// Reads the sample that shows the languages of a new collection. A dry run without a server has none.
+    sampler: Option<Reader>,
+    /// The drafts of the current file whose tokens are still to be counted.
+    unfitted: Vec<Draft>,
+    /// The number of points that the current file has given.
+    file_points: usize,
     /// The points of earlier runs over these paths that this run has not come across.
     earlier: HashMap<PointId, Stamp>,
     seen: HashSet<PointId>,
@@ -68,16 +75,18 @@ impl<'a> Upload<'a> {
         client: &'a Client,
         flags: &'a Flags,
         listing: &'a Listing,
+        sampler: Reader,
         mut report: Report<'a>,
     ) -> Result<Upload<'a>, Failure> {
         let points = Points { client, collection: &flags.collection };
-        let collection = match Collection::find(client, flags) {
+        let (collection, sampler) = match Collection::find(client, flags) {
             Err(Failure::Unreachable { url, .. }) if flags.dry_run => {
                 report.line(&format!("{url} does not respond, so all points count as new"))?;
-                None
+                (None, None)
             }
-            found => found?,
+            found => (found?, Some(sampler)),
         };
+        collection.iter().flat_map(|found| &found.notes).try_for_each(|note| report.line(note))?;
         let mut earlier = if collection.is_some() { stamps(points, listing)? } else { HashMap::new() };
         let seen = earlier
             .extract_if(|_, stamp| listing.unchanged.contains(Path::new(&stamp.file)))
@@ -90,6 +99,9 @@ impl<'a> Upload<'a> {
             listing,
             report,
             collection,
+            sampler,
+            unfitted: Vec::new(),
+            file_points: 0,
             earlier,
             seen,
             filled,
@@ -103,22 +115,53 @@ impl<'a> Upload<'a> {
         self.collection.as_ref().is_none_or(Collection::takes_text)
     }
 
-    pub(super) fn add(&mut self, file: usize, mut draft: Draft) -> Result<(), Failure> {
-        let listed = &self.listing.files[file];
-        let collection = match &mut self.collection {
-            Some(collection) => collection,
-            None if self.flags.dry_run => {
-                self.report.counts.written += 1;
-                return Ok(());
+    pub(super) fn add(&mut self, file: usize, draft: Draft) -> Result<(), Failure> {
+        if let (None, Some(mut sampler)) = (&self.collection, self.sampler.take()) {
+            let detect = || sample::languages(self.listing, self.flags, &mut sampler);
+            let created =
+                Collection::create(self.points.client, self.flags, &self.listing.files[file], &draft, detect)?;
+            created.notes.iter().try_for_each(|note| self.report.line(note))?;
+            self.collection = Some(created);
+        }
+        if !self.collection.as_ref().is_some_and(|collection| collection.must_fit(&draft)) {
+            // Rows stay in their order, because the first one with an ID counts.
+            self.fit(file)?;
+            return self.enqueue(file, draft);
+        }
+        self.unfitted.push(draft);
+        if self.unfitted.len() >= BATCH_EMBEDDED { self.fit(file) } else { Ok(()) }
+    }
+
+    /// Must follow the last draft of each file. Returns the number of the file's points.
+    pub(super) fn end_file(&mut self, file: usize) -> Result<usize, Failure> {
+        self.fit(file)?;
+        Ok(mem::take(&mut self.file_points))
+    }
+
+    fn fit(&mut self, file: usize) -> Result<(), Failure> {
+        let Some(window) = self.collection.as_ref().and_then(Collection::window) else { return Ok(()) };
+        let drafts = window.fit(self.points.client, mem::take(&mut self.unfitted))?;
+        for draft in &drafts {
+            if let Some(loss) = window.loss(draft) {
+                self.report.collect(loss, &self.listing.files[file].source, draft.passage.place);
             }
-            none => none.insert(Collection::create(self.points.client, self.flags, listed, &draft)?),
+        }
+        drafts.into_iter().try_for_each(|draft| self.enqueue(file, draft))
+    }
+
+    fn enqueue(&mut self, file: usize, mut draft: Draft) -> Result<(), Failure> {
+        let (listed, place) = (&self.listing.files[file], draft.passage.place);
+        self.file_points += 1;
+        let Some(collection) = &self.collection else {
+            self.report.counts.written += 1;
+            return Ok(());
         };
-        let batch_max = if draft.document.is_some() && collection.embeds() { BATCH_EMBEDDED } else { BATCH };
-        let vectors = match collection.vectors(&mut draft) {
+        let batch_max = if draft.has_text() && collection.embeds() { BATCH_EMBEDDED } else { BATCH };
+        let vectors = match collection.vectors(&mut draft, listed) {
             Ok(vectors) => vectors,
-            Err(why) => return self.reject(file, Some(draft.place), why),
+            Err(why) => return self.reject(file, Some(place), why),
         };
-        let Draft { id, place, mut payload, is_whole, .. } = draft;
+        let Draft { id, mut payload, is_whole, .. } = draft;
         if !self.seen.insert(id.clone()) {
             return Ok(self.report.reject_at(&listed.source, place, format!("an earlier row has the id {id}, too"))?);
         }
@@ -127,7 +170,10 @@ impl<'a> Upload<'a> {
         let mut vectors = Some(vectors);
         if !is_whole {
             payload.remove(STAMP);
-            let ((of_vectors, _), (of_payload, bytes)) = (fingerprint(&vectors), fingerprint(&payload));
+            let options = &collection.options;
+            let (of_vectors, _) =
+                if options.is_empty() { fingerprint(&vectors) } else { fingerprint(&(&vectors, options)) };
+            let (of_payload, bytes) = fingerprint(&payload);
             let stamp = Stamp { file: listed.source.key_text(), vectors: of_vectors, payload: of_payload };
             if let Some(earlier) = earlier.filter(|earlier| earlier.vectors == stamp.vectors) {
                 if earlier.payload == stamp.payload && earlier.file == stamp.file {
@@ -208,8 +254,9 @@ impl<'a> Upload<'a> {
                 let (before, (first, second)) = (self.report.counts.written, batch.split_at(batch.len() / 2));
                 self.upsert(first)?;
                 self.upsert(second)?;
+                let blames_text = self.collection.as_ref().is_some_and(|collection| collection.blames_text(&why));
                 // Then the cause is not in single rows, and the rest would fare no better.
-                if self.report.counts.written == before && batch.len() >= BATCH_EMBEDDED {
+                if self.report.counts.written == before && batch.len() >= BATCH_EMBEDDED && !blames_text {
                     return Err(Failure::Unavailable(format!("the server refuses one point after another: {why}")));
                 }
             }

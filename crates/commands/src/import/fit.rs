@@ -1,0 +1,104 @@
+//! Divides passages until the embedding model reads all of each. The server counts the tokens.
+
+use serde::Deserialize;
+use serde_json::json;
+
+use super::draft::Draft;
+use crate::Failure;
+use crate::client::Client;
+use crate::points::retrying;
+
+const TEXTS_PER_CALL: usize = 1000;
+/// No text with more bytes than this for each token of the model fits, so the rest is not sent to be counted.
+const BYTES_PER_TOKEN_MAX: usize = 64;
+/// A part may be this much longer than an even share, so that it can end with a sentence.
+const SLACK: f64 = 1.3;
+
+/// How much of a text a model reads.
+pub(super) struct Window {
+    pub(super) model: String,
+    pub(super) tokens: usize,
+    /// If not, long texts are only marked.
+    pub(super) divides: bool,
+}
+
+impl Window {
+    /// Whether the server can count this model's tokens. Older servers cannot.
+    pub(super) fn is_countable(&self, client: &Client) -> Result<bool, Failure> {
+        match self.count(client, ["a".to_owned()].into_iter()) {
+            Err(Failure::Refused(_)) => Ok(false),
+            counted => counted.map(|_| true),
+        }
+    }
+
+    /// Returns drafts that either fit or are marked as cut, in the same order.
+    pub(super) fn fit(&self, client: &Client, drafts: Vec<Draft>) -> Result<Vec<Draft>, Failure> {
+        let (mut open, mut done): (Vec<_>, Vec<_>) = (drafts.into_iter().enumerate().collect(), Vec::new());
+        while !open.is_empty() {
+            let counts = self.count(client, open.iter().map(|(_, draft)| draft.embedded()))?;
+            let mut long = Vec::new();
+            for ((at, mut draft), tokens) in open.drain(..).zip(counts) {
+                if tokens > self.tokens && self.divides && draft.is_divisible() {
+                    long.push((at, draft, tokens));
+                } else {
+                    draft.is_cut = tokens > self.tokens;
+                    done.push((at, draft));
+                }
+            }
+            let counts = self.count(client, long.iter().map(|(_, draft, _)| draft.embedded_heading.clone()))?;
+            for ((at, draft, tokens), of_heading) in long.into_iter().zip(counts) {
+                open.extend(self.reduce(draft, tokens, of_heading).into_iter().map(|part| (at, part)));
+            }
+        }
+        done.sort_by_key(|(at, draft)| (*at, draft.passage.place.parts().1));
+        Ok(done.into_iter().map(|(_, draft)| draft).collect())
+    }
+
+    /// Says what the model does not read of a fitted draft.
+    pub(super) fn loss(&self, draft: &Draft) -> Option<String> {
+        let why = match (draft.is_cut, draft.is_divisible()) {
+            (true, true) => "this collection keeps its longer passages, which a new one would divide",
+            (true, false) => "a row with an ID or a vector is not divided",
+            _ if draft.embedded_heading != draft.passage.heading => {
+                "a long heading is shortened to leave room for the text"
+            }
+            _ => return None,
+        };
+        Some(format!("embedded only in part, because the model reads {} tokens and {why}", self.tokens))
+    }
+
+    /// Shortens the heading if it takes more than half of the window, and divides the text otherwise.
+    fn reduce(&self, mut draft: Draft, tokens: usize, of_heading: usize) -> Vec<Draft> {
+        let heading = &draft.embedded_heading;
+        if of_heading > self.tokens / 2 && !heading.is_empty() {
+            let beginning = &heading[..heading.floor_char_boundary(heading.len() * 3 / 4)];
+            draft.embedded_heading = heading.split_once(" > ").map_or(beginning, |(_, lower)| lower).to_owned();
+            return vec![draft];
+        }
+        let [room, needed] = [self.tokens, tokens].map(|all| all.saturating_sub(of_heading).max(1) as f64);
+        let share = (SLACK / (needed / room).ceil().max(2.0)).min(room / needed);
+        let chars_max = (draft.passage.text.chars().count() as f64 * share) as usize;
+        draft.divided(chars_max.max(1))
+    }
+
+    fn count(&self, client: &Client, texts: impl Iterator<Item = String>) -> Result<Vec<usize>, Failure> {
+        #[derive(Deserialize)]
+        struct Counted {
+            tokens: Vec<usize>,
+        }
+        let bytes_max = self.tokens.saturating_mul(BYTES_PER_TOKEN_MAX);
+        let (texts, mut counts) = (texts.collect::<Vec<_>>(), Vec::new());
+        for texts in texts.chunks(TEXTS_PER_CALL) {
+            let sent: Vec<&str> = texts.iter().map(|text| &text[..text.floor_char_boundary(bytes_max)]).collect();
+            let body = json!({ "model": self.model, "texts": sent });
+            let Counted { tokens } =
+                retrying(|| client.answer(client.http.post(client.at("models/tokens")).json(&body)))?;
+            if tokens.len() != texts.len() {
+                return Err(Failure::Unavailable("the server did not count the tokens of every text".to_owned()));
+            }
+            let at_least = texts.iter().map(|text| text.len().div_ceil(BYTES_PER_TOKEN_MAX));
+            counts.extend(tokens.into_iter().zip(at_least).map(|(counted, at_least)| counted.max(at_least)));
+        }
+        Ok(counts)
+    }
+}
