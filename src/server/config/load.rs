@@ -1,6 +1,7 @@
 //! Reads settings from their sources, and tells where a wrong one comes from.
 
 use std::fmt;
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 
 use figment::error::{Actual, Kind};
@@ -183,7 +184,7 @@ fn environment_values(
     values.collect()
 }
 
-/// Parses a value as the type of `like`; a list of objects is YAML, as JSON is. Text that does not fit stays a string, which the
+/// Parses a value as the type of `like`; a list in brackets is YAML, as JSON is. Text that does not fit stays a string, which the
 /// type check refuses with the setting's name.
 fn typed(text: &str, like: Option<&Value>) -> Value {
     match like {
@@ -192,7 +193,7 @@ fn typed(text: &str, like: Option<&Value>) -> Value {
             (_, Ok(number)) => Value::from(number),
             _ => Value::from(text),
         },
-        Some(Value::Array(..)) if text.starts_with("[{") => {
+        Some(Value::Array(..)) if is_yaml_list(text) => {
             Yaml::from_str::<Value>(text).unwrap_or_else(|_| Value::from(text))
         }
         Some(Value::Array(..)) => {
@@ -202,6 +203,12 @@ fn typed(text: &str, like: Option<&Value>) -> Value {
         Some(Value::Bool(..)) => text.to_lowercase().parse::<bool>().map_or_else(|_| Value::from(text), Value::from),
         _ => Value::from(text),
     }
+}
+
+/// An IPv6 address also begins with a bracket, and may be the first item of a comma-separated list.
+fn is_yaml_list(text: &str) -> bool {
+    let inside = text.trim_start().strip_prefix('[').and_then(|rest| rest.split([']', '%']).next());
+    inside.is_some_and(|inside| inside.parse::<Ipv6Addr>().is_err())
 }
 
 /// A list of numbers, or text with commas between them, as environment variables have it.
