@@ -24,6 +24,7 @@ pub(super) async fn load(config: &Config) -> Result<Models, Failure> {
         queue_max: inference.max_queue,
         cached_queries: inference.cached_queries,
         hub: HubSettings::from_variables(|name| std::env::var(name).ok()),
+        commits_file: config.storage.storage_path.join("models.json"),
     };
     let http = http_client(config.tls.ca_cert.as_deref()).await.map_err(Failure::Models)?;
     let http = http.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build();

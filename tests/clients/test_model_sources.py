@@ -15,16 +15,17 @@ from quiver_server import Server, ServerError
 from rest_calls import Refused, call
 
 COMMIT = "0123456789abcdef0123456789abcdef01234567"
-Answer = Callable[[http.server.BaseHTTPRequestHandler], tuple[int, bytes]]
+Answer = Callable[[http.server.BaseHTTPRequestHandler], tuple[int, bytes] | tuple[int, bytes, dict[str, object]]]
 
 
 @contextlib.contextmanager
 def stand_in(answer: Answer) -> Iterator[str]:
     class Handler(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
-            status, body = answer(self)
+            status, body, *headers = answer(self)
             self.send_response(status)
-            self.send_header("Content-Length", str(len(body)))
+            for name, value in ({"Content-Length": len(body)} | dict(*headers)).items():
+                self.send_header(name, str(value))
             self.end_headers()
             self.wfile.write(body)
 
@@ -95,6 +96,42 @@ def test_an_endpoint_gets_batches_and_is_asked_again():
         assert "is wrong" in server.log_tail() and "secret" not in server.log_tail()
 
 
+def test_an_azure_endpoint_gets_its_version_key_and_dimensions():
+    seen, vector = [], [1, 2]
+
+    def answer(request):
+        body = json.loads(request.rfile.read(int(request.headers["Content-Length"])))
+        seen.append((request.path, request.headers["api-key"], body["dimensions"]))
+        return 200, json.dumps({"data": [{"embedding": vector}]}).encode()
+
+    with stand_in(answer) as url, serving({"name": "m", "url": f"{url}/deployments/d?api-version=1", "api_key": "secret", "dimensions": 2}) as server:
+        assert vectors(server, "m", ["a"]) == [[1, 2]]
+        assert seen == [("/deployments/d/embeddings?api-version=1", "secret", 2)]
+        vector.append(3)
+        with pytest.raises(Refused, match="503.*size 3, although `dimensions` is 2"):
+            vectors(server, "m", ["a"])
+
+
+def test_an_endpoints_rate_limit_is_awaited_and_its_refusal_is_passed_on():
+    refusals = []
+
+    def answer(request):
+        request.rfile.read(int(request.headers["Content-Length"]))
+        return refusals.pop() if refusals else (200, b'{"data": [{"embedding": [1, 2]}]}')
+
+    with stand_in(answer) as url, serving({"name": "m", "url": url, "api_key": "secret"}) as server:
+        refusals += [(429, b"")] * 3
+        assert vectors(server, "m", ["a"]) == [[1, 2]]
+        for refusal, want in [
+            ((400, b'{"error": {"message": "too long for secret"}}'), r"^400.*`m` answers 400 Bad Request: too long for \*\*\*$"),
+            ((413, b"too large"), "^400.*too large$"),
+            ((429, b"", {"Retry-After": 120}), "^429.*Retry after 120s$"),
+        ]:
+            refusals.append(refusal)
+            with pytest.raises(Refused, match=want):
+                vectors(server, "m", ["a"])
+
+
 def test_a_model_is_fetched_once(tmp_path):
     files, asked, missing = tiny_model(), [], ["model.safetensors"]
 
@@ -135,9 +172,17 @@ def test_a_folder_says_how_tokens_are_pooled_and_how_many_count(tmp_path, poolin
     [
         ({"model.safetensors": b"version https://git-lfs"}, "cannot read .*model.safetensors"),
         ({"tokenizer.json": b"{}"}, "cannot read .*tokenizer.json"),
-        ({"config.json": b'{"model_type": "mpnet"}'}, "`mpnet`.*ONNX"),
+        ({"config.json": b'{"model_type": "t5"}'}, "`t5`.*no ONNX export"),
         ({"config.json": b'{"model_type": "bert", "hidden_size": 3, "hidden_act": "gelu", "num_attention_heads": 1}'}, "does not fit"),
         ({"modules.json": b'[{"type": "sentence_transformers.models.Dense"}]'}, "module `Dense`"),
+        ({"modules.json": b'[{"type": "custom.Transformer"}]'}, "module `custom.Transformer`"),
+        ({"modules.json": b'[{"type": "sentence_transformers.models.Pooling", "path": "../other"}]'}, "leaves the model's folder"),
+        ({"1_Pooling/config.json": b'{"pooling_mode": ["mean", "median"]}'}, "`pooling_mode`.*median"),
+        ({"sentence_bert_config.json": b'{"query_length": 2}'}, "`query_length` to 2"),
+        ({"tokenizer_config.json": b'{"truncation_side": "left"}'}, "`truncation_side`"),
+        ({"tokenizer_config.json": b'{"model_max_length": 0}'}, "no room"),
+        ({"config_sentence_transformers.json": b'{"model_type": "SparseEncoder"}'}, "SparseEncoder"),
+        ({"config_sentence_transformers.json": b'{"default_prompt_name": "other"}'}, "default prompt `other`"),
     ],
 )
 def test_a_server_does_not_start_with_a_model_that_it_would_compute_wrongly(tmp_path, files, why):
@@ -152,6 +197,7 @@ def test_a_server_does_not_start_with_a_model_that_it_would_compute_wrongly(tmp_
         ({"name": "BM25", "path": "a"}, "empty or taken"),
         ({"name": "m", "path": "a", "url": "http://127.0.0.1"}, "not both"),
         ({"name": "m", "paht": "a"}, "paht"),
+        ({"name": "m", "path": "a", "dimensions": 0}, "at least 1"),
     ],
 )
 def test_wrong_settings_are_named(model, why):
@@ -174,3 +220,22 @@ def test_tokens_are_counted_with_the_prefix_and_without_truncation(tmp_path):
         ]:
             with pytest.raises(Refused, match=f"400.*{why}"):
                 call(server, "POST", "/models/tokens", {"model": model, "texts": texts})
+
+
+def test_an_older_model_can_ask_for_lower_case(tmp_path):
+    files = {"sentence_bert_config.json": b'{"do_lower_case": true}', "tokenizer_config.json": json.dumps({"model_max_length": 10**30}).encode()}
+    with serving(folder_of(tmp_path, tiny_model() | files)) as server:
+        assert vectors(server, "m", ["UP"]) == [[1, -1]]
+
+
+def test_dimensions_replace_the_size_that_a_model_truncates_to(tmp_path):
+    model = folder_of(tmp_path, tiny_model() | {"config_sentence_transformers.json": b'{"truncate_dim": 1}'})
+    with serving(model | {"dimensions": 2}) as server:
+        assert vectors(server, "m", ["up"]) == [[1, -1]]
+    with pytest.raises(ServerError, match="`dimensions` is 3, but its vectors have only 2"), serving(model | {"dimensions": 3}):
+        pass
+
+
+def test_an_ipv6_address_in_the_environment_is_not_taken_for_a_list():
+    with pytest.raises(ServerError, match=r"the model `\[::1\]` is no name"), Server(settings={"INFERENCE__MODELS": "[::1]"}):
+        pass

@@ -265,6 +265,10 @@ impl From<quiver_inference::Error> for ApiError {
         match error {
             E::UnknownModel(_) | E::Input(_) => ApiError::wrong_input(error),
             E::Overloaded => Overload::Inference.into(),
+            E::RateLimited { retry_after_s, .. } => {
+                let text = format!("Rate limiting exceeded: {error}. Retry after {retry_after_s}s");
+                ApiError::refused("inference", Kind::Overloaded, text, Some(retry_after_s.into()))
+            }
             E::Endpoint { .. } => ApiError::new(Kind::Unavailable, format!("Service unavailable: {error}")),
             E::Failed(_) => ApiError::internal(error),
         }

@@ -3,29 +3,36 @@
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use reqwest::header::RETRY_AFTER;
-use reqwest::{Client, StatusCode};
+use reqwest::{Client, Response, Url};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use crate::error::root_cause;
+use crate::retry::{Backoff, retry_after};
 use crate::{Embeddings, Error, Purpose};
 
 /// Texts in one call: what Hugging Face's server takes by default. Others take more.
 const TEXTS_PER_CALL_MAX: usize = 32;
 /// Calls at once for what is stored, and as many for queries.
 const CALLS_MAX: usize = 8;
-/// The pauses before a call is repeated, unless the endpoint names a longer one.
-const PAUSES: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(1)];
-const PAUSE_MAX: Duration = Duration::from_secs(20);
+/// How often a call is repeated after a server error or no response.
+const RETRIES_MAX: usize = 2;
+/// The total length of the pauses between attempts, by [`Purpose`]. Both are below the default timeout of a request.
+const PATIENCE: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(45)];
+/// The shortest pause that a client is asked for after the endpoint's rate limit.
+const RETRY_AFTER_S_MIN: u16 = 5;
+const MESSAGE_CHARS_MAX: usize = 300;
+/// The query parameter of Azure OpenAI, which expects its keys in a header of its own.
+const AZURE_VERSION: &str = "api-version";
 
 pub(crate) struct Endpoint {
     http: Client,
     /// The model's name here, and at the endpoint.
     names: (String, String),
-    url: String,
+    url: Url,
     api_key: Option<String>,
+    dimensions: Option<usize>,
     /// By [`Purpose`].
     permits: [Semaphore; 2],
 }
@@ -49,12 +56,19 @@ struct Usage {
 }
 
 /// Why a call failed, and the least pause before it is worth repeating, if it is.
-type Failure = (String, Option<Duration>);
+type Failure = (Error, Option<Duration>);
 
 impl Endpoint {
-    pub(crate) fn new(http: Client, names: (String, String), url: &str, api_key: Option<String>) -> Endpoint {
-        let url = format!("{}/embeddings", url.trim_end_matches('/').trim_end_matches("/embeddings"));
-        Endpoint { http, names, url, api_key, permits: [CALLS_MAX; 2].map(Semaphore::new) }
+    pub(crate) fn new(
+        http: Client,
+        names: (String, String),
+        url: &str,
+        api_key: Option<String>,
+        dimensions: Option<usize>,
+    ) -> Result<Endpoint, String> {
+        let mut url = Url::parse(url).map_err(|error| format!("its `url` is invalid: {error}"))?;
+        url.set_path(&format!("{}/embeddings", url.path().trim_end_matches('/').trim_end_matches("/embeddings")));
+        Ok(Endpoint { http, names, url, api_key, dimensions, permits: [CALLS_MAX; 2].map(Semaphore::new) })
     }
 
     pub(crate) async fn embed(&self, purpose: Purpose, texts: &[String]) -> Result<Embeddings, Error> {
@@ -70,38 +84,84 @@ impl Endpoint {
 
     async fn call_patiently(&self, purpose: Purpose, texts: &[String]) -> Result<Answer, Error> {
         let _permit = self.permits[purpose as usize].acquire().await;
-        let mut pauses = PAUSES.into_iter();
+        let (mut backoff, mut failures) = (Backoff::default(), 0);
         loop {
-            match (self.call(texts).await, pauses.next()) {
-                (Ok(answer), _) => return Ok(answer),
-                (Err((_, Some(least))), Some(pause)) => tokio::time::sleep(least.clamp(pause, PAUSE_MAX)).await,
-                (Err((why, _)), _) => return Err(Error::Endpoint { model: self.names.0.clone(), why }),
+            let (error, least) = match self.call(texts).await {
+                Ok(answer) => return Ok(answer),
+                Err((error, None)) => return Err(error),
+                Err((error, Some(least))) => (error, least),
+            };
+            failures += usize::from(!matches!(error, Error::RateLimited { .. }));
+            if failures > RETRIES_MAX || !backoff.wait(least, PATIENCE[purpose as usize]).await {
+                return Err(error);
             }
         }
     }
 
     async fn call(&self, texts: &[String]) -> Result<Answer, Failure> {
-        let mut request = self.http.post(&self.url).json(&json!({"model": self.names.1, "input": texts}));
+        let mut body = json!({"model": self.names.1, "input": texts});
+        if let Some(dimensions) = self.dimensions {
+            body["dimensions"] = dimensions.into();
+        }
+        let mut request = self.http.post(self.url.clone()).json(&body);
         if let Some(key) = &self.api_key {
             request = request.bearer_auth(key);
+            if self.url.query_pairs().any(|(name, _)| name == AZURE_VERSION) {
+                request = request.header("api-key", key);
+            }
         }
-        let unreachable = |error| (format!("does not answer: {}", root_cause(error)), Some(Duration::ZERO));
+        let unreachable = |error| (self.error(format!("does not answer: {}", root_cause(error))), Some(Duration::ZERO));
         let response = request.send().await.map_err(unreachable)?;
-        let status = response.status();
-        if !status.is_success() {
-            let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
-            let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
-            // Its words may quote the key, so they are for the operator.
-            let words: String = response.text().await.unwrap_or_default().chars().take(300).collect();
-            let words = self.api_key.iter().fold(words, |words, key| words.replace(key, "***"));
-            tracing::warn!(model = self.names.0, %status, words, "the endpoint of a model refused a call");
-            return Err((format!("answers {status}"), may_pass.then(|| Duration::from_secs(seconds.unwrap_or(0)))));
+        if !response.status().is_success() {
+            return Err(self.refusal(response).await);
         }
-        let unexpected = |error| (format!("answers no embeddings: {}", root_cause(error)), None);
-        let answer: Answer = response.json().await.map_err(unexpected)?;
-        match answer.data.len() {
-            count if count == texts.len() => Ok(answer),
-            count => Err((format!("answers {count} embeddings to {} texts", texts.len()), None)),
+        let unexpected = |what: String| (self.error(format!("answers {what}")), None);
+        let answer: Answer =
+            response.json().await.map_err(|error| unexpected(format!("no embeddings: {}", root_cause(error))))?;
+        if answer.data.len() != texts.len() {
+            return Err(unexpected(format!("{} embeddings to {} texts", answer.data.len(), texts.len())));
         }
+        if let Some(wanted) = self.dimensions
+            && let Some(size) = answer.data.iter().map(|one| one.embedding.len()).find(|size| *size != wanted)
+        {
+            return Err(unexpected(format!("vectors of size {size}, although `dimensions` is {wanted}")));
+        }
+        Ok(answer)
+    }
+
+    /// The client sees the endpoint's message only if it is about the input. Other messages may describe the operator's account.
+    async fn refusal(&self, response: Response) -> Failure {
+        let (status, pause) = (response.status(), retry_after(&response));
+        let words = self.message(&response.text().await.unwrap_or_default());
+        let model = self.names.0.clone();
+        tracing::warn!(model, %status, words, "the endpoint of a model refused a call");
+        match status.as_u16() {
+            400 | 413 | 422 => {
+                (Error::Input(format!("the endpoint of model `{model}` answers {status}: {words}")), None)
+            }
+            429 => {
+                let retry_after_s = u16::try_from(pause.as_secs()).unwrap_or(u16::MAX).max(RETRY_AFTER_S_MIN);
+                (Error::RateLimited { model, retry_after_s }, Some(pause))
+            }
+            _ => (self.error(format!("answers {status}")), status.is_server_error().then_some(pause)),
+        }
+    }
+
+    /// The message in the body of an error, without the secrets that it may quote.
+    fn message(&self, body: &str) -> String {
+        let json: Value = serde_json::from_str(body).unwrap_or_default();
+        let places = ["/error/message", "/error", "/message", "/detail"];
+        let message = places.iter().find_map(|place| json.pointer(place)?.as_str()).unwrap_or(body);
+        let parameters =
+            self.url.query_pairs().filter(|(name, _)| name != AZURE_VERSION).map(|(_, value)| value.into_owned());
+        let secrets = self.api_key.iter().cloned().chain(self.url.password().map(str::to_owned)).chain(parameters);
+        let hidden = secrets
+            .filter(|secret| !secret.is_empty())
+            .fold(message.to_owned(), |text, secret| text.replace(&secret, "***"));
+        hidden.chars().take(MESSAGE_CHARS_MAX).collect()
+    }
+
+    fn error(&self, why: String) -> Error {
+        Error::Endpoint { model: self.names.0.clone(), why }
     }
 }

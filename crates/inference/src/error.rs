@@ -1,5 +1,7 @@
 //! What goes wrong when a model is loaded, and when it is used.
 
+use std::path::PathBuf;
+
 /// Why a model gave no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -19,6 +21,14 @@ pub enum Error {
         model: String,
         /// The rest of the sentence.
         why: String,
+    },
+    /// Its endpoint kept answering 429.
+    #[error("the endpoint of model `{model}` answers 429 Too Many Requests")]
+    RateLimited {
+        /// Its name.
+        model: String,
+        /// How many seconds the client should wait.
+        retry_after_s: u16,
     },
     /// It failed while it computed.
     #[error("a model failed: {0}")]
@@ -45,6 +55,14 @@ pub enum LoadError {
         /// Its name.
         name: String,
         /// The cause, and what helps.
+        why: String,
+    },
+    /// The record of their commits cannot be read.
+    #[error("cannot read the commits of the models from {}: {why}", path.display())]
+    Commits {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
         why: String,
     },
     /// Their threads cannot be started.

@@ -1,15 +1,19 @@
 //! Fetches a model from Hugging Face into the cache folder that its own client uses, so that both share their downloads.
 
-use std::path::{Component, Path, PathBuf};
-use std::{fs, io};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use reqwest::{Client, Response, StatusCode};
+use reqwest::Client;
 use serde::Deserialize;
-use tokio::io::AsyncWriteExt;
 
-use crate::error::root_cause;
-use crate::files::{DESCRIPTIONS, WEIGHTS};
+use crate::download::{Downloader, create_parent, unwritable};
+use crate::files::{DESCRIPTIONS, ONNX, SAFETENSORS, TOKENIZER_CONFIG, stays_inside};
+use crate::local::{module_configs, weight_files};
 use crate::settings::HubSettings;
+
+/// See [`Downloader::patience`].
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A revision, as the API describes it.
 #[derive(Deserialize)]
@@ -24,35 +28,63 @@ struct Sibling {
 }
 
 /// A model on the hub, and its folder in the cache.
-struct Repository<'a> {
-    http: &'a Client,
-    hub: &'a HubSettings,
+pub(crate) struct Repository<'a> {
+    downloader: Downloader<'a>,
     name: &'a str,
     cache: PathBuf,
+    is_quantized: bool,
 }
 
-/// The folder with the model's files. The hub is asked only if some are missing there.
-pub(crate) async fn folder(http: &Client, hub: &HubSettings, name: &str, revision: &str) -> Result<PathBuf, String> {
-    let cache = hub.cache.as_ref().ok_or("there is no home folder to keep it in; name one in HF_HOME")?;
-    let repository = Repository { http, hub, name, cache: cache.join(format!("models--{}", name.replace('/', "--"))) };
-    let known = fs::read_to_string(repository.cache.join("refs").join(revision));
-    let commit = known.as_deref().map_or(revision, str::trim);
-    let (snapshot, absent) = (repository.snapshot(commit), repository.absent(commit));
-    let has_weights = WEIGHTS.iter().any(|file| snapshot.join(file).exists());
-    // Another program may have fetched only what it needs.
-    let is_whole = DESCRIPTIONS.iter().all(|file| snapshot.join(file).exists() || absent.join(file).exists());
-    match (has_weights, hub.is_offline) {
-        (true, is_offline) if is_whole || is_offline => Ok(snapshot),
-        (false, true) => Err(format!("it is not in {}, and HF_HUB_OFFLINE is set", cache.display())),
-        // Stored vectors were made by the known commit, so the rest is of that one.
-        (true, _) => repository.fetch(commit, revision).await,
-        (false, false) => repository.fetch(revision, revision).await,
+impl<'a> Repository<'a> {
+    pub(crate) fn new(
+        http: &'a Client,
+        hub: &'a HubSettings,
+        name: &'a str,
+        is_quantized: bool,
+    ) -> Result<Repository<'a>, String> {
+        let cache = hub.cache.as_ref().ok_or("there is no home folder to keep it in; name one in HF_HOME")?;
+        let cache = cache.join(format!("models--{}", name.replace('/', "--")));
+        Ok(Repository { downloader: Downloader { http, hub, patience: PATIENCE }, name, cache, is_quantized })
     }
-}
 
-impl Repository<'_> {
-    fn snapshot(&self, commit: &str) -> PathBuf {
+    /// The folder with the files of a commit.
+    pub(crate) fn snapshot(&self, commit: &str) -> PathBuf {
         self.cache.join("snapshots").join(commit)
+    }
+
+    /// Makes sure that a revision is in the cache, and returns its commit. The hub is asked only if files are missing.
+    pub(crate) async fn provide(&mut self, revision: &str) -> Result<String, String> {
+        let known = fs::read_to_string(self.cache.join("refs").join(revision));
+        let commit = known.as_deref().map_or(revision, str::trim).to_owned();
+        let (snapshot, absent) = (self.snapshot(&commit), self.absent(&commit));
+        let has = |file: &str| snapshot.join(file).exists();
+        match (has(SAFETENSORS) || ONNX.into_iter().any(has), self.downloader.hub.is_offline) {
+            (true, true) => return Ok(commit),
+            (false, true) => return Err(format!("it is not in {}, and HF_HUB_OFFLINE is set", snapshot.display())),
+            (false, false) => return self.fetch(revision).await,
+            (true, false) => {}
+        }
+        // Another program may have fetched only what it needs. The rest must come from the same commit.
+        let is_known = |file: &str| has(file) || absent.join(file).exists();
+        if !DESCRIPTIONS.into_iter().all(|file| is_known(file) || file == TOKENIZER_CONFIG) {
+            return self.fetch(&commit).await;
+        }
+        let weights = match weight_files(&snapshot, &has, self.is_quantized) {
+            Ok(weights) => weights,
+            Err(why) => {
+                tracing::info!(model = self.name, why, "the cached files are not enough; asking the hub");
+                return self.fetch(&commit).await;
+            }
+        };
+        if is_known(TOKENIZER_CONFIG) && weights.iter().filter_map(|file| data_file(file)).all(|file| is_known(&file)) {
+            return Ok(commit);
+        }
+        // Version 0.1 did not download these files, and its cache must still work where the hub cannot be reached.
+        self.downloader.patience = Duration::ZERO;
+        if let Err(why) = self.fetch(&commit).await {
+            tracing::warn!(model = self.name, why, "cannot complete the cached model; using the files that are there");
+        }
+        Ok(commit)
     }
 
     /// Has an empty file for each that the commit is known to lack.
@@ -60,73 +92,67 @@ impl Repository<'_> {
         self.cache.join(".no_exist").join(commit)
     }
 
-    /// Fetches what is missing of `wanted`, which from then on is what `revision` stands for.
-    async fn fetch(&self, wanted: &str, revision: &str) -> Result<PathBuf, String> {
-        let described = self.get(&format!("api/models/{}/revision/{}", self.name, wanted.replace('/', "%2F"))).await?;
-        let Revision { sha, siblings } = described.json().await.map_err(root_cause)?;
-        if !matches!(Path::new(&sha).components().collect::<Vec<_>>()[..], [Component::Normal(_)]) {
-            return Err(format!("the hub names the commit `{sha}`"));
+    /// Downloads the missing files of a revision, and returns its commit. The descriptions decide which weights are needed.
+    async fn fetch(&self, revision: &str) -> Result<String, String> {
+        let route = format!("api/models/{}/revision/{}", self.name, revision.replace('/', "%2F"));
+        let listed: Revision = self.downloader.json(&route).await?;
+        if !stays_inside(&listed.sha) {
+            return Err(format!("the hub names the commit `{}`", listed.sha));
         }
-        let has = |file: &&str| siblings.iter().any(|one| one.rfilename == *file);
-        let weights = WEIGHTS.into_iter().find(has).ok_or_else(|| format!("it has none of {}", WEIGHTS.join(", ")))?;
-        for file in DESCRIPTIONS.into_iter().chain([weights]) {
-            let path = self.snapshot(&sha).join(file);
-            if !has(&file) {
-                write(&self.absent(&sha).join(file), "")?;
-            } else if !path.exists() {
-                tracing::info!(model = self.name, file, "downloading");
-                download(self.get(&format!("{}/resolve/{sha}/{file}", self.name)).await?, &path).await?;
+        let snapshot = self.snapshot(&listed.sha);
+        for file in DESCRIPTIONS {
+            self.fetch_file(&listed, file).await?;
+        }
+        for file in module_configs(&snapshot)? {
+            self.fetch_file(&listed, &file).await?;
+        }
+        let weights = weight_files(&snapshot, &|file| listed.has(file), self.is_quantized)?;
+        for file in weights {
+            // An ONNX file comes after its data, so that it is only there once the export is complete.
+            for data in listed.external_data(&file) {
+                self.fetch_file(&listed, &data).await?;
             }
+            self.fetch_file(&listed, &file).await?;
         }
-        if revision != sha {
-            write(&self.cache.join("refs").join(revision), &sha)?;
+        if revision != listed.sha {
+            write(&self.cache.join("refs").join(revision), &listed.sha)?;
         }
-        Ok(self.snapshot(&sha))
+        Ok(listed.sha)
     }
 
-    async fn get(&self, path: &str) -> Result<Response, String> {
-        let HubSettings { endpoint, token, token_file, .. } = self.hub;
-        let mut request = self.http.get(format!("{endpoint}/{path}"));
-        if let Some(token) = token.clone().or_else(|| fs::read_to_string(token_file.as_ref()?).ok()) {
-            request = request.bearer_auth(token.trim());
+    async fn fetch_file(&self, listed: &Revision, file: &str) -> Result<(), String> {
+        let path = self.snapshot(&listed.sha).join(file);
+        if !listed.has(file) {
+            write(&self.absent(&listed.sha).join(file), "")?;
+        } else if !path.exists() {
+            tracing::info!(model = self.name, file, "downloading");
+            self.downloader.file(&format!("{}/resolve/{}/{file}", self.name, listed.sha), &path).await?;
         }
-        let unreachable = |error| format!("{endpoint} does not answer: {}", root_cause(error));
-        let response = request.send().await.map_err(unreachable)?;
-        match response.status() {
-            status if status.is_success() => Ok(response),
-            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::NOT_FOUND) => Err(format!(
-                "{endpoint} answers {status}; check its name and revision, or set HF_TOKEN if it is private"
-            )),
-            status => Err(format!("{endpoint} answers {status}")),
-        }
+        Ok(())
     }
 }
 
-/// The file gets its name when it is complete.
-async fn download(mut response: Response, path: &Path) -> Result<(), String> {
-    let failed = |error| unwritable(path, &error);
-    let (file, temporary) = tempfile::NamedTempFile::new_in(parent_made(path)?).map_err(failed)?.into_parts();
-    let mut file = tokio::fs::File::from_std(file);
-    let broken = |error| format!("the download of {} broke off: {}", path.display(), root_cause(error));
-    while let Some(bytes) = response.chunk().await.map_err(broken)? {
-        file.write_all(&bytes).await.map_err(failed)?;
+impl Revision {
+    fn has(&self, file: &str) -> bool {
+        self.siblings.iter().any(|one| one.rfilename == file)
     }
-    // Reports a failure of the last write, which a sync does not.
-    file.flush().await.map_err(failed)?;
-    file.sync_all().await.map_err(failed)?;
-    temporary.persist(path).map_err(|error| failed(error.error))
+
+    /// The files that can hold the tensors of an ONNX export, such as `model.onnx.data` and `model.onnx_data_1`.
+    fn external_data(&self, weights: &str) -> Vec<String> {
+        let Some(usual) = data_file(weights) else { return Vec::new() };
+        // PyTorch's exporter saves large constants in files of their own.
+        let prefixes = [format!("{usual}_"), format!("{weights}.data"), weights.replace(ONNX[0], "Constant_")];
+        let is_data = |name: &&String| stays_inside(name) && prefixes.iter().any(|prefix| name.starts_with(prefix));
+        self.siblings.iter().map(|one| &one.rfilename).filter(is_data).cloned().chain([usual]).collect()
+    }
+}
+
+/// The usual name of the external data, if the weights are an ONNX export.
+fn data_file(weights: &str) -> Option<String> {
+    ONNX.contains(&weights).then(|| format!("{weights}_data"))
 }
 
 fn write(path: &Path, text: &str) -> Result<(), String> {
-    parent_made(path)?;
+    create_parent(path)?;
     fs::write(path, text).map_err(|error| unwritable(path, &error))
-}
-
-fn parent_made(path: &Path) -> Result<&Path, String> {
-    let parent = path.parent().unwrap_or(path);
-    fs::create_dir_all(parent).map(|()| parent).map_err(|error| unwritable(path, &error))
-}
-
-fn unwritable(path: &Path, error: &io::Error) -> String {
-    format!("cannot write {}: {error}; HF_HOME names another folder", path.display())
 }

@@ -4,7 +4,11 @@ use std::sync::Arc;
 
 /// What a model computes one result of.
 pub(crate) enum Item {
-    Text(String),
+    /// A text that begins with its prefix.
+    Text {
+        text: String,
+        prefix_bytes: usize,
+    },
     /// A query and a passage.
     Pair(Arc<str>, String),
     Image(String),
@@ -22,7 +26,7 @@ impl Item {
     /// Stands for the work.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Item::Text(text) | Item::Image(text) | Item::Count(text) => text.len(),
+            Item::Text { text, .. } | Item::Image(text) | Item::Count(text) => text.len(),
             Item::Pair(query, passage) => query.len() + passage.len(),
         }
     }

@@ -3,15 +3,19 @@
 //! Invariants:
 //! - Nothing is fetched or called that the settings do not name.
 //! - What a model makes of an input does not depend on the others in its batch: sequences follow each other without padding.
+//! - A setting in the files of Sentence Transformers is either applied or refused, unless it has no effect on the results.
 //! - Models compute on threads of their own, below the priority of searches. A query never waits behind what is to be stored.
 
 mod error;
 mod settings;
-mod hub;
+mod retry;
 mod files;
 mod item;
 #[cfg_attr(not(feature = "local"), path = "without_local.rs")]
 mod local;
+mod download;
+mod hub;
+mod commits;
 mod workers;
 mod endpoint;
 mod models;

@@ -7,11 +7,13 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use reqwest::Client;
 
+use crate::commits::Commits;
 use crate::endpoint::Endpoint;
+use crate::hub::Repository;
 use crate::item::{Item, Output};
 use crate::local::LocalModel;
 use crate::workers::Workers;
-use crate::{Error, HubSettings, LoadError, ModelSettings, Settings, Source, hub};
+use crate::{Error, HubSettings, LoadError, ModelSettings, Settings, Source};
 
 /// Longer queries are seldom repeated, and are not kept.
 const CACHED_TEXT_BYTES_MAX: usize = 1_024;
@@ -115,14 +117,26 @@ impl Models {
             Workers::start(name, settings.threads, settings.queue_max, NICENESS[purpose as usize])
         };
         let workers = Arc::new([start("search", Purpose::Search)?, start("store", Purpose::Store)?]);
-        let mut all = Vec::new();
+        let recorded = Commits::read(&settings.commits_file)?;
+        let (mut all, mut commits) = (Vec::new(), recorded.clone());
         for one in &settings.models {
             let failed = |why| LoadError::Model { name: one.name.clone(), why };
-            let backend = Backend::load(one, &settings.hub, http, &workers).await.map_err(failed)?;
+            let backend = Backend::load(one, &settings.hub, http, &workers, &mut commits).await.map_err(failed)?;
             let model = Model::new(one, backend, settings.cached_queries);
             model.check().await.map_err(|error| failed(error.to_string()))?;
+            if let (Some(wanted), Some(&size)) = (one.dimensions, model.size.get())
+                && size < wanted
+            {
+                return Err(failed(format!("`dimensions` is {wanted}, but its vectors have only {size}")));
+            }
             tracing::info!(model = one.name, kind = ?model.kind, size = model.size.get(), "serving a model");
             all.push(model);
+        }
+        // A server must be able to start on a full disk.
+        if commits != recorded
+            && let Err(error) = commits.write(&settings.commits_file)
+        {
+            tracing::warn!(%error, "cannot record the commits of the models; the next start tries again");
         }
         Ok(Models { all })
     }
@@ -213,18 +227,25 @@ impl Backend {
         hub: &HubSettings,
         http: &Client,
         workers: &Arc<[Workers; 2]>,
+        commits: &mut Commits,
     ) -> Result<Backend, String> {
+        let ModelSettings { is_quantized, dimensions, .. } = *settings;
         let folder = match &settings.source {
             Source::Endpoint { url, model, api_key } => {
-                let endpoint =
-                    Endpoint::new(http.clone(), (settings.name.clone(), model.clone()), url, api_key.clone());
+                let names = (settings.name.clone(), model.clone());
+                let endpoint = Endpoint::new(http.clone(), names, url, api_key.clone(), dimensions)?;
                 return Ok(Backend::Endpoint(Box::new(endpoint)));
             }
-            Source::Hub { repository, revision } => hub::folder(http, hub, repository, revision).await?,
+            Source::Hub { repository, revision } => {
+                let commit = commits.entry(repository, revision);
+                let mut repository = Repository::new(http, hub, repository, is_quantized)?;
+                *commit = repository.provide(commit).await?;
+                tracing::info!(model = settings.name, %commit, "loading a model");
+                repository.snapshot(commit)
+            }
             Source::Folder(folder) => folder.clone(),
         };
-        let is_quantized = settings.is_quantized;
-        let loaded = tokio::task::spawn_blocking(move || LocalModel::load(&folder, is_quantized)).await;
+        let loaded = tokio::task::spawn_blocking(move || LocalModel::load(&folder, is_quantized, dimensions)).await;
         Ok(Backend::Local(Arc::new(loaded.map_err(|error| error.to_string())??), Arc::clone(workers)))
     }
 
@@ -244,13 +265,14 @@ impl Model {
         // The E5 models need prefixes, and say so only in prose.
         let is_e5 = matches!(&settings.source, Source::Hub { repository, .. }
             if repository.starts_with("intfloat/") && repository.contains("e5-") && !repository.contains("instruct"));
-        let prefix = |given: &Option<String>, names: &[&str]| {
-            let own =
-                || names.iter().find_map(|name| backend.local()?.prompt(name).filter(|one| !one.is_empty()).cloned());
-            given.clone().or_else(own).or_else(|| is_e5.then(|| format!("{}: ", names[0]))).unwrap_or_default()
+        let prefix = |given: &Option<String>, purpose: Purpose, of_e5: &str| {
+            let own = || backend.local()?.prompt(purpose);
+            given.as_deref().or_else(own).or(is_e5.then_some(of_e5)).unwrap_or_default().to_owned()
         };
-        let prefixes =
-            [prefix(&settings.query_prefix, &["query"]), prefix(&settings.passage_prefix, &["passage", "document"])];
+        let prefixes = [
+            prefix(&settings.query_prefix, Purpose::Search, "query: "),
+            prefix(&settings.passage_prefix, Purpose::Store, "passage: "),
+        ];
         let cache = NonZeroUsize::new(cached_queries).map(|count| Mutex::new(LruCache::sparse(count)));
         Model { name: settings.name.clone(), kind, size, prefixes, cache, backend }
     }
@@ -278,7 +300,10 @@ impl Model {
         let embeddings = match &self.backend {
             Backend::Endpoint(endpoint) => endpoint.embed(purpose, &contents).await?,
             Backend::Local(model, workers) => {
-                let items = contents.into_iter().map(if self.kind == Kind::Image { Item::Image } else { Item::Text });
+                let items = contents.into_iter().map(|content| match self.kind {
+                    Kind::Image => Item::Image(content),
+                    Kind::Text | Kind::Reranker => Item::Text { text: content, prefix_bytes: prefix.len() },
+                });
                 let outputs = workers[purpose as usize].run(model, items.collect()).await?;
                 Embeddings { tokens: tokens(&outputs), vectors: outputs.into_iter().map(|one| one.values).collect() }
             }

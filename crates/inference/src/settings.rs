@@ -15,6 +15,8 @@ pub struct Settings {
     pub cached_queries: usize,
     /// For models from Hugging Face.
     pub hub: HubSettings,
+    /// The file that records the commits of those models. It belongs with the stored vectors.
+    pub commits_file: PathBuf,
 }
 
 /// Settings of one model.
@@ -26,6 +28,8 @@ pub struct ModelSettings {
     pub source: Source,
     /// Whether its weights are rounded to 8 bits.
     pub is_quantized: bool,
+    /// The size that its vectors are shortened to.
+    pub dimensions: Option<usize>,
     /// Put before a text that is searched by. `None`: what the model is known to need.
     pub query_prefix: Option<String>,
     /// The same for a text that is stored.
@@ -46,7 +50,7 @@ pub enum Source {
     Folder(PathBuf),
     /// Behind an API like OpenAI's.
     Endpoint {
-        /// What precedes `/embeddings`.
+        /// Its base URL, to whose path `/embeddings` is added.
         url: String,
         /// What the endpoint calls the model.
         model: String,

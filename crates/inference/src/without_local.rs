@@ -3,13 +3,27 @@
 use std::path::Path;
 
 use crate::item::{Item, Output};
-use crate::{Error, Kind};
+use crate::{Error, Kind, Purpose};
+
+const REFUSAL: &str = "this program was built without the feature `models`, and calls endpoints only";
+
+pub(crate) fn module_configs(_folder: &Path) -> Result<Vec<String>, String> {
+    Err(REFUSAL.to_owned())
+}
+
+pub(crate) fn weight_files(
+    _folder: &Path,
+    _has: &dyn Fn(&str) -> bool,
+    _is_quantized: bool,
+) -> Result<Vec<String>, String> {
+    Err(REFUSAL.to_owned())
+}
 
 pub(crate) enum LocalModel {}
 
 impl LocalModel {
-    pub(crate) fn load(_folder: &Path, _is_quantized: bool) -> Result<LocalModel, String> {
-        Err("this program was built without the feature `models`, and calls endpoints only".to_owned())
+    pub(crate) fn load(_folder: &Path, _is_quantized: bool, _dimensions: Option<usize>) -> Result<LocalModel, String> {
+        Err(REFUSAL.to_owned())
     }
 
     pub(crate) fn kind(&self) -> Kind {
@@ -24,7 +38,7 @@ impl LocalModel {
         match *self {}
     }
 
-    pub(crate) fn prompt(&self, _name: &str) -> Option<&String> {
+    pub(crate) fn prompt(&self, _purpose: Purpose) -> Option<&str> {
         match *self {}
     }
 

@@ -46,6 +46,7 @@ struct Model {
     api_key: Option<String>,
     #[serde(default)]
     quantized: bool,
+    dimensions: Option<usize>,
     query_prefix: Option<String>,
     passage_prefix: Option<String>,
 }
@@ -55,12 +56,15 @@ impl Inference {
     pub(in crate::server) fn models(&self) -> Result<Vec<ModelSettings>, String> {
         let mut all: Vec<ModelSettings> = Vec::new();
         for Entry(model) in &self.models {
-            let Model { name, quantized: is_quantized, query_prefix, passage_prefix, .. } = model.clone();
+            let Model { name, quantized: is_quantized, dimensions, query_prefix, passage_prefix, .. } = model.clone();
             if name.is_empty() || is_bm25(&name) || all.iter().any(|other| other.name.eq_ignore_ascii_case(&name)) {
                 return Err(format!("the name `{name}` is empty or taken"));
             }
+            if dimensions == Some(0) {
+                return Err(format!("`dimensions` of the model `{name}` must be at least 1"));
+            }
             let source = model.source().map_err(|why| format!("the model `{name}` {why}"))?;
-            all.push(ModelSettings { name, source, is_quantized, query_prefix, passage_prefix });
+            all.push(ModelSettings { name, source, is_quantized, dimensions, query_prefix, passage_prefix });
         }
         Ok(all)
     }

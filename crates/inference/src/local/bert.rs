@@ -1,22 +1,25 @@
-//! BERT and RoBERTa, from their weights.
+//! BERT, RoBERTa, XLM-RoBERTa and MPNet, from their weights.
 
 use tokenizers::Encoding;
 
 use super::config::Config;
-use super::layers::{Attention, FeedForward, LayerNorm, Scratch, add};
+use super::layers::{Attention, DistanceBias, FeedForward, LayerNorm, Scratch, add};
 use super::linear::Linear;
 use super::weights::Weights;
 use crate::Error;
 
-/// The values of `model_type` that are computed here.
-const TYPES: [&str; 3] = ["bert", "roberta", "xlm-roberta"];
+const BERT_ATTENTION: [&str; 4] =
+    ["attention.self.query", "attention.self.key", "attention.self.value", "attention.output.dense"];
+const MPNET_ATTENTION: [&str; 4] = ["attention.attn.q", "attention.attn.k", "attention.attn.v", "attention.attn.o"];
 
 pub(super) struct Bert {
     size: usize,
     words: Vec<f32>,
-    /// From that of a sequence's first token on.
     positions: Vec<f32>,
+    /// See [`Config::first_position`].
+    first_position: usize,
     token_types: Vec<f32>,
+    bias: Option<DistanceBias>,
     norm: LayerNorm,
     layers: Vec<Layer>,
     /// Of a cross-encoder: the pooler and the classifier.
@@ -31,36 +34,44 @@ struct Layer {
 }
 
 impl Bert {
-    pub(super) fn load(weights: &Weights, config: &Config, has_head: bool) -> Result<Bert, String> {
-        if !TYPES.contains(&config.model_type.as_str()) {
-            let (kind, known) = (&config.model_type, TYPES.join(", "));
-            return Err(format!("its type `{kind}` is none of {known}, dinov2; use a folder with its ONNX export"));
-        }
-        config.check_layers()?;
+    pub(super) fn load(weights: &Weights, config: &Config) -> Result<Bert, String> {
+        let is_mpnet = config.model_type == "mpnet";
+        let (attention, attention_norm) = match is_mpnet {
+            true => (MPNET_ATTENTION, "attention.LayerNorm"),
+            false => (BERT_ATTENTION, "attention.output.LayerNorm"),
+        };
+        let [pooler, classifier] = match config.model_type.as_str() {
+            "bert" => ["pooler.dense", "classifier"],
+            _ => ["classifier.dense", "classifier.out_proj"],
+        };
         let size = config.hidden_size;
         let table = |name: &str| weights.rows(&format!("embeddings.{name}_embeddings.weight"), size);
         let layer = |number: usize| -> Result<Layer, String> {
             let at = |name: &str| format!("encoder.layer.{number}.{name}");
             Ok(Layer {
-                attention: Attention::load(weights, &at("attention.self"), at("attention.output.dense"), config)?,
-                attention_norm: LayerNorm::load(weights, &at("attention.output.LayerNorm"), config)?,
+                attention: Attention::load(weights, attention.map(at), config)?,
+                attention_norm: LayerNorm::load(weights, &at(attention_norm), config)?,
                 feed_forward: FeedForward::load(weights, at("intermediate.dense"), at("output.dense"), config)?,
                 norm: LayerNorm::load(weights, &at("output.LayerNorm"), config)?,
             })
         };
         let head = || -> Result<[Linear; 2], String> {
-            let pooler = Linear::load(weights, &["pooler.dense".to_owned()], size)?;
-            let classifier = Linear::load(weights, &["classifier".to_owned()], pooler.outputs())?;
+            let pooler = Linear::load(weights, &[pooler.to_owned()], size)?;
+            let classifier = Linear::load(weights, &[classifier.to_owned()], pooler.outputs())?;
             Ok([pooler, classifier])
         };
+        let (words, positions) = (table("word")?, table("position")?);
+        let bias = is_mpnet.then(|| DistanceBias::load(weights, config.num_attention_heads, positions.len() / size));
         Ok(Bert {
             size,
-            words: table("word")?,
-            positions: table("position")?.into_iter().skip(config.first_position() * size).collect(),
-            token_types: table("token_type")?,
+            words,
+            positions,
+            first_position: config.first_position(),
+            token_types: if is_mpnet { vec![0.0; size] } else { table("token_type")? },
+            bias: bias.transpose()?,
             norm: LayerNorm::load(weights, "embeddings.LayerNorm", config)?,
             layers: (0..config.num_hidden_layers).map(layer).collect::<Result<_, _>>()?,
-            head: has_head.then(head).transpose()?,
+            head: config.is_reranker().then(head).transpose()?,
         })
     }
 
@@ -70,7 +81,7 @@ impl Bert {
         let (mut states, mut scratch) = (self.embedded(sequences)?, Scratch::default());
         self.norm.apply(&mut states);
         for layer in &self.layers {
-            let attended = layer.attention.apply(&states, &lengths, &mut scratch)?;
+            let attended = layer.attention.apply(&states, &lengths, self.bias.as_ref(), &mut scratch)?;
             add(&mut states, attended);
             layer.attention_norm.apply(&mut states);
             let fed = layer.feed_forward.apply(&states, &mut scratch)?;
@@ -93,12 +104,17 @@ impl Bert {
     fn embedded(&self, sequences: &[Encoding]) -> Result<Vec<f32>, Error> {
         let mut states = Vec::with_capacity(sequences.iter().map(Encoding::len).sum::<usize>() * self.size);
         for sequence in sequences {
-            for (position, (word, kind)) in sequence.get_ids().iter().zip(sequence.get_type_ids()).enumerate() {
+            let mut next_position = self.first_position;
+            for (word, kind) in sequence.get_ids().iter().zip(sequence.get_type_ids()) {
+                let word = *word as usize;
+                // Where positions count on from the padding token, that token keeps its own ID as its position.
+                let is_padding = word + 1 == self.first_position;
+                let position = if is_padding { word } else { next_position };
+                next_position += usize::from(!is_padding);
+                let kind = if self.token_types.len() == self.size { 0 } else { *kind as usize };
                 let start = states.len();
                 states.resize(start + self.size, 0.0);
-                for (table, row) in
-                    [(&self.words, *word as usize), (&self.token_types, *kind as usize), (&self.positions, position)]
-                {
+                for (table, row) in [(&self.words, word), (&self.token_types, kind), (&self.positions, position)] {
                     let row = table.chunks_exact(self.size).nth(row);
                     add(&mut states[start..], row.ok_or_else(|| Error::failed("its tokenizer is of another model"))?);
                 }

@@ -8,6 +8,9 @@ use serde::de::DeserializeOwned;
 
 use crate::files::CONFIG;
 
+/// The values of `model_type` that are computed without ONNX Runtime.
+const BUILT_IN: [&str; 5] = ["bert", "roberta", "xlm-roberta", "mpnet", "dinov2"];
+
 /// What is read of `config.json`. Models in ONNX need little of it.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -23,19 +26,47 @@ pub(super) struct Config {
     pub(super) position_embedding_type: Option<String>,
     pub(super) pad_token_id: Option<usize>,
     pub(super) patch_size: usize,
+    is_decoder: bool,
+    is_causal: Option<bool>,
 }
 
 impl Config {
     /// The position of a sequence's first token: some models count on from the id of their padding.
     pub(super) fn first_position(&self) -> usize {
         match self.model_type.as_str() {
-            "roberta" | "xlm-roberta" | "mpnet" => self.pad_token_id.unwrap_or(1) + 1,
+            "roberta" | "xlm-roberta" | "camembert" | "mpnet" => self.pad_token_id.unwrap_or(1) + 1,
             _ => 0,
         }
     }
 
-    /// Whether the layers are those that `layers` computes.
-    pub(super) fn check_layers(&self) -> Result<(), String> {
+    pub(super) fn takes_images(&self) -> bool {
+        self.model_type == "dinov2"
+    }
+
+    pub(super) fn is_reranker(&self) -> bool {
+        self.architectures.iter().any(|name| name.ends_with("ForSequenceClassification"))
+    }
+
+    /// Whether it is a language model in which only the last token sees the whole text.
+    pub(super) fn is_causal(&self) -> bool {
+        self.architectures.first().is_some_and(|name| name.ends_with("ForCausalLM")) && self.is_causal != Some(false)
+    }
+
+    /// Fails with the reason if the architecture is not built in.
+    pub(super) fn check_built_in(&self) -> Result<(), String> {
+        if self.model_type.is_empty() {
+            return Err(format!("it has no {CONFIG} with a `model_type`"));
+        }
+        if !BUILT_IN.contains(&self.model_type.as_str()) {
+            return Err(format!(
+                "its architecture `{}` is not built in (only {} are)",
+                self.model_type,
+                BUILT_IN.join(", ")
+            ));
+        }
+        if self.is_decoder {
+            return Err("it is a decoder, and only encoders are built in".to_owned());
+        }
         let (size, heads) = (self.hidden_size, self.num_attention_heads);
         if size == 0 || !size.is_multiple_of(heads) {
             return Err(format!("{CONFIG} has {heads} heads for {size} numbers"));
@@ -43,7 +74,7 @@ impl Config {
         match (self.hidden_act.as_str(), self.position_embedding_type.as_deref().unwrap_or("absolute")) {
             ("gelu", "absolute") => Ok(()),
             (activation, positions) => {
-                Err(format!("it has the activation `{activation}` and {positions} positions; use its ONNX export"))
+                Err(format!("it has the activation `{activation}` and {positions} positions, which are not built in"))
             }
         }
     }

@@ -17,6 +17,9 @@ pub(super) struct Dinov2 {
     norm: LayerNorm,
 }
 
+const ATTENTION: [&str; 4] =
+    ["attention.attention.query", "attention.attention.key", "attention.attention.value", "attention.output.dense"];
+
 struct Layer {
     attention_norm: LayerNorm,
     attention: Attention,
@@ -28,7 +31,6 @@ struct Layer {
 
 impl Dinov2 {
     pub(super) fn load(weights: &Weights, config: &Config, preprocessor: Preprocessor) -> Result<Dinov2, String> {
-        config.check_layers()?;
         let (size, side) = (config.hidden_size, config.patch_size);
         let projection =
             Linear::load(weights, &["embeddings.patch_embeddings.projection".to_owned()], 3 * side * side)?;
@@ -36,7 +38,7 @@ impl Dinov2 {
             let at = |name: &str| format!("encoder.layer.{number}.{name}");
             Ok(Layer {
                 attention_norm: LayerNorm::load(weights, &at("norm1"), config)?,
-                attention: Attention::load(weights, &at("attention.attention"), at("attention.output.dense"), config)?,
+                attention: Attention::load(weights, ATTENTION.map(at), config)?,
                 attention_scale: weights.row(&at("layer_scale1.lambda1"), size)?,
                 norm: LayerNorm::load(weights, &at("norm2"), config)?,
                 feed_forward: FeedForward::load(weights, at("mlp.fc1"), at("mlp.fc2"), config)?,
@@ -69,7 +71,7 @@ impl Dinov2 {
         for layer in &self.layers {
             input.clone_from(&states);
             layer.attention_norm.apply(&mut input);
-            let attended = layer.attention.apply(&input, &[self.tokens()], &mut scratch)?;
+            let attended = layer.attention.apply(&input, &[self.tokens()], None, &mut scratch)?;
             add_scaled(&mut states, attended, &layer.attention_scale);
             input.clone_from(&states);
             layer.norm.apply(&mut input);

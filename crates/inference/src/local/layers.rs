@@ -49,6 +49,36 @@ impl LayerNorm {
     }
 }
 
+/// What MPNet adds to an attention score, by the distance from the query's token to the key's.
+pub(super) struct DistanceBias {
+    /// For each head, the biases of the distances from `-reach` to `reach`.
+    heads: Vec<Vec<f32>>,
+    reach: usize,
+}
+
+impl DistanceBias {
+    /// The number of learned biases for each head and direction.
+    const BUCKETS: usize = 16;
+
+    /// `reach` is the length of the longest sequence.
+    pub(super) fn load(weights: &Weights, heads: usize, reach: usize) -> Result<DistanceBias, String> {
+        let table = weights.row("encoder.relative_attention_bias.weight", 2 * Self::BUCKETS * heads)?;
+        // Short distances have a bucket each. From 8 on, there are two buckets for each doubling.
+        let bucket = |distance: usize| match distance {
+            0..8 => distance,
+            _ => (distance.saturating_pow(2).ilog2() as usize + 2).min(Self::BUCKETS - 1),
+        };
+        let buckets = (0..=reach).rev().map(bucket).chain((1..=reach).map(|distance| Self::BUCKETS + bucket(distance)));
+        let of_head = |head| buckets.clone().map(|bucket| table[bucket * heads + head]).collect();
+        Ok(DistanceBias { heads: (0..heads).map(of_head).collect(), reach })
+    }
+
+    /// The biases of all keys for the query at a position.
+    fn row(&self, head: usize, query: usize) -> &[f32] {
+        &self.heads[head][self.reach - query..]
+    }
+}
+
 /// Self-attention with several heads.
 pub(super) struct Attention {
     /// Makes queries, keys and values.
@@ -58,9 +88,9 @@ pub(super) struct Attention {
 }
 
 impl Attention {
-    /// `inputs` precedes the names of queries, keys and values.
-    pub(super) fn load(weights: &Weights, inputs: &str, output: String, config: &Config) -> Result<Attention, String> {
-        let (size, inputs) = (config.hidden_size, ["query", "key", "value"].map(|part| format!("{inputs}.{part}")));
+    /// `names` are those of the layers for queries, keys, values and the output.
+    pub(super) fn load(weights: &Weights, names: [String; 4], config: &Config) -> Result<Attention, String> {
+        let (size, [inputs @ .., output]) = (config.hidden_size, names);
         let (input, output) = (Linear::load(weights, &inputs, size)?, Linear::load(weights, &[output], size)?);
         match (input.outputs(), output.outputs()) == (3 * size, size) {
             true => Ok(Attention { input, output, heads: config.num_attention_heads }),
@@ -73,6 +103,7 @@ impl Attention {
         &self,
         states: &[f32],
         lengths: &[usize],
+        bias: Option<&DistanceBias>,
         scratch: &'a mut Scratch,
     ) -> Result<&'a mut [f32], Error> {
         let Scratch { wide, mixed, scores, head, output } = scratch;
@@ -94,7 +125,10 @@ impl Attention {
                 let queries = part(column, [len, width], [stride, 1])?;
                 let keys = part(size + column, [width, len], [1, stride])?;
                 multiply(queries, keys, (width as f32).sqrt().recip(), scores)?;
-                for row in scores.chunks_exact_mut(len) {
+                for (query, row) in scores.chunks_exact_mut(len).enumerate() {
+                    if let Some(bias) = bias {
+                        add(row, bias.row(column / width, query));
+                    }
                     Softmax::new_mut(row).dispatch();
                 }
                 let values = part(2 * size + column, [len, width], [stride, 1])?;

@@ -37,7 +37,7 @@ impl Linear {
     }
 
     /// `matrix` has a row for each number of `bias`.
-    fn new(matrix: &[f32], bias: Vec<f32>, is_quantized: bool) -> Linear {
+    pub(super) fn new(matrix: &[f32], bias: Vec<f32>, is_quantized: bool) -> Linear {
         let shape @ [_, inputs] = [bias.len(), matrix.len() / bias.len()];
         if !is_quantized {
             let packed = GemmExecutor::<f32>::new().prepack_b(Matrix::from_data(shape, matrix).transposed());

@@ -6,6 +6,9 @@ mod linear;
 mod layers;
 mod bert;
 mod onnx;
+mod pooling;
+mod pipeline;
+mod plan;
 mod text;
 mod pixels;
 mod dinov2;
@@ -14,9 +17,12 @@ use std::path::Path;
 
 use crate::files;
 use crate::item::{Item, Output};
-use crate::{Error, Kind};
-use config::{Config, optional, required};
+use crate::{Error, Kind, Purpose};
+use config::required;
 use dinov2::Dinov2;
+pub(crate) use pipeline::module_configs;
+use plan::Plan;
+pub(crate) use plan::weight_files;
 use text::TextModel;
 use weights::with_weights;
 
@@ -28,16 +34,20 @@ enum Network {
 }
 
 impl LocalModel {
-    pub(crate) fn load(folder: &Path, is_quantized: bool) -> Result<LocalModel, String> {
-        let weights = files::WEIGHTS.iter().map(|file| folder.join(file)).find(|path| path.exists());
-        let weights =
-            weights.ok_or_else(|| format!("{} has none of {}", folder.display(), files::WEIGHTS.join(", ")))?;
-        let config: Config = match weights.ends_with(files::SAFETENSORS) {
-            true => required(folder, files::CONFIG)?,
-            false => optional(folder, files::CONFIG)?.unwrap_or_default(),
-        };
-        if config.model_type != "dinov2" {
-            return Ok(LocalModel(Network::Text(Box::new(TextModel::load(folder, &weights, &config, is_quantized)?))));
+    /// `dimensions` takes the place of the model's own `truncate_dim`.
+    pub(crate) fn load(folder: &Path, is_quantized: bool, dimensions: Option<usize>) -> Result<LocalModel, String> {
+        if !files::ONNX.iter().chain([&files::CONFIG]).any(|file| folder.join(file).exists()) {
+            return Err(format!("{} has none of {}, {}", folder.display(), files::CONFIG, files::ONNX.join(", ")));
+        }
+        let Plan { config, weights, pipeline } = Plan::read(folder, &|file| folder.join(file).exists(), is_quantized)?;
+        if dimensions.is_some() && (config.takes_images() || config.is_reranker()) {
+            return Err("`dimensions` applies only to models that embed texts".to_owned());
+        }
+        let weights = folder.join(weights);
+        if let Some(mut pipeline) = pipeline {
+            pipeline.dimensions = dimensions.or(pipeline.dimensions);
+            let model = TextModel::load(folder, &weights, &config, pipeline, is_quantized)?;
+            return Ok(LocalModel(Network::Text(Box::new(model))));
         }
         let preprocessor = required(folder, files::PREPROCESSOR)?;
         let model = with_weights(&weights, is_quantized, |weights| Dinov2::load(weights, &config, preprocessor));
@@ -63,8 +73,8 @@ impl LocalModel {
     }
 
     /// What its files say is put before texts of this use.
-    pub(crate) fn prompt(&self, name: &str) -> Option<&String> {
-        if let Network::Text(model) = &self.0 { model.prompts.get(name) } else { None }
+    pub(crate) fn prompt(&self, purpose: Purpose) -> Option<&str> {
+        if let Network::Text(model) = &self.0 { model.prompts[purpose as usize].as_deref() } else { None }
     }
 
     /// A result for each item. They may be of different callers, so an invalid one fails alone.
@@ -74,25 +84,26 @@ impl LocalModel {
             Network::Image(model) => {
                 let output = |item: &&Item| match item {
                     Item::Image(image) => Ok(Output { values: model.run(image)?, tokens: model.tokens() }),
-                    Item::Text(_) | Item::Pair(..) | Item::Count(_) => Err(unfit()),
+                    Item::Text { .. } | Item::Pair(..) | Item::Count(_) => Err(unfit()),
                 };
                 items.iter().map(output).collect()
             }
             Network::Text(model) => {
-                let mut sequences = Vec::new();
+                let (mut sequences, mut skipped) = (Vec::new(), Vec::new());
                 let tokenize = |item: &&Item| {
-                    let sequence = match item {
-                        Item::Text(text) => model.tokens(text.as_str())?,
-                        Item::Pair(query, passage) => model.tokens((&**query, passage.as_str()))?,
+                    let (sequence, prefix) = match item {
+                        Item::Text { text, prefix_bytes } => (model.tokens(text.as_str())?, &text[..*prefix_bytes]),
+                        Item::Pair(query, passage) => (model.tokens((&**query, passage.as_str()))?, ""),
                         Item::Count(text) => return model.count_tokens(text),
                         Item::Image(_) => return Err(unfit()),
                     };
                     let tokens = sequence.len();
+                    skipped.push(model.skipped_tokens(prefix, &sequence)?);
                     sequences.push(sequence);
                     Ok(tokens)
                 };
                 let counts: Vec<Result<usize, Error>> = items.iter().map(tokenize).collect();
-                let mut results = model.run(&sequences).map(Vec::into_iter);
+                let mut results = model.run(&sequences, &skipped).map(Vec::into_iter);
                 let output = |(item, tokens): (&&Item, Result<usize, Error>)| {
                     if matches!(item, Item::Count(_)) {
                         return Ok(Output { values: Vec::new(), tokens: tokens? });

@@ -9,7 +9,7 @@ use ort::value::Tensor;
 use parking_lot::Mutex;
 use tokenizers::Encoding;
 
-use super::config::unreadable;
+use super::config::{Config, unreadable};
 use crate::Error;
 
 /// Names the library, if the system does not find it.
@@ -20,49 +20,78 @@ pub(super) struct Onnx {
     /// searches.
     idle: Mutex<Vec<Session>>,
     path: Box<Path>,
+    is_reranker: bool,
+    first_position: usize,
 }
 
 impl Onnx {
-    pub(super) fn load(path: &Path) -> Result<Onnx, String> {
-        Ok(Onnx { idle: Mutex::new(vec![session(path)?]), path: path.into() })
+    pub(super) fn load(path: &Path, config: &Config) -> Result<Onnx, String> {
+        Ok(Onnx {
+            idle: Mutex::new(vec![session(path)?]),
+            path: path.into(),
+            is_reranker: config.is_reranker(),
+            first_position: config.first_position(),
+        })
     }
 
     /// The model's first output for each sequence.
     pub(super) fn run(&self, sequences: &[Encoding]) -> Result<Vec<Vec<f32>>, Error> {
         let idle = self.idle.lock().pop();
         let mut session = idle.map_or_else(|| session(&self.path), Ok).map_err(Error::Failed)?;
-        let outputs = sequences.iter().map(|sequence| first_output(&mut session, sequence)).collect();
+        let outputs = sequences.iter().map(|sequence| self.first_output(&mut session, sequence)).collect();
         self.idle.lock().push(session);
         outputs
     }
+
+    fn first_output(&self, session: &mut Session, sequence: &Encoding) -> Result<Vec<f32>, Error> {
+        let widened = |values: &[u32]| values.iter().copied().map(i64::from).collect();
+        let input = |name: &str| {
+            let values: Vec<i64> = match name {
+                "input_ids" => widened(sequence.get_ids()),
+                "attention_mask" => widened(sequence.get_attention_mask()),
+                "token_type_ids" => widened(sequence.get_type_ids()),
+                "position_ids" => (self.first_position as i64..).take(sequence.len()).collect(),
+                other => return Err(wrong_export(&format!("has the input `{other}`"))),
+            };
+            Ok((name.to_owned(), Tensor::from_array(([1, values.len()], values)).map_err(Error::failed)?))
+        };
+        let inputs: Vec<_> = session.inputs().iter().map(|one| input(one.name())).collect::<Result<_, _>>()?;
+        let outputs = session.run(inputs).map_err(Error::failed)?;
+        let (name, first) = outputs.iter().next().ok_or_else(|| Error::failed("it has no output"))?;
+        let (shape, values) = first.try_extract_tensor::<f32>().map_err(Error::failed)?;
+        // The export of a language model also has a row for each token, but it holds the scores of words.
+        let are_states =
+            name != "logits" && matches!(shape[..], [1, tokens, size] if size > 0 && tokens == sequence.len() as i64);
+        match are_states || self.is_reranker {
+            true => Ok(values.to_vec()),
+            false => Err(wrong_export(&format!("returns `{name}` instead of the states of the tokens"))),
+        }
+    }
 }
 
-fn session(path: &Path) -> Result<Session, String> {
+/// Loads ONNX Runtime on the first call.
+pub(super) fn runtime() -> Result<&'static Environment, String> {
     static RUNTIME: OnceLock<Result<Environment, String>> = OnceLock::new();
     let runtime = RUNTIME.get_or_init(|| {
         let by_system = format!("libonnxruntime{}", std::env::consts::DLL_SUFFIX);
         let library = ort::init_from(std::env::var_os(LIBRARY_VARIABLE).unwrap_or(by_system.into()));
-        let advice = |error| format!("it needs ONNX Runtime; name that library's file in {LIBRARY_VARIABLE}: {error}");
+        let advice = |error| {
+            format!(
+                "it needs ONNX Runtime. Run `pip install onnxruntime`, and set {LIBRARY_VARIABLE} to the \
+                 `libonnxruntime` file in that package's `capi` folder: {error}"
+            )
+        };
         library.map_err(advice)?.with_telemetry(false).build().map_err(|error| error.to_string())
     });
-    let builder = Session::builder(runtime.as_ref()?).map_err(|error| error.to_string())?;
+    runtime.as_ref().map_err(String::clone)
+}
+
+fn session(path: &Path) -> Result<Session, String> {
+    let builder = Session::builder(runtime()?).map_err(|error| error.to_string())?;
     let mut builder = builder.with_intra_threads(1).map_err(|error| error.to_string())?;
     builder.commit_from_file(path).map_err(|error| unreadable(path, error))
 }
 
-fn first_output(session: &mut Session, sequence: &Encoding) -> Result<Vec<f32>, Error> {
-    let input = |name: &str| {
-        let values = match name {
-            "input_ids" => sequence.get_ids(),
-            "attention_mask" => sequence.get_attention_mask(),
-            "token_type_ids" => sequence.get_type_ids(),
-            other => return Err(Error::Failed(format!("it has the input `{other}`"))),
-        };
-        let values: Vec<i64> = values.iter().copied().map(i64::from).collect();
-        Ok((name.to_owned(), Tensor::from_array(([1, values.len()], values)).map_err(Error::failed)?))
-    };
-    let inputs: Vec<_> = session.inputs().iter().map(|one| input(one.name())).collect::<Result<_, _>>()?;
-    let outputs = session.run(inputs).map_err(Error::failed)?;
-    let first = outputs.values().next().ok_or_else(|| Error::failed("it has no output"))?;
-    Ok(first.try_extract_tensor::<f32>().map_err(Error::failed)?.1.to_vec())
+fn wrong_export(what: &str) -> Error {
+    Error::Failed(format!("its ONNX export {what}; export it for the task `feature-extraction`"))
 }

@@ -1,22 +1,18 @@
 //! Models of texts: a tokenizer, an encoder, and what makes one result of its states.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use serde::Deserialize;
-use serde_json::Value;
+use tokenizers::normalizers::{Lowercase, NormalizerWrapper, Sequence};
 use tokenizers::{EncodeInput, Encoding, Model, OffsetType, PostProcessor, PreTokenizer, Tokenizer, TruncationParams};
 
 use super::bert::Bert;
-use super::config::{Config, optional, unreadable};
-use super::layers::add;
+use super::config::{Config, unreadable};
 use super::onnx::Onnx;
+use super::pipeline::Pipeline;
+use super::pooling::Pooling;
 use super::weights::with_weights;
 use crate::Error;
 use crate::files;
-
-/// For a model that does not say how many tokens it takes.
-const TOKENS_MAX: usize = 512;
 
 pub(super) struct TextModel {
     tokenizer: Tokenizer,
@@ -24,8 +20,8 @@ pub(super) struct TextModel {
     /// `None`: it is a cross-encoder, whose result is a score.
     pooling: Option<Pooling>,
     pub(super) tokens_max: usize,
-    /// What its files say is put before texts, by their use.
-    pub(super) prompts: BTreeMap<String, String>,
+    /// What its files say is put before texts, by [`crate::Purpose`].
+    pub(super) prompts: [Option<String>; 2],
 }
 
 enum Encoder {
@@ -33,55 +29,24 @@ enum Encoder {
     Onnx(Onnx),
 }
 
-/// How the states of tokens become a vector.
-struct Pooling {
-    /// Otherwise their mean.
-    is_first_token: bool,
-    is_normalized: bool,
-}
-
-#[derive(Deserialize)]
-struct Module {
-    #[serde(rename = "type")]
-    class: String,
-}
-
-#[derive(Deserialize)]
-struct Length {
-    max_seq_length: Option<usize>,
-}
-
-#[derive(Deserialize)]
-struct Prompts {
-    #[serde(default)]
-    prompts: BTreeMap<String, String>,
-}
-
 impl TextModel {
     pub(super) fn load(
         folder: &Path,
         weights: &Path,
         config: &Config,
+        pipeline: Pipeline,
         is_quantized: bool,
     ) -> Result<TextModel, String> {
-        let is_reranker = config.architectures.iter().any(|name| name.ends_with("ForSequenceClassification"));
-        let encoder = if weights.ends_with(files::SAFETENSORS) {
-            let bert = with_weights(weights, is_quantized, |weights| Bert::load(weights, config, is_reranker));
-            Encoder::Bert(Box::new(bert?))
-        } else if is_quantized {
-            return Err("only weights in safetensors can be quantized; use a quantized ONNX export".to_owned());
-        } else {
-            Encoder::Onnx(Onnx::load(weights)?)
+        let encoder = match weights.ends_with(files::SAFETENSORS) {
+            true => {
+                Encoder::Bert(Box::new(with_weights(weights, is_quantized, |weights| Bert::load(weights, config))?))
+            }
+            false => Encoder::Onnx(Onnx::load(weights, config)?),
         };
-        let positions = config.max_position_embeddings.map(|all| all.saturating_sub(config.first_position()));
-        let trained = optional::<Length>(folder, files::LENGTH)?.and_then(|length| length.max_seq_length);
-        let tokens_max = positions.into_iter().chain(trained).min().unwrap_or(TOKENS_MAX);
         let path = folder.join(files::TOKENIZER);
-        let mut tokenizer = Tokenizer::from_file(&path).map_err(|error| unreadable(&path, error))?;
-        let truncation = TruncationParams { max_length: tokens_max, ..TruncationParams::default() };
-        tokenizer.with_padding(None).with_truncation(Some(truncation)).map_err(|error| unreadable(&path, error))?;
-        let pooling = (!is_reranker).then(|| Pooling::load(folder)).transpose()?;
-        let prompts = optional::<Prompts>(folder, files::PROMPTS)?.map(|file| file.prompts).unwrap_or_default();
+        let tokenizer = tokenizer(&path, &pipeline).map_err(|error| unreadable(&path, error))?;
+        let Pipeline { tokens_max, prompts, pooling, dimensions, .. } = pipeline;
+        let pooling = pooling.map(|pooling| Pooling::load(folder, pooling, dimensions)).transpose()?;
         Ok(TextModel { tokenizer, encoder, pooling, tokens_max, prompts })
     }
 
@@ -108,8 +73,18 @@ impl TextModel {
         Ok(words.into_encoding(None, 0, OffsetType::None).map_err(Error::failed)?.len() + special)
     }
 
-    /// For each sequence its vector, or its score.
-    pub(super) fn run(&self, sequences: &[Encoding]) -> Result<Vec<Vec<f32>>, Error> {
+    /// How many tokens at the beginning of a sequence belong to its prefix and are left out of the pooling.
+    pub(super) fn skipped_tokens(&self, prefix: &str, sequence: &Encoding) -> Result<usize, Error> {
+        if prefix.is_empty() || self.pooling.as_ref().is_none_or(|pooling| pooling.includes_prompt) {
+            return Ok(0);
+        }
+        let alone = self.tokenizer.encode_fast(prefix, true).map_err(Error::failed)?;
+        let has_end_token = alone.get_special_tokens_mask().last() == Some(&1);
+        Ok((alone.len() - usize::from(has_end_token)).min(sequence.len() - 1))
+    }
+
+    /// For each sequence its vector, or its score. `skipped` has the [`TextModel::skipped_tokens`] of each.
+    pub(super) fn run(&self, sequences: &[Encoding], skipped: &[usize]) -> Result<Vec<Vec<f32>>, Error> {
         if sequences.is_empty() {
             return Ok(Vec::new());
         }
@@ -118,42 +93,23 @@ impl TextModel {
             Encoder::Onnx(onnx) => onnx.run(sequences)?,
         };
         let Some(pooling) = &self.pooling else { return Ok(outputs) };
-        outputs.iter().zip(sequences).map(|(states, sequence)| pooling.apply(states, sequence.len())).collect()
+        let all = outputs.iter().zip(sequences).zip(skipped);
+        all.map(|((states, sequence), skipped)| pooling.apply(states, sequence.len(), *skipped)).collect()
     }
 }
 
-impl Pooling {
-    /// The mean, unless the files of Sentence Transformers say otherwise.
-    fn load(folder: &Path) -> Result<Pooling, String> {
-        let modules: Vec<Module> = optional(folder, files::MODULES)?.unwrap_or_default();
-        let classes: Vec<&str> = modules.iter().filter_map(|module| module.class.rsplit('.').next()).collect();
-        if let Some(class) = classes.iter().find(|class| !["Transformer", "Pooling", "Normalize"].contains(class)) {
-            return Err(format!("it has a module `{class}`, which is not supported"));
-        }
-        let config: BTreeMap<String, Value> = optional(folder, files::POOLING)?.unwrap_or_default();
-        // Older files have a switch for each mode.
-        let switched =
-            config.iter().filter(|(_, on)| **on == true).filter_map(|one| one.0.strip_prefix("pooling_mode_"));
-        let modes: Vec<&str> = switched.chain(config.get("pooling_mode").and_then(Value::as_str)).collect();
-        let is_first_token = match modes[..] {
-            [] | ["mean" | "mean_tokens"] => false,
-            ["cls" | "cls_token"] => true,
-            _ => return Err(format!("it pools by {}, which is not supported", modes.join(" and "))),
-        };
-        Ok(Pooling { is_first_token, is_normalized: classes.contains(&"Normalize") })
+fn tokenizer(path: &Path, pipeline: &Pipeline) -> tokenizers::Result<Tokenizer> {
+    let mut tokenizer = Tokenizer::from_file(path)?;
+    let (max_length, takes_pairs) = (pipeline.tokens_max, pipeline.pooling.is_none());
+    if max_length <= tokenizer.get_post_processor().map_or(0, |processor| processor.added_tokens(takes_pairs)) {
+        return Err(format!("the model's limit of {max_length} tokens leaves no room for a text").into());
     }
-
-    fn apply(&self, states: &[f32], tokens: usize) -> Result<Vec<f32>, Error> {
-        if states.is_empty() || !states.len().is_multiple_of(tokens) {
-            return Err(Error::failed("its first output is not the states of the tokens"));
-        }
-        let (mut vector, count) = (vec![0.0; states.len() / tokens], if self.is_first_token { 1 } else { tokens });
-        states.chunks_exact(vector.len()).take(count).for_each(|state| add(&mut vector, state));
-        let divisor = match self.is_normalized {
-            true => vector.iter().map(|value| value * value).sum::<f32>().sqrt().max(f32::MIN_POSITIVE),
-            false => count as f32,
-        };
-        vector.iter_mut().for_each(|value| *value /= divisor);
-        Ok(vector)
+    tokenizer
+        .with_padding(None)
+        .with_truncation(Some(TruncationParams { max_length, ..TruncationParams::default() }))?;
+    if pipeline.lowercases {
+        let steps = [NormalizerWrapper::from(Lowercase)].into_iter().chain(tokenizer.get_normalizer().cloned());
+        tokenizer.with_normalizer(Some(Sequence::new(steps.collect())))?;
     }
+    Ok(tokenizer)
 }

@@ -31,7 +31,7 @@ pub(super) fn with_weights<T>(
 impl Weights<'_> {
     /// The numbers of a tensor, which are whole rows of `width`. A model with a head has its type before most names.
     pub(super) fn rows(&self, name: &str, width: usize) -> Result<Vec<f32>, String> {
-        let mut spellings = ["", "bert.", "roberta.", "dinov2."].into_iter();
+        let mut spellings = ["", "bert.", "roberta.", "mpnet.", "dinov2."].into_iter();
         let tensor = spellings.find_map(|prefix| self.tensors.tensor(&format!("{prefix}{name}")).ok());
         let tensor = tensor.ok_or_else(|| format!("its weights lack `{name}`"))?;
         let halves = || tensor.data().as_chunks().0.iter();
