@@ -95,10 +95,10 @@ async fn reranker_for(api: &Api, collections: &str) -> Result<Option<Value>, Ref
     Ok(rerankers.into_iter().next())
 }
 
-/// Whether the collections are known to name no other language. A tenant cannot know, because it may not read their settings.
+/// Whether the collections name no other language. English is assumed if the caller may not read their settings.
 async fn are_english(api: &Api, collections: &str) -> bool {
     for name in collections.splitn(NAMES_MAX, NAME_SEPARATOR) {
-        let Ok(info) = api.call(Method::GET, &path(name, ""), Value::Null).await else { return false };
+        let Ok(info) = api.call(Method::GET, &path(name, ""), Value::Null).await else { continue };
         for options in info["config"]["metadata"]["inference_options"].as_object().into_iter().flat_map(Map::values) {
             let named = &options["language"];
             let languages = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
