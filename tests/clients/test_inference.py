@@ -161,6 +161,15 @@ def test_a_reranker_scores_as_sentence_transformers_does(server, client, name):
     assert [hit.id for hit in client.query_points(name, query, prefetch=lists, score_threshold=want[0][1] - 0.1).points] == [0]
 
 
+def test_a_reranker_joins_fields_and_weighs_the_earlier_rank(server, name):
+    call(server, "PUT", f"/collections/{name}", {"vectors": {"size": 1, "distance": "Dot"}})
+    payloads = [dict(zip("ab", TEXTS[0].split(" ", 1), strict=True)), {"b": TEXTS[0]}]
+    call(server, "PUT", f"/collections/{name}/points", {"points": [{"id": at, "vector": [at], "payload": one} for at, one in enumerate(payloads)]})
+    query = {"text": QUESTION, "model": RERANKER, "options": {"field": ["a", "b"], "rank_weight": 2, "timeout_ms": 60_000}}
+    hits = call(server, "POST", f"/collections/{name}/points/query", {"prefetch": {"query": [1]}, "query": query})["points"]
+    assert {hit["id"]: WANT[RERANKER][0] - hit["score"] for hit in hits} == pytest.approx({1: 0, 0: 2 * 0.6931}, abs=1e-3)
+
+
 def test_after_its_deadline_the_order_before_the_reranker_counts(server, name):
     call(server, "PUT", f"/collections/{name}", {"vectors": {"size": 1, "distance": "Dot"}})
     points = [{"id": at, "vector": [at], "payload": {"text": TEXTS[-1]}} for at in range(501)]

@@ -63,8 +63,8 @@ const IMPURE_IN: (&str, &str) = ("crates/core/src/index/slots/ids.rs", "RandomSt
 /// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
 const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("quiver_model", &["lib", "distance", "text", "index", "filter"]),
-    ("serde", &["distance", "index"]),
-    ("serde_json", &["index", "filter"]),
+    ("serde", &["text", "distance", "index"]),
+    ("serde_json", &["text", "index", "filter"]),
     ("uuid", &["index"]),
     ("crc32fast", &["index"]),
     ("simsimd", &["distance"]),
