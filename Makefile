@@ -14,8 +14,8 @@ build: ## Build the release binary, with the web console
 	@scripts/setup build
 	@scripts/build
 
-package: ## Build a Debian package and a tarball, and print their paths
-	@scripts/setup build package
+package: ## Build a Python wheel, a Debian package and a tarball, and print their paths
+	@scripts/setup build package python
 	@scripts/package
 
 demo: ## Start a server, load and search 100,000 word vectors, and leave the server running

@@ -10,10 +10,14 @@ permissions:
 
 jobs:
   packages:
-    runs-on: ubuntu-latest
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    # The test suites run only on x86-64, so a failure on aarch64 leaves its packages out and does not stop the release.
+    continue-on-error: ${{ endsWith(matrix.runner, '-arm') }}
     timeout-minutes: 120
-    permissions:
-      contents: write
     steps:
       - uses: actions/checkout@v6
         with:
@@ -29,10 +33,32 @@ jobs:
             apt-get install --yes --no-install-recommends ca-certificates git make
             git config --global --add safe.directory /quiver
             make package'
+      - name: the wheel opens a database
+        run: |
+          python3 -m venv "$RUNNER_TEMP/venv"
+          "$RUNNER_TEMP/venv/bin/pip" install cache/packages/*.whl
+          "$RUNNER_TEMP/venv/bin/python" -c 'import quiver; assert quiver.connect().create_collection("test", {})'
+      - uses: actions/upload-artifact@v6
+        with:
+          name: ${{ matrix.runner }}
+          path: cache/packages/*
+          if-no-files-found: error
+
+  release:
+    needs: packages
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v7
+        with:
+          path: packages
+          merge-multiple: true
       - name: release
         env:
           GH_TOKEN: ${{ github.token }}
-        run: gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes cache/packages/*
+        run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes packages/*
 
   image:
     # So that there is no image of a version whose packages could not be made.

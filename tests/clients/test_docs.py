@@ -7,16 +7,17 @@ import contextlib
 import functools
 import http.server
 import io
-import itertools
 import json
 import os
 import pathlib
 import re
+import shutil
 import subprocess
+import sys
 import threading
+import types
 from collections.abc import Iterator
 
-import markdown_it
 import pytest
 import qdrant_client
 import yaml
@@ -34,17 +35,16 @@ pytestmark = [
 ]
 
 
-def run_python(program: str, server: Server, names: dict[str, object] | None = None) -> tuple[dict[str, object], str]:
-    """Runs a program whose imports may be left to the reader. Returns its variables, and what it prints.
-
-    To continue an earlier program, pass its variables as `names`.
-    """
-    names = {} if names is None else names
+def run_python(program: str, server: Server) -> tuple[dict[str, object], str]:
+    """Runs a program whose imports may be left to the reader. Returns its variables, and what it prints."""
+    names: dict[str, object] = {}
     imports = "import ssl\nfrom qdrant_client import QdrantClient\n"
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()) as printed:
         # With other ports where the program names none.
         client = functools.partial(QdrantClient, port=server.http_port, grpc_port=server.grpc_port)
         patch.setattr(qdrant_client, "QdrantClient", client)
+        # Other pages continue the README's program on a server.
+        patch.setitem(sys.modules, "quiver", types.SimpleNamespace(connect=lambda _path: client("localhost")))
         exec(imports + here(program, server), names)
     return names, printed.getvalue()
 
@@ -56,37 +56,13 @@ def shell(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
 
 
 def test_readme(shell: Shell) -> None:
-    commands, (program,) = blocks("README.md"), blocks("README.md", "python")
-    # Nothing is installed on this machine.
-    sudo = shell.folder / "bin" / "sudo"
-    sudo.write_text('#!/usr/bin/env bash\necho "$*" >>left-out\n')
-    sudo.chmod(0o755)
-    assert "scripts/demo" in shell.run_all(commands)
-    assert shell.left_out() == [f"install {shell.folder}/.cache/quiver/target/release/quiver /usr/local/bin/"]
+    """tests/package installs the wheel, and runs the programs of the README and the tutorial on it."""
+    _install, serve, search, build = blocks("README.md")
+    assert "scripts/demo" in shell.run_all([serve, build])
+    (shell.folder / "docs").mkdir()
+    shutil.copy(REPOSITORY / "docs" / "copy.md", shell.folder / "docs")
     with Server(environment=shell.served()) as server:
-        _, printed = run_python(program, server)
-    assert printed == "{'title': 'Dracula', 'year': 1897}\n" and f"# {printed.strip()}" in program
-
-
-def programs_with_outputs(page: str) -> list[tuple[str, str]]:
-    """The Python blocks of a page, each with the `text` block that follows it, or with "" if none does."""
-    tokens = markdown_it.MarkdownIt().parse((REPOSITORY / page).read_text())
-    return [
-        (block.content, following.content if following and following.info == "text" else "")
-        for block, following in itertools.zip_longest(tokens, tokens[1:])
-        if block.info == "python"
-    ]
-
-
-def test_tutorial(shell: Shell) -> None:
-    serve, _install_client = blocks("docs/tutorial.md")
-    steps = programs_with_outputs("docs/tutorial.md")
-    assert steps and [output for _, output in steps if output] == blocks("docs/tutorial.md", "text")
-    shell.run(serve)
-    names: dict[str, object] = {}
-    with Server(environment=shell.served()) as server:
-        for program, output in steps:
-            assert run_python(program, server, names)[1] == output, program
+        assert "Rename a collection" in shell.run(search.replace("\n", f" --url {server.url}\n"))
 
 
 def test_tuning(shell: Shell) -> None:

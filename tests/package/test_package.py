@@ -13,13 +13,16 @@ from qdrant_client import QdrantClient, models
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT / "tests" / "clients"))
 
+from pages import blocks
 from quiver_server import Server
 
 
 @pytest.fixture(scope="module")
 def packages(tmp_path_factory: pytest.TempPathFactory) -> list[pathlib.Path]:
     folder = tmp_path_factory.mktemp("packages")
-    made = subprocess.run([ROOT / "scripts" / "package", folder], check=True, stdout=subprocess.PIPE, text=True)
+    # Compressing a debug build takes long.
+    environment = os.environ | {"AUDITWHEEL_ZIP_COMPRESSION_LEVEL": "0"}
+    made = subprocess.run([ROOT / "scripts" / "package", folder], env=environment, check=True, stdout=subprocess.PIPE, text=True)
     return [pathlib.Path(line) for line in made.stdout.splitlines()]
 
 
@@ -47,6 +50,19 @@ def installed(packages: list[pathlib.Path], tmp_path_factory: pytest.TempPathFac
     systemctl.chmod(0o755)
     dpkg(root, "--install", package)
     return root
+
+
+@pytest.fixture(scope="module")
+def python(packages: list[pathlib.Path], tmp_path_factory: pytest.TempPathFactory) -> pathlib.Path:
+    """The interpreter of a new virtual environment with the wheel, pytest and two frameworks."""
+    (wheel,) = [path for path in packages if path.match("quiver_server-*-py3-none-manylinux_*.whl")]
+    folder, uv = tmp_path_factory.mktemp("venv"), [sys.executable, "-m", "uv", "--quiet"]
+    subprocess.run([*uv, "venv", "--python", sys.executable, folder], check=True)
+    install = [*uv, "pip", "install", "--python", folder, "--constraint", ROOT / "tests" / "requirements.txt"]
+    subprocess.run([*install, "pytest", "langchain-qdrant", "llama-index-vector-stores-qdrant"], check=True)
+    # The cache would keep a copy of every build.
+    subprocess.run([*install, "--no-cache", wheel], check=True)
+    return folder / "bin" / "python"
 
 
 def dpkg(root: pathlib.Path, *arguments: str | pathlib.Path) -> None:
@@ -84,6 +100,22 @@ def test_manual_pages_and_completions_have_the_flags(unpacked: pathlib.Path) -> 
     assert "--storage-path" in (unpacked / "man" / "quiver-serve.1").read_text().replace("\\-", "-")
     for completions in ("quiver", "_quiver", "quiver.fish"):
         assert "storage-path" in (unpacked / "completions" / completions).read_text()
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/tutorial.md", "docs/python.md"])
+def test_the_wheel_runs_the_programs_of_the_docs(python: pathlib.Path, page: str, tmp_path: pathlib.Path) -> None:
+    program = "".join(blocks(page, "python"))
+    done = subprocess.run([python, "-c", program], cwd=tmp_path, env={"PATH": ""}, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "") and done.stdout
+    if page == "README.md":
+        assert f"# {done.stdout.strip()}" in program
+    else:
+        assert done.stdout == "".join(blocks(page, "text"))
+
+
+def test_the_wheel_works_with_pytest_and_frameworks(python: pathlib.Path, tmp_path: pathlib.Path) -> None:
+    tests = shutil.copy(ROOT / "tests" / "package" / "with_wheel.py", tmp_path)
+    subprocess.run([python, "-m", "pytest", "-q", tests], cwd=tmp_path, env={"PATH": str(python.parent)}, check=True)
 
 
 def run_setup(part: str, folder: pathlib.Path, stubs: dict[str, str]) -> str:
