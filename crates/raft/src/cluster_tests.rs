@@ -169,7 +169,7 @@ fn command(number: u32) -> Vec<u8> {
     number.to_be_bytes().to_vec()
 }
 
-async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+pub(crate) async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     let begin = tokio::time::Instant::now();
     while !holds() {
         assert!(begin.elapsed() < Duration::from_secs(30), "timeout while waiting until {what}");

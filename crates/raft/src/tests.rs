@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::testing::*;
 use super::*;
 use crate::applier::{Applier, Progress};
+use crate::cluster_tests::wait_until;
 use crate::encoding::{Command, Entry, LogId, Types, Vote, encode_position, log_id};
 use crate::flusher::Flusher;
 use crate::log_store::LogStore;
@@ -65,9 +66,12 @@ async fn each_proposal_gets_the_reply_of_its_own_entry() {
         assert_eq!(machine.live.lock().commands.iter().filter(|(index, _)| *index == proposed.index).count(), 1);
     }
     proposed.sort_by_key(|proposed| proposed.index);
+    let last_index = proposed.last().map(|proposed| proposed.index);
     let applied: Vec<_> = machine.commands().iter().map(|command| [&b"did "[..], command].concat()).collect();
     assert_eq!(proposed.into_iter().map(|proposed| proposed.reply).collect::<Vec<_>>(), applied);
     group.read_barrier().await.unwrap();
+    // openraft publishes its metrics after it has sent the replies.
+    wait_until("the status has the last entry", || group.status().applied == last_index).await;
     let status = group.status();
     assert!(status.is_leader);
     assert_eq!(status.applied, status.last_log_index);
