@@ -317,7 +317,7 @@ mod tests {
         // The tools of MCP call the others.
         for operation in operations().into_iter().filter(|operation| operation.id != "mcp") {
             let reads = operation.query.contains(&"consistency") || operation.method == Method::GET;
-            let reads = reads || operation.id == "get_audit_logs";
+            let reads = reads || ["get_audit_logs", "count_tokens"].contains(&operation.id);
             let may_call = Caller::new(Rights::ReadOnly, operation.need, None).is_ok();
             assert_eq!(may_call, reads, "{} {}", operation.method, operation.path);
         }
