@@ -170,6 +170,16 @@ def test_a_reranker_joins_fields_and_weighs_the_earlier_rank(server, name):
     assert {hit["id"]: WANT[RERANKER][0] - hit["score"] for hit in hits} == pytest.approx({1: 0, 0: 2 * 0.6931}, abs=1e-3)
 
 
+def test_a_collection_without_options_is_reranked_by_its_text_alone(server, name):
+    metadata = {"inference_models": {"words": "qdrant/bm25"}}
+    call(server, "PUT", f"/collections/{name}", {"sparse_vectors": {"words": {}}, "metadata": metadata})
+    points = [{"id": at, "vector": "kettle", "payload": {"heading": "Warranty", "text": TEXTS[0]}} for at in range(2)]
+    call(server, "PUT", f"/collections/{name}/points", {"points": points})
+    query = {"text": QUESTION, "model": RERANKER, "options": {"timeout_ms": 60_000}}
+    hits = call(server, "POST", f"/collections/{name}/points/query", {"prefetch": {"query": {"text": "kettle"}}, "query": query})["points"]
+    assert [hit["score"] for hit in hits] == pytest.approx([WANT[RERANKER][0]] * 2, abs=1e-3)
+
+
 def test_after_its_deadline_the_order_before_the_reranker_counts(server, name):
     call(server, "PUT", f"/collections/{name}", {"vectors": {"size": 1, "distance": "Dot"}})
     points = [{"id": at, "vector": [at], "payload": {"text": TEXTS[-1]}} for at in range(501)]

@@ -55,7 +55,7 @@ pub struct Flags {
     /// Number of passages to rerank
     #[arg(long, default_value = "20", value_name = "NUMBER")]
     candidates: NonZeroUsize,
-    /// Payload field that holds the text to rerank [default: title, heading and text together]
+    /// Payload field that holds the text to rerank [default: the server's choice for the collection]
     #[arg(long, value_name = "FIELD")]
     text_field: Option<String>,
     /// Print the report as JSON, including the metrics of each query

@@ -99,7 +99,9 @@ fn search(flags: &Flags) -> Result<Vec<Value>, Failure> {
     if let Some(model) = &reranker {
         body["limit"] = flags.limit.max(CANDIDATES_MIN).into();
         // Half of the request's time, so that a slow reranker ends in a warning and not in an error.
-        let options = json!({ "timeout_ms": flags.connection.timeout.saturating_mul(500) });
+        let timeout_ms = flags.connection.timeout.saturating_mul(500);
+        // The server has these defaults only for collections with `inference_options`.
+        let options = json!({ "field": ["title", "heading", "text"], "rank_weight": 3, "timeout_ms": timeout_ms });
         body = json!({ "prefetch": body, "query": { "text": question, "model": model, "options": options } });
     }
     body["limit"] = flags.limit.into();

@@ -9,7 +9,7 @@ use quiver_model::text_options::Names;
 use quiver_model::{CollectionConfig, Vector};
 use serde::Deserialize;
 
-use crate::inference::{Pending, collection_options, model_of, vector_models, wrong_input};
+use crate::inference::{Pending, collection_options, model_of, wrong_input};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
 
@@ -120,16 +120,17 @@ fn rerank(config: &CollectionConfig, inference: &Inference, prefetches: &[QueryL
     let invalid = |why: &dyn std::fmt::Display| wrong_input(format!("the options of a reranker are invalid: {why}"));
     let RerankOptions { field, rank_weight, timeout_ms } =
         RerankOptions::deserialize(options).map_err(|error| invalid(&error))?;
-    // These are the fields that `quiver import` embeds.
-    let embedded: &[&str] =
-        if vector_models(config).next().is_some() { &["title", "heading", "text"] } else { &["text"] };
+    // `quiver import` sets options and embeds these fields. Programs may rely on the scores in collections without options.
+    let (embedded, weight): (&[&str], f32) = match collection_options(config) {
+        Some(_) => (&["title", "heading", "text"], RANK_WEIGHT),
+        None => (&["text"], 0.0),
+    };
     let names = field.map_or_else(|| embedded.iter().map(|name| (*name).to_owned()).collect(), Names::into_vec);
     if !(1..=RERANKED_FIELDS_MAX).contains(&names.len()) {
         return Err(invalid(&format_args!("`field` must have 1 to {RERANKED_FIELDS_MAX} names")));
     }
     let fields = names.iter().map(|name| name.parse().map_err(|error| invalid(&error))).collect::<Result<_, _>>()?;
-    // Programs may rely on the plain logits in collections that were created without options.
-    let rank_weight = rank_weight.unwrap_or(if collection_options(config).is_some() { RANK_WEIGHT } else { 0.0 });
+    let rank_weight = rank_weight.unwrap_or(weight);
     if !(0.0..=100.0).contains(&rank_weight) {
         return Err(invalid(&"`rank_weight` must be from 0 to 100"));
     }
