@@ -6,7 +6,7 @@ import socket
 
 import httpx
 import pytest
-from qdrant_client import QdrantClient
+from qdrant_client import QdrantClient, models
 
 import quiver
 from processes import log, serving, state
@@ -35,6 +35,15 @@ def test_the_environment_and_the_working_directory_are_ignored(tmp_path, monkeyp
             client.create_full_snapshot()
             client.close()
     assert {path.name for path in tmp_path.iterdir()} == {"data", "json.py"}
+
+
+def test_the_server_embeds_with_the_given_model():
+    model = "sentence-transformers/all-MiniLM-L6-v2"
+    client = quiver.connect(models=[model])
+    client.create_collection("c", models.VectorParams(size=384, distance=models.Distance.COSINE))
+    client.upsert("c", [models.PointStruct(id=text, vector=models.Document(text=text, model=model)) for text in ("violin", "potato")])
+    for question, answer in [("music", "violin"), ("vegetable", "potato")]:
+        assert client.query_points("c", models.Document(text=question, model=model)).points[0].id == answer
 
 
 def test_other_settings_and_versions_are_refused(tmp_path):

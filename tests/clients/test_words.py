@@ -4,7 +4,7 @@ import jwt
 import pytest
 from conftest import connect
 from qdrant_client import QdrantClient, models
-from quiver_server import Server
+from quiver_server import Server, free_ports
 from rest_calls import Refused, call
 
 TEXTS = [
@@ -114,6 +114,22 @@ def test_conditions_tolerate_typos_with_any_index(server, name, index):
     ]:
         assert ids(server, name, filter=matching(fuzzy=True, **match)) == want, match
     assert ids(server, name, filter=matching(text="musicla", fuzzy=False)) == []
+
+
+def test_typos_are_corrected_with_the_dictionaries_of_other_nodes(server, words):
+    def node(port, *flags):
+        return Server(settings={"CLUSTER__P2P__PORT": port}, arguments=["--cluster", *flags])
+
+    def results(of, body):
+        return [(hit["id"], hit["score"], marked(hit)) for hit in query(of, words, highlight={"field": "text"}, **body)]
+
+    ports = free_ports(2)
+    with node(ports[0]) as first:
+        create(first, words)
+        with node(ports[1], "--bootstrap", f"http://127.0.0.1:{ports[0]}") as second:
+            assert call(second, "GET", f"/collections/{words}/cluster")["remote_shards"]
+            for body in [{"query": {"text": "musicla instrumnet"}}, {"filter": matching(text_any="voilin planet", fuzzy=True)}]:
+                assert results(second, body) == results(server, body) != []
 
 
 def test_the_words_of_other_tenants_do_not_change_corrections():
