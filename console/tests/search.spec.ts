@@ -174,7 +174,7 @@ test("a reranker is a stage where the server has one", async ({ page, start }) =
     metadata: { inference_models: { words: "qdrant/bm25" } },
   });
   await server.call("PUT", "/collections/texts/points", {
-    points: texts.map((text, id) => ({ id, vector: text, payload: { text } })),
+    points: texts.map((text, id) => ({ id, vector: text, payload: { heading: text, text: "See above." } })),
   });
   await open(page, server, "search");
   await search(page, "Text", "What is the capital of France?");

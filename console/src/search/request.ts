@@ -94,7 +94,7 @@ function rankingOf(asked: Asked, stage: Stage): QueryRequest {
     case "formula":
       return { query: formulaQuery(stage.formula) };
     case "rerank": {
-      const options = stage.field === PASSAGE ? undefined : { field: stage.field };
+      const options = { field: stage.field === PASSAGE ? PASSAGE.split(", ") : stage.field };
       return { query: { text, model: stage.model, options } as Schemas["Document"] };
     }
   }

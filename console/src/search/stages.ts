@@ -26,7 +26,7 @@ const CANDIDATES = 50;
 /** As the server fuses the vectors of one text. */
 const FUSION: Ranking = { kind: "fusion", method: "rrf", k: 10 };
 
-/** Stands for the fields that the server gives a reranker by default, if the collection names its models. */
+/** The fields that `quiver import` embeds, as one choice for a reranker. */
 export const PASSAGE = "title, heading, text";
 export const hasPassages = (collection: Collection): boolean =>
   collection.vectors.some((one) => one.model) && proseField(collection) === "text";
