@@ -5,6 +5,7 @@ from qdrant_client import models
 from qdrant_client.http.exceptions import UnexpectedResponse
 
 import quiver
+from processes import wait_until
 
 CHEAP = models.Filter(must=[models.FieldCondition(key="price", range=models.Range(lt=10))])
 
@@ -18,10 +19,17 @@ def client(quiver_client):
 
 def test_expiry(client):
     client.set_payload("c", {"until": "2020-01-01"}, [4])
-    quiver.set_expiry(client, "c", expires_at_key="until", ttl_key="ttl", ttl_seconds=3600)
+    quiver.set_expiry(client, "c", expires_at_key="until")
     assert client.count("c").count == 2
     quiver.set_expiry(client, "c")
     client.set_payload("c", {"until": "2020-01-01"}, [7])
+    assert client.retrieve("c", [7])
+
+
+def test_expiry_after_a_time_to_live(client):
+    client.set_payload("c", {"ttl": 3600}, [7])
+    quiver.set_expiry(client, "c", ttl_key="ttl", ttl_seconds=1)
+    wait_until(lambda: not client.retrieve("c", [4, 25]))
     assert client.retrieve("c", [7])
 
 
@@ -47,6 +55,7 @@ def test_counts_and_statistics(client):
     stats = quiver.stats(client, "c", "price", interval=20)
     assert (stats.min, stats.max, stats.mean) == (4, 25, 12)
     assert [(bucket.start, bucket.end, bucket.count) for bucket in stats.histogram] == [(0, 20, 2), (20, 40, 1)]
+    assert quiver.stats(client, "c", "price", filter=CHEAP).max == 7
     client.set_payload("c", {"price": 4}, [7])
     assert quiver.count_distinct(client, "c", "price", filter=CHEAP) == 1
     assert quiver.query(client, "c", models.QueryRequest(query=[1.0], filter=CHEAP, limit=1), with_total=True).total == 2
@@ -68,3 +77,12 @@ def test_imports_highlights_and_typos(quiver_client, tmp_path):
     assert [hit.highlight.fragment[span.start : span.end] for span in hit.highlight.matches] == ["violin", "musical"]
     with pytest.raises(quiver.QuiverError, match="missing.txt"):
         quiver.import_files(quiver_client, "c", tmp_path / "missing.txt")
+
+
+def test_an_import_gets_its_options(quiver_client, tmp_path):
+    for name in ("a.txt", "b.txt"):
+        (tmp_path / name).write_text("The violin is a musical instrument.")
+    assert "stemmer: german" in quiver.import_files(quiver_client, "c", tmp_path, language="german", flags=["--exclude", "b.txt"])
+    assert quiver_client.count("c").count == 1
+    with pytest.raises(quiver.QuiverError, match="no-such-model"):
+        quiver.import_files(quiver_client, "d", tmp_path, model="no-such-model")

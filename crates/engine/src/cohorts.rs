@@ -58,7 +58,11 @@ mod tests {
     #[tokio::test]
     async fn searches_yield_only_while_they_meet_others() {
         let cohorts = Cohorts::default();
-        let yields = |count| (0..count).filter(|_| cohorts.join().now_or_never().is_none()).count() as u64;
+        let yields_alone = || {
+            let mut search = std::pin::pin!(cohorts.join());
+            search.as_mut().now_or_never().is_none() && search.now_or_never() == Some(false)
+        };
+        let yields = |count| (0..count).filter(|_| yields_alone()).count() as u64;
         assert_eq!(yields(2 * PROBE_INTERVAL - 1), 1);
         assert_eq!(join(cohorts.join(), cohorts.join()).await, (true, false));
         assert_eq!(yields(3 * PATIENCE), PATIENCE);
