@@ -61,13 +61,12 @@ def sources(importer: Importer, *arguments: str) -> list[str]:
     return [hit["payload"]["source"] for hit in hits(importer, *arguments)]
 
 
-def on_terminal(importer: Importer, question: str, no_color: str = "") -> str:
+def on_terminal(arguments: list[str], no_color: str = "") -> str:
     """The output on a terminal of 40 columns."""
     ours, theirs = pty.openpty()
     termios.tcsetwinsize(theirs, (24, 40))
-    subprocess.run(
-        command(importer, question), stdout=theirs, env=os.environ | {"TERM": "xterm", "NO_COLOR": no_color}, timeout=60, check=True
-    )
+    environment = os.environ | {"TERM": "xterm", "NO_COLOR": no_color}
+    subprocess.run(arguments, stdout=theirs, stderr=theirs, env=environment, timeout=60, check=True)
     os.close(theirs)
     output = b""
     with contextlib.suppress(OSError):
@@ -75,6 +74,13 @@ def on_terminal(importer: Importer, question: str, no_color: str = "") -> str:
             output += part
     os.close(ours)
     return output.decode().replace("\r\n", "\n")
+
+
+def test_an_import_erases_its_progress_bar_before_each_line(importer: Importer) -> None:
+    server = importer.server
+    output = on_terminal([str(server.binary), "import", importer.name, str(DOCUMENTS / "german.txt"), "--url", server.url])
+    screen = "\n".join(line.rpartition("\x1b[2K")[2] for line in output.split("\n"))
+    assert "KiB imported" in output and "KiB imported" not in screen and screen.startswith("language: ")
 
 
 def test_hits_show_source_place_heading_and_text(importer: Importer) -> None:
@@ -91,9 +97,9 @@ def test_hits_show_source_place_heading_and_text(importer: Importer) -> None:
 
 def test_a_terminal_gets_colors_and_wrapped_lines(importer: Importer) -> None:
     importer.run(importer.write("a.txt", "🎻 The violin is one of the oldest\nmusical instruments that we sell."))
-    assert "\x1b[1;31minstruments\x1b[0m" in on_terminal(importer, "instrumnets")
+    assert "\x1b[1;31minstruments\x1b[0m" in on_terminal(command(importer, "instrumnets"))
     assert (
-        on_terminal(importer, "violin", no_color="1")
+        on_terminal(command(importer, "violin"), no_color="1")
         == "1. a.txt, line 1\n   🎻 The violin is one of the oldest\n   musical instruments that we sell.\n"
     )
 
@@ -104,7 +110,7 @@ def test_control_characters_are_never_printed(importer: Importer) -> None:
     payload = {"text": text, "heading": text, "source": text}
     points = [{"id": 1, "vector": text, "payload": payload}, {"id": 2, "vector": text, "payload": {"other": text}}]
     importer.call("PUT", "/points?wait=true", {"points": points})
-    for output in (on_terminal(importer, "kettle", no_color="1"), search(importer, "kettle", "--json").stdout):
+    for output in (on_terminal(command(importer, "kettle"), no_color="1"), search(importer, "kettle", "--json").stdout):
         assert output.count("kettle") >= 4 and output.replace("\n", "").isprintable()
     assert payload in [hit["payload"] for hit in hits(importer, "kettle")]
 

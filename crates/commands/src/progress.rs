@@ -24,6 +24,11 @@ impl Progress {
         Progress { bar, last_line: Cell::new(Instant::now()) }
     }
 
+    /// Writes a line above the bar. Other output would leave a copy of the bar on the screen.
+    pub(crate) fn write_line(&self, out: &mut dyn Write, line: &str) -> std::io::Result<()> {
+        self.bar.suspend(|| writeln!(out, "{line}"))
+    }
+
     /// Counts `steps` more as done.
     pub(crate) fn advance(&self, steps: u64) {
         let bar = &self.bar;

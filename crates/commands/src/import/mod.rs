@@ -69,14 +69,13 @@ fn import_all(
     reader: &mut Reader,
     out: &mut dyn Write,
 ) -> Result<u64, Failure> {
-    let mut upload = Upload::begin(client, flags, listing, reader.another(), Report::new(out))?;
+    let progress = Progress::new("KiB imported", listing.files.iter().map(|file| file.size.div_ceil(1024)).sum());
+    let mut upload = Upload::begin(client, flags, listing, reader.another(), Report::new(out, progress))?;
     for (source, why) in &listing.unreadable {
         upload.report.reject(source, why)?;
     }
-    let progress = Progress::new("KiB imported", listing.files.iter().map(|file| file.size.div_ceil(1024)).sum());
-    let outcome = (0..listing.files.len()).try_for_each(|at| import_file(at, reader, &mut upload, &progress));
+    let outcome = (0..listing.files.len()).try_for_each(|at| import_file(at, reader, &mut upload));
     let outcome = outcome.and_then(|()| upload.finish());
-    drop(progress);
     upload.report.flush()?;
     outcome?;
     upload.report.sum_up(flags, listing)?;
@@ -84,7 +83,7 @@ fn import_all(
 }
 
 /// Imports the file at position `at` of the listing.
-fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload, progress: &Progress) -> Result<(), Failure> {
+fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload) -> Result<(), Failure> {
     let (flags, file) = (upload.flags, &upload.listing.files[at]);
     let source = &file.source;
     if file.is_incidental && !upload.takes_text() {
@@ -94,7 +93,7 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload, progress: &P
     let (mut done_kib, rejected) = (0, upload.report.rejected);
     let mut take = |position: u64, place, item| {
         let kib = (position / 1024).max(done_kib);
-        progress.advance(kib - std::mem::replace(&mut done_kib, kib));
+        upload.report.progress.advance(kib - std::mem::replace(&mut done_kib, kib));
         let drafts = match item {
             Item::Block(block) => {
                 document.push(place, block).into_iter().map(|passage| drafter.passage(passage)).collect()
@@ -134,6 +133,6 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload, progress: &P
     } else if flags.dry_run {
         upload.report.note(source, &format!("{points} point{}", if points == 1 { "" } else { "s" }))?;
     }
-    progress.advance(file.size.div_ceil(1024) - done_kib);
+    upload.report.progress.advance(file.size.div_ceil(1024) - done_kib);
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use super::Flags;
 use super::files::{Listing, Source};
 use super::input::{Notes, Place};
+use crate::progress::Progress;
 use crate::terminal::printable;
 
 /// What became of the points.
@@ -32,6 +33,7 @@ struct Run {
 
 pub(super) struct Report<'a> {
     out: &'a mut dyn Write,
+    pub(super) progress: Progress,
     pub(super) counts: Counts,
     /// Rows, pages and files that were not taken.
     pub(super) rejected: u64,
@@ -43,9 +45,10 @@ pub(super) struct Report<'a> {
 }
 
 impl Report<'_> {
-    pub(super) fn new(out: &mut dyn Write) -> Report<'_> {
+    pub(super) fn new(out: &mut dyn Write, progress: Progress) -> Report<'_> {
         Report {
             out,
+            progress,
             counts: Counts::default(),
             rejected: 0,
             run: None,
@@ -104,15 +107,14 @@ impl Report<'_> {
 
     pub(super) fn line(&mut self, line: &str) -> io::Result<()> {
         self.flush()?;
-        writeln!(self.out, "{}", printable(line))
+        self.progress.write_line(self.out, &printable(line))
     }
 
     pub(super) fn flush(&mut self) -> io::Result<()> {
         let Some(Run { file, first, last, why }) = self.run.take() else { return Ok(()) };
-        let (file, why) = (printable(&file), printable(&why));
         match first.parts() {
-            (unit, first) if first < last => writeln!(self.out, "{file}: {unit}s {first} to {last}: {why}"),
-            _ => writeln!(self.out, "{file}: {first}: {why}"),
+            (unit, first) if first < last => self.line(&format!("{file}: {unit}s {first} to {last}: {why}")),
+            _ => self.line(&format!("{file}: {first}: {why}")),
         }
     }
 
