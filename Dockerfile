@@ -33,7 +33,7 @@ COPY tests/features tests/features
 COPY crates crates
 COPY src src
 COPY --from=console /out/console.tar.gz ./
-# RocksDB's checksums by the processor's own instructions, as in scripts/rocksdb.
+# RocksDB's checksums by the processor's own instructions, as in scripts/compile-rocksdb.
 ENV CXXFLAGS_x86_64_unknown_linux_gnu=-msse4.2 \
     CXXFLAGS_aarch64_unknown_linux_gnu=-march=armv8-a+crc+crypto
 # For `GET /`: --build-arg QUIVER_COMMIT="$(git rev-parse HEAD)"

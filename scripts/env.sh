@@ -11,12 +11,38 @@ export PYTHONPYCACHEPREFIX="$QUIVER_CACHE/pycache"
 # The Python suites start servers while gRPC channels are open, and gRPC's fork handlers may abort the child before its exec.
 export GRPC_ENABLE_FORK_SUPPORT=0
 
-# RocksDB is compiled once per version and set of flags, not once per profile and target folder.
+# All builds but release builds link the RocksDB in this directory, which scripts/rocksdb fills with a prebuilt library.
 rocksdb_version="$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)"
-export ROCKSDB_LIB_DIR="${ROCKSDB_LIB_DIR:-$QUIVER_CACHE/rocksdb-$rocksdb_version-$(sha256sum <scripts/rocksdb | cut -c1-8)}"
+checksum() { sha256sum | cut -c1-8; }
+prebuilt_rocksdb="$QUIVER_CACHE/rocksdb-$rocksdb_version-prebuilt-$(cat scripts/rocksdb .config/conda/rocksdb.*.lock | checksum)"
+export ROCKSDB_LIB_DIR="${ROCKSDB_LIB_DIR:-$prebuilt_rocksdb}"
 # With ROCKSDB_STATIC a crate takes it in. Without, only the linker needs it, so it can be compiled beside the crates; but then it
 # follows the libraries that it uses, which GNU's linker does not accept. Rust has another one on this platform.
 if [[ "$(uname -sm)" == "Linux x86_64" ]]; then unset ROCKSDB_STATIC; else export ROCKSDB_STATIC=1; fi
+
+# Packages and benchmarks call this before they build. It selects a compiler that targets glibc 2.28, unless $CXX names another one,
+# and a RocksDB that is compiled from source, because the prebuilt library does not use the CPU's CRC instructions.
+use_release_toolchain() {
+    local prefix
+    if [[ -z "${CXX:-}" ]]; then
+        if prefix="$(scripts/conda compiler)"; then
+            export CC="$prefix/bin/x86_64-conda-linux-gnu-cc" CXX="$prefix/bin/x86_64-conda-linux-gnu-c++"
+            export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER="$CC"
+        else
+            echo "The system's compiler is used instead, so the binary may not run with an older glibc than this machine's." >&2
+            export CXX=c++
+        fi
+    fi
+    if [[ "$ROCKSDB_LIB_DIR" == "$prebuilt_rocksdb" ]]; then
+        ROCKSDB_LIB_DIR="$QUIVER_CACHE/rocksdb-$rocksdb_version-source-$(cat scripts/compile-rocksdb - <<<"$CXX" | checksum)"
+    fi
+}
+
+# Prints the directory with the sources of a dependency: crate_sources NAME
+crate_sources() {
+    cargo metadata --format-version 1 --locked --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
+        grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"/]*/Cargo.toml\"" | sed 's/^[^:]*:"//; s|/Cargo.toml"$||'
+}
 
 # The archive of the web console, which the program takes in. If this is set and empty, it gets none, and node is not needed.
 own_console="$QUIVER_CACHE/console/console.tar.gz"
@@ -49,7 +75,17 @@ lint_while_compiling() {
     cmp -s clippy.toml "$CLIPPY_CONF_DIR/clippy.toml" || cp clippy.toml "$CLIPPY_CONF_DIR"
 }
 
-has_nextest() { cargo nextest --version >/dev/null 2>&1; }
+# Puts the pinned version of a Cargo subcommand on the PATH, and compiles it where conda-forge is unavailable: use_cargo_tool NAME
+use_cargo_tool() {
+    local prefix version
+    if ! prefix="$(scripts/conda "cargo-$1")"; then
+        prefix="$QUIVER_CACHE/cargo-tools"
+        version="$(sed -n "s|.*/cargo-$1-\([^-]*\)-.*|\1|p" ".config/conda/cargo-$1.linux-64.lock")"
+        cargo install --locked --root "$prefix" "cargo-$1@$version"
+    fi
+    PATH="$prefix/bin:$PATH"
+}
+
 # Many tests wait for a timer or a disk, so more of them run at once than there are cores.
 export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) * 3))}"
 
@@ -83,6 +119,7 @@ server_pid() {
 
 # Builds the benchmark of the index alone, and prints its path.
 index_benchmark() {
+    use_release_toolchain
     cargo bench --no-run --locked -p quiver-core --bench index --message-format json-render-diagnostics |
         sed -n 's/.*"kind":\["bench"\].*"name":"index".*"executable":"\([^"]*\)".*/\1/p'
 }

@@ -459,21 +459,6 @@ fn concurrent_flushes_are_shared_and_each_covers_its_caller() {
     }
 }
 
-#[cfg(target_arch = "x86_64")]
-#[test]
-fn checksums_use_instructions_of_the_processor() {
-    // scripts/rocksdb ensures this; the crate's own build leaves it to RUSTFLAGS.
-    if option_env!("ROCKSDB_LIB_DIR").is_none() || !is_x86_feature_detected!("sse4.2") {
-        eprintln!("SKIPPED: RocksDB is compiled without SSE4.2, or the processor lacks it");
-        return;
-    }
-    let folder = tempfile::tempdir().unwrap();
-    // Only the default log level shows this.
-    let _db = rocksdb::DB::open_default(folder.path().join("db")).unwrap();
-    let log = std::fs::read_to_string(folder.path().join("db/LOG")).unwrap();
-    assert!(log.contains("Fast CRC32 supported: Supported on x86"), "{log}");
-}
-
 #[test]
 fn the_process_survives_if_no_new_log_file_can_be_created() {
     let (folder, mut options) = (tempfile::tempdir().unwrap(), crate::rocks::common_options());
@@ -755,8 +740,9 @@ fn a_large_payload_is_read_from_the_disk_once_for_all_ids_around_it() {
         counters.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse::<u64>().ok())
     };
     let disk = db.on_disk().unwrap().shard(ShardId(1));
-    // Not every kernel counts them.
-    let Some(before) = read_bytes() else { return };
+    let Some(before) = read_bytes() else {
+        return eprintln!("SKIPPED: this kernel does not count the bytes that a thread reads");
+    };
     (1..100).for_each(|number| assert_eq!(disk.payload(&PointId::Num(number)).unwrap(), None));
     let read = read_bytes().unwrap() - before;
     assert!((500_000..2_000_000).contains(&read), "{read}");
