@@ -2,10 +2,10 @@
 # (~/.cache/quiver, or $QUIVER_CACHE), so a second clone is warm.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help setup build package demo rag stop clean-demo check test tests lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz bench bench-query gpu-bench
+.PHONY: help setup build package demo rag stop clean-demo check test tests release-check lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz bench bench-query gpu-bench
 
 help: ## Show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' Makefile
 
 setup: ## Install the missing build and test prerequisites (with apt on Debian and Ubuntu)
 	@scripts/setup build python node
@@ -35,8 +35,12 @@ check: ## Run the quick checks: lints, unit tests and a part of the protocol sui
 	@scripts/check
 
 test: ## Run every check that a change must pass
-	@scripts/setup build package python node network gpu browser
+	@scripts/setup build python node network gpu browser
 	@scripts/test
+
+release-check: ## Run the additional checks of a release: packages, the rolling upgrade, optional features and advisories
+	@scripts/setup build package python network
+	@scripts/release-check
 
 # Otherwise make would say that there is nothing to do for the folder.
 tests: test

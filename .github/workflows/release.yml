@@ -9,6 +9,17 @@ permissions:
   contents: read
 
 jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The rolling upgrade starts from the commit of the last release.
+          fetch-depth: 0
+      # The rolling upgrade and the tests of the packages require root.
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" make release-check
+
   packages:
     strategy:
       fail-fast: false
@@ -25,7 +36,7 @@ jobs:
           fetch-depth: 0
       - name: the tag is the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      # On Debian 12, as the image: a program needs the C library that it was linked with, or a newer one.
+      # The x86-64 packages need only glibc 2.28. Those for aarch64 need the glibc of the system that builds them.
       - name: make package
         run: |
           docker run --rm --volume "$PWD:/quiver" --workdir /quiver --env QUIVER_CACHE=/quiver/cache debian:bookworm bash -euc '
@@ -45,7 +56,7 @@ jobs:
           if-no-files-found: error
 
   release:
-    needs: packages
+    needs: [check, packages]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:
@@ -62,7 +73,7 @@ jobs:
 
   image:
     # So that there is no image of a version whose packages could not be made.
-    needs: packages
+    needs: [check, packages]
     runs-on: ubuntu-latest
     timeout-minutes: 120
     permissions:

@@ -286,7 +286,8 @@ class Pod:
         for mount in self.container["volumeMounts"]:
             place, read_only = mount["mountPath"], mount.get("readOnly", False)
             mounts.append({"from": str(volumes[mount["name"]]), "to": place, "read_only": read_only})
-        return mounts
+        # Parents come first. Otherwise the volume at /tmp would hide a part of the image that this machine has below /tmp.
+        return sorted(mounts, key=lambda mount: mount["to"])
 
     def _volume(self, volume):
         """A folder with the content of a ConfigMap, or an emptyDir."""

@@ -1,9 +1,6 @@
 """`quiver migrate` copies each row of a real PostgreSQL server once, and compares searches with those of pgvector.
 
-The tests are skipped unless TEST_POSTGRES_BIN names the directory of `initdb`:
-
-    micromamba create -y -p /tmp/pg -c conda-forge postgresql pgvector
-    export TEST_POSTGRES_BIN=/tmp/pg/bin
+scripts/client-tests installs the server from conda-forge, and sets TEST_POSTGRES_BIN to the directory of its `initdb`.
 """
 
 import os

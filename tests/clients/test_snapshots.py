@@ -199,10 +199,9 @@ def test_names_with_paths_are_not_found(snapshot_server, snapshot_client, filled
     snapshot_client.delete_full_snapshot(victim.name)
 
 
+@pytest.mark.parametrize("storage", ["s3"], indirect=True)
 def test_a_large_snapshot_is_uploaded_in_parts(snapshot_server, snapshot_client, name, storage, bucket):
     """An upload of several parts."""
-    if storage != "s3":
-        pytest.skip("only uploads to a bucket have parts")
     snapshot_client.create_collection(name, models.VectorParams(size=4, distance=models.Distance.DOT))
     text = {"text": "y" * 100_000}
     for start in range(0, 400, 100):

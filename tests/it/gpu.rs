@@ -123,7 +123,7 @@ fn a_graph_and_batches_by_a_gpu_are_as_good_as_by_the_processor() {
     });
     if gpu["ready"] != true {
         assert!(std::env::var_os("QUIVER_NEEDS_GPU").is_none(), "{gpu}");
-        eprintln!("skipped: {gpu}");
+        eprintln!("SKIPPED: there is no GPU: {gpu}");
         return;
     }
 

@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import platform
 import shutil
 import subprocess
 import sys
@@ -116,6 +117,30 @@ def test_the_wheel_runs_the_programs_of_the_docs(python: pathlib.Path, page: str
 def test_the_wheel_works_with_pytest_and_frameworks(python: pathlib.Path, tmp_path: pathlib.Path) -> None:
     tests = shutil.copy(ROOT / "tests" / "package" / "with_wheel.py", tmp_path)
     subprocess.run([python, "-m", "pytest", "-q", tests], cwd=tmp_path, env={"PATH": str(python.parent)}, check=True)
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="only x86-64 is built for an older glibc")
+def test_the_wheel_needs_only_glibc_2_28(packages: list[pathlib.Path]) -> None:
+    """auditwheel has derived the tag from the symbols that the binary uses."""
+    (wheel,) = [path for path in packages if path.suffix == ".whl"]
+    assert wheel.name.endswith("manylinux_2_28_x86_64.whl")
+
+
+@pytest.mark.skipif(os.geteuid() != 0 or platform.machine() != "x86_64", reason="chroot requires root, and the old system is x86-64")
+def test_the_wheel_runs_on_glibc_2_28(packages: list[pathlib.Path], tmp_path: pathlib.Path) -> None:
+    (wheel,) = [path for path in packages if path.suffix == ".whl"]
+    system = pathlib.Path(subprocess.check_output([ROOT / "scripts" / "conda", "old-system"], text=True).strip())
+    shutil.copytree(system, tmp_path / "python", symlinks=True, ignore=shutil.ignore_patterns("sysroot"))
+    shutil.copytree(system / "x86_64-conda-linux-gnu/sysroot/lib64", tmp_path / "lib64", symlinks=True)
+    shutil.copy(system / "lib/libgcc_s.so.1", tmp_path / "lib64")
+    install = [sys.executable, "-m", "uv", "--quiet", "pip", "install", "--no-cache", "--python", tmp_path / "python/bin/python"]
+    subprocess.run([*install, "--python-platform", "x86_64-manylinux_2_28", wheel], check=True)
+    program = "import os\nprint(os.confstr('CS_GNU_LIBC_VERSION'))\n" + "".join(blocks("README.md", "python"))
+    # The mounts exist only in the new namespace.
+    enter = "mkdir dev proc tmp; mount --rbind /dev dev; mount -t proc proc proc; exec chroot . /python/bin/python -"
+    command, environment = ["unshare", "--mount", "--pid", "--fork", "sh", "-ec", enter], {"PATH": os.environ["PATH"]}
+    output = subprocess.check_output(command, input=program, cwd=tmp_path, env=environment, text=True)
+    assert output == "glibc 2.28\n{'title': 'Dracula', 'year': 1897}\n"
 
 
 def run_setup(part: str, folder: pathlib.Path, stubs: dict[str, str]) -> str:

@@ -206,7 +206,7 @@ mod tests {
             ..GpuSettings::default()
         });
         assert!(opened.is_ok() || std::env::var_os("QUIVER_NEEDS_GPU").is_none(), "{opened:?}");
-        opened.ok().map(Arc::new)
+        opened.inspect_err(|error| eprintln!("SKIPPED: there is no GPU: {error}")).ok().map(Arc::new)
     }
 
     #[test]

@@ -1,9 +1,8 @@
-"""Starts a temporary PostgreSQL server, as `nobody` if this runs as root."""
+"""Starts a temporary PostgreSQL server."""
 
 import contextlib
 import os
 import pathlib
-import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
@@ -17,13 +16,14 @@ PASSWORD = "not-to-be-shown"
 @contextlib.contextmanager
 def postgres(programs: pathlib.Path) -> Iterator[tuple[str, pathlib.Path, Callable[[str], object]]]:
     """A server with a password and TLS: its URL, its certificate, and a way to run SQL."""
-    user, (port,) = "nobody" if os.getuid() == 0 else None, free_ports(1)
+    # PostgreSQL refuses to run as root, and another user may be unable to read the cache. A user namespace solves both.
+    as_user = ["unshare", "--map-user=nobody"] if os.getuid() == 0 else []
+    (port,) = free_ports(1)
     with tempfile.TemporaryDirectory() as scratch:
         folder, url = pathlib.Path(scratch), f"postgresql://me:{PASSWORD}@127.0.0.1:{port}/postgres"
-        shutil.chown(folder, user or os.getuid())
 
         def run(*command: Any, text: str = "") -> None:
-            subprocess.run(command, input=text, text=True, cwd=folder, user=user, check=True, stdout=subprocess.DEVNULL)
+            subprocess.run([*as_user, *command], input=text, text=True, cwd=folder, check=True, stdout=subprocess.DEVNULL)
 
         (folder / "password").write_text(PASSWORD)
         run(programs / "initdb", "-D", "data", "-U", "me", "-A", "scram-sha-256", "--pwfile", "password", "--no-sync")

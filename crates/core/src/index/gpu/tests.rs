@@ -45,7 +45,7 @@ fn open() -> Option<Device> {
         Err(error) => {
             assert!(std::env::var_os("QUIVER_NEEDS_GPU").is_none(), "{error}");
             // The macros would show it only if the test fails.
-            let _ = writeln!(std::io::stderr(), "skipped a test of the GPU: {error}");
+            let _ = writeln!(std::io::stderr(), "SKIPPED: there is no GPU: {error}");
             None
         }
     }

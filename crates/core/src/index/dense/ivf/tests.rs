@@ -362,7 +362,11 @@ fn evict(fixture: &Fixture, path: &Path) -> bool {
     // SAFETY: a hint about a descriptor that is open.
     unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
     fixture.index.rows.read_ahead(&[Slot(2_048)]);
-    fixture.index.rows.vector_segments().direct_file().is_some() && io_uring::IoUring::new(1).is_ok()
+    let is_direct = fixture.index.rows.vector_segments().direct_file().is_some() && io_uring::IoUring::new(1).is_ok();
+    if !is_direct {
+        eprintln!("SKIPPED: direct reads are not tested, because O_DIRECT or io_uring is unavailable");
+    }
+    is_direct
 }
 
 #[test]
