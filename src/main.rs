@@ -1,61 +1,24 @@
 //! The `quiver` program: parses the command line, runs the command, and sets the exit code.
 
+mod cli;
+
 use std::fs;
 use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, Parser};
 use clap_complete::Shell;
 use quiver::bench;
 use quiver::server::config::{self, Flags};
 use quiver::server::{self, Build, Failure};
 use quiver_commands::{Failure as CommandFailure, admin, eval, export, import, migrate, search};
 
+use crate::cli::{Cli, Command};
+
 /// The Git commit of the build, from `QUIVER_COMMIT`. Read here, so that a new commit only recompiles this file.
 const COMMIT: Option<&str> = option_env!("QUIVER_COMMIT");
 /// The archive of the web console, which `build.rs` names; empty if there is none. Read here for the same reason.
 const CONSOLE: &[u8] = include_bytes!(env!("QUIVER_CONSOLE"));
-
-/// A vector database that speaks the Qdrant protocol
-#[derive(Parser)]
-#[command(version)]
-struct Cli {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Run the server
-    Serve(Flags),
-    /// Import documents, tables and vectors from files
-    Import(import::Flags),
-    /// Search a collection for the passages that answer a question
-    Search(search::Flags),
-    /// Export the points of a collection to a file
-    Export(export::Flags),
-    /// Copy collections from another database
-    Migrate(migrate::Flags),
-    /// Measure search relevance against relevance judgments
-    Eval(eval::Flags),
-    /// Show the status of a cluster and manage its nodes
-    Cluster(admin::Flags),
-    /// Create, list, verify and restore backups
-    Backup(admin::BackupFlags),
-    /// Benchmark any server that speaks the Qdrant protocol
-    Bench(Box<bench::Flags>),
-    /// Print a shell completion script
-    Completions {
-        /// Shell to generate the script for
-        shell: Shell,
-    },
-    /// Write the man pages to a directory
-    Man {
-        /// Output directory
-        #[arg(value_name = "DIR")]
-        folder: PathBuf,
-    },
-}
 
 fn main() {
     match Cli::parse().command {

@@ -1,21 +1,24 @@
 //! Compatibility with earlier releases: their data and snapshots are read and give the same answers, and names in the
 //! API, the settings, the flags and the metrics are not removed. The fixtures are in `tests/compat/`.
 
+#[path = "../../src/cli.rs"]
+mod cli;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
+use clap::CommandFactory;
 use quiver::server::config::Config;
-use quiver::{bench, server};
-use quiver_commands::admin;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::cluster::wait_until;
 use crate::process::{Server, TIMEOUT, client};
-use crate::tidy::files;
+use crate::tidy::{files, shipped_text};
 
 /// A request with the response of the release.
 #[derive(Serialize, Deserialize)]
@@ -207,6 +210,16 @@ fn snapshots_of_release_3_are_recovered() {
 }
 
 #[test]
+fn data_of_release_4_give_the_same_answers() {
+    check_data("release-4", 68);
+}
+
+#[test]
+fn snapshots_of_release_4_are_recovered() {
+    check_snapshots("release-4", &[("current", "plain"), ("both", "graph|lists")]);
+}
+
+#[test]
 fn data_and_snapshots_of_format_2_give_the_same_answers() {
     let folder = unpacked("format-2");
     let snapshots = folder.path().join("snapshots");
@@ -300,8 +313,15 @@ fn flag_names(command: &clap::Command, at: &str, names: &mut Names) {
         let flag = argument.get_long().unwrap_or(argument.get_id().as_str());
         of.extend(argument.get_possible_values().iter().map(|value| format!("--{flag}={}", value.get_name())));
     }
+    of.extend((1..=command.get_positionals().count()).map(|position| format!("<{position}>")));
+    // A call that worked must not come to need another argument.
+    let required = command.get_arguments().filter(|argument| argument.is_required_set());
+    let required: Vec<&str> = required.map(|argument| argument.get_long().unwrap_or("<>")).collect();
+    of.insert(format!("requires({})", required.join(",")));
     for subcommand in command.get_subcommands() {
-        flag_names(subcommand, &format!("{at} {}", subcommand.get_name()), names);
+        for name in subcommand.get_all_aliases().chain([subcommand.get_name()]) {
+            flag_names(subcommand, &format!("{at} {name}"), names);
+        }
     }
 }
 
@@ -320,24 +340,21 @@ fn current_names() -> Names {
     let mut names = Names::new();
     let document = fs::read_to_string(fixture("../../docs/openapi.json")).unwrap();
     api_names(&serde_json::from_str(&document).unwrap(), &mut names);
-    let command = || clap::Command::new("quiver");
-    flag_names(&<server::config::Flags as clap::Args>::augment_args(command()), "quiver serve", &mut names);
-    flag_names(&<admin::Flags as clap::Args>::augment_args(command()), "quiver cluster", &mut names);
-    flag_names(&<admin::BackupFlags as clap::Args>::augment_args(command()), "quiver backup", &mut names);
-    flag_names(&<bench::Flags as clap::Args>::augment_args(command()), "quiver bench", &mut names);
+    flag_names(&cli::Cli::command(), "quiver", &mut names);
     setting_names(
         &serde_json::to_value(Config::default()).unwrap(),
         "",
         names.entry("settings".to_owned()).or_default(),
     );
-    names.insert("metrics".to_owned(), metric_names());
+    metric_names(&mut names);
     names
 }
 
-/// The metrics of a server after some calls.
-fn metric_names() -> BTreeSet<String> {
+/// Returns the response to `/metrics` of a server with backups, after some requests.
+fn exported_metrics() -> String {
     let folder = tempfile::tempdir().unwrap();
-    let server = Server::start(folder.path(), &[]);
+    let backups = folder.path().join("backups");
+    let server = Server::start(&folder.path().join("storage"), &[("BACKUPS__PATH", backups.to_str().unwrap())]);
     let point = json!({"points": [{"id": 1, "vector": [1]}]});
     for (method, path, body) in [
         ("PUT", "/collections/c", json!({"vectors": {"size": 1, "distance": "Dot"}})),
@@ -349,9 +366,31 @@ fn metric_names() -> BTreeSet<String> {
     let grpc = reqwest::blocking::Client::builder().http2_prior_knowledge().build().unwrap();
     let check = grpc.post(format!("http://{}/qdrant.Qdrant/HealthCheck", server.grpc));
     check.header("content-type", "application/grpc").body(vec![0; 5]).send().unwrap();
-    let metrics = server.get("/metrics").text().unwrap();
-    let families = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    families.map(str::to_owned).collect()
+    let scrape = || server.get("/metrics").text().unwrap();
+    // Background tasks set these.
+    for name in ["quiver_archived_bytes_total", "quiver_archive_ready", "quiver_backup_interval_seconds"] {
+        wait_until(name, || scrape().contains(name));
+    }
+    scrape()
+}
+
+/// Collects the metrics that a running server exports, with their types and labels.
+fn metric_names(names: &mut Names) {
+    let mut exported = BTreeSet::new();
+    for line in exported_metrics().lines().filter(|line| !line.starts_with("# HELP")) {
+        if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
+            exported.extend([name.to_owned(), format!("{name}={kind}")]);
+        } else if let Some((name, labels)) = line.split_once('{') {
+            let labels = labels.split("\",").filter_map(|label| label.split_once('='));
+            exported.extend(labels.map(|(label, _)| format!("{name}{{{label}}}")));
+        }
+    }
+    names.insert("metrics".to_owned(), exported);
+    // Some metrics appear only with a GPU, a model or a rare event. Their names are taken from the code.
+    let code = shipped_text();
+    let is_metric =
+        |text: &&str| text.starts_with("quiver_") && !text.contains([' ', ':', '{']) && !text.ends_with('_');
+    names.insert("metrics in the code".to_owned(), code.split('"').filter(is_metric).map(str::to_owned).collect());
 }
 
 /// Each release adds its new names with `UPDATE_EXPECT=1`.
@@ -375,14 +414,6 @@ fn no_released_name_was_removed() {
         fs::write(fixture("names.txt"), current.into_iter().map(line).collect::<String>()).unwrap();
         return;
     }
-    // Metrics of rare events are exported only after the first one, so their names are looked up in the code.
-    let code = ["src", "crates"]
-        .iter()
-        .flat_map(|directory| files(Path::new(directory), "rs"))
-        .map(|path| fs::read_to_string(path).unwrap())
-        .collect::<String>();
-    let named = released["metrics"].iter().filter(|name| code.contains(&format!("\"{name}\""))).cloned();
-    current.entry("metrics".to_owned()).or_default().extend(named);
     let mut removed = Vec::new();
     for (of, names) in &released {
         match current.get(of) {

@@ -174,6 +174,11 @@ fn shipped_sources() -> Vec<Source> {
     packages().flat_map(|package| sources(&format!("{package}src"))).collect()
 }
 
+/// Returns the text of all code that is compiled into the program, without the tests.
+pub(crate) fn shipped_text() -> String {
+    shipped_sources().iter().map(|source| &source.text[..source.shipped.len()]).collect()
+}
+
 /// The directories of the server and of its crates, as prefixes of paths.
 fn packages() -> impl Iterator<Item = String> {
     CRATES.iter().map(|name| format!("crates/{name}/")).chain([String::new()])
@@ -336,7 +341,7 @@ fn the_load_generator_uses_only_the_grpc_messages_of_the_server() {
 
 #[test]
 fn every_file_belongs_to_a_listed_crate_or_module() {
-    let others = ["server", "main", "lib", "fuzzing", "patches"];
+    let others = ["server", "main", "cli", "lib", "exports", "fuzzing", "patches"];
     let listed: BTreeSet<&str> = CRATES.into_iter().chain(CORE_MODULES).chain(others).collect();
     let strays = ["crates", "src"].into_iter().flat_map(sources).filter(|source| !listed.contains(source.module()));
     assert_none(&strays.map(|source| format!("{} is not in a listed module", source.path)).collect::<Vec<_>>());

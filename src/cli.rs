@@ -1,0 +1,50 @@
+//! The subcommands of the `quiver` program. The compatibility test includes this file to list all flags.
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+use clap_complete::Shell;
+use quiver::bench;
+use quiver::server::config::Flags;
+use quiver_commands::{admin, eval, export, import, migrate, search};
+
+/// A vector database that speaks the Qdrant protocol
+#[derive(Parser)]
+#[command(version)]
+pub(crate) struct Cli {
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+#[derive(Subcommand)]
+pub(crate) enum Command {
+    /// Run the server
+    Serve(Flags),
+    /// Import documents, tables and vectors from files
+    Import(import::Flags),
+    /// Search a collection for the passages that answer a question
+    Search(search::Flags),
+    /// Export the points of a collection to a file
+    Export(export::Flags),
+    /// Copy collections from another database
+    Migrate(migrate::Flags),
+    /// Measure search relevance against relevance judgments
+    Eval(eval::Flags),
+    /// Show the status of a cluster and manage its nodes
+    Cluster(admin::Flags),
+    /// Create, list, verify and restore backups
+    Backup(admin::BackupFlags),
+    /// Benchmark any server that speaks the Qdrant protocol
+    Bench(Box<bench::Flags>),
+    /// Print a shell completion script
+    Completions {
+        /// Shell to generate the script for
+        shell: Shell,
+    },
+    /// Write the man pages to a directory
+    Man {
+        /// Output directory
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
+}
