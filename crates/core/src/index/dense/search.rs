@@ -56,7 +56,7 @@ impl<R: Rows> VectorIndex<R> {
     /// The `k` nearest live vectors to `query`.
     ///
     /// A slot that is live during the whole search, and in the tail at its start, is compared exactly; with `exact`
-    /// every slot is. A slot that was removed before the start is never returned.
+    /// so is every slot that its code does not rule out. A slot that was removed before the start is never returned.
     ///
     /// # Panics
     /// If the query, or a row of it, has another length than `dim`, or the pin is not one of this shard's slots.
@@ -203,6 +203,10 @@ impl<'a, R: Rows> Search<'a, R> {
             true => {
                 let reason = if self.params.exact { Reason::Exact } else { Reason::NoGraph };
                 self.add_step((Strategy::Scan, reason), self.last_ring, cost);
+                if self.can_rule_out_by_codes() {
+                    self.scan_with_codes(scratch, &mut CodeBuffer::default(), cost)?;
+                    return Ok(Outcome::Found);
+                }
                 Outcome::NeedsScan
             }
         };
@@ -230,6 +234,26 @@ impl<'a, R: Rows> Search<'a, R> {
         Ok(Outcome::Found)
     }
 
+    /// Whether an exact search is faster if it reads the quantized vectors first.
+    fn can_rule_out_by_codes(&self) -> bool {
+        /// Fewer bytes of vectors are compared within about a millisecond.
+        const BYTES_MIN: u64 = 16 << 20;
+        let is_large = (self.eligible as u64).saturating_mul(self.index.rows.vector_bytes()) >= BYTES_MIN;
+        is_large && !self.index.is_flat() && self.index.rows.dense().is_some() && self.planner().has_codes()
+    }
+
+    /// Ranks the true nearest vectors. It compares only those that the lower bounds from their codes do not rule out.
+    fn scan_with_codes(&self, scratch: &mut Scratch, buffer: &mut CodeBuffer, cost: &mut Cost) -> Result<(), Stopped> {
+        let bounds = self.index.rows.lower_bound_query(self.query, buffer);
+        scratch.visited.clear();
+        scratch.ranking.restart();
+        scratch.nearest.start(self.params.k);
+        self.scan_tail(scratch, cost)?;
+        self.scan_bounds(bounds, scratch, cost)?;
+        scratch.ranking.add_rest(scratch.nearest.finish());
+        Ok(())
+    }
+
     /// Scans the tail and walks the graph, or scans codes if that is cheaper or the walk found too little.
     fn approximate(&self, scratch: &mut Scratch, buffer: &mut CodeBuffer, cost: &mut Cost) -> Result<Outcome, Stopped> {
         /// Fewer bytes of vectors in memory are compared directly: that costs less than encoding the query and
@@ -248,13 +272,7 @@ impl<'a, R: Rows> Search<'a, R> {
             return Ok(Outcome::NeedsScan);
         }
         if plan == Strategy::Scan && self.params.codes.rescores && self.is_scanned {
-            let bounds = self.index.rows.lower_bound_query(self.query, buffer);
-            scratch.visited.clear();
-            scratch.ranking.restart();
-            scratch.nearest.start(self.params.k);
-            self.scan_tail(scratch, cost)?;
-            self.scan_bounds(bounds, scratch, cost)?;
-            scratch.ranking.add_rest(scratch.nearest.finish());
+            self.scan_with_codes(scratch, buffer, cost)?;
             return Ok(Outcome::Found);
         }
         let query = self.index.rows.code_query(self.query, has_codes, buffer);

@@ -60,9 +60,21 @@ pub(super) fn union<'a>(postings: impl Iterator<Item = Posting<'a>>) -> RoaringB
             Posting::Many(slots) => union |= slots,
         }
     }
-    few.sort_unstable();
-    union.extend(few);
-    union
+    union | set_of(few)
+}
+
+/// Builds a set from slots in any order.
+pub(super) fn set_of(mut slots: Vec<u32>) -> RoaringBitmap {
+    /// Sorting and inserting a slot costs as much as converting this many bytes of a bitmap.
+    const BYTES_PER_SORTED: usize = 64;
+    let byte_count = slots.iter().max().map_or(0, |last| *last as usize / 8 + 1);
+    if slots.len() * BYTES_PER_SORTED <= byte_count {
+        slots.sort_unstable();
+        return slots.into_iter().collect();
+    }
+    let mut bytes = vec![0_u8; byte_count];
+    slots.into_iter().for_each(|slot| bytes[slot as usize / 8] |= 1 << (slot % 8));
+    RoaringBitmap::from_lsb0_bytes(0, &bytes)
 }
 
 /// Values with their slots. Every value has a small number as long as some slot has it.

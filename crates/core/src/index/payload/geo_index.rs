@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use quiver_model::geo::{EARTH_RADIUS_M, GeoBox, GeoPoint, GeoPolygon, GeoRadius};
 use roaring::RoaringBitmap;
 
-use super::dictionary::union;
+use super::dictionary::{set_of, union};
 use super::lookup::{Lookup, Value};
 use crate::index::checkpoint::array;
 use crate::index::pager::Placement;
@@ -15,6 +15,8 @@ use crate::index::pager::Placement;
 const MARGIN_DEGREES: f64 = 1e-7;
 /// A box is covered by up to so many squares of the grid, each of which is one range in Z-order.
 const SQUARES_MAX: u64 = 64;
+/// A square on the edge of a shape is divided if it has more points than this. Otherwise they are tested one by one.
+const TESTED_MAX: usize = 24;
 /// The bits of a code that are of the longitude.
 const LON_BITS: u64 = 0x5555_5555_5555_5555;
 
@@ -32,6 +34,29 @@ enum Shape<'a> {
 
 /// A box on the grid of 2^32 by 2^32 cells: its first and its last cell, by longitude and latitude.
 struct Envelope([u64; 2], [u64; 2]);
+
+/// A square of the grid with `2^shift` cells on each side. Its position is counted in such squares.
+#[derive(Clone, Copy)]
+struct Square {
+    lon: u64,
+    lat: u64,
+    shift: u32,
+}
+
+impl Square {
+    fn codes(self) -> RangeInclusive<u64> {
+        let first = z_code([self.lon, self.lat]) << (2 * self.shift);
+        first..=first | ((1 << (2 * self.shift)) - 1)
+    }
+
+    fn quarters(self) -> [Square; 4] {
+        [0, 1, 2, 3].map(|nth| Square {
+            lon: 2 * self.lon + nth % 2,
+            lat: 2 * self.lat + nth / 2,
+            shift: self.shift - 1,
+        })
+    }
+}
 
 impl Value for GeoPoint {
     type Borrowed = GeoPoint;
@@ -59,15 +84,14 @@ fn z_code([lon, lat]: [u64; 2]) -> u64 {
 }
 
 impl Envelope {
-    /// Ranges of codes that together have its cells.
-    fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> {
+    /// Squares that together have its cells.
+    fn squares(&self) -> impl Iterator<Item = Square> {
         let Envelope(first, last) = *self;
         let side = move |axis: usize, shift: u32| first[axis] >> shift..=last[axis] >> shift;
         let len = |side: RangeInclusive<u64>| (side.end() + 1).saturating_sub(*side.start());
         let fits = |shift: &u32| len(side(0, *shift)).saturating_mul(len(side(1, *shift))) <= SQUARES_MAX;
         let shift = (0..u32::BITS).find(fits).unwrap_or_default();
-        let squares = side(0, shift).flat_map(move |lon| side(1, shift).map(move |lat| z_code([lon, lat])));
-        squares.map(move |code| code << (2 * shift)..=code << (2 * shift) | ((1 << (2 * shift)) - 1))
+        side(0, shift).flat_map(move |lon| side(1, shift).map(move |lat| Square { lon, lat, shift }))
     }
 
     /// Whether it has the cell with a code.
@@ -107,17 +131,54 @@ impl GeoIndex {
             let has_one = |slot: &u32| self.lookup.keys_of(*slot).any(|point| is_inside(&point));
             return within.iter().filter(has_one).collect();
         }
-        let (mut inside, dictionary) = (RoaringBitmap::new(), &self.lookup.dictionary);
+        let (mut inside, dictionary) = (Vec::new(), &self.lookup.dictionary);
         for envelope in shape.envelopes() {
-            let (near, has) = (envelope.ranges().flat_map(|codes| dictionary.with_prefixes(&codes)), envelope.test());
-            let passing = near.filter(|pair| has(pair.key) && is_inside(&self.lookup.key(pair.number)));
-            inside |= union(passing.map(|pair| dictionary.posting_of(pair.number)));
+            let (mut squares, has): (Vec<Square>, _) = (envelope.squares().collect(), envelope.test());
+            while let Some(square) = squares.pop() {
+                let points = || dictionary.with_prefixes(&square.codes());
+                let can_split = square.shift > 0 && !matches!(shape, Shape::Polygon(_));
+                match shape.covers(square) {
+                    Some(true) => inside.extend(points().map(|pair| pair.number)),
+                    Some(false) => {}
+                    None if can_split && points().nth(TESTED_MAX).is_some() => squares.extend(square.quarters()),
+                    None => {
+                        let near = points().filter(|pair| has(pair.key)).map(|pair| pair.number);
+                        inside.extend(near.filter(|number| is_inside(&self.lookup.key(*number))));
+                    }
+                }
+            }
         }
-        inside & within
+        // In ascending order, the postings are read with fewer cache misses.
+        union(set_of(inside).iter().map(|number| dictionary.posting_of(number))) & within
     }
 }
 
 impl Shape<'_> {
+    /// Returns true if the shape contains all points of the square, false if it contains none, and `None` if that is not certain.
+    fn covers(&self, square: Square) -> Option<bool> {
+        /// This is more than the rounding error of a distance, which is largest between antipodes.
+        const MARGIN_M: f64 = 2.0;
+        let share = (1_u64 << square.shift) as f64 / f64::from(u32::MAX);
+        let middle = |index: u64, degrees: f64| ((index as f64 + 0.5) * share - 0.5) * degrees;
+        let center = GeoPoint { lon: middle(square.lon, 360.0), lat: middle(square.lat, 180.0).min(90.0) };
+        let [half_width, half_height] = [180.0, 90.0].map(|degrees| degrees * share + MARGIN_DEGREES);
+        match self {
+            Shape::Radius(circle) => {
+                // Every point of the square is reached along the center's parallel and then along a meridian.
+                let reach = half_width * center.lat.to_radians().cos() + half_height;
+                let depth_m = circle.radius_m - circle.center.distance_m(&center);
+                (depth_m.abs() > reach.to_radians() * EARTH_RADIUS_M + MARGIN_M).then_some(depth_m > 0.0)
+            }
+            Shape::Box(bounds) => {
+                let is_crossed = [&bounds.top_left, &bounds.bottom_right].iter().any(|corner| {
+                    (corner.lon - center.lon).abs() <= half_width || (corner.lat - center.lat).abs() <= half_height
+                });
+                (!is_crossed).then(|| bounds.contains(&center))
+            }
+            Shape::Polygon(_) => None,
+        }
+    }
+
     /// Boxes that together contain the shape: west, south, east, north.
     fn envelopes(&self) -> Vec<Envelope> {
         let envelope = |west: f64, south: f64, east: f64, north: f64| {
@@ -194,6 +255,26 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn dense_points_on_both_sides_of_an_edge_are_told_apart(center in any_point(), exponent in -6..3, seed: u64) {
+            let (mut rng, degrees) = (fastrand::Rng::with_seed(seed), 10_f64.powi(exponent));
+            let mut near = || GeoPoint {
+                lon: (center.lon + (rng.f64() - 0.5) * degrees + 180.0).rem_euclid(360.0) - 180.0,
+                lat: (center.lat + (rng.f64() - 0.5) * degrees).clamp(-90.0, 90.0),
+            };
+            let points: Vec<GeoPoint> = (0..3_000).map(|_| near()).collect();
+            let mut index = GeoIndex::new(&Placement::default());
+            (0..).zip(&points).for_each(|(slot, point)| index.lookup.put(slot, [*point].iter()));
+            let all: RoaringBitmap = (0..3_000).collect();
+            let want = |inside: &dyn Fn(&GeoPoint) -> bool| -> RoaringBitmap {
+                all.iter().filter(|slot| inside(&points[*slot as usize])).collect()
+            };
+            let radius = GeoRadius { center, radius_m: center.distance_m(&points[0]) };
+            let bounds = GeoBox { top_left: points[1], bottom_right: points[2] };
+            prop_assert_eq!(index.in_radius(&radius, &all), want(&|point| radius.contains(point)));
+            prop_assert_eq!(index.in_box(&bounds, &all), want(&|point| bounds.contains(point)));
+        }
+
         #[test]
         fn the_dictionary_finds_the_points_that_the_exact_test_accepts(
             points in prop::collection::vec(any_point(), 1..60),

@@ -10,6 +10,7 @@ use quiver_model::number::Number;
 use roaring::RoaringBitmap;
 
 use super::column::Column;
+use super::dictionary::set_of;
 use super::pairs::{Pair, Pairs};
 use crate::index::pager::{Fill, Placement, Usage};
 
@@ -214,9 +215,7 @@ impl Ordered {
             // Ascending, as in `within`.
             RoaringBitmap::from_sorted_iter(within.iter().filter(has_one)).unwrap_or_default()
         } else if pairs <= picked_max {
-            let mut found: Vec<u32> = self.pairs.range(keys).map(|pair| pair.number).collect();
-            found.sort_unstable();
-            found.into_iter().collect::<RoaringBitmap>() & within
+            set_of(self.pairs.range(keys).map(|pair| pair.number).collect()) & within
         } else {
             let (first, width) = (*keys.start(), keys.end() - keys.start());
             self.column.scan(|key| key.wrapping_sub(first) <= width) & within

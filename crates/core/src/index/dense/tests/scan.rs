@@ -126,3 +126,19 @@ fn nothing_is_linked_while_linking_is_off() {
     fixture.put_many(50);
     assert!(fixture.slots.bound() <= 550, "removed slots are used again");
 }
+
+#[test]
+fn a_large_exact_search_compares_few_full_vectors_and_finds_the_same() {
+    let mut fixture = fixture(Metric::Euclid, 1_024, VectorStorage::default());
+    fixture.put_many(4_200);
+    while fixture.index.work(&mut Scratch::new(), 10_000) > 0 {}
+    fixture.put_many(100);
+    let exact = SearchParams { exact: true, ..approximate(10, 1) };
+    let without_codes = SearchParams { codes: QuantizationParams { is_ignored: true, ..exact.codes }, ..exact };
+    for _ in 0..10 {
+        let query = fixture.data.vector();
+        let (found, truth) = (fixture.search(&query, &exact), fixture.search(&query, &without_codes));
+        assert_eq!((found.hits, truth.cost.rescored), (truth.hits, 0));
+        assert!((1..2_000).contains(&found.cost.rescored), "{:?}", found.cost);
+    }
+}
