@@ -254,3 +254,27 @@ fn errors_are_reported_in_one_line() {
     }
     check_refused(quiver(bench.folder.path(), ["plot", "truth.npy", "--out", "x.svg"]), 1, "not a record of a search");
 }
+
+#[test]
+fn every_kind_of_request_is_measured_and_an_existing_collection_is_kept() {
+    let folder = tempfile::tempdir().unwrap();
+    let (server, results) = (Server::start(&folder.path().join("storage"), &[]), folder.path().join("results.json"));
+    let run = |collection: &str| {
+        let flags = "bench requests --points 1000 --dimensions 8 --duration-ms 0 --recall-queries 5 --collection";
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quiver"));
+        command
+            .args(flags.split(' '))
+            .args([collection, "--url", &server.url(""), "--json"])
+            .arg(&results)
+            .output()
+            .unwrap()
+    };
+    server.put("/collections/mine", &json!({"vectors": {}}));
+    assert!(String::from_utf8_lossy(&run("mine").stderr).contains("collection `mine` exists"));
+    let output = run("bench");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let rows: Vec<Value> = serde_json::from_slice(&fs::read(&results).unwrap()).unwrap();
+    assert!(rows.len() > 30 && rows.iter().all(|row| row["cpu_ms"].is_number()), "{rows:?}");
+    assert_eq!((&rows[0]["request"], &rows[0]["recall"]), (&json!("search"), &json!(1.0)));
+    assert_eq!(server.get("/collections").json::<Value>().unwrap()["result"]["collections"], json!([{"name": "mine"}]));
+}

@@ -21,6 +21,8 @@ pub(crate) enum Command {
     Load(LoadFlags),
     /// Measure recall, throughput (QPS) and latency
     Search(SearchFlags),
+    /// Load synthetic passages, and measure the cost of each kind of read and write over REST
+    Requests(RequestsFlags),
     /// Measure the overhead of the load generator, using a server that returns empty results
     Null(NullFlags),
     /// Plot the results of one or more search runs
@@ -70,6 +72,34 @@ pub(crate) struct Target {
 pub(crate) enum Transport {
     Grpc,
     Rest,
+}
+
+#[derive(Args, Clone, Debug)]
+#[command(mut_arg("transport", |transport| transport.default_value("rest").hide(true)))]
+pub(crate) struct RequestsFlags {
+    #[command(flatten)]
+    pub(crate) target: Target,
+    /// Sizes of the collection to measure, separated by commas
+    #[arg(long, value_delimiter = ',', default_value = "100000,1000000", value_parser = clap::value_parser!(u64).range(1_000..))]
+    pub(crate) points: Vec<u64>,
+    /// Number of dimensions of the dense vectors
+    #[arg(long, default_value = "384")]
+    pub(crate) dimensions: NonZeroUsize,
+    /// Milliseconds to measure each kind of request for, after a warm-up of the same length
+    #[arg(long, default_value_t = 2_000)]
+    pub(crate) duration_ms: u64,
+    /// Number of requests of each approximate kind to compare with their exact results
+    #[arg(long, default_value_t = 50)]
+    pub(crate) recall_queries: usize,
+    /// Measure only the kinds of requests whose names contain this text; may be repeated
+    #[arg(long, value_name = "TEXT")]
+    pub(crate) only: Vec<String>,
+    /// What to do if the collection already exists
+    #[arg(long, value_enum, default_value_t = OnExisting::Fail)]
+    pub(crate) on_existing: OnExisting,
+    /// Also write the results to this JSON file
+    #[arg(long, value_name = "FILE")]
+    pub(crate) json: Option<PathBuf>,
 }
 
 #[derive(Args, Clone, Debug, Serialize)]

@@ -19,6 +19,7 @@ mod null;
 mod plot;
 mod progress;
 mod record;
+mod requests;
 mod search;
 mod table;
 mod truth;
@@ -44,6 +45,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
     match &flags.command {
         Command::Load(load) => on_runtime(load.target.threads, load::run(load, out)),
         Command::Search(search) => on_runtime(search.target.threads, search::run(search, out)),
+        Command::Requests(flags) => on_runtime(flags.target.threads, requests::run(flags, out)),
         Command::Null(null) => on_runtime(null.threads, run_null(null, out)),
         Command::Plot(plot) => draw(plot),
     }

@@ -11,7 +11,7 @@ use futures::stream::{self, StreamExt};
 use serde_json::Map;
 
 use crate::files::{self, Matrix};
-use crate::flags::{LoadFlags, Metric, OnExisting};
+use crate::flags::{LoadFlags, Metric, OnExisting, Target};
 use crate::progress::bar;
 use crate::record::{LoadRecord, Setting, UpdatesRecord};
 use crate::usage::{Usage, UsageSource};
@@ -169,12 +169,7 @@ async fn update<C: Connection>(
 
 /// Creates the collection and its field indexes.
 async fn prepare<C: Connection>(connection: &C, flags: &LoadFlags, metric: Metric, dim: usize) -> Result<(), Failure> {
-    if connection.exists().await.map_err(call("asking for the collection"))? {
-        match flags.on_existing {
-            OnExisting::Fail => return Err(Failure::CollectionExists(flags.target.collection.clone())),
-            OnExisting::Replace => connection.delete().await.map_err(call("deleting the collection"))?,
-        }
-    }
+    make_room(connection, &flags.target, flags.on_existing).await?;
     let collection_params = CollectionParams {
         dim,
         metric,
@@ -216,8 +211,21 @@ async fn send<C: Connection>(
     Ok(())
 }
 
+/// Makes sure that the target's collection does not exist.
+pub(crate) async fn make_room<C: Connection>(
+    connection: &C,
+    target: &Target,
+    on_existing: OnExisting,
+) -> Result<(), Failure> {
+    match (connection.exists().await.map_err(call("asking for the collection"))?, on_existing) {
+        (false, _) => Ok(()),
+        (true, OnExisting::Fail) => Err(Failure::CollectionExists(target.collection.clone())),
+        (true, OnExisting::Replace) => connection.delete().await.map_err(call("deleting the collection")),
+    }
+}
+
 /// Waits until the collection is indexed, without a timeout. Returns when that was, and the number of indexed vectors.
-async fn until_indexed<C: Connection>(connection: &C, points: u64) -> Result<(Instant, u64), Failure> {
+pub(crate) async fn until_indexed<C: Connection>(connection: &C, points: u64) -> Result<(Instant, u64), Failure> {
     let bar = bar("indexing", points);
     let mut seen = None;
     let mut since = Instant::now();

@@ -93,12 +93,12 @@ fn pace(pace: &Pace) -> impl Iterator<Item = String> {
     .into_iter()
 }
 
-fn shown<T>(value: Option<T>, show: impl Fn(T) -> String) -> String {
+pub(crate) fn shown<T>(value: Option<T>, show: impl Fn(T) -> String) -> String {
     value.map_or_else(|| MISSING.to_owned(), show)
 }
 
 /// Right-aligns the columns, two spaces apart.
-fn aligned(rows: &[Vec<String>]) -> String {
+pub(crate) fn aligned(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| rows.iter().filter_map(|row| Some(row.get(column)?.chars().count())).max().unwrap_or(0);
     let widths: Vec<usize> = (0..columns).map(width).collect();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use axum::body::Bytes;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
-use reqwest::{Certificate, RequestBuilder, Url};
+use reqwest::{Certificate, Method, RequestBuilder, Url};
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -39,6 +39,12 @@ impl Client {
         let root = request.url().clone();
         let collection = below(&root, &["collections", &target.collection]);
         Ok(Client { http, root, collection })
+    }
+
+    /// Sends JSON to a path below the collection, and returns the response's body. A write is applied before it returns.
+    pub(crate) async fn send(&self, method: Method, path: &str, request: &Value) -> Result<Bytes, CallError> {
+        let url = waiting(self.url(&path.split_terminator('/').collect::<Vec<_>>()), true);
+        body(self.http.request(method, url).json(request)).await
     }
 
     fn url(&self, parts: &[&str]) -> Url {

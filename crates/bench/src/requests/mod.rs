@@ -1,0 +1,169 @@
+//! `quiver bench requests` loads synthetic passages, and measures the cost of each kind of request with one REST client.
+
+mod data;
+mod kinds;
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use reqwest::Method;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use self::data::{Data, INDEXES, PASSAGES_PER_DOCUMENT};
+use self::kinds::{APPROXIMATE, Kind, OTHER_READS, Request, WRITES};
+use crate::failure::CallError;
+use crate::flags::{RequestsFlags, Transport};
+use crate::load::{make_room, until_indexed};
+use crate::progress::bar;
+use crate::table::{aligned, shown};
+use crate::usage::UsageSource;
+use crate::wire::Connection;
+use crate::wire::rest::Client;
+use crate::{Failure, call, print, write_json};
+
+/// The cost of one kind of request in a collection of one size.
+#[derive(Serialize)]
+struct Row {
+    request: &'static str,
+    points: u64,
+    count: usize,
+    /// The latency of the very first request, before the server could adapt to this kind.
+    first_ms: f64,
+    median_ms: f64,
+    /// The server's CPU time per request.
+    cpu_ms: Option<f64>,
+    recall: Option<f64>,
+}
+
+struct Run<'a> {
+    flags: &'a RequestsFlags,
+    client: &'a Client,
+    server: &'a UsageSource,
+    data: Data,
+}
+
+pub(crate) async fn run(flags: &RequestsFlags, out: &mut dyn Write) -> Result<(), Failure> {
+    let target = &flags.target;
+    if target.transport != Transport::Rest {
+        return Err(Failure::Url { url: target.url(), why: "this benchmark supports only `--transport rest`" });
+    }
+    let client = Client::new(&target.checked_url()?, target).map_err(call("connecting to the server"))?;
+    let server = UsageSource::server(target)?;
+    make_room(&client, target, flags.on_existing).await?;
+    let mut rows = Vec::new();
+    for &points in &flags.points {
+        let mut run = Run { flags, client: &client, server: &server, data: Data::new(points, flags.dimensions.get()) };
+        run.load().await?;
+        let measured = run.measure_all().await?;
+        client.delete().await.map_err(call("deleting the collection"))?;
+        print(out, &format!("{points} points\n{}\n", table(&measured, &rows)))?;
+        rows.extend(measured);
+    }
+    write_json(flags.json.as_deref(), &rows)
+}
+
+impl Run<'_> {
+    async fn load(&mut self) -> Result<(), Failure> {
+        const BATCH: usize = 500;
+        let vectors = json!({"size": self.flags.dimensions, "distance": "Cosine"});
+        let config = json!({"vectors": vectors, "sparse_vectors": {"bm25": {"modifier": "idf"}}});
+        self.client.send(Method::PUT, "", &config).await.map_err(call("creating the collection"))?;
+        for (field, schema) in INDEXES {
+            let index = json!({"field_name": field, "field_schema": schema});
+            self.client.send(Method::PUT, "index", &index).await.map_err(call("creating a payload index"))?;
+        }
+        let count = self.data.point_count;
+        let progress = bar("uploading", count);
+        for first in (0..count).step_by(BATCH) {
+            let request = kinds::upsert((first..count).take(BATCH), &mut self.data);
+            self.latency_ms(&request).await.map_err(call("uploading points"))?;
+            progress.set_position(first);
+        }
+        progress.finish();
+        until_indexed(self.client, count).await.map(drop)
+    }
+
+    async fn measure_all(&mut self) -> Result<Vec<Row>, Failure> {
+        let (flags, mut rows) = (self.flags, Vec::new());
+        let is_chosen = |(name, _): &&Kind| flags.only.is_empty() || flags.only.iter().any(|part| name.contains(part));
+        for kind in APPROXIMATE.iter().filter(is_chosen) {
+            let row = self.measure(kind, usize::MAX).await.map_err(call(kind.0))?;
+            rows.push(Row { recall: self.recall(kind).await.map_err(call(kind.0))?, ..row });
+        }
+        for kind in OTHER_READS.iter().filter(is_chosen) {
+            rows.push(self.measure(kind, usize::MAX).await.map_err(call(kind.0))?);
+        }
+        // No kind of write deletes more than about a tenth of the collection.
+        let writes_max = (self.data.point_count / PASSAGES_PER_DOCUMENT / 20) as usize;
+        for kind in WRITES.iter().filter(is_chosen) {
+            rows.push(self.measure(kind, writes_max).await.map_err(call(kind.0))?);
+            until_indexed(self.client, 0).await?;
+        }
+        Ok(rows)
+    }
+
+    /// Warms up for as long as it then measures.
+    async fn measure(&mut self, kind: &Kind, count_max: usize) -> Result<Row, CallError> {
+        let first_ms = self.latencies_ms(kind, count_max).await?[0];
+        let before = self.server.read().await;
+        let mut latencies = self.latencies_ms(kind, count_max).await?;
+        let count = latencies.len();
+        let cpu_ms = self.server.read().await.cpu_s_since(before).map(|seconds| seconds * 1e3 / count as f64);
+        latencies.sort_by(f64::total_cmp);
+        let (points, median_ms) = (self.data.point_count, latencies[count / 2]);
+        Ok(Row { request: kind.0, points, count, first_ms, median_ms, cpu_ms, recall: None })
+    }
+
+    /// Sends requests for the duration of the flags, and at least one.
+    async fn latencies_ms(&mut self, (_, draw): &Kind, count_max: usize) -> Result<Vec<f64>, CallError> {
+        let (began, duration, mut latencies) =
+            (Instant::now(), Duration::from_millis(self.flags.duration_ms), Vec::new());
+        while latencies.is_empty() || began.elapsed() < duration && latencies.len() < count_max {
+            let request = draw(&mut self.data);
+            latencies.push(self.latency_ms(&request).await?);
+        }
+        Ok(latencies)
+    }
+
+    async fn latency_ms(&self, request: &Request) -> Result<f64, CallError> {
+        let began = Instant::now();
+        self.client.send(request.method.clone(), request.path, &request.body).await?;
+        Ok(began.elapsed().as_secs_f64() * 1e3)
+    }
+
+    async fn recall(&mut self, (_, draw): &Kind) -> Result<Option<f64>, CallError> {
+        let (mut found_count, mut true_count) = (0, 0);
+        for _ in 0..self.flags.recall_queries {
+            let request = draw(&mut self.data);
+            let found = self.ids(&request).await?;
+            let truth =
+                self.ids(&request.with("params", json!({"exact": true, "quantization": {"ignore": true}}))).await?;
+            found_count += truth.iter().filter(|id| found.contains(id)).count();
+            true_count += truth.len();
+        }
+        Ok((true_count > 0).then(|| found_count as f64 / true_count as f64))
+    }
+
+    async fn ids(&self, request: &Request) -> Result<Vec<Value>, CallError> {
+        let body = self.client.send(request.method.clone(), request.path, &request.body).await?;
+        let response: Value = serde_json::from_slice(&body).map_err(CallError::Answer)?;
+        let points = response["result"]["points"].as_array().ok_or(CallError::Incomplete("points"))?;
+        Ok(points.iter().map(|point| point["id"].clone()).collect())
+    }
+}
+
+/// The growth of a row is its CPU time divided by that of the first size in `earlier`.
+fn table(rows: &[Row], earlier: &[Row]) -> String {
+    let header =
+        ["request", "count", "first ms", "median ms", "CPU ms", "growth", "recall"].map(str::to_owned).to_vec();
+    let cells = rows.iter().map(|row| {
+        let smallest = earlier.iter().find(|other| other.request == row.request).and_then(|other| other.cpu_ms);
+        let growth = row.cpu_ms.zip(smallest).map(|(now, then)| now / then).filter(|growth| growth.is_finite());
+        let figures = [Some(row.first_ms), Some(row.median_ms), row.cpu_ms, growth]
+            .map(|figure| shown(figure, |figure| format!("{figure:.2}")));
+        let recall = shown(row.recall, |recall| format!("{recall:.3}"));
+        [row.request.to_owned(), row.count.to_string()].into_iter().chain(figures).chain([recall]).collect()
+    });
+    aligned(&[header].into_iter().chain(cells).collect::<Vec<_>>())
+}
