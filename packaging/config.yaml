@@ -126,6 +126,11 @@ storage:
   # Size in MiB of the cache for blocks read from disk. Each of the two RocksDB databases has one. The default is 128 or
   # 1/16 of the memory, whichever is smaller. A cache of half this size holds the payloads and filter results of searches.
   #block_cache_mb: 128
+  # Size in MiB of all payload indexes that this node builds by itself for fields that filters keep scanning. 0 turns
+  # them off. The default is block_cache_mb.
+  #auto_index_mb: 128
+  # A shard with fewer points builds no such index.
+  auto_index_min_points: 2000
   # Size in MiB of one memtable, which buffers recent writes. A few memtables exist at a time. The default is 64 or 1/32
   # of the memory, whichever is smaller.
   #memtable_mb: 64

@@ -38,7 +38,8 @@ fn main() {
 
 fn serve(flags: &Flags) -> Result<(), Failure> {
     let commit = COMMIT.filter(|commit| !commit.is_empty());
-    server::run(config::load(flags, environment())?, flags.recovery(), Build { commit, console: CONSOLE })
+    let (config, extensions) = config::load_extended(flags, environment())?;
+    server::run_extended(config, &extensions, flags.recovery(), Build { commit, console: CONSOLE })
 }
 
 /// Prints the script once it is complete: its generator would panic if it could not write.

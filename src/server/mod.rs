@@ -30,4 +30,4 @@ mod warnings;
 
 pub use exit::{exit, fail};
 pub use failure::Failure;
-pub use serve::{Build, run};
+pub use serve::{Build, run, run_extended};

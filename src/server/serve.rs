@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::audit_files::AuditFiles;
-use super::config::{Config, Listen};
+use super::config::{Config, Extensions, Listen};
 use super::encryption::Encryption;
 use super::listen::{Listener, listen, serve_rest};
 use super::metrics::Exporter;
@@ -46,8 +46,18 @@ pub struct Build {
     pub console: &'static [u8],
 }
 
-/// Recovers the given snapshots, serves until SIGTERM or SIGINT, then shuts down and returns.
+/// Calls [`run_extended`] with the default extensions.
 pub fn run(config: Config, recovery: StartupRecovery, build: Build) -> Result<(), Failure> {
+    run_extended(config, &Extensions::default(), recovery, build)
+}
+
+/// Recovers the given snapshots, serves until SIGTERM or SIGINT, then shuts down and returns.
+pub fn run_extended(
+    config: Config,
+    extensions: &Extensions,
+    recovery: StartupRecovery,
+    build: Build,
+) -> Result<(), Failure> {
     logs::install(&config);
     if let Some(simd) = config.storage.performance.simd {
         simd.pin()
@@ -56,7 +66,7 @@ pub fn run(config: Config, recovery: StartupRecovery, build: Build) -> Result<()
     tracing::info!(simd = %Simd::in_use(), "chose the instructions for distances");
     // Clients have threads of their own: however many calls there are, no message of a Raft group waits behind them.
     let (clients, nodes) = (runtime("serve", config.service.max_workers)?, runtime("raft", 0)?);
-    let outcome = nodes.block_on(serve(config, recovery, build, clients.handle()));
+    let outcome = nodes.block_on(serve(config, extensions, recovery, build, clients.handle()));
     // Requests that outlived the shutdown timeout must not block the exit.
     clients.shutdown_background();
     nodes.shutdown_background();
@@ -74,7 +84,13 @@ fn runtime(thread_name: &str, threads: usize) -> Result<Runtime, Failure> {
 }
 
 /// `clients`: where their calls run.
-async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients: &Handle) -> Result<(), Failure> {
+async fn serve(
+    config: Config,
+    extensions: &Extensions,
+    recovery: StartupRecovery,
+    build: Build,
+    clients: &Handle,
+) -> Result<(), Failure> {
     let mut signals = Signals::install()?;
     let exporter = Exporter::install()?;
     warn_of_risks(&config);
@@ -99,7 +115,12 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
     let rest = task::spawn_on(serve_rest(rest, router.clone(), until(stopped.clone())), clients);
     let opening = async {
         let settings = service_settings(&config, &memory, models::load(&config).await?);
-        Ok::<_, Failure>(open(settings, cluster).await?)
+        let storage = &extensions.storage;
+        let index_bytes =
+            storage.auto_index_mb.map_or(settings.node.block_cache_bytes as u64, |mib| u64::from(mib) << 20);
+        let service = open(settings, cluster).await?;
+        service.allow_automatic_indexes(index_bytes, storage.auto_index_min_points);
+        Ok::<_, Failure>(service)
     };
     let service = tokio::select! {
         opened = opening => opened?,

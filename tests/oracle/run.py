@@ -38,13 +38,15 @@ from quiver_server import Server, ServerError  # noqa: E402
 CHECK_EVERY = 100
 RESTARTS = 4
 SHRINK_SECONDS = 60
+#: The settings for each value of $TEST_AUTOMATIC_INDEXES. By default, collections as small as these would get no such index.
+AUTOMATIC_INDEXES = {"on": {"STORAGE__AUTO_INDEX_MIN_POINTS": 0}, "off": {"STORAGE__AUTO_INDEX_MB": 0}}
 
 
 class Remote:
     """A server under test."""
 
     def __init__(self, transport, binary):
-        self.server = Server(binary)
+        self.server = Server(binary, settings=AUTOMATIC_INDEXES[os.environ.get("TEST_AUTOMATIC_INDEXES", "on")])
         self.over_grpc = transport == "grpc"
 
     def __enter__(self):

@@ -137,6 +137,7 @@ pub struct ControlPlane {
     pub background: Arc<Background>,
     /// If the settings ask for one.
     pub gpu: Option<Arc<NodeGpu>>,
+    pub automatic_indexes: Arc<quiver_shard::AutomaticIndexLimits>,
     pub node: Arc<Node>,
     /// The databases. Who changes a shard goes through its replica.
     pub logs: Arc<LogDb>,
@@ -231,6 +232,7 @@ impl ControlPlane {
         let background = Arc::new(background.map_err(OpenError::Thread)?);
         let meta_lease: Arc<MetaLease> = Arc::default();
         let (removed, known_nodes) = (RemovedShards::read(&node, &points)?, KnownNodes::new(&settings.storage_path));
+        let automatic_indexes = Arc::default();
         let topology = TopologyHandle::start(Topology {
             runtime: tokio::runtime::Handle::current(),
             node: Arc::clone(&node),
@@ -246,6 +248,7 @@ impl ControlPlane {
             background: Arc::clone(&background),
             tail_vectors_max: settings.tail_vectors_max,
             memory: Arc::clone(&settings.memory),
+            automatic_indexes: Arc::clone(&automatic_indexes),
             read_cache: Arc::new(quiver_shard::ReadCache::new(settings.block_cache_bytes / 2)),
             start_pauses: Pauses::default(),
             leave_pauses: Pauses::default(),
@@ -262,6 +265,7 @@ impl ControlPlane {
             shards,
             background,
             gpu,
+            automatic_indexes,
             node,
             logs,
             points,

@@ -22,7 +22,7 @@ use quiver_model::ShardId;
 use quiver_model::ids::named;
 use quiver_raft::{Change, Group, LeaderHint, Node, Peer, Position};
 use quiver_runtime::task;
-use quiver_shard::{ReadCache, Replica, ShardSettings, encode_dropped};
+use quiver_shard::{AutomaticIndexLimits, ReadCache, Replica, ShardSettings, encode_dropped};
 use quiver_storage::{LogDb, PointDb, StorageError};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
@@ -86,6 +86,7 @@ pub(crate) struct Topology {
     pub(crate) tail_vectors_max: u64,
     pub(crate) memory: Arc<Memory>,
     pub(crate) read_cache: Arc<ReadCache>,
+    pub(crate) automatic_indexes: Arc<AutomaticIndexLimits>,
     pub(crate) start_pauses: Pauses,
     pub(crate) leave_pauses: Pauses,
     /// Shards that are to be removed, with the time at which this was noticed.
@@ -498,6 +499,7 @@ impl Topology {
         }
         replica.shard().set_shard_count(place.range_count);
         replica.shard().use_cache(&self.read_cache);
+        replica.use_automatic_indexes(&self.automatic_indexes);
         let group = self.open_group(id, Arc::clone(&replica), known).await?;
         let running = RunningShard::new(id, place, (replica, group), Arc::clone(collection));
         propose_drops(&running, collection).await;

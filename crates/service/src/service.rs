@@ -76,6 +76,12 @@ impl Service {
         Ok(Service { engine: self.engine.for_caller(caller).await?, parts: Arc::clone(&self.parts) })
     }
 
+    /// Lets shards with at least `points_min` points build payload indexes by themselves, up to `bytes_max` on this node.
+    #[doc(hidden)]
+    pub fn allow_automatic_indexes(&self, bytes_max: u64, points_min: u64) {
+        self.engine.control.automatic_indexes.set(bytes_max, points_min);
+    }
+
     /// Reads and writes points with the rights of the caller.
     pub fn engine(&self) -> &Engine {
         &self.engine

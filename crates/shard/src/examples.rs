@@ -17,7 +17,7 @@ use crate::score::{Rank, Scoring, scaled_sigmoid};
 pub(crate) struct Likely {
     pub(crate) slots: Bitmap,
     /// No other point scores higher. None: there are no others.
-    others_max: Option<f32>,
+    pub(crate) others_max: Option<f32>,
 }
 
 impl Likely {
@@ -88,7 +88,7 @@ impl Scoring {
     }
 
     /// The highest score of a point that is at least so far from every anchor.
-    fn max_beyond(&self, distance: f32) -> f32 {
+    pub(crate) fn max_beyond(&self, distance: f32) -> f32 {
         /// More than what rounding does to two sigmoids.
         const ROUNDING: f32 = 4.0 * f32::EPSILON;
         let similarity = 0.0 - distance;

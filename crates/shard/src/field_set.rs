@@ -17,11 +17,12 @@ use quiver_core::filter::TextFields;
 use quiver_core::index::payload::{FieldIndex, FieldSpec, FieldValues};
 use quiver_core::index::{IndexFiles, Placement};
 use quiver_model::field_index::FieldIndexKind;
-use quiver_model::{Path, PointId, Slot};
+use quiver_model::{Condition, Path, PointId, Slot};
 use quiver_storage::StorageError;
 use roaring::RoaringBitmap;
 
 use crate::ReadError;
+use crate::automatic::AutomaticIndexes;
 use crate::capacity::{Capacity, Full};
 use crate::changed_slots::ChangedSlots;
 
@@ -53,6 +54,7 @@ pub(crate) struct FieldSet {
     ready: BTreeMap<Path, FieldIndex>,
     building: BTreeMap<Path, Building>,
     abandoned: BTreeMap<Path, Abandoned>,
+    pub(crate) automatic: AutomaticIndexes,
     /// The ready and the abandoned text indexes; replaced when they change.
     texts: Arc<TextFields>,
     generation: u64,
@@ -115,8 +117,9 @@ impl FieldSet {
     ) -> FieldSet {
         let ready = ready.into_iter().map(|index| (index.spec().path.clone(), index)).collect();
         let abandoned = abandoned.into_iter().map(|one| (one.spec.path.clone(), one)).collect();
-        let (changed, building, texts, full) = Default::default();
-        let mut set = FieldSet { present, changed, ready, building, abandoned, texts, generation: 0, capacity, full };
+        let (changed, building, automatic, texts, full) = Default::default();
+        let mut set =
+            FieldSet { present, changed, ready, building, abandoned, automatic, texts, generation: 0, capacity, full };
         set.update_texts();
         set.update_full();
         set
@@ -129,7 +132,12 @@ impl FieldSet {
 
     /// Whether any index is complete or being built, and therefore needs the payloads of changed points.
     pub(crate) fn has_indexes(&self) -> bool {
-        !self.ready.is_empty() || !self.building.is_empty()
+        !self.ready.is_empty() || !self.building.is_empty() || !self.automatic.all.is_empty()
+    }
+
+    /// Whether the collection has an index on this field, in any state.
+    pub(crate) fn is_declared(&self, path: &Path) -> bool {
+        self.ready.contains_key(path) || self.building.contains_key(path) || self.abandoned.contains_key(path)
     }
 
     pub(crate) fn is_abandoned(&self, path: &Path) -> bool {
@@ -148,6 +156,21 @@ impl FieldSet {
     /// The index of this path, if it is complete.
     pub(crate) fn index(&self, path: &Path) -> Option<&FieldIndex> {
         self.ready.get(path)
+    }
+
+    /// Returns the complete index, declared or automatic, with which a filter evaluates this condition on the field `path`.
+    pub(crate) fn index_for(&self, path: &Path, condition: &Condition) -> Option<&FieldIndex> {
+        self.ready.get(path).or_else(|| self.automatic.deciding(condition))
+    }
+
+    /// Whether only payloads can decide this condition.
+    pub(crate) fn lacks_index(&self, condition: &Condition) -> bool {
+        match condition {
+            Condition::Field(field) => self.index_for(&field.key, condition).is_none(),
+            Condition::IsEmpty(path) | Condition::IsNull(path) => self.index_for(path, condition).is_none(),
+            Condition::Nested { .. } => true,
+            _ => false,
+        }
     }
 
     /// The result of `read` for the index of this path. Without one: [`ReadError::FieldBuilding`] if an index that is
@@ -192,7 +215,15 @@ impl FieldSet {
     /// The specs of the complete indexes, and of those that are being built.
     pub(crate) fn specs(&self) -> (Vec<Arc<FieldSpec>>, Vec<Arc<FieldSpec>>) {
         let spec = |index: &FieldIndex| Arc::clone(index.spec());
-        (self.ready.values().map(spec).collect(), self.building.values().map(|of| spec(&of.index)).collect())
+        let complete = self.ready.values().chain(self.automatic.complete());
+        (complete.map(spec).collect(), self.builds().map(|step| step.spec).collect())
+    }
+
+    /// The indexes that are being built. The declared ones come first, because requests may be waiting for them.
+    pub(crate) fn builds(&self) -> impl Iterator<Item = BuildStep> {
+        let declared = self.building.values().map(|one| (&one.index, &one.last));
+        let automatic = self.automatic.all.iter().filter(|one| !one.is_complete).map(|one| (&one.index, &one.last));
+        declared.chain(automatic).map(|(index, last)| BuildStep { spec: Arc::clone(index.spec()), last: last.clone() })
     }
 
     /// Applies `changes`, which have values for these `specs`. Other indexes are not changed.
@@ -225,10 +256,25 @@ impl FieldSet {
             }
         }
         self.update_full();
+        self.limit_automatic();
+    }
+
+    fn limit_automatic(&mut self) {
+        self.generation += u64::from(self.automatic.enforce_limits());
+    }
+
+    /// Frees the index with this `spec` if it is an automatic one, and returns whether it was.
+    pub(crate) fn drop_automatic(&mut self, spec: &Arc<FieldSpec>) -> bool {
+        let count = self.automatic.all.extract_if(.., |one| Arc::ptr_eq(one.index.spec(), spec)).count();
+        self.generation += count as u64;
+        count > 0
     }
 
     /// Frees the index with this `spec`, ready or not.
     fn abandon(&mut self, spec: &Arc<FieldSpec>) {
+        if self.drop_automatic(spec) {
+            return;
+        }
         let is_ready = self.ready.get(&spec.path).is_some_and(|index| Arc::ptr_eq(index.spec(), spec));
         let index = match is_ready {
             true => self.ready.remove(&spec.path),
@@ -266,7 +312,9 @@ impl FieldSet {
     fn index_of(&mut self, spec: &Arc<FieldSpec>) -> Option<&mut FieldIndex> {
         let building = self.building.get_mut(&spec.path).map(|building| &mut building.index);
         let candidates = self.ready.get_mut(&spec.path).into_iter().chain(building);
-        candidates.into_iter().find(|index| Arc::ptr_eq(index.spec(), spec))
+        candidates
+            .chain(self.automatic.all.iter_mut().map(|one| &mut one.index))
+            .find(|index| Arc::ptr_eq(index.spec(), spec))
     }
 
     /// Sets the wanted indexes. Missing ones, and those with other parameters, will be built. Returns the removed ones,
@@ -279,6 +327,7 @@ impl FieldSet {
             |path: &Path, building: &Building| !wanted.get(path).is_some_and(|of| of.are_of(&building.index));
         let stale = self.building.extract_if(.., |path, building| is_stale(path, building));
         removed.extend(stale.map(|(_, building)| building.index));
+        self.automatic.all.retain(|one| unwanted(&one.index.spec().path));
         self.abandoned.retain(|path, abandoned| wanted.get(path) == Some(&abandoned.settings));
         for (path, settings) in wanted {
             let is_ready = self.ready.get(path).is_some_and(|index| settings.are_of(index));
@@ -303,15 +352,11 @@ impl FieldSet {
 
     /// As [`FieldIndex::compact`].
     pub(crate) fn compact(&mut self) -> bool {
-        let has_more = self.ready.values_mut().any(FieldIndex::compact);
+        let automatic = self.automatic.all.iter_mut().filter(|one| one.is_complete).map(|one| &mut one.index);
+        let has_more = self.ready.values_mut().chain(automatic).any(FieldIndex::compact);
+        self.limit_automatic();
         self.update_full();
         has_more
-    }
-
-    /// The next step of building, if there is one.
-    pub(crate) fn next_build(&self) -> Option<BuildStep> {
-        let building = self.building.values().next()?;
-        Some(BuildStep { spec: Arc::clone(building.index.spec()), last: building.last.clone() })
     }
 
     /// Adds stored points up to `last`, each at its current slot. Returns false if the index is no longer wanted, or was abandoned:
@@ -322,24 +367,30 @@ impl FieldSet {
         stored: Vec<(Slot, FieldValues)>,
         last: Option<PointId>,
     ) -> bool {
-        let Some(building) = self.building.get_mut(&spec.path) else { return false };
-        if !Arc::ptr_eq(building.index.spec(), spec) {
-            return false;
-        }
+        let (index, progress) = match (self.automatic.with_spec(spec), self.building.get_mut(&spec.path)) {
+            (Some(one), _) => (&mut one.index, &mut one.last),
+            (None, Some(one)) if Arc::ptr_eq(one.index.spec(), spec) => (&mut one.index, &mut one.last),
+            _ => return false,
+        };
         for (slot, values) in stored {
-            building.index.put(slot, values);
-            let fill = building.index.fill();
+            index.put(slot, values);
+            let fill = index.fill();
             if self.capacity.is_full(fill) || self.capacity.is_exhausted(fill) {
                 self.abandon(spec);
                 return false;
             }
         }
-        building.last = last;
+        *progress = last;
+        self.limit_automatic();
         true
     }
 
     /// Makes the index with this `spec` ready: it has all points. Returns the one that it replaces.
     pub(crate) fn finish_build(&mut self, spec: &Arc<FieldSpec>) -> Option<FieldIndex> {
+        if let Some(automatic) = self.automatic.with_spec(spec) {
+            automatic.is_complete = true;
+            self.generation += 1;
+        }
         let is_current = self.building.get(&spec.path).is_some_and(|building| Arc::ptr_eq(building.index.spec(), spec));
         if !is_current {
             return None;

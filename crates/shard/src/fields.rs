@@ -19,7 +19,7 @@ use roaring::RoaringBitmap;
 
 use crate::expiry::expiry_in;
 use crate::explain::note_field_index;
-use crate::field_set::{FieldSet, FieldSettings};
+use crate::field_set::{BuildStep, FieldSet, FieldSettings};
 use crate::plan::check;
 use crate::replaced::Mark;
 use crate::{ReadError, Shard};
@@ -102,9 +102,10 @@ impl Shard {
         let Some(_builder) = self.maintenance.field_builder.try_lock() else { return 0 };
         let mut done = 0;
         while done < budget {
-            match self.build_step() {
-                Ok(Some(points)) => done += points.max(1),
-                Ok(None) => break,
+            let Some(step) = self.fields.read().builds().next() else { break };
+            match self.build_step(&step) {
+                Ok(points) => done += points.max(1),
+                Err(_) if self.fields.write().drop_automatic(&step.spec) => {}
                 // The next step tries again; reads and writes report errors of the store.
                 Err(_) => break,
             }
@@ -112,13 +113,14 @@ impl Shard {
         done
     }
 
-    /// The number of added points. `None`: no index is being built.
-    fn build_step(&self) -> Result<Option<usize>, StorageError> {
-        let Some(step) = self.fields.read().next_build() else { return Ok(None) };
+    /// The number of added points.
+    fn build_step(&self, step: &BuildStep) -> Result<usize, StorageError> {
+        let is_expiry = matches!(step.spec.kind, FieldIndexKind::Expiry(_));
+        let keys = (!is_expiry).then(|| BTreeSet::from([step.spec.path.first.as_str()]));
         let view = self.store.view();
         let is_new = |id: &PointId| Some(id) > step.last.as_ref();
         let mut selected: Vec<(PointId, u64, FieldValues)> = Vec::new();
-        let mut payloads = view.iter_payloads(step.last.clone()).peekable();
+        let mut payloads = view.iter_partial_payloads(step.last.clone(), keys.as_ref()).peekable();
         // One more, as the first may be the last of the previous step.
         for head in view.iter_heads(step.last.clone()).take(BUILD_POINTS_MAX + 1) {
             let (id, head) = head?;
@@ -141,7 +143,7 @@ impl Shard {
             let replaced = fields.finish_build(&step.spec);
             drop(fields);
             drop(replaced);
-            return Ok(Some(0));
+            return Ok(0);
         };
         let ids = self.ids.read();
         let current = selected.into_iter().filter_map(|(id, version, values)| {
@@ -151,7 +153,7 @@ impl Shard {
         let stored = current.collect();
         drop(ids);
         fields.build(&step.spec, stored, Some(last));
-        Ok(Some(count))
+        Ok(count)
     }
 
     /// The live slots whose points match; all of them without a filter. While the pin exists, no slot is reused.

@@ -16,8 +16,8 @@
 //! - the parts of a shard and their locks: `state`;
 //! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `lazy_payload`,
 //!   `guard`, `dropped`, `resharding`;
-//! - reads: `plan` (which slots pass a filter), `read`, `read_cache`, `score`, `visit`, `replaced`;
-//! - field indexes: `field_set`, `fields`, `bounds`, `value_stats`, `expiry`;
+//! - reads: `plan` (which slots pass a filter), `read`, `candidates`, `read_cache`, `score`, `shortlist`, `visit`, `sample`, `replaced`;
+//! - field indexes: `field_set`, `fields`, `automatic`, `bounds`, `value_stats`, `expiry`;
 //! - the whole shard: `checkpoint` and `saved_vectors` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`,
 //!   `compact`, `convert`, `memory`, `capacity`.
 //!
@@ -25,8 +25,10 @@
 //! (the service has done both before the command was proposed).
 
 mod apply;
+mod automatic;
 mod batches;
 mod bounds;
+mod candidates;
 mod capacity;
 mod changed_slots;
 mod checkpoint;
@@ -55,8 +57,10 @@ mod recall_history;
 mod replaced;
 mod replica;
 mod resharding;
+mod sample;
 mod saved_vectors;
 mod score;
+mod shortlist;
 mod spellings;
 mod state;
 mod state_entry;
@@ -91,6 +95,7 @@ use resharding::TrackedChanges;
 use state::{Checkpoints, Maintenance, Metadata, Rcu, Settings};
 
 pub use apply::Entry;
+pub use automatic::AutomaticIndexLimits;
 pub use capacity::Full;
 #[cfg(any(test, feature = "testing"))]
 pub use capacity::testing::lower_capacity;
@@ -117,6 +122,7 @@ pub use read_cache::ReadCache;
 pub use recall_history::{RecallHistory, RecallMinute};
 pub use replica::Replica;
 pub use resharding::{CopyBatch, CopyCommand, Fence, Refused};
+pub use sample::RandomSample;
 pub use score::{Among, Inspected, Rank, Scoring, similarity};
 pub use spellings::Spellings;
 pub use summary::ShardSummary;
@@ -276,6 +282,7 @@ impl Shard {
     /// Builds and repairs indexes on the calling thread, for about `budget` vectors per index. Returns how many were
     /// processed; 0 means that there is nothing to do.
     pub fn index_work(&self, budget: usize) -> usize {
+        self.start_automatic_index();
         let columns = self.all_columns();
         let others =
             self.build_fields(budget) + self.sweep_dropped(budget) + self.move_down() + self.convert_some(budget);
@@ -394,7 +401,7 @@ impl Shard {
         if !fields.present().iter().eq(slots.keys().map(|slot| slot.0)) {
             return Err(format!("the field indexes know {:?} instead of {slots:?}", fields.present()));
         }
-        for index in fields.ready() {
+        for index in fields.ready().chain(fields.automatic.complete()) {
             let path = &index.spec().path;
             for slot in (0..self.slots.bound() as u32).map(Slot) {
                 let payload = match slots.get(&slot) {
@@ -488,6 +495,8 @@ fn named<'a>(columns: &'a BTreeMap<VectorName, Column>, name: &str) -> Option<&'
 mod compact_tests;
 #[cfg(test)]
 mod convert_tests;
+#[cfg(test)]
+mod cost_tests;
 #[cfg(test)]
 mod dropped_tests;
 #[cfg(test)]

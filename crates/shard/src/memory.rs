@@ -78,6 +78,11 @@ impl Shard {
     }
 
     fn field_usage(&self) -> BTreeMap<Path, Usage> {
-        self.fields.read().of_collection().map(|index| (index.spec().path.clone(), index.usage())).collect()
+        let (fields, mut usage) = (self.fields.read(), BTreeMap::<Path, Usage>::new());
+        for index in fields.of_collection().chain(fields.automatic.complete()) {
+            let sum = usage.entry(index.spec().path.clone()).or_default();
+            *sum = *sum + index.usage();
+        }
+        usage
     }
 }

@@ -110,9 +110,10 @@ impl Shard {
         }
         let texts = self.text_fields();
         let condition = CompiledFilter::with_texts(filter, &texts);
+        self.note_scanned(filter, (open.len() * SCANNED_PER_LOOKUP).min(self.point_count()));
         if condition.needs_payload() && open.len() > self.point_count() / SCANNED_PER_LOOKUP {
             let view = self.store.view();
-            for (seen, stored) in view.iter_payloads(None).enumerate() {
+            for (seen, stored) in view.iter_partial_payloads(None, condition.payload_keys()).enumerate() {
                 check(stop, seen)?;
                 let (id, payload) = stored?;
                 let Some(location) = self.location_of(&id) else { continue };
@@ -145,9 +146,9 @@ impl Shard {
         show: &mut dyn FnMut(PointId, Slot) -> bool,
     ) -> Result<bool, ReadError> {
         let mut payloads = Vec::new().into_iter();
-        if condition.needs_payload() {
+        if condition.needs_payload() && !points.is_empty() {
             let ids: Vec<PointId> = points.iter().map(|(id, _)| id.clone()).collect();
-            payloads = self.store.payloads(&ids)?.into_iter();
+            payloads = self.store.partial_payloads(&ids, condition.payload_keys())?.into_iter();
         }
         let no_payload = Payload::default();
         for (id, slot) in points {
@@ -168,11 +169,14 @@ impl Shard {
 
     /// Whether the point, which exists, passes with its stored payload.
     pub(crate) fn passes(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, ReadError> {
-        let stored = if condition.needs_payload() { self.store.payload(id)? } else { None };
+        let read = || self.store.partial_payloads(std::slice::from_ref(id), condition.payload_keys());
+        let stored = if condition.needs_payload() { read()?.pop().flatten() } else { None };
         Ok(self.holds_for(condition, id, &stored.unwrap_or_default()))
     }
 
     pub(crate) fn holds_for(&self, condition: &CompiledFilter<'_>, id: &PointId, payload: &Payload) -> bool {
+        #[cfg(test)]
+        crate::cost_tests::count_tested_payload();
         condition.matches(&PointView { id, payload, has_vector: &|name| self.has_vector(id, name) })
     }
 
@@ -268,7 +272,7 @@ impl<'a> Planner<'a> {
         match condition {
             Condition::HasId(ids) => ids.len() as u64,
             Condition::Field(field) => {
-                let Some(index) = self.fields.index(&field.key) else { return all + 1 };
+                let Some(index) = self.fields.index_for(&field.key, condition) else { return all + 1 };
                 match field.effective_predicates() {
                     EffectivePredicates::Any(predicates) => {
                         predicates.into_iter().map(|predicate| index.passing_max(predicate)).sum::<u64>().min(all)
@@ -295,7 +299,7 @@ impl<'a> Planner<'a> {
         self.stop.poll()?;
         let point = |slot: u32| self.shard.slots.get(Slot(slot)).map(|(id, _)| id);
         Ok(match condition {
-            Condition::Field(field) => match self.fields.index(&field.key) {
+            Condition::Field(field) => match self.fields.index_for(&field.key, condition) {
                 Some(index) => {
                     // For all points, a set of the index can be used as it is.
                     let is_all = within.is(self.fields.present());
@@ -306,11 +310,11 @@ impl<'a> Planner<'a> {
                 }
                 None => ConditionBounds::unknown(within),
             },
-            Condition::IsEmpty(key) => match self.fields.index(key) {
+            Condition::IsEmpty(key) => match self.fields.index_for(key, condition) {
                 Some(index) => ConditionBounds::exact(index.empty(within)),
                 None => ConditionBounds::unknown(within),
             },
-            Condition::IsNull(key) => match self.fields.index(key) {
+            Condition::IsNull(key) => match self.fields.index_for(key, condition) {
                 Some(index) => ConditionBounds::exact(index.null(within)),
                 None => ConditionBounds::unknown(within),
             },

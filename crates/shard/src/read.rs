@@ -1,7 +1,7 @@
 //! Reads of one shard: points by id, pages of ids, counts, and the nearest points under a filter.
 //!
 //! A filter is first evaluated to the exact set of matching slots (`plan`). The vector index chooses its own plan by
-//! their number.
+//! their number. A broad filter that no index decides is tested on the nearest points instead (`candidates`).
 
 use std::cell::LazyCell;
 use std::cmp;
@@ -22,6 +22,7 @@ use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
 use crate::batches::can_batch_on_gpu;
+use crate::candidates::{BroadFilter, CandidateSearch};
 use crate::explain::note_search;
 use crate::recall::Sample;
 use crate::replaced::Mark;
@@ -430,14 +431,21 @@ impl Shard {
             self.is_searched.store(true, Ordering::Relaxed);
         }
         let pin = self.slots.pin();
-        let plan = self.plan(&pin, query.filter, stop)?;
+        let mut plan = self.plan_lazily(&pin, query.filter, stop)?;
         let k = query.k.saturating_add(plan.excluded.len());
         let (mut extra_hits, names_ef) = (1, query.ef.is_some());
-        let sharing = if plan.matching.is_none() { self.sharing_shards(query, &column) } else { 1 };
+        let sharing = if plan.rest.is_none() { self.sharing_shards(query, &column) } else { 1 };
         let query = &query.for_one_of(sharing, &column);
         let found = loop {
             let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_deref());
-            let found = if can_batch_on_gpu(&column, query.vector, &params) {
+            let found = if let (Some(broad), Some(filter)) = (&plan.broad, &plan.rest) {
+                let search = CandidateSearch { shard: self, column: &column, pin: &pin, filter, broad, stop };
+                let Some(found) = search.run(query.vector, &params)? else {
+                    plan = self.plan(&pin, query.filter, stop)?;
+                    continue;
+                };
+                found
+            } else if can_batch_on_gpu(&column, query.vector, &params) {
                 self.search_batched(&column, &pin, query.vector, &params, stop)?
             } else {
                 self.with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?
@@ -583,8 +591,26 @@ impl Shard {
 
     /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.
     fn plan(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
+        let mut plan = self.unevaluated_plan(filter);
+        plan.matching = plan.rest.as_ref().map(|rest| self.cached_matching_slots(pin, rest, stop)).transpose()?;
+        Ok(plan)
+    }
+
+    /// Like [`Shard::plan`], but evaluates a broad filter only as far as indexes decide it.
+    fn plan_lazily(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
+        let mut plan = self.unevaluated_plan(filter);
+        let Some(rest) = &plan.rest else { return Ok(plan) };
+        plan.broad = self.broad_filter(pin, rest, stop)?;
+        plan.matching = match &plan.broad {
+            Some(broad) => broad.possible.clone(),
+            None => Some(self.cached_matching_slots(pin, rest, stop)?),
+        };
+        Ok(plan)
+    }
+
+    fn unevaluated_plan(&self, filter: Option<&Filter>) -> SearchPlan {
         let mut plan = SearchPlan { mark: self.replaced.mark(), since: self.moment(), ..SearchPlan::default() };
-        let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return Ok(plan) };
+        let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return plan };
         let mut rest = filter.clone();
         rest.must_not.retain(|condition| match condition {
             Condition::HasId(ids) if plan.excluded.len() + ids.len() <= EXCLUDED_IDS_MAX => {
@@ -593,11 +619,8 @@ impl Shard {
             }
             _ => true,
         });
-        if !rest.is_empty() {
-            plan.matching = Some(self.cached_matching_slots(pin, &rest, stop)?);
-            plan.rest = Some(rest);
-        }
-        Ok(plan)
+        plan.rest = Some(rest).filter(|rest| !rest.is_empty());
+        plan
     }
 
     /// The live slots whose points match. The pin must have been taken before.
@@ -641,8 +664,9 @@ struct SearchPlan {
     excluded: BTreeSet<PointId>,
     /// The rest of the filter.
     rest: Option<Filter>,
-    /// The slots that pass `rest`.
+    /// The slots that pass `rest`. With a `broad` filter, they are those that may pass it.
     matching: Option<Arc<Bitmap>>,
+    broad: Option<BroadFilter>,
 }
 
 /// Sorts in the order of [`hit_order`].

@@ -117,6 +117,12 @@ impl Shard {
         self.known_matching_slots(filter).is_some()
     }
 
+    /// Whether the cache has a result of this filter that needs at most a small update.
+    pub(crate) fn has_reusable_matches(&self, filter: &Filter) -> bool {
+        let matches = self.filter_key(filter).and_then(|(cache, key)| cache.filters.peek(&key));
+        matches.is_some_and(|matches| matches.outdated(&self.fields.read()).is_some())
+    }
+
     /// Returns the slots that match a filter if that takes neither an evaluation nor waiting for a lock.
     pub(crate) fn known_matching_slots(&self, filter: &Filter) -> Option<Arc<Bitmap>> {
         let (cache, key) = self.filter_key(filter)?;
@@ -211,18 +217,19 @@ impl Shard {
             return Ok(payloads);
         }
         let ids: Vec<PointId> = missing.iter().map(|((id, _), _)| id.clone()).collect();
-        let stored = self.store.payloads(&ids)?;
+        let stored = self.store.map_payloads(&ids, |payload, json| {
+            let is_kept = cache.is_some() && quiver_model::point::payload_bytes(&payload) <= PAYLOAD_BYTES_MAX;
+            (payload, is_kept.then(|| Arc::<[u8]>::from(json)))
+        })?;
         // The payloads belong to the versions in `points` only if nothing has changed in between.
         fence(Ordering::Acquire);
         let cache = cache.filter(|_| self.moment() == since);
         for ((point, payload), stored) in missing.into_iter().zip(stored) {
-            if let (Some(cache), Some(stored)) = (cache, &stored)
-                && quiver_model::point::payload_bytes(stored) <= PAYLOAD_BYTES_MAX
-            {
-                let entry = CachedPayload { point: point.clone(), json: stored.to_json().into() };
-                cache.shared.payloads.insert((cache.owner, point.1.slot), entry);
+            let Some((stored, json)) = stored else { continue };
+            if let (Some(cache), Some(json)) = (cache, json) {
+                cache.shared.payloads.insert((cache.owner, point.1.slot), CachedPayload { point: point.clone(), json });
             }
-            *payload = stored;
+            *payload = Some(stored);
         }
         Ok(payloads)
     }

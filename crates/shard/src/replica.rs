@@ -13,6 +13,7 @@ use quiver_core::memory::Memory;
 use quiver_model::ShardId;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
+use crate::automatic::{AutomaticIndexLimits, Automation};
 use crate::checkpoint::import_checkpoint;
 use crate::lost::LostPoints;
 use crate::state_entry::StateEntry;
@@ -29,9 +30,9 @@ pub struct Replica {
     /// The latest settings. Locked while they are applied, and while the shard is replaced.
     settings: Mutex<ShardSettings>,
     /// Incremented by every change that may cause index work.
-    change_count: AtomicU64,
-    /// Called after each such change.
-    on_change: Box<dyn Fn() + Send + Sync>,
+    change_count: Arc<AtomicU64>,
+    /// Counts such a change, and reports it to the owner of the replica.
+    on_change: Arc<dyn Fn() + Send + Sync>,
     /// More vectors than this may not be waiting for the graphs, else writers should wait.
     tail_max: u64,
     memory: Arc<Memory>,
@@ -49,7 +50,12 @@ impl Replica {
         let current = ArcSwap::from_pointee(open(store, &settings)?);
         remove_checkpoints(&settings.index_dir, !is_second);
         // There may be index work from before the restart.
-        let (settings, change_count) = (Mutex::new(settings), AtomicU64::new(1));
+        let (settings, change_count) = (Mutex::new(settings), Arc::new(AtomicU64::new(1)));
+        let counter = Arc::clone(&change_count);
+        let on_change = Arc::new(move || {
+            counter.fetch_add(1, Ordering::AcqRel);
+            on_change();
+        });
         Ok(Replica {
             current,
             replaced: Mutex::default(),
@@ -98,8 +104,14 @@ impl Replica {
         Ok(outcomes)
     }
 
+    /// Lets the shard build payload indexes by itself, within these limits.
+    #[doc(hidden)]
+    pub fn use_automatic_indexes(&self, limits: &Arc<AutomaticIndexLimits>) {
+        let automation = Automation { limits: Arc::clone(limits), wake_index_threads: Arc::clone(&self.on_change) };
+        self.shard().settings.update(|settings| settings.automation = Some(automation.clone()));
+    }
+
     fn changed(&self) {
-        self.change_count.fetch_add(1, Ordering::AcqRel);
         (self.on_change)();
     }
 
@@ -147,6 +159,7 @@ impl Replica {
         // If this fails, the indexes are rebuilt.
         let _ = import_checkpoint(folder, &index_dir);
         let new = open(store.clone(), &old_settings)?;
+        new.settings.update(|settings| settings.automation.clone_from(&old.settings.load().automation));
         new.set_shard_count(old.settings.load().shard_count);
         old.settings.load().cache.iter().for_each(|cache| new.use_cache(&cache.shared));
         // Opening takes a while: settings may have changed since.

@@ -1,23 +1,25 @@
 //! Scores that combine several similarities (docs/protocol.md, "Queries by examples"), and the nearest points among
 //! given ids.
 //!
-//! Every candidate is compared exactly: no graph can be searched by these scores. Scanning 400,000 vectors with 50
-//! dimensions takes some milliseconds per example, unless a GPU rules out most of them (`examples`).
+//! Scores are always exact. Among many points, only those are scored that the index (`shortlist`) or a GPU (`examples`) does not
+//! rule out.
 
 use std::cmp::Ordering;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::ptr;
 
 use quiver_core::distance::{Distances, distance, max_sim_distance, sparse_dot};
 use quiver_core::filter::CompiledFilter;
 use quiver_core::index::{Bitmap, Column, Cost, Pin, Reason, Stop, Strategy};
+use quiver_model::query::SearchOptions;
 use quiver_model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
 use serde::{Deserialize, Serialize};
 
-use crate::examples::likely;
+use crate::examples::{Likely, likely};
 use crate::explain::note_search;
 use crate::read::{Found, Hit, ReadError, keep_best, sort_hits};
 use crate::replaced::Mark;
+use crate::shortlist::{SCORED_PER_FOUND, Shortlister};
 use crate::{PointLocation, Shard};
 
 /// How a point is scored by its vector. Similarities are those of docs/protocol.md, "Similarity".
@@ -144,6 +146,12 @@ impl Scoring {
 impl Shard {
     /// The best `k` points by `rank.scoring`, best first. A hit's distance is its score, negated.
     pub fn rank(&self, rank: &Rank<'_>, stop: &Stop) -> Result<Found, ReadError> {
+        self.rank_with(rank, &SearchOptions { exact: true, ..SearchOptions::default() }, stop)
+    }
+
+    /// Like [`Shard::rank`], but uses the vector index unless the options ask for an exact result.
+    #[doc(hidden)]
+    pub fn rank_with(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
         let Some(column) = self.column(rank.using) else { return Ok(Found::default()) };
         let pin = self.slots.pin();
         let mut cost = Cost::default();
@@ -161,21 +169,8 @@ impl Shard {
             Among::Filter(filter) => {
                 let mark = self.replaced.mark();
                 let matching = self.matching(&pin, filter, stop)?;
-                let mut compare = |slots: &Bitmap| -> Result<Vec<Hit>, ReadError> {
-                    cost.distances += slots.count() as u64;
-                    let scores = self.scores(rank, (&column, &pin), (slots, filter, mark), stop)?;
-                    Ok(rank.best(scores))
-                };
-                let by_gpu = match likely(rank, (&column, &pin), &matching, stop)? {
-                    Some(likely) => Some(compare(&likely.slots)?).filter(|hits| likely.has_best(hits, rank.k)),
-                    None => None,
-                };
-                let (reason, hits) = match by_gpu {
-                    Some(hits) => (Reason::Gpu, hits),
-                    None => (Reason::Only, compare(&matching)?),
-                };
-                cost.steps.add(Strategy::Scan, reason);
-                hits
+                let points = Shortlister { shard: self, rank, column: &column, pin: &pin, matching: &matching, stop };
+                self.best_matching(&points, (filter, mark), options, &mut cost)?
             }
         };
         note_search(&cost, None);
@@ -183,14 +178,71 @@ impl Shard {
             let score = rank.scoring.score(|example| similarity(column.metric(), example, stored));
             score.map(|score| 0.0 - score)
         };
+        // An approximate ranking keeps its order, in which a point that was found late follows worse ones.
+        let is_sorted = hits.is_sorted_by_key(|hit| hit.distance);
         self.correct((rank.using, &column), (&pin, &[]), &mut hits, distance)?;
-        sort_hits(&mut hits, rank.order);
+        if is_sorted {
+            sort_hits(&mut hits, rank.order);
+        }
         let locations = self.ids.read();
         for hit in &mut hits {
             // A point that was deleted meanwhile existed when the read started.
             hit.version = locations.get(&hit.id).map_or(hit.version, |location| location.version);
         }
         Ok(Found { hits, cost })
+    }
+
+    /// Tries the shortlists from the cheapest one on, until one of them proves to contain the best points.
+    fn best_matching(
+        &self,
+        points: &Shortlister<'_>,
+        (filter, mark): (Option<&Filter>, Mark),
+        options: &SearchOptions,
+        cost: &mut Cost,
+    ) -> Result<Vec<Hit>, ReadError> {
+        /// Fewer points are ranked within about a millisecond.
+        const SHORTLISTED_MIN: usize = 2_048;
+        /// The first round finds the usual ten points, and one more that bounds the others.
+        const FIRST_ROUND: usize = 11;
+        let Shortlister { rank, column, pin, matching, stop, .. } = *points;
+        let compare = |slots: &Bitmap, cost: &mut Cost| -> Result<Vec<Hit>, ReadError> {
+            cost.distances += slots.count() as u64;
+            Ok(rank.best(self.scores(rank, (column, pin), (slots, filter, mark), stop)?))
+        };
+        let confirm = |likely: Option<Likely>, cost: &mut Cost| -> Result<Option<Vec<Hit>>, ReadError> {
+            let Some(likely) = likely else { return Ok(None) };
+            Ok(Some(compare(&likely.slots, cost)?).filter(|hits| likely.has_best(hits, rank.k)))
+        };
+        if let Some(hits) = confirm(likely(rank, (column, pin), matching, stop)?, cost)? {
+            cost.steps.add(Strategy::Scan, Reason::Gpu);
+            return Ok(hits);
+        }
+        let point_count = matching.count();
+        if point_count < SHORTLISTED_MIN {
+            cost.steps.add(Strategy::Scan, Reason::Only);
+            return compare(matching, cost);
+        }
+        let probes = if options.exact { Vec::new() } else { rank.scoring.probes(column) };
+        // Each round only appends to the ranking, and the rounds do not depend on `k`. So a longer result begins with a shorter one.
+        let (mut ranking, mut count) = (Vec::new(), FIRST_ROUND);
+        while !probes.is_empty() && count <= point_count / SCORED_PER_FOUND / probes.len() {
+            let likely = points.near(&probes, count, options, cost)?;
+            let mut hits = compare(&likely.slots, cost)?;
+            hits.retain(|hit| likely.others_max.is_none_or(|max| 0.0 - hit.distance > max));
+            append_new(&mut ranking, hits, rank.k);
+            if ranking.len() == rank.k || likely.others_max.is_none() {
+                return Ok(ranking);
+            }
+            count *= 6;
+        }
+        cost.steps.add(Strategy::Scan, if options.exact { Reason::Exact } else { Reason::Only });
+        if let Some(hits) = confirm(points.satisfying_context(cost)?, cost)? {
+            return Ok(hits);
+        }
+        // This shortlist fails only if some of its points have changed in the meantime.
+        let best = confirm(Some(points.best_of_all(cost)?), cost)?.map_or_else(|| compare(matching, cost), Ok)?;
+        append_new(&mut ranking, best, rank.k);
+        Ok(ranking)
     }
 
     /// The scores of the points in `slots`, and of all that match `filter` and were replaced since `mark`.
@@ -235,6 +287,13 @@ impl Shard {
             Some((id.clone(), (version, score(column, pin, rank.scoring, slot)?)))
         })
     }
+}
+
+/// Appends the hits that the ranking lacks, until it has `k`.
+fn append_new(ranking: &mut Vec<Hit>, hits: Vec<Hit>, k: usize) {
+    let ranked: HashSet<PointId> = ranking.iter().map(|hit| hit.id.clone()).collect();
+    ranking.extend(hits.into_iter().filter(|hit| !ranked.contains(&hit.id)));
+    ranking.truncate(k);
 }
 
 /// The similarity of two vectors that are not in an index (docs/protocol.md, "Similarity"); of multivectors, `a` is the
@@ -300,7 +359,7 @@ impl Shard {
     }
 }
 
-fn score(column: &Column, pin: &Pin<'_>, scoring: &Scoring, slot: Slot) -> Option<f32> {
+pub(crate) fn score(column: &Column, pin: &Pin<'_>, scoring: &Scoring, slot: Slot) -> Option<f32> {
     match scoring {
         // As in a search, sparse vectors without a common index are no hit (docs/protocol.md, "Sparse vectors"). In all
         // other scores they count as 0.

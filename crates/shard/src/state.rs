@@ -20,7 +20,7 @@
 //! | `batches.device` | the GPU runs a batch of searches |
 //!
 //! The remaining locks are leaves, under which no other lock is taken: `tracked`, `batches.open`, `sampling.latest`,
-//! `sampling.history`, the two logs in `replaced`, and `Replica::replaced`. The locks inside the indexes and the store are private to
+//! `sampling.history`, `maintenance.demands`, the two logs in `replaced`, and `Replica::replaced`. The locks inside the indexes and the store are private to
 //! their crates.
 //!
 //! `fields` precedes `columns` because `Shard::with_selected` evaluates `has_vector` conditions while it holds `fields`.
@@ -38,6 +38,7 @@ use quiver_core::index::{CheckpointError, Tuning};
 use quiver_model::VectorName;
 use quiver_model::collection::Expiry;
 
+use crate::automatic::{Automation, Demand};
 use crate::convert::Conversions;
 use crate::dropped::{Dropped, Sweep};
 use crate::lost::LostPoints;
@@ -62,6 +63,7 @@ pub(crate) struct Settings {
     /// See [`crate::Shard::set_shard_count`].
     pub(crate) shard_count: usize,
     pub(crate) cache: Option<ShardCache>,
+    pub(crate) automation: Option<Automation>,
 }
 
 impl Settings {
@@ -76,6 +78,8 @@ impl Settings {
 pub(crate) struct Maintenance {
     /// The thread that builds a field index holds this lock.
     pub(crate) field_builder: Mutex<()>,
+    /// The fields that filters have read from payloads, most recent first.
+    pub(crate) demands: Mutex<Vec<Demand>>,
     pub(crate) sweep: Mutex<Sweep>,
     pub(crate) conversions: Mutex<Conversions>,
     /// Whether points are being moved to lower slots. It changes only under `writer`.

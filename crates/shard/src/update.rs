@@ -118,9 +118,10 @@ impl Shard {
                 }
             }
             fields.change(&ready, &mut changes);
-            self.checkpoints
-                .field_changes
-                .fetch_add(if ready.is_empty() { 0 } else { slot_changes.len() as u64 }, Ordering::AcqRel);
+            self.checkpoints.field_changes.fetch_add(
+                if fields.ready().next().is_none() { 0 } else { slot_changes.len() as u64 },
+                Ordering::AcqRel,
+            );
             fields.change(&building, &mut later_changes);
         }
         for SlotChange { old, new, .. } in slot_changes {

@@ -1,22 +1,31 @@
 //! The points that pass a filter, in the order of their ids.
+//!
+//! The store has the IDs in order, so a short scan fills a page if matches are evenly spread. If the scan meets too many points that do
+//! not match or were deleted, the smallest IDs are selected from the matches in memory instead.
+
+use std::ops::{Bound, RangeBounds};
 
 use quiver_core::filter::CompiledFilter;
 use quiver_core::index::Stop;
+use quiver_model::query::Direction;
 use quiver_model::{Filter, PointId, Slot};
 
 use crate::bounds::Bounds;
 use crate::plan::{PAYLOADS_AT_ONCE, SCANNED_PER_LOOKUP, check};
 use crate::{ReadError, Shard};
 
-/// Scanning a point in id order costs as much as sorting this many candidates.
-const SORTED_PER_SCANNED: u64 = 16;
+/// Scanning a point in id order costs as much as selecting among this many candidates.
+const SELECTED_PER_SCANNED: u64 = 16;
 
-/// How far a scan in id order came.
-enum Scanned {
-    /// To the end, or until the caller had enough.
-    Finished,
-    /// The points from this one on are left.
-    UpTo(Option<PointId>),
+struct Visit<'a> {
+    shard: &'a Shard,
+    condition: CompiledFilter<'a>,
+    stop: &'a Stop,
+    show: &'a mut dyn FnMut(PointId) -> bool,
+    /// The IDs before this bound have been visited.
+    next: Bound<PointId>,
+    /// The cost of reading payloads so far, in scanned payloads.
+    scanned: u64,
 }
 
 impl Shard {
@@ -28,138 +37,122 @@ impl Shard {
         stop: &Stop,
         show: &mut dyn FnMut(PointId) -> bool,
     ) -> Result<(), ReadError> {
-        let Some(filter) = filter.filter(|filter| !filter.is_empty()) else {
-            for (seen, head) in self.store.view().iter_heads(from).enumerate() {
-                check(stop, seen)?;
-                if !show(head?.0) {
-                    break;
-                }
+        let (everything, texts, pin) = (Filter::default(), self.text_fields(), self.slots.pin());
+        let filter = filter.unwrap_or(&everything);
+        let (condition, next) =
+            (CompiledFilter::with_texts(filter, &texts), from.clone().map_or(Bound::Unbounded, Bound::Included));
+        let mut visit = Visit { shard: self, condition, stop, show, next, scanned: 0 };
+        if filter.is_empty() {
+            if !visit.scan_ids(from, None)? {
+                let present = self.fields.read().present().clone();
+                visit.select(&Bounds { lower: present.clone(), upper: present.clone(), present })?;
             }
             return Ok(());
-        };
-        let pin = self.slots.pin();
+        }
         let bounds = self.bounds(&pin, filter, stop)?;
-        let texts = self.text_fields();
-        let condition = CompiledFilter::with_texts(filter, &texts);
-        if bounds.upper.len() > bounds.present.len() / SCANNED_PER_LOOKUP {
-            return self.visit_many(&bounds, &condition, from, stop, show);
+        if (bounds.upper.len() - bounds.lower.len()) * SCANNED_PER_LOOKUP > bounds.present.len() {
+            visit.scan_payloads(from, &bounds)?;
+        } else if !visit.scan_ids(from, Some(&bounds))? {
+            visit.select(&bounds)?;
         }
-        // If the matching points are spread evenly, a short scan fills a page. If not, it has cost little compared to
-        // sorting all candidates.
-        match self.visit_first(&bounds, &condition, from, stop, show)? {
-            Scanned::Finished => Ok(()),
-            Scanned::UpTo(last) => self.visit_few(&bounds, &condition, last, stop, show),
-        }
-    }
-
-    /// Scans the first points in order, for a small part of the cost of sorting all candidates.
-    fn visit_first(
-        &self,
-        bounds: &Bounds,
-        condition: &CompiledFilter<'_>,
-        from: Option<PointId>,
-        stop: &Stop,
-        show: &mut dyn FnMut(PointId) -> bool,
-    ) -> Result<Scanned, ReadError> {
-        let scan_max = bounds.upper.len() / SORTED_PER_SCANNED;
-        if scan_max == 0 {
-            return Ok(Scanned::UpTo(from));
-        }
-        let view = self.store.view();
-        for (seen, head) in (0..).zip(view.iter_heads(from)) {
-            check(stop, seen)?;
-            let (id, _) = head?;
-            if seen as u64 == scan_max {
-                return Ok(Scanned::UpTo(Some(id)));
-            }
-            let Some(location) = self.location_of(&id) else { continue };
-            let slot = location.slot.0;
-            // Points that were added or moved since the bounds were computed are checked again.
-            let is_open = bounds.upper.contains(slot) || !bounds.present.contains(slot);
-            let passes = bounds.lower.contains(slot) || is_open && self.passes(condition, &id)?;
-            if passes && !show(id) {
-                return Ok(Scanned::Finished);
-            }
-        }
-        Ok(Scanned::Finished)
-    }
-
-    /// Sorts the few candidates and checks them in order.
-    fn visit_few(
-        &self,
-        bounds: &Bounds,
-        condition: &CompiledFilter<'_>,
-        from: Option<PointId>,
-        stop: &Stop,
-        show: &mut dyn FnMut(PointId) -> bool,
-    ) -> Result<(), ReadError> {
-        let point = |slot: u32| Some((self.slots.get(Slot(slot))?.0, Slot(slot)));
-        let mut points: Vec<(PointId, Slot)> = bounds.upper.iter().filter_map(point).collect();
-        points.retain(|(id, _)| Some(id) >= from.as_ref());
-        points.sort_unstable();
-        let mut left = points.as_slice();
-        // Pages are often short, so the first reads are small.
-        let mut at_once = 16;
-        while !left.is_empty() {
-            stop.poll()?;
-            let (chunk, rest) = left.split_at(at_once.min(left.len()));
-            left = rest;
-            at_once = (at_once * 2).min(PAYLOADS_AT_ONCE);
-            let is_open = |(_, slot): &&(PointId, Slot)| !bounds.lower.contains(slot.0);
-            let open: Vec<(PointId, Slot)> = chunk.iter().filter(is_open).cloned().collect();
-            let mut passing = Vec::new();
-            self.each_passing(condition, &open, &mut |id, _| {
-                passing.push(id);
-                true
-            })?;
-            let sure = chunk.iter().filter(|(_, slot)| bounds.lower.contains(slot.0)).map(|(id, _)| id.clone());
-            passing.extend(sure);
-            passing.sort_unstable();
-            for id in passing {
-                if !show(id) {
-                    return Ok(());
-                }
-            }
-        }
+        self.note_scanned(filter, visit.scanned);
         Ok(())
     }
+}
 
-    /// Scans all points in order.
-    fn visit_many(
-        &self,
-        bounds: &Bounds,
-        condition: &CompiledFilter<'_>,
-        from: Option<PointId>,
-        stop: &Stop,
-        show: &mut dyn FnMut(PointId) -> bool,
-    ) -> Result<(), ReadError> {
-        let view = self.store.view();
-        // Points that were added or moved since the bounds were computed are checked again.
-        let is_sure = |slot: Slot| bounds.lower.contains(slot.0);
-        let is_open = |slot: Slot| bounds.upper.contains(slot.0) || !bounds.present.contains(slot.0);
-        let open_share = (bounds.upper.len() - bounds.lower.len()) * SCANNED_PER_LOOKUP;
-        if condition.needs_payload() && open_share > bounds.upper.len() {
-            for (seen, stored) in view.iter_payloads(from).enumerate() {
-                check(stop, seen)?;
-                let (id, payload) = stored?;
-                let Some(location) = self.location_of(&id) else { continue };
-                let passes =
-                    is_sure(location.slot) || is_open(location.slot) && self.holds_for(condition, &id, &payload);
-                if passes && !show(id) {
-                    break;
-                }
-            }
-            return Ok(());
-        }
-        for (seen, head) in view.iter_heads(from).enumerate() {
-            check(stop, seen)?;
-            let (id, _) = head?;
-            let Some(location) = self.location_of(&id) else { continue };
-            let passes = is_sure(location.slot) || is_open(location.slot) && self.passes(condition, &id)?;
-            if passes && !show(id) {
+impl Visit<'_> {
+    /// Returns whether the point matches, or `None` if its payload decides that.
+    fn by_indexes(&self, id: &PointId, bounds: &Bounds) -> Option<bool> {
+        let Some(Slot(slot)) = self.shard.location_of(id).map(|location| location.slot) else { return Some(false) };
+        // The bounds say nothing about a point that was added or moved since they were computed.
+        let is_undecided = bounds.upper.contains(slot) || !bounds.present.contains(slot);
+        if bounds.lower.contains(slot) { Some(true) } else { (!is_undecided).then_some(false) }
+    }
+
+    fn scan_payloads(&mut self, from: Option<PointId>, bounds: &Bounds) -> Result<(), ReadError> {
+        let view = self.shard.store.view();
+        for (seen, stored) in view.iter_partial_payloads(from, self.condition.payload_keys()).enumerate() {
+            check(self.stop, seen)?;
+            let (id, payload) = stored?;
+            self.scanned += 1;
+            let by_payload = || self.shard.holds_for(&self.condition, &id, &payload);
+            if self.by_indexes(&id, bounds).unwrap_or_else(by_payload) && !(self.show)(id) {
                 break;
             }
         }
         Ok(())
+    }
+
+    /// Scans the stored IDs. Returns false if it has given up, after wasting as much time as [`Visit::select`] takes.
+    fn scan_ids(&mut self, from: Option<PointId>, bounds: Option<&Bounds>) -> Result<bool, ReadError> {
+        let shard = self.shard;
+        let mut misses_left =
+            bounds.map_or_else(|| shard.point_count(), |bounds| bounds.upper.len()) / SELECTED_PER_SCANNED;
+        let view = shard.store.view();
+        for (seen, id) in view.iter_ids(from, Direction::Asc, misses_left).enumerate() {
+            check(self.stop, seen)?;
+            let Some(id) = id? else { return Ok(false) };
+            let passes = match bounds.map_or(Some(true), |bounds| self.by_indexes(&id, bounds)) {
+                Some(passes) => passes,
+                None => {
+                    self.scanned += SCANNED_PER_LOOKUP;
+                    shard.passes(&self.condition, &id)?
+                }
+            };
+            self.next = Bound::Excluded(id.clone());
+            match passes {
+                true if !(self.show)(id) => break,
+                true => {}
+                false if misses_left == 0 => return Ok(false),
+                false => misses_left -= 1,
+            }
+        }
+        Ok(true)
+    }
+
+    /// Visits the remaining candidates in order. Most pages are short, so it sorts and tests only a few of them at first.
+    fn select(&mut self, bounds: &Bounds) -> Result<(), ReadError> {
+        let (mut count, mut at_once) = (256, 16);
+        loop {
+            let points = self.smallest(bounds, count)?;
+            let mut rest = points.as_slice();
+            while let Some(chunk @ [.., (last, _)]) = rest.split_off(..at_once.min(rest.len())) {
+                self.stop.poll()?;
+                let (mut passing, open): (Vec<_>, Vec<_>) =
+                    chunk.iter().cloned().partition(|(_, slot)| bounds.lower.contains(slot.0));
+                self.scanned += open.len() as u64 * SCANNED_PER_LOOKUP;
+                self.shard.each_passing(&self.condition, &open, &mut |id, slot| {
+                    passing.push((id, slot));
+                    true
+                })?;
+                passing.sort_unstable();
+                if !passing.into_iter().all(|(id, _)| (self.show)(id)) {
+                    return Ok(());
+                }
+                self.next = Bound::Excluded(last.clone());
+                at_once = (at_once * 2).min(PAYLOADS_AT_ONCE);
+            }
+            if points.len() < count {
+                return Ok(());
+            }
+            count *= 16;
+        }
+    }
+
+    /// Returns the `count` remaining candidates with the smallest IDs, in order.
+    fn smallest(&self, bounds: &Bounds, count: usize) -> Result<Vec<(PointId, Slot)>, ReadError> {
+        let (mut points, mut wanted) = (Vec::new(), (self.next.clone(), Bound::Unbounded));
+        for (seen, slot) in bounds.upper.iter().map(Slot).enumerate() {
+            check(self.stop, seen)?;
+            points.extend(self.shard.slots.get(slot).map(|(id, _)| (id, slot)).filter(|(id, _)| wanted.contains(id)));
+            if points.len() == 2 * count {
+                let (_, (first_dropped, _), _) = points.select_nth_unstable(count);
+                wanted.1 = Bound::Excluded(first_dropped.clone());
+                points.truncate(count);
+            }
+        }
+        points.sort_unstable();
+        points.truncate(count);
+        Ok(points)
     }
 }

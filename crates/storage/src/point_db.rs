@@ -387,7 +387,7 @@ impl Store {
         family: &'static str,
         key: &[u8],
         stored: &[u8],
-        decode: fn(&[u8]) -> Result<T, DecodeError>,
+        decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<T, StorageError> {
         decode(stored).map_err(|invalid| self.rocks.decode_error(family, key, invalid))
     }

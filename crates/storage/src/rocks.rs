@@ -118,7 +118,8 @@ pub(crate) fn family_options(settings: &DbSettings, cache: Option<&Cache>, has_b
         Some(cache) => table.set_block_cache(cache),
         None => table.disable_cache(),
     }
-    table.set_block_size(16 << 10);
+    // The families with a Bloom filter are read by key, and each lookup reads, checks and decompresses a whole block.
+    table.set_block_size(if has_bloom { 4 << 10 } else { 16 << 10 });
     if has_bloom {
         table.set_bloom_filter(10.0, false);
     }

@@ -11,10 +11,10 @@ use figment::{Figment, Metadata, Profile, Provider};
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::Config;
 use super::check::check;
 use super::flags::{Flags, flag_values};
-use super::names::{nearest, variable};
+use super::names::{names_in, nearest, variable};
+use super::{Config, Extensions};
 
 /// Prefix of environment variables that hold settings; a double underscore separates the levels.
 pub(super) const ENV_PREFIX: &str = "QUIVER__";
@@ -38,9 +38,17 @@ pub enum ConfigError {
     Invalid { key: String, from: String, why: String },
 }
 
-/// Reads and checks all settings.
+/// Like [`load_extended`], but returns only the [`Config`].
 pub fn load(flags: &Flags, environment: impl IntoIterator<Item = (String, String)>) -> Result<Config, ConfigError> {
-    let mut figment = Figment::from(Serialized::defaults(Config::default()));
+    load_extended(flags, environment).map(|(config, _)| config)
+}
+
+/// Reads and checks all settings.
+pub fn load_extended(
+    flags: &Flags,
+    environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<(Config, Extensions), ConfigError> {
+    let mut figment = defaults();
     if let Some(path) = &flags.config {
         let settings = file(path, &figment)?;
         figment = figment.merge(settings);
@@ -49,12 +57,34 @@ pub fn load(flags: &Flags, environment: impl IntoIterator<Item = (String, String
     figment = figment
         .merge(Settings { from: ENVIRONMENT.to_owned(), values: nested(environment) })
         .merge(Settings { from: "the command line".to_owned(), values: nested(flag_values(flags)) });
-    let config = figment.extract::<Config>().map_err(|error| config_error(error, &figment))?;
+    let (config, extensions) = extract(&figment).map_err(|error| config_error(*error, &figment))?;
     check(&config).map_err(|(key, why)| {
         let from = origin(&figment, key);
         ConfigError::Invalid { key: key.into(), from, why }
     })?;
-    Ok(config)
+    Ok((config, extensions))
+}
+
+/// Returns every setting with its default.
+pub(super) fn defaults() -> Figment {
+    Figment::from(Serialized::defaults(Config::default())).merge(Serialized::defaults(Extensions::default()))
+}
+
+/// `Config` rejects unknown keys, so it is read without those of `Extensions`, which ignores them.
+fn extract(figment: &Figment) -> Result<(Config, Extensions), Box<figment::Error>> {
+    let mut values = figment.find_value("")?;
+    for key in Value::serialize(Extensions::default())?.as_dict().map(names_in).unwrap_or_default() {
+        remove(&mut values, &key);
+    }
+    Ok((values.deserialize()?, figment.extract()?))
+}
+
+fn remove(values: &mut Value, key: &str) {
+    let Value::Dict(_, section) = values else { return };
+    match key.split_once('.') {
+        Some((first, rest)) => section.get_mut(first).into_iter().for_each(|inner| remove(inner, rest)),
+        None => _ = section.remove(key),
+    }
 }
 
 /// The settings in a file, which may have none.
@@ -240,7 +270,9 @@ pub(super) fn optional_number<'de, D: Deserializer<'de>, N: TryFrom<u128>>(input
 
 /// The source of the value of `key`.
 fn origin(figment: &Figment, key: &str) -> String {
-    figment.find_metadata(key).map_or_else(|| "the configuration".into(), metadata_name)
+    // An item of a list has the source of the list.
+    let mut keys = std::iter::successors(Some(key), |key| Some(key.rsplit_once('.')?.0));
+    keys.find_map(|key| figment.find_metadata(key)).map_or_else(|| "the configuration".into(), metadata_name)
 }
 
 fn metadata_name(metadata: &Metadata) -> String {

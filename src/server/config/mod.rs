@@ -5,6 +5,7 @@
 //! - [`load()`] checks all ranges, so a loaded [`Config`] is valid.
 
 mod check;
+mod extensions;
 mod flags;
 mod inference;
 mod load;
@@ -20,12 +21,13 @@ use serde::{Deserialize, Serialize};
 
 use super::issuer_keys::KeySource;
 
+pub use extensions::{Extensions, StorageExtensions};
 pub use flags::Flags;
 pub use inference::Inference;
-pub use load::{ConfigError, load};
+pub use load::{ConfigError, load, load_extended};
 pub(super) use names::{nearest, variable};
 
-/// All settings of the server.
+/// The settings of the server, except for its [`Extensions`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {

@@ -1,10 +1,9 @@
 //! The names of all settings, and which of them a misspelt one is near.
 
-use figment::value::{Dict, Value};
+use figment::value::Dict;
 use strsim::damerau_levenshtein;
 
-use super::Config;
-use super::load::ENV_PREFIX;
+use super::load::{ENV_PREFIX, defaults};
 
 /// The names of all settings in a section, such as `service.http_port`.
 pub(super) fn names_in(section: &Dict) -> Vec<String> {
@@ -17,7 +16,7 @@ pub(super) fn names_in(section: &Dict) -> Vec<String> {
 
 /// The setting whose name is nearest, if one is near. The section may be missing, and anything stand between the words.
 pub(in crate::server) fn nearest(misspelt: &str) -> Option<String> {
-    let settings = Value::serialize(Config::default()).ok()?;
+    let settings = defaults().find_value("").ok()?;
     let misspelt = letters(misspelt);
     let distance = |name: &str| damerau_levenshtein(&letters(name), &misspelt);
     let names = names_in(settings.as_dict()?).into_iter().map(|name| {

@@ -1,7 +1,7 @@
 //! Tests of settings, as an operator gives them.
 
 use figment::Figment;
-use figment::providers::{Format, Serialized, Yaml};
+use figment::providers::{Format, Yaml};
 use figment::value::Value;
 use quiver_model::collection::CollectionName;
 use quiver_service::StartupRecovery;
@@ -486,7 +486,7 @@ fn the_sample_file_shows_every_setting_at_its_default() {
         .map(|line| line.replacen("#", "", 1) + "\n")
         .collect();
     let keys = |figment: Figment| names_in(figment.extract::<Value>().unwrap().as_dict().unwrap());
-    let defaults = keys(Figment::from(Serialized::defaults(Config::default())));
+    let defaults = keys(load::defaults());
     assert_eq!(keys(Figment::from(Yaml::string(&uncommented))), defaults);
 }
 
@@ -500,4 +500,20 @@ fn numbers_without_a_default_are_read_from_the_environment() {
     assert_eq!(caches("", env), (Some(32), Some(8)));
     assert_eq!(caches("storage: {block_cache_mb: 16, memtable_mb: null}", ""), (Some(16), None));
     check_error("", "QUIVER__STORAGE__MEMTABLE_MB=many", "setting `storage.memtable_mb");
+}
+
+#[test]
+fn extensions_are_read_and_checked_like_other_settings() {
+    let variables = [("AUTO_INDEX_MB", "0"), ("AUTO_INDEX_MIN_POINTS", "5"), ("MEMTABLE_MB", "8")];
+    let variables = variables.map(|(name, value)| (format!("QUIVER__STORAGE__{name}"), value.to_owned()));
+    let (config, Extensions { storage }) = load_extended(&Flags::default(), variables).unwrap();
+    assert_eq!(
+        (config.storage.memtable_mb, storage.auto_index_mb, storage.auto_index_min_points),
+        (Some(8), Some(0), 5)
+    );
+    let error = |yaml| load_from(yaml, "", Flags::default()).unwrap_err();
+    assert!(
+        error("storage: {auto_index_min_points: few}").starts_with("setting `storage.auto_index_min_points` in FILE")
+    );
+    assert!(error("storage: {auto_indx_mb: 1}").ends_with("is `storage.auto_index_mb` meant?"));
 }

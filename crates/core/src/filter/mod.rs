@@ -67,6 +67,7 @@ static NO_TEXT_FIELDS: TextFields = TextFields(BTreeMap::new());
 pub struct CompiledFilter<'a> {
     clauses: Clauses<'a>,
     needs_payload: bool,
+    payload_keys: Option<BTreeSet<&'a str>>,
     needs_vectors: bool,
 }
 
@@ -81,6 +82,7 @@ impl<'a> CompiledFilter<'a> {
         CompiledFilter {
             clauses: Clauses::new(filter, &Scope { texts, parent: None }),
             needs_payload: needs_payload(filter),
+            payload_keys: payload_keys(filter),
             needs_vectors: needs_vectors(filter),
         }
     }
@@ -97,6 +99,12 @@ impl<'a> CompiledFilter<'a> {
         self.needs_payload
     }
 
+    /// Returns the top-level keys of the payload that the conditions read, or `None` if they may read any key.
+    #[doc(hidden)]
+    pub fn payload_keys(&self) -> Option<&BTreeSet<&'a str>> {
+        self.payload_keys.as_ref()
+    }
+
     /// Whether some condition tests which vectors the point has.
     pub fn needs_vectors(&self) -> bool {
         self.needs_vectors
@@ -110,7 +118,7 @@ pub fn matches(filter: &Filter, point: &PointView<'_>) -> bool {
 
 /// Whether some condition looks at the payload.
 pub fn needs_payload(filter: &Filter) -> bool {
-    any_condition(filter, &|condition| {
+    point_conditions(filter).any(|condition| {
         matches!(
             condition,
             Condition::Field(_)
@@ -124,14 +132,39 @@ pub fn needs_payload(filter: &Filter) -> bool {
 
 /// Whether some condition tests which vectors the point has. Inside `nested` the answer is always no.
 pub fn needs_vectors(filter: &Filter) -> bool {
-    any_condition(filter, &|condition| matches!(condition, Condition::HasVector(_)))
+    point_conditions(filter).any(|condition| matches!(condition, Condition::HasVector(_)))
 }
 
-/// Whether `is_so` holds for some condition on the point itself, not on an element inside it.
-fn any_condition(filter: &Filter, is_so: &dyn Fn(&Condition) -> bool) -> bool {
-    let min_should = filter.min_should.iter().flat_map(|min_should| &min_should.conditions);
-    filter.must.iter().chain(&filter.should).chain(&filter.must_not).chain(min_should).any(|condition| {
-        is_so(condition) || matches!(condition, Condition::Filter(inner) if any_condition(inner, is_so))
+fn payload_keys(filter: &Filter) -> Option<BTreeSet<&str>> {
+    let mut keys = BTreeSet::new();
+    for condition in point_conditions(filter) {
+        match condition {
+            Condition::Field(field) => _ = keys.insert(field.key.first.as_str()),
+            Condition::IsEmpty(key) | Condition::IsNull(key) | Condition::Nested { key, .. } => {
+                _ = keys.insert(key.first.as_str())
+            }
+            Condition::Expired(..) => return None,
+            Condition::HasId(_) | Condition::HasVector(_) | Condition::Slice { .. } | Condition::Filter(_) => {}
+        }
+    }
+    Some(keys)
+}
+
+/// Iterates over the conditions on the point itself. It enters inner filters, but not `nested` conditions.
+pub fn point_conditions(filter: &Filter) -> impl Iterator<Item = &Condition> {
+    fn clauses(filter: &Filter) -> impl Iterator<Item = &Condition> {
+        let min_should = filter.min_should.iter().flat_map(|min_should| &min_should.conditions);
+        filter.must.iter().chain(&filter.should).chain(&filter.must_not).chain(min_should)
+    }
+    let (mut current, mut inner) = (clauses(filter), Vec::<&Filter>::new());
+    std::iter::from_fn(move || {
+        loop {
+            match current.next() {
+                Some(Condition::Filter(filter)) => inner.push(filter),
+                Some(condition) => return Some(condition),
+                None => current = clauses(inner.pop()?),
+            }
+        }
     })
 }
 

@@ -7,7 +7,7 @@ use quiver_control::ReadKind;
 use quiver_core::index::{QuantizationParams, Stop};
 use quiver_model::query::{Direction, OrderBy, OrderValue, SearchOptions};
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Record, ScoredPoint, Vector};
-use quiver_shard::{Among, FoundBy, Hit, Nearest, Rank, ReadError, Scoring, Shard, TextSearch};
+use quiver_shard::{Among, FoundBy, Hit, Nearest, RandomSample, Rank, ReadError, Scoring, Shard, TextSearch};
 use serde::{Deserialize, Serialize};
 
 use super::resolve::{Core, Resolved};
@@ -123,7 +123,7 @@ impl LevelRead {
             None => Among::Filter(self.core.filter.as_deref()),
         };
         let rank = Rank { using: &self.core.using, scoring, among, k: self.wanted, order };
-        shard.rank(&rank, stop).map(|found| Part::Hits(found.hits))
+        shard.rank_with(&rank, &self.core.options, stop).map(|found| Part::Hits(found.hits))
     }
 
     /// A page of the best hits of all shards. `parts` are in their order.
@@ -210,12 +210,17 @@ pub fn in_order(order: &OrderBy, found: &mut [(OrderValue, PointId, usize)]) {
     });
 }
 
-/// Up to `wanted` random ids, each with a random key: the ids with the smallest keys of all shards are a uniform sample.
-fn sampled(ids: Vec<PointId>, wanted: usize) -> Vec<(u64, PointId)> {
-    let mut keyed: Vec<(u64, PointId)> = ids.into_iter().map(|id| (fastrand::u64(..), id)).collect();
-    keyed.sort_unstable();
-    keyed.truncate(wanted);
-    keyed
+/// Returns up to `wanted` of the points in random order, with the smallest keys that would result if every point of the population
+/// drew a random key. The points with the smallest keys of all shards are then a uniform sample.
+fn sampled(RandomSample { mut ids, population }: RandomSample, wanted: usize) -> Vec<(u64, PointId)> {
+    fastrand::shuffle(&mut ids);
+    let mut above = 1.0;
+    let keys = (1..=population).rev().map(|remaining| {
+        // The largest of n uniform numbers is distributed like the n-th root of one.
+        above *= fastrand::f64().powf(1.0 / remaining as f64);
+        ((1.0 - above) * u64::MAX as f64) as u64
+    });
+    keys.zip(ids).take(wanted).collect()
 }
 
 impl ShardRead for LevelRead {
@@ -242,11 +247,11 @@ impl ShardRead for LevelRead {
                 shard.text_search(&search, stop).map(Part::Texts)
             }
             Resolved::Sample => {
-                let ids = match among {
-                    Some(ids) => shard.present(ids),
-                    None => shard.matching_ids(filter, stop)?,
+                let sample = match among.map(|ids| shard.present(ids)) {
+                    Some(ids) => RandomSample { population: ids.len() as u64, ids },
+                    None => shard.random_sample(filter, self.wanted, &mut |end| fastrand::u64(..end), stop)?,
                 };
-                Ok(Part::Sampled(sampled(ids, self.wanted)))
+                Ok(Part::Sampled(sampled(sample, self.wanted)))
             }
             // Fusions and formulas are computed from their prefetches.
             Resolved::ById | Resolved::Fusion(_) | Resolved::Formula(_) | Resolved::Rerank(_) => match among {
@@ -465,5 +470,24 @@ impl FanOutRead for PlainRead {
         _stop: &Stop,
     ) -> Result<Vec<ScoredPoint>, ReadError> {
         Ok(self.fields.with_fields(hits, &mut found))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_contribute_to_a_sample_in_proportion_to_their_sizes() {
+        fastrand::seed(1);
+        let of_shard =
+            |number: u64, population| sampled(RandomSample { ids: vec![PointId::Num(number); 10], population }, 10);
+        let mut from_small = 0;
+        for _ in 0..1_000 {
+            let mut merged = [of_shard(0, 100), of_shard(1, 900)].concat();
+            merged.sort_unstable();
+            from_small += merged[..10].iter().filter(|(_, id)| *id == PointId::Num(0)).count();
+        }
+        assert!((900..1_100).contains(&from_small), "{from_small}");
     }
 }

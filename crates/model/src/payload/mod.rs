@@ -1,9 +1,11 @@
 //! A point's payload: a JSON object, and the paths into it (docs/protocol.md, "Payload paths").
 
 mod edit;
+mod partial;
 mod path;
 mod select;
 
+pub use partial::parse_keys;
 pub use path::{Path, PathError, Segment};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};

@@ -1,9 +1,10 @@
 //! The points of one shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use quiver_model::payload::parse_keys;
 use quiver_model::{NamedVectors, Payload, PointId, ShardId, Vector};
 use rocksdb::WriteBatch;
 
@@ -143,6 +144,26 @@ impl ShardStore {
     /// Payloads in the order of `ids`.
     pub fn payloads(&self, ids: &[PointId]) -> Result<Vec<Option<Payload>>, StorageError> {
         self.many(PAYLOADS, ids, payload_from_stored)
+    }
+
+    /// Returns payloads in the order of `ids`, with only these top-level keys. `None` stands for all keys.
+    #[doc(hidden)]
+    pub fn partial_payloads(
+        &self,
+        ids: &[PointId],
+        keys: Option<&BTreeSet<&str>>,
+    ) -> Result<Vec<Option<Payload>>, StorageError> {
+        self.many(PAYLOADS, ids, |stored| partial_payload_from_stored(stored, keys))
+    }
+
+    /// Returns what `convert` makes of each payload and its stored JSON, in the order of `ids`.
+    #[doc(hidden)]
+    pub fn map_payloads<T>(
+        &self,
+        ids: &[PointId],
+        convert: impl Fn(Payload, &[u8]) -> T,
+    ) -> Result<Vec<Option<T>>, StorageError> {
+        self.many(PAYLOADS, ids, |stored| Ok(convert(payload_from_stored(stored)?, values::decode_bytes(stored)?)))
     }
 
     /// One vector of a point; `None` if the point lacks it.
@@ -290,20 +311,27 @@ impl ShardStore {
         &self,
         family: &'static str,
         ids: &[PointId],
-        decode: fn(&[u8]) -> Result<T, DecodeError>,
+        decode: impl Fn(&[u8]) -> Result<T, DecodeError>,
     ) -> Result<Vec<Option<T>>, StorageError> {
         let rocks = &self.store.rocks;
         let keys: Vec<Vec<u8>> = ids.iter().map(|id| keys::point(self.prefix, id)).collect();
         let found = rocks.db.batched_multi_get_cf(rocks.family(family), &keys, false);
         let decode_one = |(key, found): (&Vec<u8>, Result<Option<rocksdb::DBPinnableSlice<'_>>, rocksdb::Error>)| {
             let stored = found.map_err(|error| rocks.error(&error))?;
-            stored.map(|stored| self.store.decode(family, key, &stored, decode)).transpose()
+            stored.map(|stored| self.store.decode(family, key, &stored, &decode)).transpose()
         };
         keys.iter().zip(found).map(decode_one).collect()
     }
 }
 
 pub(super) fn payload_from_stored(stored: &[u8]) -> Result<Payload, DecodeError> {
-    Payload::from_json(values::decode_bytes(stored)?)
+    partial_payload_from_stored(stored, None)
+}
+
+pub(super) fn partial_payload_from_stored(
+    stored: &[u8],
+    keys: Option<&BTreeSet<&str>>,
+) -> Result<Payload, DecodeError> {
+    parse_keys(values::decode_bytes(stored)?, keys)
         .map_err(|_| DecodeError::Malformed("a payload is not a JSON object"))
 }

@@ -1,10 +1,13 @@
 //! A shard as of one moment.
 
+use std::collections::BTreeSet;
+
+use quiver_model::query::Direction;
 use quiver_model::{NamedVectors, Payload, PointId, Vector, VectorName};
-use rocksdb::Snapshot;
+use rocksdb::{ErrorKind, Snapshot};
 
 use super::scan::{Scan, decode_id, decode_vector};
-use super::shard_store::{ShardStore, payload_from_stored};
+use super::shard_store::{ShardStore, partial_payload_from_stored, payload_from_stored};
 use super::{IDS, META, PAYLOADS, VECTORS, bytes_from_stored};
 use crate::rocks::bounds;
 use crate::values::{self, DecodeError, PointHead};
@@ -38,6 +41,51 @@ impl ReadView<'_> {
         from: Option<PointId>,
     ) -> impl Iterator<Item = Result<(PointId, Payload), StorageError>> {
         self.scan(PAYLOADS, from, |key, stored| Ok((decode_id(key)?, payload_from_stored(stored)?)))
+    }
+
+    /// Like [`ReadView::iter_payloads`], but parses only these top-level keys. `None` stands for all keys.
+    #[doc(hidden)]
+    pub fn iter_partial_payloads(
+        &self,
+        from: Option<PointId>,
+        keys: Option<&BTreeSet<&str>>,
+    ) -> impl Iterator<Item = Result<(PointId, Payload), StorageError>> {
+        self.scan(PAYLOADS, from, move |key, stored| Ok((decode_id(key)?, partial_payload_from_stored(stored, keys)?)))
+    }
+
+    /// Iterates over the IDs that are at least `from`. RocksDB steps over deleted points one by one until it has compacted them. If
+    /// it meets more than about `skipped_max` in a row, the iteration ends early with the item `Ok(None)`.
+    #[doc(hidden)]
+    pub fn iter_ids(
+        &self,
+        from: Option<PointId>,
+        direction: Direction,
+        skipped_max: u64,
+    ) -> impl Iterator<Item = Result<Option<PointId>, StorageError>> {
+        /// Old versions of a point count as skipped too, and a limit of 0 would mean no limit.
+        const SKIPPED_MIN: u64 = 64;
+        let rocks = &self.store.store.rocks;
+        let (start, end) = keys::shard_range(self.store.prefix, from.as_ref());
+        let mut options = bounds(start, end);
+        options.set_max_skippable_internal_keys(skipped_max.max(SKIPPED_MIN));
+        let mut raw = self.snapshot.raw_iterator_cf_opt(rocks.family(IDS), options);
+        let mut is_first = true;
+        std::iter::from_fn(move || {
+            match (std::mem::take(&mut is_first), direction) {
+                (true, Direction::Asc) => raw.seek_to_first(),
+                (true, Direction::Desc) => raw.seek_to_last(),
+                _ if !raw.valid() => return None,
+                (false, Direction::Asc) => raw.next(),
+                (false, Direction::Desc) => raw.prev(),
+            }
+            Some(match raw.key() {
+                Some(key) => decode_id(key).map(Some).map_err(|invalid| rocks.decode_error(IDS, key, invalid)),
+                None => match raw.status().err()? {
+                    error if error.kind() == ErrorKind::Incomplete => Ok(None),
+                    error => Err(rocks.error(&error)),
+                },
+            })
+        })
     }
 
     /// Vectors in order of id, then name, from `from` (inclusive) on.

@@ -1,0 +1,32 @@
+//! The settings that [`Config`](super::Config) cannot have, because callers may build its released structs with literals.
+//!
+//! These types mirror the sections of `Config`, so operators see one tree of settings.
+
+use serde::{Deserialize, Serialize};
+
+/// The settings that complete a [`Config`](super::Config).
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Extensions {
+    /// More settings of the section `storage`.
+    pub storage: StorageExtensions,
+}
+
+/// More settings of the section `storage`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StorageExtensions {
+    /// The size in MiB of all automatic payload indexes of the node. 0 turns them off, and the default is the block cache's size.
+    #[serde(deserialize_with = "super::load::optional_number")]
+    pub auto_index_mb: Option<u32>,
+    /// A shard with fewer points builds no automatic payload index.
+    pub auto_index_min_points: u64,
+}
+
+impl Default for StorageExtensions {
+    fn default() -> StorageExtensions {
+        StorageExtensions { auto_index_mb: None, auto_index_min_points: 2_000 }
+    }
+}
