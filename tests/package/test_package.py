@@ -89,6 +89,11 @@ def test_the_tarball_runs(unpacked: pathlib.Path) -> None:
     check_server(unpacked / "quiver", unpacked / "config.yaml")
 
 
+def test_the_binary_looks_for_libraries_only_in_the_system(unpacked: pathlib.Path) -> None:
+    dynamic = subprocess.check_output(["readelf", "--dynamic", unpacked / "quiver"], text=True)
+    assert "libc.so.6" in dynamic and "PATH)" not in dynamic and "libstdc++" not in dynamic
+
+
 def test_the_debian_package_runs(installed: pathlib.Path) -> None:
     unit = (installed / "lib/systemd/system/quiver.service").read_text()
     (command,) = [line.removeprefix("ExecStart=") for line in unit.splitlines() if line.startswith("ExecStart=")]
