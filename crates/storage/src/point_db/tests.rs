@@ -631,8 +631,9 @@ fn a_database_is_renewed_once_its_damaged_tables_are_not_in_use() {
     let size = |path: &PathBuf| std::fs::metadata(path).unwrap().len();
     // Otherwise another file may take its place.
     db.stop_compactions().unwrap();
-    let damaged = files(folder.path(), ".sst").into_iter().max_by_key(size).unwrap();
+    // A compaction that has already begun can replace files until the database is closed.
     drop(db);
+    let damaged = files(folder.path(), ".sst").into_iter().max_by_key(size).unwrap();
     let mut bytes = std::fs::read(&damaged).unwrap();
     bytes[100] ^= 0x04;
     std::fs::write(&damaged, bytes).unwrap();
