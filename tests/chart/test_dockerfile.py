@@ -163,7 +163,7 @@ def test_the_binary_has_the_console():
 
 
 def test_rocksdb_has_the_flags_of_the_packages():
-    flags = re.findall(r"(?m)^(\w+)\b.*\) flags\+=\((-m\S+)\)", (ROOT / "scripts" / "rocksdb").read_text())
+    flags = re.findall(r"(?m)^(\w+)\b.*\) flags\+=\((-m\S+)\)", (ROOT / "scripts" / "compile-rocksdb").read_text())
     assert only(BUILD, "ENV").split() == [f"CXXFLAGS_{machine}_unknown_linux_gnu={flag}" for machine, flag in flags]
     assert len(flags) == 2
 

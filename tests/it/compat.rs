@@ -351,8 +351,9 @@ fn current_names() -> Names {
 /// Returns the response to `/metrics` of a server with backups, after some requests.
 fn exported_metrics() -> String {
     let folder = tempfile::tempdir().unwrap();
-    let backups = folder.path().join("backups");
-    let server = Server::start(&folder.path().join("storage"), &[("BACKUPS__PATH", backups.to_str().unwrap())]);
+    let backups = tempfile::tempdir().unwrap();
+    let settings = [("BACKUPS__PATH", backups.path().to_str().unwrap()), ("BACKUPS__ARCHIVE_INTERVAL_S", "1")];
+    let server = Server::start(folder.path(), &settings);
     let point = json!({"points": [{"id": 1, "vector": [1]}]});
     for (method, path, body) in [
         ("PUT", "/collections/c", json!({"vectors": {"size": 1, "distance": "Dot"}})),
