@@ -85,7 +85,7 @@ pub(crate) struct RequestsFlags {
     /// Number of dimensions of the dense vectors
     #[arg(long, default_value = "384")]
     pub(crate) dimensions: NonZeroUsize,
-    /// Milliseconds to measure each kind of request for, after a warm-up of the same length
+    /// Milliseconds to measure each kind of request for, after a warm-up of at least that length
     #[arg(long, default_value_t = 2_000)]
     pub(crate) duration_ms: u64,
     /// Number of requests of each approximate kind to compare with their exact results

@@ -4,6 +4,7 @@ mod data;
 mod kinds;
 
 use std::io::Write;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use reqwest::Method;
@@ -103,11 +104,12 @@ impl Run<'_> {
         Ok(rows)
     }
 
-    /// Warms up for as long as it then measures.
     async fn measure(&mut self, kind: &Kind, count_max: usize) -> Result<Row, CallError> {
-        let first_ms = self.latencies_ms(kind, count_max).await?[0];
+        /// However slow the requests are, the server gets this many to adapt to them.
+        const WARM_UP_MIN: usize = 6;
+        let first_ms = self.latencies_ms(kind, WARM_UP_MIN..count_max).await?[0];
         let before = self.server.read().await;
-        let mut latencies = self.latencies_ms(kind, count_max).await?;
+        let mut latencies = self.latencies_ms(kind, 1..count_max).await?;
         let count = latencies.len();
         let cpu_ms = self.server.read().await.cpu_s_since(before).map(|seconds| seconds * 1e3 / count as f64);
         latencies.sort_by(f64::total_cmp);
@@ -115,11 +117,11 @@ impl Run<'_> {
         Ok(Row { request: kind.0, points, count, first_ms, median_ms, cpu_ms, recall: None })
     }
 
-    /// Sends requests for the duration of the flags, and at least one.
-    async fn latencies_ms(&mut self, (_, draw): &Kind, count_max: usize) -> Result<Vec<f64>, CallError> {
+    /// Sends requests for the duration of the flags, but at least `counts.start` and at most `counts.end`.
+    async fn latencies_ms(&mut self, (_, draw): &Kind, counts: Range<usize>) -> Result<Vec<f64>, CallError> {
         let (began, duration, mut latencies) =
             (Instant::now(), Duration::from_millis(self.flags.duration_ms), Vec::new());
-        while latencies.is_empty() || began.elapsed() < duration && latencies.len() < count_max {
+        while latencies.len() < counts.end && (latencies.len() < counts.start || began.elapsed() < duration) {
             let request = draw(&mut self.data);
             latencies.push(self.latency_ms(&request).await?);
         }
