@@ -153,7 +153,7 @@ fn a_field_that_is_scanned_twice_gets_an_index_that_only_filters_see() {
     let changes = fixture.replica.change_count();
     for document in 0..2 {
         assert_eq!(fixture.count(&in_document(document)), (20, POINTS));
-        fixture.work();
+        fixture.replica.shard().index_work(POINTS as usize / 20);
     }
     assert!(fixture.replica.change_count() > changes, "the index threads were not woken");
     let delete = PointOp::Delete { select: PointSelector::Filter(in_document(3)) };

@@ -105,6 +105,7 @@ pub(crate) struct BuildStep {
     pub(crate) spec: Arc<FieldSpec>,
     /// The points after this one are next.
     pub(crate) last: Option<PointId>,
+    pub(crate) is_automatic: bool,
 }
 
 impl FieldSet {
@@ -221,9 +222,14 @@ impl FieldSet {
 
     /// The indexes that are being built. The declared ones come first, because requests may be waiting for them.
     pub(crate) fn builds(&self) -> impl Iterator<Item = BuildStep> {
-        let declared = self.building.values().map(|one| (&one.index, &one.last));
-        let automatic = self.automatic.all.iter().filter(|one| !one.is_complete).map(|one| (&one.index, &one.last));
-        declared.chain(automatic).map(|(index, last)| BuildStep { spec: Arc::clone(index.spec()), last: last.clone() })
+        let declared = self.building.values().map(|one| (&one.index, &one.last, false));
+        let automatic =
+            self.automatic.all.iter().filter(|one| !one.is_complete).map(|one| (&one.index, &one.last, true));
+        declared.chain(automatic).map(|(index, last, is_automatic)| BuildStep {
+            spec: Arc::clone(index.spec()),
+            last: last.clone(),
+            is_automatic,
+        })
     }
 
     /// Applies `changes`, which have values for these `specs`. Other indexes are not changed.

@@ -26,6 +26,9 @@ use crate::{ReadError, Shard};
 
 /// Points added to an index per step, under the write lock.
 const BUILD_POINTS_MAX: usize = 128;
+/// Adding this many points to an automatic index takes about as long as linking one vector, which is the unit of index work. If each
+/// point counted as a unit, a backlog in the graph would delay the index by seconds, while requests keep scanning.
+const AUTOMATIC_POINTS_PER_UNIT: usize = 64;
 /// The points, and their fields, that stand for all of them.
 const EXAMPLES_MAX: usize = 10;
 
@@ -104,6 +107,7 @@ impl Shard {
         while done < budget {
             let Some(step) = self.fields.read().builds().next() else { break };
             match self.build_step(&step) {
+                Ok(points) if step.is_automatic => done += (points / AUTOMATIC_POINTS_PER_UNIT).max(1),
                 Ok(points) => done += points.max(1),
                 Err(_) if self.fields.write().drop_automatic(&step.spec) => {}
                 // The next step tries again; reads and writes report errors of the store.
