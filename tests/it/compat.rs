@@ -367,7 +367,12 @@ fn exported_metrics() -> String {
     check.header("content-type", "application/grpc").body(vec![0; 5]).send().unwrap();
     let scrape = || server.get("/metrics").text().unwrap();
     // Background tasks set these.
-    for name in ["quiver_archived_bytes_total", "quiver_archive_ready", "quiver_backup_interval_seconds"] {
+    for name in [
+        "quiver_archived_bytes_total",
+        "quiver_archive_ready",
+        "quiver_backup_interval_seconds",
+        "quiver_scrubbed_timestamp_seconds",
+    ] {
         wait_until(name, || scrape().contains(name));
     }
     scrape()
@@ -387,8 +392,8 @@ fn metric_names(names: &mut Names) {
     names.insert("metrics".to_owned(), exported);
     // Some metrics appear only with a GPU, a model or a rare event. Their names are taken from the code.
     let code = shipped_text();
-    let is_metric =
-        |text: &&str| text.starts_with("quiver_") && !text.contains([' ', ':', '{']) && !text.ends_with('_');
+    let is_name = |text: &str| !text.contains([' ', ':', '{']) && !text.ends_with('_');
+    let is_metric = |text: &&str| *text == "panics_total" || text.starts_with("quiver_") && is_name(text);
     names.insert("metrics in the code".to_owned(), code.split('"').filter(is_metric).map(str::to_owned).collect());
 }
 
