@@ -137,7 +137,9 @@ def test_the_wheel_runs_on_glibc_2_28(packages: list[pathlib.Path], tmp_path: pa
     system = pathlib.Path(subprocess.check_output([ROOT / "scripts" / "conda", "old-system"], text=True).strip())
     shutil.copytree(system, tmp_path / "python", symlinks=True, ignore=shutil.ignore_patterns("sysroot"))
     shutil.copytree(system / "x86_64-conda-linux-gnu/sysroot/lib64", tmp_path / "lib64", symlinks=True)
-    shutil.copy(system / "lib/libgcc_s.so.1", tmp_path / "lib64")
+    # Every distribution has these. Quiver needs the first, and numpy the others.
+    for library in ("libgcc_s.so.1", "libstdc++.so.6", "libz.so.1"):
+        shutil.copy(system / "lib" / library, tmp_path / "lib64")
     install = [sys.executable, "-m", "uv", "--quiet", "pip", "install", "--no-cache", "--python", tmp_path / "python/bin/python"]
     subprocess.run([*install, "--python-platform", "x86_64-manylinux_2_28", wheel], check=True)
     program = "import os\nprint(os.confstr('CS_GNU_LIBC_VERSION'))\n" + "".join(blocks("README.md", "python"))
