@@ -66,7 +66,8 @@ fn an_inverted_file_frees_the_space_of_deleted_points_after_a_kill() {
     let server = Server::start(&storage, &[]);
     // Each vector is in the database, and in the file of its index.
     let live_bytes = (2 * COUNT / 8 * DIM * 4) as u64;
-    wait_until(&storage, || bytes(&storage) < 2 * live_bytes);
+    // A shard may keep some free slots, depending on when it wrote checkpoints. With 12 of them, the file has one more huge page.
+    wait_until(&storage, || bytes(&storage) < 2 * live_bytes + (2 << 20));
     server.put("/collections/c/points?wait=true", &points(COUNT..COUNT + 1_000));
     drop(server);
     let server = Server::start(&storage, &[]);
