@@ -10,7 +10,7 @@ import math
 import numpy as np
 from qdrant_client import models
 from qdrant_client.hybrid import formula
-from qdrant_client.local import distances, local_collection, multi_distances, payload_filters, sparse_distances
+from qdrant_client.local import distances, local_collection, multi_distances, payload_filters, qdrant_local, sparse_distances
 
 import ops
 import protocol
@@ -68,7 +68,7 @@ def offset_off_by_one(client, op):
     return ops.run_local(client, op | {"offset": op["offset"] + 1} if op["op"] == "query" and op.get("offset") else op)
 
 
-with_replaced("queried_point_not_left_out", local_collection, ignore_mentioned_ids_filter=lambda query_filter, ids: query_filter)
+with_replaced("queried_point_not_left_out", qdrant_local, ignore_mentioned_ids_filter=lambda query_filter, ids: query_filter)
 
 
 @mutant
