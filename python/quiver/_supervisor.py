@@ -25,7 +25,7 @@ from typing import IO, Any
 PRIVATE = ".connect"
 CLIENTS, RUNNING, STATE, SETTINGS, LOG = "clients.lock", "running.lock", "server.json", "settings.json", "server.log"
 
-READY = re.compile(r" ready rest=127\.0\.0\.1:(\d+) grpc=127\.0\.0\.1:(\d+)\s")
+READY = re.compile(r" (?:accepting requests|ready) rest=127\.0\.0\.1:(\d+) grpc=127\.0\.0\.1:(\d+)\s")
 LOG_LINE = re.compile(r"^\d{4}-\d\d-\d\dT.*\n", re.MULTILINE)
 LOG_BYTES_KEPT = 1 << 20
 RESTARTS_MAX = 5

@@ -18,7 +18,7 @@ use quiver_api::tokens::Issuer;
 use quiver_core::distance::Simd;
 use quiver_peer::PeerTls;
 use quiver_runtime::task;
-use quiver_service::{ClusterSettings, OpenError, PeerListener, Service, ServiceSettings, StartupRecovery};
+use quiver_service::{ClusterSettings, PeerListener, Service, StartupRecovery};
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -118,7 +118,7 @@ async fn serve(
         let storage = &extensions.storage;
         let index_bytes =
             storage.auto_index_mb.map_or(settings.node.block_cache_bytes as u64, |mib| u64::from(mib) << 20);
-        let service = open(settings, cluster).await?;
+        let service = Service::start(settings, cluster).await?;
         service.allow_automatic_indexes(index_bytes, storage.auto_index_min_points);
         Ok::<_, Failure>(service)
     };
@@ -161,7 +161,8 @@ async fn serve(
     if settings.console.is_served() {
         tracing::info!(url = %console_url(rest_address, config.service.enable_tls), "serving the console");
     }
-    router.store(Arc::new(rest::router(service.clone(), settings)));
+    let api = rest::router(service.clone(), settings);
+    router.store(Arc::new(with_progress(api.clone(), service.clone())));
     let grpc_settings = GrpcSettings {
         keys,
         refuses_unknown_fields: config.service.refuse_unknown_fields,
@@ -173,9 +174,16 @@ async fn serve(
     };
     let grpc = grpc::serve(grpc.into_stream(), service.clone(), grpc_settings, until(stopped));
     let mut grpc = task::spawn_on(grpc, clients);
-    tracing::info!(rest = %rest_address, grpc = %grpc_address, "ready");
+    tracing::info!(rest = %rest_address, grpc = %grpc_address, "accepting requests");
+    let announce_readiness = async {
+        service.wait_until_open().await;
+        router.store(Arc::new(api));
+        tracing::info!(rest = %rest_address, grpc = %grpc_address, "ready");
+        std::future::pending().await
+    };
 
     let failed = tokio::select! {
+        never = announce_readiness => never,
         () = signals.next() => None,
         ended = &mut grpc => Some(ended),
         // The storage has failed or is damaged: nothing more may be answered, so there is no graceful shutdown.
@@ -212,13 +220,6 @@ async fn serve(
     match failed {
         Some(Ok(Err(error))) => Err(error.into()),
         _ => Ok(()),
-    }
-}
-
-async fn open(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
-    match cluster {
-        None => Service::open(settings).await,
-        Some(cluster) => Service::open_in_cluster(settings, cluster).await,
     }
 }
 
@@ -259,6 +260,15 @@ fn starting(waiting: watch::Receiver<String>) -> Router {
         .route("/healthz", get("healthz check passed"))
         .route("/livez", get("healthz check passed"))
         .fallback(not_ready)
+}
+
+/// Lets `/readyz` report how many shards have been opened.
+fn with_progress(api: Router, service: Service) -> Router {
+    let not_ready = async move || {
+        let (open, opening) = service.opening_progress();
+        (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {open} of {} shards are open", open + opening))
+    };
+    Router::new().route("/readyz", get(not_ready)).fallback_service(api)
 }
 
 async fn until(mut stopped: watch::Receiver<bool>) {

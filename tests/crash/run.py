@@ -2,6 +2,7 @@
 
     python tests/crash/run.py --kills 50 --seed 1
     python tests/crash/run.py --on-disk --points 40000          an inverted file and a field index on disk, with frequent checkpoints
+    python tests/crash/run.py --loading                         the writes and the kill follow a start at once, while vectors are loaded
     sudo python tests/crash/run.py --power                      each kill is a power cut: what was not synced is lost
 
 Each writer has its own ids and sends one `wait=true` request at a time. Every change has a new serial number, and the vector of
@@ -32,6 +33,7 @@ import sys
 import tempfile
 import threading
 import time
+import urllib.request
 from collections.abc import Iterator
 
 sys.path[:0] = [str(pathlib.Path(__file__).resolve().parents[1] / folder) for folder in ("clients", "cluster")]
@@ -45,6 +47,8 @@ SHARDS = 2
 WRITERS = 8
 #: On disk the numbers of a vector are repeated: short vectors have no codes.
 DIM, DIM_ON_DISK = 16, 64
+#: Such vectors take a while to load, and their codes have two parts.
+DIM_LOADING = 256
 K = 10
 QUERIES = 200
 #: Small enough to detect a worse graph, large enough to tolerate the changes of a burst.
@@ -52,7 +56,7 @@ HNSW_EF = 32
 #: How much recall a restart may lose.
 RECALL_LOSS_MAX = 0.005
 #: The longest burst of writes before a kill, and the share of kills during a start.
-BURST_SECONDS_MAX = 1.0
+BURST_SECONDS_MAX, LOADING_BURST_SECONDS_MAX = 1.0, 0.1
 KILL_WHILE_STARTING = 0.15
 #: Time for indexing all vectors: at first, and between two kills. The second is short, so that kills interrupt indexing.
 INDEX_SECONDS_MAX, INDEX_SECONDS = 60, 1
@@ -196,9 +200,10 @@ def own_disk() -> Iterator[Disk]:
 
 
 class Crash:
-    def __init__(self, server, points, seed, on_disk, disk):
-        self.server, self.on_disk, self.disk = server, on_disk, disk
-        self.dim = DIM_ON_DISK if on_disk else DIM
+    def __init__(self, server, points, seed, on_disk, disk, loading):
+        self.server, self.on_disk, self.disk, self.loading = server, on_disk, disk, loading
+        self.dim = DIM_ON_DISK if on_disk else DIM_LOADING if loading else DIM
+        self.kills_while_loading = 0
         self.random = random.Random(seed)
         self.writers = [Writer(at, list(range(at, points, WRITERS)), random.Random(seed * 1000 + at), self.dim) for at in range(WRITERS)]
         self.point_count = points
@@ -241,13 +246,21 @@ class Crash:
 
     def burst(self):
         """Runs all writers until the server is killed."""
+        if self.loading:
+            self.kill()
+            self.server.start()
         threads = [threading.Thread(target=writer.run, args=(self.server.http_port,), daemon=True) for writer in self.writers]
         for thread in threads:
             thread.start()
-        time.sleep(self.random.uniform(0, BURST_SECONDS_MAX))
+        time.sleep(self.random.uniform(0, LOADING_BURST_SECONDS_MAX if self.loading else BURST_SECONDS_MAX))
+        self.kills_while_loading += self.loading and self.is_loading()
         self.kill()
         for thread in threads:
             thread.join()
+
+    def is_loading(self) -> bool:
+        with urllib.request.urlopen(f"http://127.0.0.1:{self.server.http_port}/metrics") as response:
+            return b"\nquiver_vectors_not_loaded 0\n" not in response.read()
 
     def kill(self) -> None:
         if self.disk:
@@ -359,6 +372,7 @@ def main():
     parser.add_argument("--seed", type=int, default=None, help="default: a new one each time")
     parser.add_argument("--points", type=int, default=5000)
     parser.add_argument("--on-disk", action="store_true", help="keep vectors, their index and a field index on disk")
+    parser.add_argument("--loading", action="store_true", help="write and kill while the vectors are loaded after a start")
     parser.add_argument("--power", action="store_true", help="cut the power of a file system of its own with each kill")
     parser.add_argument("--binary", help="default: $QUIVER_BINARY, or the newest build")
     arguments = parser.parse_args()
@@ -366,16 +380,16 @@ def main():
     print(f"crash test: seed {seed}, {arguments.kills} kills, {arguments.points} points on {SHARDS} shards, {WRITERS} writers", flush=True)
 
     passed = failed = kills = 0
-    settings = {"STORAGE__CHECKPOINT_INTERVAL_S": 1} if arguments.on_disk else {}
+    settings = {"STORAGE__CHECKPOINT_INTERVAL_S": 1} if arguments.on_disk or arguments.loading else {}
     with (
         own_disk() if arguments.power else contextlib.nullcontext() as disk,
         Server(arguments.binary, disk and disk.folder / "storage", settings) as server,
     ):
-        crash = Crash(server, arguments.points, seed, arguments.on_disk, disk)
+        crash = Crash(server, arguments.points, seed, arguments.on_disk, disk, arguments.loading)
         crash.load()
         before = crash.recall()
         print(f"  loaded: recall@{K} {before:.4f}", flush=True)
-        writes_min = WRITES_PER_KILL_MIN * arguments.kills
+        writes_min = (1 if arguments.loading else WRITES_PER_KILL_MIN) * arguments.kills
         while kills < arguments.kills + (MORE_KILLS_MAX if crash.write_count() < writes_min else 0):
             failures, requests = len(crash.failures), crash.write_count()
             crash.burst()
@@ -407,6 +421,8 @@ def main():
             f"{kills} kills, {writes} acknowledged writes ({changes} point changes), "
             f"restart to ready p50 {statistics.median(crash.restarts):.3f} s, max {max(crash.restarts):.3f} s, {len(crash.failures)} failures"
         )
+    if arguments.loading:
+        print(f"{crash.kills_while_loading} kills came while vectors were being loaded")
     if writes < writes_min:
         print("too few writes for a result")
         failed += 1

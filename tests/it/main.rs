@@ -31,6 +31,7 @@ mod process;
 mod rest;
 mod scrub;
 mod snapshots;
+mod start;
 mod tidy;
 mod tls;
 mod traces;

@@ -241,9 +241,11 @@ fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gp
     while signal.wait_for(UPKEEP_TICK) {
         let table = shards.table();
         saved_at.retain(|id, _| table.running.contains_key(id));
+        let mut has_saved_idle = false;
         for (id, shard) in table.running.iter().filter(|(_, shard)| shard.may_need_checkpoint()) {
             let last: Instant = saved_at.get(id).copied().unwrap_or(started);
             let generation = shard.work_generation();
+            shard.confirm_checkpoint();
             let (unsaved, indexed) = shard.unsaved();
             let is_idle = !shard.may_have_index_work();
             let due = Due {
@@ -273,6 +275,11 @@ fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gp
                 );
             }
             saved_at.insert(*id, Instant::now());
+            has_saved_idle |= is_idle;
+        }
+        // Otherwise the store would be older than the checkpoints after a crash, and the last points would be indexed again.
+        if has_saved_idle && let Err(error) = reclaim.flush_points() {
+            tracing::debug!(%error, "cannot flush the points after a checkpoint");
         }
         // After the checkpoints: a shard that waits for one to free its slots is not idle just after this.
         let lacks_copies = gpu.as_ref().is_some_and(|gpu| gpu.keep(&table));

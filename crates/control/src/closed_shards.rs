@@ -191,14 +191,16 @@ impl ControlPlane {
         self.topology.close(ids).await.unwrap()
     }
 
-    /// Opens the closed shards of a collection.
+    /// Opens the closed shards of a collection, and waits for those that are opening.
     pub async fn open_closed(&self, collection: &Collection) -> Result<(), Error> {
-        self.topology.open(collection.name.clone()).await
+        self.topology.open(collection.name.clone()).await?;
+        self.shards.wait_for(|table| collection.all_shards().all(|id| !table.opening.contains(&id))).await;
+        Ok(())
     }
 
     /// The shard's replica on this node, which is opened if it is closed. `None`: there is none, or it cannot be opened.
     pub async fn opened(&self, id: ShardId) -> Option<Arc<RunningShard>> {
-        if self.shards.closed.contains(id) {
+        if self.shards.is_unopened(id) {
             let state = self.meta.state();
             self.open_closed(state.collection_of(id)?).await.ok()?;
         }

@@ -334,7 +334,7 @@ impl ControlPlane {
     async fn is_dispensable(&self, waited: Duration) -> bool {
         let state = self.meta.state();
         let layout = state.layout();
-        if layout.is_indispensable(self.node_id) {
+        if layout.is_indispensable(self.node_id) || !self.shards.table().opening.is_empty() {
             return false;
         }
         let there = self.nodes_that_answer().await;

@@ -28,6 +28,9 @@ impl ControlPlane {
         if !self.gate.is_open() {
             return Some("it is stopping");
         }
+        if !self.shards.table().opening.is_empty() {
+            return Some("its shards are opening");
+        }
         if !has_quorum(&self.meta_group) {
             return Some("it has no contact to a majority of the nodes");
         }
@@ -52,7 +55,8 @@ impl ControlPlane {
                 }
                 let table = control.shards.table();
                 let is_coming = |shard: &ShardId| table.running.get(shard).is_some_and(|one| has_quorum(&one.group));
-                let is_stuck = || since.elapsed() >= STUCK_MIN && !left.iter().any(is_coming);
+                let is_stuck =
+                    || since.elapsed() >= STUCK_MIN && table.opening.is_empty() && !left.iter().any(is_coming);
                 if (is_known && left.is_empty()) || is_stuck() {
                     for shard in &left {
                         tracing::warn!(%shard, "this node is ready, but this shard is unavailable: its group has no quorum");
@@ -99,6 +103,9 @@ impl ControlPlane {
         let short = wanted.filter(|(id, count)| layout.replicas(*id).iter().filter(is_there).count() < *count);
         let leaderless = table.running.values().filter(|shard| !has_quorum(&shard.group));
         gauge!("quiver_ready").set(f64::from(u8::from(self.not_ready_reason().is_none())));
+        let unloaded: usize = table.running.values().map(|running| running.shard().unloaded_vector_count()).sum();
+        gauge!("quiver_vectors_not_loaded").set(unloaded as f64);
+        gauge!("quiver_replicas_opening").set(table.opening.len() as f64);
         gauge!("quiver_replicas").set((table.running.len() + self.shards.closed.len()) as f64);
         gauge!("quiver_replicas_closed").set(self.shards.closed.len() as f64);
         gauge!("quiver_replicas_failed").set(table.failed.len() as f64);

@@ -6,7 +6,7 @@
 //!   then), `known_nodes`, `identity`, `address`, `membership` (how it joins) and `moved_nodes` (how it finds the others);
 //! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
-//! - this node's shards: `topology` (starts and removes them), `shards`, `closed_shards`, `removed_shards`, `background` (builds their
+//! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `removed_shards`, `background` (builds their
 //!   indexes), `reclaim` and `disk_space` (give back memory and disk space);
 //! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`.
 //!
@@ -41,6 +41,7 @@ mod meta;
 mod meta_lease;
 mod missing_room;
 mod moved_nodes;
+mod opening;
 mod peer_requests;
 mod reclaim;
 mod removed_shards;
@@ -289,7 +290,8 @@ impl ControlPlane {
         }))
     }
 
-    /// Starts this node's shards, and the tasks that keep the cluster as it should be. Returns once every collection is served.
+    /// Starts this node's shards, and the tasks that keep the cluster as it should be. Stored shards may still be
+    /// opening when it returns; requests wait for those that they need.
     pub async fn run(self: &Arc<ControlPlane>) -> Result<(), OpenError> {
         self.membership.set_control(self);
         let started = self.reconcile().await.map_err(|error| OpenError::Thread(std::io::Error::other(error)));

@@ -72,9 +72,14 @@ impl Reclaim {
         has_work
     }
 
+    /// Flushes the points, unless the disk is nearly full.
+    pub(crate) fn flush_points(&self) -> Result<(), StorageError> {
+        self.points.check_free_space().and_then(|()| self.points.flush())
+    }
+
     fn flush(&self) -> Result<(), StorageError> {
         if self.points.memory().memtable_bytes >= FLUSHED_BYTES_MIN {
-            self.points.check_free_space().and_then(|()| self.points.flush())?;
+            self.flush_points()?;
         }
         if self.logs.memory().memtable_bytes >= FLUSHED_BYTES_MIN {
             self.logs.check_free_space().and_then(|()| self.logs.flush())?;

@@ -145,7 +145,7 @@ impl ControlPlane {
             running.note_use();
             return Ok(ShardRoute::Local(Arc::clone(running)));
         }
-        if running.is_none() && self.shards.closed.contains(id) {
+        if running.is_none() && (table.opening.contains(&id) || self.shards.is_unopened(id)) {
             return Err(NotRunning::Closed);
         }
         let (own, state) = (self.node_id, self.meta.state());

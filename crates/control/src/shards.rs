@@ -1,6 +1,6 @@
 //! The shards that run on this node, with the state of their background work.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -43,6 +43,8 @@ pub struct RunningShard {
     unsaved: AtomicU64,
     /// The value of [`RunningShard::work_generation`] at which a checkpoint was last found to be of no use.
     saved_generation: AtomicU64,
+    /// Whether the last index work has left vectors to be loaded.
+    is_loading: AtomicBool,
     /// Notified after index work, for writers that wait for the index.
     progressed: Notify,
     /// Of the writers that wait for the index.
@@ -71,6 +73,7 @@ impl RunningShard {
             idle_generation: AtomicU64::new(0),
             unsaved: AtomicU64::new(0),
             saved_generation: AtomicU64::new(0),
+            is_loading: AtomicBool::new(false),
             progressed: Notify::new(),
             turns: Turns::new(),
             pacing: WritePacing::default(),
@@ -158,7 +161,9 @@ impl RunningShard {
             return false;
         };
         let work_generation = self.work_generation();
-        let done = self.shard().index_work(budget);
+        let is_loading = self.load_vectors();
+        // Linking would read many vectors one by one, which takes several times as long as loading them all.
+        let done = self.shard().index_work(if is_loading { 1 } else { budget });
         for vector in self.shard().take_converted() {
             let (collection, shard) = self.names();
             tracing::info!(
@@ -168,7 +173,7 @@ impl RunningShard {
                 "an inverted file has replaced the graph, and the vectors are on disk"
             );
         }
-        if done > 0 {
+        if done > 0 || is_loading {
             self.unsaved.fetch_add(done as u64, Ordering::AcqRel);
             // Another thread may have found nothing only because this one held the rest.
             self.signal_index_work();
@@ -176,7 +181,18 @@ impl RunningShard {
             self.idle_generation.store(work_generation, Ordering::Release);
         }
         self.progressed.notify_waiters();
-        done > 0
+        done > 0 || is_loading
+    }
+
+    /// Loads some of the vectors that are not in memory yet. It returns false if there were none.
+    fn load_vectors(&self) -> bool {
+        let is_loading = self.shard().load_vectors();
+        let has_more = is_loading && self.shard().unloaded_vector_count() > 0;
+        if self.is_loading.swap(has_more, Ordering::AcqRel) && !has_more {
+            let (collection, shard) = self.names();
+            tracing::info!(collection, shard, "loaded all vectors of a shard; its searches now run at full speed");
+        }
+        is_loading
     }
 
     /// Waits until index work has been done. Enable it before the condition is looked at.
@@ -198,6 +214,18 @@ impl RunningShard {
         self.shard().checkpoint()?;
         self.unsaved.fetch_sub(unsaved, Ordering::AcqRel);
         Ok(())
+    }
+
+    /// See [`Shard::confirm_checkpoint`].
+    pub(crate) fn confirm_checkpoint(&self) {
+        if let Some(_files) = lock_unless_removed(&self.removed) {
+            self.shard().confirm_checkpoint();
+        }
+    }
+
+    /// Returns whether the shard has to be opened again to work properly.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.group.is_stopped() || self.shard().loading_failure().is_some()
     }
 
     /// Fails if the shard's removal has begun: then reads so far may have missed data.
@@ -224,17 +252,19 @@ fn lock_unless_removed(removed: &RwLock<bool>) -> Option<RwLockReadGuard<'_, boo
     removed.try_read().filter(|is_removed| !**is_removed)
 }
 
-/// The running shards, and those that failed to start.
+/// The running shards, those that failed to start, and those whose stored data is being opened.
 #[derive(Clone, Default)]
 pub struct ShardTable {
     pub running: BTreeMap<ShardId, Arc<RunningShard>>,
     pub failed: BTreeMap<ShardId, Error>,
+    pub opening: BTreeSet<ShardId>,
 }
 
 /// The table of shards, with lock-free reads. Only the `topology` thread changes it.
 #[derive(Default)]
 pub struct Shards {
     table: ArcSwap<ShardTable>,
+    published: Notify,
     reconciled_index: AtomicU64,
     /// Some running shards are to be removed soon.
     is_retiring: AtomicBool,
@@ -247,7 +277,7 @@ pub struct Shards {
 pub enum NotRunning {
     /// Its start has not been attempted yet.
     NotStarted,
-    /// [`ControlPlane::open_closed`](crate::ControlPlane::open_closed) opens it.
+    /// [`ControlPlane::open_closed`](crate::ControlPlane::open_closed) opens it, or waits until it has been opened.
     Closed,
     Failed(Error),
 }
@@ -264,6 +294,25 @@ impl Shards {
 
     pub(crate) fn publish(&self, table: ShardTable) {
         self.table.store(Arc::new(table));
+        self.published.notify_waiters();
+    }
+
+    /// Returns whether a shard is closed or opening.
+    pub(crate) fn is_unopened(&self, id: ShardId) -> bool {
+        // In this order, because a closed shard is published as opening before it stops being closed.
+        self.closed.contains(id) || self.table().opening.contains(&id)
+    }
+
+    /// Waits until the table satisfies a condition.
+    pub(crate) async fn wait_for(&self, holds: impl Fn(&ShardTable) -> bool) {
+        loop {
+            // It is created before the table is read, so that no change is missed.
+            let published = self.published.notified();
+            if holds(&self.table()) {
+                return;
+            }
+            published.await;
+        }
     }
 
     /// Whether there is work without a change of the `meta` state: shards that failed, stopped, or are to be removed soon.
@@ -271,13 +320,13 @@ impl Shards {
         self.is_retiring.load(Ordering::Acquire) || !self.table().failed.is_empty() || self.has_stopped()
     }
 
-    /// Whether the group of a running shard has ended by itself. Looks at most every [`STOPPED_CHECK_INTERVAL`].
+    /// Whether a running shard [is broken](RunningShard::is_broken). Looks at most every [`STOPPED_CHECK_INTERVAL`].
     pub(crate) fn has_stopped(&self) -> bool {
         let mut looked_at = self.looked_at.lock();
         if looked_at.is_some_and(|at| at.elapsed() < STOPPED_CHECK_INTERVAL) {
             return false;
         }
-        let has_stopped = self.table().running.values().any(|shard| shard.group.is_stopped());
+        let has_stopped = self.table().running.values().any(|shard| shard.is_broken());
         // Once one has, it is looked for again until it is restarted.
         *looked_at = (!has_stopped).then(Instant::now);
         has_stopped

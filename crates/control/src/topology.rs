@@ -1,7 +1,8 @@
 //! The thread that starts and removes this node's shards, to reconcile them with the `meta` group's state.
 //!
 //! Invariants:
-//! - Only this thread starts, reconfigures or removes shards, so no two operations use one shard's files.
+//! - Only this thread starts, reconfigures or removes shards, so no two operations use one shard's files. It leaves the opening of
+//!   stored shards to other threads ([`crate::opening`]), and goes on meanwhile.
 //! - Data of shards that the `meta` state does not name are removed, also those left by a crash, but only after this node has
 //!   followed the group's leader once since it started: its stored state may be older than the shard.
 //! - A replica of a shard that is placed elsewhere is removed only once the shard's leader has confirmed that this node is no
@@ -31,6 +32,7 @@ use crate::background::{Background, CHECKPOINT_UNITS_MIN};
 use crate::health::has_quorum;
 use crate::known_nodes::KnownNodes;
 use crate::meta_lease::MetaLease;
+use crate::opening::{Opened, Opener};
 use crate::removed_shards::RemovedShards;
 use crate::shard_settings::{field_settings, tuning, vector_settings};
 use crate::shards::{RunningShard, ShardTable, Shards};
@@ -39,7 +41,7 @@ use crate::{Error, closed_shards, holders};
 /// Folder of the indexes' checkpoints, one folder per shard.
 pub(crate) const INDEX_FOLDER: &str = "index";
 /// Shards opened at the same time: each reads a checkpoint and keeps a core busy.
-const OPEN_AT_ONCE_MAX: usize = 4;
+pub(crate) const OPEN_AT_ONCE_MAX: usize = 4;
 /// Timeout of a proposal to a shard; the thread's other requests wait meanwhile.
 const PROPOSE_DROPS_MAX: Duration = Duration::from_secs(10);
 /// How long a shard's leader may take to confirm that this node is no member; the thread's other requests wait meanwhile.
@@ -57,11 +59,13 @@ const READERS_POLL: Duration = Duration::from_millis(2);
 const REQUESTS_MAX: usize = 1_024;
 
 /// A request to the thread.
-enum Request {
+pub(crate) enum Request {
     /// Reconcile the shards with the present `meta` state.
     Reconcile(oneshot::Sender<()>),
-    /// Open the closed shards of this collection.
+    /// Open the closed shards of this collection, and hurry those that are opening.
     Open(String, oneshot::Sender<()>),
+    /// Publish a shard that was opening.
+    Opened(ShardId, Option<Box<Opened>>),
     /// Close those of these shards that nobody uses.
     Close(Vec<ShardId>, oneshot::Sender<usize>),
     /// Flush and stop everything.
@@ -125,12 +129,13 @@ impl TopologyHandle {
     /// Starts the thread.
     pub(crate) fn start(topology: Topology) -> std::io::Result<TopologyHandle> {
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        std::thread::Builder::new().name("topology".to_owned()).spawn(move || topology.run(inbox))?;
+        let opener = Opener::new(requests.downgrade());
+        std::thread::Builder::new().name("topology".to_owned()).spawn(move || Arc::new(topology).run(inbox, opener))?;
         Ok(TopologyHandle { requests })
     }
 
-    /// Returns when every shard the `meta` group named at the time of the call runs or has failed, and every other is
-    /// gone. Cancel safe: the work goes on.
+    /// Returns when every shard the `meta` group named at the time of the call runs, is opening or has failed, and every
+    /// other is gone. Cancel safe: the work goes on.
     pub(crate) async fn reconcile(&self) -> Result<(), Error> {
         self.ask(Request::Reconcile).await
     }
@@ -161,9 +166,10 @@ impl TopologyHandle {
 }
 
 impl Topology {
-    fn run(self, mut inbox: mpsc::Receiver<Request>) {
+    fn run(self: Arc<Topology>, mut inbox: mpsc::Receiver<Request>, mut opener: Opener) {
         while let Some(first) = inbox.blocking_recv() {
-            let (mut waiting, mut opening, mut opened) = (Vec::new(), BTreeSet::new(), Vec::new());
+            let (mut waiting, mut opening, mut opened, mut results) =
+                (Vec::new(), BTreeSet::new(), Vec::new(), Vec::new());
             // One run serves all requests that are waiting.
             for request in std::iter::once(first).chain(std::iter::from_fn(|| inbox.try_recv().ok())) {
                 match request {
@@ -172,8 +178,10 @@ impl Topology {
                         opening.insert(collection);
                         opened.push(done);
                     }
+                    Request::Opened(id, result) => results.push((id, result)),
                     Request::Close(shards, done) => _ = done.send(self.close(&shards)),
                     Request::Shutdown(done) => {
+                        opener.finish(&self, results);
                         let result = self.shutdown();
                         // Closes this thread's handles of the databases before the caller goes on.
                         drop(self);
@@ -183,12 +191,18 @@ impl Topology {
                     }
                 }
             }
+            let is_stale = opener.finish(&self, results);
+            opener.advance(&self, &opening);
             if !opening.is_empty() {
                 self.open(&opening);
             }
             opened.into_iter().for_each(|done| _ = done.send(()));
-            if !waiting.is_empty() {
+            if is_stale {
+                *self.reconciled.lock() = None;
+            }
+            if is_stale || !waiting.is_empty() {
                 self.reconcile();
+                opener.advance(&self, &BTreeSet::new());
             }
             waiting.into_iter().for_each(|done| _ = done.send(()));
         }
@@ -232,6 +246,7 @@ impl Topology {
         let elsewhere = shards.keys().copied().filter(|id| is_current && !kept.contains(id));
         let members = self.memberships(elsewhere.collect());
         kept.extend(&members);
+        kept.extend(&self.shards.table().opening);
         self.shards.set_retiring(!retiring.is_empty() || !members.is_empty() || !is_current);
         let mut is_done = true;
         if is_current {
@@ -361,26 +376,37 @@ impl Topology {
         Ok(())
     }
 
-    /// Closes shards whose Raft groups stopped by themselves, as after a disk error, and marks them as failed, so that they are
+    /// Closes shards whose Raft groups stopped by themselves, as after a disk error, or that could not load a vector, so that they are
     /// restarted.
     fn drop_stopped(&self) {
-        if self.logs.faults().damage().or(self.points.faults().damage()).is_some() {
-            // A restart would fail on the same damage, while the running shards can still be read in part.
-            return;
-        }
         if !self.shards.has_stopped() {
             return;
         }
+        let is_damaged = self.logs.faults().damage().or(self.points.faults().damage()).is_some();
+        let can_salvage =
+            |shard: &RunningShard| shard.shard().loading_failure().is_some() && self.has_only_replica(shard.id);
+        // Any other restart would fail on the same damage, while the running shards can still be read in part.
+        let is_restarted = |shard: &&Arc<RunningShard>| if is_damaged { can_salvage(shard) } else { shard.is_broken() };
         let mut table = ShardTable::clone(&self.shards.table());
-        let stopped: Vec<_> = table.running.values().filter(|shard| shard.group.is_stopped()).cloned().collect();
+        let stopped: Vec<_> = table.running.values().filter(is_restarted).cloned().collect();
         if stopped.is_empty() {
             return;
         }
         for shard in &stopped {
             let (collection, number) = shard.names();
-            tracing::error!(collection, shard = number, "a shard's Raft group has stopped; restarting it");
             table.running.remove(&shard.id);
-            table.failed.insert(shard.id, Error::Unavailable { why: format!("shard {} is being restarted", shard.id) });
+            match shard.shard().loading_failure() {
+                Some(error) => {
+                    tracing::error!(collection, shard = number, %error, "cannot load a vector; restarting its shard")
+                }
+                None => tracing::error!(collection, shard = number, "a shard's Raft group has stopped; restarting it"),
+            }
+            // Requests wait for a shard that is salvaged.
+            if !is_damaged {
+                table
+                    .failed
+                    .insert(shard.id, Error::Unavailable { why: format!("shard {} is being restarted", shard.id) });
+            }
         }
         self.shards.publish(table);
         let until = Instant::now() + READERS_MAX;
@@ -396,10 +422,18 @@ impl Topology {
         let table = self.shards.table();
         self.start_pauses.0.lock().retain(|id, _| wanted.contains_key(id));
         let is_due = |id: &ShardId| !table.failed.contains_key(id) || self.start_pauses.is_over(*id);
-        let is_running = |id: &ShardId| table.running.contains_key(id);
+        let is_running = |id: &ShardId| table.running.contains_key(id) || table.opening.contains(id);
         let missing = wanted.iter().filter(|(id, _)| !is_running(id) && is_due(id));
         let missing = missing.filter(|(id, one)| !self.shards.closed.is_settled(**id, one));
-        self.start_all(missing.map(|(id, one)| (*id, one)).collect());
+        let is_stored = |(id, _): &(ShardId, _)| self.logs.contains(*id) && !table.failed.contains_key(id);
+        let (stored, others): (Vec<_>, Vec<_>) = missing.map(|(id, one)| (*id, one)).partition(is_stored);
+        if !stored.is_empty() {
+            let mut table = ShardTable::clone(&table);
+            table.opening.extend(stored.iter().map(|(id, _)| *id));
+            self.shards.publish(table);
+            stored.iter().for_each(|(id, _)| self.shards.closed.remove(*id));
+        }
+        self.start_all(others);
     }
 
     /// Starts these shards, which do not run.
@@ -420,23 +454,34 @@ impl Topology {
         let started: Vec<_> = self.runtime.block_on(starts.buffer_unordered(OPEN_AT_ONCE_MAX).collect());
         let mut table = ShardTable::clone(&self.shards.table());
         for (id, collection, result) in started {
-            match result {
-                Ok(shard) => {
-                    table.failed.remove(&id);
-                    table.running.insert(id, Arc::new(shard));
-                }
-                Err(error) => {
-                    log_failed_start(collection, id, &error, table.failed.get(&id));
-                    table.failed.insert(id, error);
-                }
-            }
+            self.note_start(&mut table, id, collection, result);
             self.shards.closed.remove(id);
         }
         self.shards.publish(table);
         self.background.wake();
     }
 
-    async fn start(
+    /// Enters the result of a start into the table.
+    pub(crate) fn note_start(
+        &self,
+        table: &mut ShardTable,
+        id: ShardId,
+        collection: &Collection,
+        result: Result<RunningShard, Error>,
+    ) {
+        match result {
+            Ok(shard) => {
+                table.failed.remove(&id);
+                table.running.insert(id, Arc::new(shard));
+            }
+            Err(error) => {
+                log_failed_start(collection, id, &error, table.failed.get(&id));
+                table.failed.insert(id, error);
+            }
+        }
+    }
+
+    pub(crate) async fn start(
         &self,
         id: ShardId,
         collection: &Arc<Collection>,
@@ -516,7 +561,9 @@ impl Topology {
         let background = Arc::downgrade(&self.background);
         let on_change = Box::new(move || background.upgrade().iter().for_each(|background| background.wake()));
         run_blocking(id, move || {
-            let replica = Replica::open(store, settings, on_change)?;
+            // Once corruption is known, a shard that cannot load its vectors must not serve requests.
+            let open = if store.has_damage() { Replica::open } else { Replica::open_lazily };
+            let replica = open(store, settings, on_change)?;
             if checks_unread {
                 replica.shard().check_unread()?;
             }
@@ -600,6 +647,7 @@ impl Topology {
             }
         }
         let result = self.runtime.block_on(self.node.shutdown());
+        self.shards.table().running.values().for_each(|shard| shard.confirm_checkpoint());
         self.shards.publish(ShardTable::default());
         result
     }

@@ -222,7 +222,7 @@ impl Engine {
     /// This node's replica, once it has applied the log up to `at_least`.
     pub async fn replica(&self, id: ShardId, at_least: u64) -> Result<Arc<RunningShard>, Error> {
         let unavailable = |why: &str| Error::Unavailable { why: format!("the replica of shard {id} {why}") };
-        let running = self.control.shards.table().running.get(&id).cloned();
+        let running = self.control.opened(id).await;
         let running =
             running.filter(|running| running.group.is_active_voter()).ok_or_else(|| unavailable("is not here"))?;
         if running.group.applied_index() < at_least {

@@ -45,6 +45,15 @@ impl Service {
     }
 
     async fn open_in(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
+        let service = Service::start(settings, cluster).await?;
+        service.wait_until_open().await;
+        Ok(service)
+    }
+
+    /// Like [`Service::open`] or [`Service::open_in_cluster`], but returns while the shards are still opening. A request waits for
+    /// those that it needs.
+    #[doc(hidden)]
+    pub async fn start(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
         let disk_reserve_bytes = settings.node.disk_reserve_bytes;
         let peer_requests: Arc<PeerRequestHandler> = Arc::default();
         let has_archive = settings.backups.is_some();
@@ -69,6 +78,19 @@ impl Service {
             tracing::warn!(%error, "cannot delete what an interrupted snapshot recovery left; the next start retries it");
         }
         Ok(Service { parts, engine })
+    }
+
+    /// Waits until every stored shard runs or has failed to start.
+    #[doc(hidden)]
+    pub async fn wait_until_open(&self) {
+        self.engine.control.wait_until_open().await;
+    }
+
+    /// Returns the number of shards that have been opened, and the number of those that are opening.
+    #[doc(hidden)]
+    pub fn opening_progress(&self) -> (usize, usize) {
+        let table = self.engine.control.shards.table();
+        (table.running.len() + table.failed.len(), table.opening.len())
     }
 
     /// Returns the service with the rights of this caller. Fails if the caller's token is no longer valid.

@@ -19,8 +19,8 @@
 //! - reads: `plan` (which slots pass a filter), `required_values`, `read`, `candidates`, `read_cache`, `score`,
 //!   `shortlist`, `visit`, `id_ranges`, `sample`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `automatic`, `bounds`, `value_stats`, `expiry`;
-//! - the whole shard: `checkpoint` and `saved_vectors` (how it is opened), `replica`, `lost` (damaged points), `dump`, `digests`,
-//!   `compact`, `convert`, `memory`, `capacity`.
+//! - the whole shard: `checkpoint`, `coverage`, `open` and `loading` (how it is saved and opened), `replica`, `lost` (damaged
+//!   points), `dump`, `digests`, `compact`, `convert`, `memory`, `capacity`.
 //!
 //! What it deliberately does not do: know Raft, collections, routing or the wire, and normalise or check vectors
 //! (the service has done both before the command was proposed).
@@ -36,6 +36,7 @@ mod checkpoint;
 mod command;
 mod compact;
 mod convert;
+mod coverage;
 mod digests;
 mod dropped;
 mod dump;
@@ -49,8 +50,10 @@ pub mod fuzzing;
 mod guard;
 mod id_ranges;
 mod lazy_payload;
+mod loading;
 mod lost;
 mod memory;
+mod open;
 mod plan;
 mod read;
 mod read_cache;
@@ -61,7 +64,6 @@ mod replica;
 mod required_values;
 mod resharding;
 mod sample;
-mod saved_vectors;
 mod score;
 mod shortlist;
 mod spellings;
@@ -511,6 +513,8 @@ mod cost_tests;
 mod dropped_tests;
 #[cfg(test)]
 mod field_tests;
+#[cfg(test)]
+mod open_tests;
 #[cfg(test)]
 mod read_cache_tests;
 #[cfg(test)]

@@ -70,7 +70,7 @@ impl Shard {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::path::Path;
 
     use quiver_core::index::Stop;
@@ -110,7 +110,7 @@ mod tests {
     }
 
     /// Changes two bytes, far from each other, of the longest file of points with this extension.
-    fn damage(folder: &Path, extension: &str) {
+    pub(crate) fn damage(folder: &Path, extension: &str) {
         let files = std::fs::read_dir(folder.join("kvdb/db")).unwrap().map(|file| file.unwrap().path());
         let files = files.filter(|path| path.extension().is_some_and(|found| found == extension));
         let longest = files.max_by_key(|path| path.metadata().unwrap().len()).unwrap();

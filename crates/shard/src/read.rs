@@ -135,6 +135,11 @@ pub struct FoundBy<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment(u64);
 
+impl Moment {
+    /// The moment of a shard that has not changed since it was opened.
+    pub(crate) const OPENED: Moment = Moment(0);
+}
+
 /// Whether a point with this payload passes the filter by which it was found.
 type Passes<'a> = &'a dyn Fn(&PointId, &Payload) -> bool;
 
@@ -357,7 +362,7 @@ impl Shard {
         hits: impl IntoIterator<Item = &'h mut Hit>,
         distance: impl Fn(&Vector) -> Option<f32>,
     ) -> Result<(), StorageError> {
-        if !column.is_on_disk() {
+        if !column.is_on_disk() && !column.dense().is_some_and(|index| index.has_unreadable_vectors()) {
             return Ok(());
         }
         for hit in hits {

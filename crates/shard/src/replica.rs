@@ -14,7 +14,7 @@ use quiver_model::ShardId;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
 use crate::automatic::{AutomaticIndexLimits, Automation};
-use crate::checkpoint::import_checkpoint;
+use crate::checkpoint::{distrust_checkpoints, import_checkpoint, storage_error};
 use crate::lost::LostPoints;
 use crate::state_entry::StateEntry;
 use crate::{Entry, Outcome, Shard, ShardSettings};
@@ -22,9 +22,12 @@ use crate::{Entry, Outcome, Shard, ShardSettings};
 /// Extension of the folder with the checkpoints of a shard's second copy.
 const SECOND: &str = "second";
 
+type OpenShard = fn(ShardStore, ShardSettings) -> Result<Shard, StorageError>;
+
 /// One replica of one shard.
 pub struct Replica {
     current: ArcSwap<Shard>,
+    open_shard: OpenShard,
     /// The copy before the current one, while it is still read.
     replaced: Mutex<Weak<Shard>>,
     /// The latest settings. Locked while they are applied, and while the shard is replaced.
@@ -46,8 +49,27 @@ impl Replica {
         settings: ShardSettings,
         on_change: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Replica, StorageError> {
+        Replica::open_with(Shard::open, store, settings, on_change)
+    }
+
+    /// Like [`Replica::open`], but the caller has to call [`Shard::load_vectors`] until that returns false, also after an import.
+    #[doc(hidden)]
+    pub fn open_lazily(
+        store: ShardStore,
+        settings: ShardSettings,
+        on_change: Box<dyn Fn() + Send + Sync>,
+    ) -> Result<Replica, StorageError> {
+        Replica::open_with(Shard::open_lazily, store, settings, on_change)
+    }
+
+    fn open_with(
+        open_shard: OpenShard,
+        store: ShardStore,
+        settings: ShardSettings,
+        on_change: Box<dyn Fn() + Send + Sync>,
+    ) -> Result<Replica, StorageError> {
         let is_second = store.is_second_copy();
-        let current = ArcSwap::from_pointee(open(store, &settings)?);
+        let current = ArcSwap::from_pointee(open(open_shard, store, &settings)?);
         remove_checkpoints(&settings.index_dir, !is_second);
         // There may be index work from before the restart.
         let (settings, change_count) = (Mutex::new(settings), Arc::new(AtomicU64::new(1)));
@@ -58,6 +80,7 @@ impl Replica {
         });
         Ok(Replica {
             current,
+            open_shard,
             replaced: Mutex::default(),
             settings,
             change_count,
@@ -164,7 +187,7 @@ impl Replica {
         remove_folder(&index_dir)?;
         // If this fails, the indexes are rebuilt.
         let _ = import_checkpoint(folder, &index_dir);
-        let new = open(store.clone(), &old_settings)?;
+        let new = open(self.open_shard, store.clone(), &old_settings)?;
         new.settings.update(|settings| settings.automation.clone_from(&old.settings.load().automation));
         new.set_shard_count(old.settings.load().shard_count);
         old.settings.load().cache.iter().for_each(|cache| new.use_cache(&cache.shared));
@@ -204,11 +227,12 @@ impl Replica {
         let mut batch = new.batch();
         lost.put(&mut batch);
         new.commit(batch)?;
-        let new_dir = index_dir(&new, settings);
+        let (old_dir, new_dir) = (index_dir(&old, settings), index_dir(&new, settings));
+        distrust_checkpoints(&old_dir).map_err(|error| storage_error(&old_dir, &error))?;
         remove_folder(&new_dir)?;
         old.switch_to(&new)?;
         // Its points keep their versions. If this fails, the indexes are rebuilt.
-        let _ = std::fs::rename(index_dir(&old, settings), new_dir);
+        let _ = std::fs::rename(old_dir, new_dir);
         Ok(())
     }
 
@@ -221,9 +245,9 @@ impl Replica {
     }
 }
 
-fn open(store: ShardStore, settings: &ShardSettings) -> Result<Shard, StorageError> {
+fn open(open_shard: OpenShard, store: ShardStore, settings: &ShardSettings) -> Result<Shard, StorageError> {
     let index_dir = index_dir(&store, settings);
-    Shard::open(store, ShardSettings { index_dir, ..settings.clone() })
+    open_shard(store, ShardSettings { index_dir, ..settings.clone() })
 }
 
 /// The folder with the checkpoints of this copy.

@@ -9,7 +9,7 @@
 //! | `Replica::settings` | settings are applied, or the shard is replaced |
 //! | `applying` | a run of entries is applied, or a view at one log index is opened |
 //! | `writer` | points, slots or settings change |
-//! | `checkpoints.last_stamp` | a checkpoint is written, exported or inspected |
+//! | `checkpoints.newest` | a checkpoint is written, exported or inspected |
 //! | `maintenance.field_builder` | stored points are added to a new field index |
 //! | `maintenance.sweep` | dropped vectors are removed, or a drop is published |
 //! | `maintenance.conversions` | a conversion to an IVF index is looked up, started or reported |
@@ -20,7 +20,7 @@
 //! | `batches.device` | the GPU runs a batch of searches |
 //!
 //! The remaining locks are leaves, under which no other lock is taken: `tracked`, `batches.open`, `sampling.latest`,
-//! `sampling.history`, `maintenance.demands`, the two logs in `replaced`, and `Replica::replaced`. The locks inside the indexes and the store are private to
+//! `sampling.history`, `maintenance.demands`, `maintenance.loading`, the two logs in `replaced`, and `Replica::replaced`. The locks inside the indexes and the store are private to
 //! their crates.
 //!
 //! `fields` precedes `columns` because `Shard::with_selected` evaluates `has_vector` conditions while it holds `fields`.
@@ -40,7 +40,9 @@ use quiver_model::collection::Expiry;
 
 use crate::automatic::{Automation, Demand};
 use crate::convert::Conversions;
+use crate::coverage::Exact;
 use crate::dropped::{Dropped, Sweep};
+use crate::loading::Loading;
 use crate::lost::LostPoints;
 use crate::read_cache::ShardCache;
 use crate::resharding::ReshardingState;
@@ -80,6 +82,7 @@ pub(crate) struct Maintenance {
     pub(crate) field_builder: Mutex<()>,
     /// The fields that filters have read from payloads, most recent first.
     pub(crate) demands: Mutex<Vec<Demand>>,
+    pub(crate) loading: Loading,
     pub(crate) sweep: Mutex<Sweep>,
     pub(crate) conversions: Mutex<Conversions>,
     /// Whether points are being moved to lower slots. It changes only under `writer`.
@@ -88,14 +91,20 @@ pub(crate) struct Maintenance {
 
 /// What the shard knows about its checkpoints. The counters are outside the lock because they are used while a checkpoint is written.
 pub(crate) struct Checkpoints {
-    /// The stamp of the newest checkpoint.
-    pub(crate) last_stamp: Mutex<u64>,
+    pub(crate) newest: Mutex<Newest>,
     /// The number of slots that the newest checkpoint has room for, or 0 if there is no checkpoint.
     pub(crate) saved_slots: AtomicUsize,
-    /// The number of changed points that the field indexes of the newest checkpoint lack.
+    /// The number of changed points that the field indexes of the newest checkpoint lack. It is that of all points if the
+    /// checkpoint lacks files that shorten a start.
     pub(crate) field_changes: AtomicU64,
     /// Why parts of the checkpoint could not be loaded when the shard was opened.
     pub(crate) rebuilt: Vec<CheckpointError>,
+}
+
+/// Describes the newest checkpoint.
+pub(crate) struct Newest {
+    pub(crate) stamp: u64,
+    pub(crate) exact: Option<Exact>,
 }
 
 /// A value that rarely changes and is read without a lock (read-copy-update).

@@ -326,15 +326,20 @@ impl Store {
         }
     }
 
-    /// Lets RocksDB free the room of deleted copies. It does so when it compacts, and waits for [`NEW_TABLES_MAX`] new tables
-    /// before it does. On a full disk nobody writes them, so they are written here.
-    fn free_room(&self, prefixes: &[ShardId]) {
-        let table_bytes = |family: &'static str| -> u64 {
+    /// Estimates how many bytes of the tables belong to these copies.
+    fn table_bytes(&self, prefixes: &[ShardId]) -> u64 {
+        let of_family = |family: &'static str| -> u64 {
             let keys: Vec<_> = prefixes.iter().flat_map(|prefix| ranges(*prefix, family)).collect();
             let keys: Vec<Range<'_>> = keys.iter().map(|(start, end)| Range::new(start, end)).collect();
             self.rocks.db.get_approximate_sizes_cf(self.rocks.family(family), &keys).iter().sum()
         };
-        if FAMILIES.into_iter().map(table_bytes).sum::<u64>() < FREED_BYTES_MIN {
+        FAMILIES.into_iter().map(of_family).sum()
+    }
+
+    /// Lets RocksDB free the room of deleted copies. It does so when it compacts, and waits for [`NEW_TABLES_MAX`] new tables
+    /// before it does. On a full disk nobody writes them, so they are written here.
+    fn free_room(&self, prefixes: &[ShardId]) {
+        if self.table_bytes(prefixes) < FREED_BYTES_MIN {
             return;
         }
         for _ in 0..NEW_TABLES_MAX {

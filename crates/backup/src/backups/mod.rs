@@ -232,6 +232,7 @@ impl Backups {
         *task = Some(BackupTask { id, what, done: 0, total: 0, put_back: None, outcome: None });
         let backups = self.clone();
         let outcome = task::spawn(async move {
+            backups.engine.control.wait_until_open().await;
             let outcome = task::spawn(work).await.unwrap_or_else(|panic| Err(failed(panic)));
             if let Some(task) = &mut *backups.archiving()?.task.lock() {
                 task.outcome = Some(outcome.as_ref().map(|_| ()).map_err(Error::clone));

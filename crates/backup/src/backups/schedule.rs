@@ -58,6 +58,7 @@ pub(super) async fn run(backups: Weak<Backups>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(backups) = backups.upgrade() else { return };
+        backups.engine.control.wait_until_open().await;
         let is_due = backups.is_backup_due().await;
         if !backups.engine.control.meta_group.status().is_leader {
             due_since = None;

@@ -137,6 +137,7 @@ impl Scrub {
         }
         let after = progress.shard.map_or(Bound::Unbounded, Bound::Excluded);
         let control = &self.scrubber.engine.control;
+        control.wait_until_open().await;
         let mut shards: BTreeSet<ShardId> = control.shards.closed.all().into_keys().collect();
         shards.extend(control.shards.table().running.keys());
         for id in shards.range((after, Bound::Unbounded)).copied() {

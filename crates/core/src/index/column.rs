@@ -14,13 +14,15 @@ use std::sync::Arc;
 use quiver_model::vector::{are_same, normalize_rows};
 use quiver_model::{Metric, Slot, Vector};
 
-use crate::index::checkpoint::CheckpointError;
+use crate::index::checkpoint::{CheckpointError, beside};
 use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning};
 use crate::index::pager::IndexFiles;
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::slots::{Pin, Slots, Unused};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
-use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals};
+use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals, VectorSource};
+
+const ROWS_SUFFIX: &str = "-rows";
 
 /// The settings of a named vector.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -427,6 +429,16 @@ impl Column {
             Column::Unscaled(..) => Ok(()),
         }
     }
+
+    /// Writes a second file beside that one, with which a start need not read the vectors.
+    #[doc(hidden)]
+    pub fn save_rows(&self, pin: &Pin<'_>, path: &Path, stamp: u64, name: &str) -> io::Result<()> {
+        match self {
+            Column::Dense(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp),
+            Column::Sparse(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp, name),
+            Column::Multi(_) | Column::Unscaled(..) => Ok(()),
+        }
+    }
 }
 
 /// A column while its shard is being opened.
@@ -464,6 +476,23 @@ impl RestoringColumn {
         })
     }
 
+    /// Reads what [`Column::save_rows`] has written. Dense vectors are read from `source` later. It returns true if the column then
+    /// [has](RestoringColumn::has) every slot that had a vector in the checkpoint. After an error, the column is still usable.
+    #[doc(hidden)]
+    pub fn load_rows(
+        &mut self,
+        path: &Path,
+        (stamp, name): (u64, &str),
+        source: VectorSource,
+    ) -> Result<bool, CheckpointError> {
+        let path = beside(path, ROWS_SUFFIX);
+        match self {
+            RestoringColumn::Dense(index) => index.load_rows(&path, stamp, source),
+            RestoringColumn::Sparse(index) => index.load_rows(&path, stamp, name).map(|()| true),
+            RestoringColumn::Multi(_) | RestoringColumn::New(_) => Ok(false),
+        }
+    }
+
     /// Puts the vector of a slot back, or adds it.
     pub fn put(&mut self, slot: Slot, vector: Vector) {
         match (self, vector) {
@@ -482,13 +511,19 @@ impl RestoringColumn {
 
     /// Whether the checkpoint has the vector of a slot, so that it need not be read.
     pub fn has(&self, slot: Slot) -> bool {
-        matches!(self, RestoringColumn::Dense(index) if index.has(slot))
+        match self {
+            RestoringColumn::Dense(index) => index.has(slot),
+            RestoringColumn::Sparse(index) => index.has(slot),
+            RestoringColumn::Multi(_) | RestoringColumn::New(_) => false,
+        }
     }
 
     /// Puts back a vector that it [has](RestoringColumn::has).
     pub fn keep(&self, slot: Slot) {
-        if let RestoringColumn::Dense(index) = self {
-            index.keep(slot);
+        match self {
+            RestoringColumn::Dense(index) => index.keep(slot),
+            RestoringColumn::Sparse(index) => index.keep(slot),
+            RestoringColumn::Multi(_) | RestoringColumn::New(_) => {}
         }
     }
 

@@ -60,7 +60,7 @@ pub use slots::{Bitmap, Ids, Pin, PointLocation, SLOT_COUNT_MAX, Slots, SlotsFul
 pub use sparse::{RestoringSparse, SparseCounts, SparseIndex, SparseParams};
 pub use vectors::{
     DenseQuery, DenseRows, IndexMemory, IndexParams, MultiQuery, MultiRows, Originals, QueryBuffer, Rows,
-    UNCODED_DIM_MAX, VectorStorage,
+    UNCODED_DIM_MAX, VectorSource, VectorStorage,
 };
 
 #[cfg(test)]

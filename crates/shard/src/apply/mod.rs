@@ -31,6 +31,7 @@ use quiver_model::{Filter, NamedVectors, Payload, PointId, PointOp, PointSelecto
 use quiver_storage::{PointHead, ShardBatch, StorageError};
 
 use crate::command::{Command, LazyPoint, PART_BYTES_MAX, PART_POINTS_MAX, TextIndexes, Upsert, decode, split_guard};
+use crate::coverage::note_part;
 use crate::dropped::Dropped;
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
@@ -578,6 +579,7 @@ impl<'a> Edit<'a> {
         let lost = shard.metadata.load().lost.without(pending.keys());
         // No index can be added before the memory is updated, because that needs `writer`.
         let has_field_indexes = shard.fields.read().has_indexes();
+        shard.load_vectors_of(pending.keys().filter_map(|id| Some(shard.location_of(id)?.slot)));
         let mut batch = shard.store.batch();
         let mut updates = Vec::with_capacity(pending.len());
         for (id, pending) in pending {
@@ -607,8 +609,9 @@ impl<'a> Edit<'a> {
         if let Some(lost) = &lost {
             lost.put(&mut batch);
         }
-        if let Some(position) = position {
-            batch.set_position(position);
+        match position {
+            Some(position) => batch.set_position(position),
+            None => note_part(&shard.store, &mut batch)?,
         }
         let changing = (!updates.is_empty()).then(|| Changing::begin(&shard.change_clock));
         shard.store.commit(batch)?;

@@ -267,6 +267,12 @@ impl ShardStore {
         self.store.write(out)
     }
 
+    /// Estimates the size of the shard's flushed data, without the vectors in blob files.
+    #[doc(hidden)]
+    pub fn table_bytes(&self) -> u64 {
+        self.store.table_bytes(&[self.prefix])
+    }
+
     /// Whether damage was found in the node's database, maybe not of this shard.
     pub fn has_damage(&self) -> bool {
         self.store.rocks.faults().damage().is_some()

@@ -1,7 +1,7 @@
 //! Checkpoints of the graph, so that a restart does not link everything again.
 //!
 //! A file ([`crate::index::checkpoint::file`]) has the point at each slot, which slots were linked, the links, and the entry point.
-//! Vectors are not in it: the shard reads them from its storage and puts them back. All files of one checkpoint are
+//! Vectors are not in it: the shard puts them back from its storage, or [defers](super::saved_rows) them. All files of one checkpoint are
 //! written under one [`Pin`], so that no slot changes its identity between the first file and the last. Insertions and
 //! removals continue meanwhile; the load drops links to slots that were not linked yet.
 //!
@@ -21,9 +21,10 @@ use quiver_model::{Metric, Slot};
 
 use super::ivf::is_inverted_file;
 use super::vector_index::{DenseIndex, MultiIndex, Structure, VectorIndex};
-use crate::index::checkpoint::{CRC_BYTES, CheckpointError, HEADER_BYTES, Header, Input, Output, array};
+use crate::index::checkpoint::{CRC_BYTES, CheckpointError, HEADER_BYTES, Header, Input, Output};
 use crate::index::graph::{Entry, Graph};
 use crate::index::pager::IndexFiles;
+use crate::index::quantization::CodeBuffer;
 use crate::index::slots::{Bitmap, Pin, Slots};
 use crate::index::vectors::{DenseRows, IndexParams, MultiRows, Rows};
 
@@ -144,7 +145,7 @@ impl MultiIndex {
 #[derive(Debug)]
 pub struct Restoring<R> {
     pub(super) index: VectorIndex<R>,
-    /// The slots whose vectors were loaded, too.
+    /// The slots whose vectors were loaded too, or deferred.
     pub(super) stored: Bitmap,
 }
 
@@ -159,10 +160,17 @@ impl<R: Rows> Restoring<R> {
     /// # Panics
     /// As [`VectorIndex::put`].
     pub fn put(&self, slot: Slot, vector: &R::Vector) {
-        if self.has(slot) { self.keep(slot) } else { self.index.put(slot, vector) }
+        if !self.has(slot) {
+            return self.index.put(slot, vector);
+        }
+        assert!(self.index.rows.fits(vector));
+        self.keep(slot);
+        if let Some(rows) = self.index.rows.dense() {
+            rows.supply(slot, R::numbers(vector), &mut CodeBuffer::default());
+        }
     }
 
-    /// Whether the checkpoint has the vector of a slot.
+    /// Whether the vector of a slot need not be put back.
     pub fn has(&self, slot: Slot) -> bool {
         self.stored.contains(slot)
     }
@@ -175,6 +183,9 @@ impl<R: Rows> Restoring<R> {
 
     /// To be called when every vector that still exists has been put back. The other slots of the graph are dead.
     pub fn finish(self) -> VectorIndex<R> {
+        if let Some(rows) = self.index.rows.dense().filter(|rows| rows.deferred_len() > 0) {
+            self.stored.iter().filter(|slot| !self.index.has(*slot)).for_each(|slot| rows.cancel_loading(slot));
+        }
         self.index.mark_lost_dead();
         self.index.encode_linked();
         if let (Some(inverted), Some(rows)) = (self.index.inverted(), self.index.rows.dense()) {
@@ -229,20 +240,21 @@ impl Input<'_> {
         // Slots beyond the table were allocated after it was written.
         linked.cut(index.slots.bound());
         graph.widen_for(linked.bound() as u32);
-        let mut neighbors = Vec::new();
+        let mut cells = vec![0; graph.degree_max(0)];
         for slot in (0..header.bound as u32).map(Slot) {
-            self.row(graph.degree_max(0), &linked, &mut neighbors, "level 0")?;
+            self.row(slot, &linked, &mut cells, "level 0")?;
             if linked.contains(slot) {
                 graph.grow_to(slot);
-                graph.restore(slot, 0, &neighbors);
+                graph.restore(slot, 0, &cells);
             }
         }
         self.end_section("level 0")?;
+        cells.truncate(graph.degree_max(1));
         for slot in written.iter() {
             for level in 1..=graph.level(slot) {
-                self.row(graph.degree_max(level), &linked, &mut neighbors, "upper levels")?;
+                self.row(slot, &linked, &mut cells, "upper levels")?;
                 if linked.contains(slot) {
-                    graph.restore(slot, level, &neighbors);
+                    graph.restore(slot, level, &cells);
                 }
             }
         }
@@ -255,24 +267,19 @@ impl Input<'_> {
         Ok(())
     }
 
-    /// The neighbors of a row that are linked.
+    /// Reads a row of the slot `own`, and empties the cells that do not name another linked slot.
     fn row(
         &mut self,
-        cells: usize,
+        own: Slot,
         linked: &Bitmap,
-        neighbors: &mut Vec<Slot>,
+        cells: &mut [u32],
         section: &'static str,
     ) -> Result<(), CheckpointError> {
-        neighbors.clear();
-        let mut bytes = [0; 256];
-        let mut left = cells * 4;
-        while left > 0 {
-            let part = left.min(bytes.len());
-            self.read(&mut bytes[..part], section)?;
-            let cells = bytes[..part].chunks_exact(4).map(|cell| u32::from_le_bytes(array(cell)));
-            neighbors
-                .extend(cells.filter_map(|cell| cell.checked_sub(1)).map(Slot).filter(|slot| linked.contains(*slot)));
-            left -= part;
+        self.read(bytemuck::cast_slice_mut(cells), section)?;
+        let is_linked = linked.test();
+        for cell in cells {
+            let neighbor = Slot(u32::from_le(*cell).wrapping_sub(1));
+            *cell = if is_linked(neighbor) & (neighbor != own) { neighbor.0.wrapping_add(1) } else { 0 };
         }
         Ok(())
     }

@@ -3,7 +3,7 @@
 //! - `vector_index` defines the index, and `work` is its queue of pending insertions and removals.
 //! - `hnsw` and `ivf` implement the two structures, and `convert` replaces the first by the second.
 //! - `plan` chooses the strategy of a query, `search` runs it, and `recall` measures the quality of the results.
-//! - `repair` cleans up after removals, `checkpoint` saves and loads the index, and `validate` checks its invariants.
+//! - `repair` cleans up after removals, `checkpoint` and `saved_rows` save and load the index, and `validate` checks its invariants.
 //! - `offload` hands work to a GPU.
 //!
 //! These modules share a folder because the index is recursive: an inverted file keeps its centroids in another [`DenseIndex`].
@@ -17,6 +17,7 @@ mod offload;
 mod plan;
 mod recall;
 mod repair;
+mod saved_rows;
 mod search;
 mod validate;
 mod vector_index;

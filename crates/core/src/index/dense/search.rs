@@ -29,6 +29,9 @@ impl<R: Rows> VectorIndex<R> {
     pub fn is_quick(&self, params: &SearchParams<'_>) -> bool {
         const DISTANCES_MAX: usize = 2_048;
         const BYTES_MAX: usize = 512 << 10;
+        if self.rows.dense().is_some_and(|rows| rows.deferred_len() > 0) {
+            return false;
+        }
         if let Some(filter) = params.filter {
             // Any filtered search may end with a scan of the members.
             let members = if filter.bound() <= BYTES_MAX { filter.count() } else { return false };

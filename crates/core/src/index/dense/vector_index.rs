@@ -484,6 +484,7 @@ impl<R: Rows> VectorIndex<R> {
             if let Some(graph) = self.graph() {
                 let neighbor = graph.neighbors(*slot, 0).find(|neighbor| self.live.contains(*neighbor));
                 self.rows.write_placeholder(&pin, *slot, neighbor);
+                self.encoded.clear(*slot);
             }
             work.state(*slot).generation = self.slots.generation(*slot);
         }

@@ -118,6 +118,10 @@ impl Graph {
         hash = (hash ^ (hash >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         hash ^= hash >> 31;
         let uniform = ((hash >> 11) as f64 + 1.0) / (1u64 << 53) as f64;
+        // Most slots need no logarithm. The margin is far larger than its rounding error.
+        if uniform * self.m.max(2) as f64 > 1.001 {
+            return 0;
+        }
         let level = -uniform.ln() / (self.m.max(2) as f64).ln();
         (level as usize).min(LEVEL_MAX)
     }
@@ -173,11 +177,10 @@ impl Graph {
         RowEdit { lock, row, len: row.len().min(self.degree_max(level)), live }
     }
 
-    /// Fills a row of a graph that is being loaded. Neighbors beyond the row's length are dropped.
-    pub(in crate::index) fn restore(&self, slot: Slot, level: usize, neighbors: &[Slot]) {
+    /// Fills a row of a graph that is being loaded with [`Graph::degree_max`] cells.
+    pub(in crate::index) fn restore(&self, slot: Slot, level: usize, cells: &[u32]) {
         let (_lock, row) = (self.level_0.lock(slot), self.row(slot, level));
-        let others = neighbors.iter().filter(|other| **other != slot).take(row.len().min(self.degree_max(level)));
-        others.enumerate().for_each(|(at, neighbor)| row.set(at, neighbor.0 + 1));
+        row.fill(cells);
     }
 
     /// Empties every row of `slot`.

@@ -92,6 +92,14 @@ impl<'a> Row<'a> {
         word.store(word.load(Ordering::Relaxed) & !(mask << shift) | u64::from(cell) << shift, Ordering::Release);
     }
 
+    /// Replaces the first cells, and empties the rest of their words. The caller holds the row's lock.
+    pub(super) fn fill(self, cells: &[u32]) {
+        let (per_word, bits) = if self.is_wide { (2, u32::BITS) } else { (3, NARROW_BITS) };
+        for (word, cells) in self.words.iter().zip(cells.chunks(per_word)) {
+            word.store(cells.iter().rev().fold(0, |word, cell| word << bits | u64::from(*cell)), Ordering::Release);
+        }
+    }
+
     #[inline]
     fn place(self, at: usize) -> (&'a AtomicU64, u32, u64) {
         let (word, nth, bits) = if self.is_wide { (at / 2, at % 2, u32::BITS) } else { (at / 3, at % 3, NARROW_BITS) };

@@ -308,8 +308,26 @@ impl<T: Cell> Arena<T> {
     where
         T: Copy,
     {
-        assert!(cells.len() <= self.width);
         self.grow_to(row);
+        // SAFETY: as the caller says.
+        unsafe { self.write_expected(row, cells) };
+    }
+
+    /// Makes room for the rows below `end`, which will be written in any order. See [`Segments::expect`].
+    pub(in crate::index) fn expect(&self, end: usize) {
+        self.reserve(end.saturating_sub(1) as u32);
+        self.segments.expect(end * self.stride_bytes);
+    }
+
+    /// Like [`Arena::write`], for a row that has room already. The caller may therefore hold the lock of a row in another arena.
+    ///
+    /// # Safety
+    /// No thread has a reference to the row.
+    pub(in crate::index) unsafe fn write_expected(&self, row: u32, cells: &[T])
+    where
+        T: Copy,
+    {
+        assert!(cells.len() <= self.width);
         let _lock = self.segments.lock(row);
         // SAFETY: the row has enough cells, the lock excludes other writers, and the caller readers.
         unsafe { std::ptr::copy_nonoverlapping(cells.as_ptr(), self.grown_ptr(row), cells.len()) };

@@ -88,6 +88,8 @@ pub(in crate::index) struct Segments {
     list: RwLock<Vec<(usize, Arc<Segment>)>>,
     /// No row from this offset on is in use.
     used: AtomicUsize,
+    /// The rows below this offset are being written in any order. It is 0 at all other times.
+    expected: AtomicUsize,
     /// Locks of writers, by row. A move takes all.
     writers: Box<[Mutex<()>]>,
     /// `None`: the rows stay in memory.
@@ -190,6 +192,25 @@ impl Segments {
         {
             spill.take(HUGE_BYTES);
         }
+    }
+
+    /// Announces that the rows below the offset `end` will be written in any order, by threads that cannot make room. Their memory counts
+    /// as taken until this is called with 0, and rows that do not fit are moved to files now, while there is nothing to copy.
+    pub(in crate::index) fn expect(&self, end: usize) {
+        self.expected.store(end, Ordering::Release);
+        if let Some(spill) = self.movable.as_ref().and_then(|movable| movable.files.spill.as_ref())
+            && end >= HUGE_BYTES
+        {
+            spill.make_room();
+        }
+        self.used.fetch_max(end, Ordering::AcqRel);
+    }
+
+    /// Returns the memory that the expected rows have yet to take.
+    pub(super) fn outstanding_bytes(&self) -> u64 {
+        let expected = self.expected.load(Ordering::Acquire) as u64;
+        let usage = if expected > 0 { self.usage() } else { Usage::default() };
+        expected.saturating_sub(usage.memory_bytes + usage.file_bytes)
     }
 
     /// Excludes moves, and other writers of this row. A thread holds one such lock at a time.
@@ -398,7 +419,7 @@ impl Segments {
 
     /// Moves the first rows that are in use and in memory to a file. Returns its size; 0: there are no more.
     pub(super) fn spill_piece(&self, reserve_bytes: u64) -> io::Result<usize> {
-        let bytes = self.move_piece(self.used_from(0), reserve_bytes)?;
+        let bytes = self.move_piece(self.used_from(0).max(self.expected.load(Ordering::Acquire)), reserve_bytes)?;
         self.movable
             .iter()
             .filter(|_| bytes > 0)

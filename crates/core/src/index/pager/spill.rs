@@ -99,18 +99,24 @@ impl Spill {
     /// now and then, as others take memory, too.
     pub fn make_room(&self) {
         let _moving = self.moving.lock();
-        let mut room = (self.room)();
+        let mut room = self.measure_room();
         let candidates = if room < 0 { self.candidates() } else { Vec::new() };
         for (part, segments) in candidates {
             while room < 0
                 && let Ok(bytes @ 1..) = segments.spill_piece(self.disk_reserve_bytes)
             {
                 self.moved_bytes[part as usize].fetch_add(bytes as u64, Ordering::Relaxed);
-                room = (self.room)();
+                room = self.measure_room();
             }
         }
         self.credit_bytes.store(room, Ordering::Relaxed);
         self.room_bytes.store(room, Ordering::Relaxed);
+    }
+
+    /// Measures the room that is left once all expected rows have been written.
+    fn measure_room(&self) -> i64 {
+        let arenas: Vec<_> = self.arenas.lock().iter().filter_map(|(_, segments)| segments.upgrade()).collect();
+        (self.room)().saturating_sub_unsigned(arenas.iter().map(|segments| segments.outstanding_bytes()).sum())
     }
 
     /// Whether the page cache has room for half of a file of this size.
@@ -128,7 +134,7 @@ impl Spill {
         let arenas = self.arenas.lock().clone();
         let sized = arenas.into_iter().filter_map(|(part, segments)| {
             let segments = segments.upgrade()?;
-            let bytes = segments.usage().mapped_bytes;
+            let bytes = segments.usage().mapped_bytes + segments.outstanding_bytes();
             (bytes >= MOVED_BYTES_MIN).then_some((part, bytes, segments))
         });
         let mut sized: Vec<_> = sized.collect();

@@ -137,6 +137,27 @@ impl Dictionary {
         })
     }
 
+    /// Adds a value to a dictionary that is being loaded. It is not found before [`Dictionary::sort_loaded`].
+    pub(super) fn push_loaded(&mut self, key: &[u8]) -> Pair {
+        Pair { key: prefix(key), number: self.keys.add(key) }
+    }
+
+    /// Takes the results of all calls of [`Dictionary::push_loaded`], and returns the number of each value. Equal values share one.
+    pub(super) fn sort_loaded(&mut self, mut pairs: Vec<Pair>) -> Vec<u32> {
+        let mut numbers: Vec<u32> = (0..pairs.len() as u32).collect();
+        let order =
+            |a: &Pair, b: &Pair| { a.key }.cmp(&{ b.key }).then_with(|| self.key(a.number).cmp(self.key(b.number)));
+        pairs.sort_unstable_by(order);
+        pairs.dedup_by(|pair, kept| {
+            let is_equal = order(pair, kept).is_eq();
+            numbers[pair.number as usize] = if is_equal { kept.number } else { pair.number };
+            is_equal
+        });
+        (0..).zip(&numbers).filter(|(own, shared)| own != *shared).for_each(|(own, _)| self.keys.remove(own));
+        (self.order, self.len) = (Pairs::of_sorted(&pairs, self.placement()), pairs.len());
+        numbers
+    }
+
     /// Adds `slot` to the value of this number.
     pub(super) fn add_slot(&mut self, number: u32, slot: u32) {
         self.add_slots(number, &[slot]);

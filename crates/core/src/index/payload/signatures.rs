@@ -183,6 +183,11 @@ impl RestoringSignatures {
         Ok(loaded)
     }
 
+    /// Returns the version of each slot's point in the checkpoint. It is empty without a file.
+    pub fn versions(&self) -> &[PointVersion] {
+        &self.versions
+    }
+
     /// Must be called for every stored point. `version` is `None` if the slot belongs to another point in the checkpoint.
     pub fn keep_if_current(&mut self, slot: Slot, version: Option<PointVersion>) {
         if self.versions.get(slot.index()).is_some_and(|saved| Some(*saved) != version) {

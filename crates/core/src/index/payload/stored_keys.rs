@@ -6,6 +6,7 @@ use quiver_model::geo::GeoPoint;
 
 use super::dictionary::Dictionary;
 use super::lookup::Value;
+use super::pairs::Pair;
 use crate::index::checkpoint::{CheckpointError, Input, Output, array};
 use crate::index::pager::{Array, Ragged};
 
@@ -47,13 +48,13 @@ impl KeyKind {
     }
 
     /// Adds a value of a file, without its length, to a dictionary.
-    fn intern(self, stored: &[u8], dictionary: &mut Dictionary) -> u32 {
+    fn load(self, stored: &[u8], dictionary: &mut Dictionary) -> Pair {
         match self {
-            KeyKind::Text | KeyKind::Bool | KeyKind::Uuid => dictionary.intern(stored),
-            KeyKind::Integer => dictionary.intern(i64::encode(&i64::from_le_bytes(array(stored))).as_ref()),
+            KeyKind::Text | KeyKind::Bool | KeyKind::Uuid => dictionary.push_loaded(stored),
+            KeyKind::Integer => dictionary.push_loaded(i64::encode(&i64::from_le_bytes(array(stored))).as_ref()),
             KeyKind::GeoPoint => {
                 let [lon, lat] = [0, 8].map(|at| f64::from_le_bytes(array(&stored[at..])));
-                dictionary.intern(GeoPoint::encode(&GeoPoint { lon, lat }).as_ref())
+                dictionary.push_loaded(GeoPoint::encode(&GeoPoint { lon, lat }).as_ref())
             }
         }
     }
@@ -108,21 +109,21 @@ pub(super) fn read(
     input: &mut Input<'_>,
     dictionary: Option<(&mut Dictionary, KeyKind)>,
 ) -> Result<Vec<u32>, CheckpointError> {
-    let (mut left, mut numbers, mut stored) = (input.section_len(SECTION)?, Vec::new(), Vec::new());
+    let (mut left, mut pairs, mut stored) = (input.section_len(SECTION)?, Vec::new(), Vec::new());
     let mut take = |len: usize, stored: &mut Vec<u8>| {
         left = left.checked_sub(len).ok_or_else(|| input.damaged(SECTION))?;
         stored.resize(len, 0);
         input.read(stored, SECTION).map(|()| left)
     };
     let mut has_more = take(0, &mut stored)? > 0;
-    let Some((dictionary, kind)) = dictionary else { return input.end_section(SECTION).map(|()| numbers) };
+    let Some((dictionary, kind)) = dictionary else { return input.end_section(SECTION).map(|()| Vec::new()) };
     while has_more {
         let len = match kind.bytes() {
             Some(len) => len,
             None => take(size_of::<u32>(), &mut stored).map(|_| u32::from_le_bytes(array(&stored)) as usize)?,
         };
         has_more = take(len, &mut stored)? > 0;
-        numbers.push(kind.intern(&stored, dictionary));
+        pairs.push(kind.load(&stored, dictionary));
     }
-    input.end_section(SECTION).map(|()| numbers)
+    input.end_section(SECTION).map(|()| dictionary.sort_loaded(pairs))
 }

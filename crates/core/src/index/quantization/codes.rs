@@ -195,6 +195,23 @@ impl Codes {
         self.too_coarse.clear(slot);
     }
 
+    /// Computes the second part of a vector's code, and returns it with its arena. Only split codes have one.
+    pub(in crate::index) fn second_part<'a>(
+        &'a self,
+        vector: &[f32],
+        buffer: &'a mut CodeBuffer,
+    ) -> Option<(&'a Arena<u8>, &'a [u8])> {
+        let arena = self.second_parts.as_deref().filter(|_| self.has_center())?;
+        widest(Encoding { codes: self, vector, purpose: Purpose::Row, buffer });
+        Some((arena, self.kernel.parts(&buffer.row).second))
+    }
+
+    /// Returns the part of an encoded slot's code that graph searches read.
+    pub(in crate::index) fn first_part<'a>(&'a self, _pin: &'a Pin<'_>, slot: Slot) -> &'a [u8] {
+        // SAFETY: as in `stored`.
+        unsafe { std::slice::from_raw_parts(self.rows.grown_ptr(slot.0), self.rows.width()) }
+    }
+
     /// The vector that a slot's code stands for, if that has 4 bits.
     pub(in crate::index) fn decode(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vec<f32>> {
         widest(Decoding { codes: self, row: self.stored(pin, slot).first })

@@ -1,7 +1,7 @@
 //! Checkpoints of posting lists, so that a restart does not rebuild them.
 //!
-//! A file has the posting lists of each window, and which slots are in them. Vectors are not in it: the shard reads
-//! them from its storage and puts them back. A vector whose slot the file has is in the lists already, any other goes
+//! A file has the posting lists of each window, and which slots are in them. The shard puts back each vector that still
+//! exists, from its storage or from a second file. A vector whose slot the first file has is in the lists already, any other goes
 //! to the tail, and slots that are not put back are dead.
 //!
 //! Writing locks a window's sets and lists only briefly. The pin, which all files of a checkpoint share, keeps a slot
@@ -13,6 +13,9 @@
 //!
 //! Layout 1 is that of [`Postings`]. Of a file with layout 0, only the sets of slots are used, and the lists are built
 //! again from the vectors.
+//!
+//! The second file has a sized section for each window. For each slot up to the last one with a vector, that has the length of its
+//! [`Row`] as a `u32`, followed by the row.
 
 use std::io;
 use std::path::Path;
@@ -23,15 +26,17 @@ use quiver_model::{Slot, SparseVector};
 use super::list::{Offsets, WINDOW_WORDS, len_of};
 use super::postings::Postings;
 use super::row::Row;
-use super::sparse_index::{SparseIndex, WindowState, offset_of, slots_of};
+use super::sparse_index::{SparseIndex, WindowState, offset_of, slots_of, window_of};
 use super::window::{Rows, Window};
 use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, fingerprint};
 use crate::index::search::WINDOW_SLOTS;
-use crate::index::slots::{Bitmap, Pin, Slots};
+use crate::index::slots::{Bitmap, LiveBits, Pin, Slots};
 
 /// The layout that is written. It is a part of the file's identity, so a release that does not know it rebuilds these lists
 /// but still loads the other indexes.
 const LAYOUT: u32 = 1;
+/// This takes the place of the layout in the file of rows. It must change if rows are packed differently.
+const ROWS_LAYOUT: u32 = 1 << 16;
 
 impl SparseIndex {
     /// Writes the posting lists while the index is in use. `pin` is shared by all files of the checkpoint, `stamp` is
@@ -54,6 +59,29 @@ impl SparseIndex {
             let mut bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
             lists.postings.encode(&mut bytes);
             out.sized_section(&bytes)?;
+        }
+        out.finish()
+    }
+
+    /// Writes the file of rows while the index is in use.
+    pub(in crate::index) fn save_rows(&self, pin: &Pin<'_>, path: &Path, stamp: u64, name: &str) -> io::Result<()> {
+        let bound = self.slots.used_bound();
+        let header = Header { kind: FileKind::Sparse, identity: identity(name, ROWS_LAYOUT), bound, stamp, more: 0 };
+        let (mut out, mut bytes) = (Output::create(path, &header)?, Vec::new());
+        for first in (0..bound).step_by(WINDOW_SLOTS) {
+            bytes.clear();
+            let mut end = 0;
+            for slot in first..bound.min(first + WINDOW_SLOTS) {
+                let append = |row: Row<'_>| {
+                    bytes.extend((row.bytes().len() as u32).to_le_bytes());
+                    bytes.extend_from_slice(row.bytes());
+                };
+                match self.with_row(pin, Slot(slot as u32), append) {
+                    Some(()) => end = bytes.len(),
+                    None => bytes.extend(0_u32.to_le_bytes()),
+                }
+            }
+            out.sized_section(&bytes[..end])?;
         }
         out.finish()
     }
@@ -104,7 +132,15 @@ impl SparseIndex {
         index.work.lock().window_states = window_states.collect();
         members.truncate(bound.div_ceil(64));
         let listed = Bitmap::from_words(members, bound);
-        Ok(RestoringSparse { index, windows, listed, rows: vec![None; bound] })
+        Ok(RestoringSparse {
+            index,
+            windows,
+            listed,
+            rows: vec![None; bound],
+            saved: Vec::new(),
+            saved_bound: 0,
+            kept: LiveBits::new(),
+        })
     }
 }
 
@@ -124,9 +160,59 @@ pub struct RestoringSparse {
     windows: Vec<Option<Postings>>,
     /// For each slot in the lists, its row once it was put back.
     rows: Vec<Option<Box<[u8]>>>,
+    /// The rows of each window, if their file was read.
+    saved: Vec<Rows>,
+    /// Saved rows from this slot on belong to slots that were allocated after the slot table was written.
+    saved_bound: usize,
+    /// The slots in the lists whose saved rows are used.
+    kept: LiveBits,
+}
+
+/// Decodes the section of a window in the file of rows. It returns `None` if that is corrupted.
+fn decode_rows(mut bytes: &[u8]) -> Option<Rows> {
+    let mut rows = Rows::default();
+    for offset in 0..WINDOW_SLOTS {
+        let Some((len, rest)) = bytes.split_first_chunk() else { break };
+        let row;
+        (row, bytes) = rest.split_at_checked(u32::from_le_bytes(*len) as usize)?;
+        rows.push(offset, Some(Row::new(row)).filter(|row| row.is_valid())?);
+    }
+    bytes.is_empty().then_some(rows)
 }
 
 impl RestoringSparse {
+    /// Reads the file of rows, after which the index [has](RestoringSparse::has) the slots in it.
+    pub(in crate::index) fn load_rows(&mut self, path: &Path, stamp: u64, name: &str) -> Result<(), CheckpointError> {
+        let (mut input, mut bytes, mut saved) = (Input::open(path)?, Vec::new(), Vec::new());
+        let bound = input.header(FileKind::Sparse, identity(name, ROWS_LAYOUT), stamp)?.bound;
+        for _ in 0..bound.div_ceil(WINDOW_SLOTS) {
+            input.sized_section(&mut bytes, "rows")?;
+            saved.push(decode_rows(&bytes).ok_or_else(|| input.damaged("rows"))?);
+        }
+        input.check_end()?;
+        (self.saved, self.saved_bound) = (saved, self.index.slots.bound());
+        Ok(())
+    }
+
+    fn saved_row(&self, slot: Slot) -> Option<Row<'_>> {
+        self.saved.get(window_of(slot)).filter(|_| slot.index() < self.saved_bound)?.get(offset_of(slot))
+    }
+
+    /// Returns whether the checkpoint has the vector of a slot.
+    pub(in crate::index) fn has(&self, slot: Slot) -> bool {
+        self.saved_row(slot).is_some()
+    }
+
+    /// Puts back the vector that the checkpoint has for a slot.
+    pub(in crate::index) fn keep(&self, slot: Slot) {
+        if self.listed.contains(slot) {
+            self.kept.grow_to(slot);
+            self.kept.set(slot);
+        } else if let Some(row) = self.saved_row(slot) {
+            self.index.put(slot, row.to_vector());
+        }
+    }
+
     /// Puts back the vector of a slot. If the slot is in the lists, it stays there; otherwise it goes to the tail.
     ///
     /// # Panics
@@ -142,16 +228,20 @@ impl RestoringSparse {
 
     /// To be called when every vector that still exists has been put back. The other slots in the lists are dead.
     pub fn finish(self) -> SparseIndex {
-        let RestoringSparse { index, listed, windows, rows: mut restored } = self;
+        let RestoringSparse { index, listed, windows, rows: mut restored, saved, kept: saved_slots, .. } = self;
+        let mut saved = saved.into_iter();
         let mut frequencies = index.frequencies.write();
         let mut work = index.work.lock();
         for (window, postings) in windows.into_iter().enumerate() {
             let members: Offsets = std::array::from_fn(|i| listed.word(window * WINDOW_WORDS + i));
             let (mut rows, mut kept) = (Rows::default(), [0; WINDOW_WORDS]);
+            let saved = saved.next().unwrap_or_default();
             for slot in slots_of(window, &members) {
-                let Some(row) = restored[slot.index()].take() else { continue };
-                let offset = offset_of(slot);
-                rows.push(offset, Row::new(&row));
+                let (offset, put_back) = (offset_of(slot), restored[slot.index()].take());
+                let row =
+                    if saved_slots.contains(slot) { saved.get(offset) } else { put_back.as_deref().map(Row::new) };
+                let Some(row) = row else { continue };
+                rows.push(offset, row);
                 kept[offset / 64] |= 1 << (offset % 64);
                 index.live.grow_to(slot);
                 index.live.set(slot);
@@ -310,6 +400,24 @@ mod tests {
         assert!(matches!(load(6, "name"), Err(CheckpointError::Foreign { what: "checkpoint", .. })));
         assert!(matches!(load(5, "mane"), Err(CheckpointError::Foreign { what: "index", .. })));
         check_damage_is_found(&path, || load(5, "name"));
+    }
+
+    #[test]
+    fn rows_that_would_not_decode_are_rejected() {
+        let section = |row: &[u8]| [&(row.len() as u32).to_le_bytes(), row].concat();
+        let row = Row::pack(&sparse(&[(7, 1.5), (300, -2.0), (u32::MAX, 0.0)]));
+        assert!(decode_rows(&section(&row)).is_some() && decode_rows(&section(&row)[..row.len()]).is_none());
+        let mut rejected = 0;
+        for bit in 0..8 * row.len() {
+            let mut changed = row.to_vec();
+            changed[bit / 8] ^= 1 << (bit % 8);
+            match decode_rows(&section(&changed)) {
+                // This panics if the row is invalid.
+                Some(rows) => _ = rows.get(0).unwrap().to_vector(),
+                None => rejected += 1,
+            }
+        }
+        assert!(rejected > 32, "{rejected}");
     }
 
     /// `layout_0.txt` is a file of release 0.2.0 with the first two vectors. The dots stand for the empty rest of the set.

@@ -1,4 +1,4 @@
-//! A sparse vector that is compressed without loss. Rows exist only in memory.
+//! A sparse vector that is compressed without loss.
 //!
 //! A row is a string of bits with these parts:
 //!
@@ -72,6 +72,25 @@ impl<'a> Row<'a> {
     /// Wraps what [`Row::pack`] returned.
     pub(super) fn new(bytes: &'a [u8]) -> Row<'a> {
         Row(bytes)
+    }
+
+    /// Checks that bytes from a file decode to ascending indices.
+    pub(super) fn is_valid(self) -> bool {
+        let (Groups { mut gaps, len, .. }, Weights { format, .. }) = self.open();
+        let (mut is_valid, mut index) = (format.shift < u32::BITS && format.width <= u32::BITS, 0);
+        if len > 8 * self.0.len() {
+            return false;
+        }
+        for first in (0..len).step_by(GROUP_LEN) {
+            let width = gaps.read(SMALL_WIDTH);
+            is_valid &= width <= u32::BITS;
+            for entry in first..len.min(first + GROUP_LEN) {
+                let gap = gaps.read(width);
+                is_valid &= gap > 0 || entry == 0;
+                index += u64::from(gap);
+            }
+        }
+        is_valid && index <= u64::from(u32::MAX)
     }
 
     pub(super) fn bytes(self) -> &'a [u8] {
@@ -176,7 +195,7 @@ impl Weights<'_> {
         } else {
             self.positions.skip(entry, position_width).read(position_width) as usize
         };
-        f32::from_bits(base + (self.table.skip(position, width).read(width) << shift))
+        f32::from_bits(base.wrapping_add(self.table.skip(position, width).read(width) << shift))
     }
 }
 

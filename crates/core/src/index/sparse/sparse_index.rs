@@ -182,7 +182,7 @@ impl SparseIndex {
     }
 
     /// Calls `read` once with the row of a slot, unless the slot is dead.
-    fn with_row<T>(&self, pin: &Pin<'_>, slot: Slot, mut read: impl FnMut(Row<'_>) -> T) -> Option<T> {
+    pub(super) fn with_row<T>(&self, pin: &Pin<'_>, slot: Slot, mut read: impl FnMut(Row<'_>) -> T) -> Option<T> {
         debug_assert!(pin.is_of(&self.slots));
         if !self.has(slot) {
             return None;

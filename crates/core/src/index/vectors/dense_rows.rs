@@ -10,6 +10,7 @@ use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
 use quiver_model::collection::Datatype;
 use quiver_model::{Metric, Slot};
 
+use super::deferred::Deferred;
 use super::memory::IndexMemory;
 use super::norms::Norms;
 use super::params::IndexParams;
@@ -28,9 +29,9 @@ pub const UNCODED_DIM_MAX: usize = 16;
 /// Vectors in rows of an arena, and their codes, if the metric allows any and they are shorter.
 #[derive(Debug)]
 pub struct DenseRows {
-    dim: usize,
+    pub(super) dim: usize,
     kernel: Distances,
-    vectors: Vectors,
+    pub(super) vectors: Vectors,
     codes: Option<Codes>,
     /// Checksums, in memory, of vectors that may be in files.
     checksums: Option<Arena<AtomicU32>>,
@@ -38,11 +39,13 @@ pub struct DenseRows {
     pub(in crate::index) norms: Option<Norms>,
     /// Only for a graph under Euclid or Manhattan.
     pub(in crate::index) spread: Option<Spread>,
+    /// It is set if the index was opened without its vectors.
+    pub(super) deferred: Option<Box<Deferred>>,
 }
 
 /// How vectors are stored.
 #[derive(Debug)]
-enum Vectors {
+pub(super) enum Vectors {
     /// Without codes, walks read these rows: then they are padded with zeros to whole cache lines.
     Numbers(Arena<f32>),
     Halves(Arena<f16>),
@@ -107,9 +110,9 @@ impl DenseRows {
         self.codes.as_ref().filter(|codes| !codes.is_exact())
     }
 
-    /// The codes if they have 8 bits, also if they are the vectors themselves.
+    /// The codes if they have 8 bits, also if they are the vectors themselves. They are incomplete while vectors are being loaded.
     pub(in crate::index) fn byte_codes(&self) -> Option<&Codes> {
-        self.codes.as_ref().filter(|codes| codes.kernel().takes_rows())
+        self.codes.as_ref().filter(|codes| codes.kernel().takes_rows() && self.deferred_len() == 0)
     }
 
     /// The vector that the code of an encoded slot stands for, if it can be decoded.
@@ -156,6 +159,7 @@ impl DenseRows {
     /// The vector of a slot as a query, as it is stored.
     #[inline]
     fn stored_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> DenseQuery<'a> {
+        self.load(&[slot]);
         match (&self.vectors, &self.codes) {
             (Vectors::Numbers(vectors), _) => DenseQuery::Numbers(Self::row(vectors, pin, slot)),
             (Vectors::Halves(vectors), _) => DenseQuery::Halves(Self::row(vectors, pin, slot)),
@@ -241,7 +245,8 @@ impl Rows for DenseRows {
         let is_byte_metric = matches!(metric, Metric::Euclid | Metric::Dot);
         if storage.datatype == Datatype::Uint8 && is_byte_metric && dim <= I32_SUM_DIM_MAX {
             let codes = Some(Codes::of_bytes(dim, metric, files));
-            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms, spread };
+            let rows =
+                DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms, spread, deferred: None };
             rows.keep_on_disk(storage);
             return rows;
         }
@@ -257,7 +262,7 @@ impl Rows for DenseRows {
             _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
         };
         let codes = is_coded.then(|| Codes::new(dim, metric, storage.code_bits(), files));
-        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms, spread };
+        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms, spread, deferred: None };
         rows.keep_on_disk(storage);
         rows
     }
@@ -276,6 +281,7 @@ impl Rows for DenseRows {
 
     fn write(&self, slot: Slot, vector: &[f32]) {
         assert!(self.fits(vector));
+        self.cancel_loading(slot);
         match (&self.vectors, &self.codes) {
             (Vectors::Numbers(vectors), _) => Self::write_row(vectors, slot, vector),
             (Vectors::Halves(vectors), _) => {
@@ -306,6 +312,7 @@ impl Rows for DenseRows {
 
     #[inline]
     fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, [f32]> {
+        self.load(&[slot]);
         if let Vectors::Numbers(vectors) = &self.vectors {
             return Cow::Borrowed(&Self::row(vectors, pin, slot)[..self.dim]);
         }
@@ -315,7 +322,7 @@ impl Rows for DenseRows {
     }
 
     fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
-        !self.has_files() || checksum(&self.vector(pin, slot)) == self.checksum(slot)
+        self.is_readable(slot) && (!self.has_files() || checksum(&self.vector(pin, slot)) == self.checksum(slot))
     }
 
     fn query<'a>(&'a self, vector: &'a [f32], buffer: &'a mut QueryBuffer) -> DenseQuery<'a> {
@@ -368,6 +375,7 @@ impl Rows for DenseRows {
 
     #[inline]
     fn slot_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> DenseQuery<'a> {
+        self.load(&[slot]);
         match self.codes.as_ref().and_then(|codes| codes.row(pin, slot)) {
             Some(code) => DenseQuery::Code(CodeQuery::Row(code)),
             None => self.stored_query(pin, slot),
@@ -433,6 +441,9 @@ impl Rows for DenseRows {
 
     #[inline]
     fn score(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32]) {
+        if self.deferred_len() > 0 && !matches!(query, DenseQuery::Code(CodeQuery::Coarse(_))) {
+            self.load(slots);
+        }
         match (query, &self.codes, &self.vectors) {
             (DenseQuery::Code(code), Some(codes), _) => codes.estimate(pin, code, slots, out),
             (DenseQuery::Code(_), None, _) => unreachable!("a code is made by codes"),
@@ -524,6 +535,6 @@ impl Rows for DenseRows {
 }
 
 /// The checksum of a vector as it is stored: decoding loses nothing.
-fn checksum(vector: &[f32]) -> u32 {
+pub(super) fn checksum(vector: &[f32]) -> u32 {
     crc32fast::hash(bytemuck::cast_slice(vector))
 }

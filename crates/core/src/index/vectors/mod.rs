@@ -2,7 +2,9 @@
 //!
 //! `params` and `storage` configure a store, and `memory` reports its size. `rows` defines the interface, which `dense_rows` and
 //! `multi_rows` implement. `norms` and `spread` track the lengths of vectors, and `originals` keeps unscaled copies.
+//! `deferred` loads dense vectors after their index was opened.
 
+mod deferred;
 mod dense_rows;
 mod memory;
 mod multi_rows;
@@ -13,6 +15,7 @@ mod rows;
 mod spread;
 mod storage;
 
+pub use deferred::VectorSource;
 pub use dense_rows::{DenseQuery, DenseRows, UNCODED_DIM_MAX};
 pub use memory::IndexMemory;
 pub use multi_rows::{MultiQuery, MultiRows};

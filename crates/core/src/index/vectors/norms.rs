@@ -49,6 +49,11 @@ impl Norms {
         f32::from_bits(self.shortest.load(Ordering::Relaxed))
     }
 
+    /// Returns the shortest and the longest length, which [`Norms::set`] restores.
+    pub(in crate::index) fn range(&self) -> [f32; 2] {
+        [self.shortest(), f32::from_bits(self.longest.load(Ordering::Relaxed))]
+    }
+
     /// Whether the vectors differ in length.
     pub(in crate::index) fn differ(&self) -> bool {
         f32::from_bits(self.longest.load(Ordering::Relaxed)) > self.shortest() * EQUAL_RATIO_MAX

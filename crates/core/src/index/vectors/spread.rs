@@ -38,7 +38,7 @@ impl Spread {
     }
 
     /// Notes the length of a slot's vector. One thread at a time may call this.
-    pub(super) fn set(&self, slot: Slot, length: f32) {
+    pub(in crate::index) fn set(&self, slot: Slot, length: f32) {
         self.lengths.grow_to(slot.0);
         // The square of a length may have overflowed.
         self.lengths.grown(slot.0)[0].store(length.min(f32::MAX.sqrt()).to_bits(), Ordering::Relaxed);

@@ -164,7 +164,8 @@ impl DenseIndex {
         }
     }
 
-    fn identity(&self) -> [u32; 3] {
+    /// Identifies the sizes of the vectors and their codes.
+    pub(in crate::index::dense) fn identity(&self) -> [u32; 3] {
         let [dim, metric, _] = encode_params(&self.params);
         let code_bytes = self.rows.codes().map_or(0, |codes| codes.arena().width());
         [dim, metric, (self.rows.number_bytes() << 24 | code_bytes) as u32]

@@ -1,0 +1,167 @@
+//! Saves what a graph or a flat index knows about its vectors, so that it can be searched before they are loaded.
+//!
+//! The file has the kind [`FileKind::Lengths`] and the identity of an inverted file. Its sections are:
+//!
+//! 1. A bit for each slot that has a vector.
+//! 2. A bit for each slot that also has a code.
+//! 3. The [definition](crate::index::quantization::Codes::definition) of the codes, as a sized section.
+//! 4. The outposts, their smallest separation, the shortest and the longest length of a vector, and the length of each vector if the
+//!    index has a spread. These are `u32` or `f32`.
+//! 5. The first part of each code. The second parts would double the size, and are computed again when the vectors are loaded.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use quiver_model::Slot;
+
+use super::checkpoint::Restoring;
+use super::vector_index::DenseIndex;
+use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output};
+use crate::index::quantization::CodeBuffer;
+use crate::index::slots::{Bitmap, Pin};
+use crate::index::vectors::{DenseRows, VectorSource};
+
+impl DenseIndex {
+    fn can_defer(&self) -> bool {
+        self.rows.can_defer() && !self.is_inverted()
+    }
+
+    /// The numbers that describe the outposts.
+    fn outpost_words(&self) -> impl Iterator<Item = &AtomicU32> {
+        self.graph().into_iter().flat_map(|graph| graph.outposts.cells.iter().chain([&graph.outposts.smallest]))
+    }
+
+    /// Writes the file while the index is in use, unless its vectors cannot be deferred.
+    pub(in crate::index) fn save_rows(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
+        if !self.can_defer() {
+            return Ok(());
+        }
+        let bound = self.slots.used_bound();
+        let (stored, mut coded) = (self.live.snapshot(bound), Bitmap::new(bound));
+        // An encoded slot can be encoded again until it is linked.
+        let linked = self.work.lock().linked_where(|slot| self.rows.codes().is_some() && stored.contains(slot));
+        linked.iter().for_each(|slot| _ = coded.set(slot));
+        let header = Header { kind: FileKind::Lengths, identity: self.identity(), bound, stamp, more: 0 };
+        let mut out = Output::create(path, &header)?;
+        out.bitmap(&stored)?;
+        out.bitmap(&coded)?;
+        let codes = self.rows.codes().filter(|codes| codes.has_center());
+        out.sized_section(&codes.map(|codes| codes.definition()).unwrap_or_default())?;
+        self.outpost_words().try_for_each(|word| out.write(&word.load(Ordering::Relaxed).to_le_bytes()))?;
+        self.rows
+            .norms
+            .iter()
+            .flat_map(|norms| norms.range())
+            .try_for_each(|length| out.write(&length.to_le_bytes()))?;
+        if let Some(spread) = &self.rows.spread {
+            stored.iter().try_for_each(|slot| out.write(&spread.length(slot).to_le_bytes()))?;
+        }
+        out.end_section()?;
+        if let Some(codes) = codes {
+            coded.iter().try_for_each(|slot| out.write(codes.first_part(pin, slot)))?;
+        }
+        out.end_section()?;
+        out.finish()
+    }
+
+    /// Returns the number of vectors that have yet to be loaded.
+    #[doc(hidden)]
+    pub fn deferred_len(&self) -> usize {
+        self.rows.deferred_len()
+    }
+
+    /// Returns the slots whose vectors have yet to be loaded.
+    #[doc(hidden)]
+    pub fn deferred_slots(&self) -> Bitmap {
+        self.rows.deferred_slots(self.slots.bound())
+    }
+
+    /// Reads those vectors of `slots` from the source that have yet to be loaded.
+    #[doc(hidden)]
+    pub fn load_deferred(&self, slots: &[Slot]) {
+        self.rows.load(slots);
+    }
+
+    /// Loads a deferred vector that the caller has read. It has no effect on other slots, or if the length is wrong.
+    #[doc(hidden)]
+    pub fn supply_deferred(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
+        if vector.len() == self.params.dim {
+            self.rows.supply(slot, vector, buffer);
+        }
+    }
+
+    /// Returns whether any deferred vector could not be read. Such a vector is not [intact](DenseIndex::is_intact).
+    #[doc(hidden)]
+    pub fn has_unreadable_vectors(&self) -> bool {
+        self.rows.has_unreadable()
+    }
+}
+
+impl Restoring<DenseRows> {
+    /// Reads the file, after which the index [has](Restoring::has) the slots in it. It returns false if there can be no such file.
+    /// After an error, all vectors have to be put back.
+    pub(in crate::index) fn load_rows(
+        &mut self,
+        path: &Path,
+        stamp: u64,
+        source: VectorSource,
+    ) -> Result<bool, CheckpointError> {
+        let index = &mut self.index;
+        if !index.can_defer() {
+            return Ok(false);
+        }
+        let mut input = Input::open(path)?;
+        let bound = input.header(FileKind::Lengths, index.identity(), stamp)?.bound;
+        let (mut stored, coded) = (input.bitmap(bound, "vectors")?, input.bitmap(bound, "coded")?);
+        let mut bytes = Vec::new();
+        input.sized_section(&mut bytes, "center")?;
+        let codes = index.rows.codes().filter(|_| !bytes.is_empty());
+        if codes.is_some_and(|codes| !codes.define(&bytes)) {
+            return Err(input.foreign("kind of codes"));
+        }
+        if coded.iter().any(|slot| codes.is_none() || !stored.contains(slot)) {
+            return Err(input.damaged("coded"));
+        }
+        let outpost_count = index.outpost_words().count();
+        let norm_count = index.rows.norms.as_ref().map_or(0, |norms| norms.range().len());
+        let mut words = vec![0; outpost_count + norm_count + index.rows.spread.as_ref().map_or(0, |_| stored.count())];
+        input.read(bytemuck::cast_slice_mut::<u32, u8>(&mut words), "lengths")?;
+        input.end_section("lengths")?;
+        // Slots beyond the table were allocated after it was written.
+        let (table_end, mut encoded) = (index.slots.bound(), coded.clone());
+        encoded.cut(table_end);
+        if let Some(codes) = codes {
+            bytes.resize(codes.arena().width(), 0);
+            for slot in coded.iter() {
+                input.read(&mut bytes, "codes")?;
+                if slot.index() < table_end {
+                    // SAFETY: no other thread knows the index yet.
+                    unsafe { codes.arena().write(slot.0, &bytes) };
+                }
+            }
+        }
+        input.end_section("codes")?;
+        input.check_end()?;
+
+        stored.cut(table_end);
+        let mut words = words.into_iter().map(u32::from_le);
+        index.outpost_words().zip(&mut words).for_each(|(cell, word)| cell.store(word, Ordering::Relaxed));
+        let mut lengths = words.map(f32::from_bits);
+        if let Some(norms) = &index.rows.norms {
+            // An index that has never had a vector has no range.
+            lengths
+                .by_ref()
+                .take(norm_count)
+                .filter(|_| stored.count() > 0)
+                .for_each(|length| norms.set(Slot(0), length));
+        }
+        if let Some(spread) = &index.rows.spread {
+            stored.iter().zip(lengths).for_each(|(slot, length)| spread.set(slot, length));
+        }
+        index.encoded.add_all(&encoded);
+        index.rows.defer(&stored, source);
+        self.stored = stored;
+        Ok(true)
+    }
+}

@@ -1,0 +1,134 @@
+//! Loads the dense vectors of a shard that was opened without them.
+//!
+//! Index threads scan the store for them. Meanwhile an index reads those that a request needs by itself, so results do not depend on the
+//! progress. A change loads the vectors of its points before it is written, because the store then no longer has them.
+
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use quiver_core::index::{CodeBuffer, Column, DenseIndex, Slots, VectorSource};
+use quiver_model::{PointId, Slot, Vector, VectorName};
+use quiver_storage::{ShardStore, StorageError};
+
+use crate::Shard;
+
+/// One step of the scan reads about this many bytes.
+const STEP_BYTES: usize = 2 << 20;
+/// One step after the scan looks up this many vectors.
+const STEP_SLOTS: usize = 1_024;
+
+/// The progress of the loading.
+#[derive(Default)]
+pub(crate) struct Loading {
+    /// A thread holds this lock while it reads, but not while it quantizes what it has read.
+    scan: Mutex<Scan>,
+    /// Why the first vector that could not be read has failed.
+    failure: Arc<OnceLock<StorageError>>,
+}
+
+#[derive(Default)]
+struct Scan {
+    /// The next point, or `None` for the first one.
+    from: Option<PointId>,
+    has_ended: bool,
+}
+
+impl Loading {
+    /// Returns the source for the column with this stored name.
+    pub(crate) fn source(&self, store: &ShardStore, slots: &Arc<Slots>, stored: &str) -> VectorSource {
+        let (store, slots, stored) = (store.clone(), Arc::clone(slots), stored.to_owned());
+        let failure = Arc::clone(&self.failure);
+        Box::new(move |slot| match store.vector(&slots.get(slot)?.0, &stored) {
+            Ok(Some(Vector::Dense(values))) => Some(values),
+            // The vector has been dropped, or the shard has been removed.
+            Ok(_) => None,
+            Err(error) => {
+                failure.get_or_init(|| error);
+                None
+            }
+        })
+    }
+}
+
+impl Shard {
+    /// Returns the number of vectors that are not in memory yet.
+    #[doc(hidden)]
+    pub fn unloaded_vector_count(&self) -> usize {
+        self.columns.read().values().filter_map(Column::dense).map(|index| index.deferred_len()).sum()
+    }
+
+    /// Returns why a vector could not be loaded. Requests for such a vector go to the store, and searches may miss it.
+    #[doc(hidden)]
+    pub fn loading_failure(&self) -> Option<&StorageError> {
+        self.maintenance.loading.failure.get()
+    }
+
+    /// Loads some vectors on the calling thread. It returns false if all of them were loaded before.
+    #[doc(hidden)]
+    pub fn load_vectors(&self) -> bool {
+        let indexes = self.loading_indexes();
+        let Some((_, first)) = indexes.first() else { return false };
+        let _pin = self.slots.pin();
+        let Some(vectors) = self.scan_vectors() else {
+            // The scan has met corrupted data, or another thread is about to supply the last vectors.
+            first.load_deferred(&first.deferred_slots().iter().take(STEP_SLOTS).collect::<Vec<_>>());
+            return true;
+        };
+        let mut buffer = CodeBuffer::default();
+        for (id, stored, vector) in vectors {
+            if let Some(((_, index), location)) =
+                indexes.iter().find(|(name, _)| *name == stored).zip(self.location_of(&id))
+            {
+                index.supply_deferred(location.slot, &vector, &mut buffer);
+            }
+        }
+        true
+    }
+
+    /// Fails if a vector cannot be read.
+    pub(crate) fn load_all_vectors(&self) -> Result<(), StorageError> {
+        while self.loading_failure().is_none() && self.load_vectors() {}
+        self.loading_failure().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Loads the vectors of these slots, which are about to change in the store.
+    pub(crate) fn load_vectors_of(&self, slots: impl Iterator<Item = Slot>) {
+        let indexes = self.loading_indexes();
+        if !indexes.is_empty() {
+            let slots: Vec<Slot> = slots.collect();
+            indexes.iter().for_each(|(_, index)| index.load_deferred(&slots));
+        }
+    }
+
+    /// Returns the indexes that lack vectors, with their stored names.
+    fn loading_indexes(&self) -> Vec<(VectorName, Arc<DenseIndex>)> {
+        let columns = self.columns.read();
+        let dense = columns.iter().filter_map(|(stored, column)| Some((stored, column.dense()?)));
+        dense
+            .filter(|(_, index)| index.deferred_len() > 0)
+            .map(|(stored, index)| (stored.clone(), Arc::clone(index)))
+            .collect()
+    }
+
+    /// Reads the next dense vectors from the store. It returns `None` once the scan has ended.
+    fn scan_vectors(&self) -> Option<Vec<(PointId, VectorName, Vec<f32>)>> {
+        let mut scan = self.maintenance.loading.scan.lock();
+        if std::mem::replace(&mut scan.has_ended, true) {
+            return None;
+        }
+        let (view, mut vectors, mut bytes) = (self.store.view().uncached(), Vec::new(), 0);
+        // The lookups after the scan report an error.
+        for (id, stored, vector) in view.iter_vectors(scan.from.clone()).map_while(Result::ok) {
+            if bytes >= STEP_BYTES && scan.from.as_ref() != Some(&id) {
+                *scan = Scan { from: Some(id), has_ended: false };
+                break;
+            }
+            // Every other vector counts a little, so that a step is short even if it finds no dense ones.
+            bytes += vector.as_dense().map_or(0, size_of_val) + size_of::<Vector>();
+            if let Vector::Dense(values) = vector {
+                vectors.push((id, stored, values));
+            }
+        }
+        Some(vectors)
+    }
+}
