@@ -11,6 +11,7 @@ use quiver_model::{PointId, ShardId};
 use quiver_peer::PeerClients;
 use quiver_raft::{Group, NoRoom, Peer};
 use quiver_runtime::timing::META_LEASE;
+use quiver_shard::GraphPart;
 use serde::{Deserialize, Serialize};
 
 use crate::health::has_quorum;
@@ -72,6 +73,10 @@ pub enum PeerRequest {
     },
     /// Answered once the replica's searches can bear a write of this size, with whether there are any. Earlier versions refuse this.
     PaceWrite { shard: ShardId, bytes: usize },
+    /// Answered by the versions that read snapshots with graphs.
+    ReadsGraphs,
+    /// Answered once the replica has applied all acknowledged writes and taken this part. Earlier versions refuse this.
+    Graph { shard: ShardId, meta_index: u64, part: GraphPart },
 }
 
 /// Copies a `Vec<u8>` at once. By default, serde handles each byte separately.

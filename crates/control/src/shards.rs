@@ -9,9 +9,10 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use quiver_cluster::{Collection, ShardPlace};
 use quiver_model::ShardId;
+use quiver_model::collection::CollectionName;
 use quiver_model::field_index::FieldIndexKind;
 use quiver_raft::Group;
-use quiver_shard::{Replica, Shard};
+use quiver_shard::{GraphPart, Replica, Shard};
 use tokio::sync::Notify;
 
 use crate::Error;
@@ -108,6 +109,23 @@ impl RunningShard {
     /// Notes that the replica has been configured for this version of its collection.
     pub(crate) fn set_known_collection(&self, collection: &Arc<Collection>) {
         self.known_collection.store(Arc::clone(collection));
+        self.end_recovery();
+    }
+
+    /// Takes a part of the graphs of a snapshot that is being recovered into this shard. It blocks while the graphs are adopted.
+    pub fn receive_graph(&self, part: GraphPart) -> Result<(), Error> {
+        let linked = self.shard().receive_graph(part);
+        self.end_recovery();
+        self.unsaved.fetch_add(linked.as_ref().map_or(0, |linked| *linked as u64), Ordering::AcqRel);
+        self.replica.signal_change();
+        Ok(linked.map(drop)?)
+    }
+
+    /// Once a collection is in use, its shards must not wait for graphs, even if the last part was lost.
+    fn end_recovery(&self) {
+        if !CollectionName::is_restoring(&self.known_collection.load().name) && self.shard().stop_receiving_graphs() {
+            self.replica.signal_change();
+        }
     }
 
     /// Whether the replica has been configured for every vector and field index of the collection. Until then searches by the

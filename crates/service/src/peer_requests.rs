@@ -59,7 +59,7 @@ impl Parts {
         let _call = self.engine.control.gate.enter().map_err(|error| error.to_string())?;
         let until = Instant::now() + within;
         match decode(request)? {
-            PeerRequest::IsAfterFirstVersion => Ok(Vec::new()),
+            PeerRequest::IsAfterFirstVersion | PeerRequest::ReadsGraphs => Ok(Vec::new()),
             PeerRequest::DataFormat => Ok(encode(&DATA_FORMAT)),
             PeerRequest::Clock => Ok(encode(&own_time())),
             PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),
@@ -103,6 +103,10 @@ impl Parts {
             }
             PeerRequest::PaceWrite { shard, bytes } => {
                 Ok(encode(&self.engine.control.pace_for_peer(shard, bytes, until).await))
+            }
+            PeerRequest::Graph { shard, meta_index, part } => {
+                self.snapshots.receive_graph(shard, meta_index, part).await.map_err(|error| error.to_string())?;
+                Ok(encode(&()))
             }
             PeerRequest::Digests { shard, at_least, from, version } => {
                 Ok(encode(&self.scrubber.digests(shard, at_least, from, &version).await?))

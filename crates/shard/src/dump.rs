@@ -16,8 +16,8 @@ const POINTS_PER_STOP_CHECK: usize = 256;
 /// Heads, payloads and vectors come from one view of the store, and no entry was being applied when that was made, so the
 /// points are as of one log index.
 pub struct PointsView<'a> {
-    shard: &'a Shard,
-    view: ReadView<'a>,
+    pub(crate) shard: &'a Shard,
+    pub(crate) view: ReadView<'a>,
     /// Stored names of the vectors to be read.
     names: BTreeSet<VectorName>,
 }

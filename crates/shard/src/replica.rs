@@ -123,7 +123,7 @@ impl Replica {
     /// As [`Shard::apply`].
     pub fn apply(&self, entries: &[Entry<'_>], position: &[u8]) -> Result<Vec<Outcome>, StorageError> {
         let outcomes = self.shard().apply(entries, position)?;
-        self.changed();
+        self.signal_change();
         Ok(outcomes)
     }
 
@@ -140,7 +140,9 @@ impl Replica {
         self.shard().set_automation(&Automation { limits: Arc::clone(limits), wake_index_threads: None });
     }
 
-    fn changed(&self) {
+    /// Tells the owner that there may be index work.
+    #[doc(hidden)]
+    pub fn signal_change(&self) {
         (self.on_change)();
     }
 
@@ -148,7 +150,7 @@ impl Replica {
     pub fn reconfigure(&self, new: ShardSettings) -> Result<(), StorageError> {
         let mut settings = self.settings.lock();
         if apply_settings(&self.shard(), &settings, &new)? {
-            self.changed();
+            self.signal_change();
         }
         *settings = new;
         Ok(())
@@ -198,7 +200,7 @@ impl Replica {
         self.current.store(Arc::new(new));
         *self.replaced.lock() = Arc::downgrade(&old);
         remove_checkpoints(&settings.index_dir, !store.is_second_copy());
-        self.changed();
+        self.signal_change();
         Ok(())
     }
 

@@ -13,6 +13,7 @@
 //! | `maintenance.field_builder` | stored points are added to a new field index |
 //! | `maintenance.sweep` | dropped vectors are removed, or a drop is published |
 //! | `maintenance.conversions` | a conversion to an IVF index is looked up, started or reported |
+//! | `maintenance.received_rows` | a part of the graph of another shard is taken |
 //! | `fields` | field indexes are read or changed |
 //! | `sampling.is_restored` | the saved `ef` is loaded, which happens once |
 //! | `columns` | a column is looked up, used or replaced |
@@ -42,6 +43,7 @@ use crate::automatic::{Automation, Demand};
 use crate::convert::Conversions;
 use crate::coverage::Exact;
 use crate::dropped::{Dropped, Sweep};
+use crate::graphs::ReceivedRows;
 use crate::loading::Loading;
 use crate::lost::LostPoints;
 use crate::read_cache::ShardCache;
@@ -83,6 +85,7 @@ pub(crate) struct Maintenance {
     /// The fields that filters have read from payloads, most recent first.
     pub(crate) demands: Mutex<Vec<Demand>>,
     pub(crate) loading: Loading,
+    pub(crate) received_rows: Mutex<ReceivedRows>,
     pub(crate) sweep: Mutex<Sweep>,
     pub(crate) conversions: Mutex<Conversions>,
     /// Whether points are being moved to lower slots. It changes only under `writer`.

@@ -44,7 +44,7 @@ impl Backups {
             backups.archiving()?.note_put_back(count);
             moment.read(&then, (0, total), &mut |item| {
                 match item {
-                    Item::Collection(_) => {}
+                    Item::Collection(_) | Item::Graph(_) => {}
                     Item::Shard(at) => key = then.shards.get(at).and_then(|shard| then.place(*shard)?.key),
                     Item::Points(command) => {
                         let mut points =

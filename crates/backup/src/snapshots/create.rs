@@ -29,6 +29,7 @@ pub(super) struct Source {
     routes: Vec<(CollectionRoute, Vec<usize>)>,
     /// The first of these shards, if it was fetched from another node already.
     first: Option<Part>,
+    has_graphs: bool,
 }
 
 impl Source {
@@ -36,7 +37,10 @@ impl Source {
     pub(super) fn write<W: Write>(mut self, out: W) -> Result<Written<W>, SnapshotError> {
         let routes = std::mem::take(&mut self.routes);
         let headers: Vec<_> = routes.iter().map(|(route, _)| CollectionHeader::new(&route.collection)).collect();
-        let mut writer = Writer::new(out, &self.contents, &headers, self.snapshots.engine.control.has_data_format_2())?;
+        let mut writer = match self.has_graphs {
+            true => Writer::with_graphs(out, &self.contents)?,
+            false => Writer::new(out, &self.contents, &headers, self.snapshots.engine.control.has_data_format_2())?,
+        };
         for ((route, places), header) in routes.into_iter().zip(&headers) {
             writer.collection(header)?;
             let stored = route.collection.config.stored_names();
@@ -52,7 +56,7 @@ impl Source {
                     ShardRoute::Remote(shard) => {
                         let part = match self.first.take() {
                             Some(part) => part,
-                            None => self.runtime.block_on(self.snapshots.fetch_part(&route, shard))?,
+                            None => self.runtime.block_on(self.snapshots.fetch_part(&route, shard, self.has_graphs))?,
                         };
                         writer.points_in(part.open()?)?;
                     }
@@ -67,7 +71,7 @@ impl Source {
     async fn fetch_first(&mut self) -> Result<(), Error> {
         let first = self.routes.first().and_then(|(route, places)| Some((route, route.shards.get(*places.first()?)?)));
         if let Some((route, ShardRoute::Remote(shard))) = first {
-            self.first = Some(self.snapshots.fetch_part(route, shard).await?);
+            self.first = Some(self.snapshots.fetch_part(route, shard, self.has_graphs).await?);
         }
         Ok(())
     }
@@ -154,7 +158,12 @@ impl Snapshots {
                 (Contents::Node { aliases }, routes)
             }
         };
-        Ok(Source { snapshots: self.clone(), runtime: Handle::current(), contents, routes, first: None })
+        let mut shards = Vec::new();
+        for (route, places) in &routes {
+            shards.extend(places.iter().filter_map(|place| route.shards.get(*place)));
+        }
+        let has_graphs = self.carries_graphs(&shards).await;
+        Ok(Source { snapshots: self.clone(), runtime: Handle::current(), contents, routes, first: None, has_graphs })
     }
 
     /// The collection of a shard, after a read barrier of that shard, and its position there. The others may have no leader, or be

@@ -6,6 +6,7 @@
 //! 1. the kind of snapshot ([`Contents`], JSON); a partial one of a shard says which ranges of ids it has;
 //! 2. per collection: its name, configuration and shards ([`CollectionHeader`], JSON);
 //! 3. per shard of it: its position in that list (4 bytes), then its points as upserts, encoded as in a shard's log;
+//!    in format 6, the parts of its graphs ([`GraphPart`], postcard) come before and after the points;
 //! 4. at the end the number of points (8 bytes). A file without it is truncated; data after it are an error.
 //!
 //! A shard on another node is sent as a *part*: the same first 8 bytes, its blocks of points, and the number of points. Its
@@ -14,7 +15,7 @@
 //! Headers are JSON. In files of format 2 settings are as the first version has them (`cluster::format1`), in files of
 //! format 3, which are written only if that lacks a setting, as in the `meta` group's state. Format 4 is 3 with the points
 //! of data format 2, whose ids may be texts. Format 5 is 4 with `require_tenant_filter` in the strict mode of a collection: earlier
-//! versions refuse such a file, instead of recovering the collection without its restriction.
+//! versions refuse such a file, instead of recovering the collection without its restriction. Format 6 is 5 with graphs.
 //!
 //! Files are not trusted: all that [`Reader`] returns is checked against its collection, including the shard that each id
 //! belongs to.
@@ -38,7 +39,7 @@ use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
 use quiver_model::vector::split_stored_name;
 use quiver_model::write::UpsertMode;
 use quiver_model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
-use quiver_shard::{Shard, decode_plain_upsert, encode_command};
+use quiver_shard::{GraphPart, PointsView, Shard, decode_plain_upsert, encode_command};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -51,12 +52,14 @@ const FORMAT_2: u8 = 2;
 const FORMAT_3: u8 = 3;
 const FORMAT_4: u8 = 4;
 const FORMAT_5: u8 = 5;
+const FORMAT_6: u8 = 6;
 
 const KIND_CONTENTS: u8 = 1;
 const KIND_POINTS: u8 = 2;
 const KIND_END: u8 = 3;
 const KIND_COLLECTION: u8 = 4;
 const KIND_SHARD: u8 = 5;
+const KIND_GRAPH: u8 = 6;
 
 /// Points per block, and their bytes unless a single one is larger, which has no limit: each change may add to its payload. A block
 /// becomes a log entry at the recovery, behind which others wait.
@@ -272,14 +275,22 @@ impl<W: Write> Writer<W> {
             true => FORMAT_2,
             false => FORMAT_3,
         };
-        let mut writer = Writer::begin(out, format)?;
-        write_block(&mut writer.out, KIND_CONTENTS, &[&json(contents)?])?;
-        Ok(writer)
+        Writer::begin(out, format)?.with_contents(contents)
+    }
+
+    /// Like [`Writer::new`], for a snapshot that also has the graphs of its shards.
+    pub(super) fn with_graphs(out: W, contents: &Contents) -> Result<Writer<W>, SnapshotError> {
+        Writer::begin(out, FORMAT_6)?.with_contents(contents)
+    }
+
+    fn with_contents(mut self, contents: &Contents) -> Result<Writer<W>, SnapshotError> {
+        write_block(&mut self.out, KIND_CONTENTS, &[&json(contents)?])?;
+        Ok(self)
     }
 
     /// Begins a part: the points of one shard, for a snapshot that another node makes.
-    pub(super) fn part(out: W) -> Result<Writer<W>, SnapshotError> {
-        Writer::begin(out, FORMAT_2)
+    pub(super) fn part(out: W, has_graphs: bool) -> Result<Writer<W>, SnapshotError> {
+        Writer::begin(out, if has_graphs { FORMAT_6 } else { FORMAT_2 })
     }
 
     fn begin(out: W, format: u8) -> Result<Writer<W>, SnapshotError> {
@@ -302,7 +313,18 @@ impl<W: Write> Writer<W> {
 
     /// Writes the points of a shard from a read view. `stored`: the stored names of the collection's vectors.
     pub(super) fn points_of(&mut self, shard: &Shard, stored: &BTreeSet<VectorName>) -> Result<(), SnapshotError> {
-        blocks_of(shard, stored, &mut |command, point_count| self.points(&command, point_count))
+        let view = shard.points_view(stored);
+        let names = if self.format == FORMAT_6 { shard.graph_names() } else { Vec::new() };
+        if !names.is_empty() {
+            self.graph(&GraphPart::Begin { names: names.clone() })?;
+        }
+        blocks_in(&view, &mut |command, point_count| self.points(&command, point_count))?;
+        if names.is_empty() { Ok(()) } else { view.read_graphs(&names, &mut |part| self.graph(&part)) }
+    }
+
+    fn graph(&mut self, part: &GraphPart) -> Result<(), SnapshotError> {
+        let content = postcard::to_extend(part, Vec::new()).map_err(io::Error::other)?;
+        Ok(write_block(&mut self.out, KIND_GRAPH, &[&content])?)
     }
 
     /// Writes points, as [`Upserts`] puts them together.
@@ -311,9 +333,10 @@ impl<W: Write> Writer<W> {
         Ok(write_block(&mut self.out, KIND_POINTS, &[command])?)
     }
 
-    /// Copies the points of a part.
+    /// Copies the points and the graphs of a part.
     pub(super) fn points_in(&mut self, part: impl Read) -> Result<(), SnapshotError> {
-        self.point_count += read_part(part, |points| Ok(write_block(&mut self.out, KIND_POINTS, &[points])?))?;
+        self.point_count +=
+            read_blocks_of_part(part, |kind, content| Ok(write_block(&mut self.out, kind, &[content])?))?;
         Ok(())
     }
 
@@ -332,8 +355,15 @@ pub fn blocks_of(
     stored: &BTreeSet<VectorName>,
     show: &mut dyn FnMut(Vec<u8>, u64) -> Result<(), SnapshotError>,
 ) -> Result<(), SnapshotError> {
+    blocks_in(&shard.points_view(stored), show)
+}
+
+fn blocks_in(
+    view: &PointsView<'_>,
+    show: &mut dyn FnMut(Vec<u8>, u64) -> Result<(), SnapshotError>,
+) -> Result<(), SnapshotError> {
     let mut upserts = Upserts::new(show);
-    shard.dump::<SnapshotError>(stored, &Stop::default(), &mut |mut point| {
+    view.read::<SnapshotError>((None, None), &Stop::default(), &mut |mut point| {
         point.vectors = plain_names(point.vectors);
         upserts.push(point)
     })?;
@@ -393,6 +423,8 @@ pub enum Item {
     Shard(usize),
     /// Points of the shard, as a command for its log.
     Points(Vec<u8>),
+    /// A part of the shard's graphs. Only the shard can tell whether it fits.
+    Graph(GraphPart),
 }
 
 /// Reads a snapshot, and returns only items that [`Writer`] could have written.
@@ -409,15 +441,23 @@ pub struct Reader<R> {
     last: Option<PointId>,
 }
 
-/// Passes the blocks of a part to `show`; returns the number of points. Fails if the part is incomplete.
+/// Passes the blocks of points in a part to `show`; returns the number of points. Fails if the part is incomplete.
 pub(super) fn read_part(
-    mut input: impl Read,
+    input: impl Read,
     mut show: impl FnMut(&[u8]) -> Result<(), SnapshotError>,
+) -> Result<u64, SnapshotError> {
+    read_blocks_of_part(input, |kind, content| if kind == KIND_POINTS { show(content) } else { Ok(()) })
+}
+
+/// Like [`read_part`], but passes on all blocks with their kinds.
+fn read_blocks_of_part(
+    mut input: impl Read,
+    mut show: impl FnMut(u8, &[u8]) -> Result<(), SnapshotError>,
 ) -> Result<u64, SnapshotError> {
     read_start(&mut input)?;
     loop {
         match read_block(&mut input)? {
-            (KIND_POINTS, points) => show(&points)?,
+            (kind @ (KIND_POINTS | KIND_GRAPH), content) => show(kind, &content)?,
             (KIND_END, count) => {
                 let count = <[u8; 8]>::try_from(count.as_slice());
                 return count.map(u64::from_le_bytes).map_err(|_| SnapshotError::Damaged("the end is not readable"));
@@ -432,7 +472,7 @@ fn read_start(input: &mut impl Read) -> Result<u8, SnapshotError> {
     let mut start = [0; 8];
     input.read_exact(&mut start).map_err(cut_off)?;
     match start.split_last() {
-        Some((&format @ (FORMAT_2..=FORMAT_5), magic)) if magic == MAGIC => Ok(format),
+        Some((&format @ (FORMAT_2..=FORMAT_6), magic)) if magic == MAGIC => Ok(format),
         Some((&format, magic)) if magic == MAGIC => Err(SnapshotError::Format { found: format }),
         _ => Err(SnapshotError::Damaged("it does not begin as one of Quiver's; those of Qdrant are not read")),
     }
@@ -462,6 +502,11 @@ impl<R: Read> Reader<R> {
             KIND_POINTS => {
                 self.check_points(&content)?;
                 Ok(Some(Item::Points(content)))
+            }
+            KIND_GRAPH if self.format >= FORMAT_6 && self.place.is_some() => {
+                let part =
+                    postcard::from_bytes(&content).map_err(|_| SnapshotError::Damaged("a graph is not readable"))?;
+                Ok(Some(Item::Graph(part)))
             }
             KIND_END => self.end(&content).map(|()| None),
             _ => Err(SnapshotError::Damaged("a block of unknown kind")),

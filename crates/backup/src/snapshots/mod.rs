@@ -2,8 +2,8 @@
 //! "Snapshots".
 //!
 //! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `s3`, `s3_settings`, `create`,
-//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`. Of partial snapshots: `ranges`,
-//! `one_shard`, `partial`, `merge`.
+//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `graphs`. Of partial snapshots:
+//! `ranges`, `one_shard`, `partial`, `merge`.
 //!
 //! Invariants:
 //! - A snapshot has each shard at one log index; writes continue while it is made.
@@ -14,12 +14,13 @@
 //!   `meta` group replaces the old collection, or one shard of it. Until then the old one answers. The temporary collection of
 //!   an interrupted recovery is deleted at the next start. Only a partial snapshot is recovered in place (`merge`).
 //! - The use of memory does not depend on the size of a snapshot: it passes in blocks through short queues. Only the parts of
-//!   an upload to a bucket grow, after the first 156 GiB.
+//!   an upload to a bucket grow, after the first 156 GiB, and the graph of one shard is held until it is complete.
 //! - Any node can make and recover any snapshot. In a folder a snapshot belongs to the node that made it, and is listed,
 //!   downloaded and deleted there; a bucket is shared by all nodes.
 
 pub mod create;
 pub mod format;
+mod graphs;
 mod merge;
 mod one_shard;
 mod partial;
@@ -95,7 +96,7 @@ pub enum SnapshotError {
     Bucket(#[from] object_store::Error),
     #[error("the file is no snapshot, or damaged: {0}")]
     Damaged(&'static str),
-    #[error("the snapshot has format {found}; this version reads formats 2 to 5")]
+    #[error("the snapshot has format {found}; this version reads formats 2 to 6")]
     Format { found: u8 },
     #[error("the snapshot is damaged: the vectors of point {id} do not fit its collection")]
     Vectors { id: PointId },

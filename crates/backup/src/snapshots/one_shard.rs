@@ -43,7 +43,7 @@ impl Snapshots {
         let shard_route = route.shards.get(place).ok_or(Error::ShardNotFound { number })?;
         let points = match shard_route {
             ShardRoute::Local(running) => Points::Here(Arc::clone(running)),
-            ShardRoute::Remote(shard) => Points::Fetched(self.fetch_part(&route, shard).await?),
+            ShardRoute::Remote(shard) => Points::Fetched(self.fetch_part(&route, shard, false).await?),
         };
         Ok(OneShard { place, id: shard_route.id(), points, route })
     }

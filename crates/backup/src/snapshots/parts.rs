@@ -34,7 +34,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 const ROUNDS_MAX: u32 = 5;
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A request for a part.
+/// A request for a part. It is followed by whether graphs are wanted, which earlier releases neither send nor read.
 #[derive(Serialize, Deserialize)]
 struct PartRequest {
     shard: ShardId,
@@ -56,17 +56,23 @@ enum PartFailure {
 
 impl Snapshots {
     /// Fetches a shard of `route` from other nodes. Tries one replica after the other.
-    pub(super) async fn fetch_part(&self, route: &CollectionRoute, shard: &RemoteShard) -> Result<Part, Error> {
+    pub(super) async fn fetch_part(
+        &self,
+        route: &CollectionRoute,
+        shard: &RemoteShard,
+        has_graphs: bool,
+    ) -> Result<Part, Error> {
         let unavailable =
             |why: String| Error::Unavailable { why: format!("shard {} on other nodes: {why}", shard.number) };
         let clients =
             self.engine.control.clients().ok_or_else(|| unavailable("this node belongs to no cluster".to_owned()))?;
-        let request = encode(&PartRequest {
+        let request = PartRequest {
             shard: shard.id,
             at_least: shard.at_least.load(std::sync::atomic::Ordering::Acquire),
             meta_index: self.engine.control.meta_group.applied_index(),
             names: route.collection.config.stored_names(),
-        });
+        };
+        let request = encode(&(request, has_graphs));
         let mut last = "no replica is known".to_owned();
         for round in 0..ROUNDS_MAX {
             if round > 0 {
@@ -113,7 +119,8 @@ impl Snapshots {
 
     /// Sends a shard to another node that makes a snapshot, in chunks.
     pub async fn send_part(&self, request: &[u8], within: Duration) -> Result<AnswerStream, String> {
-        let PartRequest { shard, at_least, meta_index, names } = decode(request)?;
+        let decoded = decode(request).or_else(|_| decode(request).map(|request| (request, false)));
+        let (PartRequest { shard, at_least, meta_index, names }, has_graphs) = decoded?;
         let begin = async {
             let _call = self.engine.control.gate.enter()?;
             self.engine.control.catch_up_to(meta_index).await?;
@@ -129,7 +136,7 @@ impl Snapshots {
         let begun = tokio::time::timeout(within, begin).await;
         let (replica, permit) = begun.map_err(|_| "too many shards are being sent for snapshots".to_owned())??;
         let pieces = streamed(move |out| {
-            let mut writer = Writer::part(out)?;
+            let mut writer = Writer::part(out, has_graphs)?;
             writer.points_of(&replica.shard(), &names)?;
             // A shard that was removed meanwhile reads as empty.
             replica.check_not_removed().map_err(Error::from)?;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::TryStreamExt;
+use futures::stream::FuturesUnordered;
 use quiver_cluster::{Collection, MetaCommand, MetaState, NodeId, ShardPlace};
 use quiver_control::{COMMAND_BYTES_MAX, ShardRoute, own_time};
 use quiver_engine::Error;
@@ -33,6 +35,8 @@ use crate::Snapshots;
 
 /// Pause before a refused proposal is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
+/// Blocks that are proposed at once, so that they share syncs of the log. Their order does not matter, as no two have the same point.
+const PROPOSALS_MAX: usize = 4;
 /// Bytes read from a file at once.
 pub(super) const READ_BYTES: usize = 1 << 20;
 
@@ -419,7 +423,13 @@ impl Snapshots {
         let mut routes = routes.into_iter();
         let mut collection: Option<(CollectionRoute, Vec<ShardPlace>)> = None;
         let mut shard: Option<ShardRoute> = None;
+        let (mut proposals, mut graph_nodes) = (FuturesUnordered::new(), Vec::new());
         while let Some(item) = items.recv().await {
+            // All other items need the preceding points to be applied.
+            let in_flight_max = if matches!(item, Item::Points(_)) { PROPOSALS_MAX - 1 } else { 0 };
+            while proposals.len() > in_flight_max {
+                proposals.try_next().await?;
+            }
             match item {
                 Item::Collection(header) => {
                     collection = Some((routes.next().ok_or_else(changed)?, header.places().collect()));
@@ -429,16 +439,21 @@ impl Snapshots {
                     let (route, places) = collection.as_ref().ok_or_else(changed)?;
                     let place = places.get(at).ok_or_else(changed)?;
                     let found = route.shards.iter().find(|shard_route| shard_route.place() == place);
-                    shard = Some(found.ok_or_else(changed)?.clone());
+                    graph_nodes = self.replica_nodes(shard.insert(found.ok_or_else(changed)?.clone()).id());
+                }
+                Item::Graph(part) => {
+                    self.send_graph(shard.as_ref().ok_or_else(changed)?.id(), &mut graph_nodes, part).await
                 }
                 Item::Points(command) => {
                     let shard = shard.as_ref().ok_or_else(changed)?;
                     let (route, _) = collection.as_ref().ok_or_else(changed)?;
                     let command = named_for_log(&route.collection.config, command).ok_or_else(changed)?;
-                    self.propose_until_applied(route, shard.id(), command).await?;
+                    let (route, id) = (route.clone(), shard.id());
+                    proposals.push(async move { self.propose_until_applied(&route, id, command).await });
                 }
             }
         }
+        while proposals.try_next().await?.is_some() {}
         joined(reading.await)
     }
 

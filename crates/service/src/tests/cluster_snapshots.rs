@@ -15,7 +15,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::cluster::open;
-use super::snapshots::{files_below, of, shard_of, shards_in};
+use super::snapshots::{files_below, local_graph, of, shard_of, shards_in};
 use super::{READ, WAIT, config, name_of, num, payload, point, upsert};
 use crate::{Error, NewShardKey, Scope, Service};
 
@@ -100,6 +100,33 @@ async fn upload(service: &Service, path: &std::path::Path) -> SnapshotSource {
         receiving.write(chunk.to_vec()).await.unwrap();
     }
     receiving.into()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_replica_of_a_recovered_collection_has_the_graph_of_a_source_on_another_node() {
+    let nodes = Nodes::with(1, 2, Vec::new()).await;
+    // In descending order, so that a graph that is built from the snapshot would differ.
+    for first in (0..2_400).step_by(600).rev() {
+        let points = (first..first + 600).map(|id| point(id, &[(id as f32).sin(), (id as f32 * 0.37).cos()]));
+        nodes.services[0].write("c", upsert(points.collect()), WAIT).await.unwrap();
+    }
+    let mut sources = Vec::new();
+    for service in &nodes.services {
+        // This waits for the last write.
+        service.count("c", None, READ).await.unwrap();
+        sources.push(local_graph(service, "c").await);
+    }
+    let asked = sources.iter().position(Option::is_none).unwrap();
+    let made = nodes.services[asked].create_snapshot(&of("c")).await.unwrap();
+    let source = upload(&nodes.services[asked], &nodes.snapshots(asked).join("c").join(made.name)).await;
+    nodes.services[asked].recover_collection(name_of("copy"), source, None).await.unwrap();
+    let mut copies = Vec::new();
+    for service in &nodes.services {
+        copies.extend(local_graph(service, "copy").await);
+    }
+    assert!(copies.len() == 2 && copies[0] == copies[1] && copies[0].len() == 2_400);
+    assert!(sources.iter().flatten().any(|source| *source == copies[0]));
+    nodes.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

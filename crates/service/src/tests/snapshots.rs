@@ -21,7 +21,7 @@ use quiver_model::collection::{
 };
 use quiver_model::query::ScrollRequest;
 use quiver_model::{Metric, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp, Vector, VectorSelector};
-use quiver_shard::decode_plain_upsert;
+use quiver_shard::{GraphPart, decode_plain_upsert};
 use serde_json::json;
 
 use super::{
@@ -104,7 +104,7 @@ pub(super) fn shards_in(path: &Path) -> Vec<(usize, Vec<Point>)> {
     let mut shards: Vec<(usize, Vec<Point>)> = Vec::new();
     while let Some(item) = reader.next_item().unwrap() {
         match item {
-            Item::Collection(_) => {}
+            Item::Collection(_) | Item::Graph(_) => {}
             Item::Shard(place) => shards.push((place, Vec::new())),
             Item::Points(command) => shards.last_mut().unwrap().1.extend(decode_plain_upsert(&command).unwrap()),
         }
@@ -137,6 +137,43 @@ async fn a_recovered_collection_has_the_points_of_the_snapshot() {
         assert_eq!(records[0].payload, Some(payload(json!({"n": 7}))));
         assert_eq!(fixture.parts(), Vec::<PathBuf>::new());
     }
+}
+
+/// The neighbors of each point in this node's replica of a collection with one shard, once all of its vectors are linked.
+pub(super) async fn local_graph(service: &Service, collection: &str) -> Option<Vec<BTreeSet<u32>>> {
+    let id = service.engine.collection_now(collection).await.unwrap().shards[0];
+    let shard = service.engine.control.opened(id).await?.shard();
+    while shard.status().indexed_vector_count < shard.point_count() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let mut rows = Vec::new();
+    let mut keep = |part| {
+        if let GraphPart::Rows { degree, cells, .. } = part {
+            rows.extend(cells.chunks(degree as usize).map(|row| row.iter().copied().collect::<BTreeSet<u32>>()));
+        }
+        Ok::<_, SnapshotError>(())
+    };
+    shard.points_view(&BTreeSet::new()).read_graphs(&[String::new()], &mut keep).unwrap();
+    Some(rows)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_of_format_6_is_recovered_with_its_graph() {
+    let fixture = Fixture::new().await;
+    let bytes =
+        std::fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/compat/format-6.snapshot")).unwrap();
+    let (mut reader, mut saved) = (Reader::new(bytes.as_slice()).unwrap(), Vec::new());
+    while let Some(item) = reader.next_item().unwrap() {
+        if let Item::Graph(GraphPart::Rows { degree, cells, .. }) = item {
+            saved.extend(cells.chunks(degree as usize).map(|row| row.iter().copied().collect::<BTreeSet<u32>>()));
+        }
+    }
+    fixture.service.recover_collection(name_of("c"), fixture.send(&bytes).await, None).await.unwrap();
+    assert_eq!((fixture.count("c").await, saved.len()), (2_000, 2_000));
+    assert!(local_graph(&fixture.service, "c").await == Some(saved));
+    // The collection links new points.
+    fixture.upsert(points(5_000..5_010)).await;
+    assert_eq!(local_graph(&fixture.service, "c").await.unwrap().len(), 2_010);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,9 +271,9 @@ async fn a_damaged_snapshot_changes_nothing() {
         assert!(is_damage(recover(&[&whole[..], b"more"].concat()).await), "bytes after the end");
         assert!(is_damage(recover(&[&whole[..], &whole[..]].concat()).await), "twice");
         let mut newer = whole.clone();
-        newer[7] = 6;
+        newer[7] = 7;
         let Err(Error::SnapshotDamaged { why }) = recover(&newer).await else { panic!("a newer format was read") };
-        assert_eq!(why, "the snapshot has format 6; this version reads formats 2 to 5");
+        assert_eq!(why, "the snapshot has format 7; this version reads formats 2 to 6");
         // A length of almost 4 GiB is refused without allocating.
         let mut long = whole.clone();
         long[9..13].copy_from_slice(&u32::MAX.to_le_bytes());

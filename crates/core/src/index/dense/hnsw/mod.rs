@@ -1,9 +1,10 @@
 //! Searches and builds the HNSW [graph](crate::index::graph) of an index.
 //!
 //! `walk` is the beam search, `filtered_walk` restricts it to a filter, and `insert` links new vectors. `bulk` and `partitions` find
-//! the candidates for many insertions at once. The other modules preserve recall on hard data: `relative` handles widely differing
-//! lengths, and `crowds` and `outposts` handle near-duplicates.
+//! the candidates for many insertions at once, and `adopt` takes the links of another graph. The other modules preserve recall on hard
+//! data: `relative` handles widely differing lengths, and `crowds` and `outposts` handle near-duplicates.
 
+mod adopt;
 mod bulk;
 mod crowds;
 mod filtered_walk;

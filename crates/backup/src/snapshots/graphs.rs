@@ -1,0 +1,86 @@
+//! Decides whether a snapshot carries HNSW graphs, and hands them to the replicas that recover it.
+//!
+//! Graphs are the only indexes in a snapshot. They take most of the time to build, and a forged one can only lower the recall. Forged
+//! posting lists or payload indexes would change results, and checking them costs as much as building them.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use quiver_control::{PeerRequest, ShardRoute, ask, encode, holders};
+use quiver_engine::Error;
+use quiver_model::ShardId;
+use quiver_raft::Peer;
+use quiver_runtime::task;
+use quiver_shard::GraphPart;
+
+use super::joined;
+use crate::Snapshots;
+
+/// How long another node may take to say that it reads graphs.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a replica may take for a part, and for the last one, with which it adopts the graphs.
+const PART_TIMEOUT: Duration = Duration::from_secs(30);
+const END_TIMEOUT: Duration = Duration::from_secs(600);
+
+impl Snapshots {
+    /// Returns whether a snapshot of these shards should carry graphs. Earlier releases cannot read such a file, so it does not if there
+    /// is nothing to gain, or if any node of the cluster may run one of them.
+    pub(super) async fn carries_graphs(&self, shards: &[&ShardRoute]) -> bool {
+        if !shards.iter().any(|shard| shard.local().is_none_or(|running| !running.shard().graph_names().is_empty())) {
+            return false;
+        }
+        let control = &self.engine.control;
+        let (Some(clients), state) = (control.clients(), control.meta.state()) else { return true };
+        let others =
+            state.layout().nodes().keys().filter(|id| **id != control.node_id && !state.layout().is_lost(**id));
+        let others: Vec<u64> = others.copied().collect();
+        let reads_graphs = |id: u64| async move {
+            let peer = Peer { id, address: String::new() };
+            clients.call(&peer, encode(&PeerRequest::ReadsGraphs), PROBE_TIMEOUT).await.is_ok()
+        };
+        join_all(others.into_iter().map(reads_graphs)).await.into_iter().all(|reads| reads)
+    }
+
+    /// Returns the nodes that have a replica of a shard, this one included.
+    pub(super) fn replica_nodes(&self, shard: ShardId) -> Vec<u64> {
+        let (state, own) = (self.engine.control.meta.state(), self.engine.control.node_id);
+        holders(&state, shard, own)
+            .iter()
+            .map(|peer| peer.id)
+            .chain(state.layout().keeps(shard, own).then_some(own))
+            .collect()
+    }
+
+    /// Passes a part to the replicas on `nodes`, and removes those that have failed from the list. These build their graphs by themselves.
+    pub(super) async fn send_graph(&self, shard: ShardId, nodes: &mut Vec<u64>, part: GraphPart) {
+        let control = &self.engine.control;
+        let meta_index = control.meta_group.applied_index();
+        let timeout = if part == GraphPart::End { END_TIMEOUT } else { PART_TIMEOUT };
+        let send = |node: u64| {
+            let part = part.clone();
+            async move {
+                let sent = match control.clients().filter(|_| node != control.node_id) {
+                    Some(clients) => ask(clients, node, &PeerRequest::Graph { shard, meta_index, part }, timeout).await,
+                    None => self.receive_graph(shard, meta_index, part).await.map_err(|error| error.to_string()),
+                };
+                let report = |why: &String| tracing::warn!(%shard, node, why, "a replica cannot take the graph of a snapshot, and builds its own");
+                sent.inspect_err(report).ok().map(|()| node)
+            }
+        };
+        *nodes = join_all(nodes.iter().copied().map(send)).await.into_iter().flatten().collect();
+    }
+
+    /// Passes a part to this node's replica, once that has all points that were acknowledged.
+    pub async fn receive_graph(&self, shard: ShardId, meta_index: u64, part: GraphPart) -> Result<(), Error> {
+        let control = &self.engine.control;
+        control.catch_up_to(meta_index).await?;
+        let replica = control.opened(shard).await;
+        let replica =
+            replica.ok_or_else(|| Error::Unavailable { why: format!("shard {shard} does not run on this node") })?;
+        // The first part may arrive before the new group has a leader.
+        if !matches!(part, GraphPart::Begin { .. }) {
+            replica.group.read_barrier().await.map_err(quiver_control::Error::from)?;
+        }
+        joined(task::spawn_blocking(move || replica.receive_graph(part).map_err(Error::from)).await)
+    }
+}
