@@ -5,6 +5,8 @@ pub mod snapshots;
 pub mod backups;
 pub mod scrub;
 
+mod objects;
+
 pub use backups::Backups;
 pub use backups::{
     ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings,

@@ -67,7 +67,7 @@ pub use missing_room::waiting_replicas;
 pub use peer_requests::{MembersReport, PeerRequest, ReadKind, ask, decode, encode};
 pub use route::{ALL_LOST, RemoteShard, ShardRoute, holders, slot_range};
 pub use settings::{ClusterSettings, NodeSettings, OpenError, RecallSettings};
-pub use shard_settings::unquantized_reason;
+pub use shard_settings::{unquantized_reason, vector_settings};
 pub use shards::{NotRunning, RunningShard, ShardTable, Shards};
 pub use turns::Turn;
 pub use write_pacing::PacedWrite;

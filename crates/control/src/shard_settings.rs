@@ -51,7 +51,7 @@ fn vector_storage(config: &CollectionConfig, params: &VectorParams) -> VectorSto
 }
 
 /// The vector indexes of the collection's shards, by stored name.
-pub(crate) fn vector_settings(config: &CollectionConfig) -> BTreeMap<VectorName, VectorSettings> {
+pub fn vector_settings(config: &CollectionConfig) -> BTreeMap<VectorName, VectorSettings> {
     let graphs = config.vectors.by_name.iter().map(|(name, params)| {
         let graph = IndexParams {
             dim: params.dim as usize,

@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use std::{fs, io};
 
 use quiver_core::index::payload::{FieldSpec, FieldWriter, PIECE_SLOTS, SignatureWriter};
-use quiver_core::index::{CheckpointError, Column, VECTORS_SUFFIX};
+use quiver_core::index::{CheckpointError, Column};
 use quiver_model::{PointVersion, Slot, VectorName};
 use quiver_storage::StorageError;
 
@@ -21,11 +21,9 @@ use crate::compact::FREED_SLOTS_MIN;
 use crate::coverage::{EXACT_FILE, Exact};
 use crate::state::Newest;
 
-const PREFIX: &str = "checkpoint-";
+pub(crate) const PREFIX: &str = "checkpoint-";
 pub(crate) const SLOTS_FILE: &str = "slots";
 pub(crate) const SIGNATURES_FILE: &str = "signatures";
-/// Separates the names of checkpoint and file where a checkpoint is exported.
-const SEPARATOR: char = '.';
 /// Adding this many points to the field indexes takes about as long as linking one vector.
 const POINTS_PER_UNIT: u64 = 16;
 /// A checkpoint is oversized if a new one frees one slot in so many.
@@ -43,8 +41,9 @@ impl Shard {
         let (stamp, exact) = (newest.stamp + 1, self.moment().map(|moment| Exact { moment, indexes: None }));
         let field_changes = self.checkpoints.field_changes.load(Ordering::Acquire);
         let (target, saved_slots) = (folder(&self.index_dir, stamp), self.slots.used_bound());
+        let linked_at = self.is_nearly_linked().then(|| self.applied_index.load(Ordering::Acquire));
         let written = self.write_checkpoint(&target, stamp).and_then(|columns| {
-            *newest = Newest { stamp, exact };
+            *newest = Newest { stamp, exact, linked_at };
             self.checkpoints.saved_slots.store(saved_slots, Ordering::Release);
             self.checkpoints.field_changes.fetch_sub(field_changes, Ordering::AcqRel);
             for old in stamps(&self.index_dir)?.into_iter().filter(|old| *old != stamp) {
@@ -83,24 +82,6 @@ impl Shard {
         let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         // Only the names of the files of indexes have a hyphen.
         names.any(|name| name.contains('-') && !used.iter().any(|used| name.starts_with(used)))
-    }
-
-    /// Links the files of the newest checkpoint, if there is one, into `target`, for a replica that receives this one's
-    /// state.
-    pub(crate) fn export_checkpoint(&self, target: &Path) -> io::Result<()> {
-        // Prevents that one is written or removed meanwhile.
-        let _newest = self.checkpoints.newest.lock();
-        let Some((folder, stamp)) = newest(&self.index_dir, &stamps(&self.index_dir)?) else { return Ok(()) };
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            // These two files can change.
-            let is_fixed = |name: &String| !name.ends_with(VECTORS_SUFFIX) && name != EXACT_FILE;
-            let Some(name) = entry.file_name().into_string().ok().filter(is_fixed) else {
-                continue;
-            };
-            link(&entry.path(), &target.join(format!("{PREFIX}{stamp}{SEPARATOR}{name}")))?;
-        }
-        Ok(())
     }
 
     /// Returns the columns that it has written.
@@ -192,26 +173,6 @@ pub(crate) fn distrust_checkpoints(index_dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Links the checkpoint that [`Shard::export_checkpoint`] put into `source` into `index_dir`, where no shard is open.
-pub(crate) fn import_checkpoint(source: &Path, index_dir: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(source)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let parts = name.to_str().filter(|name| name.starts_with(PREFIX)).and_then(|name| name.split_once(SEPARATOR));
-        if let Some((folder, file)) = parts {
-            let folder = index_dir.join(folder);
-            fs::create_dir_all(&folder)?;
-            link(&entry.path(), &folder.join(file))?;
-        }
-    }
-    Ok(())
-}
-
-/// Adds another name to a file, or copies it. Those files of checkpoints are never changed.
-fn link(file: &Path, other: &Path) -> io::Result<()> {
-    fs::hard_link(file, other).or_else(|_| fs::copy(file, other).map(|_| ()))
 }
 
 /// Stamps of the checkpoints in `index_dir`, ascending. The first one creates the folder.

@@ -42,26 +42,35 @@ impl PointsView<'_> {
     ) -> Result<(), E> {
         // A point that has changed since the view was made is left out. If its slot is reused later, a few links are wrong.
         let slots = self.shard.slots_in_order(&self.view).map_err(ReadError::Storage)?;
-        let mut cell_of = vec![0; self.shard.slots.bound()];
-        (1..).zip(&slots).for_each(|(cell, slot)| slot.iter().for_each(|slot| cell_of[slot.index()] = cell));
         for (name, column) in names.iter().filter_map(|name| Some((name, self.shard.column(name)?))) {
-            let Some((index, degree)) = column.dense().and_then(|index| Some((index, index.adoptable_degree()?)))
-            else {
-                continue;
-            };
-            for slots in slots.chunks(CELLS_MAX.div_ceil(degree)) {
-                let mut cells = vec![0; slots.len() * degree];
-                for (row, slot) in cells.chunks_mut(degree).zip(slots) {
-                    let neighbors = slot.iter().flat_map(|slot| index.neighbors(*slot));
-                    row.iter_mut()
-                        .zip(neighbors)
-                        .for_each(|(cell, to)| *cell = cell_of.get(to.index()).copied().unwrap_or(0));
-                }
-                show(GraphPart::Rows { name: name.clone(), degree: degree as u32, cells })?;
+            if let Some((index, degree)) = column.dense().and_then(|index| Some((index, index.adoptable_degree()?))) {
+                show_rows(name, &slots, degree, |slot| index.neighbors(slot), show)?;
             }
         }
         show(GraphPart::End)
     }
+}
+
+/// Passes the rows of a graph to `show`. `slots` has the slot of each point in the order of the IDs.
+pub(crate) fn show_rows<E, I: Iterator<Item = Slot>>(
+    name: &str,
+    slots: &[Option<Slot>],
+    degree: usize,
+    neighbors: impl Fn(Slot) -> I,
+    show: &mut dyn FnMut(GraphPart) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut cell_of = vec![0; slots.iter().flatten().max().map_or(0, |last| last.index() + 1)];
+    (1..).zip(slots).for_each(|(cell, slot)| slot.iter().for_each(|slot| cell_of[slot.index()] = cell));
+    for slots in slots.chunks(CELLS_MAX.div_ceil(degree)) {
+        let mut cells = vec![0; slots.len() * degree];
+        for (row, slot) in cells.chunks_mut(degree).zip(slots) {
+            for (cell, to) in row.iter_mut().zip(slot.iter().flat_map(|slot| neighbors(*slot))) {
+                *cell = cell_of.get(to.index()).copied().unwrap_or(0);
+            }
+        }
+        show(GraphPart::Rows { name: name.to_owned(), degree: degree as u32, cells })?;
+    }
+    Ok(())
 }
 
 impl Shard {

@@ -20,7 +20,7 @@
 //!   `shortlist`, `visit`, `id_ranges`, `sample`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `automatic`, `bounds`, `value_stats`, `expiry`;
 //! - the whole shard: `checkpoint`, `coverage`, `open` and `loading` (how it is saved and opened), `replica`, `lost` (damaged
-//!   points), `dump`, `graphs`, `digests`, `compact`, `convert`, `memory`, `capacity`.
+//!   points), `dump`, `graphs`, `image`, `digests`, `compact`, `convert`, `memory`, `capacity`.
 //!
 //! What it deliberately does not do: know Raft, collections, routing or the wire, and normalise or check vectors
 //! (the service has done both before the command was proposed).
@@ -48,6 +48,7 @@ mod fields;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod graphs;
+mod image;
 mod guard;
 mod id_ranges;
 mod lazy_payload;
@@ -121,6 +122,7 @@ pub use field_set::FieldSettings;
 pub use fields::TextSearch;
 pub use graphs::GraphPart;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
+pub use image::ImageGraphs;
 pub use memory::ShardMemory;
 pub use quiver_core::filter::has_wide_bounds;
 pub use quiver_core::index::VectorSettings;

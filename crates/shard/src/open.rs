@@ -107,7 +107,11 @@ impl Shard {
             is_searched: false.into(),
             maintenance: Maintenance { sweep: Mutex::new(opening.sweep), loading, ..Maintenance::default() },
             checkpoints: Checkpoints {
-                newest: Mutex::new(Newest { stamp: stamps.last().copied().unwrap_or_default(), exact }),
+                newest: Mutex::new(Newest {
+                    stamp: stamps.last().copied().unwrap_or_default(),
+                    exact,
+                    linked_at: None,
+                }),
                 saved_slots,
                 field_changes: AtomicU64::new(unsaved_points),
                 rebuilt: opening.rebuilt,
@@ -127,6 +131,7 @@ impl Shard {
             store: store.clone(),
         };
         shard.tune(&settings.tuning);
+        shard.checkpoints.newest.lock().linked_at = (saved > 0 && shard.is_nearly_linked()).then_some(saved);
         Ok(shard)
     }
 }

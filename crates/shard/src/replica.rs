@@ -14,7 +14,8 @@ use quiver_model::ShardId;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
 use crate::automatic::{AutomaticIndexLimits, Automation};
-use crate::checkpoint::{distrust_checkpoints, import_checkpoint, storage_error};
+use crate::checkpoint::{distrust_checkpoints, storage_error};
+use crate::image::import_checkpoint;
 use crate::lost::LostPoints;
 use crate::state_entry::StateEntry;
 use crate::{Entry, Outcome, Shard, ShardSettings};

@@ -108,6 +108,8 @@ pub(crate) struct Checkpoints {
 pub(crate) struct Newest {
     pub(crate) stamp: u64,
     pub(crate) exact: Option<Exact>,
+    /// The log index at which it was begun, if its graphs have nearly all vectors.
+    pub(crate) linked_at: Option<u64>,
 }
 
 /// A value that rarely changes and is read without a lock (read-copy-update).

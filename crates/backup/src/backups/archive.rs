@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `CLUSTER/GROUP/log-FIRST-LAST-TIME` | entries of the log of a Raft group |
 //! | `CLUSTER/GROUP/state-INDEX-TIME` | the group's state after an entry, as `storage` dumps it |
+//! | `CLUSTER/GROUP/indexes-INDEX` | a tar file of a shard's checkpoint, see [`super::indexes`] |
 //! | `CLUSTER/GROUP/removed-END-TIME` | nothing: the cluster has removed the group, see [`Removed`] |
 //! | `CLUSTER/backups/TIME` | a [`Backup`], as JSON; `TIME-incomplete` if it lacks a collection |
 //! | `CLUSTER/schedule` | a [`BackupSchedule`], as JSON, if one was set |
@@ -22,25 +23,24 @@ use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, WriteMultipart};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use quiver_control::own_time;
 use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
 use quiver_storage::LogRecord;
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncWriteExt;
-use tokio_util::io::ReaderStream;
 
 use super::plan::END_OF_TIME;
 use super::{BackupPlace, BackupSchedule, blocking, failed};
-use crate::snapshots::{found, in_parts, open_bucket};
+use crate::objects::{download_file, found, open_bucket, upload_file};
 
 const MAGIC: &[u8; 8] = b"QVRLOGS\x01";
 /// Where the entries begin: after the checksum.
 const CONTENT_AT: usize = 12;
 const LOG: &str = "log";
 const STATE: &str = "state";
+const INDEXES: &str = "indexes";
 const REMOVED: &str = "removed";
 const BACKUPS: &str = "backups";
 const INCOMPLETE: &str = "-incomplete";
@@ -49,15 +49,8 @@ const CLOCK: &str = "clock";
 
 /// Groups whose objects are listed at once.
 const LISTED_AT_ONCE_MAX: usize = 64;
-/// Bytes of a file that are read at once.
-const CHUNK_BYTES: usize = 1 << 20;
 /// Bytes of entries after which a segment is full.
 pub(super) const SEGMENT_BYTES_MAX: u64 = 16 << 20;
-/// Smallest part of an upload. There may be 10,000 of them.
-const PART_BYTES: u64 = 32 << 20;
-const PARTS_MAX: u64 = 9_000;
-/// Parts that are uploaded at once; each is held in memory.
-const PARTS_AT_ONCE_MAX: usize = 2;
 /// An upload into a folder that has written nothing for so long has ended with its process.
 const UPLOAD_IDLE_MAX: Duration = Duration::from_secs(3_600);
 /// How far a node's clock may be from the archive's, in microseconds.
@@ -94,6 +87,15 @@ pub(super) struct State {
     pub(super) size: u64,
 }
 
+/// The indexes of a shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Indexes {
+    /// The log index that they have reached.
+    pub(super) index: u64,
+    /// Their size in bytes.
+    pub(super) size: u64,
+}
+
 /// Says that the cluster has removed a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Removed {
@@ -110,6 +112,7 @@ pub(super) struct Removed {
 pub struct Archived {
     pub(super) states: Vec<State>,
     pub segments: Vec<Segment>,
+    pub(super) indexes: Vec<Indexes>,
     pub(super) removed: Option<Removed>,
 }
 
@@ -183,6 +186,7 @@ impl Archive {
         }
         archived.states.sort_unstable_by_key(|state| state.index);
         archived.segments.sort_unstable_by_key(|segment| (segment.first, segment.last));
+        archived.indexes.sort_unstable_by_key(|indexes| indexes.index);
         archived.correct_times();
         Ok(archived)
     }
@@ -246,30 +250,27 @@ impl Archive {
         (at, index): (Timestamp, u64),
         file: &FilePath,
     ) -> Result<State, Error> {
-        let file = tokio::fs::File::open(file).await.map_err(failed)?;
-        let size = file.metadata().await.map_err(failed)?.len();
-        let state = State { index, at, named_at: at, is_backdated: false, size };
-        let upload = self.store().await?.put_multipart(&state.path(cluster, group)).await.map_err(failed)?;
-        let part_bytes = PART_BYTES.max(size / PARTS_MAX) as usize;
-        let mut upload = WriteMultipart::new_with_chunk_size(upload, part_bytes);
-        let mut chunks = ReaderStream::with_capacity(file, CHUNK_BYTES);
-        let sent = async {
-            while let Some(chunk) = chunks.next().await {
-                upload.wait_for_capacity(PARTS_AT_ONCE_MAX).await.map_err(failed)?;
-                upload.put(chunk.map_err(failed)?);
-            }
-            Ok::<(), Error>(())
-        };
-        if let Err(error) = sent.await {
-            // Parts that remain cost money.
-            if let Err(error) = upload.abort().await {
-                tracing::warn!(%error, "cannot abort a failed upload: delete its parts from the bucket");
-            }
-            return Err(error);
-        }
-        upload.finish().await.map_err(failed)?;
+        let size = self.put_file(&State::name(cluster, group, index, at), file).await?;
+        Ok(State { index, at, named_at: at, is_backdated: false, size })
+    }
+
+    /// Uploads the indexes that are in `file`.
+    pub(super) async fn put_indexes(
+        &self,
+        cluster: &str,
+        group: ShardId,
+        index: u64,
+        file: &FilePath,
+    ) -> Result<(), Error> {
+        self.put_file(&Indexes { index, size: 0 }.path(cluster, group), file).await.map(drop)
+    }
+
+    /// Returns the size of the file.
+    async fn put_file(&self, path: &Path, file: &FilePath) -> Result<u64, Error> {
+        let size = tokio::fs::metadata(file).await.map_err(failed)?.len();
+        upload_file(&*self.store().await?, path, file).await.map_err(failed)?;
         metrics::counter!("quiver_archived_bytes_total").increment(size);
-        Ok(state)
+        Ok(size)
     }
 
     /// Downloads a state into `file`.
@@ -280,12 +281,18 @@ impl Archive {
         state: State,
         file: &FilePath,
     ) -> Result<(), Error> {
-        let mut parts = in_parts(self.store().await?, state.path(cluster, group), state.size);
-        let mut file = tokio::fs::File::create(file).await.map_err(failed)?;
-        while let Some(part) = parts.next().await {
-            file.write_all(&part.map_err(failed)?).await.map_err(failed)?;
-        }
-        file.flush().await.map_err(failed)
+        download_file(self.store().await?, state.path(cluster, group), file, state.size).await.map_err(failed)
+    }
+
+    /// Downloads indexes into `file`.
+    pub(super) async fn fetch_indexes(
+        &self,
+        cluster: &str,
+        group: ShardId,
+        indexes: Indexes,
+        file: &FilePath,
+    ) -> Result<(), Error> {
+        download_file(self.store().await?, indexes.path(cluster, group), file, indexes.size).await.map_err(failed)
     }
 
     /// Stores a backup, which exists from then on.
@@ -338,7 +345,8 @@ impl Archive {
         let states = objects.states.iter().map(|state| state.path(cluster, group));
         let segments = objects.segments.iter().map(|segment| segment.path(cluster, group));
         let removed = objects.removed.iter().map(|removed| removed.path(cluster, group));
-        let paths: Vec<_> = states.chain(segments).chain(removed).map(Ok).collect();
+        let indexes = objects.indexes.iter().map(|indexes| indexes.path(cluster, group));
+        let paths: Vec<_> = indexes.chain(states).chain(segments).chain(removed).map(Ok).collect();
         let deleted = self.store().await?.delete_stream(futures::stream::iter(paths).boxed());
         deleted.map(found).try_for_each(|_| std::future::ready(Ok(()))).await.map_err(failed)
     }
@@ -415,8 +423,17 @@ impl Segment {
 
 impl State {
     fn path(&self, cluster: &str, group: ShardId) -> Path {
-        let State { index, named_at, .. } = self;
-        Path::from(format!("{cluster}/{group}/{STATE}-{index:020}-{:020}", named_at.0))
+        State::name(cluster, group, self.index, self.named_at)
+    }
+
+    fn name(cluster: &str, group: ShardId, index: u64, at: Timestamp) -> Path {
+        Path::from(format!("{cluster}/{group}/{STATE}-{index:020}-{:020}", at.0))
+    }
+}
+
+impl Indexes {
+    fn path(&self, cluster: &str, group: ShardId) -> Path {
+        Path::from(format!("{cluster}/{group}/{INDEXES}-{:020}", self.index))
     }
 }
 
@@ -468,6 +485,7 @@ impl Archived {
                 let at = time(at);
                 self.states.push(State { index, at, named_at: at, is_backdated: is_backdated(at), size });
             }
+            (INDEXES, &[index]) => self.indexes.push(Indexes { index, size }),
             // There may be a second one, if the first came late.
             (REMOVED, &[end, at]) if self.removed.is_none_or(|known| end < known.end) => {
                 let named_at = time(at);
@@ -548,7 +566,8 @@ mod tests {
     use axum::response::IntoResponse;
 
     use super::*;
-    use crate::snapshots::{bucket_of, bucket_with};
+    use crate::objects::CHUNK_BYTES;
+    use crate::objects::tests::{bucket_of, bucket_with};
 
     const CLUSTER: &str = "c1";
     const GROUP: ShardId = ShardId(7);
@@ -575,7 +594,7 @@ mod tests {
         std::fs::write(&dump, vec![7; 3 * CHUNK_BYTES + 1]).unwrap();
         let state = archive.put_state(CLUSTER, GROUP, (Timestamp(begin + 11), 6), &dump).await.unwrap();
         let archived = archive.of_group(CLUSTER, GROUP).await.unwrap();
-        assert_eq!(archived, Archived { states: vec![state], segments: vec![first, second], removed: None });
+        assert_eq!(archived, Archived { states: vec![state], segments: vec![first, second], ..Archived::default() });
         for removed in [u64::MAX, 8].map(|end| Removed::new(end, Timestamp(begin + 12))) {
             archive.put_removed(CLUSTER, GROUP, removed).await.unwrap();
             assert_eq!(archive.of_group(CLUSTER, GROUP).await.unwrap().removed, Some(removed));

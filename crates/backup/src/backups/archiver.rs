@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::archive::{Archive, Archived, Removed, SEGMENT_BYTES_MAX};
+use super::indexes::ArchivedIndexes;
 use super::plan::Until;
 use super::{Archiving, blocking, failed};
 use crate::Backups;
@@ -50,6 +51,7 @@ const FAILING_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Led {
     log: ArchivedLog,
     state: ArchivedState,
+    pub(super) indexes: ArchivedIndexes,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -96,7 +98,13 @@ impl Led {
                 log_bytes: 0,
                 segment_count: 0,
             },
+            indexes: ArchivedIndexes::new(archived, bytes),
         }
+    }
+
+    /// Returns a count that grows with each archived segment by its size.
+    pub(super) fn log_bytes(&self) -> u64 {
+        self.log.bytes
     }
 
     /// The disk has damaged points that the archive still has. So what comes now has to be restored from a new state.
@@ -111,7 +119,7 @@ impl Led {
     }
 
     fn needs_state(&self) -> bool {
-        let Led { log, state } = self;
+        let Led { log, state, .. } = self;
         // Less than at the state, if this node has begun to lead the group anew meanwhile.
         let is_long = log.bytes.saturating_sub(state.log_bytes) > LOG_BYTES_MIN.max(LOG_PER_STATE * state.bytes);
         self.lacks_state() || is_long || log.segment_count.saturating_sub(state.segment_count) > SEGMENTS_MAX
@@ -188,6 +196,7 @@ pub(super) async fn archive_states(backups: Weak<Backups>) {
             checked_at = Instant::now();
         }
         pause = backups.archive_due_states().await;
+        backups.archive_due_indexes().await;
     }
 }
 
@@ -272,6 +281,22 @@ impl Backups {
         }
         let outcomes = futures::stream::iter(jobs).buffer_unordered(STATES_AT_ONCE_MAX).collect().await;
         archiving.note_round("state", outcomes)
+    }
+
+    /// Archives the indexes that are due, of the shards that this node leads.
+    async fn archive_due_indexes(&self) {
+        let Some(archiving) = self.state.as_ref().filter(|archiving| archiving.failures.lock().is_empty()) else {
+            return;
+        };
+        for source in self.led_groups() {
+            if let Source::Shard(running) = source
+                && running.group.is_archived()
+                && let Some(led) = archiving.known(running.group.shard())
+                && led.indexes.are_outdated(&running, led.log.bytes)
+            {
+                self.archive_indexes(archiving, running).await;
+            }
+        }
     }
 
     /// Looks whether the groups that this node leads can still be restored as they are. Others may have deleted objects, such as a
@@ -370,7 +395,7 @@ impl Backups {
 
     async fn copy_state(&self, archiving: &Archiving, source: Source) -> Result<(), Error> {
         let shard = source.group().shard();
-        let Some(Led { log, state: last }) = archiving.known(shard) else { return Ok(()) };
+        let Some(Led { log, state: last, .. }) = archiving.known(shard) else { return Ok(()) };
         let folder = Arc::new(self.snapshots.store.new_folder(last.bytes)?);
         let (into, call) = (Arc::clone(&folder), self.engine.control.gate.enter()?);
         let index = blocking(move || {

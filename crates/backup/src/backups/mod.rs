@@ -2,7 +2,7 @@
 //! docs/backups.md.
 //!
 //! Reading order: `archive` (the objects in a folder or bucket), `archiver` (what brings them there), `plan` (which of them give
-//! a moment), `replay` (makes a group's state of them), `create`, `restore`, `put_back`, `schedule`.
+//! a moment), `replay` (makes a group's state of them), `indexes`, `create`, `restore`, `put_back`, `schedule`.
 //!
 //! Invariants:
 //! - An archive is fed as a follower is: with committed entries of each Raft group, and with the whole state where the log does
@@ -17,6 +17,7 @@
 mod archive;
 mod archiver;
 pub mod create;
+mod indexes;
 mod plan;
 mod put_back;
 mod replay;

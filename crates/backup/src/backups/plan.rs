@@ -4,7 +4,7 @@ use quiver_engine::Gap;
 use quiver_model::datetime::Timestamp;
 use quiver_raft::ArchivedEntry;
 
-use super::archive::{Archived, Segment, State};
+use super::archive::{Archived, Indexes, Segment, State};
 
 /// Later than everything.
 pub(super) const END_OF_TIME: Timestamp = Timestamp(i64::MAX);
@@ -147,7 +147,16 @@ impl Archived {
             .filter(|segment| !is_needed(segment.last) && plans.iter().all(|plan| !plan.segments.contains(segment)));
         let (states, segments): (Vec<_>, Vec<_>) = (states.copied().collect(), segments.copied().collect());
         let is_all = states.len() == self.states.len() && segments.len() == self.segments.len();
-        Archived { states, segments, removed: self.removed.filter(|_| is_all) }
+        // A restore to any other time uses those that are closest.
+        let ends = entries.iter().copied().chain(has_history.then_some(u64::MAX));
+        let used: Vec<Indexes> = ends.filter_map(|end| self.indexes_near(end)).collect();
+        let indexes = self.indexes.iter().filter(|indexes| !used.contains(indexes)).copied().collect();
+        Archived { states, segments, indexes, removed: self.removed.filter(|_| is_all) }
+    }
+
+    /// Returns the indexes that are closest to the shard after this log entry.
+    pub(super) fn indexes_near(&self, index: u64) -> Option<Indexes> {
+        self.indexes.iter().min_by_key(|indexes| indexes.index.abs_diff(index)).copied()
     }
 
     /// Segments without a gap from entry `next` on, and as few as possible.
@@ -195,7 +204,21 @@ mod tests {
     }
 
     fn archived(states: &[State], segments: &[Segment]) -> Archived {
-        Archived { states: states.to_vec(), segments: segments.to_vec(), removed: None }
+        Archived { states: states.to_vec(), segments: segments.to_vec(), ..Archived::default() }
+    }
+
+    #[test]
+    fn the_newest_indexes_are_kept_and_those_closest_to_each_backup() {
+        let indexes = [10, 20, 30, 40].map(|index| Indexes { index, size: 1 }).to_vec();
+        let archived = Archived { indexes, ..archived(&[], &[segment(0, 50, 5)]) };
+        let unneeded = |removed, backups: &[u64]| {
+            let unneeded = Archived { removed, ..archived.clone() }.unneeded(Timestamp(9), backups);
+            unneeded.indexes.iter().map(|indexes| indexes.index).collect::<Vec<_>>()
+        };
+        assert_eq!(unneeded(None, &[]), [10, 20, 30]);
+        assert_eq!(unneeded(None, &[3, 28]), [20]);
+        assert_eq!(unneeded(Some(Removed::new(51, Timestamp(6))), &[21]), [10, 30, 40]);
+        assert_eq!(unneeded(Some(Removed::new(51, Timestamp(6))), &[]), [10, 20, 30, 40]);
     }
 
     fn at(time: i64) -> Until {

@@ -42,7 +42,7 @@ impl Backups {
         blocking(move || {
             let (mut key, mut count, total) = (None, 0, moment.size(&then)?);
             backups.archiving()?.note_put_back(count);
-            moment.read(&then, (0, total), &mut |item| {
+            moment.read(&then, (0, total), false, &mut |item| {
                 match item {
                     Item::Collection(_) | Item::Graph(_) => {}
                     Item::Shard(at) => key = then.shards.get(at).and_then(|shard| then.place(*shard)?.key),

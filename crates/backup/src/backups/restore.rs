@@ -126,6 +126,7 @@ impl Moment {
         &self,
         collection: &Collection,
         (mut done, total): (u64, u64),
+        has_graphs: bool,
         show: &mut dyn FnMut(Item) -> Result<(), SnapshotError>,
     ) -> Result<(), SnapshotError> {
         let (replay, archiving, names) = (self.replay()?, self.backups.archiving()?, collection.config.stored_names());
@@ -140,6 +141,8 @@ impl Moment {
                 let what = "is not as it was when the backup was made: the archive is damaged";
                 return Err(failed(format_args!("shard {shard} of {} {what}", collection.name)).into());
             }
+            let graphs = has_graphs.then(|| replay.graphs(collection, shard, points.status().applied_index)).flatten();
+            graphs.iter().try_for_each(|graphs| show(Item::Graph(graphs.begin())))?;
             let mut shown = 0;
             blocks_of(&points, &names, &mut |command, count| {
                 shown += count;
@@ -147,6 +150,9 @@ impl Moment {
                 archiving.note_progress(done + (plan.size() as f64 * share) as u64, total);
                 show(Item::Points(command))
             })?;
+            if let Some(graphs) = graphs {
+                graphs.show_for(&points.points_view(&names), &mut |part| show(Item::Graph(part)))?;
+            }
             done += plan.size();
         }
         Ok(())
@@ -223,7 +229,7 @@ impl Backups {
                 &header,
                 target.clone(),
                 replaces,
-                Box::new(move |show| moment.read(&collection, (0, total), show)),
+                Box::new(move |show| moment.read(&collection, (0, total), true, show)),
             )
             .await?;
         // A copy beside the collection is to be found by its own name only.
@@ -276,7 +282,7 @@ impl Backups {
                 let sizes: Vec<u64> = collections().map(|one| moment.size(one)).collect::<Result<_, _>>()?;
                 let (mut done, total) = (0, sizes.iter().sum());
                 for (collection, size) in collections().zip(sizes) {
-                    moment.read(collection, (done, total), &mut |_| Ok(()))?;
+                    moment.read(collection, (done, total), false, &mut |_| Ok(()))?;
                     done += size;
                 }
                 Ok(backup)

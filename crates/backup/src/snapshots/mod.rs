@@ -43,9 +43,6 @@ pub use url::{AllowedHost, AllowedHostError, UrlRules};
 
 pub use format::{CollectionHeader, Item, blocks_of, hex};
 pub use partial::ManifestRead;
-#[cfg(test)]
-pub(crate) use s3::tests::{bucket_of, bucket_with};
-pub use s3::{found, in_parts, open_bucket};
 pub use store::SnapshotStore;
 pub(crate) use tally::Tally;
 

@@ -48,7 +48,8 @@ pub mod payload;
 pub use checkpoint::{CheckpointError, FileKind};
 pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense::{
-    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, VECTORS_SUFFIX, VectorIndex,
+    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
+    VectorIndex,
 };
 pub use pager::{DamagedFile, Fill, IndexFiles, Part, Placement, Spill, Usage};
 pub use quantization::{CodeBuffer, CodeQuery};

@@ -23,6 +23,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::cluster::{Member, cluster_settings, shut_down, until_replicated};
+use super::snapshots::local_graph;
 use super::{READ, WAIT, by_ids, config, copy, name_of, payload, point, scroll_all, upsert};
 use crate::{Error, NewShardKey, Scope, Service, ServiceSettings, ShardCount};
 
@@ -326,6 +327,53 @@ async fn a_backup_costs_what_was_written_since_the_last_one_and_damage_is_notice
     done(service.restore(to(Some(first.at), "copy"))).await.unwrap_err();
     assert_eq!(contents(&service, "copy").await, wanted, "it is not replaced by a part");
     assert!(service.backup_task().unwrap().unwrap().outcome.unwrap().is_err());
+    service.shutdown().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_takes_the_archived_graph_unless_that_is_corrupted() {
+    let (folder, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let service = Service::open(archived_in(folder.path(), archive.path())).await.unwrap();
+    service.create_collection(name_of("c"), config(1, &[("", 2, Metric::Euclid)]), None).await.unwrap();
+    // A restore inserts the points in the order of their IDs, which would give another graph.
+    let scattered = |ids: &mut dyn Iterator<Item = u64>| {
+        upsert(ids.map(|id| point(id, &[(id * 7_919 % 1_009) as f32, (id * 104_729 % 997) as f32])).collect())
+    };
+    service.write("c", scattered(&mut (1_000..2_000)), WAIT).await.unwrap();
+    service.write("c", scattered(&mut (0..1_000)), WAIT).await.unwrap();
+    let graph = local_graph(&service, "c").await;
+    let id = service.engine.collection_now("c").await.unwrap().shards[0];
+    service.engine.control.opened(id).await.unwrap().shard().checkpoint().unwrap();
+    let backup = done(service.create_backup()).await.unwrap();
+    let is_complete =
+        |path: &PathBuf| path.to_str().is_some_and(|path| path.contains("/indexes-") && !path.contains('#'));
+    let indexes = loop {
+        match files(archive.path()).into_iter().find(is_complete) {
+            Some(path) => break path,
+            None => tokio::time::sleep(Duration::from_millis(20)).await,
+        }
+    };
+    let restored = async |at: Option<Timestamp>| {
+        done(service.restore(to(at, "copy"))).await.unwrap();
+        assert_eq!(contents(&service, "copy").await, contents(&service, "c").await);
+        local_graph(&service, "copy").await.unwrap()
+    };
+    assert!(Some(restored(Some(backup.at)).await) == graph);
+
+    let whole = std::fs::read(&indexes).unwrap();
+    let mut corrupted = whole.clone();
+    let name_at = whole.windows(7).position(|name| name == b".graph-").unwrap();
+    let graphs = (name_at..whole.len()).filter(|at| whole[*at..].starts_with(b".graph-"));
+    graphs.for_each(|at| corrupted[at + 1_500] ^= 1);
+    std::fs::write(&indexes, corrupted).unwrap();
+    assert!(Some(restored(Some(backup.at)).await) != graph);
+    std::fs::write(&indexes, whole).unwrap();
+
+    // Points that have changed since then are linked again.
+    service.write("c", upsert(points(0..50, -5.0)), WAIT).await.unwrap();
+    let (changed, graph) = (restored(None).await, graph.unwrap());
+    let same = changed.iter().zip(&graph).filter(|(changed, before)| changed == before).count();
+    assert!(changed[0] != graph[0] && same > 1_000, "{same}");
     service.shutdown().await.unwrap();
 }
 

@@ -30,7 +30,7 @@ use crate::index::vectors::{DenseRows, IndexParams, MultiRows, Rows};
 
 /// Set beside a graph's entry point if its links need no check. The first version, which never sets it, takes that for a
 /// wrong entry point, and uses another slot of the highest level.
-const IS_SOUND: u64 = 1 << 63;
+pub(super) const IS_SOUND: u64 = 1 << 63;
 /// The first version let copies of a vector fill each other's rows, and had few links to short vectors under the dot
 /// product. So its graphs are checked, and linked once more if no link leads to one in this many slots. Without such
 /// vectors there are far fewer.

@@ -1,0 +1,133 @@
+//! Keeps the indexes of shards in the archive, so that a restore does not build their graphs again.
+//!
+//! With a state, they make up the image that a new replica receives. They are an object of their own, because they are much smaller than
+//! the state and can be updated more often. They only save time, so no failure here stops a backup or a restore.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use quiver_cluster::Collection;
+use quiver_control::{RunningShard, vector_settings};
+use quiver_engine::Error;
+use quiver_model::ShardId;
+use quiver_shard::ImageGraphs;
+
+use super::archive::Archived;
+use super::replay::Replay;
+use super::{Archiving, blocking, failed};
+use crate::Backups;
+
+/// The names in the temporary directory.
+const TAR_FILE: &str = "indexes.tar";
+const IMAGE_FOLDER: &str = "image";
+/// Indexes are archived again once the log has grown by their size divided by this. That bounds what they add to the cost of a write.
+const SIZE_PER_LOG: u64 = 2;
+
+/// What the leader of a shard knows about its newest indexes in the archive.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct ArchivedIndexes {
+    index: u64,
+    size: u64,
+    /// The next ones wait until the leader's count of the bytes in the log has reached this.
+    next_at_bytes: u64,
+}
+
+impl ArchivedIndexes {
+    /// `log_bytes` is the present value of that count.
+    pub(super) fn new(archived: &Archived, log_bytes: u64) -> ArchivedIndexes {
+        let Some(last) = archived.indexes.last() else { return ArchivedIndexes::default() };
+        let later = archived.segments.iter().filter(|segment| segment.first > last.index).map(|segment| segment.size);
+        let next_at_bytes = log_bytes + (last.size / SIZE_PER_LOG).saturating_sub(later.sum());
+        ArchivedIndexes { index: last.index, size: last.size, next_at_bytes }
+    }
+
+    /// Returns whether the shard has a checkpoint that should follow these indexes.
+    pub(super) fn are_outdated(&self, running: &RunningShard, log_bytes: u64) -> bool {
+        let shard = running.shard();
+        log_bytes >= self.next_at_bytes
+            && shard.linked_checkpoint().is_some_and(|index| index > self.index)
+            && !shard.graph_names().is_empty()
+    }
+}
+
+impl Backups {
+    /// Archives the newest checkpoint of a shard. If that fails, the next one is tried.
+    pub(super) async fn archive_indexes(&self, archiving: &Archiving, running: Arc<RunningShard>) {
+        let (shard, index) = (running.group.shard(), running.shard().linked_checkpoint());
+        let archived = self.copy_indexes(archiving, running).await;
+        let mut led = archiving.led.lock();
+        let Some(led) = led.get_mut(&shard) else { return };
+        match archived {
+            Ok(archived) => led.indexes = ArchivedIndexes::new(&archived, led.log_bytes()),
+            Err(error) => {
+                tracing::warn!(%shard, %error, "cannot archive the indexes of a shard, so a restore may take longer");
+                led.indexes.index = index.unwrap_or(led.indexes.index);
+            }
+        }
+    }
+
+    /// Returns what the archive has afterwards.
+    async fn copy_indexes(&self, archiving: &Archiving, running: Arc<RunningShard>) -> Result<Archived, Error> {
+        let (cluster, shard) = (self.archive_name(), running.group.shard());
+        let last_size = archiving.known(shard).map_or(0, |led| led.indexes.size);
+        let folder = Arc::new(self.snapshots.store.new_folder(2 * last_size)?);
+        let (into, call) = (Arc::clone(&folder), self.engine.control.gate.enter()?);
+        let index = blocking(move || {
+            let _call = call;
+            pack(&running, into.path()).map_err(failed)
+        })
+        .await?;
+        if let Some(index) = index {
+            archiving.archive.put_indexes(&cluster, shard, index, &folder.path().join(TAR_FILE)).await?;
+        }
+        archiving.archive.of_group(&cluster, shard).await
+    }
+}
+
+/// Writes the tar file into `folder`, and returns the log index of the checkpoint. It does neither if the graphs are incomplete.
+fn pack(running: &RunningShard, folder: &Path) -> io::Result<Option<u64>> {
+    let image = folder.join(IMAGE_FOLDER);
+    fs::create_dir(&image)?;
+    let Some(index) = running.shard().export_checkpoint(&image)? else { return Ok(None) };
+    let mut tar = tar::Builder::new(File::create(folder.join(TAR_FILE))?);
+    tar.sparse(false);
+    tar.append_dir_all(IMAGE_FOLDER, &image)?;
+    tar.finish()?;
+    Ok(Some(index))
+}
+
+impl Replay<'_> {
+    /// Returns the archived graphs that are closest to a shard after this log entry, if it has any that can be read.
+    pub(super) fn graphs(&self, collection: &Collection, shard: ShardId, index: u64) -> Option<ImageGraphs> {
+        let report = |error: &Error| tracing::warn!(%shard, %error, "cannot read the archived indexes of a shard, and builds them again");
+        self.read_graphs(collection, shard, index).inspect_err(report).ok()?
+    }
+
+    fn read_graphs(&self, collection: &Collection, shard: ShardId, index: u64) -> Result<Option<ImageGraphs>, Error> {
+        let archived = self.runtime.block_on(self.archive.of_group(self.cluster, shard))?;
+        let Some(indexes) = archived.indexes_near(index) else { return Ok(None) };
+        let folder = self.backups.snapshots.store.new_folder(2 * indexes.size)?;
+        let file = folder.path().join(TAR_FILE);
+        self.runtime.block_on(self.archive.fetch_indexes(self.cluster, shard, indexes, &file))?;
+        let image = folder.path().join(IMAGE_FOLDER);
+        unpack(&file, &image)
+            .and_then(|()| ImageGraphs::read(&image, &vector_settings(&collection.config)))
+            .map(Some)
+            .map_err(failed)
+    }
+}
+
+/// Extracts plain files only, and ignores their directories.
+fn unpack(file: &Path, image: &Path) -> io::Result<()> {
+    fs::create_dir(image)?;
+    for entry in tar::Archive::new(File::open(file)?).entries()? {
+        let mut entry = entry?;
+        let name = entry.path()?.file_name().map(|name| image.join(name));
+        if let Some(path) = name.filter(|_| entry.header().entry_type().is_file()) {
+            io::copy(&mut entry, &mut File::create(path)?)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,217 @@
+//! Moves large objects to and from a bucket or a directory, for snapshots and for backups. Memory use does not depend on their size.
+
+use std::io;
+use std::path::Path as FilePath;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::stream::BoxStream;
+use futures::{Stream, StreamExt, TryStreamExt};
+use object_store::aws::AmazonS3;
+use object_store::path::Path;
+use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutPayload, PutPayloadMut};
+use tokio::io::AsyncWriteExt;
+use tokio_util::io::ReaderStream;
+
+use crate::S3Settings;
+
+/// The number of bytes that are read from a file at once.
+pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+/// Size of a part of an upload. S3 allows 10,000 parts, and the size of a snapshot is not known in advance: so the later
+/// parts of a large one grow.
+const PART_BYTES: usize = 32 << 20;
+/// Number of parts with equal size, which some services require: 156 GiB.
+const EQUAL_PARTS: usize = 5_000;
+/// Growth of each later part. All 10,000 parts together have 6 TiB.
+const PART_GROWTH_BYTES: usize = 512 << 10;
+/// Parts that are uploaded at once; each is held in memory.
+const PARTS_AT_ONCE_MAX: usize = 2;
+/// Size of the parts in which an object is fetched, and how many are at once; each is held in memory.
+pub(crate) const FETCHED_BYTES: u64 = 4 << 20;
+const FETCHED_AT_ONCE_MAX: usize = 4;
+const CONNECT_MAX: Duration = Duration::from_secs(10);
+/// Timeout of a request without an answer. It includes the upload of a part, which takes minutes on a slow line. Dead
+/// connections are noticed earlier, by TCP.
+const ANSWER_MAX: Duration = Duration::from_secs(600);
+
+/// Opens a bucket, which is not contacted before its first use.
+pub(crate) fn open_bucket(settings: &S3Settings) -> object_store::Result<AmazonS3> {
+    let client = ClientOptions::new().with_connect_timeout(CONNECT_MAX).with_timeout_disabled();
+    let client = settings.authorities()?.into_iter().fold(client, ClientOptions::with_root_certificate);
+    settings.builder(client.with_read_timeout(ANSWER_MAX)).build()
+}
+
+/// Uploads the chunks, and then waits for the `verdict` of their producer, which it returns. The object exists only if both succeed.
+pub(crate) async fn upload<T, E>(
+    store: &dyn ObjectStore,
+    path: &Path,
+    chunks: impl Stream<Item = Vec<u8>>,
+    verdict: impl Future<Output = Result<T, E>>,
+) -> object_store::Result<Result<T, E>> {
+    let mut upload = store.put_multipart(path).await?;
+    let sent = async {
+        let sending = parts(chunks).map(|part| upload.put_part(part)).buffer_unordered(PARTS_AT_ONCE_MAX);
+        sending.try_collect::<()>().await?;
+        let verdict = verdict.await;
+        if verdict.is_ok() {
+            upload.complete().await?;
+        }
+        Ok(verdict)
+    };
+    let sent = sent.await;
+    // Parts that remain cost money.
+    if !matches!(sent, Ok(Ok(_)))
+        && let Err(error) = upload.abort().await
+    {
+        tracing::warn!(%error, "cannot abort a failed upload: delete its parts from the bucket");
+    }
+    sent
+}
+
+/// Uploads a file.
+pub(crate) async fn upload_file(store: &dyn ObjectStore, path: &Path, file: &FilePath) -> io::Result<()> {
+    let (failure, mut failures) = tokio::sync::mpsc::unbounded_channel();
+    let chunks = ReaderStream::with_capacity(tokio::fs::File::open(file).await?, CHUNK_BYTES);
+    // The stream ends after an error.
+    let chunks = chunks.map(move |chunk| chunk.map(Vec::from).map_err(|error| failure.send(error)).unwrap_or_default());
+    let verdict = async move { failures.try_recv().map_or(Ok(()), Err) };
+    upload(store, path, chunks, verdict).await.map_err(io::Error::other)?
+}
+
+/// Downloads an object of this size into a file.
+pub(crate) async fn download_file(
+    store: Arc<dyn ObjectStore>,
+    path: Path,
+    file: &FilePath,
+    size: u64,
+) -> io::Result<()> {
+    let (mut parts, mut file) = (in_parts(store, path, size), tokio::fs::File::create(file).await?);
+    while let Some(part) = parts.next().await {
+        file.write_all(&part.map_err(io::Error::other)?).await?;
+    }
+    file.flush().await
+}
+
+/// The data of an object of this size, with a request for each part. When a connection breaks, a request is sent again only if it
+/// began a few minutes ago at most: one for all of a large object would often fail.
+pub(crate) fn in_parts(
+    store: Arc<dyn ObjectStore>,
+    path: Path,
+    size: u64,
+) -> BoxStream<'static, object_store::Result<Vec<u8>>> {
+    let part = move |start: u64| {
+        let (store, path) = (Arc::clone(&store), path.clone());
+        async move { store.get_range(&path, start..size.min(start + FETCHED_BYTES)).await.map(Vec::from) }
+    };
+    let starts = (0..size).step_by(FETCHED_BYTES as usize);
+    futures::stream::iter(starts).map(part).buffered(FETCHED_AT_ONCE_MAX).boxed()
+}
+
+/// Joins and splits chunks to the sizes of an upload's parts.
+fn parts(chunks: impl Stream<Item = Vec<u8>>) -> impl Stream<Item = PutPayload> {
+    futures::stream::unfold((Box::pin(chunks.fuse()), Vec::new(), 0), |(mut chunks, mut chunk, number)| async move {
+        let mut part = PutPayloadMut::new();
+        let mut room = part_bytes(number);
+        while room > 0 {
+            if chunk.is_empty() {
+                let Some(next) = chunks.next().await else { break };
+                chunk = next;
+            }
+            let rest = chunk.split_off(room.min(chunk.len()));
+            room -= chunk.len();
+            part.push(std::mem::replace(&mut chunk, rest).into());
+        }
+        (!part.is_empty()).then(|| (part.freeze(), (chunks, chunk, number + 1)))
+    })
+}
+
+fn part_bytes(number: usize) -> usize {
+    PART_BYTES + number.saturating_sub(EQUAL_PARTS) * PART_GROWTH_BYTES
+}
+
+/// `None`: there is no such object, or none any more.
+pub(crate) fn found<T>(outcome: object_store::Result<T>) -> object_store::Result<Option<T>> {
+    match outcome {
+        Ok(value) => Ok(Some(value)),
+        Err(object_store::Error::NotFound { .. }) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use axum::Router;
+    use axum::http::{HeaderMap, Method, StatusCode, header};
+    use axum::response::IntoResponse;
+    use object_store::local::LocalFileSystem;
+
+    use super::*;
+
+    /// A bucket that has an object with this content under every key, and gives parts of it only.
+    pub(crate) async fn bucket_of(content: Vec<u8>) -> S3Settings {
+        let content = Arc::new(content);
+        let part = move |method: Method, headers: HeaderMap| async move {
+            if method == Method::HEAD {
+                return content.to_vec().into_response();
+            }
+            let range = headers.get(header::RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes="));
+            let Some((first, last)) = range.and_then(|range| range.split_once('-')) else {
+                return StatusCode::BAD_REQUEST.into_response();
+            };
+            let (first, last): (usize, usize) = (first.parse().unwrap(), last.parse().unwrap());
+            let of_all = [(header::CONTENT_RANGE, format!("bytes {first}-{last}/{}", content.len()))];
+            (StatusCode::PARTIAL_CONTENT, of_all, content[first..=last].to_vec()).into_response()
+        };
+        bucket_with(Router::new().fallback(part)).await
+    }
+
+    /// A bucket that answers so.
+    pub(crate) async fn bucket_with(answers: Router) -> S3Settings {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(async move { axum::serve(listener, answers).await });
+        // Services install it when they are opened.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        S3Settings {
+            bucket: "archive".to_owned(),
+            region: Some("here".to_owned()),
+            access_key: Some("key".to_owned()),
+            secret_key: Some("secret".to_owned()),
+            endpoint_url: Some(format!("http://{address}")),
+            ca_cert: None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_file_that_cannot_be_read_leaves_no_object() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = LocalFileSystem::new_with_prefix(folder.path()).unwrap();
+        // A directory can be opened, but not read.
+        upload_file(&store, &Path::from("state"), folder.path()).await.unwrap_err();
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn the_largest_upload_has_more_than_6_tib() {
+        let sizes = || (0..10_000).map(part_bytes);
+        assert!(sizes().sum::<usize>() > 6 << 40);
+        assert!(sizes().all(|bytes| bytes <= 5 << 30), "S3's largest part");
+    }
+
+    #[tokio::test]
+    async fn chunks_of_any_size_fill_the_parts_of_an_upload() {
+        for (pieces, want) in [
+            (vec![], vec![]),
+            (vec![1], vec![1]),
+            (vec![PART_BYTES], vec![PART_BYTES]),
+            (vec![PART_BYTES - 1, 1, 1], vec![PART_BYTES, 1]),
+            (vec![7, 2 * PART_BYTES, 5], vec![PART_BYTES, PART_BYTES, 12]),
+        ] {
+            let pieces: Vec<Vec<u8>> = (1..).zip(pieces).map(|(number, length)| vec![number; length]).collect();
+            let parts: Vec<PutPayload> = parts(futures::stream::iter(pieces.clone())).collect().await;
+            assert_eq!(parts.iter().map(PutPayload::content_length).collect::<Vec<_>>(), want);
+            let sent: Vec<_> = parts.iter().flatten().cloned().collect();
+            assert!(sent.concat() == pieces.concat());
+        }
+    }
+}

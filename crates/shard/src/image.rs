@@ -1,0 +1,124 @@
+//! The indexes in the *image* of a shard, which is the directory that [`Replica::export`](crate::Replica::export) writes.
+//!
+//! An image has a dump of the stored points and the files of the newest checkpoint. A checkpoint names each point by its ID and version,
+//! so it is of use with the points of any other moment too. An archive can therefore update the two halves separately.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+use quiver_core::index::{Ids, SavedLinks, Slots, VECTORS_SUFFIX, VectorSettings};
+use quiver_model::vector::split_stored_name;
+use quiver_model::{Slot, VectorName};
+use quiver_storage::PointHead;
+
+use crate::checkpoint::{PREFIX, SLOTS_FILE, file, newest, stamps};
+use crate::coverage::EXACT_FILE;
+use crate::graphs::show_rows;
+use crate::{GraphPart, PointsView, ReadError, Shard};
+
+/// In an image, this separates the name of the checkpoint from that of its file.
+const SEPARATOR: char = '.';
+/// Graphs are nearly complete if they lack at most one vector in this many.
+const LACKING_ONE_IN: u64 = 16;
+
+impl Shard {
+    /// Returns the log index of the newest checkpoint, if its graphs are nearly complete and no other one is being written.
+    #[doc(hidden)]
+    pub fn linked_checkpoint(&self) -> Option<u64> {
+        self.checkpoints.newest.try_lock()?.linked_at
+    }
+
+    /// Returns whether the graphs have nearly all vectors.
+    pub(crate) fn is_nearly_linked(&self) -> bool {
+        let status = self.status();
+        status.tail_vector_count * LACKING_ONE_IN <= status.indexed_vector_count
+    }
+
+    /// Links the files of the newest checkpoint, if there is one, into `image`. It returns what [`Shard::linked_checkpoint`] does.
+    #[doc(hidden)]
+    pub fn export_checkpoint(&self, image: &Path) -> io::Result<Option<u64>> {
+        // No checkpoint is written or removed while this lock is held.
+        let known = self.checkpoints.newest.lock();
+        let Some((folder, stamp)) = newest(&self.index_dir, &stamps(&self.index_dir)?) else { return Ok(None) };
+        for entry in fs::read_dir(folder)? {
+            let entry = entry?;
+            // These two files can change.
+            let is_fixed = |name: &String| !name.ends_with(VECTORS_SUFFIX) && name != EXACT_FILE;
+            if let Some(name) = entry.file_name().into_string().ok().filter(is_fixed) {
+                link(&entry.path(), &image.join(format!("{PREFIX}{stamp}{SEPARATOR}{name}")))?;
+            }
+        }
+        Ok(known.linked_at)
+    }
+}
+
+/// Links the checkpoint in `image` into `index_dir`, where no shard is open.
+pub(crate) fn import_checkpoint(image: &Path, index_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(image)? {
+        let entry = entry?;
+        let name = entry.file_name();
+        let parts = name.to_str().filter(|name| name.starts_with(PREFIX)).and_then(|name| name.split_once(SEPARATOR));
+        if let Some((folder, file)) = parts {
+            let folder = index_dir.join(folder);
+            fs::create_dir_all(&folder)?;
+            link(&entry.path(), &folder.join(file))?;
+        }
+    }
+    Ok(())
+}
+
+/// Gives a file that never changes a second name, or copies it.
+fn link(file: &Path, other: &Path) -> io::Result<()> {
+    fs::hard_link(file, other).or_else(|_| fs::copy(file, other).map(|_| ()))
+}
+
+/// The graphs in an image, for a shard that gets the same points with other versions.
+pub struct ImageGraphs {
+    ids: Ids,
+    /// By the names that clients know.
+    graphs: BTreeMap<VectorName, SavedLinks>,
+}
+
+impl ImageGraphs {
+    /// Reads the graphs of these vectors. Those that are missing or corrupted are left out.
+    pub fn read(image: &Path, vectors: &BTreeMap<VectorName, VectorSettings>) -> io::Result<ImageGraphs> {
+        import_checkpoint(image, image)?;
+        let (folder, stamp) = newest(image, &stamps(image)?).ok_or_else(|| io::Error::other("it has no checkpoint"))?;
+        let slots = Slots::load(None, &folder.join(SLOTS_FILE), stamp).map_err(io::Error::other)?;
+        let read = |(stored, settings): (&VectorName, &VectorSettings)| {
+            let VectorSettings::Dense(params) = settings else { return None };
+            let links =
+                SavedLinks::read(&folder.join(file(settings.checkpoint_kind()?, stored)), params, stamp).ok()?;
+            Some((split_stored_name(stored).0.to_owned(), links))
+        };
+        Ok(ImageGraphs { ids: Ids::new(Arc::new(slots)), graphs: vectors.iter().filter_map(read).collect() })
+    }
+
+    /// Returns the part that precedes the points.
+    pub fn begin(&self) -> GraphPart {
+        GraphPart::Begin { names: self.graphs.keys().cloned().collect() }
+    }
+
+    /// Passes the parts that follow these points to `show`. A graph is left out if too many of its paths lead through other points.
+    pub fn show_for<E: From<ReadError>>(
+        &self,
+        points: &PointsView<'_>,
+        show: &mut dyn FnMut(GraphPart) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let slot_of = |(id, head): (_, PointHead)| {
+            self.ids.get(&id).filter(|saved| saved.version == head.vectors_version).map(|saved| saved.slot)
+        };
+        let slots: Result<Vec<Option<Slot>>, _> = points.view.iter_heads(None).map(|head| head.map(slot_of)).collect();
+        let slots = slots.map_err(ReadError::Storage)?;
+        for (name, links) in &self.graphs {
+            let kept = slots.iter().flatten().filter(|slot| links.linked().contains(**slot)).count();
+            if (links.linked().count() - kept) as u64 * LACKING_ONE_IN <= kept as u64 {
+                show_rows(name, &slots, links.degree(), |slot| links.neighbors(slot), show)?;
+            }
+        }
+        show(GraphPart::End)
+    }
+}
