@@ -9,8 +9,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates in `crates/`. A crate may depend only on those before it.
-const CRATES: [&str; 19] = [
+const CRATES: [&str; 20] = [
     "model",
+    "text",
     "core",
     "inference",
     "commands",
@@ -35,7 +36,7 @@ const CRATES: [&str; 19] = [
 const CRATE_LINES_MAX: usize = 25_000;
 
 /// The modules of `quiver-core`. A module may use itself and those before it.
-const CORE_MODULES: [&str; 5] = ["distance", "text", "index", "filter", "memory"];
+const CORE_MODULES: [&str; 4] = ["distance", "index", "filter", "memory"];
 
 /// Modules without side effects other than on storage: no clock, no threads of their own, no randomness.
 const PURE_MODULES: [&str; 8] = ["model", "distance", "text", "index", "filter", "memory", "storage", "shard"];
@@ -64,9 +65,10 @@ const IMPURE_IN: [(&str, &str); 2] =
 
 /// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
 const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("quiver_model", &["lib", "distance", "text", "index", "filter"]),
-    ("serde", &["text", "distance", "index"]),
-    ("serde_json", &["text", "index", "filter"]),
+    ("quiver_model", &["lib", "distance", "index", "filter"]),
+    ("quiver_text", &["lib", "index", "filter"]),
+    ("serde", &["distance", "index"]),
+    ("serde_json", &["index", "filter"]),
     ("uuid", &["index"]),
     ("crc32fast", &["index"]),
     ("simsimd", &["distance"]),
@@ -74,7 +76,7 @@ const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("libc", &["index", "memory"]),
     ("memchr", &["index"]),
     ("parking_lot", &["index"]),
-    ("thiserror", &["distance", "text", "index"]),
+    ("thiserror", &["distance", "index"]),
     ("roaring", &["index"]),
     ("half", &["index"]),
     ("memmap2", &["index"]),
@@ -83,10 +85,6 @@ const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("hashbrown", &["index"]),
     ("foldhash", &["index"]),
     ("fastrand", &["index"]),
-    ("rust_stemmers", &["text"]),
-    ("stop_words", &["text"]),
-    ("unicode_normalization", &["text"]),
-    ("unicode_script", &["text"]),
     ("wgpu", &["index"]),
 ];
 

@@ -4,9 +4,9 @@
 //! minutes otherwise.
 
 pub use quiver_model as model;
+pub use quiver_text as text;
 
 pub mod distance;
-pub mod text;
 pub mod index;
 pub mod filter;
 pub mod memory;

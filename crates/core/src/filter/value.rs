@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::words::{self, Words};
 use crate::index::payload::FieldSpec;
-use crate::text::{FuzzyWord, Tokenizer, is_unspaced};
+use quiver_text::{FuzzyWord, Tokenizer, is_unspaced};
 
 /// A prepared predicate on one value. Values of another type fail it.
 pub enum ValueTest<'a> {

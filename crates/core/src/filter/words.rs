@@ -1,7 +1,7 @@
 //! Words of texts without a text index: runs of letters and digits, in lower case. In scripts without spaces, any part
 //! of a run is a word.
 
-use crate::text::{composed, is_unspaced, runs};
+use quiver_text::{composed, is_unspaced, runs};
 
 /// The words of a query's text, lowercased.
 pub(super) fn of_query(text: &str) -> Vec<String> {

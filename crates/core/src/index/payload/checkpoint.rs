@@ -37,7 +37,7 @@ use super::stored_keys::{self, KeyKind, Numbering};
 use super::token_index::ELEMENT_END;
 use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output, fingerprint};
 use crate::index::pager::Placement;
-use crate::text::TOKENS_VERSION;
+use quiver_text::TOKENS_VERSION;
 
 /// Slots per piece. Copying one, for which writers wait, takes some tens of microseconds per index.
 pub const PIECE_SLOTS: usize = 1 << 11;

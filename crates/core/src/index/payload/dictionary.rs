@@ -8,7 +8,7 @@ use roaring::RoaringBitmap;
 use super::pairs::{Pair, Pairs, Seek};
 use crate::index::checkpoint::array;
 use crate::index::pager::{Fill, Placement, Ragged, Usage};
-use crate::text::FuzzyWord;
+use quiver_text::FuzzyWord;
 
 /// A value with more slots gets a set, which takes some hundred bytes, and is always in memory.
 const FEW_MAX: usize = 32;

@@ -19,7 +19,7 @@ use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues, Values, is_plain};
 use super::token_index::{Bm25Scoring, TextStats, TokenIndex};
 use crate::index::pager::{Fill, Placement, Usage};
-use crate::text::FuzzyWord;
+use quiver_text::FuzzyWord;
 
 /// A field index of one shard.
 ///

@@ -9,7 +9,7 @@ use quiver_model::{Path, Payload};
 use serde_json::Value;
 use uuid::Uuid;
 
-use crate::text::Tokenizer;
+use quiver_text::Tokenizer;
 
 /// The definition of a field index. Separate from the index, so that payloads are read without locking it.
 pub struct FieldSpec {

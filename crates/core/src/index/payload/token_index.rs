@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::dictionary::{Dictionary, Posting, union};
 use super::lookup::Value;
 use crate::index::pager::{Fill, Placement, Ragged, Usage};
-use crate::text::FuzzyWord;
+use quiver_text::FuzzyWord;
 
 /// Separates the elements of an array of texts.
 pub(super) const ELEMENT_END: u32 = u32::MAX;
