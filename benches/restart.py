@@ -9,6 +9,7 @@ Each build gets a subdirectory of DIR, which it loads unless an earlier run has 
 
 import argparse
 import contextlib
+import itertools
 import os
 import pathlib
 import random
@@ -17,6 +18,7 @@ import statistics
 import subprocess
 import time
 import urllib.request
+from collections.abc import Iterator
 from typing import Any
 
 from overload import Node, wait_for_rest
@@ -25,6 +27,8 @@ PATH = "/collections/bench"
 TIMEOUT_S = 900
 #: The default interval of checkpoints, and time to write one.
 CHECKPOINT_DUE_S = 35
+
+Queries = Iterator[dict[str, Any]]
 
 
 def result(node: Node, method: str, path: str, body: object = None) -> Any:
@@ -44,8 +48,11 @@ def load(node: Node, arguments: argparse.Namespace) -> None:
     time.sleep(CHECKPOINT_DUE_S)
 
 
-def random_query(dimensions: int) -> dict[str, Any]:
-    return {"query": [random.gauss(0, 1) for _ in range(dimensions)]}
+def sample_queries(node: Node, count: int) -> Queries:
+    """Returns queries that never repeat, each of which is near a stored vector."""
+    points = result(node, "POST", f"{PATH}/points/query", {"query": {"sample": "random"}, "limit": count, "with_vector": True})["points"]
+    vectors = [point["vector"][""] if isinstance(point["vector"], dict) else point["vector"] for point in points]
+    return ({"query": [value * random.gauss(1, 0.3) for value in vector]} for vector in itertools.cycle(vectors))
 
 
 def is_loading(node: Node) -> bool:
@@ -53,11 +60,11 @@ def is_loading(node: Node) -> bool:
         return re.search(rb"\nquiver_vectors_not_loaded [1-9]", response.read()) is not None
 
 
-def start(node: Node, dimensions: int) -> dict[str, float]:
+def start(node: Node, queries: Queries) -> dict[str, float]:
     """Starts the server, and returns the seconds until its first result and until all vectors are in memory."""
     began = time.monotonic()
     node.spawn()
-    while node.call("POST", f"{PATH}/points/query", random_query(dimensions), TIMEOUT_S)[0] != 200:
+    while node.call("POST", f"{PATH}/points/query", next(queries), TIMEOUT_S)[0] != 200:
         if not node.is_alive():
             raise SystemExit(node.log_tail())
         if time.monotonic() - began > node.ready_timeout_s:
@@ -69,10 +76,10 @@ def start(node: Node, dimensions: int) -> dict[str, float]:
     return {"first result": first, "full speed": time.monotonic() - began}
 
 
-def search_cpu_ms(node: Node, dimensions: int, count: int = 1_000) -> float:
+def search_cpu_ms(node: Node, queries: Queries, count: int = 1_000) -> float:
     before = node.cpu_time()
     for _ in range(count):
-        result(node, "POST", f"{PATH}/points/query", random_query(dimensions))
+        result(node, "POST", f"{PATH}/points/query", next(queries))
     return float(node.cpu_time() - before) * 1e3 / count
 
 
@@ -105,21 +112,21 @@ def report(node: Node, what: str, runs: list[dict[str, float]]) -> None:
     print(f"{node.program.name}, {what}: {', '.join(figures)}", flush=True)
 
 
-def measure(nodes: list[Node], dimensions: int, arguments: argparse.Namespace) -> None:
+def measure(nodes: list[Node], queries: Queries, arguments: argparse.Namespace) -> None:
     """Every server is stopped before and afterwards, and only one runs at a time."""
     runs: dict[tuple[str, Node], list[dict[str, float]]] = {}
     for node in nodes * arguments.rounds:
         for file in files(node):
             file.read_bytes()
-        runs.setdefault(("after SIGTERM", node), []).append(start(node, dimensions) | {"search CPU ms": search_cpu_ms(node, dimensions)})
+        runs.setdefault(("after SIGTERM", node), []).append(start(node, queries) | {"search CPU ms": search_cpu_ms(node, queries)})
         node.kill()
-        runs.setdefault(("after kill -9", node), []).append(start(node, dimensions))
+        runs.setdefault(("after kill -9", node), []).append(start(node, queries))
         node.terminate()
     for (what, node), of_node in runs.items():
         report(node, what, of_node)
     for node in nodes:
         drop_page_cache(node)
-        report(node, "with a cold page cache", [start(node, dimensions) | {"disk MiB": sum(file.stat().st_size for file in files(node)) / 2**20}])
+        report(node, "with a cold page cache", [start(node, queries) | {"disk MiB": sum(file.stat().st_size for file in files(node)) / 2**20}])
         if arguments.restore:
             report(node, "from a snapshot", [{"fully indexed": restore_seconds(node)}])
         if arguments.deletes:
@@ -127,7 +134,7 @@ def measure(nodes: list[Node], dimensions: int, arguments: argparse.Namespace) -
                 condition = {"key": "unindexed", "match": {"value": random.getrandbits(32)}}
                 result(node, "POST", f"{PATH}/points/delete?wait=true", {"filter": {"must": [condition]}})
             node.kill()
-            report(node, f"after {arguments.deletes} deletes by an unindexed filter and kill -9", [start(node, dimensions)])
+            report(node, f"after {arguments.deletes} deletes by an unindexed filter and kill -9", [start(node, queries)])
         node.kill()
 
 
@@ -151,9 +158,9 @@ def main() -> None:
             if node.call("GET", PATH)[0] != 200:
                 load(node, arguments)
             wait_for_rest([node])
-            dimensions = result(node, "GET", PATH)["config"]["params"]["vectors"]["size"]
+            queries = sample_queries(node, 5_000)
             node.terminate()
-        measure(nodes, dimensions, arguments)
+        measure(nodes, queries, arguments)
 
 
 if __name__ == "__main__":

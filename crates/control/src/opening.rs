@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quiver_cluster::Collection;
+use quiver_core::index::Join;
 use quiver_model::ShardId;
 use quiver_runtime::task;
 use tokio::sync::mpsc::WeakSender;
@@ -20,6 +21,18 @@ use crate::{ControlPlane, Error};
 const URGENT_AT_ONCE_MAX: usize = 4 * OPEN_AT_ONCE_MAX;
 /// The progress is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads each file of a checkpoint on a thread of its own, as far as threads can be started.
+pub(crate) const IN_THREADS: Join = Join(|first, second| {
+    let is_started = std::thread::scope(|scope| {
+        let is_started = std::thread::Builder::new().name("open".to_owned()).spawn_scoped(scope, &mut *second).is_ok();
+        first();
+        is_started
+    });
+    if !is_started {
+        second();
+    }
+});
 
 /// The result of opening a shard for one version of its collection.
 pub(crate) struct Opened {

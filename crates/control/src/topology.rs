@@ -32,7 +32,7 @@ use crate::background::{Background, CHECKPOINT_UNITS_MIN};
 use crate::health::has_quorum;
 use crate::known_nodes::KnownNodes;
 use crate::meta_lease::MetaLease;
-use crate::opening::{Opened, Opener};
+use crate::opening::{IN_THREADS, Opened, Opener};
 use crate::removed_shards::RemovedShards;
 use crate::shard_settings::{field_settings, tuning, vector_settings};
 use crate::shards::{RunningShard, ShardTable, Shards};
@@ -562,8 +562,10 @@ impl Topology {
         let on_change = Box::new(move || background.upgrade().iter().for_each(|background| background.wake()));
         run_blocking(id, move || {
             // Once corruption is known, a shard that cannot load its vectors must not serve requests.
-            let open = if store.has_damage() { Replica::open } else { Replica::open_lazily };
-            let replica = open(store, settings, on_change)?;
+            let replica = match store.has_damage() {
+                true => Replica::open(store, settings, on_change)?,
+                false => Replica::open_lazily(store, settings, IN_THREADS, on_change)?,
+            };
             if checks_unread {
                 replica.shard().check_unread()?;
             }

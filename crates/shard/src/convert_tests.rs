@@ -142,7 +142,7 @@ fn another_replica_gets_the_lists_and_codes_but_not_the_file_of_vectors() {
     fixture.shard.export_checkpoint(sent.path()).unwrap();
     let names = std::fs::read_dir(sent.path()).unwrap().map(|entry| entry.unwrap().file_name());
     assert!(names.map(|name| name.into_string().unwrap()).all(|name| !name.ends_with(VECTORS_SUFFIX)));
-    checkpoint::import_checkpoint(sent.path(), &index_dir).unwrap();
+    crate::image::import_checkpoint(sent.path(), &index_dir).unwrap();
     let settings = ShardSettings { index_dir, ..fixture.settings.clone() };
     fixture.shard = Arc::new(Shard::open(fixture.db.shard(ShardId(1)), settings).unwrap());
     assert_eq!(fixture.shard.status().indexed_vector_count, 3_000);

@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use parking_lot::{Mutex, RwLock};
 use quiver_core::index::payload::{FieldIndex, FieldSpec, RestoringField, RestoringSignatures};
 use quiver_core::index::{
-    CheckpointError, Column, Ids, IndexFiles, Placement, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop,
+    CheckpointError, Column, Ids, IndexFiles, Join, Placement, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop,
+    VectorSettings,
 };
 use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
 use quiver_storage::{PointHead, ShardStore, StorageError};
@@ -41,24 +42,26 @@ const PAYLOADS_MAX: usize = 256;
 const PASSED_PER_SEEK: usize = 64;
 /// If an exact checkpoint lacks vectors of more than one point in this many, a scan of the store is faster than looking them up.
 const LOOKED_UP_ONE_IN: usize = 16;
+/// The files of a smaller shard are read by one thread.
+const JOINED_SLOTS_MIN: usize = 10_000;
 
 type Stored = Result<(PointId, VectorName, Vector), StorageError>;
 
 impl Shard {
     /// Opens the shard in `store`. The caller then applies the log entries after [`Shard::position`].
     pub fn open(store: ShardStore, settings: ShardSettings) -> Result<Shard, StorageError> {
-        let shard = Shard::open_lazily(store, settings)?;
+        let shard = Shard::open_lazily(store, settings, Join::IN_TURN)?;
         shard.load_all_vectors()?;
         Ok(shard)
     }
 
     /// Like [`Shard::open`], but leaves vectors to [`Shard::load_vectors`] and to the requests that need them.
-    pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings) -> Result<Shard, StorageError> {
+    pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join) -> Result<Shard, StorageError> {
         let files = IndexFiles { folder: settings.index_dir.clone(), spill: settings.spill.clone() };
         let stamps = stamps(&files.folder).map_err(|error| storage_error(&files.folder, &error))?;
         let (loading, newest) = (Loading::default(), newest(&files.folder, &stamps));
         let (resharding, lost) = (ReshardingState::load(&store)?, LostPoints::load(&store)?);
-        let mut opening = Opening::new(&store, &settings, &files, newest.as_ref(), &loading)?;
+        let mut opening = Opening::new(&store, &settings, &files, newest.as_ref(), &loading, join)?;
         let saved_slots = AtomicUsize::new(opening.slots.bound());
         // A corrupted checkpoint has no slots, and so covers nothing.
         let checkpoint = newest.filter(|_| opening.slots.bound() > 0 && opening.has_live_columns());
@@ -172,6 +175,7 @@ impl<'a> Opening<'a> {
         files: &IndexFiles,
         checkpoint: Option<&(PathBuf, u64)>,
         loading: &Loading,
+        join: Join,
     ) -> Result<Opening<'a>, StorageError> {
         let mut rebuilt = Vec::new();
         let slots = checkpoint.and_then(|(folder, stamp)| {
@@ -179,26 +183,44 @@ impl<'a> Opening<'a> {
         });
         let checkpoint = checkpoint.filter(|_| slots.is_some());
         let slots = Arc::new(slots.unwrap_or_else(|| Slots::with_files(Some(files))));
-        let mut fields = Vec::with_capacity(settings.fields.len());
-        for (path, FieldSettings { kind, is_on_disk }) in settings.fields.clone() {
-            let (spec, placement) = (Arc::new(FieldSpec::new(path, kind)), Placement::of_field(files, is_on_disk));
-            let restored = checkpoint.and_then(|(folder, stamp)| {
-                let path = folder.join(file("field", &spec.path.to_string()));
-                let loaded = RestoringField::load(Arc::clone(&spec), placement.clone(), &path, *stamp);
-                loaded.map_err(|error| rebuilt.push(error)).ok()
-            });
-            fields.push(restored.unwrap_or_else(|| RestoringField::new(spec, placement)));
-        }
+        let join = if slots.bound() < JOINED_SLOTS_MIN { Join::IN_TURN } else { join };
         let placement = Placement::of_field(files, false);
+        let new_field = |(path, FieldSettings { kind, is_on_disk })| {
+            (Arc::new(FieldSpec::new(path, kind)), Placement::of_field(files, is_on_disk))
+        };
+        let (specs, vectors) =
+            (Vec::from_iter(settings.fields.clone().into_iter().map(new_field)), Vec::from_iter(&settings.vectors));
+        let load_field = |(spec, placement): &(Arc<FieldSpec>, Placement)| {
+            let (folder, stamp) = checkpoint?;
+            let path = folder.join(file("field", &spec.path.to_string()));
+            Some(RestoringField::load(Arc::clone(spec), placement.clone(), &path, *stamp))
+        };
+        let load_column = |&(name, settings): &(&VectorName, &VectorSettings)| {
+            let (folder, stamp) = checkpoint?;
+            let (path, source) =
+                (folder.join(file(settings.checkpoint_kind()?, name)), loading.source(store, &slots, name));
+            Some(RestoringColumn::load_with_rows((&slots, settings, files), (&path, *stamp, name), source, join))
+        };
         // No rebuild is reported without them, because filters compute them when they need them.
-        let signatures = checkpoint.and_then(|(folder, stamp)| {
-            RestoringSignatures::load(&placement, &folder.join(SIGNATURES_FILE), *stamp).ok()
-        });
+        let load_signatures = || {
+            checkpoint.and_then(|(folder, stamp)| {
+                RestoringSignatures::load(&placement, &folder.join(SIGNATURES_FILE), *stamp).ok()
+            })
+        };
+        let ((columns, fields), (ids, signatures)) = join.both(
+            || join.both(|| join.map(&vectors, &load_column), || join.map(&specs, &load_field)),
+            || (Ids::new(Arc::clone(&slots)), load_signatures()),
+        );
+        let or_new = |((spec, placement), loaded): (_, Option<Result<RestoringField, CheckpointError>>)| {
+            let restored = loaded.and_then(|loaded| loaded.map_err(|error| rebuilt.push(error)).ok());
+            restored.unwrap_or_else(|| RestoringField::new(spec, placement))
+        };
+        let fields = specs.into_iter().zip(fields).map(or_new).collect();
         let mut opening = Opening {
             store,
             dropped: Dropped::load(store)?,
             capacity: Capacity::of(&files.folder),
-            ids: Ids::new(Arc::clone(&slots)),
+            ids,
             slots,
             columns: BTreeMap::new(),
             incomplete: settings.vectors.keys().cloned().collect(),
@@ -213,26 +235,31 @@ impl<'a> Opening<'a> {
             sweep: Sweep::default(),
             abandoned: Vec::new(),
         };
-        for (name, settings) in &settings.vectors {
-            let restored = checkpoint.and_then(|(folder, stamp)| {
-                let (path, slots) = (folder.join(file(settings.checkpoint_kind()?, name)), &opening.slots);
-                let loaded = RestoringColumn::load(slots, settings, files, &path, (*stamp, name));
-                let mut column = loaded.map_err(|error| opening.rebuilt.push(error)).ok()?;
-                match column.load_rows(&path, (*stamp, name), loading.source(store, slots, name)) {
-                    Ok(true) => _ = opening.incomplete.remove(name),
-                    Ok(false) => {}
-                    Err(error) => {
-                        let is_missing = matches!(&error, CheckpointError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
-                        opening.rebuilt.extend((!is_missing).then_some(error));
-                        opening.is_outdated = true;
-                    }
+        for ((name, settings), loaded) in vectors.into_iter().zip(columns) {
+            let column = match loaded.and_then(|loaded| loaded.map_err(|error| opening.rebuilt.push(error)).ok()) {
+                Some((column, has_rows)) => {
+                    opening.note_rows(name, has_rows);
+                    column
                 }
-                Some(column)
-            });
-            let new = || RestoringColumn::New(Column::new(&opening.slots, settings, files));
-            opening.columns.insert(name.clone(), restored.unwrap_or_else(new));
+                None => RestoringColumn::New(Column::new(&opening.slots, settings, files)),
+            };
+            opening.columns.insert(name.clone(), column);
         }
         Ok(opening)
+    }
+
+    /// Notes whether the checkpoint had the vectors of a column.
+    fn note_rows(&mut self, name: &str, has_rows: Result<bool, CheckpointError>) {
+        match has_rows {
+            Ok(true) => _ = self.incomplete.remove(name),
+            Ok(false) => {}
+            Err(error) => {
+                let is_missing =
+                    matches!(&error, CheckpointError::Io { source, .. } if source.kind() == ErrorKind::NotFound);
+                self.rebuilt.extend((!is_missing).then_some(error));
+                self.is_outdated = true;
+            }
+        }
     }
 
     fn has_live_columns(&self) -> bool {

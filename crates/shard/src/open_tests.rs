@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, iter};
 
-use quiver_core::index::{IndexParams, Part, QuantizationParams, VectorStorage};
+use quiver_core::index::{IndexParams, Join, Part, QuantizationParams, VectorStorage};
 use quiver_model::collection::Datatype;
 use quiver_model::ids::ShardId;
 use quiver_model::write::UpsertMode;
@@ -69,7 +69,7 @@ impl Saved {
     }
 
     fn open(&self) -> Shard {
-        Shard::open_lazily(self.db.shard(ID), self.settings.clone()).unwrap()
+        Shard::open_lazily(self.db.shard(ID), self.settings.clone(), Join::IN_TURN).unwrap()
     }
 
     fn files(&self) -> Vec<PathBuf> {
@@ -165,7 +165,7 @@ fn changes_and_restarts_during_the_loading_agree_with_the_model() {
         let mut settings = settings(dir.path(), true);
         // A multivector is always read at the start.
         settings.vectors.remove("multi");
-        let open = || Shard::open_lazily(db.shard(ID), settings.clone()).unwrap();
+        let open = || Shard::open_lazily(db.shard(ID), settings.clone(), Join::IN_TURN).unwrap();
         let (mut shard, mut lazy_starts) = (open(), 0);
         for index in 1..300 {
             let mut op = rng.op();
@@ -318,7 +318,9 @@ fn a_corrupted_vector_is_never_returned_and_its_shard_can_be_salvaged() {
     assert_eq!(lost.len(), 2);
     drop(shard);
     Replica::salvage(&saved.db, ID, &saved.settings).unwrap();
-    let shard = Replica::open_lazily(saved.db.shard(ID), saved.settings.clone(), Box::new(|| {})).unwrap().shard();
+    let shard = Replica::open_lazily(saved.db.shard(ID), saved.settings.clone(), Join::IN_TURN, Box::new(|| {}))
+        .unwrap()
+        .shard();
     assert_eq!((shard.point_count(), shard.lost_points()), (POINTS - 2, lost));
     shard.validate().unwrap();
 }

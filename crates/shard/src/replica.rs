@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use quiver_core::index::Join;
 use quiver_core::memory::Memory;
 use quiver_model::ShardId;
 use quiver_storage::{PointDb, ShardStore, StorageError};
@@ -23,12 +24,11 @@ use crate::{Entry, Outcome, Shard, ShardSettings};
 /// Extension of the folder with the checkpoints of a shard's second copy.
 const SECOND: &str = "second";
 
-type OpenShard = fn(ShardStore, ShardSettings) -> Result<Shard, StorageError>;
-
 /// One replica of one shard.
 pub struct Replica {
     current: ArcSwap<Shard>,
-    open_shard: OpenShard,
+    /// This is set if the shard is opened lazily.
+    join: Option<Join>,
     /// The copy before the current one, while it is still read.
     replaced: Mutex<Weak<Shard>>,
     /// The latest settings. Locked while they are applied, and while the shard is replaced.
@@ -50,7 +50,7 @@ impl Replica {
         settings: ShardSettings,
         on_change: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Replica, StorageError> {
-        Replica::open_with(Shard::open, store, settings, on_change)
+        Replica::open_with(None, store, settings, on_change)
     }
 
     /// Like [`Replica::open`], but the caller has to call [`Shard::load_vectors`] until that returns false, also after an import.
@@ -58,19 +58,20 @@ impl Replica {
     pub fn open_lazily(
         store: ShardStore,
         settings: ShardSettings,
+        join: Join,
         on_change: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Replica, StorageError> {
-        Replica::open_with(Shard::open_lazily, store, settings, on_change)
+        Replica::open_with(Some(join), store, settings, on_change)
     }
 
     fn open_with(
-        open_shard: OpenShard,
+        join: Option<Join>,
         store: ShardStore,
         settings: ShardSettings,
         on_change: Box<dyn Fn() + Send + Sync>,
     ) -> Result<Replica, StorageError> {
         let is_second = store.is_second_copy();
-        let current = ArcSwap::from_pointee(open(open_shard, store, &settings)?);
+        let current = ArcSwap::from_pointee(open(join, store, &settings)?);
         remove_checkpoints(&settings.index_dir, !is_second);
         // There may be index work from before the restart.
         let (settings, change_count) = (Mutex::new(settings), Arc::new(AtomicU64::new(1)));
@@ -81,7 +82,7 @@ impl Replica {
         });
         Ok(Replica {
             current,
-            open_shard,
+            join,
             replaced: Mutex::default(),
             settings,
             change_count,
@@ -190,7 +191,7 @@ impl Replica {
         remove_folder(&index_dir)?;
         // If this fails, the indexes are rebuilt.
         let _ = import_checkpoint(folder, &index_dir);
-        let new = open(self.open_shard, store.clone(), &old_settings)?;
+        let new = open(self.join, store.clone(), &old_settings)?;
         new.settings.update(|settings| settings.automation.clone_from(&old.settings.load().automation));
         new.set_shard_count(old.settings.load().shard_count);
         old.settings.load().cache.iter().for_each(|cache| new.use_cache(&cache.shared));
@@ -248,9 +249,13 @@ impl Replica {
     }
 }
 
-fn open(open_shard: OpenShard, store: ShardStore, settings: &ShardSettings) -> Result<Shard, StorageError> {
+fn open(join: Option<Join>, store: ShardStore, settings: &ShardSettings) -> Result<Shard, StorageError> {
     let index_dir = index_dir(&store, settings);
-    open_shard(store, ShardSettings { index_dir, ..settings.clone() })
+    let settings = ShardSettings { index_dir, ..settings.clone() };
+    match join {
+        Some(join) => Shard::open_lazily(store, settings, join),
+        None => Shard::open(store, settings),
+    }
 }
 
 /// The folder with the checkpoints of this copy.

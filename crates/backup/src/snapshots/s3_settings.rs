@@ -42,7 +42,7 @@ impl fmt::Debug for S3Settings {
 
 impl S3Settings {
     /// The authorities in `ca_cert`.
-    pub(super) fn authorities(&self) -> object_store::Result<Vec<Certificate>> {
+    pub(crate) fn authorities(&self) -> object_store::Result<Vec<Certificate>> {
         let Some(path) = &self.ca_cert else { return Ok(Vec::new()) };
         let pem = fs::read(path).map_err(|error| {
             let source = format!("cannot read {}: {error}", path.display()).into();
@@ -51,7 +51,7 @@ impl S3Settings {
         Certificate::from_pem_bundle(&pem)
     }
 
-    pub(super) fn builder(&self, client: ClientOptions) -> AmazonS3Builder {
+    pub(crate) fn builder(&self, client: ClientOptions) -> AmazonS3Builder {
         let mut builder = AmazonS3Builder::from_env().with_bucket_name(&self.bucket);
         if let Some(region) = &self.region {
             builder = builder.with_region(region);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use quiver_model::vector::{are_same, normalize_rows};
 use quiver_model::{Metric, Slot, Vector};
 
-use crate::index::checkpoint::{CheckpointError, beside};
+use crate::index::checkpoint::{CheckpointError, Join, beside};
 use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning};
 use crate::index::pager::IndexFiles;
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
@@ -476,21 +476,32 @@ impl RestoringColumn {
         })
     }
 
-    /// Reads what [`Column::save_rows`] has written. Dense vectors are read from `source` later. It returns true if the column then
-    /// [has](RestoringColumn::has) every slot that had a vector in the checkpoint. After an error, the column is still usable.
+    /// Like [`RestoringColumn::load`], but also reads what [`Column::save_rows`] has written. Dense vectors are read from `source` later.
+    /// The inner result is true if the column [has](RestoringColumn::has) every slot that had a vector in the checkpoint. The column is
+    /// usable even if that is an error.
     #[doc(hidden)]
-    pub fn load_rows(
-        &mut self,
-        path: &Path,
-        (stamp, name): (u64, &str),
+    pub fn load_with_rows(
+        (slots, settings, files): (&Arc<Slots>, &VectorSettings, &IndexFiles),
+        (path, stamp, name): (&Path, u64, &str),
         source: VectorSource,
-    ) -> Result<bool, CheckpointError> {
-        let path = beside(path, ROWS_SUFFIX);
-        match self {
-            RestoringColumn::Dense(index) => index.load_rows(&path, stamp, source),
-            RestoringColumn::Sparse(index) => index.load_rows(&path, stamp, name).map(|()| true),
-            RestoringColumn::Multi(_) | RestoringColumn::New(_) => Ok(false),
+        join: Join,
+    ) -> Result<(RestoringColumn, Result<bool, CheckpointError>), CheckpointError> {
+        let rows_path = beside(path, ROWS_SUFFIX);
+        if let VectorSettings::Dense(params) = settings {
+            let (index, has_rows) = Restoring::load_with_rows(
+                (Arc::clone(slots), *params, files),
+                (path, &rows_path, stamp),
+                source,
+                join,
+            )?;
+            return Ok((RestoringColumn::Dense(Box::new(index)), has_rows));
         }
+        let mut column = RestoringColumn::load(slots, settings, files, path, (stamp, name))?;
+        let has_rows = match &mut column {
+            RestoringColumn::Sparse(index) => index.load_rows(&rows_path, stamp, name).map(|()| true),
+            _ => Ok(false),
+        };
+        Ok((column, has_rows))
     }
 
     /// Puts the vector of a slot back, or adds it.

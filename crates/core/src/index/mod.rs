@@ -45,7 +45,7 @@ mod sparse;
 mod column;
 pub mod payload;
 
-pub use checkpoint::{CheckpointError, FileKind};
+pub use checkpoint::{CheckpointError, FileKind, Join};
 pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense::{
     BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,

@@ -106,7 +106,7 @@ async fn upload(service: &Service, path: &std::path::Path) -> SnapshotSource {
 async fn every_replica_of_a_recovered_collection_has_the_graph_of_a_source_on_another_node() {
     let nodes = Nodes::with(1, 2, Vec::new()).await;
     // In descending order, so that a graph that is built from the snapshot would differ.
-    for first in (0..2_400).step_by(600).rev() {
+    for first in [1_800, 1_200, 600, 0] {
         let points = (first..first + 600).map(|id| point(id, &[(id as f32).sin(), (id as f32 * 0.37).cos()]));
         nodes.services[0].write("c", upsert(points.collect()), WAIT).await.unwrap();
     }

@@ -4,8 +4,10 @@
 //! contents of its own file in its own folder.
 
 mod file;
+mod join;
 mod slot_table;
 
 pub use file::{CheckpointError, FileKind};
+pub use join::Join;
 
 pub(super) use file::{CRC_BYTES, HEADER_BYTES, Header, Input, Output, array, beside, fingerprint};

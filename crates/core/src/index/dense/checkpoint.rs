@@ -79,14 +79,17 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Reads a graph into an empty index for the slots of the same checkpoint.
     fn read_graph(self, path: &Path, stamp: u64) -> Result<Restoring<R>, CheckpointError> {
+        self.read_links(path, stamp)?;
+        Ok(Restoring { index: self, stored: Bitmap::default() })
+    }
+
+    pub(super) fn read_links(&self, path: &Path, stamp: u64) -> Result<(), CheckpointError> {
         let mut input = Input::open(path)?;
         let header = input.header(R::FILE, encode_params(&self.params), stamp)?;
-        if let Some(graph) = self.graph() {
-            input.graph(graph, &header, &self)?;
-        } else {
-            input.check_len(HEADER_BYTES + CRC_BYTES)?;
+        match self.graph() {
+            Some(graph) => input.graph(graph, &header, self),
+            None => input.check_len(HEADER_BYTES + CRC_BYTES),
         }
-        Ok(Restoring { index: self, stored: Bitmap::default() })
     }
 }
 

@@ -11,16 +11,19 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quiver_model::Slot;
 
 use super::checkpoint::Restoring;
+use super::ivf::is_inverted_file;
 use super::vector_index::DenseIndex;
-use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output};
+use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Join, Output};
+use crate::index::pager::IndexFiles;
 use crate::index::quantization::CodeBuffer;
-use crate::index::slots::{Bitmap, Pin};
-use crate::index::vectors::{DenseRows, VectorSource};
+use crate::index::slots::{Bitmap, Pin, Slots};
+use crate::index::vectors::{DenseRows, IndexParams, VectorSource};
 
 impl DenseIndex {
     fn can_defer(&self) -> bool {
@@ -99,44 +102,59 @@ impl DenseIndex {
 }
 
 impl Restoring<DenseRows> {
-    /// Reads the file, after which the index [has](Restoring::has) the slots in it. It returns false if there can be no such file.
-    /// After an error, all vectors have to be put back.
-    pub(in crate::index) fn load_rows(
-        &mut self,
-        path: &Path,
-        stamp: u64,
+    /// Like [`DenseIndex::load`], but also reads the file at `rows_path`, after which the index [has](Restoring::has) the slots in it.
+    /// The inner result is false if there can be no such file. If it is an error, all vectors have to be put back.
+    pub(in crate::index) fn load_with_rows(
+        (slots, params, files): (Arc<Slots>, IndexParams, &IndexFiles),
+        (path, rows_path, stamp): (&Path, &Path, u64),
         source: VectorSource,
-    ) -> Result<bool, CheckpointError> {
-        let index = &mut self.index;
-        if !index.can_defer() {
-            return Ok(false);
+        join: Join,
+    ) -> Result<(Self, Result<bool, CheckpointError>), CheckpointError> {
+        if is_inverted_file(path) {
+            return Ok((DenseIndex::load(slots, params, Some(files), path, stamp)?, Ok(false)));
         }
+        let mut index = DenseIndex::with_structure(slots, params, false, Some(files));
+        let read_rows = || index.can_defer().then(|| index.read_rows(rows_path, stamp)).transpose();
+        let (links, rows) = join.both(|| index.read_links(path, stamp), read_rows);
+        links?;
+        let (stored, outcome) = match rows {
+            Ok(Some(stored)) => (stored, Ok(true)),
+            other => (Bitmap::default(), other.map(|_| false)),
+        };
+        index.rows.defer(&stored, source);
+        Ok((Restoring { index, stored }, outcome))
+    }
+}
+
+impl DenseIndex {
+    /// Returns the slots that have vectors.
+    fn read_rows(&self, path: &Path, stamp: u64) -> Result<Bitmap, CheckpointError> {
         let mut input = Input::open(path)?;
-        let bound = input.header(FileKind::Lengths, index.identity(), stamp)?.bound;
+        let bound = input.header(FileKind::Lengths, self.identity(), stamp)?.bound;
         let (mut stored, coded) = (input.bitmap(bound, "vectors")?, input.bitmap(bound, "coded")?);
         let mut bytes = Vec::new();
         input.sized_section(&mut bytes, "center")?;
-        let codes = index.rows.codes().filter(|_| !bytes.is_empty());
+        let codes = self.rows.codes().filter(|_| !bytes.is_empty());
         if codes.is_some_and(|codes| !codes.define(&bytes)) {
             return Err(input.foreign("kind of codes"));
         }
         if coded.iter().any(|slot| codes.is_none() || !stored.contains(slot)) {
             return Err(input.damaged("coded"));
         }
-        let outpost_count = index.outpost_words().count();
-        let norm_count = index.rows.norms.as_ref().map_or(0, |norms| norms.range().len());
-        let mut words = vec![0; outpost_count + norm_count + index.rows.spread.as_ref().map_or(0, |_| stored.count())];
+        let outpost_count = self.outpost_words().count();
+        let norm_count = self.rows.norms.as_ref().map_or(0, |norms| norms.range().len());
+        let mut words = vec![0; outpost_count + norm_count + self.rows.spread.as_ref().map_or(0, |_| stored.count())];
         input.read(bytemuck::cast_slice_mut::<u32, u8>(&mut words), "lengths")?;
         input.end_section("lengths")?;
         // Slots beyond the table were allocated after it was written.
-        let (table_end, mut encoded) = (index.slots.bound(), coded.clone());
+        let (table_end, mut encoded) = (self.slots.bound(), coded.clone());
         encoded.cut(table_end);
         if let Some(codes) = codes {
             bytes.resize(codes.arena().width(), 0);
             for slot in coded.iter() {
                 input.read(&mut bytes, "codes")?;
                 if slot.index() < table_end {
-                    // SAFETY: no other thread knows the index yet.
+                    // SAFETY: no other thread reads codes before the index is loaded.
                     unsafe { codes.arena().write(slot.0, &bytes) };
                 }
             }
@@ -146,9 +164,9 @@ impl Restoring<DenseRows> {
 
         stored.cut(table_end);
         let mut words = words.into_iter().map(u32::from_le);
-        index.outpost_words().zip(&mut words).for_each(|(cell, word)| cell.store(word, Ordering::Relaxed));
+        self.outpost_words().zip(&mut words).for_each(|(cell, word)| cell.store(word, Ordering::Relaxed));
         let mut lengths = words.map(f32::from_bits);
-        if let Some(norms) = &index.rows.norms {
+        if let Some(norms) = &self.rows.norms {
             // An index that has never had a vector has no range.
             lengths
                 .by_ref()
@@ -156,12 +174,10 @@ impl Restoring<DenseRows> {
                 .filter(|_| stored.count() > 0)
                 .for_each(|length| norms.set(Slot(0), length));
         }
-        if let Some(spread) = &index.rows.spread {
+        if let Some(spread) = &self.rows.spread {
             stored.iter().zip(lengths).for_each(|(slot, length)| spread.set(slot, length));
         }
-        index.encoded.add_all(&encoded);
-        index.rows.defer(&stored, source);
-        self.stored = stored;
-        Ok(true)
+        self.encoded.add_all(&encoded);
+        Ok(stored)
     }
 }

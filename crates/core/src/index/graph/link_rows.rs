@@ -94,9 +94,16 @@ impl<'a> Row<'a> {
 
     /// Replaces the first cells, and empties the rest of their words. The caller holds the row's lock.
     pub(super) fn fill(self, cells: &[u32]) {
-        let (per_word, bits) = if self.is_wide { (2, u32::BITS) } else { (3, NARROW_BITS) };
-        for (word, cells) in self.words.iter().zip(cells.chunks(per_word)) {
-            word.store(cells.iter().rev().fold(0, |word, cell| word << bits | u64::from(*cell)), Ordering::Release);
+        if self.is_wide { self.fill_words::<2, { u32::BITS }>(cells) } else { self.fill_words::<3, NARROW_BITS>(cells) }
+    }
+
+    /// With constants, the loop over the cells of a word is unrolled.
+    fn fill_words<const CELLS: usize, const BITS: u32>(self, cells: &[u32]) {
+        let pack = |cells: &[u32]| cells.iter().rev().fold(0, |word, cell| word << BITS | u64::from(*cell));
+        let (whole, rest) = cells.as_chunks::<CELLS>();
+        self.words.iter().zip(whole).for_each(|(word, cells)| word.store(pack(cells), Ordering::Release));
+        if let Some(word) = self.words.get(whole.len()).filter(|_| !rest.is_empty()) {
+            word.store(pack(rest), Ordering::Release);
         }
     }
 
