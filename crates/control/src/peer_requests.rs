@@ -73,8 +73,8 @@ pub enum PeerRequest {
     },
     /// Answered once the replica's searches can bear a write of this size, with whether there are any. Earlier versions refuse this.
     PaceWrite { shard: ShardId, bytes: usize },
-    /// Answered by the versions that read snapshots with graphs.
-    ReadsGraphs,
+    /// Whether this node's replica of any of these shards has a graph for a snapshot. Versions that cannot read those refuse this.
+    HasGraphs { shards: Vec<ShardId> },
     /// Answered once the replica has applied all acknowledged writes and taken this part. Earlier versions refuse this.
     Graph { shard: ShardId, meta_index: u64, part: GraphPart },
 }

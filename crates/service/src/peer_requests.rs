@@ -59,7 +59,8 @@ impl Parts {
         let _call = self.engine.control.gate.enter().map_err(|error| error.to_string())?;
         let until = Instant::now() + within;
         match decode(request)? {
-            PeerRequest::IsAfterFirstVersion | PeerRequest::ReadsGraphs => Ok(Vec::new()),
+            PeerRequest::IsAfterFirstVersion => Ok(Vec::new()),
+            PeerRequest::HasGraphs { shards } => Ok(encode(&self.snapshots.has_graphs(&shards))),
             PeerRequest::DataFormat => Ok(encode(&DATA_FORMAT)),
             PeerRequest::Clock => Ok(encode(&own_time())),
             PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),

@@ -14,7 +14,7 @@ use super::*;
 use crate::tests::{DB, Reference, Rng, check_equal, color_is, settings};
 
 const ID: ShardId = ShardId(3);
-/// The codes of such vectors have two parts, and the vectors are in blob files.
+/// The codes of such vectors have two parts.
 const DIM: usize = 300;
 const POINTS: u64 = 1_200;
 
@@ -299,6 +299,14 @@ fn a_checkpoint_without_the_files_of_rows_counts_as_unsaved_work() {
 #[test]
 fn a_corrupted_vector_is_never_returned_and_its_shard_can_be_salvaged() {
     let (saved, shard) = Saved::plain();
+    // These numbers do not fit 16 bits, so the vectors are long enough for blob files.
+    let point = |id: u64| {
+        let vector = Vector::Dense((0..DIM).map(|at| (id as f32 + at as f32).sin()).collect());
+        Point { id: PointId::Num(id), vectors: [(String::new(), vector)].into(), payload: Default::default() }
+    };
+    apply(&shard, 2, Some(&upsert((0..POINTS).map(point).collect()))).unwrap();
+    while shard.index_work(1_000) > 0 {}
+    shard.checkpoint().unwrap();
     shard.flush().unwrap();
     let ids: Vec<PointId> = (0..POINTS).map(PointId::Num).collect();
     let want = shard.get(&ids, &PayloadSelector::None, &VectorSelector::All).unwrap();

@@ -6,17 +6,16 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use quiver_control::{PeerRequest, ShardRoute, ask, encode, holders};
+use quiver_control::{PeerRequest, ShardRoute, ask, holders};
 use quiver_engine::Error;
 use quiver_model::ShardId;
-use quiver_raft::Peer;
 use quiver_runtime::task;
 use quiver_shard::GraphPart;
 
 use super::joined;
 use crate::Snapshots;
 
-/// How long another node may take to say that it reads graphs.
+/// How long another node may take to say whether it has graphs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a replica may take for a part, and for the last one, with which it adopts the graphs.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,19 +25,21 @@ impl Snapshots {
     /// Returns whether a snapshot of these shards should carry graphs. Earlier releases cannot read such a file, so it does not if there
     /// is nothing to gain, or if any node of the cluster may run one of them.
     pub(super) async fn carries_graphs(&self, shards: &[&ShardRoute]) -> bool {
-        if !shards.iter().any(|shard| shard.local().is_none_or(|running| !running.shard().graph_names().is_empty())) {
-            return false;
-        }
-        let control = &self.engine.control;
-        let (Some(clients), state) = (control.clients(), control.meta.state()) else { return true };
+        let ids: Vec<ShardId> = shards.iter().map(|shard| shard.id()).collect();
+        let (control, has_own) = (&self.engine.control, self.has_graphs(&ids));
+        let may_have = has_own || shards.iter().any(|shard| shard.local().is_none());
+        let Some(clients) = control.clients().filter(|_| may_have) else { return has_own };
+        let (state, request) = (control.meta.state(), PeerRequest::HasGraphs { shards: ids });
         let others =
             state.layout().nodes().keys().filter(|id| **id != control.node_id && !state.layout().is_lost(**id));
-        let others: Vec<u64> = others.copied().collect();
-        let reads_graphs = |id: u64| async move {
-            let peer = Peer { id, address: String::new() };
-            clients.call(&peer, encode(&PeerRequest::ReadsGraphs), PROBE_TIMEOUT).await.is_ok()
-        };
-        join_all(others.into_iter().map(reads_graphs)).await.into_iter().all(|reads| reads)
+        let responses = join_all(others.map(|id| ask::<bool>(clients, *id, &request, PROBE_TIMEOUT))).await;
+        responses.iter().all(Result::is_ok) && (has_own || responses.contains(&Ok(true)))
+    }
+
+    /// Returns whether this node has a graph of any of these shards that a snapshot should carry.
+    pub fn has_graphs(&self, shards: &[ShardId]) -> bool {
+        let table = self.engine.control.shards.table();
+        shards.iter().filter_map(|id| table.running.get(id)).any(|running| !running.shard().graph_names().is_empty())
     }
 
     /// Returns the nodes that have a replica of a shard, this one included.

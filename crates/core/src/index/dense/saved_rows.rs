@@ -3,7 +3,7 @@
 //! The file has the kind [`FileKind::Lengths`] and the identity of an inverted file. Its sections are:
 //!
 //! 1. A bit for each slot that has a vector.
-//! 2. A bit for each slot that also has a code.
+//! 2. A bit for each slot that is also linked, and so has a code if the index has any.
 //! 3. The [definition](crate::index::quantization::Codes::definition) of the codes, as a sized section.
 //! 4. The outposts, their smallest separation, the shortest and the longest length of a vector, and the length of each vector if the
 //!    index has a spread. These are `u32` or `f32`.
@@ -43,7 +43,7 @@ impl DenseIndex {
         let bound = self.slots.used_bound();
         let (stored, mut coded) = (self.live.snapshot(bound), Bitmap::new(bound));
         // An encoded slot can be encoded again until it is linked.
-        let linked = self.work.lock().linked_where(|slot| self.rows.codes().is_some() && stored.contains(slot));
+        let linked = self.work.lock().linked_where(|slot| stored.contains(slot));
         linked.iter().for_each(|slot| _ = coded.set(slot));
         let header = Header { kind: FileKind::Lengths, identity: self.identity(), bound, stamp, more: 0 };
         let mut out = Output::create(path, &header)?;
@@ -138,7 +138,7 @@ impl DenseIndex {
         if codes.is_some_and(|codes| !codes.define(&bytes)) {
             return Err(input.foreign("kind of codes"));
         }
-        if coded.iter().any(|slot| codes.is_none() || !stored.contains(slot)) {
+        if coded.iter().any(|slot| (codes.is_none() && self.rows.codes().is_some()) || !stored.contains(slot)) {
             return Err(input.damaged("coded"));
         }
         let outpost_count = self.outpost_words().count();

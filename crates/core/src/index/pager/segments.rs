@@ -208,9 +208,13 @@ impl Segments {
 
     /// Returns the memory that the expected rows have yet to take.
     pub(super) fn outstanding_bytes(&self) -> u64 {
-        let expected = self.expected.load(Ordering::Acquire) as u64;
-        let usage = if expected > 0 { self.usage() } else { Usage::default() };
-        expected.saturating_sub(usage.memory_bytes + usage.file_bytes)
+        let expected = self.expected.load(Ordering::Acquire);
+        let of = |(offset, segment): &(usize, Arc<Segment>)| {
+            // Later rows may be in use too, and do not count.
+            let bytes = expected.checked_sub(*offset).filter(|bytes| *bytes > 0)?.min(segment.bytes());
+            Some(bytes.saturating_sub(segment.file_bytes() + segment.memory_bytes(bytes)) as u64)
+        };
+        self.list.read().iter().filter_map(of).sum()
     }
 
     /// Excludes moves, and other writers of this row. A thread holds one such lock at a time.
