@@ -126,7 +126,8 @@ def measure(nodes: list[Node], queries: Queries, arguments: argparse.Namespace) 
         report(node, what, of_node)
     for node in nodes:
         drop_page_cache(node)
-        report(node, "with a cold page cache", [start(node, queries) | {"disk MiB": sum(file.stat().st_size for file in files(node)) / 2**20}])
+        disk_mib = sum(file.stat().st_size for file in files(node)) / 2**20
+        report(node, "with a cold page cache", [start(node, queries) | {"disk MiB": disk_mib}])
         if arguments.restore:
             report(node, "from a snapshot", [{"fully indexed": restore_seconds(node)}])
         if arguments.deletes:

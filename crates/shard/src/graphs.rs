@@ -101,6 +101,7 @@ impl Shard {
                         received.insert(name, Vec::new());
                     }
                 }
+                self.set_filling(!received.is_empty());
             }
             GraphPart::Rows { name, degree, cells } => {
                 let own_degree = self.column(&name).and_then(|column| column.dense()?.adoptable_degree());
@@ -130,8 +131,17 @@ impl Shard {
         if was_waiting {
             let settings = self.settings.load();
             self.columns.read().iter().for_each(|(stored, column)| column.tune(settings.tuning_of(stored)));
+            self.set_filling(false);
         }
         was_waiting
+    }
+
+    fn set_filling(&self, is_filling: bool) {
+        for column in self.columns.read().values() {
+            if let Column::Sparse(index) = column {
+                index.set_filling(is_filling);
+            }
+        }
     }
 
     fn adopt_graphs(&self, received: ReceivedRows) -> Result<usize, StorageError> {

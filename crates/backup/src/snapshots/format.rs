@@ -439,6 +439,7 @@ pub struct Reader<R> {
     point_count: u64,
     /// The last point so far.
     last: Option<PointId>,
+    decodes_points: bool,
 }
 
 /// Passes the blocks of points in a part to `show`; returns the number of points. Fails if the part is incomplete.
@@ -486,7 +487,22 @@ impl<R: Read> Reader<R> {
         };
         let contents = serde_json::from_slice(&contents)
             .map_err(|_| SnapshotError::Damaged("what it holds is not known to this version"))?;
-        Ok(Reader { input, format, contents, collection: None, begun: 0, place: None, point_count: 0, last: None })
+        Ok(Reader {
+            input,
+            format,
+            contents,
+            collection: None,
+            begun: 0,
+            place: None,
+            point_count: 0,
+            last: None,
+            decodes_points: true,
+        })
+    }
+
+    /// Lets the reader verify only the checksums of the points, which must then not be used.
+    pub(super) fn skim(&mut self) {
+        self.decodes_points = false;
     }
 
     pub(super) fn contents(&self) -> &Contents {
@@ -541,6 +557,9 @@ impl<R: Read> Reader<R> {
         let (Some(header), Some(place)) = (&self.collection, &self.place) else {
             return Err(SnapshotError::Damaged("points of no shard"));
         };
+        if !self.decodes_points {
+            return Ok(());
+        }
         let points = decode_plain_upsert(command).ok_or(SnapshotError::Damaged("a block holds no points"))?;
         self.point_count += points.len() as u64;
         for mut point in points {
@@ -574,7 +593,7 @@ impl<R: Read> Reader<R> {
         if self.collection.is_none() && !matches!(self.contents, Contents::Node { .. }) {
             return Err(SnapshotError::Damaged("it holds no collection"));
         }
-        if *content != self.point_count.to_le_bytes() {
+        if self.decodes_points && *content != self.point_count.to_le_bytes() {
             return Err(SnapshotError::Damaged("points are missing"));
         }
         match self.input.read(&mut [0])? {

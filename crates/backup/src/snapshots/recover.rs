@@ -565,7 +565,8 @@ pub(super) fn check_fits(found: &SnapshotContents, target: &Collection, shard: S
     }
 }
 
-/// Reads and checks the whole file, so that nothing of a damaged one is recovered.
+/// Reads and checks the whole file, so that nothing of a damaged one is recovered. Points that go into a temporary collection are decoded
+/// only while that is filled.
 pub async fn checked(path: &Path, checksum: Option<String>) -> Result<SnapshotContents, Error> {
     let path = path.to_owned();
     joined(task::spawn_blocking(move || check(&path, checksum.as_deref())).await)
@@ -579,7 +580,11 @@ fn check(path: &Path, checksum: Option<&str>) -> Result<SnapshotContents, Error>
         }
     }
     let mut collections: Vec<(CollectionHeader, Vec<usize>)> = Vec::new();
-    let contents = read(path, &mut |item| {
+    let mut reader = open(path)?;
+    if !matches!(reader.contents(), Contents::PartialShard { .. }) {
+        reader.skim();
+    }
+    let contents = read(reader, &mut |item| {
         match (item, collections.last_mut()) {
             (Item::Collection(header), _) => collections.push((*header, Vec::new())),
             (Item::Shard(place), Some((_, places))) => places.push(place),
@@ -608,12 +613,18 @@ fn digest(path: &Path) -> std::io::Result<String> {
 
 fn items_of(path: &Path) -> ReadItems {
     let path = path.to_owned();
-    Box::new(move |show| read(&path, show).map(|_| ()))
+    Box::new(move |show| read(open(&path)?, show).map(|_| ()))
+}
+
+fn open(path: &Path) -> Result<Reader<BufReader<File>>, SnapshotError> {
+    Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))
 }
 
 /// Passes the file's items to `show`; fails at the first damage.
-fn read(path: &Path, show: &mut dyn FnMut(Item) -> Result<(), SnapshotError>) -> Result<Contents, SnapshotError> {
-    let mut reader = Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))?;
+fn read(
+    mut reader: Reader<impl Read>,
+    show: &mut dyn FnMut(Item) -> Result<(), SnapshotError>,
+) -> Result<Contents, SnapshotError> {
     while let Some(item) = reader.next_item()? {
         show(item)?;
     }

@@ -71,6 +71,8 @@ pub(super) struct WorkQueue {
     due: VecDeque<usize>,
     /// Number of vectors that may be put into lists of windows that are not stale.
     credit: usize,
+    /// While this is set, only full windows are built.
+    is_filling: bool,
 }
 
 /// How far the posting lists of a window are up to date.
@@ -213,7 +215,7 @@ impl SparseIndex {
     /// wait.
     pub fn waiting_len(&self) -> usize {
         let work = self.work.lock();
-        if work.credit >= WINDOW_SLOTS {
+        if work.credit >= WINDOW_SLOTS && !work.is_filling {
             return self.tail_len();
         }
         work.window_states.iter().filter(|state| state.is_due).map(|state| state.tail).sum()
@@ -222,6 +224,14 @@ impl SparseIndex {
     /// Number of vectors that are in no posting list yet, so that searches compare them one by one. A few may stay so.
     pub fn tail_len(&self) -> usize {
         self.tail.slots().count()
+    }
+
+    /// Tells whether the index is being filled and not searched. Each window is then built once, instead of again and again as it grows.
+    #[doc(hidden)]
+    pub fn set_filling(&self, is_filling: bool) {
+        let mut work = self.work.lock();
+        work.is_filling = is_filling;
+        (0..work.window_states.len()).for_each(|window| work.queue_if_stale(window));
     }
 
     /// Rebuilds posting lists, about `budget` units of work, and returns how many were done; 0 means that there is
@@ -345,7 +355,7 @@ impl WorkQueue {
         if let Some(window) = self.due.pop_front() {
             return Some(window);
         }
-        if self.credit < WINDOW_SLOTS {
+        if self.credit < WINDOW_SLOTS || self.is_filling {
             return None;
         }
         let idle = self.window_states.iter_mut().enumerate().filter(|(_, state)| state.tail > 0 && !state.is_due);
@@ -359,7 +369,8 @@ impl WorkQueue {
     pub(super) fn queue_if_stale(&mut self, window: usize) {
         let Some(state) = self.window_states.get_mut(window) else { return };
         let stale = state.tail + state.dead;
-        if !state.is_due && stale > 0 && stale * STALE_SHARE >= state.listed {
+        let is_waiting = self.is_filling && state.listed + state.tail < WINDOW_SLOTS;
+        if !state.is_due && !is_waiting && stale > 0 && stale * STALE_SHARE >= state.listed {
             state.is_due = true;
             self.due.push_back(window);
         }

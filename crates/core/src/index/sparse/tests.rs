@@ -312,3 +312,17 @@ fn an_entry_takes_less_than_seven_bytes_and_removal_frees_them() {
     let (rows, lists) = bytes(&fixture);
     assert!(rows == 0.0 && lists < 0.1 * entries, "{rows} {lists}");
 }
+
+#[test]
+fn an_index_that_is_being_filled_builds_only_full_windows() {
+    let mut fixture = Fixture::new();
+    fixture.index.set_filling(true);
+    for count in 0..WINDOW_SLOTS + 500 {
+        fixture.put(&sparse(&[(count as u32 % 5, 1.0)]));
+        assert_eq!(fixture.index.work(1) > 0, count == WINDOW_SLOTS - 1, "{count}");
+    }
+    assert_eq!((fixture.index.tail_len(), fixture.index.waiting_len()), (500, 0), "writers must not wait for these");
+    fixture.index.set_filling(false);
+    while fixture.index.work(1) > 0 {}
+    assert_eq!(fixture.index.tail_len(), 0);
+}
