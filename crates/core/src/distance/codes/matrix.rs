@@ -59,17 +59,9 @@ pub(crate) struct MatrixQuery {
 }
 
 impl MatrixQuery {
-    pub(crate) fn new(codes: &CodeDistances, Code { first, second }: Code<'_>) -> MatrixQuery {
-        let dim = codes.shape.dim;
-        let (mut z, signed) = (vec![0; 4 * words(dim)], |byte: u8| (byte ^ 128) as i8);
-        if codes.is_split() {
-            let (low, high) = z[..dim].split_at_mut(dim.div_ceil(2));
-            low.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a << 4 | b & 0x0F));
-            high.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a & 0xF0 | b >> 4));
-        } else {
-            z[..dim].iter_mut().zip(first).for_each(|(z, byte)| *z = signed(*byte));
-        }
-        let terms = CodeTerms::read(first);
+    pub(crate) fn new(codes: &CodeDistances, row: Code<'_>) -> MatrixQuery {
+        let mut z = vec![0; 4 * words(codes.shape.dim)];
+        let terms = codes.read_components(row, &mut z[..codes.shape.dim]);
         MatrixQuery { z, step: codes.factor * terms.step, bias: bias(codes, terms), sum: terms.sum }
     }
 

@@ -354,6 +354,20 @@ impl CodeDistances {
         Some(CodeTerms::read(row).step)
     }
 
+    /// Fills `z` with the components of an 8-bit row, and returns its terms.
+    #[inline]
+    pub(crate) fn read_components(&self, Code { first, second }: Code<'_>, z: &mut [i8]) -> CodeTerms {
+        let signed = |byte: u8| (byte ^ 128) as i8;
+        if self.is_split() {
+            let (low, high) = z.split_at_mut(self.shape.dim.div_ceil(2));
+            low.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a << 4 | b & 0x0F));
+            high.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a & 0xF0 | b >> 4));
+        } else {
+            z.iter_mut().zip(first).for_each(|(z, byte)| *z = signed(*byte));
+        }
+        CodeTerms::read(first)
+    }
+
     /// Twice the value that a walk uses for `z`: in the first part of a split row, all numbers with the same upper half
     /// are equal.
     #[inline(always)]

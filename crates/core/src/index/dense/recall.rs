@@ -286,6 +286,7 @@ mod tests {
         let params = IndexParams { dim: 24, metric: Metric::Euclid, m: 3, ef_construction: K, storage };
         let index = DenseIndex::new(slots.clone(), params, None);
         let mut fixture = Fixture::over(slots, index);
+        fixture.data.spread = 1.0;
         fixture.put_many(6_000);
         while fixture.index.work(&mut fixture.scratch, 100) > 0 {}
         fixture

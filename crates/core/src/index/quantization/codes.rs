@@ -256,6 +256,14 @@ impl Codes {
         CodeQuery::Coarse(&buffer.row)
     }
 
+    /// Returns what [`Codes::code_query`] would for the vector of an 8-bit code, without reading and rotating that vector.
+    pub(in crate::index) fn row_as_query<'a>(&self, row: Code<'_>, buffer: &'a mut CodeBuffer) -> CodeQuery<'a> {
+        buffer.z.resize(self.dim, 0);
+        let terms = self.kernel.read_components(row, &mut buffer.z);
+        self.kernel.write_query(&buffer.z, terms, &mut buffer.row);
+        CodeQuery::Coarse(&buffer.row)
+    }
+
     /// As [`Codes::code_query`], but [`Codes::estimate`] returns lower bounds of the distances for it.
     pub(in crate::index) fn lower_bound_query<'a>(&self, vector: &[f32], buffer: &'a mut CodeBuffer) -> CodeQuery<'a> {
         widest(Encoding { codes: self, vector, purpose: Purpose::LowerBounds, buffer });

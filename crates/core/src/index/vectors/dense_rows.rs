@@ -389,7 +389,10 @@ impl Rows for DenseRows {
         buffer: &'a mut CodeBuffer,
     ) -> Option<DenseQuery<'a>> {
         let codes = self.codes.as_ref().filter(|codes| codes.is_coarse() && !codes.is_too_coarse(slot))?;
-        Some(DenseQuery::Code(codes.code_query(&self.vector(pin, slot), buffer)))
+        Some(DenseQuery::Code(match self.slot_query(pin, slot) {
+            DenseQuery::Code(CodeQuery::Row(row)) => codes.row_as_query(row, buffer),
+            _ => codes.code_query(&self.vector(pin, slot), buffer),
+        }))
     }
 
     fn exact_slot_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<DenseQuery<'a>> {

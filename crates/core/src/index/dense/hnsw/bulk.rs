@@ -1,7 +1,8 @@
-//! Links a large backlog of vectors with matrix products instead of graph searches.
+//! Links a large backlog of vectors faster than one graph search after another would.
 //!
-//! The vectors of a [`Batch`] are still linked one after the other, and their neighbors are chosen as usual. Only the candidates on
-//! level 0 come from elsewhere: from scans of [partitions](super::partitions), whose distances cost a small fraction of a walk's.
+//! The vectors of a [`Batch`] are assigned to [partitions](super::partitions), and similar ones are linked one after the other. They
+//! need mostly the same part of the graph, which therefore stays in the CPU's caches. While the graph is small, their candidates on
+//! level 0 also come from scans of the partitions, whose distances cost a small fraction of a walk's. Neighbors are chosen as usual.
 //!
 //! Any number of threads work on a batch in short steps. They first assign all vectors to partitions, and then scan and link in turns.
 //! A thread that needs the result of another thread's step waits for its `OnceLock`.
@@ -13,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use parking_lot::Mutex;
 use quiver_model::Slot;
 
-use super::partitions::{OrderedCodes, Query, k_means, nearest_centroids, nearest_earlier, probes};
+use super::partitions::{OrderedCodes, Query, k_means, nearest_centroids, nearest_earlier, probes, tour};
 use crate::distance::{CodeMatrix, Simd};
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::dense::work::WorkQueue;
@@ -23,13 +24,16 @@ use crate::index::search::{Candidate, Scratch};
 use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
-/// A batch needs this many vectors, and one for every [`LINKED_PER_NEW_MAX`] of the graph, which it has to partition too.
+/// A batch needs this many vectors.
 const BATCH_MIN: usize = 2_048;
+/// Partitioning a larger batch would take many seconds, in which no vector is linked.
+const BATCH_MAX: usize = 100_000;
+/// Scans have to partition the graph too, so they need a batch with one vector for this many of the graph.
 const LINKED_PER_NEW_MAX: usize = 8;
 /// A batch has at most this many vectors for each one in the graph, so that the partitions suit its first vectors as well as its last.
 const NEW_PER_LINKED_MAX: usize = 3;
 /// In larger graphs, scans cost as much as walks.
-const GRAPH_MAX: usize = 400_000;
+const GRAPH_MAX: usize = 200_000;
 /// With more dimensions, partitioning would take many seconds, in which no vector is linked and writers may wait.
 const DIM_MAX: usize = 2_048;
 /// The size of the sample for k-means, per centroid and in all.
@@ -58,8 +62,7 @@ const SCANNED_PER_WALKED: usize = 12;
 pub(in crate::index::dense) struct Batch {
     slots: Vec<Slot>,
     layout: OnceLock<Layout>,
-    /// `None` means that walks are cheaper or more accurate for this data.
-    plan: OnceLock<Option<Plan>>,
+    plan: OnceLock<Plan>,
     /// The number of slots for which one step scans.
     scan_len: usize,
     /// The candidates of each slot, by step. They are taken out when the slot is linked.
@@ -71,7 +74,7 @@ pub(in crate::index::dense) struct Batch {
 
 #[derive(Debug)]
 struct Layout {
-    /// The slots of the graph, followed by those of the batch.
+    /// The slots of the graph if it may be scanned, followed by those of the batch.
     order: Vec<Slot>,
     /// The position of the batch in that order.
     first_new: usize,
@@ -82,8 +85,12 @@ struct Layout {
 
 #[derive(Debug)]
 struct Plan {
+    /// Like [`Layout::order`], but with the batch in the order in which it is linked.
+    order: Vec<Slot>,
+    /// The positions in that order, by partition.
     partitions: Vec<Vec<u32>>,
-    probe_count: usize,
+    /// The number of partitions that a scan probes. `None` means that walks are cheaper or more accurate.
+    probe_count: Option<usize>,
 }
 
 /// What a thread did for a batch.
@@ -102,9 +109,8 @@ impl<R: Rows> VectorIndex<R> {
         if work.batch.is_some() || work.to_link.len() < BATCH_MIN || !self.can_link_in_bulk() {
             return;
         }
-        let linked = self.indexed_len();
-        let count = self.tail_len().min(linked * NEW_PER_LINKED_MAX).min(GRAPH_MAX.saturating_sub(linked));
-        if count >= BATCH_MIN.max(linked / LINKED_PER_NEW_MAX) {
+        let count = self.tail_len().min(self.indexed_len() * NEW_PER_LINKED_MAX).min(BATCH_MAX);
+        if count >= BATCH_MIN {
             let slots = std::iter::from_fn(|| work.next_link()).take(count).map(|(slot, _)| slot).collect();
             work.batch = Some(Batch::new(slots, self.params.ef_construction).into());
         }
@@ -139,19 +145,23 @@ impl<R: Rows> VectorIndex<R> {
             step.assignment(number);
             return Progress::Prepared;
         }
+        let plan = batch.plan.get_or_init(|| step.plan());
+        let step = Step { codes: self.ordered_codes(pin, &plan.order), ..step };
         // The codes may have moved to files since the batch began.
-        let plan = batch.plan.get_or_init(|| step.plan()).as_ref().filter(|_| self.can_link_in_bulk());
+        let probe_count = plan.probe_count.filter(|_| self.can_link_in_bulk());
         let needed = batch.next_link.load(Ordering::Relaxed) / batch.scan_len;
-        if let Some(plan) = plan
+        if let Some(probe_count) = probe_count
             && batch.scans.get(needed).is_some_and(|scan| scan.get().is_none())
             && let Some(number) = claim(&batch.next_scan, batch.scans.len().min(needed + SCANS_AHEAD_MAX))
         {
-            step.scan(plan, number);
+            step.scan(&plan.partitions, probe_count, number);
             return Progress::Prepared;
         }
         let Some(at) = claim(&batch.next_link, batch.slots.len()) else { return Progress::Linked };
-        let take = |plan| std::mem::take(&mut *step.scan(plan, at / batch.scan_len)[at % batch.scan_len].lock());
-        let (slot, mut candidates) = (batch.slots[at], plan.map(take).unwrap_or_default());
+        let scanned = probe_count.map(|count| step.scan(&plan.partitions, count, at / batch.scan_len));
+        let mut candidates =
+            scanned.map(|lists| std::mem::take(&mut *lists[at % batch.scan_len].lock())).unwrap_or_default();
+        let slot = plan.order[layout.first_new + at];
         if self.live.contains(slot) {
             graph.outposts.offer(self, pin, slot);
             candidates.retain(|candidate| self.has_links(graph, candidate.slot()));
@@ -165,10 +175,13 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Puts all slots in order, and computes the centroids. More of them would shorten the scans, but all slots are compared with them.
     fn lay_out(&self, pin: &Pin<'_>, new: &[Slot]) -> Layout {
-        let mut linked = self.encoded.snapshot(self.slots.bound());
-        new.iter().for_each(|slot| linked.clear(*slot));
-        let order: Vec<Slot> =
-            linked.iter().filter(|slot| self.live.contains(*slot)).chain(new.iter().copied()).collect();
+        let mut order = Vec::new();
+        if self.indexed_len() + new.len() <= GRAPH_MAX && self.indexed_len() <= new.len() * LINKED_PER_NEW_MAX {
+            let mut linked = self.encoded.snapshot(self.slots.bound());
+            new.iter().for_each(|slot| linked.clear(*slot));
+            order.extend(linked.iter().filter(|slot| self.live.contains(*slot)));
+        }
+        order.extend(new);
         let (codes, first_new) = (self.ordered_codes(pin, &order), order.len() - new.len());
         let (count, mut buffer) = (2 * new.len().isqrt(), CodeBuffer::default());
         let sample = sample(0..order.len(), (count * SAMPLED_PER_CENTROID).min(SAMPLE_BYTES_MAX / self.params.dim));
@@ -231,21 +244,41 @@ impl<'a, R: Rows> Step<'a, R> {
         })
     }
 
-    /// Collects the partitions, and finds out by an exhaustive search for a sample how many of them have to be probed.
-    fn plan(&self) -> Option<Plan> {
-        let (Layout { order, first_new, centroids, assignments }, params) = (self.layout, &self.index.params);
+    /// Sorts the batch by partition, and the vectors of each partition into a tour.
+    fn plan(&self) -> Plan {
+        let Layout { order, first_new, centroids, assignments } = self.layout;
         let mut partitions = vec![Vec::new(); centroids.len().max(1)];
-        let mut partition_of = vec![0; order.iter().max()?.index() + 1];
+        let mut new = partitions.clone();
         for (position, partition) in (0..assignments.len()).flat_map(|number| self.assignment(number)) {
-            partitions[*partition as usize].push(*position);
-            partition_of[order[*position as usize].index()] = *partition;
+            let lists = if (*position as usize) < *first_new { &mut partitions } else { &mut new };
+            lists[*partition as usize].push(*position);
         }
-        if !self.index.can_link_in_bulk() {
-            return None;
+        // Vectors that were removed before their assignment have to be finished too.
+        let mut is_assigned = vec![false; order.len()];
+        new.iter().flatten().for_each(|position| is_assigned[*position as usize] = true);
+        let unassigned = (*first_new..order.len()).filter(|position| !is_assigned[*position]);
+        let mut sorted: Vec<Slot> = (0..*first_new).chain(unassigned).map(|position| order[position]).collect();
+        for (partition, mut new) in partitions.iter_mut().zip(new) {
+            tour(self.codes, &mut new);
+            partition.extend((sorted.len() as u32..).take(new.len()));
+            sorted.extend(new.iter().map(|position| order[*position as usize]));
+        }
+        let step = Step { codes: self.index.ordered_codes(self.codes.pin, &sorted), ..*self };
+        let may_scan = *first_new > 0 && self.index.can_link_in_bulk();
+        let probe_count = may_scan.then(|| step.probe_count(&partitions)).flatten();
+        Plan { order: sorted, partitions, probe_count }
+    }
+
+    /// Finds out by an exhaustive search for a sample how many partitions have to be probed.
+    fn probe_count(&self, partitions: &[Vec<u32>]) -> Option<usize> {
+        let (Layout { first_new, centroids, .. }, order, params) = (self.layout, self.codes.slots, &self.index.params);
+        let mut partition_of = vec![0; order.iter().max()?.index() + 1];
+        for (partition, members) in (0_u32..).zip(partitions) {
+            members.iter().for_each(|position| partition_of[order[*position as usize].index()] = partition);
         }
         let sample = self.codes.queries(sample(*first_new..order.len(), SAMPLE_SIZE).into_iter());
         let probes = probes(centroids, &sample, centroids.len());
-        let nearest = nearest_earlier(self.codes, &partitions, (&sample, &probes), params.ef_construction);
+        let nearest = nearest_earlier(self.codes, partitions, (&sample, &probes), params.ef_construction);
         let is_accurate = |(query, found): &(&Query, &Vec<Candidate>)| self.are_accurate(order[query.position], found);
         if sample.iter().zip(&nearest).filter(is_accurate).count() < sample.len() / 2 {
             return None;
@@ -263,17 +296,17 @@ impl<'a, R: Rows> Step<'a, R> {
         let probed = probes.iter().flat_map(|probes| probes.iter().take(probe_count));
         let scanned = probed.map(|probe| partitions[*probe].len()).sum::<usize>() / sample.len();
         let walked = params.ef_construction.saturating_mul(params.m);
-        (scanned / SCANNED_PER_WALKED <= walked).then_some(Plan { partitions, probe_count })
+        (scanned / SCANNED_PER_WALKED <= walked).then_some(probe_count)
     }
 
     /// Finds the candidates of some slots.
-    fn scan(&self, plan: &Plan, number: usize) -> &'a [Mutex<Vec<Candidate>>] {
+    fn scan(&self, partitions: &[Vec<u32>], probe_count: usize, number: usize) -> &'a [Mutex<Vec<Candidate>>] {
         self.batch.scans[number].get_or_init(|| {
             let (len, count) = (self.batch.scan_len, candidate_count(self.index.params.ef_construction));
             let first = self.layout.first_new + number * len;
             let queries = self.codes.queries((first..self.layout.order.len()).take(len));
-            let probes = probes(&self.layout.centroids, &queries, plan.probe_count);
-            let nearest = nearest_earlier(self.codes, &plan.partitions, (&queries, &probes), count);
+            let probes = probes(&self.layout.centroids, &queries, probe_count);
+            let nearest = nearest_earlier(self.codes, partitions, (&queries, &probes), count);
             let mut lists = vec![Vec::new(); len];
             queries.iter().zip(nearest).for_each(|(query, nearest)| lists[query.position - first] = nearest);
             lists.into_iter().map(Mutex::new).collect()

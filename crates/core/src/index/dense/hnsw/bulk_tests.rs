@@ -1,5 +1,6 @@
 //! Tests bulk linking against linking by walks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -27,16 +28,53 @@ fn scans_find_the_nearest_of_the_earlier_vectors() {
         fixture.put_many(3_000);
         let batch = plan(&mut fixture);
         let (mut found, mut wanted) = (0, 0);
-        for (slot, candidates) in batch.slots.iter().zip(batch.scans[0].get().unwrap()).step_by(40) {
+        let order = &batch.plan.get().unwrap().order;
+        let scanned = (order.len() - batch.slots.len()..).zip(batch.scans[0].get().unwrap());
+        for (position, candidates) in scanned.step_by(40) {
+            let (slot, earlier) = (&order[position], BTreeSet::from_iter(&order[..position]));
             let candidates: Vec<Slot> = candidates.lock().iter().map(|candidate| candidate.slot()).collect();
-            assert!(candidates.len() == 75 && candidates.iter().all(|other| other < slot));
+            assert!(candidates.len() == 75 && candidates.iter().all(|other| earlier.contains(other)));
             let vector = fixture.index.vector(&fixture.slots.pin(), *slot).unwrap().into_owned();
-            let nearest = fixture.flat(10, &vector, |other| other < *slot);
+            let nearest = fixture.flat(10, &vector, |other| earlier.contains(&other));
             found += nearest.iter().filter(|(other, _)| candidates.contains(other)).count();
             wanted += nearest.len();
         }
         assert!(found * 100 >= wanted * 90, "{metric:?}: {found} of {wanted}");
     }
+}
+
+#[test]
+fn a_batch_that_is_too_small_for_scans_is_linked_cluster_by_cluster() {
+    let mut fixture = Fixture::new(Metric::Euclid, 24, 8);
+    fixture.put_many(LINKED_PER_NEW_MAX * BATCH_MIN + 100);
+    fixture.settle();
+    let new = fixture.put_many(BATCH_MIN);
+    let batch = plan(&mut fixture);
+    let Plan { order, probe_count, .. } = batch.plan.get().unwrap();
+    assert!(probe_count.is_none() && BTreeSet::from_iter(order) == BTreeSet::from_iter(&new));
+    let length = |order: &[Slot]| {
+        let pin = fixture.slots.pin();
+        let step = |pair: &[Slot]| fixture.index.distance(&pin, &fixture.index.vector(&pin, pair[0]).unwrap(), pair[1]);
+        order.windows(2).filter_map(step).sum::<f32>()
+    };
+    assert!(length(order) < length(&new) / 3.0, "{} {}", length(order), length(&new));
+    fixture.settle();
+    assert!(fixture.recall(10, 200, None) > 0.95);
+}
+
+#[test]
+fn a_tour_follows_points_on_a_line() {
+    let mut fixture = Fixture::new(Metric::Euclid, 32, 8);
+    let steps = [0.0, 5.0, 2.0, 4.0, 1.0, 3.0];
+    fixture.data.spread = 0.0;
+    let slots = steps.map(|step| {
+        fixture.data.centers = vec![(0..32).map(|at| step * at as f32).collect()];
+        fixture.put()
+    });
+    fixture.settle();
+    let (pin, mut positions) = (fixture.slots.pin(), [0, 1, 2, 3, 4, 5]);
+    tour(fixture.index.ordered_codes(&pin, &slots), &mut positions);
+    assert_eq!(positions, [0, 4, 2, 5, 3, 1]);
 }
 
 #[test]
@@ -60,7 +98,7 @@ fn walks_link_the_vectors_that_four_bits_cannot_tell_apart() {
     fixture.data.spread = 0.02;
     fixture.data.centers.truncate(4);
     fixture.put_many(3_000);
-    assert!(plan(&mut fixture).plan.get().unwrap().is_none());
+    assert!(plan(&mut fixture).plan.get().unwrap().probe_count.is_none());
     fixture.settle();
     assert!(fixture.recall(10, 100, None) > 0.97);
 }

@@ -266,13 +266,16 @@ impl<R: Rows> VectorIndex<R> {
         const SHARE_MAX: f64 = 0.5;
         let Some(exact) = self.rows.exact_slot_query(pin, slot) else { return Ok(()) };
         let Scratch { pool, fresh, distances, .. } = scratch;
-        let sample = || pool.sorted().iter().step_by(every.max(1)).take(CHECKED);
+        let sample: Vec<Candidate> = pool.sorted().iter().step_by(every.max(1)).take(CHECKED).copied().collect();
         fresh.clear();
-        fresh.extend(sample().map(|candidate| candidate.slot()));
-        self.score(pin, exact, fresh, distances);
+        fresh.extend(sample.iter().map(|candidate| candidate.slot()));
+        // Whole codes are usually precise enough to judge their upper halves, and they are needed next anyway.
+        let reference =
+            if self.are_clearly_apart(pin, slot, &sample) { self.rows.slot_query(pin, slot) } else { exact };
+        self.score(pin, reference, fresh, distances);
         self.make_relative(slot, fresh, distances);
         let mut errors = Errors::default();
-        sample().zip(&*distances).for_each(|(candidate, distance)| errors.add(candidate.distance(), *distance));
+        sample.iter().zip(&*distances).for_each(|(candidate, distance)| errors.add(candidate.distance(), *distance));
         errors.check(SHARE_MAX)
     }
 

@@ -1,4 +1,4 @@
-//! Finds the nearest neighbors of many vectors at once, for [bulk linking](super::bulk).
+//! Groups many vectors by similarity and finds their nearest neighbors, for [bulk linking](super::bulk).
 //!
 //! The vectors are partitioned by k-means, and a query probes the partitions of its nearest centroids. Each partition is copied to a
 //! [`CodeMatrix`] and compared with all queries that probe it.
@@ -17,6 +17,8 @@ use crate::index::slots::{LiveBits, Pin};
 const FIRST_PROBES: usize = 4;
 /// Larger partitions are scanned in pieces, which fit into the CPU's cache.
 const PIECE_MAX: usize = 512;
+/// The most vectors on one tour, whose cost grows with the square of their number.
+const TOUR_MAX: usize = 512;
 /// The number of codes that are prefetched while one is copied.
 const CODES_AHEAD: usize = 8;
 
@@ -89,6 +91,33 @@ pub(super) fn probes(centroids: &CodeMatrix, queries: &[Query], count: usize) ->
             .extend(nearest.iter_mut().map(|of| of.finish().iter().map(|centroid| centroid.slot().index()).collect()));
     }
     probes
+}
+
+/// Sorts positions into a tour that always continues with the nearest vector that is left. Long lists are sorted in pieces.
+pub(super) fn tour(codes: OrderedCodes<'_>, positions: &mut [u32]) {
+    let (mut matrix, mut members) = (CodeMatrix::new(codes.codes.kernel()), Vec::new());
+    for piece in positions.chunks_mut(TOUR_MAX) {
+        copy_codes(codes, piece, &mut matrix, &mut members);
+        let queries = codes.queries(members.iter().map(|(position, _)| *position));
+        // A vector that has been removed meanwhile leaves its piece as it is.
+        let len = piece.len();
+        if queries.len() < len {
+            continue;
+        }
+        let (mut distances, mut left) = (vec![f32::INFINITY; len * len], Vec::from_iter(0..len));
+        let take = |query: usize, member: usize, distance| {
+            distances[query * len + member] = distance;
+            f32::INFINITY
+        };
+        widest(Scan { matrix: &matrix, queries: &queries, chosen: &left, bounds: &mut vec![f32::INFINITY; len], take });
+        let mut next = 0;
+        for position in piece {
+            let member = left.swap_remove(next);
+            *position = members[member].0 as u32;
+            let row = &distances[member * len..];
+            next = (0..left.len()).min_by(|a, b| row[left[*a]].total_cmp(&row[left[*b]])).unwrap_or(0);
+        }
+    }
 }
 
 /// Returns the `count` nearest vectors for each query, nearest first. They are from the partitions that it probes, and from positions
