@@ -11,14 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::{fs, io};
 
-use quiver_core::index::payload::{FieldSpec, FieldWriter, PIECE_SLOTS, SignatureWriter};
-use quiver_core::index::{CheckpointError, Column};
+use quiver_core::index::payload::{FieldSpec, FieldWriter, ImageWriter, PIECE_SLOTS, SignatureWriter};
+use quiver_core::index::{CheckpointError, Column, Ids};
 use quiver_model::{PointVersion, Slot, VectorName};
 use quiver_storage::StorageError;
 
 use crate::Shard;
 use crate::compact::FREED_SLOTS_MIN;
 use crate::coverage::{EXACT_FILE, Exact};
+use crate::field_set::FieldSet;
 use crate::state::Newest;
 
 pub(crate) const PREFIX: &str = "checkpoint-";
@@ -105,24 +106,29 @@ impl Shard {
     }
 
     /// Writes the signatures and the complete field indexes. Changes are blocked while a piece is copied, for well under a millisecond;
-    /// see [`FieldWriter`]. An index that is replaced or dropped meanwhile gets no file.
+    /// see [`ImageWriter`] and [`FieldWriter`]. An index that is replaced or dropped meanwhile gets no file.
     fn write_fields(&self, target: &Path, stamp: u64) -> io::Result<()> {
+        let path_of = |spec: &FieldSpec| target.join(file("field", &spec.path.to_string()));
+        let specs: Vec<Arc<FieldSpec>> = self.fields.read().ready().map(|index| Arc::clone(index.spec())).collect();
+        let mut imaged = Vec::new();
+        for spec in specs {
+            // If one index is being changed, the next one is too.
+            if !self.write_image(&spec, &path_of(&spec), stamp)? {
+                break;
+            }
+            imaged.push(spec.path.clone());
+        }
         let bound = self.slots.used_bound();
         let mut writers: Vec<(Arc<FieldSpec>, FieldWriter)> = Vec::new();
-        for index in self.fields.read().ready() {
-            let path = target.join(file("field", &index.spec().path.to_string()));
-            writers.push((Arc::clone(index.spec()), FieldWriter::create(index, &path, stamp, bound)?));
+        for index in self.fields.read().ready().filter(|index| !imaged.contains(&index.spec().path)) {
+            writers.push((Arc::clone(index.spec()), FieldWriter::create(index, &path_of(index.spec()), stamp, bound)?));
         }
         let mut signatures = SignatureWriter::create(&target.join(SIGNATURES_FILE), stamp, bound)?;
         for first in (0..bound).step_by(PIECE_SLOTS) {
             let slots = (first..bound.min(first + PIECE_SLOTS)).map(|slot| Slot(slot as u32));
             let fields = self.fields.read();
             let ids = self.ids.read();
-            let version = |slot: Slot| {
-                let (_, vectors_version) = fields.present().contains(slot.0).then(|| self.slots.get(slot))??;
-                Some(ids.version_at(slot, vectors_version))
-            };
-            let versions: Vec<Option<PointVersion>> = slots.map(version).collect();
+            let versions: Vec<Option<PointVersion>> = slots.map(|slot| self.version_at(&fields, &ids, slot)).collect();
             writers.retain_mut(|(spec, writer)| {
                 let index = fields.index(&spec.path).filter(|index| Arc::ptr_eq(index.spec(), spec));
                 index.map(|index| writer.take(index, Slot(first as u32), &versions)).is_some()
@@ -134,6 +140,34 @@ impl Shard {
         }
         signatures.finish()?;
         writers.into_iter().try_for_each(|(_, writer)| writer.finish())
+    }
+
+    /// Writes the image of a field index. It returns false if the index was changed or replaced before that was complete.
+    fn write_image(&self, spec: &Arc<FieldSpec>, path: &Path, stamp: u64) -> io::Result<bool> {
+        let mut image = None;
+        loop {
+            let fields = self.fields.read();
+            let Some(index) = fields.index(&spec.path).filter(|index| Arc::ptr_eq(index.spec(), spec)) else {
+                return Ok(false);
+            };
+            let mut writer =
+                image.map_or_else(|| ImageWriter::create(index, path, stamp, self.slots.used_bound()), Ok)?;
+            let ids = self.ids.read();
+            if !writer.take(index, |slot| self.version_at(&fields, &ids, slot)) {
+                return Ok(false);
+            }
+            drop((ids, fields));
+            if writer.write()? {
+                return writer.finish().map(|()| true);
+            }
+            image = Some(writer);
+        }
+    }
+
+    /// Returns the version of the point whose values the field indexes have for a slot.
+    fn version_at(&self, fields: &FieldSet, ids: &Ids, slot: Slot) -> Option<PointVersion> {
+        let (_, vectors_version) = fields.present().contains(slot.0).then(|| self.slots.get(slot))??;
+        Some(ids.version_at(slot, vectors_version))
     }
 
     /// The work on field indexes that a restart would repeat, and that of building them from scratch, in units of

@@ -283,6 +283,43 @@ fn no_corrupted_or_missing_file_of_a_checkpoint_changes_a_result() {
 }
 
 #[test]
+fn a_field_index_is_saved_as_an_image_at_rest_and_by_its_values_during_writes() {
+    let (saved, shard) = Saved::plain();
+    let point = |id: u64, index: u64| {
+        let payload = [("color".to_owned(), format!("{id} {index:2000}").into())].into_iter().collect();
+        Point { id: PointId::Num(id), vectors: NamedVectors::new(), payload: quiver_model::Payload(payload) }
+    };
+    apply(&shard, 2, Some(&upsert((0..POINTS).map(|id| point(id, 2)).collect()))).unwrap();
+    let saves_an_image = |shard: &Shard| {
+        shard.checkpoint().unwrap();
+        let path = saved.files().into_iter().find(|path| path.ends_with(checkpoint::file("field", "color")));
+        // This byte of the header has the layout.
+        fs::read(path.unwrap()).unwrap()[12] == 1
+    };
+    let is_done = AtomicBool::new(false);
+    let has_given_up = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            for index in (3..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                apply(&shard, index, Some(&upsert(vec![point(index % POINTS, index)]))).unwrap();
+            }
+        });
+        let has_given_up = (0..1_000).any(|_| !saves_an_image(&shard));
+        is_done.store(true, Ordering::Relaxed);
+        has_given_up
+    });
+    assert!(has_given_up);
+    drop(shard);
+    let reopened = || {
+        let shard = saved.open();
+        assert!(shard.rebuild_reasons().is_empty(), "{:?}", shard.rebuild_reasons());
+        shard.validate().unwrap();
+        shard
+    };
+    assert!(saves_an_image(&reopened()));
+    assert_eq!(reopened().unsaved_field_work().0, 0);
+}
+
+#[test]
 fn a_checkpoint_without_the_files_of_rows_counts_as_unsaved_work() {
     let (saved, _) = Saved::plain();
     assert_eq!(saved.open().unsaved_field_work().0, 0);

@@ -151,7 +151,7 @@ impl<T: Cell> Arena<T> {
 
     /// One more than the last row in the segment of `row`.
     #[inline]
-    fn segment_end(&self, row: u32) -> usize {
+    pub(super) fn segment_end(&self, row: u32) -> usize {
         2 << (row | 1).ilog2().max(self.base - 1)
     }
 

@@ -72,6 +72,10 @@ impl<T: Cell + Pod> Array<T> {
         &self.placement
     }
 
+    pub(super) fn width(&self) -> usize {
+        self.width
+    }
+
     /// One more than the last row in use.
     pub(in crate::index) fn end(&self) -> u32 {
         self.end
@@ -131,6 +135,17 @@ impl<T: Cell + Pod> Array<T> {
         // SAFETY: as in `items`; `&mut self` excludes readers, and `write` a move to a file.
         let write = || change(unsafe { std::slice::from_raw_parts_mut(at, len) });
         arena.segments().write(at.cast(), len * size_of::<T>(), write);
+    }
+
+    /// Appends items to an array with one item per row.
+    pub(in crate::index) fn extend(&mut self, mut items: &[T]) {
+        debug_assert_eq!(self.width, 1);
+        while !items.is_empty() {
+            let end = self.end;
+            let (adjacent, rest) = items.split_at(items.len().min(self.arena().segment_end(end) - end as usize));
+            self.edit(end, adjacent.len(), |rows| rows.copy_from_slice(adjacent));
+            items = rest;
+        }
     }
 
     /// Adds so many adjacent rows after those in use, and returns the first.

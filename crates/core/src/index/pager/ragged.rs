@@ -29,7 +29,7 @@ pub(in crate::index) struct Ragged<T: Cell> {
     /// During a compaction: the heap that still has the lists from this number on.
     old: Option<(Heap<T>, u32)>,
     /// Numbers that [`Ragged::remove`] has freed.
-    free: RoaringBitmap,
+    pub(in crate::index) free: RoaringBitmap,
 }
 
 /// How many rows the largest array of an index has, of at most 2^32.
@@ -80,6 +80,26 @@ impl<T: Cell + Pod> Heap<T> {
         Span { row, len: u32::try_from(list.len()).expect("a list is no longer than a request") }
     }
 
+    /// Does for the heap what [`Ragged::extend`] does, with a single write.
+    fn push_all(&mut self, lens: &[u32], mut items: &[T]) -> Option<Vec<Span>> {
+        (lens.iter().map(|len| *len as usize).sum::<usize>() == items.len()).then_some(())?;
+        let (mut spans, mut padded, width) = (Vec::with_capacity(lens.len()), Vec::new(), self.items.width());
+        for len in lens {
+            let (list, rest) = items.split_at(*len as usize);
+            let start = padded.len();
+            padded.extend_from_slice(list);
+            padded.resize(start + self.rows_of(list.len()) * width, T::zeroed());
+            spans.push(Span { row: (start / width) as u32, len: *len });
+            items = rest;
+        }
+        if !padded.is_empty() {
+            let first = self.items.add_rows(padded.len() / width);
+            self.items.edit(first, padded.len(), |items| items.copy_from_slice(&padded));
+            spans.iter_mut().for_each(|span| span.row = if span.len == 0 { 0 } else { first + span.row });
+        }
+        Some(spans)
+    }
+
     #[inline]
     fn list(&self, span: Span) -> &[T] {
         self.items.items(span.row, span.len as usize)
@@ -127,6 +147,11 @@ impl<T: Cell + Pod> Ragged<T> {
         self.spans.set(number, Span::default());
         self.set(number, list);
         number
+    }
+
+    /// Appends lists of these lengths, whose `items` follow each other. Returns `None` if the lengths do not add up.
+    pub(in crate::index) fn extend(&mut self, lens: &[u32], items: &[T]) -> Option<()> {
+        self.heap.push_all(lens, items).map(|spans| self.spans.extend(&spans))
     }
 
     /// Removes a list that was added.

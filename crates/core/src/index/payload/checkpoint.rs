@@ -1,7 +1,8 @@
 //! Field indexes as files, so that a restart neither reads payloads nor tokenizes texts.
 //!
 //! A file has for every slot the version of its point and the values that the index had then. Dictionaries and postings
-//! are rebuilt from these values, so the two cannot disagree.
+//! are rebuilt from these values, so the two cannot disagree. An index that does not change meanwhile gets an [image](super::image)
+//! instead, which is faster to load.
 //!
 //! A file is written in pieces. [`FieldWriter::take`] copies a piece in memory, while its caller keeps points and index
 //! from changing; [`FieldWriter::write`] writes the copy while they change again. So writers wait for a piece only, and
@@ -31,6 +32,7 @@ use roaring::RoaringBitmap;
 
 use super::column::Column;
 use super::field::{FieldIndex, Kind};
+use super::image;
 use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues};
 use super::stored_keys::{self, KeyKind, Numbering};
@@ -137,7 +139,7 @@ impl FieldWriter {
 
 /// The definition that an index must share with a file to be loaded from it; of text indexes including the version of
 /// tokens.
-fn definition(spec: &FieldSpec) -> Vec<u8> {
+pub(super) fn definition(spec: &FieldSpec) -> Vec<u8> {
     let path = spec.path.to_string();
     let definition = match &spec.kind {
         FieldIndexKind::Text(_) => serde_json::to_vec(&(path, &spec.kind, TOKENS_VERSION)),
@@ -222,6 +224,10 @@ impl RestoringField {
         stamp: u64,
     ) -> Result<RestoringField, CheckpointError> {
         let (keys, mut index) = (Column::new(&placement), FieldIndex::new(Arc::clone(&spec), placement));
+        match image::load(&mut index, path, stamp) {
+            Err(CheckpointError::Foreign { what: "index", .. }) => {}
+            loaded => return loaded.map(|versions| RestoringField { index, versions, is_restored: true }),
+        }
         // The values come last. To read the file twice spares a second copy of the pieces.
         let mut input = read_pieces(&spec, path, stamp, |_| Some(()))?;
         let numbers = stored_keys::read(&mut input, dictionary_of!(index.kind, mut))?;
@@ -436,7 +442,7 @@ impl Loading {
     }
 }
 
-/// The index as it is after writing and loading it.
+/// The index as it is after writing and loading its values, and then its image.
 #[cfg(test)]
 pub(super) fn restored(index: &FieldIndex, bound: usize) -> FieldIndex {
     // In memory where there is such a folder: files are synced.
@@ -448,7 +454,9 @@ pub(super) fn restored(index: &FieldIndex, bound: usize) -> FieldIndex {
         writer.write().unwrap();
     }
     writer.finish().unwrap();
-    RestoringField::load(Arc::clone(&index.spec), index.placement.clone(), &path, 1).unwrap().index
+    let load = || RestoringField::load(Arc::clone(&index.spec), index.placement.clone(), &path, 1).unwrap().index;
+    image::write(&load(), &path, 1, &vec![Some(1); bound]);
+    load()
 }
 
 #[cfg(test)]
@@ -540,6 +548,11 @@ mod tests {
             writer.finish().unwrap();
         }
 
+        fn write_image(&self, path: &Path) -> usize {
+            let versions = self.points.iter().map(|point| point.as_ref().map(|(version, _)| *version));
+            image::write(&self.index, path, 5, &Vec::from_iter(versions))
+        }
+
         /// Loads as a shard does when it is opened. Returns the index, and the number of payloads that were read.
         fn load(&self, path: &Path) -> (FieldIndex, usize) {
             let mut restoring =
@@ -595,6 +608,65 @@ mod tests {
     }
 
     #[test]
+    fn an_image_serves_all_unchanged_slots_and_can_be_changed() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, mut numbers, count) = (folder.path().join("field"), Numbers(7), 2 * PIECE_SLOTS + 700);
+        for kind in kinds() {
+            let mut fixture = Fixture::new(kind, count, &mut numbers);
+            for version in 2..4 {
+                // These changes leave garbage and free numbers.
+                (0..count).step_by(2).for_each(|slot| fixture.change(slot, version, &mut numbers));
+                fixture.write_image(&path);
+                (0..100).for_each(|slot| fixture.change(slot, 10 + version, &mut numbers));
+                let (index, read) = fixture.load(&path);
+                fixture.check(&index);
+                assert_eq!(read, fixture.points[..100].iter().flatten().count());
+                fixture.index = index;
+            }
+        }
+    }
+
+    #[test]
+    fn a_large_image_takes_several_steps_and_is_given_up_after_a_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let (path, mut numbers) = (folder.path().join("field"), Numbers(8));
+        let mut fixture = Fixture::new(FieldIndexKind::Keyword(KeywordParams::default()), 60_000, &mut numbers);
+        assert!(fixture.write_image(&path) > 1);
+        fixture.check(&fixture.load(&path).0);
+        let changes: [fn(&mut FieldIndex); 2] = [|index| index.remove(Slot(7)), |index| _ = index.compact()];
+        for change in changes {
+            let mut writer = image::ImageWriter::create(&fixture.index, &path, 5, 60_000).unwrap();
+            assert!(writer.take(&fixture.index, |_| None) && !writer.write().unwrap());
+            change(&mut fixture.index);
+            assert!(!writer.take(&fixture.index, |_| None));
+        }
+    }
+
+    #[test]
+    fn an_image_has_no_value_of_a_removed_point() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("field");
+        let key = ordered::key_of_float(123.456).to_le_bytes();
+        for (kind, secret, bytes) in [
+            (FieldIndexKind::Keyword(KeywordParams::default()), json!("secret"), &b"secret"[..]),
+            (FieldIndexKind::Float, json!(123.456), &key[..]),
+        ] {
+            let mut index = Fixture::new(kind, 0, &mut Numbers(9)).index;
+            for (slot, value) in (0..).zip([json!([1, "a"]), secret, json!([999, "z"])]) {
+                let payload = Payload([("v".to_owned(), value)].into_iter().collect());
+                index.put(Slot(slot), index.spec().select(&payload));
+            }
+            let is_stored = |index: &FieldIndex| {
+                image::write(index, &path, 5, &[Some(1); 3]);
+                fs::read(&path).unwrap().windows(bytes.len()).any(|window| window == bytes)
+            };
+            assert!(is_stored(&index));
+            index.remove(Slot(1));
+            assert!(!is_stored(&index));
+        }
+    }
+
+    #[test]
     fn versions_too_far_apart_cost_a_read() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("field");
@@ -624,10 +696,12 @@ mod tests {
         let mut numbers = Numbers(5);
         for kind in kinds() {
             let mut fixture = Fixture::new(kind, 24, &mut numbers);
+            let spec = Arc::clone(fixture.index.spec());
+            let load = || RestoringField::load(Arc::clone(&spec), Placement::default(), &path, 5).map(|_| ());
             fixture.write(&path, |_| {});
-            check_damage_is_found(&path, || {
-                RestoringField::load(Arc::clone(fixture.index.spec()), Placement::default(), &path, 5).map(|_| ())
-            });
+            check_damage_is_found(&path, load);
+            fixture.write_image(&path);
+            check_damage_is_found(&path, load);
         }
     }
 
@@ -653,12 +727,12 @@ mod tests {
         }
     }
 
-    /// The bytes of format 1. If they change, the format version must change, too.
+    /// The bytes of format 1 and of images. If they change, the format version or the layout must change, too.
     #[test]
     fn the_formats_bytes_are_golden() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("field");
-        let mut got = String::new();
+        let (mut got, mut images) = (String::new(), String::new());
         let text = FieldIndexKind::Text(TextParams { phrase_matching: Some(true), ..TextParams::default() });
         for (kind, values) in [
             (FieldIndexKind::Keyword(KeywordParams::default()), [json!("b"), json!(["b", "a", null]), json!(7)]),
@@ -676,7 +750,10 @@ mod tests {
             fixture.write(&path, |_| {});
             let hex: String = fs::read(&path).unwrap().iter().map(|byte| format!("{byte:02x}")).collect();
             got += &format!("{hex}\n");
+            fixture.write_image(&path);
+            images.extend(fs::read(&path).unwrap().iter().map(|byte| format!("{byte:02x}")).chain(["\n".to_owned()]));
         }
+        check_golden("payload/golden_image.txt", &images);
         check_golden("payload/golden_checkpoint.txt", &got);
     }
 }

@@ -4,9 +4,12 @@ use bytemuck::Pod;
 use roaring::RoaringBitmap;
 
 use crate::distance::{Loop, widest};
+use crate::index::checkpoint::{CheckpointError, PartReader, PartWriter, Stored};
 use crate::index::pager::{Array, Cell, Fill, Placement, Ragged, Usage};
 
 const WORD_BITS: usize = 64;
+/// The number of slots in one part of a checkpoint.
+const SLOTS_PER_PART: u32 = 8_192;
 
 /// Distinct values per slot.
 #[derive(Debug)]
@@ -149,6 +152,34 @@ impl<T: Cell + Pod + From<u32> + Into<u64>> Column<T> {
     pub(super) fn usage(&self) -> Usage {
         let sets = Usage::in_heap(size_of_val(&*self.ones)) + Usage::of_set(&self.several);
         self.values.usage() + self.lists.usage() + sets
+    }
+}
+
+impl<T: Cell + Pod + From<u32> + Into<u64>> Stored for Column<T> {
+    fn save(&self, out: &mut PartWriter) {
+        let end = self.values.end();
+        u64::from(end).save(out);
+        for first in (0..end).step_by(SLOTS_PER_PART as usize) {
+            out.part(|bytes| {
+                for slot in first..end.min(first + SLOTS_PER_PART) {
+                    // The array still has the values of removed slots.
+                    let value = self.values.get(slot).filter(|_| !self.get(slot).is_empty());
+                    bytes.extend_from_slice(bytemuck::bytes_of(&value.unwrap_or(T::zeroed())));
+                }
+            });
+        }
+        self.ones.save(out);
+        self.several.save(out);
+        self.lists.save(out);
+    }
+
+    fn load(&mut self, input: &mut PartReader<'_>) -> Result<(), CheckpointError> {
+        for _ in 0..input.read::<u64>()?.div_ceil(SLOTS_PER_PART.into()) {
+            self.values.extend(&input.read::<Vec<T>>()?);
+        }
+        self.ones.load(input)?;
+        self.several.load(input)?;
+        self.lists.load(input)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use roaring::RoaringBitmap;
 
 use super::pairs::{Pair, Pairs, Seek};
-use crate::index::checkpoint::array;
+use crate::index::checkpoint::{CheckpointError, PartReader, PartWriter, Stored, array};
 use crate::index::pager::{Fill, Placement, Ragged, Usage};
 use quiver_text::FuzzyWord;
 
@@ -302,6 +302,28 @@ impl Dictionary {
         }
         let sets = Usage::in_heap(self.set_bytes.load(Ordering::Relaxed) as usize + size_of_val(&*self.sets));
         self.keys.usage() + self.order.usage() + self.postings.usage() + sets
+    }
+}
+
+impl Stored for Dictionary {
+    fn save(&self, out: &mut PartWriter) {
+        self.keys.save(out);
+        self.order.save(out);
+        self.postings.save(out);
+        self.sets.save(out);
+        self.free_sets.save(out);
+    }
+
+    fn load(&mut self, input: &mut PartReader<'_>) -> Result<(), CheckpointError> {
+        self.keys.load(input)?;
+        self.order.load(input)?;
+        self.postings.load(input)?;
+        self.sets.load(input)?;
+        self.free_sets.load(input)?;
+        self.len = self.order.len_of(&(0..=u64::MAX));
+        // This lets `usage` visit the sets.
+        *self.changed_count.get_mut() = 1;
+        Ok(())
     }
 }
 

@@ -37,6 +37,8 @@ pub struct FieldIndex {
     pub(super) others: RoaringBitmap,
     /// Slots with a value of the index's kind.
     pub(super) indexed: RoaringBitmap,
+    /// It grows with every call that may change the index.
+    pub(super) change_count: u64,
 }
 
 #[expect(clippy::large_enum_variant, reason = "a shard has few")]
@@ -108,6 +110,7 @@ impl FieldIndex {
             nulls: RoaringBitmap::new(),
             others: RoaringBitmap::new(),
             indexed: RoaringBitmap::new(),
+            change_count: 0,
         }
     }
 
@@ -168,6 +171,7 @@ impl FieldIndex {
 
     /// Removes the values of `slot`.
     pub fn remove(&mut self, slot: Slot) {
+        self.change_count += 1;
         let Slot(slot) = slot;
         self.lengths.retain(|_, slots| {
             slots.remove(slot);
@@ -637,6 +641,7 @@ impl FieldIndex {
 
     /// Gives back some of what removed values have left, in some milliseconds. Returns whether there is more.
     pub fn compact(&mut self) -> bool {
+        self.change_count += 1;
         let end = self.indexed.max().map_or(0, |last| last + 1);
         match &mut self.kind {
             Kind::Keyword(lookup) => lookup.compact(end),

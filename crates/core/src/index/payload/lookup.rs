@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::column::Column;
 use super::dictionary::{Dictionary, Posting, union};
 use super::ordered::{integer_of_key, key_of_integer};
-use crate::index::checkpoint::array;
+use crate::index::checkpoint::{array, stored_fields};
 use crate::index::pager::{Fill, Placement, Usage};
 
 /// A value that a dictionary can have.
@@ -67,6 +67,8 @@ pub(super) struct Lookup<K> {
     column: Column<u32>,
     values: PhantomData<K>,
 }
+
+stored_fields!(Lookup<K> where K: dictionary, column);
 
 impl<K: Value> Lookup<K> {
     pub(super) fn new(placement: &Placement) -> Lookup<K> {

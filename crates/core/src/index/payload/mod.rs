@@ -14,6 +14,7 @@ mod column;
 mod dictionary;
 mod field;
 mod geo_index;
+mod image;
 mod lookup;
 mod ordered;
 mod pairs;
@@ -25,6 +26,7 @@ mod zones;
 
 pub use checkpoint::{FieldWriter, PIECE_SLOTS, RestoringField};
 pub use field::{Answer, FieldIndex, Order};
+pub use image::ImageWriter;
 pub use selection::{FieldSpec, FieldValues};
 pub use signatures::{RestoringSignatures, Signature, SignatureWriter, Signatures, ValueBits};
 pub use token_index::{Bm25Scoring, TextStats};

@@ -13,6 +13,7 @@ use super::column::Column;
 use super::dictionary::set_of;
 use super::pairs::{Pair, Pairs};
 use super::zones::Zones;
+use crate::index::checkpoint::stored_fields;
 use crate::index::pager::{Fill, Placement, Usage};
 
 /// A value as an integer of the same order.
@@ -154,6 +155,8 @@ pub(super) struct Ordered {
     column: Column<Key>,
     zones: Zones,
 }
+
+stored_fields!(Ordered: pairs, column, zones);
 
 impl Ordered {
     pub(super) fn new(placement: &Placement) -> Ordered {

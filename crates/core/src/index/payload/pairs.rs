@@ -4,6 +4,7 @@ use std::ops::RangeInclusive;
 
 use bytemuck::{Pod, Zeroable};
 
+use crate::index::checkpoint::stored_fields;
 use crate::index::pager::{Cell, Fill, Placement, Ragged, Usage};
 
 /// Pairs per block: small enough that insertions are cheap, large enough that there are few blocks.
@@ -27,12 +28,18 @@ pub(super) struct Pairs {
     blocks: Vec<Block>,
 }
 
-#[derive(Clone, Copy, Debug)]
+stored_fields!(Pairs: lists, blocks);
+
+#[derive(Clone, Copy, Debug, Pod, Zeroable)]
+#[repr(C)]
 struct Block {
     last: Pair,
     list: u32,
     len: u32,
 }
+
+// SAFETY: it consists of numbers.
+unsafe impl Cell for Block {}
 
 /// A position between two pairs.
 #[derive(Clone, Copy)]

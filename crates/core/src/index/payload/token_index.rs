@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dictionary::{Dictionary, Posting, union};
 use super::lookup::Value;
+use crate::index::checkpoint::stored_fields;
 use crate::index::pager::{Fill, Placement, Ragged, Usage};
 use quiver_text::FuzzyWord;
 
@@ -66,6 +67,8 @@ pub struct Bm25Scoring<'a> {
     /// Weight of a text's length, 0 to 1.
     pub b: f32,
 }
+
+stored_fields!(TokenIndex: dictionary, texts, blank, several, document_count, token_count);
 
 impl TokenIndex {
     pub(super) fn new(keeps_order: bool, placement: &Placement) -> TokenIndex {

@@ -4,6 +4,7 @@
 
 use std::ops::RangeInclusive;
 
+use crate::index::checkpoint::{CheckpointError, PartReader, PartWriter, Stored};
 use crate::index::pager::Usage;
 
 /// A block of slots, and the range of its keys.
@@ -50,5 +51,16 @@ impl Zones {
 
     pub(super) fn usage(&self) -> Usage {
         Usage::in_heap(size_of_val(&*self.0))
+    }
+}
+
+impl Stored for Zones {
+    fn save(&self, out: &mut PartWriter) {
+        out.part(|bytes| bytes.extend(self.0.iter().flat_map(|zone| [zone.0, zone.1]).flat_map(u64::to_le_bytes)));
+    }
+
+    fn load(&mut self, input: &mut PartReader<'_>) -> Result<(), CheckpointError> {
+        self.0 = input.read::<Vec<u64>>()?.as_chunks::<2>().0.iter().map(|zone| (*zone).into()).collect();
+        Ok(())
     }
 }
