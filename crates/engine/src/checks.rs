@@ -263,7 +263,8 @@ fn check_row(params: &VectorParams, name: &str, row: &mut [f32], normalises: boo
 }
 
 fn check_finite(name: &str, values: &[f32]) -> Result<(), Error> {
-    match values.iter().all(|value| value.is_finite()) {
+    // Unlike `all`, this compiles to SIMD instructions.
+    match values.iter().fold(true, |all, value| all & value.is_finite()) {
         true => Ok(()),
         false => Err(Error::NotFinite { name: name.to_owned() }),
     }

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
+use crate::point_decoding::{take, take_points};
 use crate::resharding::{CopyBatch, CopyCommand, Refused};
 
 /// A change of points, in the newest format.
@@ -61,21 +62,17 @@ pub(crate) enum Command {
     CopyBatch(ShardId, u64, CopyBatch),
 }
 
-/// A [`PointOp::Upsert`] whose payloads borrow from the command. Both types must have the same fields in the same order.
-#[derive(Deserialize)]
+/// A [`PointOp::Upsert`] whose payloads borrow from the command.
 pub(crate) struct Upsert<'a> {
-    #[serde(borrow)]
     pub(crate) points: Vec<LazyPoint<'a>>,
     pub(crate) mode: UpsertMode,
     pub(crate) update_filter: Option<Filter>,
 }
 
-/// A [`Point`] whose payload borrows from the command. Both types must have the same fields in the same order.
-#[derive(Deserialize)]
+/// A [`Point`] whose payload borrows from the command.
 pub(crate) struct LazyPoint<'a> {
     pub(crate) id: PointId,
     pub(crate) vectors: NamedVectors,
-    #[serde(borrow)]
     pub(crate) payload: LazyPayload<'a>,
 }
 
@@ -83,7 +80,11 @@ impl<'a> Upsert<'a> {
     /// Decodes a command without a guard. Returns `None` for other commands and for upserts with full-text conditions, which are
     /// left to [`decode`].
     pub(crate) fn decode(command: &'a [u8]) -> Result<Option<Upsert<'a>>, String> {
-        command.strip_prefix(UPSERT_PREFIX).map(postcard::from_bytes).transpose().map_err(|error| error.to_string())
+        let decode = |mut bytes: &'a [u8]| {
+            let points = take_points(&mut bytes, |id, vectors, payload| LazyPoint { id, vectors, payload })?;
+            Ok(Upsert { points, mode: take(&mut bytes)?, update_filter: take(&mut bytes)? })
+        };
+        command.strip_prefix(UPSERT_PREFIX).map(decode).transpose().map_err(|error: postcard::Error| error.to_string())
     }
 
     pub(crate) fn from_points(points: Vec<Point>, mode: UpsertMode, update_filter: Option<Filter>) -> Upsert<'a> {
@@ -211,7 +212,10 @@ pub fn has_text_ids(op: &PointOp) -> bool {
 
 /// As [`has_text_ids`], of an encoded one.
 pub fn command_has_text_ids(command: &[u8]) -> bool {
-    matches!(decode(command), Ok(Command::Points(op, _)) if has_text_ids(&op))
+    match plain_upsert(command, |id, _, _: &[u8]| id.as_text().is_some()) {
+        Some(are_texts) => are_texts.contains(&true),
+        None => matches!(decode(command), Ok(Command::Points(op, _)) if has_text_ids(&op)),
+    }
 }
 
 /// Encodes a change of points without text indexes.
@@ -319,10 +323,23 @@ pub fn decode_command(bytes: &[u8]) -> Result<PointOp, String> {
 ///
 /// Safe for untrusted bytes: filters, which may be nested deeply, are not decoded.
 pub fn decode_plain_upsert(bytes: &[u8]) -> Option<Vec<Point>> {
+    plain_upsert(bytes, |id, vectors, payload| Point { id, vectors, payload })
+}
+
+/// Like [`decode_plain_upsert`], but the payloads are only validated, which is several times faster than parsing them.
+#[doc(hidden)]
+pub fn decode_plain_vectors(bytes: &[u8]) -> Option<Vec<(PointId, NamedVectors)>> {
+    plain_upsert(bytes, |id, vectors, _: LazyPayload<'_>| (id, vectors))
+}
+
+fn plain_upsert<'a, P: Deserialize<'a>, T>(
+    bytes: &'a [u8],
+    point: impl Fn(PointId, NamedVectors, P) -> T,
+) -> Option<Vec<T>> {
     /// The mode and the absent filter follow the points.
     const END: &[u8] = &[0, 0];
-    let (points, rest) = postcard::take_from_bytes(bytes.strip_prefix(UPSERT_PREFIX)?).ok()?;
-    (rest == END).then_some(points)
+    let mut rest = bytes.strip_prefix(UPSERT_PREFIX)?;
+    take_points(&mut rest, point).ok().filter(|_| rest == END)
 }
 
 #[cfg(test)]

@@ -147,11 +147,6 @@ impl FieldSet {
         Arc::clone(&self.full)
     }
 
-    /// Whether any index is complete or being built, and therefore needs the payloads of changed points.
-    pub(crate) fn has_indexes(&self) -> bool {
-        !self.ready.is_empty() || !self.building.is_empty() || !self.automatic.all.is_empty()
-    }
-
     /// Whether the collection has an index on this field, in any state.
     pub(crate) fn is_declared(&self, path: &Path) -> bool {
         self.ready.contains_key(path) || self.building.contains_key(path) || self.abandoned.contains_key(path)

@@ -5,9 +5,10 @@
 //! therefore scanned, and one that is not certainly canonical goes to the JSON parser, which normalizes or rejects it.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use quiver_model::Payload;
-use quiver_model::payload::PAYLOAD_DEPTH_MAX;
+use quiver_model::payload::{PAYLOAD_DEPTH_MAX, parse_keys};
 use serde::{Deserialize, Deserializer};
 use serde_json::Number;
 
@@ -21,9 +22,14 @@ pub(crate) enum LazyPayload<'a> {
 
 impl LazyPayload<'_> {
     pub(crate) fn into_parsed(self) -> Payload {
+        self.into_parsed_keys(None)
+    }
+
+    /// Returns a payload that has at least these top-level keys, or all keys for `None`.
+    pub(crate) fn into_parsed_keys(self, keys: Option<&BTreeSet<&str>>) -> Payload {
         match self {
             // Canonical text always parses.
-            LazyPayload::Canonical(json) => Payload::from_json(json).unwrap_or_default(),
+            LazyPayload::Canonical(json) => parse_keys(json, keys).unwrap_or_default(),
             LazyPayload::Parsed(payload) => payload,
         }
     }
@@ -100,7 +106,11 @@ fn split_string(json: &[u8]) -> Option<(&[u8], &[u8])> {
     let text = json.strip_prefix(b"\"")?;
     let mut rest = text;
     loop {
-        let special = rest.iter().position(|byte| matches!(byte, b'"' | b'\\' | ..b' '))?;
+        let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | ..b' ');
+        // Whole chunks are tested with SIMD instructions, because nothing in them ends the test early.
+        let is_plain = |chunk: &&[u8; 16]| !chunk.iter().fold(false, |found, byte| found | is_special(byte));
+        let plain = 16 * rest.as_chunks().0.iter().take_while(is_plain).count();
+        let special = plain + rest.get(plain..)?.iter().position(is_special)?;
         match rest.get(special..)? {
             [b'"', after @ ..] => return Some((text.get(..text.len() - after.len() - 1)?, after)),
             [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', after @ ..] => rest = after,
@@ -126,8 +136,7 @@ fn skip_number(json: &[u8]) -> Option<&[u8]> {
 mod tests {
     use super::*;
 
-    const SAMPLE: &str =
-        r#"{"":{},"a":[10,-2,1.0,0.25,[],true,false,null],"b":{"c":"ü/\n\"\\","d":18446744073709551615}}"#;
+    const SAMPLE: &str = r#"{"":{},"a":[10,-2,1.0,0.25,[],true,false,null],"b":{"c":"ü/\n\"\\ and more than sixteen bytes","d":18446744073709551615}}"#;
 
     fn round_trips(json: &[u8]) -> bool {
         Payload::from_json(json).is_ok_and(|payload| payload.to_json() == json)

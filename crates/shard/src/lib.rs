@@ -15,7 +15,7 @@
 //!
 //! - the parts of a shard and their locks: `state`;
 //! - changes: `command` (what is in the log), `apply` (what is stored), `update` (what is in memory), `lazy_payload`,
-//!   `guard`, `dropped`, `resharding`;
+//!   `point_decoding`, `guard`, `dropped`, `resharding`;
 //! - reads: `plan` (which slots pass a filter), `required_values`, `read`, `candidates`, `read_cache`, `score`,
 //!   `shortlist`, `visit`, `id_ranges`, `sample`, `replaced`;
 //! - field indexes: `field_set`, `fields`, `automatic`, `bounds`, `value_stats`, `expiry`;
@@ -57,6 +57,7 @@ mod lost;
 mod memory;
 mod open;
 mod plan;
+mod point_decoding;
 mod read;
 mod read_cache;
 mod recall;
@@ -109,12 +110,12 @@ pub use capacity::Full;
 pub use capacity::testing::lower_capacity;
 #[cfg(any(test, feature = "testing"))]
 pub use command::decode_command;
-pub use command::decode_plain_upsert;
 pub use command::{
     ENTRY_POINTS_MAX, Outcome, PART_POINTS_MAX, TextIndexes, added_points, changed_points, command_has_text_ids,
     encode_command, encode_command_with_texts, encode_copy_batch, encode_copy_command, encode_dropped, guarded,
     has_text_ids, is_copy, rerouted, upserted_points,
 };
+pub use command::{decode_plain_upsert, decode_plain_vectors};
 pub use digests::PointDigest;
 pub use dump::PointsView;
 pub use explain::{ConditionPlan, DecidedBy, FilterPlan, ReadPlan, explained};

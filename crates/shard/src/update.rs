@@ -34,7 +34,7 @@ impl Drop for Changing<'_> {
 /// What the memory needs of a payload that has changed.
 pub(crate) struct NewPayload {
     pub(crate) signature: Signature,
-    /// It is `None` if the shard has no field indexes.
+    /// It has the keys that the field indexes read, and is `None` if the shard has no such index.
     pub(crate) parsed: Option<Payload>,
 }
 

@@ -39,7 +39,7 @@ use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
 use quiver_model::vector::split_stored_name;
 use quiver_model::write::UpsertMode;
 use quiver_model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
-use quiver_shard::{GraphPart, PointsView, Shard, decode_plain_upsert, encode_command};
+use quiver_shard::{GraphPart, PointsView, Shard, decode_plain_vectors, encode_command};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -560,20 +560,20 @@ impl<R: Read> Reader<R> {
         if !self.decodes_points {
             return Ok(());
         }
-        let points = decode_plain_upsert(command).ok_or(SnapshotError::Damaged("a block holds no points"))?;
+        let points = decode_plain_vectors(command).ok_or(SnapshotError::Damaged("a block holds no points"))?;
         self.point_count += points.len() as u64;
-        for mut point in points {
-            if shard_of_slot(point.id.hash_slot(), place.range_count) != place.range {
+        for (id, mut vectors) in points {
+            if shard_of_slot(id.hash_slot(), place.range_count) != place.range {
                 return Err(SnapshotError::Damaged("a point is of another shard"));
             }
             // A partial snapshot is compared with the shard point by point.
             if let Contents::PartialShard { ranges, .. } = &self.contents
-                && (self.last.as_ref() >= Some(&point.id) || !ranges.has(&point.id))
+                && (self.last.as_ref() >= Some(&id) || !ranges.has(&id))
             {
                 return Err(SnapshotError::Damaged("a point is out of place"));
             }
-            self.last = Some(point.id.clone());
-            check_stored(&header.config, &mut point.vectors).map_err(|_| SnapshotError::Vectors { id: point.id })?;
+            self.last = Some(id.clone());
+            check_stored(&header.config, &mut vectors).map_err(|_| SnapshotError::Vectors { id })?;
         }
         Ok(())
     }

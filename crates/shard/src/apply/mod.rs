@@ -105,6 +105,11 @@ fn text_fields_of(texts: TextIndexes) -> TextFields {
     TextFields::new(texts.into_iter().map(spec))
 }
 
+/// Returns the top-level keys that these field indexes read, or `None` if they may read any.
+fn indexed_keys<'a>(specs: impl Iterator<Item = &'a Arc<FieldSpec>>) -> Option<BTreeSet<&'a str>> {
+    specs.map(|spec| (!matches!(spec.kind, FieldIndexKind::Expiry(_))).then_some(spec.path.first.as_str())).collect()
+}
+
 struct Edit<'a> {
     shard: &'a Shard,
     /// `None` only while points are chosen.
@@ -578,7 +583,8 @@ impl<'a> Edit<'a> {
         let changed = if shard.tracked.lock().is_active() { pending.keys().cloned().collect() } else { Vec::new() };
         let lost = shard.metadata.load().lost.without(pending.keys());
         // No index can be added before the memory is updated, because that needs `writer`.
-        let has_field_indexes = shard.fields.read().has_indexes();
+        let (ready, building) = shard.fields.read().specs();
+        let keys = indexed_keys(ready.iter().chain(&building));
         shard.load_vectors_of(pending.keys().filter_map(|id| Some(shard.location_of(id)?.slot)));
         let mut batch = shard.store.batch();
         let mut updates = Vec::with_capacity(pending.len());
@@ -586,7 +592,7 @@ impl<'a> Edit<'a> {
             let location = shard.location_of(&id);
             match pending {
                 Pending::Live(point) => {
-                    updates.push(self.put_point(&mut batch, &pin, (id, location), point, has_field_indexes)?)
+                    updates.push(self.put_point(&mut batch, &pin, (id, location), point, keys.as_ref())?)
                 }
                 Pending::Deleted => {
                     if let Some(location) = location {
@@ -647,13 +653,17 @@ impl<'a> Edit<'a> {
         pin: &Pin<'_>,
         (id, location): (PointId, Option<PointLocation>),
         point: PendingPoint<'_>,
-        has_field_indexes: bool,
+        indexed_keys: Option<&BTreeSet<&str>>,
     ) -> Result<MemoryUpdate, StorageError> {
         let PendingPoint { version, mut vectors, payload } = point;
         let payload = payload.map(|payload| {
             let json = payload.to_json();
             batch.put_payload_json(&id, &json);
-            NewPayload { signature: Signature::of(&json), parsed: has_field_indexes.then(|| payload.into_parsed()) }
+            let is_indexed = indexed_keys.is_none_or(|keys| !keys.is_empty());
+            NewPayload {
+                signature: Signature::of(&json),
+                parsed: is_indexed.then(|| payload.into_parsed_keys(indexed_keys)),
+            }
         });
         // A later entry may have dropped some of them.
         vectors.iter_mut().for_each(|vectors| self.keep_live(vectors));
