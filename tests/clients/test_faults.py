@@ -76,14 +76,17 @@ def test_full_disk_refuses_writes_and_serves_reads(small_disk, transport):
             client.upsert(NAME, points, wait=True)
             written += POINTS_PER_WRITE
 
-        refusal = None
-        while refusal is None:
-            try:
-                write()
-            except (UnexpectedResponse, grpc.RpcError) as error:
-                refusal = error
-            assert written * 320_000 < 2 * DISK_BYTES, "the disk never became full"
-        assert is_out_of_disk(refusal), refusal
+        def write_until_refused(times):
+            """A flush or a compaction can free space after a refusal, so only refusals in a row count."""
+            refusals = 0
+            while refusals < times:
+                try:
+                    write()
+                    refusals = 0
+                except (UnexpectedResponse, grpc.RpcError) as error:
+                    assert is_out_of_disk(error), error
+                    refusals += 1
+                assert written * 320_000 < 2 * DISK_BYTES, "the disk never became full"
 
         def check_reads(certain):
             """Acknowledged writes are there; the refused one may be."""
@@ -96,12 +99,10 @@ def test_full_disk_refuses_writes_and_serves_reads(small_disk, transport):
             assert client.query_points(NAME, query, limit=1, search_params=models.SearchParams(exact=True)).points[0].id == 3
             assert len(client.retrieve(NAME, [0])[0].payload["noise"]) == 320_000
 
+        write_until_refused(1)
         assert server.is_alive()
         check_reads(written)
-        for _ in range(3):
-            with pytest.raises((UnexpectedResponse, grpc.RpcError)) as caught:
-                write()
-            assert is_out_of_disk(caught.value), caught.value
+        write_until_refused(3)
         check_reads(written)
 
         ballast.unlink()
