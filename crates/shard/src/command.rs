@@ -326,7 +326,7 @@ pub fn decode_plain_upsert(bytes: &[u8]) -> Option<Vec<Point>> {
     plain_upsert(bytes, |id, vectors, payload| Point { id, vectors, payload })
 }
 
-/// Like [`decode_plain_upsert`], but the payloads are only validated, which is several times faster than parsing them.
+/// Like [`decode_plain_upsert`], but the payloads are only validated, and no JSON values are built for them.
 #[doc(hidden)]
 pub fn decode_plain_vectors(bytes: &[u8]) -> Option<Vec<(PointId, NamedVectors)>> {
     plain_upsert(bytes, |id, vectors, _: LazyPayload<'_>| (id, vectors))

@@ -11,7 +11,7 @@ use roaring::RoaringBitmap;
 use super::file::{CheckpointError, Input, Output};
 use crate::index::pager::{Cell, Ragged};
 
-/// A step ends when it has copied this many bytes, which takes less than a millisecond.
+/// A step ends when it has copied this many bytes. This limits how long writers wait.
 const STEP_BYTES: usize = 1 << 20;
 const LISTS_PER_PART: u32 = 256;
 
