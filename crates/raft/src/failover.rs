@@ -48,7 +48,7 @@ pub(crate) async fn stand_for_election(group: &Group, leader: NodeId, term: u64)
     // openraft gives up a lease when the leader hands over. The request does not name this node as the next leader: then it would
     // stand at once and without a pre-vote.
     let hand_over = TransferLeaderRequest::<Types>::new(Vote::new_committed(term, leader), leader, None);
-    if group.raft.handle_transfer_leader(hand_over).await.is_err() {
+    if !matches!(group.unless_stopped(group.raft.handle_transfer_leader(hand_over)).await, Some(Ok(_))) {
         return;
     }
     let others_before = CANDIDACY_INTERVAL * group.candidates_before(leader);

@@ -346,12 +346,12 @@ impl Group {
         let changed = match change {
             Change::AddLearner(peer) => {
                 let node = BasicNode::new(peer.address);
-                answer(&self.stopped, self.raft.add_learner(peer.id, node, false)).await
+                self.unless_stopped(self.raft.add_learner(peer.id, node, false)).await
             }
-            Change::SetVoters(voters) => answer(&self.stopped, self.raft.change_membership(voters, false)).await,
+            Change::SetVoters(voters) => self.unless_stopped(self.raft.change_membership(voters, false)).await,
             Change::RemoveLearner(id) => {
                 let removal = ChangeMembers::RemoveNodes([id].into());
-                answer(&self.stopped, self.raft.change_membership(removal, false)).await
+                self.unless_stopped(self.raft.change_membership(removal, false)).await
             }
             // openraft accepts no writes during a leadership transfer, and resumes only once another node leads.
             Change::TransferLeader(to) if to == self.node_id || !self.members().voters.contains_key(&to) => {
@@ -513,6 +513,12 @@ impl Group {
         response.map(|response| response.vote)
     }
 
+    /// Runs work that waits for openraft, and gives it up when the group has stopped. See [`answer`]: the work might otherwise never end,
+    /// and its task would keep the node's databases open.
+    pub(crate) async fn unless_stopped<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+        answer(&self.stopped, work).await
+    }
+
     /// Whether this node is the group's only member.
     pub fn is_alone(&self) -> bool {
         self.is_alone.load(Ordering::Acquire)
@@ -650,7 +656,7 @@ async fn append<'a>(
 
 /// openraft's answer to a request. `None`: the group has stopped. What is sent at that moment may stay in openraft's channel, and is
 /// then neither answered nor dropped.
-pub(crate) async fn answer<T>(stopped: &Semaphore, request: impl Future<Output = T>) -> Option<T> {
+async fn answer<T>(stopped: &Semaphore, request: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
         biased;
         answer = request => Some(answer),

@@ -89,18 +89,18 @@ impl Group {
             let members = state.membership_state.effective().membership();
             (state.log_ids.last().copied(), members_without(lost, own, members))
         };
-        let seen = self.raft.with_raft_state(view).await.map_err(|_| self.unavailable(STOPPED))?;
-        let (last, Some(members)) = seen else { return Err(impossible()) };
+        let (last, Some(members)) = self.response_to(self.raft.with_raft_state(view)).await? else {
+            return Err(impossible());
+        };
         let next = log_id(term, last.map_or(0, |last| last.index + 1));
         let entries = vec![Entry { log_id: next, payload: EntryPayload::Membership(members) }];
         let vote = Vote::new_committed(term, NOBODY);
         let append = Append { vote, prev_log_id: last, entries, leader_commit: None };
         let _shared = self.snapshot_handoff.read().await;
-        match self.raft.append_entries(append).await {
+        match self.response_to(self.raft.append_entries(append)).await? {
             // It is durable.
-            Ok(AppendEntriesResponse::Success) => Ok(()),
-            Ok(_) => Err(self.unavailable("it has found a leader")),
-            Err(_) => Err(self.unavailable(STOPPED)),
+            AppendEntriesResponse::Success => Ok(()),
+            _ => Err(self.unavailable("it has found a leader")),
         }
     }
 
@@ -109,11 +109,15 @@ impl Group {
         // As if there were a candidate with a longer log, whom the last leader has asked to lead: nothing but another vote counts.
         let (vote, last_log_id) = (Vote::new(term, NOBODY), Some(log_id(term, 0)));
         let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer: true };
-        match self.raft.vote(request).await {
-            Ok(response) if response.vote_granted => Ok(()),
-            Ok(_) => Err(self.unavailable("it has voted for a leader")),
-            Err(_) => Err(self.unavailable(STOPPED)),
+        match self.response_to(self.raft.vote(request)).await?.vote_granted {
+            true => Ok(()),
+            false => Err(self.unavailable("it has voted for a leader")),
         }
+    }
+
+    /// Waits for a request to openraft that can fail only because the group has stopped.
+    async fn response_to<T, E>(&self, request: impl Future<Output = Result<T, E>>) -> Result<T, ProposeError> {
+        self.unless_stopped(request).await.and_then(Result::ok).ok_or_else(|| self.unavailable(STOPPED))
     }
 }
 

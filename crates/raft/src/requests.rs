@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::applier::SnapshotData;
 use crate::encoding::{Snapshot, SnapshotMeta, Types, Vote, decode_position};
+use crate::group::Group;
 use crate::lease::Horizon;
 use crate::node::Node;
 use crate::quiescence::State;
@@ -48,11 +49,14 @@ pub enum AnswerError {
 impl Node {
     /// Handles another node's request to a group on this node.
     pub async fn answer(&self, message: Message) -> Result<Vec<u8>, AnswerError> {
-        let Message { shard, kind, body } = message;
-        if kind == MessageKind::Contact {
-            return Ok(self.contacts.answer(&body)?);
+        if message.kind == MessageKind::Contact {
+            return Ok(self.contacts.answer(&message.body)?);
         }
-        let group = self.group(shard)?;
+        let (shard, group) = (message.shard, self.group(message.shard)?);
+        group.unless_stopped(self.answer_for(&group, message)).await.ok_or(AnswerError::Stopped { shard })?
+    }
+
+    async fn answer_for(&self, group: &Group, Message { shard, kind, body }: Message) -> Result<Vec<u8>, AnswerError> {
         let raft = &group.raft;
         let answer = match kind {
             MessageKind::Append | MessageKind::Heartbeat => {
@@ -69,7 +73,7 @@ impl Node {
                 if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
                     group.note_leader_contact();
                     if group.is_joining.load(Ordering::Acquire) {
-                        joining::end(&group, term, committed).await;
+                        joining::end(group, term, committed).await;
                     }
                 }
                 wire::encode(&response)
@@ -175,8 +179,9 @@ impl Node {
         }
         let meta = SnapshotMeta { last_log_id, last_membership };
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Files(files) };
-        let installed = self.group(shard)?.install(vote, snapshot).await;
-        Ok(wire::encode(&installed.map_err(|_| AnswerError::Stopped { shard })?)?)
+        let group = self.group(shard)?;
+        let installed = group.unless_stopped(group.install(vote, snapshot)).await.and_then(Result::ok);
+        Ok(wire::encode(&installed.ok_or(AnswerError::Stopped { shard })?)?)
     }
 }
 

@@ -494,6 +494,24 @@ async fn a_command_that_is_never_answered_ends_with_its_group() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_request_of_another_node_that_is_never_answered_releases_the_log_when_its_group_stops() {
+    let folder = tempfile::tempdir().unwrap();
+    let logs = open_logs(folder.path());
+    let node = Node::new(Arc::clone(&logs), settings());
+    let group = node.start_group(SHARD, Arc::new(TestMachine::default())).await.unwrap();
+    // The request waits for this lock, as it would for a response that openraft never sends.
+    let handoff = Arc::clone(&group.snapshot_handoff);
+    let _held = handoff.write().await;
+    let mut request = Box::pin(node.answer(Message { shard: SHARD, kind: MessageKind::Heartbeat, body: Vec::new() }));
+    assert!(futures::poll!(&mut request).is_pending());
+    node.shutdown().await.unwrap();
+    let ended = tokio::time::timeout(Duration::from_secs(30), request).await;
+    assert!(matches!(ended, Ok(Err(AnswerError::Stopped { .. }))), "{ended:?}");
+    drop((node, group));
+    wait_until("the log is released", || Arc::strong_count(&logs) == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn commands_wait_for_room_in_the_queue_unless_it_would_take_long() {
     let folder = tempfile::tempdir().unwrap();
     let node = Node::new(open_logs(folder.path()), Settings { queue_bytes_max: 1_000, ..settings() });

@@ -12,7 +12,7 @@ use quiver_runtime::timing::{LEASE_GRANT_MIN, LEASE_NOTICE_MAX, LEASE_PROMISE, L
 use super::state::{Leases, sleep_until};
 use super::{Grant, Horizon, Request};
 use crate::encoding::{NodeId, Types};
-use crate::group::{Group, answer};
+use crate::group::Group;
 use crate::runtime::lease_clock;
 #[cfg(test)]
 use crate::simulation::{self, Mutant};
@@ -36,7 +36,7 @@ impl Group {
     pub(super) async fn leased_read_index(&self, term: u64) -> Result<u64, ProposeError> {
         if self.uses_leases()
             && self.renew_lease(term).await
-            && let Some(Ok(index)) = answer(&self.stopped, self.raft.with_raft_state(commit_index)).await
+            && let Some(Ok(index)) = self.unless_stopped(self.raft.with_raft_state(commit_index)).await
         {
             return Ok(index);
         }
@@ -62,7 +62,7 @@ impl Group {
     async fn collect_promises(&self, term: u64) -> Option<u64> {
         // openraft's metrics may not show a change of members yet.
         let view = self.raft.with_raft_state(|state| Some((settled_voters(state)?, commit_index(state))));
-        let (voters, index) = answer(&self.stopped, view).await?.ok()??;
+        let (voters, index) = self.unless_stopped(view).await?.ok()??;
         let body = wire::encode(&Request::Promise { term }).ok()?;
         let mut promises = FuturesUnordered::new();
         for voter in voters.iter().filter(|voter| voter.id != self.node_id) {
