@@ -63,9 +63,12 @@ impl Shard {
         self.maintenance.loading.failure.get()
     }
 
-    /// Loads some vectors on the calling thread. It returns false if all of them were loaded before.
+    /// Loads some vectors, or before them some quantized ones, on the calling thread. It returns false if all were loaded before.
     #[doc(hidden)]
     pub fn load_vectors(&self) -> bool {
+        if self.all_columns().iter().filter_map(Column::dense).any(|index| index.copy_mapped_codes()) {
+            return true;
+        }
         let indexes = self.loading_indexes();
         let Some((_, first)) = indexes.first() else { return false };
         let _pin = self.slots.pin();

@@ -15,9 +15,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use parking_lot::{Mutex, RwLock};
-use quiver_core::index::payload::{FieldIndex, FieldSpec, RestoringField, RestoringSignatures};
+use quiver_core::index::payload::{FieldSpec, RestoringField, RestoringSignatures};
 use quiver_core::index::{
-    CheckpointError, Column, Ids, IndexFiles, Join, Placement, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop,
+    Bitmap, CheckpointError, Column, Ids, IndexFiles, Join, Placement, RestoringColumn, SLOT_COUNT_MAX, Slots, Stop,
     VectorSettings,
 };
 use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
@@ -29,6 +29,7 @@ use crate::coverage::{self, Exact};
 use crate::dropped::{Dropped, Sweep};
 use crate::expiry::expiry_in;
 use crate::field_set::{Abandoned, FieldSet};
+use crate::id_ranges::IdRanges;
 use crate::loading::Loading;
 use crate::lost::LostPoints;
 use crate::resharding::ReshardingState;
@@ -81,15 +82,19 @@ impl Shard {
         opening.read_payloads()?;
 
         let Opening { slots, ids, columns, fields, signatures, dropped, without_column, capacity, .. } = opening;
-        let fields: Vec<FieldIndex> = fields.into_iter().map(RestoringField::finish).collect();
-        let live = slots.live();
-        let present = roaring::RoaringBitmap::from_sorted_iter(live.iter().map(|slot| slot.0)).unwrap_or_default();
-        let columns = columns.into_iter().map(|(name, column)| (name, column.finish())).collect();
+        let list_points = || {
+            let (live, mut id_ranges) = (slots.live(), IdRanges::default());
+            live.iter()
+                .filter_map(|slot| Some((slot, slots.get(slot)?)))
+                .for_each(|(slot, (id, _))| id_ranges.add(slot, &id));
+            let present = roaring::RoaringBitmap::from_sorted_iter(live.iter().map(|slot| slot.0)).unwrap_or_default();
+            (present, id_ranges, fields.into_iter().map(RestoringField::finish).collect())
+        };
+        let finish_columns = || columns.into_iter().map(|(name, column)| (name, column.finish())).collect();
+        let (columns, (present, id_ranges, fields)) = opening.join.both(finish_columns, list_points);
         slots.finish_loading();
         let mut fields = FieldSet::new(present, signatures.finish(), fields, opening.abandoned, capacity);
-        for (slot, (id, _)) in live.iter().filter_map(|slot| Some((slot, slots.get(slot)?))) {
-            fields.id_ranges.add(slot, &id);
-        }
+        fields.id_ranges = id_ranges;
         let exact = exact.map(|indexes| Exact { moment: Moment::OPENED, indexes: Some(indexes) });
         let unsaved_points = if opening.is_outdated { ids.len() as u64 } else { opening.payloads_read };
         let shard = Shard {
@@ -142,6 +147,7 @@ impl Shard {
 /// The indexes of a shard while they are brought in line with its store.
 struct Opening<'a> {
     store: &'a ShardStore,
+    join: Join,
     dropped: Dropped,
     capacity: Capacity,
     slots: Arc<Slots>,
@@ -218,6 +224,7 @@ impl<'a> Opening<'a> {
         let fields = specs.into_iter().zip(fields).map(or_new).collect();
         let mut opening = Opening {
             store,
+            join,
             dropped: Dropped::load(store)?,
             capacity: Capacity::of(&files.folder),
             ids,
@@ -281,6 +288,7 @@ impl<'a> Opening<'a> {
 
     /// Takes the points of the checkpoint for those of the store.
     fn trust_checkpoint(&mut self) -> Result<(), StorageError> {
+        let mut kept = Bitmap::new(self.slots.bound());
         for slot in self.slots.live().iter() {
             let Some(((id, vectors_version), &version)) =
                 self.slots.get(slot).zip(self.signatures.versions().get(slot.index()))
@@ -290,7 +298,7 @@ impl<'a> Opening<'a> {
             if self.may_lack_vectors(slot) {
                 self.store.vectors(&id)?.into_iter().for_each(|(stored, vector)| self.put_vector(slot, stored, vector));
             } else {
-                self.columns.values().filter(|column| column.has(slot)).for_each(|column| column.keep(slot));
+                kept.set(slot);
             }
             // Every index must be asked, because it removes the slots for which it is not.
             if self.fields.iter_mut().map(|index| index.keep(slot, version)).filter(|is_kept| !is_kept).count() > 0 {
@@ -301,13 +309,14 @@ impl<'a> Opening<'a> {
             }
             self.applied_index = self.applied_index.max(version);
         }
+        self.columns.values().for_each(|column| column.keep_all(&kept));
         Ok(())
     }
 
     /// Assigns every stored point its slot in the checkpoint, or a new one, and retires the slots that no point uses. The columns may
     /// have the vectors of the points that have not changed after the log index `saved`.
     fn compare_with_store(&mut self, saved: PointVersion) -> Result<(), StorageError> {
-        let mut unclaimed = self.slots.live();
+        let (mut unclaimed, mut kept) = (self.slots.live(), Bitmap::new(self.slots.bound()));
         // Points that were added in the order of their ids are in the next slot, which spares a cache miss in the table.
         let (has_one_slot_each, mut next_slot) = (self.ids.len() == self.slots.live_count(), Slot(0));
         let view = self.store.view().uncached();
@@ -331,7 +340,7 @@ impl<'a> Opening<'a> {
             next_slot = Slot(slot.0 + 1);
             if version <= saved && saved > 0 && known.is_some() && self.columns.values().all(|column| column.has(slot))
             {
-                self.columns.values().for_each(|column| column.keep(slot));
+                kept.set(slot);
                 stored_vectors.skip();
             } else {
                 while let Some((stored, vector)) = stored_vectors.next_of(&id)? {
@@ -357,6 +366,7 @@ impl<'a> Opening<'a> {
             }
             self.applied_index = self.applied_index.max(version);
         }
+        self.columns.values().for_each(|column| column.keep_all(&kept));
         for slot in unclaimed.iter() {
             let id = self.slots.get(slot).map(|(id, _)| id);
             if let Some(id) = id.filter(|id| self.ids.get(id).is_some_and(|location| location.slot == slot)) {

@@ -158,6 +158,60 @@ fn every_search_has_the_same_hits_before_the_vectors_are_loaded() {
 }
 
 #[test]
+fn the_codes_of_a_larger_graph_are_mapped_only_if_they_are_intact_and_only_until_they_are_loaded() {
+    let ((saved, shard), mut rng) = (Saved::plain(), Rng(2));
+    let mut points = |ids: std::ops::Range<u64>| {
+        let point = |id| Point {
+            id: PointId::Num(id),
+            vectors: [(String::new(), vector(&mut rng))].into(),
+            payload: rng.payload(),
+        };
+        upsert(ids.map(point).collect())
+    };
+    apply(&shard, 2, Some(&points(POINTS..5_000))).unwrap();
+    while shard.index_work(1_000) > 0 {}
+    // This leaves slots without a code between the others, and some that are not linked after them.
+    apply(&shard, 3, Some(&points(3_000..3_100))).unwrap();
+    shard.checkpoint().unwrap();
+    let want = all_hits(&shard);
+    drop(shard);
+    let is_of_codes = |file: &PathBuf| {
+        file.file_name().unwrap().to_str().is_some_and(|name| name.starts_with("graph") && name.ends_with("rows"))
+    };
+    let file = saved.files().into_iter().find(is_of_codes).unwrap().canonicalize().unwrap();
+    let is_mapped = || fs::read_to_string("/proc/self/maps").unwrap().contains(file.to_str().unwrap());
+    let bytes = fs::read(&file).unwrap();
+
+    let shard = saved.open();
+    assert!(is_mapped() && shard.rebuild_reasons().is_empty());
+    let before = all_hits(&shard);
+    // The exact search has loaded all vectors, but not the codes.
+    assert!(is_mapped() && (&before[1], &before[5]) == (&want[1], &want[5]));
+    shard.load_all_vectors().unwrap();
+    assert!(!is_mapped() && all_hits(&shard) == before);
+    drop(shard);
+
+    let mut corrupted = bytes.clone();
+    corrupted[bytes.len() - 10_000] ^= 1;
+    fs::write(&file, corrupted).unwrap();
+    let shard = saved.open();
+    assert!(!is_mapped() && shard.rebuild_reasons().len() == 1 && hits(&shard, 1) == want[1]);
+    drop(shard);
+
+    // New codes are written to the mapped rows, and not to their file.
+    fs::write(&file, &bytes).unwrap();
+    let shard = saved.open();
+    while shard.index_work(1_000) > 0 {}
+    apply(&shard, 4, Some(&points(5_000..5_200))).unwrap();
+    while shard.index_work(1_000) > 0 {}
+    let before = all_hits(&shard);
+    assert!(is_mapped() && fs::read(&file).unwrap() == bytes);
+    shard.load_all_vectors().unwrap();
+    assert_eq!(all_hits(&shard), before);
+    shard.validate().unwrap();
+}
+
+#[test]
 fn changes_and_restarts_during_the_loading_agree_with_the_model() {
     for seed in 1..=4 {
         let (dir, mut rng, mut reference) = (tempfile::tempdir().unwrap(), Rng(seed), Reference::default());

@@ -18,7 +18,7 @@ use crate::index::checkpoint::{CheckpointError, Join, beside};
 use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning};
 use crate::index::pager::IndexFiles;
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
-use crate::index::slots::{Pin, Slots, Unused};
+use crate::index::slots::{Bitmap, Pin, Slots, Unused};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals, VectorSource};
 
@@ -526,6 +526,15 @@ impl RestoringColumn {
             RestoringColumn::Dense(index) => index.has(slot),
             RestoringColumn::Sparse(index) => index.has(slot),
             RestoringColumn::Multi(_) | RestoringColumn::New(_) => false,
+        }
+    }
+
+    /// Puts back the vectors that it [has](RestoringColumn::has) of these slots.
+    #[doc(hidden)]
+    pub fn keep_all(&self, slots: &Bitmap) {
+        match self {
+            RestoringColumn::Dense(index) => index.keep_all(slots),
+            _ => slots.iter().filter(|slot| self.has(*slot)).for_each(|slot| self.keep(slot)),
         }
     }
 

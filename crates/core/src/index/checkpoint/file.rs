@@ -25,6 +25,8 @@ pub(in crate::index) const CRC_BYTES: usize = 4;
 const BUFFER_BYTES: usize = 1 << 20;
 /// So many bytes are written between two syncs: the system cannot drop them from its cache before.
 const UNSYNCED_BYTES_MAX: usize = 32 << 20;
+/// A section that is mapped begins at a multiple of the largest page size. Smaller ones than four such pages are read instead.
+const PAGE_BYTES_MAX: u64 = 64 << 10;
 
 /// The kind of a file: its second byte. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,12 +122,20 @@ pub(in crate::index) struct Output {
     crc: crc32fast::Hasher,
     summed: usize,
     unsynced_bytes: usize,
+    /// The number of bytes that precede the buffer.
+    flushed_bytes: u64,
+}
+
+/// Returns the number of zeros that precede `len` bytes that may be mapped.
+fn padding(position: u64, len: usize) -> usize {
+    if len as u64 >= 4 * PAGE_BYTES_MAX { (position.next_multiple_of(PAGE_BYTES_MAX) - position) as usize } else { 0 }
 }
 
 impl Output {
     pub(in crate::index) fn create(path: &Path, header: &Header) -> io::Result<Output> {
         let (file, crc) = (File::create(beside(path, UNFINISHED_SUFFIX))?, crc32fast::Hasher::new());
-        let mut out = Output { path: path.to_owned(), file, buffer: Vec::new(), crc, summed: 0, unsynced_bytes: 0 };
+        let (buffer, summed, unsynced_bytes, flushed_bytes) = Default::default();
+        let mut out = Output { path: path.to_owned(), file, buffer, crc, summed, unsynced_bytes, flushed_bytes };
         out.write(&header.encode())?;
         out.end_section()?;
         Ok(out)
@@ -141,6 +151,7 @@ impl Output {
         self.crc.update(&self.buffer[std::mem::take(&mut self.summed)..]);
         self.file.write_all(&self.buffer)?;
         self.unsynced_bytes += self.buffer.len();
+        self.flushed_bytes += self.buffer.len() as u64;
         self.buffer.clear();
         if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
             self.unsynced_bytes = 0;
@@ -166,6 +177,11 @@ impl Output {
         self.write(&(bytes.len() as u64).to_le_bytes())?;
         self.write(bytes)?;
         self.end_section()
+    }
+
+    /// Begins a section of `len` bytes for [`Input::mappable_section`].
+    pub(in crate::index) fn begin_mappable(&mut self, len: usize) -> io::Result<()> {
+        self.write(&vec![0; padding(self.flushed_bytes + self.buffer.len() as u64, len)])
     }
 
     /// Syncs the file and gives it its name.
@@ -291,6 +307,25 @@ impl Input<'_> {
         bytes.resize(self.section_len(section)?, 0);
         self.read(bytes, section)?;
         self.end_section(section)
+    }
+
+    /// Verifies a section of `len` bytes without keeping them, and then passes the file and their position to `take`.
+    pub(in crate::index) fn mappable_section(
+        &mut self,
+        len: usize,
+        section: &'static str,
+        take: impl FnOnce(&File, u64) -> io::Result<()>,
+    ) -> Result<(), CheckpointError> {
+        let padding = padding(self.len - self.left, len);
+        let (position, mut rest) = (self.len - self.left + padding as u64, padding + len);
+        self.left = self.left.saturating_sub(rest as u64);
+        while self.buffer.len() - self.at < rest {
+            rest -= self.buffer.len() - self.at;
+            self.refill(section)?;
+        }
+        self.at += rest;
+        self.end_section(section)?;
+        take(&self.file, position).map_err(|source| CheckpointError::Io { path: self.path.to_owned(), source })
     }
 
     pub(in crate::index) fn check_len(&self, want: usize) -> Result<(), CheckpointError> {

@@ -35,6 +35,8 @@ pub(super) const IS_SOUND: u64 = 1 << 63;
 /// product. So its graphs are checked, and linked once more if no link leads to one in this many slots. Without such
 /// vectors there are far fewer.
 const MISSED_ONE_IN: usize = 20;
+/// The number of rows of level 0 that are read together.
+const ROWS_AT_ONCE: usize = 512;
 
 impl<R: Rows> VectorIndex<R> {
     /// Without a graph only a header is written.
@@ -184,6 +186,12 @@ impl<R: Rows> Restoring<R> {
         self.index.put_unless_stored(slot, None);
     }
 
+    /// Does [`Restoring::keep`] for those of `slots` that it has, but faster.
+    pub(in crate::index) fn keep_all(&self, slots: &Bitmap) {
+        let unlinked = self.index.revive_linked(slots.iter().filter(|slot| self.has(*slot)));
+        unlinked.into_iter().for_each(|slot| self.keep(slot));
+    }
+
     /// To be called when every vector that still exists has been put back. The other slots of the graph are dead.
     pub fn finish(self) -> VectorIndex<R> {
         if let Some(rows) = self.index.rows.dense().filter(|rows| rows.deferred_len() > 0) {
@@ -235,30 +243,41 @@ impl Input<'_> {
         index: &VectorIndex<R>,
     ) -> Result<(), CheckpointError> {
         let mut linked = self.bitmap(header.bound, "linked")?;
-        let upper_rows: usize = linked.iter().map(|slot| graph.level(slot)).sum();
+        let levels = linked.iter().map(|slot| (slot, graph.level(slot)));
+        let upper: Vec<(Slot, usize)> = levels.filter(|(_, level)| *level > 0).collect();
+        let upper_rows: usize = upper.iter().map(|(_, level)| level).sum();
         let cells = header.bound * graph.degree_max(0) + upper_rows * graph.degree_max(1);
         let linked_bytes = header.bound.div_ceil(64) * 8;
         self.check_len(HEADER_BYTES + linked_bytes + cells * 4 + 4 * CRC_BYTES)?;
-        let written = linked.clone();
         // Slots beyond the table were allocated after it was written.
         linked.cut(index.slots.bound());
         graph.widen_for(linked.bound() as u32);
-        let mut cells = vec![0; graph.degree_max(0)];
-        for slot in (0..header.bound as u32).map(Slot) {
-            self.row(slot, &linked, &mut cells, "level 0")?;
+        let gapless = linked.words().iter().take_while(|word| **word == u64::MAX).count() as u32 * u64::BITS;
+        let restore = |slot: Slot, level, cells: &mut [u32]| {
             if linked.contains(slot) {
-                graph.grow_to(slot);
-                graph.restore(slot, 0, &cells);
+                drop_invalid(cells, slot, &linked, gapless);
+                graph.restore(slot, level, cells);
+            }
+        };
+        let (degree, end) = (graph.degree_max(0), linked.end());
+        let mut cells = vec![0; ROWS_AT_ONCE.min(header.bound).max(1) * degree];
+        for first in (0..header.bound).step_by(ROWS_AT_ONCE) {
+            let cells = &mut cells[..ROWS_AT_ONCE.min(header.bound - first) * degree];
+            self.read(bytemuck::cast_slice_mut(cells), "level 0")?;
+            if first < end {
+                graph.grow_to(Slot(end.min(first + ROWS_AT_ONCE) as u32 - 1));
+                (first as u32..).zip(cells.chunks_mut(degree)).for_each(|(slot, row)| restore(Slot(slot), 0, row));
             }
         }
         self.end_section("level 0")?;
         cells.truncate(graph.degree_max(1));
-        for slot in written.iter() {
-            for level in 1..=graph.level(slot) {
-                self.row(slot, &linked, &mut cells, "upper levels")?;
-                if linked.contains(slot) {
-                    graph.restore(slot, level, &cells);
-                }
+        for (slot, top) in upper {
+            if linked.contains(slot) {
+                graph.grow_to(slot);
+            }
+            for level in 1..=top {
+                self.read(bytemuck::cast_slice_mut(&mut cells), "upper levels")?;
+                restore(slot, level, &mut cells);
             }
         }
         self.end_section("upper levels")?;
@@ -269,22 +288,19 @@ impl Input<'_> {
         }
         Ok(())
     }
+}
 
-    /// Reads a row of the slot `own`, and empties the cells that do not name another linked slot.
-    fn row(
-        &mut self,
-        own: Slot,
-        linked: &Bitmap,
-        cells: &mut [u32],
-        section: &'static str,
-    ) -> Result<(), CheckpointError> {
-        self.read(bytemuck::cast_slice_mut(cells), section)?;
-        let is_linked = linked.test();
-        for cell in cells {
-            let neighbor = Slot(u32::from_le(*cell).wrapping_sub(1));
-            *cell = if is_linked(neighbor) & (neighbor != own) { neighbor.0.wrapping_add(1) } else { 0 };
-        }
-        Ok(())
+/// Empties the cells of a row of the slot `own` that do not name another linked slot. All slots below `gapless` are linked.
+fn drop_invalid(cells: &mut [u32], own: Slot, linked: &Bitmap, gapless: u32) {
+    cells.iter_mut().for_each(|cell| *cell = u32::from_le(*cell));
+    // This test has no lookups, so the compiler does it in wide registers.
+    if cells.iter().fold(true, |is_valid, cell| is_valid & (*cell <= gapless) & (*cell != own.0 + 1)) {
+        return;
+    }
+    let is_linked = linked.test();
+    for cell in cells {
+        let neighbor = Slot(cell.wrapping_sub(1));
+        *cell = if is_linked(neighbor) & (neighbor != own) { *cell } else { 0 };
     }
 }
 

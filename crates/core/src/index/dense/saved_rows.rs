@@ -7,7 +7,8 @@
 //! 3. The [definition](crate::index::quantization::Codes::definition) of the codes, as a sized section.
 //! 4. The outposts, their smallest separation, the shortest and the longest length of a vector, and the length of each vector if the
 //!    index has a spread. These are `u32` or `f32`.
-//! 5. The first part of each code. The second parts would double the size, and are computed again when the vectors are loaded.
+//! 5. The first part of the code of each slot up to the last linked one, or zeros. This section is mapped, and copied into memory
+//!    later. The second parts would double the size, and are computed again when the vectors are loaded.
 
 use std::io;
 use std::path::Path;
@@ -62,7 +63,10 @@ impl DenseIndex {
         }
         out.end_section()?;
         if let Some(codes) = codes {
-            coded.iter().try_for_each(|slot| out.write(codes.first_part(pin, slot)))?;
+            let zeros = vec![0; codes.arena().width()];
+            let row = |slot| if coded.contains(slot) { codes.first_part(pin, slot) } else { &zeros[..] };
+            out.begin_mappable(coded.end() * zeros.len())?;
+            (0..coded.end() as u32).try_for_each(|slot| out.write(row(Slot(slot))))?;
         }
         out.end_section()?;
         out.finish()
@@ -72,6 +76,12 @@ impl DenseIndex {
     #[doc(hidden)]
     pub fn deferred_len(&self) -> usize {
         self.rows.deferred_len()
+    }
+
+    /// Copies some of the codes that are still mapped from the checkpoint into memory. It returns false if there were none.
+    #[doc(hidden)]
+    pub fn copy_mapped_codes(&self) -> bool {
+        self.rows.codes().is_some_and(|codes| codes.arena().segments().copy_borrowed())
     }
 
     /// Returns the slots whose vectors have yet to be loaded.
@@ -149,17 +159,12 @@ impl DenseIndex {
         // Slots beyond the table were allocated after it was written.
         let (table_end, mut encoded) = (self.slots.bound(), coded.clone());
         encoded.cut(table_end);
-        if let Some(codes) = codes {
-            bytes.resize(codes.arena().width(), 0);
-            for slot in coded.iter() {
-                input.read(&mut bytes, "codes")?;
-                if slot.index() < table_end {
-                    // SAFETY: no other thread reads codes before the index is loaded.
-                    unsafe { codes.arena().write(slot.0, &bytes) };
-                }
-            }
-        }
-        input.end_section("codes")?;
+        let len = codes.map_or(0, |codes| coded.end() * codes.arena().width());
+        input.mappable_section(len, "codes", |file, position| match codes.filter(|_| encoded.end() > 0) {
+            // SAFETY: no other thread uses codes before the index is loaded.
+            Some(codes) => unsafe { codes.arena().fill_from(encoded.end(), file, position) },
+            None => Ok(()),
+        })?;
         input.check_end()?;
 
         stored.cut(table_end);

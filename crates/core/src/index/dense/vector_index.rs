@@ -277,6 +277,23 @@ impl<R: Rows> VectorIndex<R> {
         *work.state(slot) = SlotState { stage, generation };
     }
 
+    /// Makes those of `slots` live whose rows and links were loaded, and returns the others.
+    pub(super) fn revive_linked(&self, slots: impl Iterator<Item = Slot>) -> Vec<Slot> {
+        let mut work = self.work.lock();
+        let (mut revived, mut others) = (Bitmap::new(work.bound()), Vec::new());
+        for slot in slots {
+            match work.stages.get_mut(slot.index()).filter(|state| state.stage == Stage::Linked) {
+                Some(state) => (state.generation, _) = (self.slots.generation(slot), revived.set(slot)),
+                None => others.push(slot),
+            }
+        }
+        self.tail.grow_to(Slot(revived.end() as u32));
+        #[cfg(feature = "gpu")]
+        self.gpu.note_loaded(&revived);
+        self.live.add_all(&revived);
+        others
+    }
+
     fn plan_link(&self, work: &mut WorkQueue, slot: Slot) {
         if self.is_linking.load(Ordering::Relaxed) {
             work.to_link.push_back(slot);

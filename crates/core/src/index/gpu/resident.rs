@@ -21,7 +21,7 @@ use super::bounds::Encoder;
 use super::device::{Device, empty_buffer, filled_buffer};
 use super::{Gpu, GpuError};
 use crate::index::search::Stop;
-use crate::index::slots::{LiveBits, SLOT_COUNT_MAX};
+use crate::index::slots::{Bitmap, LiveBits, SLOT_COUNT_MAX};
 
 /// What an index knows of its GPU.
 #[derive(Debug)]
@@ -99,6 +99,11 @@ impl Attachment {
         self.walked.clear(slot);
         self.missing.grow_to(slot);
         self.missing.set(slot);
+    }
+
+    /// Like [`Attachment::note_put`], for slots that have never had a vector.
+    pub(in crate::index) fn note_loaded(&self, slots: &Bitmap) {
+        self.missing.add_all(slots);
     }
 
     /// Keeps what is on the device if it is the same.

@@ -9,6 +9,8 @@
 //! What it deliberately does not do: coordinate writers. Rows of atomics are shared freely; rows of plain numbers are
 //! accessed through raw pointers, and the caller states why that is sound.
 
+use std::fs::File;
+use std::io;
 use std::marker::PhantomData;
 use std::ops::Range;
 use std::sync::Arc;
@@ -319,6 +321,17 @@ impl<T: Cell> Arena<T> {
         self.segments.expect(end * self.stride_bytes);
     }
 
+    /// Takes the rows below `end` from `position` of a file that never changes. They are [expected](Arena::expect), and most are borrowed
+    /// until [`Segments::copy_borrowed`] has copied them.
+    ///
+    /// # Safety
+    /// No other thread uses the rows yet.
+    pub(in crate::index) unsafe fn fill_from(&self, end: usize, file: &File, position: u64) -> io::Result<()> {
+        self.expect(end);
+        // SAFETY: as the caller says.
+        unsafe { self.segments.fill_from(end * self.stride_bytes, file, position) }
+    }
+
     /// Like [`Arena::write`], for a row that has room already. The caller may therefore hold the lock of a row in another arena.
     ///
     /// # Safety
@@ -422,6 +435,38 @@ mod tests {
             if width * 4 >= LINE_BYTES {
                 assert_eq!(arena.row(7).unwrap().as_ptr() as usize % LINE_BYTES, 0);
             }
+        }
+    }
+
+    #[test]
+    #[cfg_attr(miri, ignore = "it maps files")]
+    fn borrowed_rows_take_no_memory_until_they_are_copied_and_never_change_their_file() {
+        const ROWS: u32 = 140_000;
+        let folder = tempfile::tempdir().unwrap();
+        let cells: Vec<u32> = (0..ROWS * 112).collect();
+        for (position, is_borrowed) in [(64 << 10, true), (12, false)] {
+            let (path, bytes) =
+                (folder.path().join("rows"), [&vec![7; position], bytemuck::cast_slice(&cells)].concat());
+            std::fs::write(&path, &bytes).unwrap();
+            let arena = movable_to(folder.path());
+            // SAFETY: there is no other thread.
+            unsafe { arena.fill_from(ROWS as usize, &File::open(&path).unwrap(), position as u64).unwrap() };
+            assert_eq!(arena.usage().memory_bytes < 1 << 20, is_borrowed);
+            let cell = |row: u32| arena.grown(row)[99].load(Ordering::Relaxed);
+            let is_right =
+                |changes: u32| (0..ROWS).all(|row| cell(row) == row * 112 + 99 + changes * u32::from(row % 999 == 0));
+            // Rows are changed before, between and after the steps, and some are moved to a file of their own.
+            let mut steps = 0;
+            while is_right(steps) && arena.segments().copy_borrowed() {
+                (0..ROWS).step_by(999).for_each(|row| _ = arena.grown(row)[99].fetch_add(1, Ordering::Relaxed));
+                steps += 1;
+                if steps == 3 {
+                    (0..7).for_each(|_| assert!(arena.segments().spill_piece(0).unwrap() > 0));
+                }
+            }
+            assert!(is_right(steps) && (steps > 3) == is_borrowed, "after {steps} steps");
+            assert!(arena.usage().memory_bytes + arena.usage().file_bytes >= size_of_val(&cells[..]) as u64);
+            assert!(std::fs::read(&path).unwrap() == bytes);
         }
     }
 

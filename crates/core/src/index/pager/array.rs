@@ -137,12 +137,13 @@ impl<T: Cell + Pod> Array<T> {
         arena.segments().write(at.cast(), len * size_of::<T>(), write);
     }
 
-    /// Appends items to an array with one item per row.
+    /// Appends whole rows.
     pub(in crate::index) fn extend(&mut self, mut items: &[T]) {
-        debug_assert_eq!(self.width, 1);
+        debug_assert!(items.len().is_multiple_of(self.width));
         while !items.is_empty() {
-            let end = self.end;
-            let (adjacent, rest) = items.split_at(items.len().min(self.arena().segment_end(end) - end as usize));
+            let (end, width) = (self.end, self.width);
+            let room = (self.arena().segment_end(end) - end as usize) * width;
+            let (adjacent, rest) = items.split_at(items.len().min(room));
             self.edit(end, adjacent.len(), |rows| rows.copy_from_slice(adjacent));
             items = rest;
         }

@@ -3,7 +3,9 @@
 //! What is mapped can be given back, and moved to files while it is read: the mapping of a file with the same bytes takes the place
 //! of the memory.
 //!
-//! Invariant: the first `file_bytes` of a segment are in files, the others in memory. Only pages that were written to take any.
+//! A segment can also *borrow* its first bytes from a checkpoint, whose file is mapped privately until they are copied into memory.
+//!
+//! Invariant: the first `file_bytes` of a segment are in files, the others in memory or borrowed. Only pages that were written to take any.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fs::File;
@@ -22,6 +24,8 @@ pub(super) const LINE_BYTES: usize = 64;
 pub(super) const HUGE_BYTES: usize = 2 << 20;
 /// Smaller segments are in the heap: a process has a limited number of mappings.
 const MAPPED_BYTES_MIN: usize = 256 << 10;
+/// Writers wait while this many borrowed bytes are copied.
+const COPIED_BYTES_MAX: usize = 8 * HUGE_BYTES;
 /// So many bytes are written to a file between two syncs: the system cannot drop them from its cache before.
 const UNSYNCED_BYTES_MAX: usize = 8 << 20;
 
@@ -31,6 +35,8 @@ pub(super) struct Segment {
     /// Whole pages if it is mapped.
     bytes: usize,
     file_bytes: AtomicUsize,
+    /// The bytes between those in files and this offset are borrowed.
+    borrowed_end: AtomicUsize,
     /// Of the bytes in files, if these are verified.
     checksums: OnceLock<Checksums>,
     allocation: Allocation,
@@ -81,7 +87,8 @@ impl Segment {
     }
 
     fn with(start: *mut u8, bytes: usize, allocation: Allocation) -> Segment {
-        Segment { start, bytes, file_bytes: AtomicUsize::new(0), checksums: OnceLock::new(), allocation }
+        let (file_bytes, borrowed_end, checksums) = Default::default();
+        Segment { start, bytes, file_bytes, borrowed_end, checksums, allocation }
     }
 
     pub(super) fn start(&self) -> *mut u8 {
@@ -105,7 +112,8 @@ impl Segment {
         if !self.is_mapped() {
             return self.bytes;
         }
-        let (first, end) = (self.file_bytes(), used.next_multiple_of(HUGE_BYTES).min(self.bytes));
+        let first = self.file_bytes().max(self.borrowed_end.load(Ordering::Acquire));
+        let end = used.next_multiple_of(HUGE_BYTES).min(self.bytes);
         resident_bytes(self.start.wrapping_add(first), end.saturating_sub(first))
     }
 
@@ -197,16 +205,77 @@ impl Segment {
         if let Some(checksums) = self.checksums.get() {
             checksums.set(first, copied);
         }
-        let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
-        // SAFETY: replaces pages of our own mapping by others with the same bytes in use; for other threads, in one step.
-        if unsafe { libc::mremap(mapping.as_mut_ptr().cast(), bytes, bytes, flags, at) } == libc::MAP_FAILED {
-            // The old pages may be gone.
-            handle_alloc_error(Layout::for_value(&*mapping));
-        }
-        // It is a part of the segment's mapping now, and is unmapped with that.
+        // SAFETY: the mapping has the same bytes in use.
+        unsafe { replace_pages(at, mapping.as_mut_ptr(), bytes) };
         std::mem::forget(mapping);
         self.file_bytes.store(end, Ordering::Release);
         Ok(())
+    }
+
+    /// Fills the first `bytes` with those at `position` of a file that never changes. They are borrowed if possible, and otherwise read.
+    ///
+    /// # Safety
+    /// No other thread uses or moves the segment.
+    pub(super) unsafe fn fill_from(&self, bytes: usize, file: &File, position: u64) -> io::Result<()> {
+        assert!(bytes <= self.bytes);
+        let can_borrow = self.is_mapped() && self.file_bytes() == 0 && position.is_multiple_of(page_bytes() as u64);
+        // SAFETY: the file is in the data directory, which is locked, and it is never changed or truncated.
+        let map = || unsafe { MmapOptions::new().offset(position).len(bytes).map_copy(file).ok() };
+        let Some(mut mapping) = can_borrow.then(map).flatten() else {
+            // SAFETY: these are initialized bytes of the segment, to which there is no other reference.
+            return file.read_exact_at(unsafe { std::slice::from_raw_parts_mut(self.start, bytes) }, position);
+        };
+        let bytes = bytes.next_multiple_of(page_bytes());
+        // SAFETY: nobody uses the pages yet.
+        unsafe { replace_pages(self.start, mapping.as_mut_ptr(), bytes) };
+        std::mem::forget(mapping);
+        self.borrowed_end.store(bytes, Ordering::Release);
+        Ok(())
+    }
+
+    pub(super) fn has_borrowed(&self) -> bool {
+        self.borrowed_end.load(Ordering::Acquire) > self.file_bytes()
+    }
+
+    /// Copies the last borrowed bytes into memory, where they can have huge pages. Other threads may read them meanwhile.
+    ///
+    /// # Safety
+    /// No other thread writes to the segment, or moves it.
+    pub(super) unsafe fn copy_borrowed(&self) {
+        let end = self.borrowed_end.load(Ordering::Acquire).next_multiple_of(HUGE_BYTES).min(self.bytes);
+        let first = end.saturating_sub(COPIED_BYTES_MAX).next_multiple_of(HUGE_BYTES).max(self.file_bytes());
+        let (at, bytes) = (self.start.wrapping_add(first), end.saturating_sub(first));
+        let Ok(mut mapping) = MmapMut::map_anon(bytes + HUGE_BYTES) else {
+            handle_alloc_error(Layout::new::<[u8; HUGE_BYTES]>())
+        };
+        let (start, skipped) = (mapping.as_mut_ptr(), mapping.as_ptr().align_offset(HUGE_BYTES));
+        if self.bytes >= 2 * HUGE_BYTES {
+            // A refusal costs only speed.
+            let _ = mapping.advise(Advice::HugePage);
+        }
+        std::mem::forget(mapping);
+        // SAFETY: the new mapping gets the same bytes before its aligned middle is moved. Only its two ends are unmapped, because another
+        // thread may have mapped something between them by then.
+        unsafe {
+            std::ptr::copy_nonoverlapping(at, start.add(skipped), bytes);
+            replace_pages(at, start.add(skipped), bytes);
+            libc::munmap(start.cast(), skipped);
+            libc::munmap(start.add(skipped + bytes).cast(), HUGE_BYTES - skipped);
+        }
+        self.borrowed_end.store(if first > self.file_bytes() { first } else { 0 }, Ordering::Release);
+    }
+}
+
+/// Moves the pages at `from` to `at`, which other threads see as one step. They are then unmapped together with the pages around them.
+///
+/// # Safety
+/// Both are whole pages of our own mappings. The caller gives up those at `from`, which have the bytes that readers of `at` expect.
+unsafe fn replace_pages(at: *mut u8, from: *mut u8, bytes: usize) {
+    let flags = libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED;
+    // SAFETY: as the caller says.
+    if bytes > 0 && unsafe { libc::mremap(from.cast(), bytes, bytes, flags, at) } == libc::MAP_FAILED {
+        // The old pages may be gone.
+        handle_alloc_error(Layout::new::<[u8; HUGE_BYTES]>());
     }
 }
 

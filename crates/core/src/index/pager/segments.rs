@@ -206,6 +206,30 @@ impl Segments {
         self.used.fetch_max(end, Ordering::AcqRel);
     }
 
+    /// Fills the rows below the offset `end` with the bytes at `position` of a file that never changes. See [`Segment::fill_from`].
+    ///
+    /// # Safety
+    /// No other thread uses the rows yet.
+    pub(super) unsafe fn fill_from(&self, end: usize, file: &File, position: u64) -> io::Result<()> {
+        let (_writers, list) = (self.lock_all(), self.list.read());
+        let ends = list.iter().skip(1).map(|(offset, _)| *offset).chain([end]);
+        list.iter().zip(ends).filter(|((offset, _), _)| *offset < end).try_for_each(|((offset, segment), next)| {
+            // SAFETY: the locks exclude moves, and the caller all other uses.
+            unsafe { segment.fill_from(next.min(end) - offset, file, position + *offset as u64) }
+        })
+    }
+
+    /// Copies some borrowed rows into memory. It returns false if there were none.
+    pub(in crate::index) fn copy_borrowed(&self) -> bool {
+        let next =
+            || self.list.read().iter().map(|(_, segment)| segment).rfind(|segment| segment.has_borrowed()).cloned();
+        // The first search spares writers the locks, and the second one is certain.
+        let Some((_writers, Some(segment))) = next().map(|_| (self.lock_all(), next())) else { return false };
+        // SAFETY: all writers' locks are held.
+        unsafe { segment.copy_borrowed() };
+        true
+    }
+
     /// Returns the memory that the expected rows have yet to take.
     pub(super) fn outstanding_bytes(&self) -> u64 {
         let expected = self.expected.load(Ordering::Acquire);

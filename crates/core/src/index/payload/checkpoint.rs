@@ -69,13 +69,24 @@ macro_rules! dictionary_of {
     };
 }
 
+/// Begins a file with its header and the definition of the index, from which `identify` computes the file's identity.
+pub(super) fn create_file(
+    spec: &FieldSpec,
+    path: &Path,
+    identify: fn(&[u8]) -> [u32; 3],
+    stamp: u64,
+    bound: usize,
+) -> io::Result<Output> {
+    let definition = definition(spec);
+    let header = Header { kind: FileKind::Field, identity: identify(&definition), bound, stamp, more: 0 };
+    let mut out = Output::create(path, &header)?;
+    out.sized_section(&definition).map(|()| out)
+}
+
 impl FieldWriter {
     /// Creates the file of `index`, for the slots below `bound`. `stamp` is the checkpoint's number.
     pub fn create(index: &FieldIndex, path: &Path, stamp: u64, bound: usize) -> io::Result<FieldWriter> {
-        let definition = definition(&index.spec);
-        let header = Header { kind: FileKind::Field, identity: fingerprint(&definition), bound, stamp, more: 0 };
-        let mut out = Output::create(path, &header)?;
-        out.sized_section(&definition)?;
+        let out = create_file(&index.spec, path, fingerprint, stamp, bound)?;
         let numbering = dictionary_of!(index.kind).map(|(dictionary, kind)| Numbering::new(dictionary, kind));
         Ok(FieldWriter { out, piece: Vec::new(), numbering })
     }

@@ -13,11 +13,9 @@ use std::path::Path;
 use quiver_model::{PointVersion, Slot};
 use roaring::RoaringBitmap;
 
-use super::checkpoint::{PIECE_SLOTS, definition};
+use super::checkpoint::{PIECE_SLOTS, create_file, definition};
 use super::field::{FieldIndex, Kind};
-use crate::index::checkpoint::{
-    CheckpointError, FileKind, Header, Input, Output, PartReader, PartWriter, Stored, fingerprint,
-};
+use crate::index::checkpoint::{CheckpointError, FileKind, Input, Output, PartReader, PartWriter, Stored, fingerprint};
 
 /// It is a part of the file's identity, and must change with the way in which any structure is stored.
 const LAYOUT: u32 = 1;
@@ -34,10 +32,7 @@ pub struct ImageWriter {
 impl ImageWriter {
     /// Creates the file of `index`, all of whose slots are below `bound`. `stamp` is the number of the checkpoint.
     pub fn create(index: &FieldIndex, path: &Path, stamp: u64, bound: usize) -> io::Result<ImageWriter> {
-        let definition = definition(&index.spec);
-        let header = Header { kind: FileKind::Field, identity: identity(&definition), bound, stamp, more: 0 };
-        let mut out = Output::create(path, &header)?;
-        out.sized_section(&definition)?;
+        let out = create_file(&index.spec, path, identity, stamp, bound)?;
         Ok(ImageWriter { out, parts: PartWriter::default(), bound, change_count: index.change_count })
     }
 

@@ -170,13 +170,11 @@ impl RestoringSignatures {
         let (mut input, mut loaded) = (Input::open(path)?, RestoringSignatures::new(placement));
         let bound = input.header(FileKind::Field, fingerprint(DEFINITION), stamp)?.bound;
         for first in (0..bound).step_by(PIECE_SLOTS) {
-            for slot in first..bound.min(first + PIECE_SLOTS) {
-                let (mut version, mut signature) = ([0; 8], [0; 16]);
-                input.read(&mut version, "signatures")?;
-                input.read(&mut signature, "signatures")?;
-                loaded.versions.push(u64::from_le_bytes(version));
-                loaded.signatures.set(Slot(slot as u32), Signature(u128::from_le_bytes(signature)));
-            }
+            let mut records = vec![[0_u64; 3]; PIECE_SLOTS.min(bound - first)];
+            input.read(bytemuck::cast_slice_mut(records.as_flattened_mut()), "signatures")?;
+            loaded.versions.extend(records.iter().map(|[version, ..]| u64::from_le(*version)));
+            let words: Vec<u64> = records.iter().flat_map(|[_, low, high]| [*low, *high].map(u64::from_le)).collect();
+            loaded.signatures.0.extend(&words);
             input.end_section("signatures")?;
         }
         input.check_end()?;

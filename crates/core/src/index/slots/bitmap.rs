@@ -59,6 +59,12 @@ impl Bitmap {
         self.bound
     }
 
+    /// Returns one more than the largest slot in the set, or 0 if it is empty.
+    pub(in crate::index) fn end(&self) -> usize {
+        let last = self.words.iter().rposition(|word| *word != 0);
+        last.map_or(0, |i| (i + 1) * WORD_BITS - self.words[i].leading_zeros() as usize)
+    }
+
     /// Adds `slot`, unless it is at or beyond the bound. Returns whether it was absent.
     #[inline]
     pub fn set(&mut self, slot: Slot) -> bool {

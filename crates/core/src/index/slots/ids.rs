@@ -90,15 +90,18 @@ impl Ids {
     /// be a cache miss, which for millions of points is the longest part of a start.
     fn fill(&mut self, all: &Bitmap, capacity: usize) {
         /// Of 16 bytes each.
-        const SORTED_MAX: usize = 1 << 19;
+        const GROUPED_MAX: usize = 1 << 19;
+        /// The buckets of a group fit into the CPU's cache.
+        const GROUP_BUCKETS: usize = 1 << 13;
         let Ids { slots, table, hasher, .. } = self;
         *table = HashTable::with_capacity(capacity);
-        let (hash_of, mask) = (|slot: &Slot| hasher.hash_one(entry(slots, *slot).0), table.num_buckets() as u64 - 1);
-        let (mut rest, mut hashed) = (all.iter().peekable(), Vec::new());
+        let (hash_of, mask) = (|slot: &Slot| hasher.hash_one(entry(slots, *slot).0), table.num_buckets() - 1);
+        let (mut rest, mut groups) = (all.iter().peekable(), vec![Vec::new(); mask / GROUP_BUCKETS + 1]);
         while rest.peek().is_some() {
-            hashed.extend(rest.by_ref().take(SORTED_MAX).map(|slot| (hash_of(&slot), slot)));
-            hashed.sort_unstable_by_key(|(hash, _)| hash & mask);
-            for (hash, slot) in hashed.drain(..) {
+            for (hash, slot) in rest.by_ref().take(GROUPED_MAX).map(|slot| (hash_of(&slot), slot)) {
+                groups[(hash as usize & mask) / GROUP_BUCKETS].push((hash, slot));
+            }
+            for (hash, slot) in groups.iter_mut().flat_map(|group| group.drain(..)) {
                 match table.entry(hash, |known| entry(slots, *known).0 == entry(slots, slot).0, hash_of) {
                     Entry::Vacant(vacant) => _ = vacant.insert(slot),
                     Entry::Occupied(known) => {

@@ -170,7 +170,7 @@ pub struct RestoringSparse {
 
 /// Decodes the section of a window in the file of rows. It returns `None` if that is corrupted.
 fn decode_rows(mut bytes: &[u8]) -> Option<Rows> {
-    let mut rows = Rows::default();
+    let mut rows = Rows::with_capacity(bytes.len());
     for offset in 0..WINDOW_SLOTS {
         let Some((len, rest)) = bytes.split_first_chunk() else { break };
         let row;
@@ -234,19 +234,25 @@ impl RestoringSparse {
         let mut work = index.work.lock();
         for (window, postings) in windows.into_iter().enumerate() {
             let members: Offsets = std::array::from_fn(|i| listed.word(window * WINDOW_WORDS + i));
-            let (mut rows, mut kept) = (Rows::default(), [0; WINDOW_WORDS]);
-            let saved = saved.next().unwrap_or_default();
+            let (saved, mut rows, mut kept) = (saved.next().unwrap_or_default(), Rows::default(), [0; WINDOW_WORDS]);
+            // Usually all saved rows are still in use and no others are, so they need not be copied.
+            let is_unchanged = (window * WINDOW_SLOTS..).take(WINDOW_SLOTS).enumerate().all(|(offset, slot)| {
+                saved.get(offset).is_some() == saved_slots.contains(Slot(slot as u32))
+                    && restored.get(slot).is_none_or(Option::is_none)
+            });
             for slot in slots_of(window, &members) {
                 let (offset, put_back) = (offset_of(slot), restored[slot.index()].take());
                 let row =
                     if saved_slots.contains(slot) { saved.get(offset) } else { put_back.as_deref().map(Row::new) };
                 let Some(row) = row else { continue };
-                rows.push(offset, row);
+                if !is_unchanged {
+                    rows.push(offset, row);
+                }
                 kept[offset / 64] |= 1 << (offset % 64);
                 index.live.grow_to(slot);
                 index.live.set(slot);
             }
-            let contents = Window::new(rows, postings);
+            let contents = Window::new(if is_unchanged { saved } else { rows }, postings);
             for (index, list) in contents.postings.lists() {
                 let count = list.count_in(&kept) as u32;
                 if count > 0 {

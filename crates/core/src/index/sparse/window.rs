@@ -30,6 +30,10 @@ impl Window {
 }
 
 impl Rows {
+    pub(super) fn with_capacity(bytes: usize) -> Rows {
+        Rows { ends: Vec::new(), bytes: Vec::with_capacity(bytes) }
+    }
+
     /// Appends a row. Its offset must be higher than all previous ones.
     pub(super) fn push(&mut self, offset: usize, row: Row<'_>) {
         self.ends.resize(offset, self.bytes.len());

@@ -44,12 +44,12 @@ impl DenseRows {
 
     /// Lets `slots`, which have no vectors yet, wait for those of `source`.
     pub(in crate::index) fn defer(&mut self, slots: &Bitmap, source: VectorSource) {
-        let Some(last) = slots.iter().last() else { return };
+        let end @ 1.. = slots.end() else { return };
         // Vectors come last, because they are the first to be moved to files if the memory is short.
-        self.codes().iter().flat_map(|codes| codes.arenas()).for_each(|arena| arena.expect(last.index() + 1));
+        self.codes().iter().flat_map(|codes| codes.arenas()).for_each(|arena| arena.expect(end));
         match &self.vectors {
-            Vectors::Numbers(vectors) => vectors.expect(last.index() + 1),
-            Vectors::Halves(vectors) => vectors.expect(last.index() + 1),
+            Vectors::Numbers(vectors) => vectors.expect(end),
+            Vectors::Halves(vectors) => vectors.expect(end),
             Vectors::Codes => unreachable!("vectors that are codes are not deferred"),
         }
         let (waiting, unreadable) = (LiveBits::new(), LiveBits::new());
