@@ -6,25 +6,28 @@
 //! Nobody waits for a node that is away, and one that is back has no lease until its own copy says so.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quiver_cluster::{MetaState, NodeId};
 use quiver_raft::Group;
-use quiver_runtime::timing::{META_LEASE, META_LEASE_RENEWAL};
+use quiver_runtime::clock::lease_clock;
+use quiver_runtime::timing::{LEASE_DRIFT_PERCENT, META_LEASE, META_LEASE_RENEWAL};
 
 /// The lease on this node's copy of the `meta` state.
 #[derive(Default)]
 pub(crate) struct MetaLease {
-    /// When the last successful barrier was requested.
-    asked_at: Mutex<Option<Instant>>,
+    /// When the last successful barrier was requested, by a clock that goes on while the machine is suspended.
+    asked_at: Mutex<Option<Duration>>,
 }
 
 impl MetaLease {
     /// Whether `state`, the copy of the node `own`, misses no acknowledged change.
     pub(crate) fn is_trusted(&self, state: &MetaState, own: NodeId) -> bool {
         let is_waited_for = state.layout().nodes().get(&own).is_some_and(|node| node.site.state.is_there());
-        is_waited_for && self.asked_at.lock().is_some_and(|at| at.elapsed() < META_LEASE)
+        // The clock of a node that waits for this lease to end may run faster.
+        let duration = META_LEASE * (100 - LEASE_DRIFT_PERCENT) / 100;
+        is_waited_for && self.asked_at.lock().is_some_and(|at| lease_clock() < at + duration)
     }
 
     /// Whether this node has passed a barrier since it started. Its state never becomes older than that.
@@ -35,7 +38,7 @@ impl MetaLease {
     /// Renews the lease for as long as it is polled.
     pub(crate) async fn keep(self: Arc<MetaLease>, meta_group: Group) {
         loop {
-            let began = Instant::now();
+            let began = lease_clock();
             if meta_group.read_barrier().await.is_ok() {
                 *self.asked_at.lock() = Some(began);
             }
@@ -52,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_node_that_is_back_trusts_its_copy_once_others_wait_for_it_again() {
-        let (lease, mut state) = (MetaLease { asked_at: Mutex::new(Some(Instant::now())) }, MetaState::default());
+        let (lease, mut state) = (MetaLease { asked_at: Mutex::new(Some(lease_clock())) }, MetaState::default());
         let set_state = |from, state| LayoutCommand::SetState { id: 1, from, state };
         let join = LayoutCommand::Join { id: 1, address: String::new(), zone: None };
         let changes = [join, set_state(NodeState::Up, NodeState::Away), set_state(NodeState::Away, NodeState::Up)];
@@ -61,5 +64,7 @@ mod tests {
             lease.is_trusted(&state, 1)
         });
         assert_eq!(trusted, [true, false, true]);
+        *lease.asked_at.lock() = Some(lease_clock() - META_LEASE * 91 / 100);
+        assert!(!lease.is_trusted(&state, 1), "it ends early enough for clocks that drift");
     }
 }
