@@ -87,6 +87,14 @@ def test_a_download_is_retried_and_has_the_usual_permissions(hub, tmp_path, scri
     assert {file.stat().st_mode for file in files} == {(tmp_path / "usual").stat().st_mode}
 
 
+def test_the_pause_of_a_rate_limit_is_awaited(hub):
+    hub.scripted.append((429, b"", {"RateLimit": '"resolvers";r=0;t=2'}))
+    began = time.monotonic()
+    with hub.server() as server:
+        assert time.monotonic() - began >= 2 and "has asked for a pause" in server.log_tail()
+        assert hub.weights_asked() == ["model.safetensors"] * 2
+
+
 def test_the_next_start_resumes_a_download(hub):
     hub.scripted += [BROKEN_OFF, (403, b"")]
     with pytest.raises(ServerError, match="403"), hub.server():

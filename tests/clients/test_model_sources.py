@@ -120,11 +120,15 @@ def test_an_endpoints_rate_limit_is_awaited_and_its_refusal_is_passed_on():
         return refusals.pop() if refusals else (200, b'{"data": [{"embedding": [1, 2]}]}')
 
     with stand_in(answer) as url, serving({"name": "m", "url": url, "api_key": "secret"}) as server:
+        refusals += [(200, b'{"data": [{"embe', {"Content-Length": 100}), (200, b'{"data": [{"embe')]
+        assert vectors(server, "m", ["a"]) == [[1, 2]] and not refusals
         refusals += [(429, b"")] * 3
         assert vectors(server, "m", ["a"]) == [[1, 2]]
         for refusal, want in [
             ((400, b'{"error": {"message": "too long for secret"}}'), r"^400.*`m` answers 400 Bad Request: too long for \*\*\*$"),
             ((413, b"too large"), "^400.*too large$"),
+            ((500, b'{"error": {"message": "input is too large to process"}}'), "^400.*`m` answers 500.*too large to process$"),
+            ((500, b'{"error": {"message": "input (700 tokens) is too large to process"}}'), "^400.*700 tokens"),
             ((429, b"", {"Retry-After": 120}), "^429.*Retry after 120s$"),
         ]:
             refusals.append(refusal)

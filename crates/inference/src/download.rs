@@ -113,7 +113,7 @@ impl Downloader<'_> {
             401 | 403 | 404 => {
                 Err(Failure::Permanent(format!("{why}; check its name and revision, or set HF_TOKEN if it is private")))
             }
-            408 | 429 | 500.. => Err(Failure::Temporary(why, retry_after(&response))),
+            408 | 429 | 500.. => Err(Failure::Temporary(why, retry_after(response.headers()))),
             _ => Err(Failure::Permanent(why)),
         }
     }
@@ -121,6 +121,10 @@ impl Downloader<'_> {
     /// Waits before the next attempt, or gives up.
     async fn pause(&self, failure: Failure, backoff: &mut Backoff) -> Result<(), String> {
         match failure {
+            Failure::Temporary(why, pause) if !pause.is_zero() && !self.patience.is_zero() => {
+                tracing::warn!(why, seconds = pause.as_secs(), "the model hub has asked for a pause");
+                if backoff.obey(pause).await { Ok(()) } else { Err(why) }
+            }
             Failure::Temporary(why, least) if backoff.wait(least, self.patience).await => {
                 tracing::warn!(why, "retrying a download");
                 Ok(())

@@ -116,8 +116,12 @@ impl Endpoint {
             return Err(self.refusal(response).await);
         }
         let unexpected = |what: String| (self.error(format!("answers {what}")), None);
-        let answer: Answer =
-            response.json().await.map_err(|error| unexpected(format!("no embeddings: {}", root_cause(error))))?;
+        let cut_off = |why: String| (self.error(format!("has cut off its response: {why}")), Some(Duration::ZERO));
+        let body = response.bytes().await.map_err(|error| cut_off(root_cause(error)))?;
+        let answer: Answer = serde_json::from_slice(&body).map_err(|error| match error.is_eof() {
+            true => cut_off(error.to_string()),
+            false => unexpected(format!("no embeddings: {error}")),
+        })?;
         if answer.data.len() != texts.len() {
             return Err(unexpected(format!("{} embeddings to {} texts", answer.data.len(), texts.len())));
         }
@@ -131,12 +135,14 @@ impl Endpoint {
 
     /// The client sees the endpoint's message only if it is about the input. Other messages may describe the operator's account.
     async fn refusal(&self, response: Response) -> Failure {
-        let (status, pause) = (response.status(), retry_after(&response));
+        let (status, pause) = (response.status(), retry_after(response.headers()));
         let words = self.message(&response.text().await.unwrap_or_default());
         let model = self.names.0.clone();
         tracing::warn!(model, %status, words, "the endpoint of a model refused a call");
+        // llama.cpp reports a text that is too long as a server error.
+        let is_too_long = words.contains("input") && words.contains("is too large");
         match status.as_u16() {
-            400 | 413 | 422 => {
+            code if matches!(code, 400 | 413 | 422) || (code == 500 && is_too_long) => {
                 (Error::Input(format!("the endpoint of model `{model}` answers {status}: {words}")), None)
             }
             429 => {
