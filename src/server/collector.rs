@@ -20,7 +20,9 @@ use tonic::transport::{Certificate, ClientTlsConfig};
 const ENDPOINTS: [&str; 2] = [OTEL_EXPORTER_OTLP_TRACES_ENDPOINT, OTEL_EXPORTER_OTLP_ENDPOINT];
 
 /// The values that variables may have. Others would be ignored.
-const VALUES: [(&str, &str); 3] = [
+const VALUES: [(&str, &str); 5] = [
+    ("OTEL_EXPORTER_OTLP_TRACES_COMPRESSION", "gzip, none"),
+    ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip, none"),
     (OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, "grpc, http/protobuf"),
     (OTEL_EXPORTER_OTLP_PROTOCOL, "grpc, http/protobuf"),
     (
@@ -106,7 +108,11 @@ mod tests {
 
     #[test]
     fn values_that_would_be_ignored_are_found() {
-        let found = |value: &str| misspelt(|_| Some(value.to_owned())).map(|(name, _)| name).collect::<Vec<_>>();
+        let compression =
+            |value: &str| misspelt(|name| name.ends_with("COMPRESSION").then(|| value.to_owned())).count();
+        assert_eq!(["gzip", "none", "zstd"].map(compression), [0, 0, 2]);
+        let others = |value: &str, name: &str| (!name.ends_with("COMPRESSION")).then(|| value.to_owned());
+        let found = |value: &str| misspelt(|name| others(value, name)).map(|(name, _)| name).collect::<Vec<_>>();
         assert_eq!(found("GRPC"), ["OTEL_TRACES_SAMPLER"]);
         assert_eq!(found("always_on"), [OTEL_EXPORTER_OTLP_TRACES_PROTOCOL, OTEL_EXPORTER_OTLP_PROTOCOL]);
         assert_eq!(misspelt(|_| None).count(), 0);

@@ -21,14 +21,16 @@ const OF_SCRIPTS: [&str; 12] = [
 ];
 
 /// Those of OpenTelemetry that have an effect here, after `OTEL_`. It has many others, which other programs may be meant to read.
-const OF_TRACES: [&str; 17] = [
+const OF_TRACES: [&str; 19] = [
     "BSP_MAX_EXPORT_BATCH_SIZE",
     "BSP_MAX_QUEUE_SIZE",
     "BSP_SCHEDULE_DELAY",
+    "EXPORTER_OTLP_COMPRESSION",
     "EXPORTER_OTLP_ENDPOINT",
     "EXPORTER_OTLP_HEADERS",
     "EXPORTER_OTLP_PROTOCOL",
     "EXPORTER_OTLP_TIMEOUT",
+    "EXPORTER_OTLP_TRACES_COMPRESSION",
     "EXPORTER_OTLP_TRACES_ENDPOINT",
     "EXPORTER_OTLP_TRACES_HEADERS",
     "EXPORTER_OTLP_TRACES_PROTOCOL",

@@ -28,6 +28,8 @@ HEALTHY = {
     "quiver_memory_limit_bytes": "9000000000x180",
     "quiver_gpu_ready": "1x180",
     "quiver_archive_ready": "1x180",
+    "quiver_archive_lag_seconds": "900x180",
+    "quiver_archive_interval_seconds": "900x180",
     "quiver_last_backup_timestamp_seconds": "0x180",
     "quiver_backup_interval_seconds": "86400x180",
     # In 30 days. The clock begins at 0.
@@ -195,6 +197,7 @@ CASES: list[tuple[str, str, dict[str, str], dict[int, set[str]]]] = [
     ("no GPU", "b", {"quiver_gpu_ready": "0x180"}, {9: set(), 11: {"QuiverGpuNotReady"}}),
     ("damage", "b", {"quiver_damage_found_total": "_x60 3x120"}, {59: set(), 65: {"QuiverDamageFound"}, 175: {"QuiverDamageFound"}}),
     ("a full bucket", "b", {"quiver_archive_ready": "1x60 0x120"}, {65: set(), 75: {"QuiverArchiveNotReady"}}),
+    ("a bucket that hangs", "b", {"quiver_archive_lag_seconds": "0+60x180"}, {24: set(), 28: {"QuiverArchiveLags"}}),
     # The clock begins at 0.
     ("no backup for a day", "ab", {"quiver_last_backup_timestamp_seconds": "-86400x180"}, {115: set(), 125: {"QuiverBackupOverdue"}}),
     (

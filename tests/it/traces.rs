@@ -204,6 +204,26 @@ fn what_a_collector_gets_is_encrypted_if_its_certificate_is_trusted() {
 }
 
 #[test]
+fn spans_are_compressed_on_request() {
+    for (protocol, header) in [("http/protobuf", "content-encoding"), ("grpc", "grpc-encoding")] {
+        let ((sender, encodings), runtime) = (channel(), Runtime::new().unwrap());
+        let note = async move |headers: axum::http::HeaderMap| drop(sender.send(headers.get(header).cloned()));
+        let socket = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
+        let (endpoint, folder) = (format!("http://{}", socket.local_addr().unwrap()), tempfile::tempdir().unwrap());
+        runtime.spawn(async move { axum::serve(socket, axum::Router::new().fallback(note)).await });
+        let settings = [
+            ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
+            ("OTEL_EXPORTER_OTLP_PROTOCOL", protocol),
+            ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
+            ("OTEL_BSP_SCHEDULE_DELAY", "50"),
+        ];
+        let server = Server::start(folder.path(), &settings);
+        assert_eq!(server.get("/collections").status(), 200);
+        assert_eq!(encodings.recv_timeout(TIMEOUT).unwrap().expect(protocol), "gzip");
+    }
+}
+
+#[test]
 fn a_collector_that_does_not_answer_delays_nothing() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());

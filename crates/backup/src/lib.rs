@@ -5,6 +5,7 @@ pub mod snapshots;
 pub mod backups;
 pub mod scrub;
 
+mod bucket_client;
 mod objects;
 
 pub use backups::Backups;

@@ -3,17 +3,13 @@
 use std::io;
 use std::path::Path as FilePath;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
-use object_store::aws::AmazonS3;
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore, ObjectStoreExt, PutPayload, PutPayloadMut};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload, PutPayloadMut};
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
-
-use crate::S3Settings;
 
 /// The number of bytes that are read from a file at once.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
@@ -29,17 +25,6 @@ const PARTS_AT_ONCE_MAX: usize = 2;
 /// Size of the parts in which an object is fetched, and how many are at once; each is held in memory.
 pub(crate) const FETCHED_BYTES: u64 = 4 << 20;
 const FETCHED_AT_ONCE_MAX: usize = 4;
-const CONNECT_MAX: Duration = Duration::from_secs(10);
-/// Timeout of a request without an answer. It includes the upload of a part, which takes minutes on a slow line. Dead
-/// connections are noticed earlier, by TCP.
-const ANSWER_MAX: Duration = Duration::from_secs(600);
-
-/// Opens a bucket, which is not contacted before its first use.
-pub(crate) fn open_bucket(settings: &S3Settings) -> object_store::Result<AmazonS3> {
-    let client = ClientOptions::new().with_connect_timeout(CONNECT_MAX).with_timeout_disabled();
-    let client = settings.authorities()?.into_iter().fold(client, ClientOptions::with_root_certificate);
-    settings.builder(client.with_read_timeout(ANSWER_MAX)).build()
-}
 
 /// Uploads the chunks, and then waits for the `verdict` of their producer, which it returns. The object exists only if both succeed.
 pub(crate) async fn upload<T, E>(
@@ -146,6 +131,7 @@ pub(crate) mod tests {
     use object_store::local::LocalFileSystem;
 
     use super::*;
+    use crate::S3Settings;
 
     /// A bucket that has an object with this content under every key, and gives parts of it only.
     pub(crate) async fn bucket_of(content: Vec<u8>) -> S3Settings {

@@ -201,6 +201,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} cannot write to the archive: new writes are not backed up"
           runbook_url: docs/troubleshoot.md#archiving-fails
+      - alert: QuiverArchiveLags
+        expr: quiver_archive_lag_seconds{job="quiver"} - quiver_archive_interval_seconds{job="quiver"} > 300
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has writes that should be in the archive by now"
+          runbook_url: docs/troubleshoot.md#the-archive-lags
       - alert: QuiverBackupOverdue
         # The interval is 0 if scheduled backups are off. Every node knows of all backups.
         expr: |-

@@ -33,7 +33,8 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::END_OF_TIME;
 use super::{BackupPlace, BackupSchedule, blocking, failed};
-use crate::objects::{download_file, found, open_bucket, upload_file};
+use crate::bucket_client::open_bucket;
+use crate::objects::{download_file, found, upload_file};
 
 const MAGIC: &[u8; 8] = b"QVRLOGS\x01";
 /// Where the entries begin: after the checksum.

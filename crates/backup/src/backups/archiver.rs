@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::join_all;
+use futures::stream::FuturesUnordered;
 use quiver_cluster::{META_GROUP, Meta};
 use quiver_control::{PeerRequest, RunningShard, ask, own_time};
 use quiver_engine::Error;
@@ -16,7 +17,8 @@ use quiver_raft::{Group, Position, StateMachine};
 use quiver_runtime::timing::LEADER_TIMEOUT;
 use quiver_storage::DUMP_FILE;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+use tokio::time::MissedTickBehavior;
 
 use super::archive::{Archive, Archived, Removed, SEGMENT_BYTES_MAX};
 use super::indexes::ArchivedIndexes;
@@ -126,6 +128,22 @@ impl Led {
     }
 }
 
+/// How the copying of the log of a group that this node leads is going.
+#[derive(Debug)]
+pub(super) struct LogProgress {
+    /// The archive has everything that was committed by then, unless that was before this node began to lead.
+    complete_at: Instant,
+    /// Why the last copy has failed, and when.
+    failure: Option<(Error, Instant)>,
+}
+
+/// A log that is to be copied.
+struct DueLog {
+    group: Group,
+    /// The cluster has removed the group, so this is the end of its log.
+    is_removed: bool,
+}
+
 /// Groups of which the archive lacks something, and why.
 pub(super) type Lacking = BTreeMap<ShardId, String>;
 
@@ -167,16 +185,31 @@ impl Source {
     }
 }
 
-/// Archives logs until the service is dropped. `wake`: begins at once.
+/// Archives logs until the service is dropped. `wake`: begins at once. A copy that hangs delays no other group, unless
+/// [`LOGS_AT_ONCE_MAX`] of them do.
 pub(super) async fn archive_logs(backups: Weak<Backups>, wake: Arc<Notify>) {
-    let mut pause = Duration::ZERO;
+    let (turns, mut busy) = (Semaphore::new(LOGS_AT_ONCE_MAX), BTreeSet::new());
+    let (mut copies, mut ticks) =
+        (FuturesUnordered::new(), tokio::time::interval_at(tokio::time::Instant::now(), TICK));
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let is_urgent = tokio::time::timeout(pause, wake.notified()).await.is_ok();
-        let Some(backups) = backups.upgrade() else { return };
-        if !backups.engine.control.gate.is_open() {
-            return;
+        let is_urgent = tokio::select! {
+            Some(shard) = copies.next() => {
+                busy.remove(&shard);
+                continue;
+            }
+            () = wake.notified() => true,
+            _ = ticks.tick() => false,
+        };
+        let Some(backups) = backups.upgrade().filter(|backups| backups.engine.control.gate.is_open()) else { return };
+        for due in backups.due_logs(is_urgent).into_iter().filter(|due| busy.insert(due.group.shard())) {
+            let (backups, turns, shard) = (Arc::clone(&backups), &turns, due.group.shard());
+            copies.push(async move {
+                let _turn = turns.acquire().await;
+                backups.archive_log(due).await;
+                shard
+            });
         }
-        pause = backups.archive_due_logs(is_urgent).await;
     }
 }
 
@@ -218,6 +251,12 @@ impl Archiving {
         }
     }
 
+    /// Notes whether any log cannot be copied.
+    fn note_logs(&self, progress: &BTreeMap<ShardId, LogProgress>) {
+        let failure = progress.values().find_map(|progress| progress.failure.as_ref());
+        self.note_round("log", failure.map(|(error, _)| Err(error.clone())).into_iter().collect());
+    }
+
     /// Notes how a round has ended. Returns when the next one begins. `what`: a log or a state.
     fn note_round(&self, what: &'static str, outcomes: Vec<Result<(), Error>>) -> Duration {
         let text = |error: Error| match error {
@@ -242,31 +281,47 @@ impl Archiving {
 impl Backups {
     /// Archives the logs that this node leads and that are due; if it is urgent, all that have new entries. Returns when to go on.
     pub async fn archive_due_logs(&self, is_urgent: bool) -> Duration {
-        let Some(archiving) = &self.state else { return RETRY_AFTER };
+        let copies = futures::stream::iter(self.due_logs(is_urgent));
+        copies.for_each_concurrent(LOGS_AT_ONCE_MAX, |due| self.archive_log(due)).await;
+        let is_ready = self.state.as_ref().is_some_and(|archiving| archiving.failures.lock().is_empty());
+        if is_ready { TICK } else { RETRY_AFTER }
+    }
+
+    /// Returns the logs that are due, and reports how far the archive lags.
+    fn due_logs(&self, is_urgent: bool) -> Vec<DueLog> {
+        let Some(archiving) = &self.state else { return Vec::new() };
         let groups: Vec<Group> = self.led_groups().iter().map(|source| source.group().clone()).collect();
         // Read after that: what this node leads and the cluster does not have was removed.
         let existing = self.all_groups();
         let shards: BTreeSet<ShardId> = groups.iter().map(Group::shard).collect();
         archiving.led.lock().retain(|shard, _| shards.contains(shard));
-        let mut jobs = Vec::new();
+        let (mut progress, mut due, mut lag) = (archiving.log_progress.lock(), Vec::new(), Duration::ZERO);
+        progress.retain(|shard, _| shards.contains(shard));
         for group in groups {
-            let (lacking, is_removed) = (group.unarchived_bytes(), !existing.contains(&group.shard()));
-            let is_due = match archiving.known(group.shard()) {
+            let (now, lacking, is_removed) =
+                (Instant::now(), group.unarchived_bytes(), !existing.contains(&group.shard()));
+            let progress = progress.entry(group.shard()).or_insert(LogProgress { complete_at: now, failure: None });
+            if lacking == 0 {
+                progress.complete_at = now;
+            }
+            lag = lag.max(now - progress.complete_at);
+            let is_due = match (archiving.known(group.shard()), &progress.failure) {
+                (_, Some((_, at))) => is_urgent || at.elapsed() >= RETRY_AFTER,
                 // It has just begun to lead it.
-                None => true,
-                Some(_) if is_removed => group.is_archived(),
-                Some(led) => {
+                (None, _) => true,
+                (Some(_), _) if is_removed => group.is_archived(),
+                (Some(led), _) => {
                     // What fills a segment does not wait.
                     let is_awaited = is_urgent || lacking >= SEGMENT_BYTES_MAX;
                     lacking > 0 && (is_awaited || led.log.last_at.elapsed() >= archiving.interval)
                 }
             };
-            if is_due {
-                jobs.push(self.archive_log(archiving, group, is_removed));
-            }
+            due.extend(is_due.then_some(DueLog { group, is_removed }));
         }
-        let outcomes = futures::stream::iter(jobs).buffer_unordered(LOGS_AT_ONCE_MAX).collect().await;
-        archiving.note_round("log", outcomes)
+        archiving.note_logs(&progress);
+        metrics::gauge!("quiver_archive_lag_seconds").set(lag);
+        metrics::gauge!("quiver_archive_interval_seconds").set(archiving.interval);
+        due
     }
 
     /// Archives the states that are due, of groups that this node leads. Returns when to go on.
@@ -330,10 +385,21 @@ impl Backups {
         state.collections().flat_map(|collection| collection.all_shards()).chain([META_GROUP]).collect()
     }
 
-    /// Archives what a group has committed by now. `is_removed`: that is all of it.
-    async fn archive_log(&self, archiving: &Archiving, group: Group, is_removed: bool) -> Result<(), Error> {
-        let outcome = self.copy_log(archiving, &group, is_removed).await;
-        of_led(&group, outcome)
+    /// Archives what a group has committed by now, and notes the outcome.
+    async fn archive_log(&self, DueLog { group, is_removed }: DueLog) {
+        let Some(archiving) = &self.state else { return };
+        let (began, end) = (Instant::now(), group.committed_end());
+        let outcome = of_led(&group, self.copy_log(archiving, &group, is_removed).await);
+        let mut all = archiving.log_progress.lock();
+        let Some(progress) = all.get_mut(&group.shard()) else { return };
+        if archiving.known(group.shard()).is_some_and(|led| led.log.end >= end) {
+            progress.complete_at = progress.complete_at.max(began);
+        }
+        let had_failed =
+            std::mem::replace(&mut progress.failure, outcome.err().map(|error| (error, Instant::now()))).is_some();
+        if had_failed || progress.failure.is_some() {
+            archiving.note_logs(&all);
+        }
     }
 
     async fn copy_log(&self, archiving: &Archiving, group: &Group, is_removed: bool) -> Result<(), Error> {

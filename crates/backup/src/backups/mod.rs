@@ -50,7 +50,7 @@ use uuid::Uuid;
 
 use crate::{S3Settings, Snapshots};
 use archive::Archive;
-use archiver::Led;
+use archiver::{Led, LogProgress};
 
 /// Settings of backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,6 +115,8 @@ pub struct Archiving {
     wake: Arc<Notify>,
     /// Locked briefly, as are the others.
     led: Mutex<BTreeMap<ShardId, Led>>,
+    /// It is locked before `led` and `failures`.
+    log_progress: Mutex<BTreeMap<ShardId, LogProgress>>,
     /// Why logs or states could not be archived in the last round.
     pub failures: Mutex<BTreeMap<&'static str, String>>,
     task: Mutex<Option<BackupTask>>,
@@ -135,6 +137,7 @@ impl Archiving {
             schedule_change: tokio::sync::Mutex::default(),
             wake: Arc::default(),
             led: Mutex::default(),
+            log_progress: Mutex::default(),
             failures: Mutex::default(),
             task: Mutex::default(),
             background: Mutex::default(),

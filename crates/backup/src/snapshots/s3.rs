@@ -17,7 +17,8 @@ use tokio::sync::mpsc;
 use super::s3_settings::S3Settings;
 use super::store::{CHECKSUM_SUFFIX, SnapshotOwner, is_name};
 use super::{SnapshotBody, SnapshotDescription, SnapshotError};
-use crate::objects::{found, in_parts, open_bucket, upload};
+use crate::bucket_client::open_bucket;
+use crate::objects::{found, in_parts, upload};
 
 /// Checksums of a list that are fetched at once.
 const CHECKSUMS_AT_ONCE_MAX: usize = 8;
@@ -101,8 +102,17 @@ impl Bucket {
         self.open_object(path.as_ref()).await
     }
 
+    /// Opens the object that a user has named by its key, or by the name of its collection, which is percent-encoded in the key.
+    pub(super) async fn open_location(&self, location: &str) -> Result<Option<SnapshotBody>, SnapshotError> {
+        let encoded = Path::from(location);
+        match self.open_object(location).await? {
+            None if encoded.as_ref() != location => self.open_object(encoded.as_ref()).await,
+            found => Ok(found),
+        }
+    }
+
     /// The object with this key, as [`in_parts`] has its data.
-    pub(super) async fn open_object(&self, key: &str) -> Result<Option<SnapshotBody>, SnapshotError> {
+    async fn open_object(&self, key: &str) -> Result<Option<SnapshotBody>, SnapshotError> {
         let Ok(path) = Path::parse(key) else { return Ok(None) };
         let Some(object) = found(self.store.head(&path).await)? else { return Ok(None) };
         let name = path.filename().unwrap_or_default().to_owned();
@@ -134,7 +144,22 @@ fn described(name: String, object: &ObjectMeta, checksum: Option<String>) -> Sna
 mod tests {
     use super::*;
     use crate::objects::FETCHED_BYTES;
-    use crate::objects::tests::bucket_of;
+    use crate::objects::tests::{bucket_of, bucket_with};
+
+    #[tokio::test]
+    async fn a_snapshot_is_found_by_the_name_of_its_collection_and_by_its_key() {
+        for (name, stored) in [("Bücher", "B%C3%BCcher"), ("50%", "50%25"), ("a#[b]", "a%23%5Bb%5D")] {
+            let owner = SnapshotOwner::collection(name);
+            assert_eq!(key(&owner, "a.snapshot").unwrap().as_ref(), format!("{stored}/a.snapshot"));
+            let route = format!("/archive/{}/a.snapshot", stored.replace('%', "%25"));
+            let routes = axum::Router::new().route(&route, axum::routing::get(async || "data"));
+            let bucket = Bucket::open(&bucket_with(routes).await).unwrap();
+            for (folder, is_found) in [(name, true), (stored, true), ("other", false)] {
+                let opened = bucket.open_location(&format!("{folder}/a.snapshot")).await.unwrap();
+                assert_eq!(opened.is_some(), is_found, "{folder}");
+            }
+        }
+    }
 
     #[tokio::test]
     async fn a_snapshot_is_downloaded_in_parts() {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{env, fmt, fs};
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum};
 use object_store::{Certificate, ClientOptions, StaticCredentialProvider};
 use quiver_tls::scheme_of;
 
@@ -68,8 +68,18 @@ impl S3Settings {
         let builder = with_profile(builder, &profile());
         let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
         let endpoint = endpoint.iter().find_map(|key| builder.get_config_value(key));
+        let builder = with_checksums(builder, endpoint.as_deref());
         let is_plain = endpoint.is_some_and(|endpoint| scheme_of(&endpoint).as_deref() == Some("http"));
         builder.with_client_options(client.with_allow_http(is_plain))
+    }
+}
+
+/// Lets uploads to AWS carry checksums, which buckets with Object Lock require. Some other services refuse them.
+fn with_checksums(builder: AmazonS3Builder, endpoint: Option<&str>) -> AmazonS3Builder {
+    let is_aws = endpoint.is_none_or(|endpoint| endpoint.contains(".amazonaws.com"));
+    match is_aws && builder.get_config_value(&AmazonS3ConfigKey::Checksum).is_none() {
+        true => builder.with_checksum_algorithm(Checksum::SHA256),
+        false => builder,
     }
 }
 
@@ -136,6 +146,15 @@ mod tests {
         assert_eq!(of("default"), ["region:a", "# note:1"]);
         assert_eq!(of("b"), ["region:c = d", "empty:"]);
         assert_eq!(of("c"), Vec::<String>::new());
+    }
+
+    #[test]
+    fn only_uploads_to_aws_have_checksums_by_default() {
+        let has_checksums = |endpoint| {
+            with_checksums(AmazonS3Builder::new(), endpoint).get_config_value(&AmazonS3ConfigKey::Checksum).is_some()
+        };
+        let endpoints = [None, Some("https://s3.eu-central-1.amazonaws.com"), Some("https://s3.example.com")];
+        assert_eq!(endpoints.map(has_checksums), [true, true, false]);
     }
 
     #[test]

@@ -360,7 +360,7 @@ impl SnapshotStore {
     pub(super) async fn fetch(&self, key: &str) -> Result<Part, Error> {
         let missing = || self.missing(key);
         let Backend::S3(bucket) = &self.place else { return Err(missing()) };
-        let mut chunks = bucket.open_object(key).await?.ok_or_else(missing)?.chunks;
+        let mut chunks = bucket.open_location(key).await?.ok_or_else(missing)?.chunks;
         let mut receiving = self.receive()?;
         while let Some(chunk) = chunks.next().await {
             receiving.write(chunk.map_err(super::failed)?).await?;
