@@ -6,7 +6,7 @@ use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_engine::Error;
 use quiver_engine::fan_out::ShardRead;
-use quiver_engine::read::ANY_REPLICA;
+use quiver_engine::read::{ANY_REPLICA, Count};
 use quiver_engine::route::CollectionRoute;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
@@ -28,15 +28,24 @@ impl Admin {
         Ok(())
     }
 
-    /// The points that have expired and are not deleted yet. `None`: those of this collection do not expire.
-    pub(crate) async fn expired_count(&self, route: &CollectionRoute) -> Result<Option<u64>, Error> {
+    /// Counts the points of a collection, or returns `None` if they do not expire.
+    pub(crate) async fn expiry_counts(&self, route: &CollectionRoute) -> Result<Option<ExpiryCounts>, Error> {
         if route.collection.config.expiry.is_none() {
             return Ok(None);
         }
-        let counts =
+        let expired =
             self.engine.read_all_shards(route, ExpiredCount(self.engine.control.read_time()), ANY_REPLICA).await?;
-        Ok(Some(counts.into_iter().sum()))
+        let live = self.engine.read_all_shards(route, Count { filter: None }, ANY_REPLICA).await?;
+        Ok(Some(ExpiryCounts { live: live.into_iter().sum(), expired: expired.into_iter().sum() }))
     }
+}
+
+/// Each number is counted by itself. Subtracting one from the stored points would be wrong if a deletion came in between.
+#[derive(Clone, Copy)]
+pub(crate) struct ExpiryCounts {
+    pub(crate) live: u64,
+    /// These points are not deleted yet.
+    pub(crate) expired: u64,
 }
 
 /// The number of a shard's points that have expired by this time.

@@ -17,6 +17,7 @@ use quiver_model::{CollectionConfig, Path};
 use quiver_shard::{ReadError, Shard, ShardStatus, ShardSummary};
 use serde::{Deserialize, Serialize};
 
+use crate::expiry::ExpiryCounts;
 use crate::{Admin, CopyReport};
 
 /// How long a report waits for earlier writes to be counted. A shard without a leader is reported as it stands.
@@ -125,11 +126,11 @@ impl Admin {
         let counted = self.engine.read(name, LINEARIZABLE, |route| async move {
             let route = self.engine.barrier(route.clone(), soon).await.unwrap_or(route);
             let figures = self.engine.read_all_shards(&route, StatsRead, ANY_REPLICA).await?;
-            let expired_count = self.expired_count(&route).await?;
+            let expiry = self.expiry_counts(&route).await?;
             let copy = self.copy_report(&route).await;
-            Ok((route.collection, figures, expired_count, copy))
+            Ok((route.collection, figures, expiry, copy))
         });
-        let (collection, figures, expired_count, copy) = match counted.await {
+        let (collection, figures, expiry, copy) = match counted.await {
             Ok(counted) => counted,
             // An overload says nothing about the shards.
             Err(error @ (Error::CollectionNotFound { .. } | Error::Overloaded(_))) => return Err(error),
@@ -140,7 +141,7 @@ impl Admin {
                 (self.engine.collection(name).map_err(|_| error)?, Vec::new(), None, None)
             }
         };
-        let mut report = report(&collection, figures, expired_count);
+        let mut report = report(&collection, figures, expiry);
         // For clients that know no `copy`.
         let told = |copy: &CopyReport| {
             format!("being copied to `{}`: {} of {} points", copy.to, copy.point_count, report.point_count)
@@ -164,12 +165,12 @@ impl Admin {
 }
 
 /// `figures`: of the collection's shards; empty if one of them failed.
-fn report(collection: &Collection, figures: Vec<ShardStats>, expired_count: Option<u64>) -> CollectionReport {
+fn report(collection: &Collection, figures: Vec<ShardStats>, expiry: Option<ExpiryCounts>) -> CollectionReport {
     let mut report = CollectionReport {
         name: collection.name.clone(),
         status: CollectionStatus::Red,
         point_count: 0,
-        expired_count: expired_count.or(collection.config.expiry.as_ref().map(|_| 0)),
+        expired_count: expiry.map(|counts| counts.expired).or(collection.config.expiry.as_ref().map(|_| 0)),
         indexed_vector_count: 0,
         tail_vector_count: 0,
         shard_count: collection.shards.len(),
@@ -196,7 +197,7 @@ fn report(collection: &Collection, figures: Vec<ShardStats>, expired_count: Opti
             tail_vector_count: status.tail_vector_count,
         });
     }
-    report.point_count = report.point_count.saturating_sub(expired_count.unwrap_or(0));
+    report.point_count = expiry.map_or(report.point_count, |counts| counts.live);
     if is_whole {
         report.status = indexing_status(&collection.config, report.tail_vector_count);
     }
