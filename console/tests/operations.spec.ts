@@ -43,7 +43,8 @@ test("load is charted, and a slow request leads to its missing index", async ({ 
   await open(page, demo, "operations?collection=glove");
   await expect(region(page, "Memory of glove")).toContainText(/On disk.*Vector index\D*[\d.]+ MB0 B/);
   await expect(region(page, "Indexing of glove")).toContainText("All vectors are indexed");
-  await demo.count("glove", { must: { key: "word", match: { value: "rome" } } });
+  // A match of one value skips most payloads, and may be too fast for the list of slow requests.
+  await demo.count("glove", { must: { key: "word", match: { except: ["rome"] } } });
   await expect(page.getByRole("img", { name: "Latency" })).toBeVisible();
 
   await page.getByRole("link", { name: "Slow requests" }).click();

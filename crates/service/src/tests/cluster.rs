@@ -39,7 +39,9 @@ pub(super) struct Member {
 }
 
 pub(super) async fn cluster_settings(address: Option<&str>, bootstrap: Option<&str>) -> ClusterSettings {
-    let listener = TcpListener::bind(address.unwrap_or("127.0.0.1:0")).await.unwrap();
+    // Each node has its own loopback address, so that no other socket can take its port while it is stopped.
+    let unused = format!("127.{}.{}.{}:0", fastrand::u8(1..255), fastrand::u8(..), fastrand::u8(1..255));
+    let listener = TcpListener::bind(address.unwrap_or(&unused)).await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     ClusterSettings {
         listener: PeerListener::new(listener, None),
