@@ -13,12 +13,12 @@ use tokio_util::io::ReaderStream;
 
 /// The number of bytes that are read from a file at once.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
-/// Size of a part of an upload. S3 allows 10,000 parts, and the size of a snapshot is not known in advance: so the later
-/// parts of a large one grow.
+/// The usual size of a part of an upload.
 const PART_BYTES: usize = 32 << 20;
-/// Number of parts with equal size, which some services require: 156 GiB.
+/// S3 allows no more parts than this.
+const PARTS_MAX: u64 = 10_000;
+/// After this many parts (156 GiB), each [`PartSize::Growing`] is larger than the one before. All parts together then have 6 TiB.
 const EQUAL_PARTS: usize = 5_000;
-/// Growth of each later part. All 10,000 parts together have 6 TiB.
 const PART_GROWTH_BYTES: usize = 512 << 10;
 /// Parts that are uploaded at once; each is held in memory.
 const PARTS_AT_ONCE_MAX: usize = 2;
@@ -26,16 +26,48 @@ const PARTS_AT_ONCE_MAX: usize = 2;
 pub(crate) const FETCHED_BYTES: u64 = 4 << 20;
 const FETCHED_AT_ONCE_MAX: usize = 4;
 
+/// The sizes of the parts of an upload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PartSize {
+    /// All parts but the last have this many bytes.
+    Equal(usize),
+    /// The later parts of a large object grow.
+    Growing,
+}
+
+impl PartSize {
+    fn of_file(bytes: u64) -> PartSize {
+        PartSize::Equal(PART_BYTES.max(bytes.div_ceil(PARTS_MAX) as usize))
+    }
+
+    /// Chooses for an object whose size is not known in advance. Cloudflare R2 rejects parts of different sizes, so it gets larger
+    /// ones from the start, which are enough for 625 GiB.
+    pub(crate) fn of_stream(endpoint_url: Option<&str>) -> PartSize {
+        match endpoint_url.is_some_and(|url| url.contains(".r2.cloudflarestorage.com")) {
+            true => PartSize::Equal(2 * PART_BYTES),
+            false => PartSize::Growing,
+        }
+    }
+
+    fn bytes(self, number: usize) -> usize {
+        match self {
+            PartSize::Equal(bytes) => bytes,
+            PartSize::Growing => PART_BYTES + number.saturating_sub(EQUAL_PARTS) * PART_GROWTH_BYTES,
+        }
+    }
+}
+
 /// Uploads the chunks, and then waits for the `verdict` of their producer, which it returns. The object exists only if both succeed.
 pub(crate) async fn upload<T, E>(
     store: &dyn ObjectStore,
     path: &Path,
+    part_size: PartSize,
     chunks: impl Stream<Item = Vec<u8>>,
     verdict: impl Future<Output = Result<T, E>>,
 ) -> object_store::Result<Result<T, E>> {
     let mut upload = store.put_multipart(path).await?;
     let sent = async {
-        let sending = parts(chunks).map(|part| upload.put_part(part)).buffer_unordered(PARTS_AT_ONCE_MAX);
+        let sending = parts(chunks, part_size).map(|part| upload.put_part(part)).buffer_unordered(PARTS_AT_ONCE_MAX);
         sending.try_collect::<()>().await?;
         let verdict = verdict.await;
         if verdict.is_ok() {
@@ -56,11 +88,13 @@ pub(crate) async fn upload<T, E>(
 /// Uploads a file.
 pub(crate) async fn upload_file(store: &dyn ObjectStore, path: &Path, file: &FilePath) -> io::Result<()> {
     let (failure, mut failures) = tokio::sync::mpsc::unbounded_channel();
-    let chunks = ReaderStream::with_capacity(tokio::fs::File::open(file).await?, CHUNK_BYTES);
+    let file = tokio::fs::File::open(file).await?;
+    let part_size = PartSize::of_file(file.metadata().await?.len());
+    let chunks = ReaderStream::with_capacity(file, CHUNK_BYTES);
     // The stream ends after an error.
     let chunks = chunks.map(move |chunk| chunk.map(Vec::from).map_err(|error| failure.send(error)).unwrap_or_default());
     let verdict = async move { failures.try_recv().map_or(Ok(()), Err) };
-    upload(store, path, chunks, verdict).await.map_err(io::Error::other)?
+    upload(store, path, part_size, chunks, verdict).await.map_err(io::Error::other)?
 }
 
 /// Downloads an object of this size into a file.
@@ -93,25 +127,24 @@ pub(crate) fn in_parts(
 }
 
 /// Joins and splits chunks to the sizes of an upload's parts.
-fn parts(chunks: impl Stream<Item = Vec<u8>>) -> impl Stream<Item = PutPayload> {
-    futures::stream::unfold((Box::pin(chunks.fuse()), Vec::new(), 0), |(mut chunks, mut chunk, number)| async move {
-        let mut part = PutPayloadMut::new();
-        let mut room = part_bytes(number);
-        while room > 0 {
-            if chunk.is_empty() {
-                let Some(next) = chunks.next().await else { break };
-                chunk = next;
+fn parts(chunks: impl Stream<Item = Vec<u8>>, size: PartSize) -> impl Stream<Item = PutPayload> {
+    futures::stream::unfold(
+        (Box::pin(chunks.fuse()), Vec::new(), 0),
+        move |(mut chunks, mut chunk, number)| async move {
+            let mut part = PutPayloadMut::new();
+            let mut room = size.bytes(number);
+            while room > 0 {
+                if chunk.is_empty() {
+                    let Some(next) = chunks.next().await else { break };
+                    chunk = next;
+                }
+                let rest = chunk.split_off(room.min(chunk.len()));
+                room -= chunk.len();
+                part.push(std::mem::replace(&mut chunk, rest).into());
             }
-            let rest = chunk.split_off(room.min(chunk.len()));
-            room -= chunk.len();
-            part.push(std::mem::replace(&mut chunk, rest).into());
-        }
-        (!part.is_empty()).then(|| (part.freeze(), (chunks, chunk, number + 1)))
-    })
-}
-
-fn part_bytes(number: usize) -> usize {
-    PART_BYTES + number.saturating_sub(EQUAL_PARTS) * PART_GROWTH_BYTES
+            (!part.is_empty()).then(|| (part.freeze(), (chunks, chunk, number + 1)))
+        },
+    )
 }
 
 /// `None`: there is no such object, or none any more.
@@ -179,9 +212,18 @@ pub(crate) mod tests {
 
     #[test]
     fn the_largest_upload_has_more_than_6_tib() {
-        let sizes = || (0..10_000).map(part_bytes);
+        let sizes = || (0..10_000).map(|number| PartSize::of_stream(None).bytes(number));
         assert!(sizes().sum::<usize>() > 6 << 40);
         assert!(sizes().all(|bytes| bytes <= 5 << 30), "S3's largest part");
+    }
+
+    #[test]
+    fn files_and_uploads_to_r2_have_parts_of_equal_size() {
+        let r2 = PartSize::of_stream(Some("https://account.eu.r2.cloudflarestorage.com"));
+        for (size, bytes) in [(PartSize::of_file((1 << 40) + 1), (1 << 40) + 1), (r2, 625 << 30)] {
+            assert_eq!(size.bytes(0), size.bytes(9_999));
+            assert!(10_000 * size.bytes(0) >= bytes);
+        }
     }
 
     #[tokio::test]
@@ -194,7 +236,8 @@ pub(crate) mod tests {
             (vec![7, 2 * PART_BYTES, 5], vec![PART_BYTES, PART_BYTES, 12]),
         ] {
             let pieces: Vec<Vec<u8>> = (1..).zip(pieces).map(|(number, length)| vec![number; length]).collect();
-            let parts: Vec<PutPayload> = parts(futures::stream::iter(pieces.clone())).collect().await;
+            let parts: Vec<PutPayload> =
+                parts(futures::stream::iter(pieces.clone()), PartSize::Growing).collect().await;
             assert_eq!(parts.iter().map(PutPayload::content_length).collect::<Vec<_>>(), want);
             let sent: Vec<_> = parts.iter().flatten().cloned().collect();
             assert!(sent.concat() == pieces.concat());

@@ -18,7 +18,7 @@ use super::s3_settings::S3Settings;
 use super::store::{CHECKSUM_SUFFIX, SnapshotOwner, is_name};
 use super::{SnapshotBody, SnapshotDescription, SnapshotError};
 use crate::bucket_client::open_bucket;
-use crate::objects::{found, in_parts, upload};
+use crate::objects::{PartSize, found, in_parts, upload};
 
 /// Checksums of a list that are fetched at once.
 const CHECKSUMS_AT_ONCE_MAX: usize = 8;
@@ -27,11 +27,13 @@ const CHECKSUMS_AT_ONCE_MAX: usize = 8;
 pub(super) struct Bucket {
     name: String,
     store: AmazonS3,
+    part_size: PartSize,
 }
 
 impl Bucket {
     pub(super) fn open(settings: &S3Settings) -> object_store::Result<Bucket> {
-        Ok(Bucket { name: settings.bucket.clone(), store: open_bucket(settings)? })
+        let part_size = PartSize::of_stream(settings.endpoint_url.as_deref());
+        Ok(Bucket { name: settings.bucket.clone(), store: open_bucket(settings)?, part_size })
     }
 
     /// `s3://BUCKET`.
@@ -54,7 +56,8 @@ impl Bucket {
     ) -> Result<SnapshotDescription, Error> {
         let path = key(owner, name).ok_or_else(|| Error::SnapshotFailed { why: format!("{name} is no key") })?;
         let chunks = futures::stream::poll_fn(|context| chunks.poll_recv(context));
-        let checksum = upload(&self.store, &path, chunks, checksum).await.map_err(SnapshotError::from)??;
+        let checksum =
+            upload(&self.store, &path, self.part_size, chunks, checksum).await.map_err(SnapshotError::from)??;
         let beside = checksum_key(&path).map_err(SnapshotError::from)?;
         self.store.put(&beside, checksum.clone().into()).await.map_err(SnapshotError::from)?;
         let found = self.store.head(&path).await.map_err(SnapshotError::from)?;
