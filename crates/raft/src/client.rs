@@ -13,14 +13,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use quiver_model::ShardId;
 use quiver_runtime::timing::{
-    LEADER_CHECK_TIMEOUT, LEADER_TIMEOUT, OUTCOME_TIMEOUT, PROPOSE_TIMEOUT, READ_INDEX_TIMEOUT, transfer_time,
+    LEADER_CHECK_TIMEOUT, LEADER_SILENCE_MAX, LEADER_TIMEOUT, OUTCOME_TIMEOUT, PROPOSE_TIMEOUT, READ_INDEX_TIMEOUT,
+    REPLACED_LEADER_GRACE, transfer_time,
 };
 use serde::de::DeserializeOwned;
 
 use crate::encoding::NodeId;
 use crate::group::Group;
 use crate::operations::{CommandRequest, CommandResponse};
-use crate::runtime::Instant;
+use crate::runtime::{self, Instant};
 use crate::transport::{Message, MessageKind, Peer, Transport, TransportError};
 use crate::wire::{self, Answer, Change};
 use crate::{ProposeError, Proposed};
@@ -44,6 +45,25 @@ pub(crate) trait GroupHandle {
 
     /// Waits until it is time to look for the leader again. `asked` may not lead any more.
     async fn wait_for_leader(&self, asked: Option<NodeId>);
+
+    /// Waits until another node than `leader` is known to lead, which may never happen.
+    async fn wait_for_successor(&self, leader: NodeId);
+}
+
+/// Waits for the leader's response, or returns `None` if it has been replaced. A frozen process keeps its connections open, so the
+/// request itself would fail only seconds later.
+async fn unless_replaced<T>(group: &impl GroupHandle, leader: &Peer, response: impl Future<Output = T>) -> Option<T> {
+    // Most responses come before the watch begins, and so do not pay for it.
+    let replaced = async {
+        runtime::sleep(LEADER_SILENCE_MAX).await;
+        Box::pin(group.wait_for_successor(leader.id)).await;
+        runtime::sleep(REPLACED_LEADER_GRACE).await;
+    };
+    tokio::select! {
+        biased;
+        response = response => Some(response),
+        () = replaced => None,
+    }
 }
 
 /// Proposes a command on the leader, and again until its outcome is known.
@@ -64,7 +84,11 @@ pub(crate) async fn propose(group: &impl GroupHandle, mut request: CommandReques
                 None => {
                     let body = wire::encode_command_request(&request);
                     let within = PROPOSE_TIMEOUT + transfer_time(body.len());
-                    ask(group, leader, MessageKind::Propose, body, within).await
+                    let response = ask(group, leader, MessageKind::Propose, body, within);
+                    unless_replaced(group, leader, response).await.unwrap_or_else(|| {
+                        let why = format!("node {} was replaced as the leader before it responded", leader.id);
+                        Err(ProposeError::Unknown { shard: group.shard(), why })
+                    })
                 }
             },
         };
@@ -100,7 +124,10 @@ pub(crate) async fn read_index(group: &impl GroupHandle) -> Result<u64, ProposeE
     at_leader(group, |leader| async move {
         match group.own_replica(&leader) {
             Some(replica) => replica.read_index().await,
-            None => ask_read_index(group, &leader).await,
+            None => {
+                let index = unless_replaced(group, &leader, ask_read_index(group, &leader)).await;
+                index.unwrap_or(Err(ProposeError::NoLeader { shard: group.shard() }))
+            }
         }
     })
     .await

@@ -630,6 +630,12 @@ impl GroupHandle for Group {
         // After the timeout the same leader is asked again.
         let _ = self.raft.wait(Some(LEADER_POLL_INTERVAL)).metrics(is_news, "a leader").await;
     }
+
+    async fn wait_for_successor(&self, leader: NodeId) {
+        while known_leader(&self.raft.metrics().borrow_watched()).is_none_or(|known| known.id == leader) {
+            runtime::sleep(LEADER_POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Hands a command to openraft, which appends commands in the order of these calls. With a `term`, it is appended only in that term. The

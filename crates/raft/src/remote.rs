@@ -7,7 +7,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quiver_model::ShardId;
-use quiver_runtime::timing::LEADER_POLL_INTERVAL;
+use quiver_runtime::timing::{HEARTBEAT_INTERVAL, LEADER_POLL_INTERVAL};
 
 use crate::client::{self, GroupHandle};
 use crate::encoding::NodeId;
@@ -86,6 +86,19 @@ impl RemoteGroup {
         Ok((peer, index))
     }
 
+    /// Asks all of these members at once. A node that does not lead may take long to refuse a command, but has no read index.
+    async fn find_leader(&self, members: Vec<Peer>) -> Option<Peer> {
+        let mut answers: FuturesUnordered<_> = members.into_iter().map(|peer| self.check_leads(peer)).collect();
+        while let Some(answer) = answers.next().await {
+            if let Ok((leader, index)) = answer {
+                self.hint.0.lock().leader = Some(leader.id);
+                self.note_next_index(index + 1);
+                return Some(leader);
+            }
+        }
+        None
+    }
+
     /// Records that the next entry's index is at least `index`.
     fn note_next_index(&self, index: u64) {
         let mut hint = self.hint.0.lock();
@@ -111,16 +124,7 @@ impl GroupHandle for RemoteGroup {
         if let Some(leader) = members.iter().find(|peer| Some(peer.id) == hinted) {
             return Ok(Some(leader.clone()));
         }
-        // All at once. A node that does not lead may take long to refuse a command, but has no read index.
-        let mut answers: FuturesUnordered<_> = members.into_iter().map(|peer| self.check_leads(peer)).collect();
-        while let Some(answer) = answers.next().await {
-            if let Ok((leader, index)) = answer {
-                self.hint.0.lock().leader = Some(leader.id);
-                self.note_next_index(index + 1);
-                return Ok(Some(leader));
-            }
-        }
-        Ok(None)
+        Ok(self.find_leader(members).await)
     }
 
     fn voters(&self) -> Vec<Peer> {
@@ -135,5 +139,12 @@ impl GroupHandle for RemoteGroup {
         // Another call may have found the next one.
         self.hint.0.lock().leader.take_if(|leader| Some(*leader) == asked);
         runtime::sleep(LEADER_POLL_INTERVAL).await;
+    }
+
+    async fn wait_for_successor(&self, leader: NodeId) {
+        let others = || (self.members)().into_iter().filter(|peer| peer.id != leader).collect();
+        while self.find_leader(others()).await.is_none() {
+            runtime::sleep(HEARTBEAT_INTERVAL).await;
+        }
     }
 }

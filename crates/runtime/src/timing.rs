@@ -42,6 +42,10 @@ pub const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a waiting call looks for the leader again, at least.
 pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// After another node has become the leader, a request waits this much longer for the previous one. That one usually still responds
+/// if it has handed over its leadership.
+pub const REPLACED_LEADER_GRACE: Duration = Duration::from_millis(100);
+
 const _: () = assert!(is_longer(ELECTION_TIMEOUT_MIN, HEARTBEAT_INTERVAL.saturating_mul(3)), "heartbeats may get lost");
 const _: () = assert!(is_longer(ELECTION_TIMEOUT_MIN, VOTE_RETRY_INTERVAL), "a vote request ends with its election");
 const _: () =
@@ -190,6 +194,11 @@ pub const LEASE_RENEWAL: Duration = Duration::from_millis(70);
 /// How long a replica that has failed to get a lease does without one.
 pub const LEASE_RETRY: Duration = Duration::from_secs(1);
 
+/// A follower is near if its promise arrives no later than this, plus a quarter of the time that a quorum took. Only a follower that
+/// was near within the second time gets a lease, because every write waits for the holders.
+pub const LEASE_LAG_MAX: Duration = Duration::from_millis(1);
+pub const LEASE_NEAR_FOR: Duration = Duration::from_secs(2);
+
 /// A holder that delays a write for longer than the first time gets no lease for the second.
 pub const LEASE_NOTICE_MAX: Duration = Duration::from_millis(50);
 pub const LEASE_PENALTY: Duration = Duration::from_secs(5);
@@ -216,6 +225,16 @@ pub const META_BARRIER_MAX: Duration = Duration::from_secs(1);
 pub const PLACEMENT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 const _: () = assert!(is_longer(META_LEASE, META_LEASE_RENEWAL.saturating_mul(2)), "a renewal may get lost");
+
+// Removed nodes
+
+/// A removed node is not ready, but serves requests for this long, until load balancers have noticed that.
+pub const REMOVED_NODE_SERVES_FOR: Duration = Duration::from_secs(12);
+
+/// It needs the `meta` state for that, so it remains a learner of the group for this long.
+pub const REMOVED_NODE_LEARNS_FOR: Duration = Duration::from_secs(15);
+
+const _: () = assert!(is_longer(REMOVED_NODE_LEARNS_FOR, REMOVED_NODE_SERVES_FOR.saturating_add(META_LEASE)));
 
 /// `>` for constants.
 const fn is_longer(one: Duration, other: Duration) -> bool {

@@ -5,15 +5,16 @@ use std::collections::BTreeSet;
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
+use metrics::counter;
 use openraft::RaftState;
 use quiver_model::ShardId;
-use quiver_runtime::timing::{LEASE_GRANT_MIN, LEASE_NOTICE_MAX, LEASE_PROMISE, LEASE_RETRY};
+use quiver_runtime::timing::{LEASE_GRANT_MIN, LEASE_LAG_MAX, LEASE_NOTICE_MAX, LEASE_PROMISE, LEASE_RETRY};
 
 use super::state::{Leases, sleep_until};
 use super::{Grant, Horizon, Request};
 use crate::encoding::{NodeId, Types};
 use crate::group::Group;
-use crate::runtime::lease_clock;
+use crate::runtime::{self, lease_clock};
 #[cfg(test)]
 use crate::simulation::{self, Mutant};
 use crate::transport::{Message, MessageKind, Peer, Transport};
@@ -29,7 +30,10 @@ impl Group {
             self.wake_to_lead().await;
         }
         let voter = self.members().voters.remove(&holder);
-        Ok((index, voter.and_then(|voter| self.leases().grant(term, voter))))
+        let grant = voter.and_then(|voter| self.leases().grant(term, voter));
+        counter!("quiver_lease_requests_total", "outcome" => if grant.is_some() { "granted" } else { "refused" })
+            .increment(1);
+        Ok((index, grant))
     }
 
     /// Like [`Group::read_index`], but a lease replaces the round of heartbeats. `term` comes from [`Group::leader_term`].
@@ -59,19 +63,23 @@ impl Group {
     }
 
     /// Asks the other voters for their promises. Returns the commit index if they and this node are a quorum.
+    ///
+    /// This also finds the followers that are near: those that respond about as soon as the quorum, which a write needs anyway.
     async fn collect_promises(&self, term: u64) -> Option<u64> {
         // openraft's metrics may not show a change of members yet.
         let view = self.raft.with_raft_state(|state| Some((settled_voters(state)?, commit_index(state))));
         let (voters, index) = self.unless_stopped(view).await?.ok()??;
         let body = wire::encode(&Request::Promise { term }).ok()?;
-        let mut promises = FuturesUnordered::new();
+        let (began, mut promises) = (lease_clock(), FuturesUnordered::new());
         for voter in voters.iter().filter(|voter| voter.id != self.node_id) {
-            promises.push(client::ask::<bool>(self, voter, MessageKind::Lease, body.clone(), LEASE_PROMISE));
+            let promise = client::ask::<bool>(self, voter, MessageKind::Lease, body.clone(), LEASE_PROMISE);
+            promises.push(async move { promise.await.inspect(|_| self.leases().note_near(voter.id)) });
         }
         let mut promised = voters.len() - promises.len();
         while 2 * promised <= voters.len() {
             promised += usize::from(matches!(promises.next().await?, Ok(true)));
         }
+        let _ = runtime::timeout((lease_clock() - began) / 4 + LEASE_LAG_MAX, promises.count()).await;
         Some(index)
     }
 }
@@ -111,6 +119,7 @@ pub(crate) async fn notify_holders(
             false => sleep_until(until).await,
         }
         if lease_clock() > began + LEASE_NOTICE_MAX {
+            counter!("quiver_lease_write_pauses_total").increment(1);
             leases.bar(holder.id);
         }
     });

@@ -11,6 +11,8 @@
 //!    only after each holder has confirmed the notice, or its lease has ended. A notice does not touch the disk.
 //! 3. **The voters do not change during a lease.** The leader lets all leases end before it changes them.
 //!
+//! Because of the second rule, a follower that is further away than the quorum gets no lease.
+//!
 //! Only reads request and renew leases, so a shard that nobody reads pays nothing. Nodes of earlier versions refuse the messages, and
 //! so do nodes that have leases turned off. Without a quorum of promises, reads fall back to a round of heartbeats.
 //!
@@ -18,7 +20,6 @@
 //!
 //! `state` keeps the books, `leader` acquires and grants leases, and `reads` uses them.
 //!
-//! [`LEASE_PROMISE`]: quiver_runtime::timing::LEASE_PROMISE
 //! [`LEASE_DRIFT_PERCENT`]: quiver_runtime::timing::LEASE_DRIFT_PERCENT
 
 mod leader;
@@ -33,10 +34,12 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quiver_runtime::timing::LEASE_PROMISE;
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::NodeId;
 use crate::group::Group;
+use crate::runtime;
 use crate::wire::{self, Answer, RemoteError};
 
 /// The last entry that the leader of a term may commit. The horizon of a later term replaces that of an earlier one.
@@ -77,6 +80,14 @@ impl Group {
     /// Lets the read leases of this replica run out, so that a transfer of leadership within `duration` need not wait for them.
     pub fn pause_leases(&self, duration: Duration) {
         self.leases().back_off(duration);
+    }
+
+    /// Waits until the leader's writes no longer need this replica to confirm notices. The caller must have stopped reading from it.
+    #[doc(hidden)]
+    pub async fn wait_for_end_of_lease(&self) {
+        if self.leases().may_be_holder() && !self.status().is_leader {
+            runtime::sleep(LEASE_PROMISE).await;
+        }
     }
 
     fn leases(&self) -> &Leases {

@@ -1,5 +1,6 @@
 //! The read barrier of client requests. It costs nothing under a lease, and otherwise all waiting reads share one request.
 
+use metrics::counter;
 use quiver_runtime::timing::{LEASE_RETRY, SHARED_BARRIER_MAX};
 use tokio::sync::{mpsc, oneshot};
 
@@ -24,7 +25,12 @@ impl Group {
         if self.is_alone() {
             return self.barrier_index().await;
         }
-        match self.leases().check_read(self.applied_index()) {
+        let read = self.leases().check_read(self.applied_index());
+        match read {
+            LocalRead::Denied => counter!("quiver_lease_reads_total", "outcome" => "miss").increment(1),
+            _ => counter!("quiver_lease_reads_total", "outcome" => "hit").increment(1),
+        }
+        match read {
             LocalRead::Allowed => Ok(None),
             LocalRead::AllowedAndRenew => {
                 drop(self.enqueue_read());

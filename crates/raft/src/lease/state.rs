@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quiver_runtime::timing::{LEASE_DRIFT_PERCENT, LEASE_PENALTY, LEASE_PROMISE, LEASE_RENEWAL, LEASE_RETRY};
+use quiver_runtime::timing::{
+    LEASE_DRIFT_PERCENT, LEASE_NEAR_FOR, LEASE_PENALTY, LEASE_PROMISE, LEASE_RENEWAL, LEASE_RETRY,
+};
 
 use super::{Grant, Horizon};
 use crate::encoding::NodeId;
@@ -31,6 +33,8 @@ struct State {
     held: Option<Held>,
     /// The followers to which this replica has granted leases as their leader.
     holders: BTreeMap<NodeId, Granted>,
+    /// Until when each follower counts as near enough for a lease.
+    near_until: BTreeMap<NodeId, Duration>,
     /// The number of [`Suspension`]s.
     suspensions: usize,
     /// No lease is requested before this time.
@@ -163,6 +167,11 @@ impl Leases {
         self.state.lock().may_request()
     }
 
+    /// Returns whether the leader may still count this replica as a holder. Its record lasts longer than the lease does here.
+    pub(super) fn may_be_holder(&self) -> bool {
+        self.state.lock().held.as_ref().is_some_and(|held| held.until + LEASE_PROMISE > lease_clock())
+    }
+
     /// Ends the lease of a group that stops. If the group starts again, notices go to the new instance.
     pub(crate) fn stop(&self) {
         self.state.lock().is_stopped = true;
@@ -184,11 +193,18 @@ impl Leases {
         state.may_request() && state.promise(term)
     }
 
-    /// Grants a follower the rest of the leader's lease.
+    pub(super) fn note_near(&self, follower: NodeId) {
+        let (mut state, now) = (self.state.lock(), lease_clock());
+        state.near_until.retain(|_, until| *until > now);
+        state.near_until.insert(follower, now + LEASE_NEAR_FOR);
+    }
+
+    /// Grants a follower the rest of the leader's lease, unless it would delay writes.
     pub(super) fn grant(&self, term: u64, peer: Peer) -> Option<Grant> {
         let mut state = self.state.lock();
         let (now, horizon) = (lease_clock(), state.horizon);
         let until = state.held.as_ref().filter(|held| held.term == term && held.until > now)?.until;
+        state.near_until.get(&peer.id).filter(|near_until| **near_until > now)?;
         state.holders.retain(|_, holder| holder.until.max(holder.barred_until) > now);
         // A known holder keeps its recorded horizon, because it uses its previous lease until this response arrives.
         let holder =

@@ -50,8 +50,8 @@ struct State {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// Those of them where a device refuses connections.
     refused: BTreeSet<(NodeId, NodeId)>,
-    /// The longest delay of links where it is not [`DELAY_MAX`].
-    slow: BTreeMap<(NodeId, NodeId), Duration>,
+    /// The shortest and longest delay of links where it is not up to [`DELAY_MAX`].
+    slow: BTreeMap<(NodeId, NodeId), (Duration, Duration)>,
     loss_percent: u32,
 }
 
@@ -177,8 +177,8 @@ impl World {
 
     /// The random delay of a message from one node to another.
     pub(super) fn delay(&self, from: NodeId, to: NodeId) -> Duration {
-        let max = self.state.lock().slow.get(&(from, to)).copied().unwrap_or(DELAY_MAX);
-        current().up_to(max)
+        let (min, max) = self.state.lock().slow.get(&(from, to)).copied().unwrap_or((Duration::ZERO, DELAY_MAX));
+        min + current().up_to(max - min)
     }
 
     pub(super) fn cut(&self, links: impl IntoIterator<Item = (NodeId, NodeId)>) {
@@ -204,7 +204,13 @@ impl World {
     }
 
     pub(super) fn slow_down(&self, link: (NodeId, NodeId), max: Duration) {
-        self.state.lock().slow.insert(link, max);
+        self.state.lock().slow.insert(link, (Duration::ZERO, max));
+    }
+
+    /// Gives the messages between two nodes this round-trip time, with a jitter of a tenth.
+    pub(super) fn set_round_trip(&self, (one, other): (NodeId, NodeId), time: Duration) {
+        let delays = (time / 2, time * 11 / 20);
+        self.state.lock().slow.extend([((one, other), delays), ((other, one), delays)]);
     }
 
     pub(super) fn lose(&self, percent: u32) {
