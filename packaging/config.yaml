@@ -131,6 +131,37 @@ storage:
   #auto_index_mb: 128
   # A shard with fewer points builds no such index.
   auto_index_min_points: 2000
+  # Defaults for collections that are created through this node. A request overrides them, and existing collections and
+  # copies are not affected. Use the same values on all nodes. The settings mean what they do in a request.
+  collection:
+    #shard_number: 1
+    #replication_factor: 1
+    #write_consistency_factor: 1
+    vectors:
+      #on_disk: false
+    # As `quantization_config` and `strict_mode_config` of a request.
+    #quantization: null
+    #strict_mode: null
+  # Defaults for `hnsw_config`.
+  hnsw_index:
+    #m: 16
+    #ef_construct: 100
+    #full_scan_threshold_kb: 10000
+    #on_disk: false
+    #payload_m: null
+    # This has no effect.
+    #max_indexing_threads: 0
+  # Defaults for `optimizers_config`.
+  optimizers:
+    #indexing_threshold_kb: 10000
+    # These have no effect.
+    #deleted_threshold: 0.2
+    #vacuum_min_vector_number: 1000
+    #default_segment_number: 0
+    #max_segment_size_kb: null
+    #memmap_threshold_kb: null
+    #flush_interval_sec: 5
+    #max_optimization_threads: null
   # Size in MiB of one memtable, which buffers recent writes. A few memtables exist at a time. The default is 64 or 1/32
   # of the memory, whichever is smaller.
   #memtable_mb: 64

@@ -22,6 +22,7 @@ mod metrics;
 mod models;
 mod node_id;
 mod open_files;
+mod pod;
 mod serve;
 mod settings;
 mod traces;

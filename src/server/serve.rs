@@ -18,7 +18,7 @@ use quiver_api::tokens::Issuer;
 use quiver_core::distance::Simd;
 use quiver_peer::PeerTls;
 use quiver_runtime::task;
-use quiver_service::{ClusterSettings, PeerListener, Service, StartupRecovery};
+use quiver_service::{ClusterSettings, PeerListener, Service, StartOptions, StartupRecovery};
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -29,6 +29,7 @@ use super::config::{Config, Extensions, Listen};
 use super::encryption::Encryption;
 use super::listen::{Listener, listen, serve_rest};
 use super::metrics::Exporter;
+use super::pod::{self, JoinAdvice};
 use super::settings::{scrub_settings, service_settings};
 use super::traces::TraceExport;
 use super::warnings::{warn_of_ignored, warn_of_keys, warn_of_other_data, warn_of_risks};
@@ -111,14 +112,20 @@ async fn serve(
 
     // REST answers health checks from here on, so that an orchestrator sees a live process during the recovery.
     let (stop, stopped) = watch::channel(false);
-    let router = Arc::new(ArcSwap::from_pointee(starting(waiting)));
+    let pod = pod::from_environment();
+    let advice = pod.as_ref().and_then(|_| JoinAdvice::new(&config.cluster));
+    if let Some(advice) = advice.clone() {
+        task::spawn(advice.log_later(waiting.clone()));
+    }
+    let router = Arc::new(ArcSwap::from_pointee(starting(waiting, advice)));
     let rest = task::spawn_on(serve_rest(rest, router.clone(), until(stopped.clone())), clients);
     let opening = async {
         let settings = service_settings(&config, &memory, models::load(&config).await?);
         let storage = &extensions.storage;
         let index_bytes =
             storage.auto_index_mb.map_or(settings.node.block_cache_bytes as u64, |mib| u64::from(mib) << 20);
-        let service = Service::start(settings, cluster).await?;
+        let options = StartOptions { cluster, pod, collection_defaults: storage.collection_defaults() };
+        let service = Service::start(settings, options).await?;
         service.allow_automatic_indexes(index_bytes, storage.auto_index_min_points);
         Ok::<_, Failure>(service)
     };
@@ -254,8 +261,15 @@ fn cluster_settings(
 }
 
 /// What REST answers during the recovery.
-fn starting(waiting: watch::Receiver<String>) -> Router {
-    let not_ready = async move || (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {}", *waiting.borrow()));
+fn starting(waiting: watch::Receiver<String>, advice: Option<JoinAdvice>) -> Router {
+    let not_ready = async move || {
+        let reason = waiting.borrow().clone();
+        let text = match advice.as_ref().and_then(|advice| advice.given(&reason)) {
+            Some(advice) => format!("not ready: {reason}; {advice}"),
+            None => format!("not ready: {reason}"),
+        };
+        (StatusCode::SERVICE_UNAVAILABLE, text)
+    };
     Router::new()
         .route("/healthz", get("healthz check passed"))
         .route("/livez", get("healthz check passed"))

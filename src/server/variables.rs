@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::config::{nearest, variable};
 
-/// What scripts, tests and examples of this project read, after `QUIVER_`.
-const OF_SCRIPTS: [&str; 12] = [
+/// What the chart, scripts, tests and examples of this project use, after `QUIVER_`.
+const OF_SCRIPTS: [&str; 17] = [
     "BINARY",
     "CACHE",
     "CLUSTER_RESULTS",
@@ -13,7 +13,12 @@ const OF_SCRIPTS: [&str; 12] = [
     "CONSOLE",
     "DATA",
     "HELM",
+    "KUBECONFIG",
+    "LOAD_IMAGE",
     "NEEDS_GPU",
+    "POD_IP",
+    "POD_MACHINE",
+    "POD_NAMESPACE",
     "RELEASED_BINARY",
     "SIMULATION_SEED",
     "TEST_CLOCK",

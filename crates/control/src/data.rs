@@ -82,6 +82,20 @@ pub async fn open(settings: &NodeSettings, cluster: Option<&ClusterSettings>) ->
     Ok((lock, logs, points))
 }
 
+/// Sets the data of the removed node `number` aside, and opens empty databases.
+pub(crate) async fn start_over(
+    (lock, logs, points): Databases,
+    number: NodeId,
+    (settings, cluster): (&NodeSettings, &ClusterSettings),
+) -> Result<Databases, OpenError> {
+    drop((logs, points));
+    let folder = &settings.storage_path;
+    tracing::info!(node = number, "the storage path has the data of a node that was drained and removed");
+    set_aside(folder, number).map_err(|source| OpenError::Folder { path: folder.clone(), source })?;
+    drop(lock);
+    open(settings, Some(cluster)).await
+}
+
 /// `renews`: frees the points of tables that are damaged.
 async fn open_databases(
     folder: PathBuf,
@@ -173,7 +187,7 @@ fn set_aside(folder: &Path, number: NodeId) -> io::Result<()> {
         }
     }
     File::open(folder)?.sync_all()?;
-    tracing::warn!(folder = %aside.display(), "set damaged data aside; this node joins the cluster as a new one");
+    tracing::warn!(folder = %aside.display(), "set the old data aside; this node joins the cluster as a new one");
     if free_bytes(folder)? < bytes_in(&aside)? {
         tracing::warn!("the disk has no room for damaged data beside new ones; deleting the damaged ones");
         remove(&aside);
@@ -204,7 +218,7 @@ fn set_aside_folders(folder: &Path) -> Vec<(NodeId, PathBuf)> {
 
 fn remove(aside: &Path) {
     match fs::remove_dir_all(aside) {
-        Ok(()) => tracing::info!(folder = %aside.display(), "deleted damaged data that were set aside"),
+        Ok(()) => tracing::info!(folder = %aside.display(), "deleted the old data that was set aside"),
         Err(error) => {
             tracing::warn!(%error, folder = %aside.display(), "cannot delete damaged data; delete the folder by hand");
         }
@@ -273,11 +287,16 @@ impl ControlPlane {
     /// - Damage was found, and the next start can replace the data from other nodes. Otherwise the node keeps running, leads
     ///   nothing that others can lead, and calls that read damaged data fail.
     /// - The `meta` group has stopped, and not because of damage. Groups of shards are restarted without that.
+    /// - This pod has the volume of a removed node (`removal`).
     pub async fn wait_for_failure(&self) -> OpenError {
         let damage = &self.damage;
         let mut reported_at: Option<Instant> = None;
         loop {
             tokio::time::sleep(DAMAGE_CHECK_INTERVAL).await;
+            if self.should_restart_as_new_node() {
+                let why = "it was drained and removed, and joins as a new node at its next start".to_owned();
+                return OpenError::NotAdmitted { why };
+            }
             if let Some(failure) = self.node.sync_failure() {
                 return OpenError::Storage(failure);
             }

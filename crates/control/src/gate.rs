@@ -11,7 +11,8 @@ use crate::Error;
 #[derive(Default)]
 struct Count {
     inside: usize,
-    is_closed: bool,
+    /// What further calls fail with, once the gate is closed.
+    refusal: Option<Error>,
 }
 
 /// Open until [`Gate::close`].
@@ -29,28 +30,30 @@ impl Gate {
     /// Enters, unless the gate is closed.
     pub fn enter(self: &Arc<Gate>) -> Result<CallGuard, Error> {
         let mut count = self.count.lock();
-        if count.is_closed {
-            return Err(Error::stopping());
+        if let Some(refusal) = &count.refusal {
+            return Err(refusal.clone());
         }
         count.inside += 1;
         Ok(CallGuard(Arc::clone(self)))
     }
 
     pub fn is_open(&self) -> bool {
-        !self.count.lock().is_closed
+        self.count.lock().refusal.is_none()
     }
 
     /// Fails once the gate is closed.
     pub fn check(&self) -> Result<(), Error> {
-        match self.is_open() {
-            true => Ok(()),
-            false => Err(Error::stopping()),
-        }
+        self.count.lock().refusal.clone().map_or(Ok(()), Err)
+    }
+
+    /// Closes the gate for this reason, although the process goes on.
+    pub(crate) fn reject(&self, why: &str) {
+        self.count.lock().refusal = Some(Error::Unavailable { why: why.to_owned() });
     }
 
     /// Refuses new calls and waits until those under way have ended, or until `deadline`. Returns how many still run.
     pub async fn close(&self, deadline: Instant) -> usize {
-        self.count.lock().is_closed = true;
+        self.count.lock().refusal = Some(Error::stopping());
         loop {
             let left = self.left.notified();
             tokio::pin!(left);

@@ -11,8 +11,8 @@ use quiver_raft::Group;
 use quiver_runtime::task;
 use quiver_storage::free_bytes;
 
-use crate::ControlPlane;
 use crate::leader_tasks::incoming_replicas;
+use crate::{ControlPlane, removal};
 
 /// How often a starting node checks whether its replicas have caught up, and after how long without progress it becomes ready
 /// without those that have no quorum.
@@ -25,6 +25,9 @@ impl ControlPlane {
     /// Why this node is not ready, if it is not. It is ready once its replicas have caught up, while it has contact to a quorum
     /// of the `meta` group, and until a shutdown begins.
     pub fn not_ready_reason(&self) -> Option<&'static str> {
+        if self.is_removed.load(Ordering::Acquire) {
+            return Some(removal::NOT_READY);
+        }
         if !self.gate.is_open() {
             return Some("it is stopping");
         }
@@ -95,7 +98,10 @@ impl ControlPlane {
 
     /// Sets the gauges of this node's health, and of replicas that are missing now.
     pub async fn publish_health(&self) {
-        let answering = self.nodes_that_answer().await;
+        let (answering, machines) = futures::join!(self.nodes_that_answer(), self.machines());
+        if let Some(own) = self.machine() {
+            gauge!("quiver_nodes_on_machine").set(machines.values().filter(|machine| *machine == own).count() as f64);
+        }
         let (table, state) = (self.shards.table(), self.meta.state());
         let layout = state.layout();
         let is_there = |id: &&u64| **id == self.node_id || answering.contains(id);

@@ -27,6 +27,7 @@ use crate::health::has_quorum;
 use crate::meta::propose_meta;
 use crate::missing_room::{MissingRoom, WaitingReplica, waiting_elsewhere, waiting_replicas};
 use crate::peer_requests::that_answer;
+use crate::removal::{RecentNodes, is_drained};
 use crate::shards::{RunningShard, Shards};
 
 /// Voters of the `meta` group; the other nodes are learners.
@@ -71,6 +72,7 @@ pub(crate) struct LeaderTasks {
     pub(crate) unsettled: Mutex<BTreeSet<ShardId>>,
     /// Whether other nodes have room to lead, and when they were asked.
     pub(crate) room_to_lead: Mutex<BTreeMap<NodeId, (bool, Instant)>>,
+    pub(crate) recent_nodes: Mutex<RecentNodes>,
 }
 
 /// What the leader of the `meta` group remembers between two checks.
@@ -124,6 +126,7 @@ impl LeaderTasks {
     /// The work of the groups that this node leads.
     fn jobs(&self) -> Vec<(Job, BoxFuture<'_, Job>)> {
         let mut jobs: Vec<(Job, BoxFuture<'_, Job>)> = Vec::new();
+        self.recent_nodes.lock().note(self.meta.state().layout());
         if self.meta_group.status().is_leader {
             jobs.push((Job::MetaGroup, Box::pin(self.step_meta_group())));
             jobs.push((Job::Plan, Box::pin(self.plan())));
@@ -179,9 +182,13 @@ impl LeaderTasks {
     }
 
     async fn step_meta_group(&self) -> Job {
-        let (state, voters) = (self.meta.state(), self.meta_group.members().voters);
-        let (wanted, voters_max) = meta_members(state.layout(), self.id, |id| voters.contains_key(&id));
-        if !self.leave_full_disk(&self.meta_group, &wanted).await {
+        let (state, members) = (self.meta.state(), self.meta_group.members());
+        let has_vote = |id| members.voters.contains_key(&id);
+        let is_alive = |id| id == self.id || members.heard.get(&id).is_some_and(|ago| *ago < ALIVE_WITHIN);
+        let (mut wanted, voters_max) = meta_members(state.layout(), self.id, has_vote, is_alive);
+        let voters_max = voters_max.min(wanted.len());
+        wanted.extend(self.recent_nodes.lock().removed(state.layout()));
+        if !self.leave_full_disk(&self.meta_group, &wanted[..voters_max]).await {
             self.step(&self.meta_group, &wanted, voters_max).await;
         }
         Job::MetaGroup
@@ -494,17 +501,29 @@ fn shard_members(
 /// The wanted members of the `meta` group, and how many should have a vote: the first ones.
 ///
 /// The vote of a node that is away counts against those that are there. Beside an even number of these, one does no harm, and
-/// helps if the node comes back.
-fn meta_members(layout: &Layout, leader: NodeId, has_vote: impl Fn(NodeId) -> bool) -> (Vec<NodeId>, usize) {
+/// helps if the node comes back. A drained node is about to stop, so it is treated alike. It keeps its vote only while a node that
+/// stays does not respond, and never gets one back in that way.
+fn meta_members(
+    layout: &Layout,
+    leader: NodeId,
+    has_vote: impl Fn(NodeId) -> bool,
+    is_alive: impl Fn(NodeId) -> bool,
+) -> (Vec<NodeId>, usize) {
     let members = layout.nodes().iter().filter(|(_, node)| node.site.state != NodeState::Lost);
+    let up = || members.clone().filter(|(_, node)| node.site.state == NodeState::Up).map(|(id, _)| *id);
+    let (is_any_up, are_all_alive) = (up().next().is_some(), up().all(is_alive));
     // The present leader stays, and so do voters.
     let rank = |(id, node): (&NodeId, &ClusterNode)| {
         let is_away = *id != leader && node.site.state.is_away();
-        (is_away, *id != leader, !has_vote(*id), layout.must_not_lead(*id), *id)
+        let is_leaving = is_any_up
+            && node.site.state == NodeState::Draining
+            && is_drained(layout, *id)
+            && (are_all_alive || !has_vote(*id));
+        (is_away || is_leaving, is_away, *id != leader, !has_vote(*id), layout.must_not_lead(*id), *id)
     };
-    let mut ranked: Vec<_> = members.map(rank).collect();
+    let mut ranked: Vec<_> = members.clone().map(rank).collect();
     ranked.sort_unstable();
-    let there = ranked.iter().filter(|(is_away, ..)| !is_away).count();
+    let there = ranked.iter().filter(|(is_absent, ..)| !is_absent).count();
     (ranked.into_iter().map(|(.., id)| id).collect(), META_VOTERS_MAX.min(there | 1))
 }
 

@@ -592,6 +592,24 @@ fn replicas_that_their_leaders_cannot_write_out_stay_and_hold_up_no_others() {
 }
 
 #[test]
+fn drained_nodes_give_up_their_votes_in_the_meta_group_while_the_others_respond() {
+    let mut cluster = SimulatedCluster::new(1);
+    while cluster.state.layout().nodes().len() < 5 {
+        cluster.join(None);
+    }
+    for id in [1, 2] {
+        assert!(cluster.change_layout(LayoutCommand::SetState { id, from: Up, state: Draining }));
+    }
+    let voters = |present: &[NodeId], silent: NodeId| {
+        let (wanted, count) = meta_members(cluster.state.layout(), 1, |id| present.contains(&id), |id| id != silent);
+        wanted[..count].to_vec()
+    };
+    assert_eq!(voters(&[1, 2, 3, 4, 5], 0), [3, 4, 5]);
+    assert_eq!(voters(&[1, 2, 3, 4, 5], 3), [1, 2, 3, 4, 5]);
+    assert_eq!(voters(&[3, 4, 5], 3), [3, 4, 5]);
+}
+
+#[test]
 fn votes_in_the_meta_group_move_off_nodes_that_are_away() {
     let mut cluster = SimulatedCluster::new(1);
     (0..4).for_each(|_| cluster.join(None));
@@ -604,7 +622,7 @@ fn votes_in_the_meta_group_move_off_nodes_that_are_away() {
         next_voters: None,
     };
     let next = |cluster: &SimulatedCluster, group: &GroupView| {
-        let (wanted, voters_max) = meta_members(cluster.state.layout(), 1, |id| group.voters.contains(&id));
+        let (wanted, voters_max) = meta_members(cluster.state.layout(), 1, |id| group.voters.contains(&id), |_| true);
         next_step(group, &wanted, voters_max)
     };
     let lose = |cluster: &mut SimulatedCluster, id| {
@@ -739,6 +757,7 @@ async fn leader_tasks(node: &Node, points: &Path) -> LeaderTasks {
         checked: Mutex::default(),
         unsettled: Mutex::default(),
         room_to_lead: Mutex::default(),
+        recent_nodes: Mutex::default(),
     }
 }
 

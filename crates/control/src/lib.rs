@@ -3,7 +3,8 @@
 //! Reading order:
 //!
 //! - how a node starts: `settings`, `data` (the databases, and what happens if they are damaged), `replacement` (what others do
-//!   then), `known_nodes`, `identity`, `address`, `membership` (how it joins) and `moved_nodes` (how it finds the others);
+//!   then), `known_nodes`, `identity`, `address`, `membership` (how it joins) and `moved_nodes` (how it finds the others),
+//!   `pod` (on Kubernetes), `removal` (how it leaves);
 //! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
 //! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `removed_shards`, `background` (builds their
@@ -43,7 +44,9 @@ mod missing_room;
 mod moved_nodes;
 mod opening;
 mod peer_requests;
+mod pod;
 mod reclaim;
+mod removal;
 mod removed_shards;
 mod replacement;
 mod resharding;
@@ -65,6 +68,7 @@ pub use listener::PeerListener;
 pub use mean_time::MeanTime;
 pub use missing_room::waiting_replicas;
 pub use peer_requests::{MembersReport, PeerRequest, ReadKind, ask, decode, encode};
+pub use pod::Pod;
 pub use route::{ALL_LOST, RemoteShard, ShardRoute, holders, slot_range};
 pub use settings::{ClusterSettings, NodeSettings, OpenError, RecallSettings};
 pub use shard_settings::{unquantized_reason, vector_settings};
@@ -77,12 +81,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use parking_lot::{Mutex, RwLock};
 use quiver_cluster::{META_GROUP, Meta, NodeId};
 use quiver_core::memory::Memory;
 use quiver_model::ShardId;
 use quiver_peer::{PeerClients, RequestHandler};
 use quiver_raft::{self as raft, Group, LeaderHint, Node};
+use quiver_runtime::task;
 use quiver_storage::{LogDb, PointDb};
 
 use background::{Background, Upkeep};
@@ -160,6 +166,8 @@ pub struct ControlPlane {
     disk_reserve_bytes: u64,
     /// This node's replicas have caught up once since the start.
     caught_up: AtomicBool,
+    is_removed: AtomicBool,
+    pod: Option<Pod>,
     damage: Arc<Damage>,
     /// Dropped last: the databases are closed by then.
     _lock: FolderLock,
@@ -172,24 +180,36 @@ impl ControlPlane {
     pub async fn open(
         settings: NodeSettings,
         cluster: Option<ClusterSettings>,
+        pod: Option<Pod>,
         requests: Arc<dyn RequestHandler>,
         has_archive: bool,
     ) -> Result<Arc<ControlPlane>, OpenError> {
         let cluster = cluster.map(|cluster| known_nodes::complete(cluster, &settings.storage_path));
-        let databases = data::open(&settings, cluster.as_ref()).await?;
+        let in_pod = pod.as_ref().zip(cluster.as_ref());
+        if let Some((pod, cluster)) = in_pod {
+            let (own, others) = (cluster.address.clone(), cluster.others().cloned().collect());
+            task::spawn(quiver_peer::announce(own, pod.ip, others, cluster.credentials(String::new())));
+        }
+        let mut databases = data::open(&settings, cluster.as_ref()).await?;
+        if let Some((_, cluster)) = in_pod
+            && let Some(removed) = removal::drained_and_removed(&databases, cluster).await
+        {
+            databases = data::start_over(databases, removed, (&settings, cluster)).await?;
+        }
         let (_, logs, points) = &databases;
         let damage = Arc::new(Damage::watch(&settings.storage_path, (logs, points), cluster.as_ref()));
         let points = points.clone();
         let archive_log_bytes = if has_archive { ARCHIVE_LOG_BYTES } else { 0 };
         let queue_bytes_max = settings.memory.part(QUEUE_MEMORY_PARTS, COMMAND_BYTES_MAX);
         let settings = (settings, raft::Settings { queue_bytes_max, archive_log_bytes, ..GROUP_SETTINGS });
-        let opened = ControlPlane::open_in(settings, cluster, databases, requests, Arc::clone(&damage)).await;
+        let opened = ControlPlane::open_in(settings, cluster, pod, databases, requests, Arc::clone(&damage)).await;
         opened.map_err(|error| damage.cause_of(error, &points))
     }
 
     async fn open_in(
         (settings, group_settings): (NodeSettings, raft::Settings),
         cluster: Option<ClusterSettings>,
+        pod: Option<Pod>,
         (lock, logs, points): Databases,
         requests: Arc<dyn RequestHandler>,
         damage: Arc<Damage>,
@@ -285,6 +305,8 @@ impl ControlPlane {
             tail_vectors_max: settings.tail_vectors_max,
             disk_reserve_bytes: settings.disk_reserve_bytes,
             caught_up: AtomicBool::new(!is_of_cluster),
+            is_removed: AtomicBool::new(false),
+            pod,
             damage,
             _lock: lock,
         }))
@@ -303,6 +325,7 @@ impl ControlPlane {
             self.membership.spawn(Arc::clone(&self.meta_lease).keep(self.meta_group.clone()));
             self.spawn_readiness_check();
             self.spawn_lost_voter_check();
+            self.spawn_removal_check();
             self.spawn_set_aside_cleanup();
         } else {
             self.spawn_closing();
@@ -310,13 +333,15 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Refuses new calls, waits for those under way, and hands over what this node leads.
+    /// Refuses new calls, waits for those under way, hands over what this node leads, and lets its read leases end.
     pub async fn drain(&self) {
         let calls = self.gate.close(Instant::now() + DRAIN_MAX).await;
         if calls > 0 {
             tracing::warn!(calls, "shutting down before all calls have ended: they fail");
         }
         self.transfer_leadership().await;
+        let table = self.shards.table();
+        join_all(table.running.values().map(|shard| shard.group.wait_for_end_of_lease())).await;
         self.membership.stop().await;
     }
 

@@ -24,6 +24,7 @@ use crate::identity::ClusterIdentity;
 use crate::leader_tasks::{LeaderTasks, group_view};
 use crate::meta::{answers, propose_meta};
 use crate::moved_nodes::MovedNodes;
+use crate::removal::is_removed;
 use crate::shards::Shards;
 use crate::topology::TopologyHandle;
 use crate::{ClusterSettings, ControlPlane, Error, OpenError};
@@ -161,6 +162,7 @@ impl Membership {
             checked: Mutex::default(),
             unsettled: Mutex::default(),
             room_to_lead: Mutex::default(),
+            recent_nodes: Mutex::default(),
         });
         self.spawn(leading.run());
     }
@@ -237,11 +239,8 @@ impl Membership {
     /// at its address.
     async fn register_through_others(&self) -> Result<(), Error> {
         let mut outcome = Err(Error::Unavailable { why: "no other node of the cluster answers".to_owned() });
-        let Some(ClusterIdentity { credentials, address_book, .. }) = &self.identity else { return outcome };
-        let mut others = addresses(&self.meta);
-        others.extend(address_book.moved());
-        others.remove(&self.id);
-        for other in others.into_values() {
+        let Some((others, credentials)) = self.others() else { return outcome };
+        for other in others {
             match peer::cluster_of(&other, credentials.clone()).await {
                 Ok(Some(cluster)) if cluster == credentials.cluster => {}
                 // It belongs to another cluster by now.
@@ -263,6 +262,15 @@ impl Membership {
             }
         }
         outcome
+    }
+
+    /// Returns the addresses of the other nodes, and the credentials for them.
+    pub(crate) fn others(&self) -> Option<(Vec<String>, Credentials)> {
+        let ClusterIdentity { credentials, address_book, .. } = self.identity.as_ref()?;
+        let mut others = addresses(&self.meta);
+        others.extend(address_book.moved());
+        others.remove(&self.id);
+        Some((others.into_values().collect(), credentials.clone()))
     }
 
     /// For calls to other nodes; `None` without a cluster.
@@ -381,6 +389,10 @@ impl JoinHandler for MetaJoinHandler {
     fn own(&self) -> Option<(u64, String)> {
         Some(self.own.clone())
     }
+
+    fn has_removed(&self, node: NodeId) -> bool {
+        is_removed(self.meta.state().layout(), node)
+    }
 }
 
 fn addresses(meta: &Meta) -> BTreeMap<u64, String> {
@@ -391,12 +403,14 @@ fn addresses(meta: &Meta) -> BTreeMap<u64, String> {
 
 /// Keeps the address book in line with the `meta` state.
 async fn update_address_book(meta: Arc<Meta>, address_book: Arc<AddressBook>) {
-    let mut changes = meta.changes();
+    let (mut changes, mut known) = (meta.changes(), BTreeMap::new());
     loop {
-        let addresses = addresses(&meta);
+        // A removed node is sent the log for a while longer, and its group may not have its address.
+        known.retain(|id, _| is_removed(meta.state().layout(), *id));
+        known.extend(addresses(&meta));
         // A node that has just joined keeps the addresses it was given until it has the state.
-        if !addresses.is_empty() {
-            address_book.set(addresses);
+        if !known.is_empty() {
+            address_book.set(known.clone());
         }
         if changes.changed().await.is_err() {
             return;

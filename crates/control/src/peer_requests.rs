@@ -77,6 +77,8 @@ pub enum PeerRequest {
     HasGraphs { shards: Vec<ShardId> },
     /// Answered once the replica has applied all acknowledged writes and taken this part. Earlier versions refuse this.
     Graph { shard: ShardId, meta_index: u64, part: GraphPart },
+    /// The machine that the node runs on, if it knows that. Earlier versions refuse this.
+    Machine,
 }
 
 /// Copies a `Vec<u8>` at once. By default, serde handles each byte separately.

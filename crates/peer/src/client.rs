@@ -352,8 +352,14 @@ pub async fn member_at(address: &str, credentials: Credentials) -> Option<(u64, 
     if reply.cluster == cluster { reply.own.zip(reply.own_address) } else { None }
 }
 
+/// Returns whether the node at `address` says that `node` was removed from its cluster.
+pub async fn has_removed(address: &str, credentials: Credentials, node: u64) -> bool {
+    let Ok(mut gate) = gate(address, &credentials) else { return false };
+    gate.who(pb::WhoRequest { address: None, node: Some(node) }).await.is_ok_and(|reply| reply.get_ref().is_removed)
+}
+
 async fn who(address: &str, credentials: Credentials, own: Option<String>) -> Result<pb::WhoReply, JoinError> {
-    let reply = gate(address, &credentials)?.who(pb::WhoRequest { address: own }).await;
+    let reply = gate(address, &credentials)?.who(pb::WhoRequest { address: own, node: None }).await;
     from_gate(address, &credentials, reply).await
 }
 
@@ -376,7 +382,7 @@ pub async fn check_replaceable(
     Ok(from_gate(address, &credentials, reply).await.map_err(refused)?.node)
 }
 
-fn gate(
+pub(crate) fn gate(
     address: &str,
     credentials: &Credentials,
 ) -> Result<GateClient<InterceptedService<Channel, CredentialsInterceptor>>, JoinError> {

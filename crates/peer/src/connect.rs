@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures::future::select_ok;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioIo;
 use quiver_tls::{
@@ -15,6 +16,8 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::transport::Uri;
 use tower::{BoxError, ServiceExt};
+
+use crate::locations;
 
 /// Timeout for establishing a TCP connection.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -63,10 +66,7 @@ pub fn accept(stream: TcpStream, tls: Option<&PeerTls>) -> Accepted {
 
 /// Opens a connection to another node.
 pub(crate) async fn connect(uri: Uri, tls: Option<PeerTls>) -> Result<TokioIo<TcpOrTls>, BoxError> {
-    let mut tcp = HttpConnector::new();
-    tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(CONNECT_MAX));
-    let stream = tcp.clone().oneshot(uri.clone()).await?.into_inner();
+    let stream = connect_tcp(&uri).await?;
     let Some(tls) = tls else { return Ok(TokioIo::new(TcpOrTls::Left(stream))) };
     let encrypting = tls.connector.connect(uri.host().unwrap_or_default(), stream);
     match timeout(HANDSHAKE_MAX, encrypting).await? {
@@ -74,11 +74,22 @@ pub(crate) async fn connect(uri: Uri, tls: Option<PeerTls>) -> Result<TokioIo<Tc
         // A wrong certificate is to be found now, not in the second round.
         Err(error) if tls.allows_plain && !is_wrong_certificate(&error) => {
             tracing::info!(%uri, %error, "connecting to another node without encryption");
-            Ok(TokioIo::new(TcpOrTls::Left(tcp.oneshot(uri).await?.into_inner())))
+            Ok(TokioIo::new(TcpOrTls::Left(connect_tcp(&uri).await?)))
         }
         Err(error) if is_not_encrypted(&error) => Err(NOT_ENCRYPTED.into()),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Connects to the host name, or to the IP address that the node has announced, whichever accepts first.
+async fn connect_tcp(uri: &Uri) -> Result<TcpStream, BoxError> {
+    let mut tcp = HttpConnector::new();
+    tcp.set_nodelay(true);
+    tcp.set_connect_timeout(Some(CONNECT_MAX));
+    let announced = uri.authority().and_then(|address| locations::announced(address.as_str()));
+    let announced = announced.and_then(|socket| format!("http://{socket}").parse().ok());
+    let attempts = announced.into_iter().chain([uri.clone()]).map(|uri| Box::pin(tcp.clone().oneshot(uri)));
+    Ok(select_ok(attempts).await?.0.into_inner())
 }
 
 /// Whether the node at `address` insists on encryption. The failure of a call does not tell reliably: the connection may be reset

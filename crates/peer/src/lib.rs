@@ -1,7 +1,8 @@
 //! The network between the nodes of a cluster: gRPC on a port of its own.
 //!
 //! Reading order: `pb` (generated from `proto/peer.proto`), `connect` (encryption), `client` ([`PeerClients`], a
-//! [`quiver_raft::Transport`]), `exchange` (a stream for small reads), `transfer` (sending and receiving snapshots), `server`.
+//! [`quiver_raft::Transport`]), `exchange` (a stream for small reads), `transfer` (sending and receiving snapshots), `server`,
+//! `locations` (IP addresses that DNS does not have yet).
 //!
 //! Invariants:
 //! - Heartbeats, log entries and snapshots use separate connections, so that small messages do not queue behind large
@@ -17,6 +18,7 @@
 mod connect;
 mod client;
 mod exchange;
+mod locations;
 mod server;
 #[cfg(test)]
 mod tests;
@@ -24,9 +26,10 @@ mod transfer;
 
 pub use client::{
     AddressBook, JoinError, NotReplaceableError, PeerClients, PeerSettings, check_replaceable, cluster_before_founding,
-    cluster_of, join, member_at,
+    cluster_of, has_removed, join, member_at,
 };
 pub use connect::{PeerTls, accept};
+pub use locations::announce;
 pub use server::{
     AnswerStream, JoinHandler, JoinRequest, JoinResponse, PeerServeError, RequestHandler, refuse, serve, serve_waiting,
 };

@@ -32,7 +32,9 @@ use crate::pb::answer::Outcome;
 use crate::pb::gate_server::{Gate, GateServer};
 use crate::pb::peer_server::{Peer, PeerServer};
 use crate::transfer::Inbox;
-use crate::{ANSWER_BYTES_MAX, CLUSTER_HEADER, Credentials, KEY_HEADER, REQUEST_BYTES_MAX, exchange, kind_from_pb, pb};
+use crate::{
+    ANSWER_BYTES_MAX, CLUSTER_HEADER, Credentials, KEY_HEADER, REQUEST_BYTES_MAX, exchange, kind_from_pb, locations, pb,
+};
 
 /// As in the client.
 const WINDOW_BYTES: u32 = 8 << 20;
@@ -66,6 +68,12 @@ pub trait JoinHandler: Send + Sync + 'static {
     /// This node's id, and the address where others reach it. `None`: it is waiting to join a cluster.
     fn own(&self) -> Option<(u64, String)> {
         None
+    }
+
+    /// Returns whether the cluster has removed this node.
+    #[doc(hidden)]
+    fn has_removed(&self, _node: u64) -> bool {
+        false
     }
 
     /// Whether this node is about to found a cluster, and goes before the one at `address`, which is, too.
@@ -263,11 +271,17 @@ impl Gate for GateRpc {
     }
 
     async fn who(&self, request: Request<pb::WhoRequest>) -> Result<Response<pb::WhoReply>, Status> {
-        let (handler, address) = (&self.join_handler, request.into_inner().address);
+        let (handler, pb::WhoRequest { address, node }) = (&self.join_handler, request.into_inner());
+        let is_removed = node.is_some_and(|node| handler.has_removed(node));
         let node = address.as_deref().and_then(|address| handler.node_at(address));
         let founds = address.as_deref().is_some_and(|address| handler.founds_before(address));
         let (own, own_address) = handler.own().unzip();
-        Ok(Response::new(pb::WhoReply { cluster: handler.cluster(), node, founds, own, own_address }))
+        Ok(Response::new(pb::WhoReply { cluster: handler.cluster(), node, founds, own, own_address, is_removed }))
+    }
+
+    async fn locate(&self, request: Request<pb::Locations>) -> Result<Response<pb::Locations>, Status> {
+        locations::learn(request.into_inner());
+        Ok(Response::new(locations::known()))
     }
 }
 

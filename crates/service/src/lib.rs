@@ -3,6 +3,7 @@
 //!
 //! This crate also has the tests that need a whole node or a cluster, whichever of these parts they are about.
 
+mod collection_defaults;
 mod facade;
 mod figures;
 mod peer_requests;
@@ -13,8 +14,9 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+pub use collection_defaults::CollectionDefaults;
 pub use figures::{CollectionStats, LocalStats};
-pub use service::Service;
+pub use service::{Service, StartOptions};
 pub use settings::ServiceSettings;
 
 pub use quiver_admin::{
@@ -30,7 +32,9 @@ pub use quiver_backup::{
     SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
 pub use quiver_cluster::NodeState;
-pub use quiver_control::{ClusterSettings, GpuReport, NodeSettings, OpenError, Overload, PeerListener, RecallSettings};
+pub use quiver_control::{
+    ClusterSettings, GpuReport, NodeSettings, OpenError, Overload, PeerListener, Pod, RecallSettings,
+};
 pub use quiver_engine::{
     Bucket, CallPlan, CallTrace, Caller, CollectionMode, CollectionRights, Consistency, CountRequest, Counted, Error,
     FieldStats, Forbidden, FormulaError, Gap, HitsAndTotal, Identity, Need, Outline, PartPlan, RateExceeded,

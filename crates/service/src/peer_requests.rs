@@ -62,6 +62,7 @@ impl Parts {
             PeerRequest::IsAfterFirstVersion => Ok(Vec::new()),
             PeerRequest::HasGraphs { shards } => Ok(encode(&self.snapshots.has_graphs(&shards))),
             PeerRequest::DataFormat => Ok(encode(&DATA_FORMAT)),
+            PeerRequest::Machine => Ok(encode(&self.engine.control.machine())),
             PeerRequest::Clock => Ok(encode(&own_time())),
             PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),
             PeerRequest::CatchUp { meta_index } => {

@@ -1,17 +1,22 @@
 //! Opens and shuts down the parts of a node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use futures::future::BoxFuture;
 use quiver_admin::Admin;
 use quiver_backup::snapshots::SnapshotStore;
 use quiver_backup::{Backups, Scrubber, Snapshots};
+use quiver_cluster::NodeId;
 use quiver_control::{ControlPlane, DRAIN_MAX};
 use quiver_engine::Engine;
 use quiver_engine::pool::SearchPool;
 
 use crate::peer_requests::PeerRequestHandler;
-use crate::{Caller, ClusterSettings, Error, GpuReport, OpenError, ScrubSettings, ServiceSettings};
+use crate::{
+    Caller, ClusterSettings, CollectionDefaults, Error, GpuReport, OpenError, Pod, ScrubSettings, ServiceSettings,
+};
 
 /// The database, as one caller may use it. It is cheap to clone.
 #[derive(Clone)]
@@ -30,6 +35,18 @@ pub(crate) struct Parts {
     pub(crate) backups: Arc<Backups>,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) engine: Engine,
+    collection_defaults: CollectionDefaults,
+}
+
+/// What [`Service::start`] takes besides the released settings, which cannot get new fields.
+#[derive(Debug, Default)]
+pub struct StartOptions {
+    /// The node's cluster, if it belongs to one.
+    pub cluster: Option<ClusterSettings>,
+    /// The node's pod, if the Helm chart has started it.
+    pub pod: Option<Pod>,
+    /// The defaults of collections that are created through the REST and gRPC APIs.
+    pub collection_defaults: CollectionDefaults,
 }
 
 impl Service {
@@ -45,7 +62,7 @@ impl Service {
     }
 
     async fn open_in(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
-        let service = Service::start(settings, cluster).await?;
+        let service = Service::start(settings, StartOptions { cluster, ..StartOptions::default() }).await?;
         service.wait_until_open().await;
         Ok(service)
     }
@@ -53,11 +70,13 @@ impl Service {
     /// Like [`Service::open`] or [`Service::open_in_cluster`], but returns while the shards are still opening. A request waits for
     /// those that it needs.
     #[doc(hidden)]
-    pub async fn start(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
+    pub async fn start(settings: ServiceSettings, options: StartOptions) -> Result<Service, OpenError> {
+        let StartOptions { cluster, pod, collection_defaults } = options;
         let disk_reserve_bytes = settings.node.disk_reserve_bytes;
         let peer_requests: Arc<PeerRequestHandler> = Arc::default();
         let has_archive = settings.backups.is_some();
-        let control = ControlPlane::open(settings.node, cluster, Arc::clone(&peer_requests) as _, has_archive).await?;
+        let control =
+            ControlPlane::open(settings.node, cluster, pod, Arc::clone(&peer_requests) as _, has_archive).await?;
         let (path, place, rules) = (settings.snapshots_path, settings.snapshots_place, settings.url_recovery);
         let store = SnapshotStore::open(path.clone(), place, rules, disk_reserve_bytes, control.node_id);
         let (threads, queue_max) = (settings.search_threads, settings.search_queue_max);
@@ -70,6 +89,7 @@ impl Service {
             scrubber: Arc::new(Scrubber::new(&snapshots)),
             snapshots,
             engine: engine.clone(),
+            collection_defaults,
         });
         peer_requests.open(&parts);
         engine.control.run().await?;
@@ -102,6 +122,18 @@ impl Service {
     #[doc(hidden)]
     pub fn allow_automatic_indexes(&self, bytes_max: u64, points_min: u64) {
         self.engine.control.automatic_indexes.set(bytes_max, points_min);
+    }
+
+    /// Returns the settings that a new collection gets if its request leaves them out.
+    #[doc(hidden)]
+    pub fn collection_defaults(&self) -> &CollectionDefaults {
+        &self.parts.collection_defaults
+    }
+
+    /// Returns the machines of the nodes that respond and know theirs.
+    #[doc(hidden)]
+    pub fn machines(&self) -> BoxFuture<'_, BTreeMap<NodeId, String>> {
+        Box::pin(self.engine.control.machines())
     }
 
     /// Reads and writes points with the rights of the caller.

@@ -4,6 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::collection_defaults::{Collection, HnswIndex, Optimizers};
+
 /// The settings that complete a [`Config`](super::Config).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -19,14 +21,22 @@ pub struct Extensions {
 #[non_exhaustive]
 pub struct StorageExtensions {
     /// The size in MiB of all automatic payload indexes of the node. 0 turns them off, and the default is the block cache's size.
-    #[serde(deserialize_with = "super::load::optional_number")]
     pub auto_index_mb: Option<u32>,
     /// A shard with fewer points builds no automatic payload index.
     pub auto_index_min_points: u64,
+    pub(super) collection: Collection,
+    pub(super) hnsw_index: HnswIndex,
+    pub(super) optimizers: Optimizers,
 }
 
 impl Default for StorageExtensions {
     fn default() -> StorageExtensions {
-        StorageExtensions { auto_index_mb: None, auto_index_min_points: 2_000 }
+        StorageExtensions {
+            auto_index_mb: None,
+            auto_index_min_points: 2_000,
+            collection: Collection::default(),
+            hnsw_index: HnswIndex::default(),
+            optimizers: Optimizers::default(),
+        }
     }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 
 use super::check::check;
 use super::flags::{Flags, flag_values};
-use super::names::{names_in, nearest, variable};
+use super::names::{nearest, variable};
 use super::{Config, Extensions};
 
 /// Prefix of environment variables that hold settings; a double underscore separates the levels.
@@ -58,7 +58,7 @@ pub fn load_extended(
         .merge(Settings { from: ENVIRONMENT.to_owned(), values: nested(environment) })
         .merge(Settings { from: "the command line".to_owned(), values: nested(flag_values(flags)) });
     let (config, extensions) = extract(&figment).map_err(|error| config_error(*error, &figment))?;
-    check(&config).map_err(|(key, why)| {
+    check(&config).and_then(|()| extensions.storage.check_collection_defaults()).map_err(|(key, why)| {
         let from = origin(&figment, key);
         ConfigError::Invalid { key: key.into(), from, why }
     })?;
@@ -73,18 +73,16 @@ pub(super) fn defaults() -> Figment {
 /// `Config` rejects unknown keys, so it is read without those of `Extensions`, which ignores them.
 fn extract(figment: &Figment) -> Result<(Config, Extensions), Box<figment::Error>> {
     let mut values = figment.find_value("")?;
-    for key in Value::serialize(Extensions::default())?.as_dict().map(names_in).unwrap_or_default() {
-        remove(&mut values, &key);
+    let extensions = Value::serialize(Extensions::default())?.into_dict().unwrap_or_default();
+    for (name, added) in extensions {
+        if let (Value::Dict(_, sections), Value::Dict(_, added)) = (&mut values, added)
+            && let Some(Value::Dict(_, section)) = sections.get_mut(&name)
+        {
+            section.retain(|key, _| !added.contains_key(key));
+        }
     }
-    Ok((values.deserialize()?, figment.extract()?))
-}
-
-fn remove(values: &mut Value, key: &str) {
-    let Value::Dict(_, section) = values else { return };
-    match key.split_once('.') {
-        Some((first, rest)) => section.get_mut(first).into_iter().for_each(|inner| remove(inner, rest)),
-        None => _ = section.remove(key),
-    }
+    // A setting without a default has no known type, so its environment variable is still text.
+    Ok((values.deserialize()?, figment.extract_lossy()?))
 }
 
 /// The settings in a file, which may have none.

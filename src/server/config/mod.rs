@@ -5,6 +5,7 @@
 //! - [`load()`] checks all ranges, so a loaded [`Config`] is valid.
 
 mod check;
+mod collection_defaults;
 mod extensions;
 mod flags;
 mod inference;

@@ -517,3 +517,21 @@ fn extensions_are_read_and_checked_like_other_settings() {
     );
     assert!(error("storage: {auto_indx_mb: 1}").ends_with("is `storage.auto_index_mb` meant?"));
 }
+
+#[test]
+fn collection_defaults_are_read_and_checked() {
+    let variables = [("COLLECTION__REPLICATION_FACTOR", "3"), ("HNSW_INDEX__ON_DISK", "true")];
+    let variables = variables.map(|(name, value)| (format!("QUIVER__STORAGE__{name}"), value.to_owned()));
+    let defaults = load_extended(&Flags::default(), variables).unwrap().1.storage.collection_defaults();
+    assert_eq!((defaults.replication_factor, defaults.hnsw.on_disk, defaults.hnsw.m), (Some(3), Some(true), None));
+    for (yaml, want) in [
+        ("collection: {replication_factor: 0}", "setting `storage.collection` in FILE is invalid"),
+        ("collection: {strict_mode: {max_query_limit: 0}}", "setting `storage.collection` in FILE is invalid"),
+        ("collection: {strict_mode: {max_limit: 1}}", "unknown setting `storage.collection.strict_mode.max_limit`"),
+        ("hnsw_index: {ef_construct: 1}", "setting `storage.hnsw_index` in FILE is invalid"),
+        ("hnsw_index: {m: many}", "setting `storage.hnsw_index.m` in FILE is invalid"),
+        ("optimizers: {indexing_treshold_kb: 1}", "unknown setting `storage.optimizers.indexing_treshold_kb`"),
+    ] {
+        check_error(&format!("storage: {{{yaml}}}"), "", want);
+    }
+}

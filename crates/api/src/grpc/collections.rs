@@ -69,8 +69,12 @@ impl Collections for CollectionsRpc {
             wire.init_from.take().map(|from| InitFrom { wait: from.wait != Some(false), collection: from.collection });
         let made = match in_body.or_else(|| headers::init_from(metadata.as_ref())) {
             None => {
+                let defaults = service.collection_defaults();
+                wire.shard_number = wire.shard_number.or(defaults.shard_number);
+                wire.replication_factor = wire.replication_factor.or(defaults.replication_factor);
+                wire.write_consistency_factor = wire.write_consistency_factor.or(defaults.write_consistency_factor);
                 let create = checked(|errors| config::create(errors, wire, call.times))?;
-                service.create_collection(create.name, create.config, create.deadline).await
+                service.create_collection(create.name, defaults.complete(create.config), create.deadline).await
             }
             Some(from) => {
                 let source = service.collection_config(&from.collection).await.map_err(failed)?;

@@ -52,7 +52,10 @@ pub(super) async fn create(BodyCall { call, mut body }: BodyCall<String, CreateC
     let in_body =
         body.init_from.take().map(|from| InitFrom { collection: from.collection, wait: from.wait != Some(false) });
     match in_body.or_else(|| headers::init_from(&call.headers)) {
-        None => call.service.create_collection(name, from_body(|errors| body.convert(errors))?, deadline).await?,
+        None => {
+            let config = from_body(|errors| body.convert_with_defaults(errors, call.service.collection_defaults()))?;
+            call.service.create_collection(name, config, deadline).await?;
+        }
         Some(from) => {
             let source = call.service.collection_config(&from.collection).await?;
             let config = from_body(|errors| body.convert_for(errors, Some(&source)))?;

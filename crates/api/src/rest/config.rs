@@ -8,7 +8,7 @@ use quiver_model::collection::{
     SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
 };
 use quiver_model::{Metric, Payload, VectorName};
-use quiver_service::{CollectionReport, CollectionStatus};
+use quiver_service::{CollectionDefaults, CollectionReport, CollectionStatus};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -121,6 +121,17 @@ struct NewSparse {
 impl CreateCollection {
     pub(super) fn convert(self, errors: &mut ValidationErrors) -> Checked<CollectionConfig> {
         self.convert_for(errors, None)
+    }
+
+    pub(super) fn convert_with_defaults(
+        mut self,
+        errors: &mut ValidationErrors,
+        defaults: &CollectionDefaults,
+    ) -> Checked<CollectionConfig> {
+        self.shard_number = self.shard_number.or(defaults.shard_number);
+        self.replication_factor = self.replication_factor.or(defaults.replication_factor);
+        self.write_consistency_factor = self.write_consistency_factor.or(defaults.write_consistency_factor);
+        self.convert(errors).map(|config| defaults.complete(config))
     }
 
     /// `source`: the settings of the collection that is copied, if one is.

@@ -68,6 +68,9 @@ struct Cluster {
 struct Node {
     uri: String,
     responsive: bool,
+    /// The Kubernetes node that it runs on. Only Quiver has this, and only in pods of its Helm chart.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    machine: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     details: Option<Details>,
 }
@@ -89,7 +92,8 @@ struct Details {
 pub(super) async fn cluster(call: Call<()>) -> Envelope<Telemetry> {
     let deadline = call.deadline()?;
     let own = call.service.node_id();
-    let ClusterTelemetry { nodes, is_cluster, collections } = call.service.cluster_telemetry(deadline).await?;
+    let (telemetry, mut machines) = tokio::join!(call.service.cluster_telemetry(deadline), call.service.machines());
+    let ClusterTelemetry { nodes, is_cluster, collections } = telemetry?;
     let statuses: BTreeMap<u64, NodeStatus> =
         nodes.iter().filter_map(|(node, status)| Some((node.id, status.clone()?))).collect();
     let collection = |(name, one): (String, quiver_service::CollectionTelemetry)| {
@@ -101,12 +105,16 @@ pub(super) async fn cluster(call: Call<()>) -> Envelope<Telemetry> {
         };
         (name, collection)
     };
+    let peer = |(node, status): (NodeReport, _)| {
+        let machine = machines.remove(&node.id);
+        (node.id.to_string(), Node::new(node, status, machine))
+    };
     let telemetry = Telemetry {
         collections: collections.into_iter().map(collection).collect(),
         cluster: Cluster {
             enabled: is_cluster,
             number_of_peers: nodes.len(),
-            peers: nodes.into_iter().map(|(node, status)| (node.id.to_string(), Node::new(node, status))).collect(),
+            peers: nodes.into_iter().map(peer).collect(),
         },
     };
     answer(call.started, telemetry)
@@ -129,7 +137,7 @@ impl Shard {
 }
 
 impl Node {
-    fn new(node: NodeReport, status: Option<NodeStatus>) -> Node {
+    fn new(node: NodeReport, status: Option<NodeStatus>, machine: Option<String>) -> Node {
         let id = node.id;
         let details = status.map(|status| Details {
             version: status.version,
@@ -140,6 +148,6 @@ impl Node {
             num_pending_operations: status.pending,
             consensus_thread_status: ConsensusStatus::new(status.leader),
         });
-        Node { uri: format!("http://{}/", node.address), responsive: details.is_some(), details }
+        Node { uri: format!("http://{}/", node.address), responsive: details.is_some(), machine, details }
     }
 }

@@ -1,6 +1,6 @@
 //! The calls of the REST API that operate a cluster, and their answers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -54,19 +54,60 @@ pub(super) struct RaftInfo {
 }
 
 /// `GET /cluster/telemetry`.
-#[derive(Deserialize)]
-struct Telemetry {
-    cluster: AskedNodes,
+#[derive(Default, Deserialize)]
+pub(super) struct Telemetry {
+    pub(super) cluster: AskedNodes,
+    #[serde(default)]
+    pub(super) collections: BTreeMap<String, Placement>,
+}
+
+impl Telemetry {
+    /// Returns a warning for each machine that runs several nodes.
+    pub(super) fn shared_machines(&self) -> Vec<String> {
+        let mut nodes: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for (id, machine) in self.cluster.peers.iter().filter_map(|(id, peer)| Some((id, peer.machine.as_ref()?))) {
+            nodes.entry(machine).or_default().push(id);
+        }
+        let shared = nodes.into_iter().filter(|(_, ids)| ids.len() > 1);
+        let warning = |(machine, ids): (&str, Vec<&str>)| {
+            format!("warning: nodes {} run on the same machine, {machine}, and would fail together", ids.join(" and "))
+        };
+        shared.map(warning).collect()
+    }
+}
+
+#[derive(Default, Deserialize)]
+pub(super) struct AskedNodes {
+    pub(super) peers: BTreeMap<String, AskedNode>,
 }
 
 #[derive(Deserialize)]
-struct AskedNodes {
-    peers: BTreeMap<String, AskedNode>,
+pub(super) struct AskedNode {
+    pub(super) responsive: bool,
+    machine: Option<String>,
+    pub(super) details: Option<NodeDetails>,
 }
 
 #[derive(Deserialize)]
-struct AskedNode {
-    responsive: bool,
+pub(super) struct NodeDetails {
+    pub(super) is_voter: bool,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Placement {
+    pub(super) shards: Vec<PlacedShard>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct PlacedShard {
+    pub(super) id: u64,
+    pub(super) replicas: Vec<Replica>,
+}
+
+#[derive(Deserialize)]
+pub(super) struct Replica {
+    pub(super) peer_id: u64,
+    pub(super) state: String,
 }
 
 #[derive(Deserialize)]
@@ -192,10 +233,14 @@ impl Client {
         self.answer(self.http.get(self.at("cluster")))
     }
 
-    /// The nodes that do not answer the asked one now.
-    pub(super) fn silent_nodes(&self) -> Result<BTreeSet<String>, Failure> {
-        let Telemetry { cluster } = self.answer(self.http.get(self.at("cluster/telemetry")))?;
-        Ok(cluster.peers.into_iter().filter(|(_, peer)| !peer.responsive).map(|(id, _)| id).collect())
+    /// Has the node ask all others for their status.
+    pub(super) fn telemetry(&self) -> Result<Telemetry, Failure> {
+        self.answer(self.http.get(self.at("cluster/telemetry")))
+    }
+
+    pub(super) fn drop_replica(&self, collection: &str, shard: u64, node: u64) -> Result<(), Failure> {
+        let body = json!({ "drop_replica": { "shard_id": shard, "peer_id": node } });
+        self.answer::<IgnoredAny>(self.http.post(self.at_collection(collection, "cluster")).json(&body)).map(|_| ())
     }
 
     /// All shard transfers and reshardings in progress.

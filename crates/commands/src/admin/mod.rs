@@ -5,6 +5,7 @@
 
 mod backup;
 mod cluster_calls;
+mod scale_down;
 mod watch;
 
 pub use backup::{BackupFlags, run_backup};
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use crate::Failure;
 use crate::client::{Client, Connection};
-use cluster_calls::{ClusterStatus, Enabled};
+use cluster_calls::{ClusterStatus, Enabled, Telemetry};
 
 /// `quiver cluster`.
 #[derive(Debug, clap::Args)]
@@ -52,6 +53,8 @@ enum Command {
         #[arg(long)]
         force: bool,
     },
+    /// Drain several nodes so that they can be stopped, or refuse if the other nodes cannot take their replicas
+    ScaleDown(scale_down::Flags),
     /// Spread replicas evenly across the nodes
     Rebalance {
         /// Return without waiting for rebalancing to finish
@@ -85,9 +88,9 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
     let client = Client::new(&flags.connection)?;
     match &flags.command {
         Command::Status => {
-            let cluster = enabled_now(&client)?;
+            let (cluster, telemetry) = with_telemetry(&client)?;
             out.write_all(table(&cluster).as_bytes())?;
-            cluster.comments().try_for_each(|comment| writeln!(out, "{comment}"))?;
+            cluster.comments().chain(telemetry.shared_machines()).try_for_each(|comment| writeln!(out, "{comment}"))?;
             // Without a leader, the call for each collection would time out.
             if cluster.raft_info.leader.is_some() {
                 client.transfers()?.iter().try_for_each(|work| writeln!(out, "{}", work.line))?;
@@ -113,6 +116,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
             client.delete(&format!("cluster/peer/{node}?force={force}"))?;
             writeln!(out, "node {node} is removed")?;
         }
+        Command::ScaleDown(flags) => scale_down::run(&client, flags, out)?,
         Command::Rebalance { no_wait } => {
             client.post("cluster/rebalance")?;
             if *no_wait {
@@ -152,10 +156,15 @@ fn enabled(client: &Client) -> Result<Enabled, Failure> {
 
 /// As [`enabled`]; nodes that do not answer now are shown as such, though they may have died only a moment ago.
 fn enabled_now(client: &Client) -> Result<Enabled, Failure> {
+    with_telemetry(client).map(|(cluster, _)| cluster)
+}
+
+fn with_telemetry(client: &Client) -> Result<(Enabled, Telemetry), Failure> {
     let mut cluster = enabled(client)?;
     // What the cluster has noted is worth showing, also when the node cannot ask the others.
-    let silent = client.silent_nodes().unwrap_or_default();
-    for (_, peer) in cluster.peers.iter_mut().filter(|(id, _)| silent.contains(*id)) {
+    let telemetry = client.telemetry().unwrap_or_default();
+    let is_silent = |id: &String| telemetry.cluster.peers.get(id).is_some_and(|peer| !peer.responsive);
+    for (_, peer) in cluster.peers.iter_mut().filter(|(id, _)| is_silent(id)) {
         match peer.state.as_str() {
             "up" => peer.state = "no answer".to_owned(),
             "draining" => peer.state.push_str(", no answer"),
@@ -167,7 +176,7 @@ fn enabled_now(client: &Client) -> Result<Enabled, Failure> {
         peer.comment =
             Some(format!("it does not answer: start it, or see its log; shards may wait for its replicas{known}"));
     }
-    Ok(cluster)
+    Ok((cluster, telemetry))
 }
 
 /// A table of the nodes.

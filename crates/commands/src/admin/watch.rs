@@ -23,7 +23,7 @@ const OTHER_NODE_POLLS_MAX: u32 = 600;
 /// How long polls may fail in a row: a node is started again, or a balancer still asks one that is gone.
 const FAILING_MAX: Duration = Duration::from_secs(120);
 /// What shows the work of the cluster, and what a node does with backups.
-const STATUS: &str = "`quiver cluster status`";
+pub(super) const STATUS: &str = "`quiver cluster status`";
 const TASK: &str = "`GET /backups/task` of that node";
 
 /// Asks how far begun work is, for a while also if that fails, since the work does not depend on it. `look`: what shows it later.
