@@ -1,8 +1,11 @@
 # The chart's values, with their defaults. Unknown values are rejected (values.schema.json).
 
 # Number of pods, each a node of the cluster. A single pod is also a cluster, and can be scaled up later.
-# Before you lower this, read "Scale down" in the chart's README.
+# `helm upgrade` drains the surplus nodes if you lower this.
 replicaCount: 3
+scaleDown:
+  # Whether replicaCount may be lowered below the replication factor of a collection.
+  allowFewerReplicas: false
 
 image:
   repository: quiver
@@ -44,7 +47,7 @@ tls:
 
 # Quiver's settings, as in packaging/config.yaml. Secrets are not accepted here (put S3 credentials in extraEnv). Neither are
 # the settings that the chart manages: addresses, paths, and all of `cluster` except replace_after_s, replace_damaged and
-# read_leases.
+# read_leases. In a new installation, storage.collection.replication_factor defaults to 3, or to replicaCount if that is lower.
 config:
   logger:
     format: json
@@ -201,3 +204,5 @@ tolerations: []
 # With null, pods prefer different machines and are spread over zones where possible.
 affinity: null
 topologySpreadConstraints: null
+# Whether a pod stays Pending instead of sharing a machine with another pod of the release. This adds to `affinity`.
+requireSeparateMachines: false

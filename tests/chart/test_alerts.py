@@ -19,6 +19,7 @@ HEALTHY = {
     "process_start_time_seconds": "1000x180",
     "quiver_replicas_without_majority": "0x180",
     "quiver_replicas_failed": "0x180",
+    "quiver_nodes_on_machine": "1x180",
     "quiver_shards_short_of_replicas": "0x180",
     "collection_active_replicas_min": "1x180",
     "collection_dead_replicas": "0x180",
@@ -82,6 +83,7 @@ CASES: list[tuple[str, str, dict[str, str], dict[int, set[str]]]] = [
         {"process_start_time_seconds": "1x60 2x5 3x5 4x110"},
         {68: set(), 75: {"QuiverRestarts"}, 150: set()},
     ),
+    ("two pods on one machine", "ab", {"quiver_nodes_on_machine": "1x60 2x120"}, {70: set(), 80: {"QuiverNodesShareMachine"}}),
     ("an election", "ab", {"quiver_replicas_without_majority": "0x60 3 0x120"}, {61: set(), 64: set()}),
     (
         "two of three replicas are lost",

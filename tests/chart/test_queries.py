@@ -89,7 +89,8 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Series:
     settings["BACKUPS__PATH"] = str(tmp_path_factory.mktemp("backups"))
     # Only other nodes have to encrypt.
     settings |= Authority(tmp_path_factory.mktemp("tls")).sign("IP:127.0.0.1") | {"CLUSTER__P2P__ENABLE_TLS": "true"}
-    with Server(binary, settings=settings, arguments=arguments) as server:
+    pod = {"QUIVER_POD_IP": "127.0.0.1", "QUIVER_POD_MACHINE": "one"}
+    with Server(binary, settings=settings, arguments=arguments, environment=pod) as server:
         call(server.http_port, "PUT", "/collections/books", {"vectors": {"size": 2, "distance": "Dot"}})
         call(server.http_port, "PUT", "/collections/books/points", {"points": [{"id": 1, "vector": [3, 4]}]})
         call(server.http_port, "POST", "/collections/books/points/query", {"query": [3, 4]})

@@ -104,7 +104,10 @@ ALTERNATIVES = {
     "tolerations": ([{"key": "vectors", "operator": "Exists", "effect": "NoSchedule"}], {}),
     "affinity": ({}, {}),
     "topologySpreadConstraints": ([], {}),
+    "requireSeparateMachines": (True, {}),
 }
+#: This has an effect only on an installed release, so tests/kubernetes covers it.
+OF_UPGRADES = ["scaleDown.allowFewerReplicas"]
 
 
 def leaves(values, prefix=""):
@@ -145,7 +148,7 @@ def test_combinations_of_switches(checked, replicas, key):
                   for name, state in zip(switches, states, strict=True)}
         objects = checked(KEYS[key], values, {"replicaCount": replicas})
         kinds = [kind for kind, _ in objects]
-        assert kinds.count("StatefulSet") == 1 and kinds.count("Service") == 2
+        assert kinds.count("StatefulSet") == 1 and kinds.count("Service") == (3 if replicas > 1 else 2)
         assert kinds.count("Secret") == (key == "created")
         for name, state in zip(switches, states, strict=True):
             kind = name[0].upper() + name[1:]
@@ -157,7 +160,7 @@ def test_combinations_of_switches(checked, replicas, key):
 
 def test_alternatives_cover_every_value():
     values = yaml.load((chart.CHART / "values.yaml").read_text(), Loader=chart.UniqueKeys)
-    assert sorted(leaves(values)) == sorted(ALTERNATIVES)
+    assert sorted(leaves(values)) == sorted([*ALTERNATIVES, *OF_UPGRADES])
 
 
 @pytest.mark.parametrize("name", ALTERNATIVES)
@@ -178,7 +181,8 @@ def test_pods_do_not_depend_on_the_number_of_replicas(checked):
 
 
 def test_only_bootstrap_differs_with_one_node(checked):
-    one_pod, three = checked({"replicaCount": 1}), checked({"replicaCount": 3})
+    factor = nested("config.storage.collection.replication_factor", 1)
+    one_pod, three = checked({"replicaCount": 1}, factor), checked({"replicaCount": 3}, factor)
     differing = [(a, b) for a, b in zip(container(one_pod)["args"], container(three)["args"], strict=True) if a != b]
     assert [a.split("=")[0] for a, _ in differing] == ["--bootstrap"]
     for objects in (one_pod, three):
@@ -190,12 +194,35 @@ def test_only_bootstrap_differs_with_one_node(checked):
 def test_the_first_pods_are_the_bootstrap_nodes(checked, replicas, founders):
     objects = checked({"replicaCount": replicas})
     arguments = container(objects)["args"]
-    uris = [f"http://vectors-quiver-{n}.vectors-quiver-headless.search.svc:6335" for n in range(founders)]
+    uris = [f"http://vectors-quiver-{n}.vectors-quiver-headless.$(QUIVER_POD_NAMESPACE).svc:6335" for n in range(founders)]
+    uris += ["http://vectors-quiver-peers:6335"] * (replicas > 1)
     assert f"--bootstrap={','.join(uris)}" in arguments
     # The address of the first node is in the list.
-    own = "--uri=http://$(POD_NAME).vectors-quiver-headless.search.svc:6335"
+    own = "--uri=http://$(POD_NAME).vectors-quiver-headless.$(QUIVER_POD_NAMESPACE).svc:6335"
     assert own in arguments and own.replace("--uri=", "").replace("$(POD_NAME)", "vectors-quiver-0") == uris[0]
     assert "--cluster" in arguments and "--peer-port=6335" in arguments
+
+
+def test_pods_with_tls_connect_only_to_names_that_their_certificate_has(checked):
+    assert "-peers" not in text(checked({"tls": {"secretName": "certificates"}}))
+
+
+@pytest.mark.parametrize("replicas, given, factor", [(1, None, 1), (2, None, 2), (3, None, 3), (5, None, 3), (3, 1, 1)])
+def test_a_new_installation_replicates_collections(checked, replicas, given, factor):
+    config = nested("config.storage.collection.replication_factor", given) if given else {}
+    assert settings(checked({"replicaCount": replicas}, config))["storage"]["collection"] == {"replication_factor": factor}
+
+
+def test_an_earlier_installation_keeps_its_default_replication_factor():
+    assert "replication_factor:" not in chart.helm("template", chart.CHART, "--is-upgrade", "-s", "templates/configmap.yaml", values=chart.KEY)
+
+
+def test_separate_machines_are_required_in_addition_to_the_given_affinity(checked):
+    rule = "requiredDuringSchedulingIgnoredDuringExecution"
+    given = {"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "other"}}}
+    objects = checked({"requireSeparateMachines": True, "affinity": {"podAntiAffinity": {rule: [given]}}})
+    own = {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": pod(objects)["metadata"]["labels"]}}
+    assert pod(objects)["spec"]["affinity"] == {"podAntiAffinity": {rule: [given, own]}}
 
 
 def test_names_resolve_before_pods_are_ready(checked):
@@ -287,6 +314,7 @@ def test_settings_are_rendered_unchanged(checked):
     assert (found["service"].pop("http_port"), found["service"].pop("grpc_port")) == (6333, 6334)
     assert found["storage"].pop("storage_path") == "/var/lib/quiver/storage"
     assert found["storage"].pop("snapshots_path") == "/var/lib/quiver/snapshots"
+    assert found["storage"].pop("collection") == {"replication_factor": 3}
     assert found == config
 
 
@@ -499,7 +527,7 @@ def test_the_readme_builds_the_image_that_pods_run(checked):
 
 def test_values_of_the_first_version_suffice(checked):
     """`helm upgrade --reuse-values` brings the values of that version alone, without those that came later."""
-    later = ("gpu", "tls", "serviceMonitor", "prometheusRule", "grafanaDashboard")
+    later = ("gpu", "tls", "serviceMonitor", "prometheusRule", "grafanaDashboard", "scaleDown", "requireSeparateMachines")
     assert checked(dict.fromkeys(later) | {"auth": {"jwks": None}}) == checked()
 
 

@@ -60,6 +60,14 @@ groups:
         annotations:
           summary: "{{ $value }} shards have fewer replicas than configured"
           runbook_url: docs/troubleshoot.md#replicas-are-missing
+      - alert: QuiverNodesShareMachine
+        expr: max by (namespace, job) (quiver_nodes_on_machine{job="quiver"}) > 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} nodes run on the same machine, and would fail together"
+          runbook_url: docs/troubleshoot.md#several-nodes-run-on-one-machine
       - alert: QuiverReplicaFailed
         expr: quiver_replicas_failed{job="quiver"} > 0
         for: 5m

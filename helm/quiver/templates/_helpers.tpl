@@ -48,7 +48,7 @@ app.kubernetes.io/name: {{ include "quiver.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end -}}
 
-{{/* Of the pod that `helm test` runs: not those of a node, or clients would be sent to it. */}}
+{{/* The labels of the pods that Helm runs as hooks. With those of a node, clients would be sent to them. */}}
 {{- define "quiver.testLabels" -}}
 app.kubernetes.io/name: {{ include "quiver.name" . }}-test
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -92,17 +92,34 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end -}}
 {{- end -}}
 
-{{/* How a pod is called by the others. The cluster's domain is left to the pod's search list. */}}
+{{/*
+The host name of a pod. The cluster's domain is left to the pod's search list. Kubernetes fills in the namespace, because the output of
+`helm template` may be applied to another one.
+*/}}
 {{- define "quiver.peerHost" -}}
-{{- printf "%s.%s.%s.svc" .pod (include "quiver.headless" .root) .root.Release.Namespace -}}
+{{- printf "%s.%s.%s.svc" .pod (include "quiver.headless" .root) (.namespace | default "$(QUIVER_POD_NAMESPACE)") -}}
 {{- end -}}
 {{- define "quiver.peerUri" -}}
 {{- printf "http://%s:%s" (include "quiver.peerHost" .) (include "quiver.peerPort" .root) -}}
 {{- end -}}
+{{- define "quiver.namespaceVariable" -}}
+- name: QUIVER_POD_NAMESPACE
+  valueFrom:
+    fieldRef:
+      fieldPath: metadata.namespace
+{{- end -}}
 
 {{/* A name that the certificate has for certain, as no pod starts without its own. Clients may know the release by any. */}}
 {{- define "quiver.certifiedHost" -}}
-{{- include "quiver.peerHost" (dict "pod" (printf "%s-0" (include "quiver.fullname" .)) "root" .) -}}
+{{- include "quiver.peerHost" (dict "pod" (printf "%s-0" (include "quiver.fullname" .)) "root" . "namespace" .Release.Namespace) -}}
+{{- end -}}
+
+{{/*
+The Service through which pods find each other while DNS caches do not have their names yet. It is empty for a single pod, and with
+TLS, because certificates do not have its name.
+*/}}
+{{- define "quiver.peersService" -}}
+{{- if and (gt (int .Values.replicaCount) 1) (not (.Values.tls).secretName) -}}{{ include "quiver.fullname" . }}-peers{{- end -}}
 {{- end -}}
 
 {{/*
@@ -115,7 +132,79 @@ and no pod restarts.
 {{- $pod := printf "%s-%d" (include "quiver.fullname" $) . -}}
 {{- $uris = append $uris (include "quiver.peerUri" (dict "pod" $pod "root" $)) -}}
 {{- end -}}
+{{- with include "quiver.peersService" . -}}
+{{- $uris = append $uris (printf "http://%s:%s" . (include "quiver.peerPort" $)) -}}
+{{- end -}}
 {{- join "," $uris -}}
+{{- end -}}
+
+{{/*
+Whether collections are replicated by default; empty if not. A release that was installed without that keeps its behavior, so the
+ConfigMap records the choice.
+*/}}
+{{- define "quiver.replicatesByDefault" -}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "quiver.fullname" .) -}}
+{{- if or .Release.IsInstall (dig "metadata" "annotations" "quiver/replicates-by-default" "" $installed) -}}true{{- end -}}
+{{- end -}}
+
+{{/* The part of a pod's spec that the hooks share. They run wherever the nodes may run. */}}
+{{- define "quiver.hookSpec" -}}
+restartPolicy: Never
+automountServiceAccountToken: false
+enableServiceLinks: false
+{{- range $field, $value := dict "imagePullSecrets" .Values.imagePullSecrets "securityContext" .Values.podSecurityContext "nodeSelector" .Values.nodeSelector "tolerations" .Values.tolerations }}
+{{- with $value }}
+{{ $field }}:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- end }}
+{{- if include "quiver.hasHttps" . }}
+volumes:
+  - name: authority
+    secret:
+      secretName: {{ .Values.tls.secretName }}
+      # Without the key.
+      items:
+        - key: ca.crt
+          path: ca.crt
+{{- end }}
+{{- end -}}
+
+{{/* The part of a container that the hooks share. */}}
+{{- define "quiver.hookContainer" -}}
+image: {{ include "quiver.image" . }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+resources:
+  requests:
+    cpu: 10m
+    memory: 16Mi
+  limits:
+    memory: 256Mi
+{{- with .Values.securityContext }}
+securityContext:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- if include "quiver.hasHttps" . }}
+volumeMounts:
+  - name: authority
+    mountPath: {{ include "quiver.certificateFolder" . }}
+    readOnly: true
+{{- end }}
+{{- end -}}
+
+{{/* The pods' affinity. By default, they prefer different machines. */}}
+{{- define "quiver.affinity" -}}
+{{- $apart := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "quiver.selectorLabels" . | fromYaml)) -}}
+{{- $preferred := list (dict "weight" 100 "podAffinityTerm" $apart) -}}
+{{- $affinity := dict "podAntiAffinity" (dict "preferredDuringSchedulingIgnoredDuringExecution" $preferred) -}}
+{{- if not (kindIs "invalid" .Values.affinity) -}}
+{{- $affinity = deepCopy .Values.affinity -}}
+{{- end -}}
+{{- if .Values.requireSeparateMachines -}}
+{{- $required := append (dig "podAntiAffinity" "requiredDuringSchedulingIgnoredDuringExecution" list $affinity) $apart -}}
+{{- $affinity = mergeOverwrite $affinity (dict "podAntiAffinity" (dict "requiredDuringSchedulingIgnoredDuringExecution" $required)) -}}
+{{- end -}}
+{{- toYaml $affinity -}}
 {{- end -}}
 
 {{/* The settings file. Folders below the volume's root: a new ext4 has lost+found there. */}}
@@ -133,6 +222,9 @@ and no pod restarts.
     "storage_path" (printf "%s/storage" (include "quiver.dataFolder" .))
     "snapshots_path" (printf "%s/snapshots" (include $snapshots .)) -}}
 {{- $config := mergeOverwrite (deepCopy .Values.config) (dict "service" $service "storage" $storage) -}}
+{{- if and (include "quiver.replicatesByDefault" .) (not (dig "storage" "collection" "replication_factor" nil $config)) -}}
+{{- $config = mergeOverwrite $config (dict "storage" (dict "collection" (dict "replication_factor" (min 3 .Values.replicaCount)))) -}}
+{{- end -}}
 {{- if (.Values.tls).secretName -}}
 {{- $folder := include "quiver.certificateFolder" . -}}
 {{- $files := dict

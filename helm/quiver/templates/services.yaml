@@ -44,3 +44,21 @@ spec:
     - name: peer
       port: {{ include "quiver.peerPort" . }}
       targetPort: peer
+{{- with include "quiver.peersService" . }}
+---
+# A fixed IP address that leads to any pod, ready or not. Pods exchange their own IP addresses through it.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ . }}
+  labels:
+    {{- include "quiver.labels" $ | nindent 4 }}
+spec:
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "quiver.selectorLabels" $ | nindent 4 }}
+  ports:
+    - name: peer
+      port: {{ include "quiver.peerPort" $ }}
+      targetPort: peer
+{{- end }}

@@ -12,6 +12,9 @@ spec:
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate
+    # Without this, Kubernetes recreates pods from the previous revision, and `kubectl rollout status` succeeds early after a rollback.
+    rollingUpdate:
+      partition: 0
   persistentVolumeClaimRetentionPolicy:
     whenDeleted: {{ .Values.persistence.whenDeleted }}
     whenScaled: {{ .Values.persistence.whenScaled }}
@@ -72,6 +75,16 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            {{- include "quiver.namespaceVariable" . | nindent 12 }}
+            # These two tell the server that it is a pod of this chart.
+            - name: QUIVER_POD_IP
+              valueFrom:
+                fieldRef:
+                  fieldPath: status.podIP
+            - name: QUIVER_POD_MACHINE
+              valueFrom:
+                fieldRef:
+                  fieldPath: spec.nodeName
             {{- if and .Values.zone.value .Values.zone.fromPodLabel }}
             {{- fail "zone.value and zone.fromPodLabel: one of them" }}
             {{- end }}
@@ -212,21 +225,9 @@ spec:
       tolerations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- if kindIs "invalid" .Values.affinity }}
-      affinity:
-        podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels:
-                    {{- include "quiver.selectorLabels" . | nindent 20 }}
-      {{- else }}
-      {{- with .Values.affinity }}
+      {{- with include "quiver.affinity" . | fromYaml }}
       affinity:
         {{- toYaml . | nindent 8 }}
-      {{- end }}
       {{- end }}
       {{- if kindIs "invalid" .Values.topologySpreadConstraints }}
       topologySpreadConstraints:

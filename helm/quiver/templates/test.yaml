@@ -7,25 +7,15 @@ metadata:
     {{- include "quiver.testLabels" . | nindent 4 }}
   annotations:
     helm.sh/hook: test
-    # It stays until the next run, for its log.
-    helm.sh/hook-delete-policy: before-hook-creation
+    {{- /* Before Helm 4.1, `helm test --logs` fails if the pod is deleted. There it stays until the next run. */}}
+    {{- $deletes := semverCompare ">= 4.1.0-0" .Capabilities.HelmVersion.Version }}
+    helm.sh/hook-delete-policy: before-hook-creation{{ $deletes | ternary ",hook-succeeded,hook-failed" "" }}
 spec:
-  restartPolicy: Never
+  {{- include "quiver.hookSpec" . | nindent 2 }}
   activeDeadlineSeconds: 120
-  automountServiceAccountToken: false
-  enableServiceLinks: false
-  {{- with .Values.imagePullSecrets }}
-  imagePullSecrets:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
-  {{- with .Values.podSecurityContext }}
-  securityContext:
-    {{- toYaml . | nindent 4 }}
-  {{- end }}
   containers:
     - name: test
-      image: {{ include "quiver.image" . }}
-      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      {{- include "quiver.hookContainer" . | nindent 6 }}
       command:
         - bash
         - -c
@@ -51,27 +41,3 @@ spec:
         - name: CERTIFIED_HOST
           value: {{ include "quiver.certifiedHost" . }}
         {{- end }}
-      resources:
-        requests:
-          cpu: 10m
-          memory: 16Mi
-        limits:
-          memory: 64Mi
-      {{- with .Values.securityContext }}
-      securityContext:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- if include "quiver.hasHttps" . }}
-      volumeMounts:
-        - name: authority
-          mountPath: {{ include "quiver.certificateFolder" . }}
-          readOnly: true
-  volumes:
-    - name: authority
-      secret:
-        secretName: {{ .Values.tls.secretName }}
-        # Without the key.
-        items:
-          - key: ca.crt
-            path: ca.crt
-      {{- end }}
