@@ -76,10 +76,10 @@ cluster-test: ## Kill, partition, pause and wipe cluster nodes under load and ch
 	@scripts/setup build network
 	@scripts/cluster-test
 
-chart: ## Test the Helm chart and run its pods under load in a simulated Kubernetes (requires root)
-	@scripts/setup build python network
+chart: ## Test the Helm chart and run its pods under load on a real Kubernetes (requires root)
+	@scripts/setup build python network kubernetes
 	@scripts/chart-test
-	@scripts/chart-simulate
+	@scripts/kubernetes-test
 
 install-test: ## Install the last commit with cargo, as a user would, and test it (about 100 CPU minutes)
 	@scripts/setup build python

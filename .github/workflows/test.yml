@@ -34,4 +34,23 @@ jobs:
               "QUIVER_CLUSTER_RESULTS=$RUNNER_TEMP/cluster-results" "$@"
           }
           as_root scripts/cluster-test --short
-          as_root scripts/chart-simulate --short
+
+  kubernetes:
+    runs-on: ubuntu-latest
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The upgrade starts from the commit of the last release.
+          fetch-depth: 0
+      - name: a cluster with three machines
+        run: |
+          kind create cluster --kubeconfig "$RUNNER_TEMP/kubeconfig" --config - <<'END'
+          kind: Cluster
+          apiVersion: kind.x-k8s.io/v1alpha4
+          nodes: [{role: control-plane}, {role: worker}, {role: worker}, {role: worker}]
+          END
+      - name: make chart
+        run: |
+          sudo env "PATH=$PATH" "HOME=$HOME" "QUIVER_KUBECONFIG=$RUNNER_TEMP/kubeconfig" \
+            "QUIVER_LOAD_IMAGE=kind load image-archive" make chart
