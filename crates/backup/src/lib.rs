@@ -7,6 +7,7 @@ pub mod scrub;
 
 mod bucket_client;
 mod objects;
+mod place;
 
 pub use backups::Backups;
 pub use backups::{

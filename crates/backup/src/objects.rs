@@ -8,7 +8,6 @@ use futures::stream::BoxStream;
 use futures::{Stream, StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutPayload, PutPayloadMut};
-use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
 /// The number of bytes that are read from a file at once.
@@ -95,20 +94,6 @@ pub(crate) async fn upload_file(store: &dyn ObjectStore, path: &Path, file: &Fil
     let chunks = chunks.map(move |chunk| chunk.map(Vec::from).map_err(|error| failure.send(error)).unwrap_or_default());
     let verdict = async move { failures.try_recv().map_or(Ok(()), Err) };
     upload(store, path, part_size, chunks, verdict).await.map_err(io::Error::other)?
-}
-
-/// Downloads an object of this size into a file.
-pub(crate) async fn download_file(
-    store: Arc<dyn ObjectStore>,
-    path: Path,
-    file: &FilePath,
-    size: u64,
-) -> io::Result<()> {
-    let (mut parts, mut file) = (in_parts(store, path, size), tokio::fs::File::create(file).await?);
-    while let Some(part) = parts.next().await {
-        file.write_all(&part.map_err(io::Error::other)?).await?;
-    }
-    file.flush().await
 }
 
 /// The data of an object of this size, with a request for each part. When a connection breaks, a request is sent again only if it

@@ -15,13 +15,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path as FilePath, PathBuf};
+use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
-use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use quiver_control::own_time;
@@ -33,8 +32,8 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::END_OF_TIME;
 use super::{BackupPlace, BackupSchedule, blocking, failed};
-use crate::bucket_client::open_bucket;
-use crate::objects::{download_file, found, upload_file};
+use crate::objects::{found, upload_file};
+use crate::place::Place;
 
 const MAGIC: &[u8; 8] = b"QVRLOGS\x01";
 /// Where the entries begin: after the checksum.
@@ -140,35 +139,20 @@ pub struct BackedUpGroup {
 }
 
 /// A place for archives of clusters.
-pub enum Archive {
-    /// Never created: where the file system is not mounted that it belongs to, it would lie on the node's own disk.
-    Folder(PathBuf),
-    Bucket(Arc<dyn ObjectStore>),
-}
+pub struct Archive(Place);
 
 impl Archive {
     /// Neither looks for the folder nor contacts the bucket.
     pub(super) fn open(place: &BackupPlace) -> io::Result<Archive> {
-        Ok(match place {
-            BackupPlace::Folder(path) => Archive::Folder(path.clone()),
-            BackupPlace::S3(settings) => Archive::Bucket(Arc::new(open_bucket(settings).map_err(io::Error::other)?)),
-        })
+        Ok(Archive(match place {
+            BackupPlace::Folder(path) => Place::Directory(path.clone()),
+            BackupPlace::S3(settings) => Place::bucket(settings)?,
+        }))
     }
 
     /// Fails while the folder is missing. It is looked for at each use, as it can be mounted and unmounted at any time.
     async fn store(&self) -> Result<Arc<dyn ObjectStore>, Error> {
-        let path = match self {
-            Archive::Folder(path) => path.clone(),
-            Archive::Bucket(store) => return Ok(Arc::clone(store)),
-        };
-        blocking(move || {
-            if !path.is_dir() {
-                return Err(failed(format_args!("there is no folder {}: mount or create it", path.display())));
-            }
-            let store = LocalFileSystem::new_with_prefix(path).map_err(failed)?.with_fsync(true);
-            Ok(Arc::new(store) as Arc<dyn ObjectStore>)
-        })
-        .await
+        self.0.store().await.map_err(failed)
     }
 
     /// The clusters that have an archive here.
@@ -282,7 +266,7 @@ impl Archive {
         state: State,
         file: &FilePath,
     ) -> Result<(), Error> {
-        download_file(self.store().await?, state.path(cluster, group), file, state.size).await.map_err(failed)
+        self.0.download(state.path(cluster, group), state.size, file).await.map_err(failed)
     }
 
     /// Downloads indexes into `file`.
@@ -293,7 +277,7 @@ impl Archive {
         indexes: Indexes,
         file: &FilePath,
     ) -> Result<(), Error> {
-        download_file(self.store().await?, indexes.path(cluster, group), file, indexes.size).await.map_err(failed)
+        self.0.download(indexes.path(cluster, group), indexes.size, file).await.map_err(failed)
     }
 
     /// Stores a backup, which exists from then on.
@@ -355,7 +339,7 @@ impl Archive {
     /// Deletes what uploads into a folder have left whose process ended, and then the folder if it is empty. No listing has these
     /// files. A bucket has rules for that, and no folders.
     pub(super) async fn delete_unfinished(&self, cluster: &str, group: ShardId) -> Result<(), Error> {
-        let Archive::Folder(path) = self else { return Ok(()) };
+        let Place::Directory(path) = &self.0 else { return Ok(()) };
         let folder = path.join(cluster).join(group.to_string());
         blocking(move || {
             for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {

@@ -1,7 +1,7 @@
 //! Snapshots of collections, single shards and the whole node, each in one file. See docs/snapshots.md and docs/protocol.md,
 //! "Snapshots".
 //!
-//! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `s3`, `s3_settings`, `create`,
+//! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `catalog`, `s3_settings`, `create`,
 //! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `graphs`. Of partial snapshots:
 //! `ranges`, `one_shard`, `partial`, `merge`.
 //!
@@ -18,6 +18,7 @@
 //! - Any node can make and recover any snapshot. In a folder a snapshot belongs to the node that made it, and is listed,
 //!   downloaded and deleted there; a bucket is shared by all nodes.
 
+mod catalog;
 pub mod create;
 pub mod format;
 mod graphs;
@@ -27,7 +28,6 @@ mod partial;
 pub mod parts;
 pub mod ranges;
 pub mod recover;
-mod s3;
 mod s3_settings;
 mod store;
 mod tally;
@@ -164,17 +164,17 @@ impl Snapshots {
 
     /// The snapshots, by name.
     pub async fn snapshots(&self, of: &SnapshotsOf) -> Result<Vec<SnapshotDescription>, Error> {
-        self.store.list(&self.owner(of).await?).await
+        self.store.catalog(&self.owner(of).await?).list().await.map_err(failed)
     }
 
     /// False: there was none of this name.
     pub async fn delete_snapshot(&self, of: &SnapshotsOf, name: &str) -> Result<bool, Error> {
-        self.store.delete(&self.owner(of).await?, name).await
+        Ok(self.store.catalog(&self.owner(of).await?).delete(name).await?)
     }
 
     /// The snapshot of this name, if there is one.
     pub async fn open_snapshot(&self, of: &SnapshotsOf, name: &str) -> Result<Option<SnapshotBody>, Error> {
-        self.store.open_one(&self.owner(of).await?, name).await
+        self.store.catalog(&self.owner(of).await?).open(name).await.map_err(failed)
     }
 
     /// Fails unless the collection and shard exist.

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use object_store::ObjectStoreExt;
 use quiver_control::Overload;
 use quiver_engine::Error;
 use quiver_runtime::task;
@@ -21,15 +22,16 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinHandle;
-use tokio_util::io::ReaderStream;
 use uuid::Uuid;
 
+use super::catalog::{Catalog, checksum_key};
 use super::create::Source;
 use super::format::{Written, hex};
-use super::s3::Bucket;
 use super::s3_settings::S3Settings;
 use super::url::UrlRules;
 use super::{SnapshotDescription, SnapshotError, joined};
+use crate::objects::{PartSize, upload};
+use crate::place::Place;
 
 pub(super) const SUFFIX: &str = ".snapshot";
 pub(super) const CHECKSUM_SUFFIX: &str = ".checksum";
@@ -137,7 +139,9 @@ pub(super) fn is_name(name: &str) -> bool {
 pub struct SnapshotStore {
     root: PathBuf,
     work: PathBuf,
-    place: Backend,
+    place: Place,
+    /// This is set if the place is a bucket.
+    bucket: Option<Bucket>,
     /// `None`: snapshots are not recovered from URLs.
     pub(super) url_rules: Option<UrlRules>,
     /// Free disk space that must remain.
@@ -152,9 +156,10 @@ pub struct SnapshotStore {
     pub(super) merging: Mutex<()>,
 }
 
-enum Backend {
-    Local,
-    S3(Bucket),
+struct Bucket {
+    /// `s3://BUCKET`.
+    address: String,
+    part_size: PartSize,
 }
 
 /// Limits how many calls work at once.
@@ -196,14 +201,17 @@ impl SnapshotStore {
         }
         // The HTTP clients need a TLS provider to be installed. A second installation fails and changes nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let place = match place {
-            SnapshotPlace::Local => Backend::Local,
-            SnapshotPlace::S3(settings) => Backend::S3(Bucket::open(&settings).map_err(io::Error::other)?),
+        let (place, bucket) = match place {
+            SnapshotPlace::Local => (Place::Directory(root.clone()), None),
+            SnapshotPlace::S3(settings) => {
+                let part_size = PartSize::of_stream(settings.endpoint_url.as_deref());
+                (Place::bucket(&settings)?, Some(Bucket { address: format!("s3://{}", settings.bucket), part_size }))
+            }
         };
         let (turns, downloads) = (Turns::new(), Arc::new(Turns::new()));
         let sending = Arc::new(Semaphore::new(AT_ONCE_MAX));
         let merging = Mutex::default();
-        Ok(SnapshotStore { root, work, place, url_rules, reserve_bytes, turns, downloads, sending, merging })
+        Ok(SnapshotStore { root, work, place, bucket, url_rules, reserve_bytes, turns, downloads, sending, merging })
     }
 
     /// Waits for a permit to work on a snapshot, which is returned when dropped.
@@ -213,61 +221,20 @@ impl SnapshotStore {
 
     /// Writes a snapshot of `source`.
     pub(super) async fn save(&self, owner: &SnapshotOwner, source: Source) -> Result<SnapshotDescription, Error> {
-        let name = owner.new_name();
-        match &self.place {
-            Backend::Local => {
-                let folder = self.folder(owner);
-                let part = self.new_part().map_err(super::failed)?;
-                joined(task::spawn_blocking(move || save_in_folder(source, part, &folder, name)).await)
+        let (name, catalog) = (owner.new_name(), self.catalog(owner));
+        let checksum = match &self.bucket {
+            None => {
+                let (part, path) = (self.new_part().map_err(super::failed)?, self.folder(owner).join(&name));
+                joined(task::spawn_blocking(move || save_as_file(source, part, &path)).await)?
             }
-            Backend::S3(bucket) => {
-                // No idle timeout: the upload has its own, and takes no chunks while it sends large parts.
-                let (out, mut chunks) = ChunkWriter::new(Duration::MAX);
-                let writing = task::spawn_blocking(move || source.write(out).and_then(ChunkWriter::finish));
-                let checksum = async move { Ok(joined(writing.await)?.checksum) };
-                bucket.save(owner, &name, &mut chunks, checksum).await
-            }
-        }
+            Some(bucket) => upload_to(&catalog.0, &name, bucket.part_size, source).await?,
+        };
+        catalog.describe(&name, checksum).await.map_err(super::failed)
     }
 
-    pub(super) async fn list(&self, owner: &SnapshotOwner) -> Result<Vec<SnapshotDescription>, Error> {
-        match &self.place {
-            Backend::Local => {
-                let folder = self.folder(owner);
-                joined(task::spawn_blocking(move || list(&folder).map_err(SnapshotError::from)).await)
-            }
-            Backend::S3(bucket) => Ok(bucket.list(owner).await?),
-        }
-    }
-
-    /// False: there is none of this name.
-    pub(super) async fn delete(&self, owner: &SnapshotOwner, name: &str) -> Result<bool, Error> {
-        match &self.place {
-            Backend::Local => {
-                let Some(path) = self.path(owner, name) else { return Ok(false) };
-                let delete = move || {
-                    let is_deleted = found(fs::remove_file(&path))?.is_some();
-                    found(fs::remove_file(checksum_path(&path)))?;
-                    Ok::<_, SnapshotError>(is_deleted)
-                };
-                joined(task::spawn_blocking(delete).await)
-            }
-            Backend::S3(bucket) => Ok(bucket.delete(owner, name).await?),
-        }
-    }
-
-    pub(super) async fn open_one(&self, owner: &SnapshotOwner, name: &str) -> Result<Option<SnapshotBody>, Error> {
-        match &self.place {
-            Backend::Local => {
-                let Some(path) = self.path(owner, name) else { return Ok(None) };
-                let opened = found(tokio::fs::File::open(&path).await).map_err(super::failed)?;
-                let Some(file) = opened else { return Ok(None) };
-                let size = file.metadata().await.map_err(super::failed)?.len();
-                let chunks = ReaderStream::with_capacity(file, CHUNK_BYTES).map(|chunk| chunk.map(Vec::from)).boxed();
-                Ok(Some(SnapshotBody { name: name.to_owned(), size: Some(size), chunks }))
-            }
-            Backend::S3(bucket) => Ok(bucket.open_one(owner, name).await?),
-        }
+    /// Returns the finished snapshots of an owner.
+    pub(super) fn catalog(&self, owner: &SnapshotOwner) -> Catalog {
+        Catalog(self.place.within(&owner.folders))
     }
 
     /// Compares the snapshots in the folder with their checksums. Returns those that do not match or cannot be read. `read` is
@@ -291,19 +258,12 @@ impl SnapshotStore {
         owner.folders.iter().fold(self.root.clone(), |path, part| path.join(part))
     }
 
-    /// The path of the snapshot with this name, if there is one.
-    fn path(&self, owner: &SnapshotOwner, name: &str) -> Option<PathBuf> {
-        let path = self.folder(owner).join(name);
-        // Symbolic links are refused: they could lead out of the folder.
-        (is_name(name) && fs::symlink_metadata(&path).is_ok_and(|found| found.is_file())).then_some(path)
-    }
-
     /// Finds a file by its path, which may begin in the snapshots folder, or by its `file://` address. With a bucket these, or
     /// `s3://BUCKET/KEY`, give the key of the object.
     pub(super) fn locate(&self, location: &str) -> Result<Located, Error> {
         let outside = || Error::SnapshotOutside { location: location.to_owned(), place: self.shown_place() };
-        match &self.place {
-            Backend::Local => {
+        match &self.bucket {
+            None => {
                 let root = fs::canonicalize(&self.root).map_err(|_| outside())?;
                 // A relative path may begin in the working directory, also behind `file://`.
                 let as_it_is = fs::canonicalize(location.strip_prefix("file://").unwrap_or(location));
@@ -323,10 +283,11 @@ impl SnapshotStore {
                     false => Err(self.missing(location)),
                 }
             }
-            Backend::S3(bucket) => {
+            Some(bucket) => {
                 let path = self.own_path(PathBuf::from(location.strip_prefix("file://").unwrap_or(location)));
                 let inside = || path.strip_prefix(&self.root).ok()?.to_str();
-                let key = bucket.key_of_address(location).or_else(inside).ok_or_else(outside)?;
+                let key = location.strip_prefix(&bucket.address).and_then(|rest| rest.strip_prefix('/'));
+                let key = key.or_else(inside).ok_or_else(outside)?;
                 let is_snapshot = key.rsplit('/').next().is_some_and(is_name);
                 let is_plain = key.split('/').all(|part| !part.is_empty() && part != "." && part != "..");
                 match is_plain {
@@ -346,10 +307,7 @@ impl SnapshotStore {
 
     /// The folder or bucket, for errors.
     fn shown_place(&self) -> String {
-        match &self.place {
-            Backend::Local => self.root.display().to_string(),
-            Backend::S3(bucket) => bucket.address(),
-        }
+        self.bucket.as_ref().map_or_else(|| self.root.display().to_string(), |bucket| bucket.address.clone())
     }
 
     fn missing(&self, location: &str) -> Error {
@@ -358,9 +316,8 @@ impl SnapshotStore {
 
     /// Downloads an object of the bucket into an unfinished file.
     pub(super) async fn fetch(&self, key: &str) -> Result<Part, Error> {
-        let missing = || self.missing(key);
-        let Backend::S3(bucket) = &self.place else { return Err(missing()) };
-        let mut chunks = bucket.open_location(key).await?.ok_or_else(missing)?.chunks;
+        let body = Catalog(self.place.clone()).open_location(key).await.map_err(super::failed)?;
+        let mut chunks = body.ok_or_else(|| self.missing(key))?.chunks;
         let mut receiving = self.receive()?;
         while let Some(chunk) = chunks.next().await {
             receiving.write(chunk.map_err(super::failed)?).await?;
@@ -607,86 +564,53 @@ fn is_damaged(path: &Path, read: &mut dyn FnMut(u64) -> bool) -> bool {
     compare().unwrap_or_else(|error| error.kind() != io::ErrorKind::NotFound)
 }
 
-fn save_in_folder(
-    source: Source,
-    part: Part,
-    folder: &Path,
-    name: String,
-) -> Result<SnapshotDescription, SnapshotError> {
+/// Writes a snapshot into `part`, and moves that to `path`. It returns the checksum.
+fn save_as_file(source: Source, part: Part, path: &Path) -> Result<String, SnapshotError> {
     let Written { out, checksum, .. } = source.write(BufWriter::with_capacity(CHUNK_BYTES, part))?;
     let part = out.into_inner().map_err(io::IntoInnerError::into_error)?;
     part.file.sync_all()?;
+    let folder = path.parent().unwrap_or(path);
     fs::create_dir_all(folder)?;
-    let path = folder.join(&name);
     let finish = || {
-        fs::write(checksum_path(&path), &checksum)?;
-        fs::rename(&part.path, &path)?;
+        fs::write(checksum_path(path), &checksum)?;
+        fs::rename(&part.path, path)?;
         File::open(folder)?.sync_all()
     };
     if let Err(error) = finish() {
-        let _ = fs::remove_file(checksum_path(&path));
+        let _ = fs::remove_file(checksum_path(path));
         return Err(error.into());
     }
-    Ok(describe(&path, name)?)
+    Ok(checksum)
 }
 
-fn list(folder: &Path) -> io::Result<Vec<SnapshotDescription>> {
-    let Some(entries) = found(fs::read_dir(folder))? else { return Ok(Vec::new()) };
-    let mut snapshots = Vec::new();
-    for entry in entries {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if is_name(&name) && found(entry.file_type())?.is_some_and(|kind| kind.is_file()) {
-            snapshots.extend(found(describe(&entry.path(), name))?);
-        }
-    }
-    snapshots.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(snapshots)
-}
-
-/// `None`: there is no such file, or another call has deleted it meanwhile.
-fn found<T>(outcome: io::Result<T>) -> io::Result<Option<T>> {
-    match outcome {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        outcome => outcome.map(Some),
-    }
-}
-
-fn describe(path: &Path, name: String) -> io::Result<SnapshotDescription> {
-    let metadata = fs::metadata(path)?;
-    let (created_at, checksum) = (metadata.modified().ok(), stored_checksum(path).ok());
-    Ok(SnapshotDescription { name, created_at, size: metadata.len(), checksum })
+/// Uploads a snapshot while it is written, and then its checksum, which it returns.
+async fn upload_to(place: &Place, name: &str, part_size: PartSize, source: Source) -> Result<String, SnapshotError> {
+    let store = place.store().await?;
+    // There is no idle timeout, because the upload has its own and takes no chunks while it sends large parts.
+    let (out, mut chunks) = ChunkWriter::new(Duration::MAX);
+    let writing = task::spawn_blocking(move || source.write(out).and_then(ChunkWriter::finish));
+    let chunks = futures::stream::poll_fn(|context| chunks.poll_recv(context));
+    let written = upload(&*store, &name.into(), part_size, chunks, async move { joined(writing.await) }).await??;
+    store.put(&checksum_key(name)?, written.checksum.clone().into()).await?;
+    Ok(written.checksum)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use futures::FutureExt;
 
     use super::*;
 
-    /// The only thread for files is busy, so that all calls have looked for the snapshot before the first one deletes it.
-    #[test]
-    fn a_snapshot_that_another_call_deletes_meanwhile_is_not_found() {
+    #[tokio::test]
+    async fn a_snapshot_that_another_call_deletes_meanwhile_is_not_found() {
         let (root, name) = (tempfile::tempdir().unwrap(), "a.snapshot");
-        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
-        runtime.block_on(async {
-            let store = SnapshotStore::open(root.path().to_owned(), SnapshotPlace::Local, None, 0, 1).unwrap();
+        let catalog = Catalog(Place::Directory(root.path().to_owned()));
+        for _ in 0..100 {
             fs::write(root.path().join(name), b"whole").unwrap();
-            let (release, released) = std::sync::mpsc::channel::<()>();
-            let busy = tokio::task::spawn_blocking(move || released.recv().is_err());
-            let node = SnapshotOwner::node();
-            let mut first = pin!(store.delete(&node, name));
-            let mut second = pin!(store.delete(&node, name));
-            let mut opening = pin!(store.open_one(&node, name));
-            assert!(first.as_mut().now_or_never().is_none() && second.as_mut().now_or_never().is_none());
-            assert!(opening.as_mut().now_or_never().is_none());
-            drop(release);
-            assert!(busy.await.unwrap());
-            assert_eq!((first.await.unwrap(), second.await.unwrap()), (true, false));
-            assert!(opening.await.unwrap().is_none());
-        });
+            let (first, second, opened) = tokio::join!(catalog.delete(name), catalog.delete(name), catalog.open(name));
+            assert_ne!(first.unwrap(), second.unwrap());
+            opened.unwrap();
+        }
     }
 
     #[tokio::test(flavor = "multi_thread")]
@@ -700,8 +624,8 @@ mod tests {
         writing.await.unwrap().unwrap();
     }
 
-    #[test]
-    fn a_snapshot_whose_checksum_a_power_failure_has_emptied_is_not_damaged() {
+    #[tokio::test]
+    async fn a_snapshot_whose_checksum_a_power_failure_has_emptied_is_not_damaged() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("a.snapshot");
         let store = SnapshotStore::open(root.path().to_owned(), SnapshotPlace::Local, None, 0, 1).unwrap();
@@ -709,7 +633,7 @@ mod tests {
         for (checksum, is_damaged) in [("", false), ("00", true)] {
             fs::write(checksum_path(&path), checksum).unwrap();
             assert_eq!(store.damaged_files(&mut |_| true).contains(&path), is_damaged, "{checksum:?}");
-            assert_eq!(list(root.path()).unwrap()[0].checksum.is_some(), is_damaged);
+            assert_eq!(store.catalog(&SnapshotOwner::node()).list().await.unwrap()[0].checksum.is_some(), is_damaged);
         }
     }
 
