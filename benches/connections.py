@@ -137,7 +137,7 @@ def main():
             with others(server, arguments):
                 beside.append(bench.measure())
             print(f"round {number + 1} of {arguments.rounds} done", flush=True)
-    print(f"\n{arguments.points} points of {DIM} numbers, {arguments.in_flight} in flight, {os.cpu_count()} cores; ", end="")
+    print(f"\n{arguments.points} points of {DIM} dimensions, {arguments.in_flight} in flight, {os.cpu_count()} cores; ", end="")
     print(f"beside {arguments.idle} idle and {arguments.slow} slow connections\n")
     print(f"{'':<40}{'alone':>10}{'beside':>10}{'ratio':>8}")
     for key, label in [

@@ -366,7 +366,7 @@ def main() -> None:
             columns[-1].note("ended early", error)
     for column in columns:
         column.cells["load average"] = f"{min(column.loads):.1f} to {max(column.loads):.1f}"
-    print(f"\n{POINTS} points of {DIM} numbers each, {os.cpu_count()} cores. ", end="")
+    print(f"\n{POINTS} points of {DIM} dimensions each, {os.cpu_count()} cores. ", end="")
     print("Calls: median / p99 / processor time of the servers, ms\n")
     labels = dict.fromkeys(itertools.chain(*(column.cells for column in columns)))
     widths = [max(map(len, column.cells.values())) + 3 for column in columns]

@@ -128,7 +128,7 @@ def main() -> None:
             delete_half(node, points)
             show_memory(node, "half deleted", points // 2)
             search(node, arguments, has_truth=False)
-        print(*(line for line in node.log_tail().splitlines() if "server::memory" in line or "inverted" in line), sep="\n")
+        print(*(line for line in node.log_tail().splitlines() if "server::memory" in line or "IVF index" in line), sep="\n")
         if group:
             print(f"killed by the kernel: {kills(group)} times")
 

@@ -70,7 +70,7 @@ def check_kinds(target: Server, url: str) -> None:
     assert "--from-ca-cert" in migrate(target, url, code=2)
     url += "?sslmode=disable"
     assert "PGPASSWORD" in migrate(target, url.replace(PASSWORD, f"{PASSWORD}2"), code=2)
-    assert "column free; give `--distance`" in migrate(target, url, "--table", "kinds", code=2)
+    assert "column free do not determine a single distance" in migrate(target, url, "--table", "kinds", code=2)
     assert "--id-column" in migrate(target, url, "--table", "twice", code=2)
     assert "several points with the id 1" in migrate(target, url, "--table", "twice", "--id-column", "key", "--distance", "dot", code=2)
     migrate(target, url, "--table", "kinds", "--distance", "euclid")

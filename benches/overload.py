@@ -167,7 +167,7 @@ def searches(arguments):
 
         before = leaders(first)
         peak = search("--in-flight", CALLERS, "--seconds", arguments.seconds / 4)["queries_per_s"]
-        print(f"{arguments.nodes} nodes, {os.cpu_count()} cores, {arguments.points} points of {DIM} numbers: {peak:.0f} searches per second\n")
+        print(f"{arguments.nodes} nodes, {os.cpu_count()} cores, {arguments.points} points of {DIM} dimensions: {peak:.0f} searches per second\n")
         columns = ["load", "answered", "p50, ms", "p99, ms", "refused", "in, p99 ms", "writes", "failed", "slowest, ms"]
         print("".join(f"{column:>12}" for column in columns))
         for load in LOADS:

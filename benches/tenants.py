@@ -63,7 +63,7 @@ def main() -> None:
         index_s = time.monotonic() - began
         time.sleep(START_S)
         memory.append(memory_kb(server))
-        print(f"{tenants} tenants with {points} points of {DIM} numbers each; {index_s:.1f} s to index their field")
+        print(f"{tenants} tenants with {points} points of {DIM} dimensions each; {index_s:.1f} s to index their field")
         whole, of_index = ((memory[2] - before) / tenants for before in memory[:2])
         print(f"memory per tenant: {whole:.2f} KB, {of_index:.2f} of it for the index; ", end="")
         print(f"its plain vectors are {points * DIM * 4 / 1024:.2f}\n", flush=True)

@@ -76,7 +76,7 @@ def main() -> None:
         search = ["--collection", "ids", "--query", queries, "--truth", truth, "--in-flight", "8", "--threads", "1", "--seconds", "1"]
         for server in [of_integers, of_texts] * ROUNDS:
             speeds[server].append(server.run_bench("search", *search)["cells"][0]["pace"]["queries_per_s"])
-    print(f"{arguments.points} points of {arguments.numbers} numbers; a text has {len(path_id(0))} bytes")
+    print(f"{arguments.points} points of {arguments.numbers} dimensions; a text has {len(path_id(0))} bytes")
     integers, texts = (figures[server] | {"searches per second": statistics.median(speeds[server])} for server in speeds)
     for what in integers:
         print(f"{what:>32} {integers[what]:>10.1f} {texts[what]:>10.1f} {texts[what] / integers[what]:>6.2f}")

@@ -20,10 +20,10 @@ pub(super) async fn watch(folder: PathBuf, reserve_mib: u64) {
                     tracing::warn!(
                         free_mib,
                         reserve_mib,
-                        "the disk is nearly full: writes are refused, but for deletions"
+                        "the disk is nearly full: writes are refused, except for deletions"
                     )
                 }
-                (true, false) => tracing::info!(free_mib, reserve_mib, "the disk has room for writes again"),
+                (true, false) => tracing::info!(free_mib, reserve_mib, "there is enough disk space for writes again"),
                 _ => {}
             }
             was_full = is_full;

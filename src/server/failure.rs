@@ -49,7 +49,7 @@ pub enum Failure {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The device has changed ids or field indexes while the server ran.
-    #[error("{0}; start the server again, which builds them anew from the stored points, and check the disk")]
+    #[error("{0}; start the server again, which rebuilds them from the stored points, and check the disk")]
     IndexFile(DamagedFile),
     /// A snapshot given on the command line cannot be recovered. Nothing was changed.
     #[error("cannot recover from the snapshot: {source}{}", hint(.source))]
@@ -78,7 +78,7 @@ fn address_hint(transport: &str, error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => format!("; set another port in `{port}`, or stop the process that uses this one"),
         io::ErrorKind::AddrNotAvailable => "; `service.host` has to be an address of this machine".to_owned(),
-        io::ErrorKind::PermissionDenied => format!("; set a port from 1024 on in `{port}`"),
+        io::ErrorKind::PermissionDenied => format!("; set a port of 1024 or higher in `{port}`"),
         _ => String::new(),
     }
 }

@@ -89,7 +89,7 @@ impl KeySource {
                 }
             }
         };
-        tokio::time::timeout(within, read).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
+        tokio::time::timeout(within, read).await.unwrap_or_else(|_| Err("the request timed out".to_owned()))
     }
 }
 
@@ -104,13 +104,13 @@ async fn get(client: &Client, url: &str) -> Text {
     let failed = |why: &dyn Display| format!("{url}: {why}");
     let mut answer = client.get(url).send().await.map_err(|error| failed(&root_cause(&error)))?;
     if answer.status() != StatusCode::OK {
-        return Err(failed(&format_args!("the answer was {}", answer.status())));
+        return Err(failed(&format_args!("the response was {}", answer.status())));
     }
     let mut body = Vec::new();
     while let Some(chunk) = answer.chunk().await.map_err(|error| failed(&root_cause(&error)))? {
         body.extend_from_slice(&chunk);
         if body.len() > ANSWER_BYTES_MAX {
-            return Err(failed(&format_args!("the answer has more than {ANSWER_BYTES_MAX} bytes")));
+            return Err(failed(&format_args!("the response has more than {ANSWER_BYTES_MAX} bytes")));
         }
     }
     String::from_utf8(body).map_err(|error| failed(&error))
@@ -155,9 +155,9 @@ impl Follower {
             Some(Ok(())) if keys.set.load().is_empty() => {
                 tracing::warn!(from = %source, "the issuer has no key for RS256 or ES256: its tokens are refused")
             }
-            Some(Ok(())) => tracing::info!(from = %source, "read the keys for tokens"),
+            Some(Ok(())) => tracing::info!(from = %source, "loaded the token verification keys"),
             Some(Err(why)) => {
-                tracing::warn!(from = %source, why, "cannot read the keys for tokens, and go on with those from before")
+                tracing::warn!(from = %source, why, "cannot load the token verification keys; keeping the previous ones")
             }
         }
     }
@@ -242,9 +242,9 @@ mod tests {
         assert_eq!(read(KeySource::Discovery(format!("{root}/right"))).await, Ok("the keys".to_owned()));
         for (source, want) in [
             (KeySource::Discovery(format!("{root}/wrong")), "it is the discovery document of the issuer"),
-            (KeySource::Discovery(format!("{root}/none")), "the answer was 404"),
-            (KeySource::Url(format!("{root}/moved")), "the answer was 307"),
-            (KeySource::Url(format!("{root}/huge")), "the answer has more than 1048576 bytes"),
+            (KeySource::Discovery(format!("{root}/none")), "the response was 404"),
+            (KeySource::Url(format!("{root}/moved")), "the response was 307"),
+            (KeySource::Url(format!("{root}/huge")), "the response has more than 1048576 bytes"),
             (KeySource::Url("https:".to_owned()), "https:: "),
         ] {
             let why = read(source.clone()).await.unwrap_err();
@@ -256,6 +256,6 @@ mod tests {
     async fn a_silent_issuer_is_given_up() {
         let source = KeySource::Url(format!("{}/silent", issuers().await));
         let answer = source.read(None, Duration::from_millis(200)).await;
-        assert_eq!(answer, Err("no answer in time".to_owned()));
+        assert_eq!(answer, Err("the request timed out".to_owned()));
     }
 }

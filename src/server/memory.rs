@@ -165,7 +165,7 @@ async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
             let (used_mib, limit_mib) = (used_bytes >> 20, memory.short_bytes() >> 20);
             match is_short {
                 true => {
-                    tracing::warn!(used_mib, limit_mib, "memory is short: writes that add or change points are refused")
+                    tracing::warn!(used_mib, limit_mib, "memory is low: writes that add or change points are refused")
                 }
                 false => tracing::info!(used_mib, limit_mib, "there is enough memory again"),
             }

@@ -28,7 +28,7 @@ pub(super) async fn load(config: &Config) -> Result<Models, Failure> {
     };
     let http = http_client(config.tls.ca_cert.as_deref()).await.map_err(Failure::Models)?;
     let http = http.connect_timeout(CONNECT_TIMEOUT).read_timeout(READ_TIMEOUT).build();
-    let http =
-        http.map_err(|error| Failure::Models(format!("cannot make a client for models: {}", root_cause(&error))))?;
+    let http = http
+        .map_err(|error| Failure::Models(format!("cannot create an HTTP client for models: {}", root_cause(&error))))?;
     Models::load(&settings, &http).await.map_err(|error| Failure::Models(error.to_string()))
 }

@@ -64,7 +64,7 @@ pub fn run_extended(
         simd.pin()
             .map_err(|why| Failure::System { what: "storage.performance.simd", source: std::io::Error::other(why) })?;
     }
-    tracing::info!(simd = %Simd::in_use(), "chose the instructions for distances");
+    tracing::info!(simd = %Simd::in_use(), "selected the SIMD instructions for distance computations");
     // Clients have threads of their own: however many calls there are, no message of a Raft group waits behind them.
     let (clients, nodes) = (runtime("serve", config.service.max_workers)?, runtime("raft", 0)?);
     let outcome = nodes.block_on(serve(config, extensions, recovery, build, clients.handle()));

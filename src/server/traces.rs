@@ -35,12 +35,12 @@ impl TraceExport {
             return None;
         }
         for (variable, known) in collector::misspelt(variable) {
-            tracing::warn!(variable, "this variable has no effect, as its value is none of {known}");
+            tracing::warn!(variable, "this variable has no effect, because its value is not one of {known}");
         }
         let exporter = match collector::span_exporter(ca_cert).await {
             Ok(exporter) => exporter,
             Err(error) => {
-                tracing::warn!(%error, "there are no traces: the collector's settings are wrong");
+                tracing::warn!(%error, "tracing is disabled: the collector settings are invalid");
                 return None;
             }
         };
@@ -135,7 +135,8 @@ impl SpanExporter for Watched {
         {
             tracing::warn!(
                 %error,
-                "cannot send traces to the collector, so they are lost; its port has to be for OTEL_EXPORTER_OTLP_PROTOCOL",
+                "cannot send traces to the collector, so they are lost; its port must match \
+                 OTEL_EXPORTER_OTLP_PROTOCOL",
             );
         }
         sent

@@ -20,8 +20,8 @@ pub(super) fn warn_of_risks(config: &Config) {
     let risks: Vec<&str> = [
         (is_open, "no key is set, so everyone who can reach this address can read and delete all data"),
         (!service.enable_tls, "REST and gRPC are not encrypted"),
-        (has_plain_nodes, "connections between nodes need not be encrypted"),
-        (has_plain_issuer, "the keys that tokens are verified by are fetched without encryption"),
+        (has_plain_nodes, "connections between nodes are not required to be encrypted"),
+        (has_plain_issuer, "the token verification keys are fetched without encryption"),
     ]
     .into_iter()
     .filter_map(|(is_risk, risk)| is_risk.then_some(risk))
@@ -49,7 +49,7 @@ pub(super) fn warn_of_ignored(config: &Config) {
         }
     }
     if logs::directives(&config.log_level).is_none() {
-        tracing::warn!(log_level = config.log_level.as_str(), "there is no such level; what `info` has is logged");
+        tracing::warn!(log_level = config.log_level.as_str(), "unknown log level; using `info`");
     }
     for (setting, is_given, needed) in unused(config) {
         if is_given {
@@ -111,13 +111,13 @@ fn unused(config: &Config) -> [(&'static str, bool, &'static str); 8] {
 pub(super) fn warn_of_keys(service: &Listen) {
     for (setting, key) in service.keys() {
         if key.is_some_and(|key| HeaderValue::from_str(key).is_err()) {
-            tracing::warn!(setting, "no client can send this key: it has a line break, or a character beyond ASCII");
+            tracing::warn!(setting, "no client can send this key: it has a line break, or a non-ASCII character");
         }
     }
     let full = [&service.api_key, &service.alt_api_key];
     if service.read_only_api_key.is_some() && full.contains(&&service.read_only_api_key) {
         tracing::warn!(
-            "service.read_only_api_key allows everything, as another key is the same: give it one of its own"
+            "service.read_only_api_key grants full access, because it equals another key: set it to a different value"
         );
     }
 }
@@ -126,6 +126,6 @@ pub(super) fn warn_of_keys(service: &Listen) {
 pub(super) fn warn_of_other_data(folder: &Path) {
     if folder.join("raft_state.json").exists() && folder.join("collections").exists() {
         let folder = folder.display();
-        tracing::warn!(%folder, "this folder has data of Qdrant, which are not read: docs/migrate.md says how to copy them");
+        tracing::warn!(%folder, "this directory contains Qdrant data, which Quiver does not read: docs/migrate.md explains how to copy it");
     }
 }

@@ -146,7 +146,7 @@ def test_a_wrong_delete_is_undone_here_and_in_another_cluster(bucket, server, cl
     client.update_collection_aliases([models.CreateAliasOperation(create_alias=create)])
     wanted, moment = contents(client, filled), now()
     client.delete(filled, [1, 2, 3])
-    assert f"3 missing points are back in {filled}" in backup(server, "restore", filled, "--to", moment, "--missing")
+    assert f"3 missing points were restored to {filled}" in backup(server, "restore", filled, "--to", moment, "--missing")
     assert contents(client, filled) == wanted
     client.delete_collection(filled)
     assert f"{filled} is restored as {filled}; aliases: {alias}" in backup(server, "restore", filled, "--to", moment)

@@ -116,7 +116,7 @@ def test_what_does_not_fit_is_refused(own_server):
     fill(own_server, 1)
     for settings, why in [
         ({"vectors": {"size": 3, "distance": "Dot"}}, "has `size` 2"),
-        ({"vectors": {"more": COSINE}}, "has the vectors of its source"),
+        ({"vectors": {"more": COSINE}}, "must have the vectors of its source"),
         ({"sharding_method": "custom"}, "sharding_method"),
         ({"expiry_config": {"ttl_seconds": 2}}, "before the copy, or after it"),
         ({"init_from": {"collection": "none"}}, "doesn't exist"),

@@ -61,7 +61,7 @@ def test_a_pdf_is_read_by_pages_and_a_bad_page_is_listed(importer: Importer) -> 
     output = importer.run("docs", code=2)
     assert importer.values("page", "text") == [(1, CAFE), (3, "Third.")]
     assert "page 4: it has no text" in output
-    assert "a.pdf.gz: page 2: it is damaged" in output and "scan.pdf: it has no text" in output and "cut.pdf: it is no PDF" in output
+    assert "a.pdf.gz: page 2: it is damaged" in output and "scan.pdf: it has no text" in output and "cut.pdf: it is not a PDF" in output
 
 
 def table(separator: str = ",", prices: tuple[str, str] = ("1234.5", "2"), days: tuple[str, str] = ("2024-02-01", "2024-12-31")) -> str:
@@ -113,7 +113,7 @@ def test_rows_that_are_not_taken_are_listed_with_line_and_reason(importer: Impor
         "a.csv: lines 6 to 7: it has neither text nor a vector",
         "a.csv: line 8: an earlier row has the id 1",
         "a.csv: line 10: a quote opens here",
-        "b.csv: line 2: no column of text or of vectors among: amount, key; name one by `--text`",
+        "b.csv: line 2: no column of text or of vectors among: amount, key; specify one with `--text`",
         "c.jsonl: line 2: it is not JSON",
         "c.jsonl: line 3: it is not a JSON object",
         "c.jsonl: line 4: its id is neither",
@@ -166,7 +166,7 @@ def test_vectors_in_their_variants_give_the_same_points(importer: Importer) -> N
     importer.write("bad/nan.npy", npy(np.array([[1, np.nan, 3]])))
     importer.write("bad/short.csv", 'embedding\n"[7, 8, 9]"\n"[1, 2]"\n[9. 8. 7.]\n')
     output = importer.run("bad", code=2)
-    for reason in ["Fortran order", "do not take 71 bytes", "nan.npy: row 0: its vector is not", "short.csv: line 3: the server refuses it"]:
+    for reason in ["Fortran order", "do not match its data size of 71 bytes", "nan.npy: row 0: its vector is not", "short.csv: line 3: the server refuses it"]:
         assert reason in output
     assert sorted(point["vector"] for point in importer.points() if "bad" in point["payload"]["source"]) == [[7, 8, 9], [9, 8, 7]]
 

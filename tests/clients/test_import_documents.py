@@ -234,7 +234,7 @@ def test_a_small_number_begins_a_paragraph(importer):
 
 def test_a_stray_quote_does_not_swallow_rows_silently(importer):
     output = importer.run(importer.write("a.csv", 'n,text\n1,"open\n2,second\n3,a 5" disk\n4,last\n'), code=2)
-    assert "line 2: a quote opens here and takes in all lines up to 4" in output and importer.texts() == ["last"]
+    assert "line 2: a quote opens here and spans all lines up to 4" in output and importer.texts() == ["last"]
 
 
 @pytest.mark.parametrize("content", ['{"error": "rate limit exceeded"}', '[{"text": "a // b', "<html>\n<h1>Bad Gateway</h1>\n</html>"])

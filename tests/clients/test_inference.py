@@ -187,7 +187,7 @@ def test_after_its_deadline_the_order_before_the_reranker_counts(server, name):
     query = {"text": QUESTION, "model": RERANKER, "options": {"timeout_ms": 20}}
     answer, warning = send(server, f"/collections/{name}/points/query", {"prefetch": {"query": [1], "limit": 500}, "query": query, "limit": 2})
     assert [(hit["id"], hit["score"]) for hit in answer["result"]["points"]] == [(500, 500), (499, 499)]
-    assert "did not answer in time" in warning
+    assert "did not respond in time" in warning
     # The 500 passages would take longer than this: they are not computed any more.
     assert ids(server, name, prefetch={"query": [1], "limit": 1}, query=query | {"options": {"timeout_ms": 9_000}}, score_threshold=400) == []
     with pytest.raises(Refused, match="at most 500 points"):
@@ -197,12 +197,12 @@ def test_after_its_deadline_the_order_before_the_reranker_counts(server, name):
 @pytest.mark.parametrize(
     "vector, why",
     [
-        ({"dense": {"text": "a", "model": E5}}, f"400.*is made by the model `{MINILM}`"),
+        ({"dense": {"text": "a", "model": E5}}, f"400.*is computed by the model `{MINILM}`"),
         ({"dense": {"image": "a", "model": MINILM}}, "400.*embeds texts only"),
         ({"dense": {"object": {}, "model": MINILM}}, "400.*takes a `text`"),
         ({"other": "a"}, "400.*has no model"),
         ({"other": {"text": "a", "model": "none"}}, "400.*this server has .*e5-small"),
-        ({"other": {"text": "a", "model": RERANKER}}, "400.*makes no vectors"),
+        ({"other": {"text": "a", "model": RERANKER}}, "400.*does not produce vectors"),
         ({"other": {"image": "http://example.invalid/a.png", "model": DINO}}, "400.*URLs are not fetched"),
         ({"other": {"image": encoded(picture())[:200], "model": DINO}}, "400.*PNG, JPEG or WebP"),
     ],

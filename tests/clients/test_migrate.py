@@ -246,7 +246,7 @@ def test_what_is_there_is_overwritten_only_by_the_flag(old: Server, new: Server,
     fill(new, f"{name}-own", 8)
     for server, collection in [(old, name), (new, f"{name}-own")]:
         alias(server, f"{name}-alias", collection)
-    assert f"alias {name}-alias stands for {name}-own" in migrate(new, old.url, "--collection", name, code=2)
+    assert f"alias {name}-alias points to {name}-own" in migrate(new, old.url, "--collection", name, code=2)
     # A finished copy belongs to its clients.
     upsert(new, name, [{"id": 1, "vector": [9, 9]}])
     for target in [name, f"{name}-own"]:
@@ -313,12 +313,12 @@ def test_what_cannot_be_read_is_named(old: Server, new: Server, tmp_path: pathli
         (flat[:-4] + b"\xff" * 4, "39 has a number that is not finite"),
         (mapped[:-8] + mapped[-16:-8], "several points with the id 366"),
         ((tmp_path / "items.bin").read_bytes()[:500], "ends early"),
-        (b"id,vector\n" * 20, "no index of FAISS or hnswlib"),
+        (b"id,vector\n" * 20, "not a FAISS or hnswlib index"),
     ]:
         path.write_bytes(content)
         assert message in migrate(new, path, "--distance", "dot", code=2)
     assert "no chroma.sqlite3" in migrate(new, tmp_path, code=2)
     fill(old, name, 1)
-    assert "has no nothing, but" in migrate(new, old.url, "--collection", "nothing", code=2)
+    assert "has no nothing; it has" in migrate(new, old.url, "--collection", "nothing", code=2)
     for source in [old.url.replace("//", "//me:secret@"), "mysql://me:secret@127.0.0.1/db", "postgresql://me:secret@127.0.0.1/db?wrong=1"]:
         assert "secret" not in migrate(new, source, code=2)

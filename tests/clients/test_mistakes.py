@@ -53,9 +53,9 @@ def text_index(**settings: object) -> dict:
         ("POST", "/collections/c/points/query", {"query": "hello"}, 404, ["hello", "send its vector"]),
         ("POST", "/collections/c/points/query", {"query": [1, 2], "explain": True}, 200, ["`explain`", "parameter of the URL"]),
         ("POST", "/collections/c/points/query", {"query": [1, 2], "hnsw_ef": 64}, 200, ["`params.hnsw_ef`"]),
-        ("PUT", "/collections/d", VECTORS | {"quantization_config": "binary"}, 400, ["an object with a member of that name"]),
+        ("PUT", "/collections/d", VECTORS | {"quantization_config": "binary"}, 400, ["an object with a field of that name"]),
         ("PUT", "/collections/c/index", text_index(stemmer="english"), 400, ["english", "an object with a `type`"]),
-        ("PUT", "/collections/c/index", text_index(min_token_len=9, max_token_len=2), 200, ["takes no word", "`min_token_len`"]),
+        ("PUT", "/collections/c/index", text_index(min_token_len=9, max_token_len=2), 200, ["matches no words", "`min_token_len`"]),
         ("POST", "/collections/d/snapshots/upload", {}, 400, ["multipart", "-F snapshot=@FILE"]),
     ],
 )

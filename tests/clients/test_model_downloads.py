@@ -91,7 +91,7 @@ def test_the_pause_of_a_rate_limit_is_awaited(hub):
     hub.scripted.append((429, b"", {"RateLimit": '"resolvers";r=0;t=2'}))
     began = time.monotonic()
     with hub.server() as server:
-        assert time.monotonic() - began >= 2 and "has asked for a pause" in server.log_tail()
+        assert time.monotonic() - began >= 2 and "is rate limiting requests" in server.log_tail()
         assert hub.weights_asked() == ["model.safetensors"] * 2
 
 

@@ -197,7 +197,7 @@ def test_a_server_does_not_start_with_a_model_that_it_would_compute_wrongly(tmp_
 @pytest.mark.parametrize(
     "model, why",
     [
-        ({"name": "../up"}, "given as `path`"),
+        ({"name": "../up"}, "use `path` for a directory"),
         ({"name": "BM25", "path": "a"}, "empty or taken"),
         ({"name": "m", "path": "a", "url": "http://127.0.0.1"}, "not both"),
         ({"name": "m", "paht": "a"}, "paht"),
@@ -241,5 +241,5 @@ def test_dimensions_replace_the_size_that_a_model_truncates_to(tmp_path):
 
 
 def test_an_ipv6_address_in_the_environment_is_not_taken_for_a_list():
-    with pytest.raises(ServerError, match=r"the model `\[::1\]` is no name"), Server(settings={"INFERENCE__MODELS": "[::1]"}):
+    with pytest.raises(ServerError, match=r"the model `\[::1\]` is not a Hugging Face model name"), Server(settings={"INFERENCE__MODELS": "[::1]"}):
         pass

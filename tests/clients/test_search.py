@@ -208,7 +208,7 @@ def test_divided_passages_fit_lose_nothing_and_know_their_lines(embedder: Import
 
 def test_text_that_is_not_embedded_whole_is_named(embedder: Importer) -> None:
     rows = embedder.write("a.csv", f"id,text\n1,short\n2,{'long ' * 200}\n")
-    assert "is not divided: a.csv line 3\n" in embedder.run(rows, "--id", "id")
+    assert "is not split: a.csv line 3\n" in embedder.run(rows, "--id", "id")
     report = embedder.run(embedder.write("b.md", f"# {'1+a/' * 90}\n\nThe text.\n"))
     assert "heading is shortened to leave room for the text: b.md line 3" in report and " 1 points written" in report
 
@@ -230,7 +230,7 @@ def test_a_collection_of_version_0_1_keeps_its_points(embedder: Importer) -> Non
     before = embedder.points()
     copied(embedder, "tail.md", "german.txt")
     report = embedder.run(".", "--name", "docs")
-    assert "0 points written, 0 updated, 2 unchanged, 0 removed" in report and "a new one would divide: docs/tail.md line 3" in report
+    assert "0 points written, 0 updated, 2 unchanged, 0 removed" in report and "a new one would split: docs/tail.md line 3" in report
     embedder.call("POST", "/points/delete?wait=true", {"filter": {}})
     embedder.run(".", "--name", "docs")
     for old, new in zip(before, embedder.points(), strict=True):

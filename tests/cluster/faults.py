@@ -51,9 +51,9 @@ STORED = {
 }
 #: Settings with which nodes read everything again and again, and what they log after each pass.
 SCRUB = {"QUIVER__STORAGE__SCRUB_INTERVAL_S": "1", "QUIVER__STORAGE__SCRUB_MB_PER_S": "1000"}
-SCRUBBED = "checked everything that is stored"
+SCRUBBED = "verified all stored data"
 #: In messages about damage that the node has repaired by itself.
-REPAIRED = "anew"
+REPAIRED = re.compile("rewritten|rewriting|rebuilding a damaged shard")
 #: Where a node names the points that it has lost.
 LOST = re.compile(r'points are damaged on the disk.* points="([^"]*)"')
 #: The number of the client that mends them.
@@ -440,7 +440,7 @@ class Faults:
         # The first pass may have begun before.
         self.cluster.wait_until(f"{victim} has read everything", lambda: not victim.is_alive() or told().count(SCRUBBED) > 1)
         found = [line for line in told().splitlines() if "damaged" in line]
-        is_left = not victim.is_alive() or any(REPAIRED not in line for line in found)
+        is_left = not victim.is_alive() or any(not REPAIRED.search(line) for line in found)
         description = f"{victim}, {what}: byte {changed.at} of {changed.path.name}"
         if is_left and not is_alone and what != "snapshot":
             return f"{description} found, {self.wait_replaced(victim, peer)}"

@@ -30,7 +30,7 @@ CHANGED = 10
 SETTINGS = {"QUIVER__STORAGE__MEMTABLE_MB": "2", "QUIVER__STORAGE__BLOCK_CACHE_MB": "2"}
 VICTIMS = ("source", "target", "bystander")
 SPILLED = "vectors of the largest indexes are moved to disk"
-CONVERTED = "an inverted file has replaced the graph"
+CONVERTED = "an IVF index has replaced the graph"
 #: Time limit for each step, on a machine that is busy with other things.
 STEP_S = 300
 

@@ -113,7 +113,7 @@ fn every_caller_is_in_the_audit_log() {
         ("count_points", unknown, json!(null), "denied", 16),
     ];
     assert_eq!(
-        server.wait_for_event("a call was refused: its key or token is not valid")["why"],
+        server.wait_for_event("a request was rejected: its key or token is not valid")["why"],
         "the token has expired"
     );
     wait_until("all lines are written", || lines(audit.path()).len() >= want.len());

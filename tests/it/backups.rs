@@ -102,9 +102,9 @@ async fn what_cannot_be_restored_is_refused() {
         (
             json!({"collection": "c", "to": "1999-01-01"}),
             404,
-            "there was no collection c then, nor any other: the present one",
+            "there was no collection c then, nor any other: the current one",
         ),
-        (json!({"collection": "c", "to": "2999-01-01"}), 404, "this moment is still to come"),
+        (json!({"collection": "c", "to": "2999-01-01"}), 404, "this time is in the future"),
         (json!({"collection": "c", "to": "yesterday"}), 400, "2026-01-31T12:00:00Z, 2026-01-31 12:00"),
         (json!({"collection": "c", "name": "a/b"}), 422, "name"),
         (json!({"collection": "c", "cluster": "other"}), 404, "no backup of cluster other"),
@@ -120,6 +120,6 @@ async fn what_cannot_be_restored_is_refused() {
     let without = Api::new().await;
     for answer in [without.get("/backups").await, without.post("/backups", json!({})).await] {
         let failure = answer.failure();
-        assert!(failure.0 == 400 && failure.1.contains("keeps no backups"), "{failure:?}");
+        assert!(failure.0 == 400 && failure.1.contains("backups are not configured"), "{failure:?}");
     }
 }

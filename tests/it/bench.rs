@@ -121,7 +121,7 @@ fn check_load(bench: &Bench, transport: &str) {
         "load --base base.npy --metric euclid --m 16 --ef-construct 100 --shards 2 --on-existing replace --batch 300 \
          --connections 2 --payload payload.jsonl --index tag:keyword --index n:integer --json load.json",
     ));
-    assert!(table.starts_with("2000 points of 8 numbers\n") && !table.contains("not indexed"), "{table}");
+    assert!(table.starts_with("2000 points of 8 dimensions\n") && !table.contains("not indexed"), "{table}");
     let record = bench.json("load.json");
     assert_eq!(
         (&record["points"], &record["indexed_vectors"], &record["dim"]),
@@ -221,9 +221,9 @@ fn errors_are_reported_in_one_line() {
         checked_stdout(bench.run(transport, "load --base base.npy --metric dot --on-existing replace"));
         let check = |words: &str, code, want: &str| check_refused(bench.run(transport, words), code, want);
         check("load --base base.npy --metric dot", 1, "collection `bench` exists");
-        check("load --base base.npy", 2, "--metric is needed");
+        check("load --base base.npy", 2, "--metric is required");
         check("load --base nowhere.npy --metric dot", 1, "nowhere.npy: cannot be read");
-        check("load --base payload.jsonl --metric dot", 1, "payload.jsonl: its name ends in none of .npy");
+        check("load --base payload.jsonl --metric dot", 1, "payload.jsonl: its name does not end in .npy");
         check(
             "load --base base.npy --metric dot --payload base.npy --on-existing replace",
             1,

@@ -220,7 +220,7 @@ fn replicas_are_shown_moved_added_and_dropped() {
     let (status, answer) = nodes.call(0, Method::DELETE, &format!("/cluster/peer/{from}"), &json!(null));
     assert!(status == 400 && answer["status"]["error"].as_str().unwrap().contains("peer"), "{answer}");
     nodes.result(1, Method::POST, &format!("/cluster/peer/{to}/drain"), &json!(null));
-    refused(&body("move_shard", from, to), 400, &format!("Peer {to} is being drained and takes no replicas"));
+    refused(&body("move_shard", from, to), 400, &format!("Peer {to} is being drained and cannot accept replicas"));
 }
 
 #[test]
@@ -451,7 +451,11 @@ fn a_stopped_node_transfers_its_leadership() {
     let first = nodes.id(0);
     // The command of the Helm chart's `preStop` hook.
     let handed = nodes.command(0, "handover");
-    assert!(handed.status.success() && text(&handed.stdout).contains("leads nothing"), "{}", text(&handed.stdout));
+    assert!(
+        handed.status.success() && text(&handed.stdout).contains("leads no Raft groups"),
+        "{}",
+        text(&handed.stdout)
+    );
     let leads = |node: usize| {
         let local = nodes.get(node, CLUSTER)["local_shards"].take();
         local.as_array().unwrap().iter().filter(|shard| shard["leader"] == first).count()
@@ -485,7 +489,7 @@ fn a_stopped_node_transfers_its_leadership() {
     let output = said.reopen().unwrap();
     let mut drain = drain.stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap();
     let says = |what: &str| std::fs::read_to_string(said.path()).unwrap().contains(what);
-    wait_until("it says what it waits for", || says("replicas moved 0/3") && says("it does not answer: start it"));
+    wait_until("it says what it waits for", || says("replicas moved 0/3") && says("it does not respond: start it"));
     drain.kill().unwrap();
     drain.wait().unwrap();
 }

@@ -50,7 +50,7 @@ async fn a_plan_tells_how_a_query_was_answered() {
     let [shard] = shards.as_slice() else { panic!("{shards:?}") };
     let (whole, of_shard) = (stage["time"].as_f64().unwrap(), shard["time"].as_f64().unwrap());
     assert!(0.0 < of_shard && of_shard <= whole && whole <= explained.body["time"].as_f64().unwrap(), "{stage}");
-    let step = json!({"strategy": "scan", "reason": "few vectors are in question", "expected_distances": 2});
+    let step = json!({"strategy": "scan", "reason": "there are few candidate vectors", "expected_distances": 2});
     assert_eq!(shard["steps"], json!([step]));
     assert_eq!((&shard["distances"], &shard["visited"]), (&json!(2), &json!(0)));
     let conditions = json!([

@@ -311,14 +311,14 @@ fn a_server_says_that_its_disk_is_full() {
     let folder = device.path().join("storage");
     let settings = |reserve| [("STORAGE__DISK_RESERVE_MB", reserve), ("STORAGE__MEMTABLE_MB", "4")];
     // More than the disk has.
-    let want = ["error: the device that holds ", " has no room beyond storage.disk_reserve_mb"];
+    let want = ["error: the device that holds ", " has no free space beyond storage.disk_reserve_mb"];
     process::check_refused(&mut process::command(&folder, &settings("1000")), 6, &want);
 
     let mut server = Server::start(&folder, &settings("64"));
     let ballast = device.fill_up(RESERVE_BYTES / 2);
-    server.wait_for_event("the disk is nearly full: writes are refused, but for deletions");
+    server.wait_for_event("the disk is nearly full: writes are refused, except for deletions");
     std::fs::remove_file(ballast).unwrap();
-    server.wait_for_event("the disk has room for writes again");
+    server.wait_for_event("there is enough disk space for writes again");
 }
 
 fn upsert(numbers: Range<u64>) -> PointOp {

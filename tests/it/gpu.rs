@@ -79,7 +79,7 @@ impl Node {
         let request = self.client.post(self.server.url("/collections/gpu/points/query?explain=true"));
         let mut answer: Value = request.json(&json!({"query": query, "limit": 10})).send().unwrap().json().unwrap();
         assert_eq!(answer["status"], "ok", "{answer}");
-        (answer["result"].take(), answer["plan"].to_string().contains("a GPU answered it"))
+        (answer["result"].take(), answer["plan"].to_string().contains("it ran on a GPU"))
     }
 }
 

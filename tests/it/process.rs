@@ -369,7 +369,7 @@ fn a_public_server_without_api_keys_or_encryption_logs_a_warning() {
         ["SERVICE__ALT_API_KEY", "SERVICE__READ_ONLY_API_KEY"].map(|key| (key, "from a file\n"));
     let server = Server::start(folder.path(), &[("SERVICE__API_KEY", "0123"), alternative, read_only, open[0]]);
     assert!(!warns_of(&server, "key") && warns_of(&server, "not encrypted"));
-    assert!(warns(&server, "service.read_only_api_key allows everything"), "{:?}", server.seen);
+    assert!(warns(&server, "service.read_only_api_key grants full access"), "{:?}", server.seen);
     let is_unusable = |key: &str| server.seen.iter().any(|event| event["level"] == "WARN" && event["setting"] == key);
     assert!(is_unusable("service.read_only_api_key") && !is_unusable("service.api_key"), "{:?}", server.seen);
     assert_eq!(server.get("/readyz").status(), 200);

@@ -158,7 +158,7 @@ const ID_3: &str = "00000000-0000-0000-0000-000000000003";
 async fn without_memory_points_are_only_read_and_deleted() {
     let api = Api::with_points().await;
     api.memory.record(1 << 30);
-    let text = "Insufficient storage: no memory is left to add or change points. Deletions and reads go on";
+    let text = "Insufficient storage: no memory is left to add or change points. Deletions and reads still work";
     let refused = (507, text.to_owned());
     let point = json!({"points": [{"id": 4, "vector": [4, 0]}]});
     assert_eq!(api.put("/collections/c/points", point.clone()).await.failure(), refused);
@@ -201,12 +201,12 @@ async fn answers_for_which_there_is_no_memory_are_refused() {
     let read = async |path: &str, body: &Value| api.post(&format!("/collections/c/{path}"), body.clone()).await;
     // With nothing free an answer may still have 1 MiB.
     api.memory.record(1 << 30);
-    let refused = "Bad request: there is no memory for more than 1 MiB of points in one answer: read fewer at once \
+    let refused = "Bad request: not enough memory for more than 1 MiB of points in one response: read fewer points \
                    (`limit`), or less of each (`with_payload`, `with_vectors`)";
     for (path, body) in &reads {
         assert_eq!(read(path, body).await.failure(), (400, refused.to_owned()), "{path}: {body}");
     }
-    let refused = "Bad request: there is no memory for more than 1 MiB of a field's values: count those of fewer points \
+    let refused = "Bad request: not enough memory for more than 1 MiB of a field's values: count the values of fewer points \
                    (`filter`)";
     assert_eq!(read("facet", &facet).await.failure(), (400, refused.to_owned()));
     read("facet", &json!({"key": "m", "limit": 1, "filter": {"must": [{"has_id": [0]}]}})).await.result();
@@ -907,7 +907,7 @@ async fn bodies_beyond_the_size_limit_are_refused() {
 async fn calls_beyond_the_limit_are_refused_with_a_retry_delay() {
     let api = Api::with(|settings| settings.in_flight_max = 0).await;
     for answer in [api.get("/collections").await, api.post("/collections/c/points/count", json!({})).await] {
-        let want = "Rate limiting exceeded: too many calls at once. Retry after 1s";
+        let want = "Rate limiting exceeded: too many concurrent requests. Retry after 1s";
         assert_eq!(answer.failure(), (429, want.to_owned()));
         assert_eq!(answer.headers["retry-after"], "1");
     }

@@ -23,7 +23,7 @@ fn damaged_points_are_named_and_not_served() {
     assert_eq!(server.wait(), Some(0));
 
     let mut server = Server::start(folder.path(), &settings);
-    server.wait_for_event("checked everything that is stored");
+    server.wait_for_event("verified all stored data");
     assert!(server.event("points are damaged on the disk").is_none());
     let files = fs::read_dir(folder.path().join("kvdb/db")).unwrap().map(|file| file.unwrap().path());
     let blobs = files.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).max().unwrap();
@@ -51,7 +51,7 @@ fn damaged_points_are_named_and_not_served() {
     server.signal("KILL");
     server.wait();
     let server = Server::start(folder.path(), &settings);
-    assert_eq!(server.event("making a damaged shard anew from what is left").unwrap()["has_whole_log"], true);
+    assert_eq!(server.event("rebuilding a damaged shard from its remaining data").unwrap()["has_whole_log"], true);
     for id in 1..=50 {
         let point: Value = server.get(&format!("/collections/c/points/{id}")).json().unwrap();
         assert!((point["result"]["vector"][999].as_f64().unwrap() - id as f64 - 0.1).abs() < 1e-5, "{id}");

@@ -107,7 +107,7 @@ fn corruption_that_the_loading_finds_is_repaired_without_another_start() {
     fs::write(blob, bytes).unwrap();
 
     let mut server = Server::launch(command(folder.path(), &[]));
-    server.wait_for_event("making a damaged shard anew from what is left");
+    server.wait_for_event("rebuilding a damaged shard from its remaining data");
     server.rest = server.event("accepting requests").unwrap()["rest"].as_str().unwrap().parse().unwrap();
     // The log still has every entry.
     let page = server.post("/collections/large/points/scroll", &json!({"limit": POINTS, "with_vector": true}));

@@ -282,7 +282,7 @@ fn nodes_verify_each_others_certificates() {
         [("CLUSTER__ENABLED", "true"), ("CLUSTER__P2P__PORT", "0"), ("CLUSTER__BOOTSTRAP", bootstrap.as_str())];
     let with_other_certificate = with_files(elsewhere.path(), &[&joining[..], REQUIRED].concat());
     for (name, settings, why) in [
-        ("plain", joining.to_vec(), "that node encrypts"),
+        ("plain", joining.to_vec(), "that node uses TLS"),
         ("other", borrowed(&with_other_certificate), "UnknownIssuer"),
     ] {
         let mut stranger = Server::launch(command(&elsewhere.path().join(name), &settings));

@@ -29,7 +29,7 @@ use crate::tls::Authority;
 
 /// What the log says if the collector does not take the spans.
 const LOST: &str =
-    "cannot send traces to the collector, so they are lost; its port has to be for OTEL_EXPORTER_OTLP_PROTOCOL";
+    "cannot send traces to the collector, so they are lost; its port must match OTEL_EXPORTER_OTLP_PROTOCOL";
 
 /// Takes spans over HTTP and gRPC, with encryption and without.
 struct Collector {

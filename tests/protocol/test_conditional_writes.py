@@ -10,7 +10,7 @@ from qdrant_client.context_headers import headers
 from qdrant_client.http.exceptions import UnexpectedResponse
 from wire import ApiError, Contains, ExpectedError, Rest, invalid, wrong_input
 
-CONFLICT = ExpectedError(409, "ABORTED", Contains("not as `only_if` requires"))
+CONFLICT = ExpectedError(409, "ABORTED", Contains("does not satisfy `only_if`"))
 WRITES = {
     "upsert": {"points": [{"id": 1, "vector": [2.0, 2.0]}]},
     "delete": {"points": [1]},
@@ -49,7 +49,7 @@ def test_what_cannot_work_is_refused(rest, make):
     for body in [{"points": [1, 2]}, {"filter": {}}]:
         with rest.refuses(wrong_input(Contains("names one point by its id"))):
             rest.delete(name, body | {"only_if": there})
-    for only_if, why in [({}, "is needed"), ({"version": 0}, "0 is no version"), ({"exists": False, "version": 3}, "does not exist")]:
+    for only_if, why in [({}, "is needed"), ({"version": 0}, "0 is not a valid version"), ({"exists": False, "version": 3}, "does not exist")]:
         with rest.refuses(invalid(Contains(why))):
             rest.delete(name, {"points": [1], "only_if": only_if})
     with pytest.raises(ApiError, match="unknown field `verison`"):

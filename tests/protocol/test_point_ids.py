@@ -97,7 +97,7 @@ def test_a_path_names_a_number_a_uuid_or_a_text(rest, make):
         assert get(text.replace("{", "%7B").replace("}", "%7D")) == SHOWN
     rest.put(name, ("7", [1.0, 2.0]), ("docs/intro.md#3", [1.0, 2.0]))
     assert (get("7"), get("docs%2Fintro.md%233")) == (7, "docs/intro.md#3")
-    with rest.refuses(wrong_input("a text as a point ID has 1 to 1024 bytes, this one has 1025")):
+    with rest.refuses(wrong_input("a text point ID must have 1 to 1024 bytes, this one has 1025")):
         get("x" * 1025)
 
 

@@ -86,9 +86,9 @@ def test_what_needs_one_collection_is_refused(wire, months):
     assert wire.exists(alias) and not wire.exists(f"{alias}|none")
     calls = [wire.info, lambda name: wire.delete(name, {"points": [1]}), lambda name: wire.matrix_pairs(name, {"using": "v"})]
     for call in [*calls, lambda name: wire.patch(name, {"hnsw_config": {"m": 8}})]:
-        with wire.refuses(wrong_input(Contains("stands for several collections"))):
+        with wire.refuses(wrong_input(Contains("refers to several collections"))):
             call(alias)
-    with wire.refuses(wrong_input(Contains("stands for several collections"))):
+    with wire.refuses(wrong_input(Contains("refers to several collections"))):
         wire.drop("|".join(names))
     with wire.refuses(not_found("Collection `none` doesn't exist!")):
         wire.count(f"{alias}|none")

@@ -125,7 +125,7 @@ def test_reads_by_id_and_writes_need_no_tenant_filter(wire, rest, tenants, fresh
 
 @pytest.mark.parametrize(
     "index, settings, why",
-    [("keyword", REQUIRED, "no field index has is_tenant"), (TENANT_INDEX, REQUIRED | {"enabled": False}, "is not enabled")],
+    [("keyword", REQUIRED, "no payload index has is_tenant"), (TENANT_INDEX, REQUIRED | {"enabled": False}, "is not enabled")],
 )
 def test_the_info_warns_while_the_setting_has_no_effect(wire, rest, name, index, settings, why):
     fill(rest, name, index, settings)
@@ -154,7 +154,7 @@ def test_the_setting_survives_restarts_snapshots_and_copies():
             rest = Rest(server)
             with rest.refuses(REFUSED):
                 rest.count("c")
-        assert server.log_tail(100_000).count("changed over to data format 3") == 1
+        assert server.log_tail(100_000).count("switched to data format 3") == 1
         snapshot = rest.request("POST", "c", "/snapshots", None)["name"]
         (file,) = server.scratch.rglob(snapshot)
         # Earlier versions refuse this format. They would recover the collection without its restriction.

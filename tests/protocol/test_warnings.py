@@ -64,7 +64,7 @@ def test_a_warning_is_short_whatever_it_quotes(rest, name):
 def test_a_list_that_fits_an_object_is_taken_with_a_warning(rest, name):
     near = {"must": [{"key": "at", "geo_radius": {"center": [13.4, 52.5], "radius": 1000}}]}
     (warning,) = warnings(rest, "POST", f"/collections/{name}/points/count", {"filter": near})
-    assert "center` is a list" in warning and "in their order" in warning
+    assert "center` is a list" in warning and "as the fields, in order" in warning
 
 
 @pytest.mark.parametrize(

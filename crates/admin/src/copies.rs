@@ -68,7 +68,14 @@ impl Admin {
         };
         let (source, id) = with_deadline(deadline, "starting a copy", begin).await?;
         match from.wait {
-            true => with_deadline(deadline, "copying a collection; it goes on", self.wait_for_copy(&source, id)).await,
+            true => {
+                with_deadline(
+                    deadline,
+                    "copying a collection; it continues in the background",
+                    self.wait_for_copy(&source, id),
+                )
+                .await
+            }
             false => Ok(()),
         }
     }
@@ -111,7 +118,7 @@ impl Admin {
             .map_err(Error::from)
         {
             Err(Error::NoResharding) => {
-                Err(Error::Unavailable { why: format!("the copy to {name} has just ended; repeat the call") })
+                Err(Error::Unavailable { why: format!("the copy to {name} has just ended; retry the request") })
             }
             aborted => aborted.map(|_| true),
         }

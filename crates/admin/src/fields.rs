@@ -60,7 +60,8 @@ impl Admin {
         if let FieldIndexKind::Text(TextParams { min_token_len: Some(min), max_token_len: Some(max), .. }) = &kind
             && min > max
         {
-            self.engine.warn(format!("the index of `{path}` takes no word: `min_token_len` is above `max_token_len`"));
+            self.engine
+                .warn(format!("the index of `{path}` matches no words: `min_token_len` is above `max_token_len`"));
         }
         let building = async {
             for shard in route.local() {
@@ -109,7 +110,7 @@ impl Admin {
         let names: Vec<String> = some.into_iter().map(|name| format!("`{name}`")).collect();
         let known = if names.is_empty() { String::new() } else { format!("; they have {}", names.join(", ")) };
         self.engine
-            .warn(format!("no point has a value at `{path}` that an index of type {} takes{known}", kind.name()));
+            .warn(format!("no point has a value at `{path}` that an index of type {} accepts{known}", kind.name()));
         Ok(())
     }
 

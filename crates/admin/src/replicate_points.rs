@@ -70,13 +70,13 @@ impl Admin {
             match &outcome {
                 Ok(()) => tracing::info!(collection = name, %from, %to, copied, "copied points to another shard key"),
                 Err(error) => {
-                    tracing::warn!(collection = name, %from, %to, copied, %error, "copying points failed; repeat the call");
+                    tracing::warn!(collection = name, %from, %to, copied, %error, "copying points failed; retry the request");
                 }
             }
             drop(permit);
             outcome
         });
-        with_deadline(deadline, "replicating points; it goes on", async {
+        with_deadline(deadline, "replicating points; it continues in the background", async {
             copying.await.map_err(|stopped| Error::OutcomeUnknown { why: stopped.to_string() })?
         })
         .await

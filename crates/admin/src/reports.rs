@@ -290,7 +290,11 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
         if let FieldIndexKind::Text(TextParams { min_token_len: Some(min), max_token_len: Some(max), .. }) =
             &schema.kind
         {
-            warn(min > max, &format!("the text index on `{path}`"), "no word has min_token_len and max_token_len");
+            warn(
+                min > max,
+                &format!("the text index on `{path}`"),
+                "no word can satisfy both min_token_len and max_token_len",
+            );
         }
     }
     let is_coded = config.vectors.by_name.values().any(|params| config.quantization_of(params).is_some());
@@ -315,11 +319,11 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
         let (is_required, what) =
             (strict.require_tenant_filter == Some(true), "strict_mode_config.require_tenant_filter");
         warn(is_required && config.strict_limits().is_none(), what, "strict mode is not enabled");
-        warn(is_required && config.tenant_keys().next().is_none(), what, "no field index has is_tenant");
+        warn(is_required && config.tenant_keys().next().is_none(), what, "no payload index has is_tenant");
     }
     warn(config.wal != WalConfigDiff::default(), "wal_config", "the Raft log is the write-ahead log");
     warn(config.write_consistency_factor > 1, "write_consistency_factor", "a majority acknowledges every write");
-    let asked_anew = "a replica that does not answer soon is not waited for";
+    let asked_anew = "reads do not wait for a slow replica";
     warn(config.read_fan_out_factor.is_some(), "read_fan_out_factor", asked_anew);
     warn(config.read_fan_out_delay_ms.is_some(), "read_fan_out_delay_ms", asked_anew);
     let cached = "payloads are read from disk through a cache of fixed size";
@@ -334,12 +338,12 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
 
 /// `is_coded`: there are codes, which `inline_storage` would keep in the graph.
 fn warn_about_hnsw(warn: &mut impl FnMut(bool, &str, &str), hnsw: HnswConfigDiff, is_coded: bool, of: &str) {
-    let inserted = "graphs are always built by inserting one vector after the other";
+    let inserted = "graphs are always built by inserting vectors one at a time";
     warn(hnsw.indexing_algorithm.is_some(), &format!("hnsw_config.indexing_algorithm{of}"), inserted);
     let effort = format!("apart from setting the default of ef_construct, hnsw_config.indexing_effort{of}");
     warn(hnsw.indexing_effort.is_some(), &effort, inserted);
     let is_inline = hnsw.inline_storage == Some(true) && !is_coded;
-    warn(is_inline, &format!("hnsw_config.inline_storage{of}"), "links are kept apart from vectors");
+    warn(is_inline, &format!("hnsw_config.inline_storage{of}"), "graph links are stored separately from vectors");
     warn(
         hnsw.max_indexing_threads.is_some_and(|threads| threads > 0),
         &format!("hnsw_config.max_indexing_threads{of}"),

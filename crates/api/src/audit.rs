@@ -30,11 +30,11 @@ pub(crate) struct AuditLog {
     write: Box<dyn Fn(String) + Send + Sync>,
 }
 
-/// A line of the audit log. What Qdrant's has, too, has the same name and values.
+/// An audit log entry. Fields that Qdrant's audit log also has use the same names and values.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "AuditEntry")]
 pub(crate) struct Entry {
-    /// When the call was answered.
+    /// When the response was sent.
     #[schemars(extend("format" = "date-time"))]
     pub(crate) timestamp: String,
     /// The id of the operation.
@@ -44,10 +44,10 @@ pub(crate) struct Entry {
     api: String,
     #[schemars(extend("enum" = ["ApiKey", "Jwt", "None"]))]
     auth_type: String,
-    /// The setting that has the key.
+    /// The setting that holds the key.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
-    /// Whose token it is.
+    /// The subject of the token.
     #[serde(skip_serializing_if = "Option::is_none")]
     subject: Option<String>,
     /// Why the key or token is not valid.
@@ -62,7 +62,7 @@ pub(crate) struct Entry {
     tracing_id: Option<String>,
     #[schemars(extend("enum" = ["ok", "denied", "failed", "cancelled"]))]
     result: String,
-    /// Of HTTP or gRPC.
+    /// The HTTP or gRPC status.
     status: u16,
 }
 

@@ -22,7 +22,7 @@ pub struct Keys {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     /// The call has neither a key nor a token.
-    #[error("the call has no API key")]
+    #[error("the request has no API key")]
     KeyMissing,
     /// The key is none of this server's, and no valid token. The reason is for operators.
     #[error("unknown API key: {0}")]
@@ -83,7 +83,7 @@ impl Keys {
                 let rights = match &self.tokens {
                     Some(tokens) => tokens.rights(presented),
                     None if is_token(presented) => Err("it is a token, and service.jwt_rbac is off"),
-                    None => Err("it is no key of this server"),
+                    None => Err("it is not a key of this server"),
                 };
                 rights.map_err(Denied::KeyUnknown)?
             }
@@ -117,7 +117,7 @@ mod tests {
         Keys::new(Some("full".into()), Some("other".into()), Some("ro".into()))
     }
 
-    const NO_KEY: Denied = Denied::KeyUnknown("it is no key of this server");
+    const NO_KEY: Denied = Denied::KeyUnknown("it is not a key of this server");
 
     fn check(keys: &Keys, presented: Option<&str>, need: Need) -> Result<(), Denied> {
         keys.caller(presented, need).map(drop)

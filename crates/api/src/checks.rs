@@ -323,7 +323,7 @@ pub fn path(errors: &mut ValidationErrors, text: &str) -> Checked<Path> {
     }
     let advice = match text.chars().all(|c| c.is_alphanumeric() || "_-.[]\"".contains(c)) {
         true => "",
-        false => ": a key with other characters than letters, digits, _ and - stands in double quotes",
+        false => ": a key with characters other than letters, digits, _ and - must be in double quotes",
     };
     errors.malformed(format_args!("Invalid JSON path: `{text}`{advice}"))
 }
@@ -348,7 +348,7 @@ pub fn multi(errors: &mut ValidationErrors, at: At<'_>, values: Vec<f32>, row_le
     }
     match MultiVector::new(first, values) {
         Some(vector) => Ok(Vector::Multi(vector)),
-        None => errors.invalid(at.field("data"), "the number of values is not that of whole vectors"),
+        None => errors.invalid(at.field("data"), "the number of values is not a multiple of the vector dimension"),
     }
 }
 
@@ -356,7 +356,7 @@ pub fn multi(errors: &mut ValidationErrors, at: At<'_>, values: Vec<f32>, row_le
 pub fn flat_multi(errors: &mut ValidationErrors, at: At<'_>, values: Vec<f32>, row_count: u32) -> Checked<Vector> {
     let row_count = row_count as usize;
     if row_count == 0 || values.is_empty() || !values.len().is_multiple_of(row_count) {
-        let message = format!("{} values are not {row_count} vectors of one dimension", values.len());
+        let message = format!("{} values cannot be split into {row_count} vectors of the same dimension", values.len());
         return errors.invalid(at.field("data"), message);
     }
     let row_lengths = vec![values.len() / row_count; row_count];
@@ -453,7 +453,7 @@ pub fn datetime(errors: &mut ValidationErrors, text: &str) -> Checked<Timestamp>
     match Timestamp::parse(text) {
         Some(timestamp) => Ok(timestamp),
         None if text.trim().parse::<f64>().is_ok() => {
-            errors.malformed(format_args!("`{text}` is not a datetime, and a number has no quotes"))
+            errors.malformed(format_args!("`{text}` is not a datetime, and a number must not be quoted"))
         }
         None => {
             let forms = "2026-01-31T12:00:00Z, 2026-01-31 12:00 or 2026-01-31, in UTC unless it has a zone";

@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use crate::checks::{self, At, Checked, ValidationErrors};
 
-/// Asks for the statistics of a field with a range index.
+/// Requests the statistics of a field with a range index.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "StatsRequest")]
 pub(crate) struct Stats {

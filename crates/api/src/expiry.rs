@@ -7,18 +7,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::checks::{self, At, Checked, ValidationErrors};
 
-/// When points expire. The first of these rules counts that gives a point a time; without any the point stays. A change replaces
-/// all of them.
+/// When points expire. The first rule that gives a point an expiry time applies; if none does, the point never expires.
+/// An update replaces all rules.
 #[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ExpiryConfig {
     /// The field with the time at which a point expires: a datetime, or seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expires_at_key: Option<String>,
-    /// The field with the seconds that a point lasts after its last write.
+    /// The field with a point's time to live, in seconds after its last write.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_key: Option<String>,
-    /// The seconds that a point lasts after its last write.
+    /// The time to live of a point, in seconds after its last write.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(range(min = 1))]
     pub ttl_seconds: Option<u64>,

@@ -177,9 +177,9 @@ mod tests {
             (json!({"k": "high"}), "invalid type: string \"high\", expected f64"),
             (json!({"tokenizer": "letters"}), "unknown variant `letters`"),
             (json!({"min_token_len": -1}), "invalid value: integer `-1`"),
-            (json!({"stopwords": "klingon"}), "there are no stopwords of the language `klingon`"),
-            (json!({"stopwords": {"languages": ["none"]}}), "there are no stopwords of the language `none`"),
-            (json!({"stemmer": {"type": "snowball", "language": "klingon"}}), "there is no stemmer of the language"),
+            (json!({"stopwords": "klingon"}), "there are no stopwords for the language `klingon`"),
+            (json!({"stopwords": {"languages": ["none"]}}), "there are no stopwords for the language `none`"),
+            (json!({"stemmer": {"type": "snowball", "language": "klingon"}}), "there is no stemmer for the language"),
             (json!({"stemmer": {"type": "porter"}}), "unknown variant `porter`"),
         ] {
             let (status, error) = infer(text("a"), "bm25", options.clone(), Purpose::Search).unwrap_err();

@@ -29,13 +29,13 @@ pub struct CurrentKeys {
 #[derive(Debug, thiserror::Error)]
 pub enum KeySetError {
     /// No JSON, or of another shape.
-    #[error("it is no JSON Web Key Set: {0}")]
+    #[error("it is not a JSON Web Key Set: {0}")]
     Malformed(#[from] serde_json::Error),
     /// There is no key for RS256 or ES256.
     #[error("it has no key for RS256 or ES256")]
     NoKey,
     /// No JSON, or of another shape.
-    #[error("it is no discovery document: {0}")]
+    #[error("it is not an OpenID Connect discovery document: {0}")]
     NoDiscovery(serde_json::Error),
     /// Tokens of this issuer are not wanted.
     #[error("it is the discovery document of the issuer {0}")]

@@ -24,7 +24,7 @@ pub(crate) fn is_wanted(headers: &HeaderMap) -> bool {
     headers.get(EXPLAIN_HEADER).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
-/// How a request was answered.
+/// How a request was executed.
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "Plan")]
 pub(crate) struct PlanOut {
@@ -40,11 +40,11 @@ pub(crate) struct PlanOut {
 #[schemars(rename = "PlanStage")]
 struct StageOut {
     request: RequestOut,
-    /// Seconds from the beginning of the call to that of the stage. Stages may overlap.
+    /// Seconds from the start of the request to the start of the stage. Stages may overlap.
     began_after: f64,
-    /// Seconds from its beginning to its end.
+    /// The duration of the stage, in seconds.
     time: f64,
-    /// Of these, seconds for merging the answers of the shards, and for reading payload and vectors of the hits.
+    /// The seconds of the stage spent merging the shards' results and reading the payloads and vectors of the hits.
     finish_time: f64,
     shards: Vec<ShardOut>,
     /// Number of shards that are not shown.
@@ -52,7 +52,7 @@ struct StageOut {
     more_shards: Option<usize>,
 }
 
-/// What was asked for, without vectors, ids and values of payloads.
+/// A summary of the request, without vectors, ids and payload values.
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "PlanRequest")]
 pub(crate) struct RequestOut {
@@ -63,7 +63,7 @@ pub(crate) struct RequestOut {
     /// The name of the vector, or the field.
     #[serde(skip_serializing_if = "Option::is_none")]
     using: Option<String>,
-    /// How many points are wanted, or changed.
+    /// The number of points requested or changed.
     #[serde(skip_serializing_if = "Option::is_none")]
     limit: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,7 +79,7 @@ pub(crate) struct RequestOut {
 #[derive(Clone, Debug, PartialEq, Serialize, JsonSchema)]
 #[schemars(rename = "PlanCondition")]
 struct ConditionOut {
-    /// Absent: it is about the point itself.
+    /// Absent if the condition applies to the point itself.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
     kind: String,
@@ -93,7 +93,7 @@ struct ConditionOut {
 #[schemars(rename = "PlanShard")]
 struct ShardOut {
     shard_id: u64,
-    /// The node that answered.
+    /// The node that responded.
     peer_id: u64,
     /// Absent if the node runs the first version.
     #[serde(flatten)]
@@ -105,15 +105,15 @@ pub(crate) struct HowOut {
     /// Seconds on a search thread.
     time: f64,
     steps: Vec<StepOut>,
-    /// Vectors whose neighbors were looked at.
+    /// The number of vectors whose neighbors were visited.
     visited: u64,
-    /// Distances that were computed.
+    /// The number of distance computations.
     distances: u64,
-    /// Of these, to candidates that were found by their codes.
+    /// The distance computations that rescored candidates found with quantized vectors.
     rescored: u64,
-    /// Of these, to vectors that were scanned because they are not in the graph yet.
+    /// The distance computations for vectors that were scanned because they are not in the graph yet.
     unlinked: u64,
-    /// How many candidates a walk was to keep. Absent if there was none.
+    /// The number of candidates that the graph search was set to keep. Absent if there was no graph search.
     #[serde(skip_serializing_if = "Option::is_none")]
     hnsw_ef: Option<usize>,
     /// Absent without a filter.
@@ -126,9 +126,9 @@ pub(crate) struct HowOut {
 struct StepOut {
     /// `scan`, `plain_walk`, `members_walk`, `posting_lists` or `field_index`.
     strategy: &'static str,
-    /// Why it was taken.
+    /// Why this strategy was chosen.
     reason: &'static str,
-    /// Distances that it was expected to compute, without rescoring. Absent if nothing was estimated.
+    /// The estimated number of distance computations, excluding rescoring. Absent if there was no estimate.
     #[serde(skip_serializing_if = "Option::is_none")]
     expected_distances: Option<u32>,
 }
@@ -136,10 +136,10 @@ struct StepOut {
 #[derive(Clone, Debug, Serialize, JsonSchema)]
 #[schemars(rename = "PlanFilter")]
 struct FilterOut {
-    /// How many points pass. Absent if there were enough before all were looked at.
+    /// The number of matching points. Absent if enough were found before all points were checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     points: Option<u64>,
-    /// How many points had to be decided by their payloads.
+    /// The number of points whose payloads had to be checked.
     payloads: u64,
     /// The first conditions, in the order in which they were evaluated.
     conditions: Vec<ConditionOut>,
@@ -305,17 +305,17 @@ fn name(strategy: Strategy) -> &'static str {
 
 fn why(reason: Reason) -> &'static str {
     match reason {
-        Reason::Cheapest => "it costs least",
-        Reason::Few => "few vectors are in question",
-        Reason::Exact => "exact results were asked for",
+        Reason::Cheapest => "it has the lowest estimated cost",
+        Reason::Few => "there are few candidate vectors",
+        Reason::Exact => "exact results were requested",
         Reason::NoGraph => "the vector has no graph",
         Reason::Unlinked => "no vector is in the graph yet",
-        Reason::RareMembers => "near the query, fewer points pass the filter than on the whole",
-        Reason::ShortWalk => "the walk before it found too little, or took too long",
-        Reason::CodesMislead => "codes do not tell which vectors are nearest, so the vectors are compared",
-        Reason::Prefetched => "only what prefetches found is ranked",
-        Reason::Gpu => "a GPU answered it",
-        Reason::Only => "there is no other way",
+        Reason::RareMembers => "fewer points match the filter near the query than overall",
+        Reason::ShortWalk => "the preceding graph search found too few results or took too long",
+        Reason::CodesMislead => "the quantized vectors are too imprecise, so the original vectors are compared",
+        Reason::Prefetched => "only the results of the prefetches are ranked",
+        Reason::Gpu => "it ran on a GPU",
+        Reason::Only => "it is the only available strategy",
     }
 }
 
@@ -379,7 +379,7 @@ mod tests {
     #[test]
     fn a_plan_is_shown_in_the_words_of_the_protocol() {
         let shown = serde_json::to_value(PlanOut::new(&plan("city", 1))).unwrap();
-        let step = json!({"strategy": "scan", "reason": "few vectors are in question"});
+        let step = json!({"strategy": "scan", "reason": "there are few candidate vectors"});
         let condition = json!({"key": "city", "kind": "match.value"});
         let decided = json!({"key": "city", "kind": "match.value", "decided_by": "payload"});
         let want = json!({"stages": [{

@@ -17,12 +17,13 @@ pub(crate) fn only_if(
 ) -> Checked<Precondition> {
     let is_of_point = version.is_some() || filter.is_some();
     match exists {
-        _ if version == Some(0) => {
-            errors.invalid(at.field("version"), "0 is no version: points that a query finds without a vector show none")
-        }
+        _ if version == Some(0) => errors.invalid(
+            at.field("version"),
+            "0 is not a valid version: points that a query returns without a vector search have no version",
+        ),
         None if !is_of_point => errors.invalid(at, "one of `version`, `exists` and `filter` is needed"),
         Some(false) if is_of_point => {
-            errors.invalid(at, "a point that does not exist has no `version`, and passes no `filter`")
+            errors.invalid(at, "a point that does not exist has no `version` and cannot match a `filter`")
         }
         Some(false) => Ok(Precondition::Absent),
         None | Some(true) => Ok(Precondition::Present { version, filter }),
@@ -44,7 +45,9 @@ pub(crate) fn of_write(
     in_headers: Option<Precondition>,
 ) -> Result<Option<Precondition>, ApiError> {
     match (in_body, in_headers) {
-        (Some(_), Some(_)) => Err(ApiError::wrong_input("a write has `only_if` or a header for it, not both")),
+        (Some(_), Some(_)) => {
+            Err(ApiError::wrong_input("a write can have `only_if` or a precondition header, not both"))
+        }
         (in_body, in_headers) => Ok(in_body.or(in_headers)),
     }
 }
@@ -52,6 +55,6 @@ pub(crate) fn of_write(
 /// Refuses a batch with a precondition in its headers, which would not say what operation it is for.
 pub(crate) fn none_for_batch(in_headers: Option<&Precondition>) -> Result<(), ApiError> {
     in_headers.map_or(Ok(()), |_| {
-        Err(ApiError::wrong_input("in a batch each operation has its own `only_if`, and no header"))
+        Err(ApiError::wrong_input("in a batch, set `only_if` on each operation instead of a header"))
     })
 }

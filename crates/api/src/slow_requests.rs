@@ -49,13 +49,13 @@ pub(crate) struct SlowRequest {
     collection_name: String,
     /// Seconds.
     duration: f64,
-    /// When it was answered.
+    /// When the request completed.
     datetime: String,
     /// The operation.
     request_name: String,
     /// How many slow requests had this shape.
     approx_count: u64,
-    /// What was asked for.
+    /// A summary of the request.
     request_body: Vec<RequestOut>,
     plan: PlanOut,
 }

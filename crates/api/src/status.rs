@@ -132,7 +132,7 @@ impl ApiError {
         static LOGGED: Limiter = Limiter::new(INVALID_KEYS_LOGGED_MAX, Duration::from_secs(60));
         note_invalid(why);
         if LOGGED.allows() {
-            tracing::warn!(why, "a call was refused: its key or token is not valid");
+            tracing::warn!(why, "a request was rejected: its key or token is not valid");
         }
         ApiError::new(Kind::Unauthenticated, "Invalid API key or JWT".to_owned())
     }
@@ -225,11 +225,12 @@ impl From<Forbidden> for ApiError {
             Forbidden::Collection { name } => format!("Access to collection {name} is required"),
             Forbidden::OnCollection { name } => format!("this token does not allow the operation on collection {name}"),
             Forbidden::GivenAway => {
-                "points must keep the payload values that this token is restricted to, and no others beside them"
+                "points must keep the payload values that this token is restricted to, without adding other values to \
+                 those fields"
                     .to_owned()
             }
             Forbidden::OtherTenants => {
-                "this token is restricted to different payload values in these collections: read each by itself"
+                "this token is restricted to different payload values in these collections: read each one separately"
                     .to_owned()
             }
             Forbidden::NotByTenant { what } => {
@@ -243,16 +244,16 @@ impl From<Forbidden> for ApiError {
 impl From<Overload> for ApiError {
     fn from(by: Overload) -> ApiError {
         let (reason, what, retry_after_s) = match by {
-            Overload::Calls => ("calls", "too many calls at once", 1),
-            Overload::Requests => ("request_bytes", "too many bytes of requests at once", 1),
-            Overload::Answers => ("answer_bytes", "too many bytes of answers at once", 1),
-            Overload::Searches => ("searches", "too many searches wait", 1),
-            Overload::Writes => ("writes", "too many writes under way", 1),
+            Overload::Calls => ("calls", "too many concurrent requests", 1),
+            Overload::Requests => ("request_bytes", "too many bytes of requests in progress", 1),
+            Overload::Answers => ("answer_bytes", "too many bytes of responses in progress", 1),
+            Overload::Searches => ("searches", "too many searches are queued", 1),
+            Overload::Writes => ("writes", "too many writes in progress", 1),
             Overload::Index => ("index", "the index is behind the writes", 5),
             Overload::Copies => ("copies", "too many copies of points are running", 5),
             Overload::Snapshots => ("snapshots", "too many snapshots in progress", 5),
             Overload::Backups => ("backups", "this node is busy with another backup, check or restore", 10),
-            Overload::Inference => ("inference", "too many texts and images wait for a model", 5),
+            Overload::Inference => ("inference", "too many texts and images are queued for a model", 5),
         };
         let text = format!("Rate limiting exceeded: {what}. Retry after {retry_after_s}s");
         ApiError::refused(reason, Kind::Overloaded, text, Some(retry_after_s))
@@ -285,7 +286,8 @@ impl From<service::Error> for ApiError {
                 ApiError::new(Kind::AlreadyExists, format!("Wrong input: Collection `{name}` already exists!"))
             }
             E::SeveralCollections { name } => ApiError::wrong_input(format_args!(
-                "`{name}` stands for several collections. Their points can be read together; this operation needs one collection"
+                "`{name}` refers to several collections. Their points can be read together; this operation needs one \
+                 collection"
             )),
             E::TooManyCollections => {
                 ApiError::wrong_input(format_args!("a list or an alias has at most {NAMES_MAX} collections"))
@@ -319,7 +321,7 @@ impl From<service::Error> for ApiError {
                 ApiError::not_found(format_args!("No point with id {id} found; to search for a text, send its vector"))
             }
             E::PreconditionFailed => {
-                let text = "Conflict: the point is not as `only_if` requires, and was not changed; read it again";
+                let text = "Conflict: the point does not satisfy `only_if` and was not changed; read it again";
                 ApiError::new(Kind::Conflict, text.to_owned())
             }
             E::NotOnePoint => ApiError::wrong_input(
@@ -354,15 +356,16 @@ impl From<service::Error> for ApiError {
                 ApiError { text: format!("{} (point {id})", error.text), ..error }
             }
             E::TooLarge { bytes, bytes_max } => ApiError::wrong_input(format_args!(
-                "one point, or one change of many, has {bytes} bytes, and may have {bytes_max}"
+                "a single point, or a single change to many points, has {bytes} bytes; the limit is {bytes_max}"
             )),
             E::AnswerTooLarge { bytes_max } => ApiError::bad_request(format_args!(
-                "there is no memory for more than {} MiB of points in one answer: read fewer at once (`limit`), or less of \
-                 each (`with_payload`, `with_vectors`)",
+                "not enough memory for more than {} MiB of points in one response: read fewer points (`limit`), or \
+                 less of each (`with_payload`, `with_vectors`)",
                 bytes_max >> 20
             )),
             E::FacetTooLarge { bytes_max } => ApiError::bad_request(format_args!(
-                "there is no memory for more than {} MiB of a field's values: count those of fewer points (`filter`)",
+                "not enough memory for more than {} MiB of a field's values: count the values of fewer points \
+                 (`filter`)",
                 bytes_max >> 20
             )),
             E::SparseMismatch => ApiError::wrong_input("Conversion between sparse and regular vectors failed"),
@@ -379,8 +382,8 @@ impl From<service::Error> for ApiError {
                  Integer (with `range`), float and datetime indexes have ranges"
             )),
             E::IntervalTooSmall { min, max } => ApiError::wrong_input(format_args!(
-                "the values go from {min:?} to {max:?}, and a histogram has at most {BUCKETS_MAX} buckets: take a larger \
-                 `interval`, or leave out values by a `filter`"
+                "the values range from {min:?} to {max:?}, and a histogram has at most {BUCKETS_MAX} buckets: use a \
+                 larger `interval`, or exclude values with a `filter`"
             )),
             E::NoFacetIndex { key } => ApiError::wrong_input(format_args!(
                 "No appropriate index for faceting: `{key}`. Please create one to facet on this field. \
@@ -390,7 +393,7 @@ impl From<service::Error> for ApiError {
                 "No text index with `scoring` on `{key}`. Please create one to rank by its text"
             )),
             E::IdfNotPossible { name } => ApiError::bad_request(format_args!(
-                "search param `idf` requires a sparse vector with the `idf` modifier, `{name}` is none"
+                "search param `idf` requires a sparse vector with the `idf` modifier, which `{name}` is not"
             )),
             E::InvalidLevel { clash } => ApiError::bad_request(match clash {
                 InvalidLevel::PrefetchWithoutQuery => {
@@ -437,15 +440,15 @@ impl From<service::Error> for ApiError {
             E::SnapshotDownload { url, why } => {
                 ApiError::bad_request(format_args!("Failed to download snapshot from {url}: {why}"))
             }
-            E::NoArchive => {
-                ApiError::bad_request("this server keeps no backups: `backups` in its settings says where it may")
-            }
+            E::NoArchive => ApiError::bad_request(
+                "backups are not configured on this server: set a location in the `backups` settings",
+            ),
             E::BackupMissing { why } => ApiError::not_found(why),
             E::NotThere { name, others, since, until } => {
                 let others = if others.is_empty() { "nor any other".to_owned() } else { format!("only {others:?}") };
                 let [since, until] = [since, until].map(|at| at.and_then(times::with_zone));
                 let when = match (since, until) {
-                    (Some(since), _) => format!(": the present one is there since {since}"),
+                    (Some(since), _) => format!(": the current one has existed since {since}"),
                     (None, Some(until)) => {
                         format!(": it existed until {until}, so restore it to that time (`to`, --to)")
                     }
@@ -462,7 +465,7 @@ impl From<service::Error> for ApiError {
             E::NotArchived(Gap { from, to }) => {
                 let [from, to] = [from, to].map(|at| times::with_zone(at).unwrap_or_else(|| "its end".to_owned()));
                 ApiError::not_found(format_args!(
-                    "the archive has no log from {from} to {to}: take a time before or after that (`to`, --to)"
+                    "the archive has no log from {from} to {to}: choose a time outside that range (`to`, --to)"
                 ))
             }
             E::ArchiveBehind { why, until } => {
@@ -474,10 +477,10 @@ impl From<service::Error> for ApiError {
             E::ShardNotFound { number } => ApiError::not_found(format_args!("Shard {number} not found")),
             E::NodeNotFound { id } => ApiError::not_found(format_args!("Peer {id} not found")),
             E::NodeTakesNoReplicas { id, is_away: true } => ApiError::bad_request(format_args!(
-                "Peer {id} is away and takes no replicas: start it, or choose another one"
+                "Peer {id} is down and cannot accept replicas: start it, or choose another one"
             )),
             E::NodeTakesNoReplicas { id, is_away: false } => ApiError::bad_request(format_args!(
-                "Peer {id} is being drained and takes no replicas: resume it, or choose another one"
+                "Peer {id} is being drained and cannot accept replicas: resume it, or choose another one"
             )),
             E::ReplicaNotFound { number, node } => {
                 ApiError::bad_request(format_args!("Shard {number} has no replica on peer {node}"))
@@ -514,7 +517,7 @@ impl From<service::Error> for ApiError {
                 ),
             ),
             E::SnapshotMissing { location, place } => ApiError::bad_request(format_args!(
-                "Snapshot file {location} does not exist in {place}, where each collection has a folder of its own"
+                "Snapshot file {location} does not exist in {place}, where each collection has its own directory"
             )),
             E::ShardKeyNotFound { key } => ApiError::wrong_input(format_args!("Shard key {key} not found")),
             E::ShardKeysNotFound { target, fallback } => {
@@ -531,7 +534,9 @@ impl From<service::Error> for ApiError {
                 ApiError::bad_request(format_args!("Shard Key {key} placement contains unknown peers: {nodes:?}"))
             }
             E::Forbidden(forbidden) => forbidden.into(),
-            E::CallerUnknown => ApiError::unauthenticated("the point is gone that the token needs (value_exists)"),
+            E::CallerUnknown => {
+                ApiError::unauthenticated("the point that the token requires no longer exists (value_exists)")
+            }
             E::Unimplemented { what } => ApiError::unimplemented(what),
             E::Timeout { what } => ApiError::timeout(what),
             E::Overloaded(by) => by.into(),
@@ -541,11 +546,12 @@ impl From<service::Error> for ApiError {
                 ApiError::refused("rate", Kind::Overloaded, text, exceeded.retry.map(|retry| retry.after_s))
             }
             E::OutOfDisk { source } => {
-                let text = format!("No space left on device: writes are refused, reads go on: {source}");
+                let text = format!("No space left on device: writes are refused, reads still work: {source}");
                 ApiError::refused("disk", Kind::NoRoom, text, None)
             }
             E::OutOfMemory => {
-                let text = "Insufficient storage: no memory is left to add or change points. Deletions and reads go on";
+                let text =
+                    "Insufficient storage: no memory is left to add or change points. Deletions and reads still work";
                 ApiError::refused("memory", Kind::NoRoom, text.to_owned(), None)
             }
             E::ShardFull { why } => {

@@ -29,7 +29,7 @@ const VERIFIED_MAX: usize = 1_000;
 type Reason = &'static str;
 
 const UNKNOWN: Reason = "it is neither a key of this server nor a well-formed token";
-const UNSIGNED: Reason = "no known key has signed the token";
+const UNSIGNED: Reason = "the token is not signed by a known key";
 const UNCLEAR: Reason = "a claim of the token is not understood: `access` is \"m\", \"r\" or a list of rights, and `exp` and \
                          `nbf` are numbers (docs/access.md)";
 /// Seconds since 1970 in the year 5138, and milliseconds in 1973.
@@ -222,7 +222,10 @@ impl Tokens {
         let token = Arc::new(self.verify(text)?);
         if token.ends.is_finite() && token.ends >= MILLISECONDS_FROM && LOGGED.allows() {
             let subject = token.subject.as_deref();
-            tracing::warn!(subject, "a token does not expire for millennia: `exp` is in seconds, not in milliseconds");
+            tracing::warn!(
+                subject,
+                "the token's expiry is thousands of years away: `exp` is in seconds, not in milliseconds"
+            );
         }
         let mut verified = self.verified.lock();
         if verified.len() >= VERIFIED_MAX {
@@ -235,7 +238,7 @@ impl Tokens {
     fn verify(&self, text: &str) -> Result<Token, Reason> {
         let Parts { header, claims, signed, signature } = parts(text).ok_or(UNKNOWN)?;
         if header.crit.is_some() {
-            return Err("the token needs extensions (crit) that are not known");
+            return Err("the token requires unsupported extensions (crit)");
         }
         // A key is tried for its own algorithm only, whatever the token says.
         let is_ours =
@@ -292,7 +295,7 @@ impl Issuer {
             claims.access = self.access.iter().find(|rule| rule.is_for(&all)).map(|rule| rule.access.clone());
         }
         if !self.accepts(&claims) {
-            return Err("the token is by another issuer (iss) or for another audience (aud)");
+            return Err("the token is from another issuer (iss) or for another audience (aud)");
         }
         claims.token().ok_or(UNCLEAR)
     }

@@ -20,7 +20,7 @@ pub(crate) struct HighlightParams {
     pub(crate) field: Option<String>,
     /// The words to look for, by default those of the query.
     pub(crate) text: Option<String>,
-    /// The greatest length of a fragment in code points, by default 300.
+    /// The maximum length of a fragment in code points, by default 300.
     #[schemars(range(min = 1, max = FRAGMENT_CHARS_MAX))]
     pub(crate) max_chars: Option<u32>,
 }

@@ -58,7 +58,7 @@ impl Place {
             Place::Directory(path) => {
                 blocking(move || {
                     if !path.is_dir() {
-                        let what = format!("there is no folder {}: mount or create it", path.display());
+                        let what = format!("the directory {} does not exist: mount or create it", path.display());
                         return Err(io::Error::new(io::ErrorKind::NotFound, what));
                     }
                     let store = LocalFileSystem::new_with_prefix(path).map_err(io::Error::other)?;

@@ -62,7 +62,7 @@ pub enum Failure {
     #[error("--filter: {0}")]
     Filter(#[from] FilterError),
     /// Neither `--metric` nor the file specifies the metric.
-    #[error("--metric is needed: the file does not say how its vectors are compared")]
+    #[error("--metric is required: the file does not specify a distance metric")]
     MetricMissing,
     /// The file has too few rows.
     #[error("{what} has {got} rows, {want} are needed")]
@@ -191,8 +191,7 @@ impl From<tonic::Status> for CallError {
     fn from(status: tonic::Status) -> CallError {
         let mut message = status.source().map_or_else(|| status.message().to_owned(), chain);
         if message.starts_with("grpc-status header missing") {
-            message
-                .push_str(": `--url` has to be the address for gRPC, by default port 6334; or take `--transport rest`");
+            message.push_str(": `--url` must be the gRPC address, by default port 6334; or use `--transport rest`");
         }
         CallError::Refused { code: format!("{:?}", status.code()), message }
     }

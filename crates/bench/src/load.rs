@@ -186,7 +186,7 @@ async fn prepare<C: Connection>(connection: &C, flags: &LoadFlags, metric: Metri
     };
     connection.create(&collection_params).await.map_err(call("creating the collection"))?;
     for index in &flags.index {
-        connection.create_index(index).await.map_err(call("creating a field index"))?;
+        connection.create_index(index).await.map_err(call("creating a payload index"))?;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ pub(crate) fn of_load(record: &LoadRecord) -> String {
     if record.indexed_vectors < record.points {
         rows.push(row("not indexed", format!("{} vectors", record.points - record.indexed_vectors)));
     }
-    format!("{} points of {} numbers\n{}", record.points, record.dim, aligned(&rows))
+    format!("{} points of {} dimensions\n{}", record.points, record.dim, aligned(&rows))
 }
 
 pub(crate) fn of_search(record: &SearchRecord) -> String {

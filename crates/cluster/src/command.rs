@@ -210,7 +210,7 @@ pub enum ChangeError {
     #[error("the only dense vector of a collection cannot be deleted")]
     VectorIsOnlyOne,
     /// The collection has changed since the operation began.
-    #[error("collection {name} was changed meanwhile; try again")]
+    #[error("collection {name} was changed concurrently; try again")]
     CollectionChanged { name: String },
     #[error("node {id} is not part of the cluster")]
     NodeUnknown { id: NodeId },
@@ -220,16 +220,16 @@ pub enum ChangeError {
     #[error("node {id} still holds a replica of shard {shard}")]
     NodeHoldsShard { id: NodeId, shard: ShardId },
     /// The node's state has changed since the command was planned.
-    #[error("the state of node {id} was changed meanwhile; try again")]
+    #[error("the state of node {id} was changed concurrently; try again")]
     NodeChanged { id: NodeId },
     /// The shard's placement has changed since the command was planned.
-    #[error("the replicas of shard {shard} were moved meanwhile; try again")]
+    #[error("the replicas of shard {shard} were moved concurrently; try again")]
     PlanOutdated { shard: ShardId },
     /// Only one resharding per collection at a time.
     #[error("collection {name} is being resharded")]
     ReshardingUnderWay { name: String },
     /// With custom sharding, a shard key is required; without, none is allowed.
-    #[error("resharding needs a shard key with custom sharding, and none otherwise")]
+    #[error("resharding requires a shard key with custom sharding, and does not accept one otherwise")]
     ReshardingKey { is_custom: bool },
     /// There are already as many shards as requested.
     #[error("there are {count} shards already")]

@@ -160,7 +160,7 @@ impl Client {
             let raw = || format!("{status}: {}", String::from_utf8_lossy(&body));
             let message = message.unwrap_or_else(|_| raw());
             if status == StatusCode::UNAUTHORIZED {
-                let advice = "give the server's key by `--api-key`, or in QUIVER__SERVICE__API_KEY";
+                let advice = "pass the server's key with `--api-key`, or in QUIVER__SERVICE__API_KEY";
                 return Err(Failure::Refused(format!("{message}; {advice}")));
             }
             let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The node is unreachable, or did not answer in time.
-    #[error("{url} does not answer: {why}; {}", next_step(why))]
+    #[error("{url} does not respond: {why}; {}", next_step(why))]
     Unreachable {
         /// The node's URL.
         url: String,
@@ -28,7 +28,7 @@ pub enum Failure {
     #[error("{0}")]
     Unavailable(String),
     /// Nobody has said for a while how far the begun work is.
-    #[error("{cause}; the work may go on all the same, and {look} shows it")]
+    #[error("{cause}; the operation may still be running, check with {look}")]
     OutOfSight {
         /// Why the last call failed.
         cause: Box<Failure>,
@@ -46,8 +46,8 @@ pub enum Failure {
 /// What helps if a node does not answer for this reason.
 fn next_step(why: &str) -> &'static str {
     match why.contains("UnknownIssuer") {
-        true => "name the authority of its certificate by `--ca-cert FILE`",
-        false => "`--url` has to be the REST address of a node, with https if that encrypts, and only then",
+        true => "specify the CA of its certificate with `--ca-cert FILE`",
+        false => "`--url` must be the REST address of a node, with https if and only if the node uses TLS",
     }
 }
 

@@ -14,8 +14,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Fails unless a node answers at `address` that waits to be let in, as a new one does.
 pub(crate) async fn check_new(address: &str, credentials: Credentials) -> Result<(), String> {
-    let unreached =
-        |why: &str| format!("the cluster does not reach the new node at {address}, its `cluster.uri`: {why}");
+    let unreached = |why: &str| format!("the cluster cannot reach the new node at {address}, its `cluster.uri`: {why}");
     match tokio::time::timeout(ANSWER_MAX, peer::cluster_of(address, credentials)).await {
         Ok(Ok(None)) => Ok(()),
         Ok(Ok(Some(_))) => Err(taken(address)),

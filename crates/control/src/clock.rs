@@ -100,7 +100,9 @@ impl ControlPlane {
         let answers = join_all(asked).await;
         let at = Instant::now();
         let times = answers.into_iter().flatten().map(|(time, came)| later(time, at - came)).chain([own_time()]);
-        let too_few = || Error::Unavailable { why: "too few nodes tell their time, by which points expire".to_owned() };
+        let too_few = || Error::Unavailable {
+            why: "too few nodes report their time, which is needed to expire points".to_owned(),
+        };
         let time = ClusterTime::of(times.collect(), others.len() + 1).ok_or_else(too_few)?;
         *self.clock.write() = Some(Reading { at, time });
         Ok(time)

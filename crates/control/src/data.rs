@@ -45,8 +45,8 @@ const PAIR_MOVE_MAX: Duration = Duration::from_secs(3_600);
 /// How long a start waits until an earlier node in this process has closed the same databases.
 const CLOSE_WAIT_MAX: Duration = Duration::from_secs(5);
 
-const ADVICE: &str = "The node rejoins as a new one once the other nodes have all of its data; to open the damaged data \
-                      nevertheless, start it with `cluster.replace_damaged` set to false";
+const ADVICE: &str = "The node rejoins as a new one once the other nodes have all of its data; to open the damaged \
+                      data anyway, start it with `cluster.replace_damaged` set to false";
 
 /// A node's databases, and the lock of their folder.
 pub(crate) type Databases = (FolderLock, Arc<LogDb>, PointDb);
@@ -187,9 +187,11 @@ fn set_aside(folder: &Path, number: NodeId) -> io::Result<()> {
         }
     }
     File::open(folder)?.sync_all()?;
-    tracing::warn!(folder = %aside.display(), "set the old data aside; this node joins the cluster as a new one");
+    tracing::warn!(folder = %aside.display(), "moved the old data aside; this node joins the cluster as a new node");
     if free_bytes(folder)? < bytes_in(&aside)? {
-        tracing::warn!("the disk has no room for damaged data beside new ones; deleting the damaged ones");
+        tracing::warn!(
+            "not enough disk space to keep the damaged data next to the new data; deleting the damaged data"
+        );
         remove(&aside);
     }
     Ok(())
@@ -220,7 +222,7 @@ fn remove(aside: &Path) {
     match fs::remove_dir_all(aside) {
         Ok(()) => tracing::info!(folder = %aside.display(), "deleted the old data that was set aside"),
         Err(error) => {
-            tracing::warn!(%error, folder = %aside.display(), "cannot delete damaged data; delete the folder by hand");
+            tracing::warn!(%error, folder = %aside.display(), "cannot delete damaged data; delete the directory manually");
         }
     }
 }

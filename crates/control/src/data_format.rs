@@ -56,10 +56,7 @@ impl ControlPlane {
         }
         let raise = if needed == 2 { MetaCommand::RaiseDataFormat } else { MetaCommand::RaiseDataFormatTo3 };
         propose_meta(&self.meta_group, &raise).await?;
-        tracing::info!(
-            first_use_of = what,
-            "changed over to data format {needed}: earlier versions do not open these data"
-        );
+        tracing::info!(first_use_of = what, "switched to data format {needed}: earlier versions cannot open this data");
         Ok(())
     }
 

@@ -43,8 +43,8 @@ impl NodeGpu {
         task::spawn_blocking(move || {
             let opened = Gpu::open(settings).map(Arc::new);
             match &opened {
-                Ok(gpu) => tracing::info!(device = %gpu.name(), "a GPU takes part in the work on vectors"),
-                Err(reason) => tracing::warn!(%reason, "no GPU is used, though the settings ask for one"),
+                Ok(gpu) => tracing::info!(device = %gpu.name(), "using a GPU for vector operations"),
+                Err(reason) => tracing::warn!(%reason, "no GPU is in use, although the settings enable one"),
             }
             // Set once.
             let _ = opening.opened.set(opened);
@@ -77,14 +77,14 @@ impl NodeGpu {
         if self.is_reopening.swap(true, Ordering::AcqRel) {
             return;
         }
-        tracing::warn!(%error, "the GPU has failed: the processor does its work until it is opened again");
+        tracing::warn!(%error, "the GPU has failed: using the CPU until it is reopened");
         let (this, gpu) = (Arc::clone(self), Arc::clone(gpu));
         let reopening = async move {
             tokio::time::sleep(REOPEN_AFTER).await;
             match task::spawn_blocking(move || gpu.reopen()).await {
                 Ok(Ok(())) => tracing::info!("the GPU is used again"),
                 Ok(Err(reason)) => tracing::warn!(%reason, "the GPU cannot be opened again yet"),
-                Err(error) => tracing::error!(%error, "the GPU's driver was not called to the end"),
+                Err(error) => tracing::error!(%error, "a call to the GPU driver did not complete"),
             }
             this.is_reopening.store(false, Ordering::Release);
         };

@@ -35,7 +35,7 @@ impl ControlPlane {
             return Some("its shards are opening");
         }
         if !has_quorum(&self.meta_group) {
-            return Some("it has no contact to a majority of the nodes");
+            return Some("it cannot reach a majority of the nodes");
         }
         let has_caught_up = self.caught_up.load(Ordering::Acquire);
         (!has_caught_up).then_some("its replicas are catching up")

@@ -58,7 +58,9 @@ impl ClusterIdentity {
                 }
                 None => {
                     let address = &settings.address;
-                    tracing::info!("this node founds a new cluster; others join it by --bootstrap http://{address}");
+                    tracing::info!(
+                        "this node creates a new cluster; other nodes can join it with --bootstrap http://{address}"
+                    );
                     (new_name(), false)
                 }
             },
@@ -191,7 +193,7 @@ async fn join_or_found(
 /// What the node at `own` waits for while no other one belongs to a cluster.
 fn no_founder(own: &str, bootstrap: &[String]) -> String {
     let first = bootstrap.first().map_or("", String::as_str);
-    let wait = format!("waiting for the first node of `cluster.bootstrap`, {first}, to found the cluster");
+    let wait = format!("waiting for the first node of `cluster.bootstrap`, {first}, to create the cluster");
     match bootstrap.iter().any(|one| one == own) {
         true => wait,
         false => format!("{wait}; if this node is in that list, its `cluster.uri`, {own}, must be spelled as there"),

@@ -53,7 +53,7 @@ impl KnownNodes {
         match self.write(&addresses) {
             Ok(()) => *saved = addresses,
             Err(error) => {
-                tracing::warn!(%error, "cannot save the addresses of the other nodes, which damaged data would be replaced from");
+                tracing::warn!(%error, "cannot save the addresses of the other nodes, which are needed to replace damaged data");
             }
         }
     }

@@ -384,9 +384,13 @@ impl LeaderTasks {
             };
             let silent_s = silent_for.as_secs();
             if now.is_away() {
-                tracing::warn!(node = id, silent_s, "a node does not answer: its replicas are replaced on other nodes");
+                tracing::warn!(
+                    node = id,
+                    silent_s,
+                    "a node does not respond: its replicas are replaced on other nodes"
+                );
             } else {
-                tracing::info!(node = id, "a node that was away is back");
+                tracing::info!(node = id, "a node that was down is back");
             }
             let change = LayoutCommand::SetState { id: *id, from, state: now };
             propose_meta(&self.meta_group, &MetaCommand::Layout(change)).await?;
@@ -478,7 +482,7 @@ async fn change_members(group: &Group, change: Change) {
         // Another node leads by now, and takes the step itself.
         Ok(Ok(()) | Err(ProposeError::NoLeader { .. })) => {}
         Ok(Err(error)) => tracing::warn!(%shard, %error, "cannot change the members of a Raft group; retrying"),
-        Err(_) => tracing::warn!(%shard, "a change of a Raft group's members takes long; checking again"),
+        Err(_) => tracing::warn!(%shard, "a Raft membership change is taking a long time; checking again"),
     }
 }
 

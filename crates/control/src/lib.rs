@@ -337,7 +337,7 @@ impl ControlPlane {
     pub async fn drain(&self) {
         let calls = self.gate.close(Instant::now() + DRAIN_MAX).await;
         if calls > 0 {
-            tracing::warn!(calls, "shutting down before all calls have ended: they fail");
+            tracing::warn!(calls, "shutting down with requests still in progress: they will fail");
         }
         self.transfer_leadership().await;
         let table = self.shards.table();

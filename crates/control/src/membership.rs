@@ -196,7 +196,10 @@ impl Membership {
             return match tokio::time::timeout(ADMISSION_MAX, admitted).await {
                 Ok(Ok(_)) => Ok(true),
                 _ => {
-                    let why = format!("no answer within {} s; most of its nodes have to run", ADMISSION_MAX.as_secs());
+                    let why = format!(
+                        "no response within {} s; a majority of its nodes must be running",
+                        ADMISSION_MAX.as_secs()
+                    );
                     Err(OpenError::NotAdmitted { why })
                 }
             };
@@ -352,8 +355,8 @@ impl JoinHandler for MetaJoinHandler {
                 && !answers(&group).await
             {
                 return Err(format!(
-                    "it has no majority without node {lost}, which was at {address}. If the disk of node {lost} is lost, run on \
-                     the node that says this: quiver cluster remove {lost} --force"
+                    "it has no majority without node {lost}, which was at {address}. If the disk of node {lost} is \
+                     lost, run this on the node that reports this error: quiver cluster remove {lost} --force"
                 ));
             }
             let is_known = meta.state().layout().nodes().contains_key(&id);

@@ -37,7 +37,8 @@ impl ControlPlane {
             }
             self.require_data_format(format, what).await?;
         } else if !command.is_in_format_1() {
-            self.check_after_first_version("a collection gets settings that its version lacks").await?;
+            self.check_after_first_version("a collection has settings that its format version does not support")
+                .await?;
         }
         propose_meta(&self.meta_group, command).await
     }

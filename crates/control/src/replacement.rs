@@ -138,6 +138,6 @@ async fn go_on_alone(group: &Group, lost: NodeId) {
             node = lost,
             "the data of a shard's other voter are damaged or lost: until they are replaced, only this node has the shard",
         ),
-        Err(error) => tracing::warn!(%shard, node = lost, %error, "cannot go on without another node yet; retrying"),
+        Err(error) => tracing::warn!(%shard, node = lost, %error, "cannot continue without another node yet; retrying"),
     }
 }

@@ -115,8 +115,8 @@ pub enum OpenError {
     NotAdmitted { why: String },
     /// All nodes of the list are waiting, and none of them is the first one.
     #[error(
-        "no cluster was founded: the first node of `cluster.bootstrap` has to run, and its `cluster.uri` must be spelled as \
-         in that list"
+        "no cluster was created: the first node of `cluster.bootstrap` has to run, and its `cluster.uri` must be \
+         spelled as in that list"
     )]
     NoFounder,
     /// A node that has collections of its own cannot join another cluster.

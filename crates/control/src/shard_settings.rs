@@ -76,15 +76,15 @@ pub fn vector_settings(config: &CollectionConfig) -> BTreeMap<VectorName, Vector
 /// Why searches compare the vectors themselves rather than their codes, if they do.
 pub fn unquantized_reason(config: &CollectionConfig, params: &VectorParams) -> Option<&'static str> {
     if params.is_multi {
-        Some("multivectors are compared as they are")
+        Some("multivectors are not quantized")
     } else if params.datatype == Some(Datatype::Uint8) && matches!(params.metric, Metric::Euclid | Metric::Dot) {
-        Some("bytes are compared as they are")
+        Some("uint8 vectors are compared directly")
     } else if params.metric == Metric::Manhattan {
-        Some("codes keep no Manhattan distances")
+        Some("quantization does not preserve Manhattan distances")
     } else if params.dim as usize <= UNCODED_DIM_MAX {
-        Some("so short vectors are compared as they are")
+        Some("vectors with so few dimensions are not quantized")
     } else if config.index_m(params) == 0 {
-        Some("without a graph vectors are compared as they are")
+        Some("vectors without a graph are not quantized")
     } else {
         None
     }

@@ -188,7 +188,7 @@ impl RunningShard {
                 collection,
                 shard,
                 vector,
-                "an inverted file has replaced the graph, and the vectors are on disk"
+                "an IVF index has replaced the graph, and the vectors are on disk"
             );
         }
         if done > 0 || is_loading {

@@ -311,7 +311,7 @@ impl Topology {
             Err(_) => "its group does not answer".to_owned(),
         };
         self.leave_pauses.begin(id, began);
-        tracing::info!(shard = id.0, why, "keeping a replica that its group may still count on; asking again later");
+        tracing::info!(shard = id.0, why, "keeping a replica that its group may still need; checking again later");
         false
     }
 
@@ -513,7 +513,7 @@ impl Topology {
                     shard = number,
                     %damage,
                     has_whole_log,
-                    "making a damaged shard anew from what is left"
+                    "rebuilding a damaged shard from its remaining data"
                 );
                 let (points, settings) = (self.points.clone(), self.settings(id, collection));
                 let made = run_blocking(id, move || match has_whole_log {
@@ -522,7 +522,7 @@ impl Topology {
                 });
                 let failure = made.await.err();
                 if let Some(error) = &failure {
-                    tracing::error!(collection = name, shard = number, %error, "cannot make a damaged shard anew");
+                    tracing::error!(collection = name, shard = number, %error, "cannot rebuild a damaged shard");
                 }
                 // If only payloads are damaged, it works without.
                 let opened = self.open_replica(id, collection, false).await;
@@ -631,7 +631,7 @@ impl Topology {
     fn shutdown(&self) -> Result<(), StorageError> {
         self.background.stop();
         if let Err(error) = self.note_small() {
-            tracing::warn!(%error, "cannot note which shards are small: the next start opens them all");
+            tracing::warn!(%error, "cannot record which shards are small: the next start opens them all");
         }
         for shard in self.shards.table().running.values() {
             let (unsaved, indexed) = shard.unsaved();

@@ -91,34 +91,34 @@ pub struct RequiredPoint {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Forbidden {
     /// It may read everything, and change nothing.
-    #[error("the caller may only read")]
+    #[error("the client has read-only access")]
     ReadOnly,
     /// It has no right to any collection with which it could do this.
-    #[error("the caller has no right to this operation")]
+    #[error("the client is not allowed to perform this operation")]
     Operation,
     /// It has no right to this collection, which may not exist.
-    #[error("the caller has no right to collection {name}")]
+    #[error("the client has no access to collection {name}")]
     Collection {
         /// As the caller wrote it.
         name: String,
     },
     /// It has a right to this collection, but not to do this.
-    #[error("the caller has no right to this operation on collection {name}")]
+    #[error("the client is not allowed to perform this operation on collection {name}")]
     OnCollection {
         /// As the caller wrote it.
         name: String,
     },
     /// The change could make points of a tenant those of another.
-    #[error("points would not keep the values that make them the caller's")]
+    #[error("points would lose the payload values that the client is restricted to")]
     GivenAway,
     /// The result would depend on points of others.
-    #[error("{what} cannot be restricted to the caller's points")]
+    #[error("{what} cannot be restricted to the client's points")]
     NotByTenant {
         /// The kind of read.
         what: &'static str,
     },
     /// A read of several collections, in which the caller has the points of different tenants.
-    #[error("the caller has other points in each of these collections")]
+    #[error("the client is restricted to different points in each of these collections")]
     OtherTenants,
 }
 

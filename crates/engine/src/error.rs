@@ -25,7 +25,7 @@ pub enum Error {
     #[error("collection {name} already exists")]
     CollectionExists { name: String },
     /// A list of names, or an alias of several collections, where one is needed.
-    #[error("{name} stands for several collections")]
+    #[error("{name} refers to several collections")]
     SeveralCollections { name: String },
     /// In a list, or for an alias.
     #[error("too many collections")]
@@ -57,7 +57,7 @@ pub enum Error {
     #[error("the precondition does not hold")]
     PreconditionFailed,
     /// A conditional write names none, or several.
-    #[error("a conditional write is of one point")]
+    #[error("a conditional write must address exactly one point")]
     NotOnePoint,
     /// The point exists and lacks this vector.
     #[error("point {id} has no vector {name}")]
@@ -80,7 +80,7 @@ pub enum Error {
     #[error("a change has {bytes} bytes, more than the limit of {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
     /// The points of an answer need more memory than it may have now.
-    #[error("an answer needs more than {bytes_max} bytes of memory")]
+    #[error("a response needs more than {bytes_max} bytes of memory")]
     AnswerTooLarge { bytes_max: u64 },
     /// What the shards have counted for a facet needs more, however few values are returned.
     #[error("the values of a facet need more than {bytes_max} bytes of memory")]
@@ -178,7 +178,7 @@ pub enum Error {
     #[error("node {id} is not part of the cluster")]
     NodeNotFound { id: u64 },
     /// The node is away or being drained: a replica that is moved there would be moved off again.
-    #[error("node {id} takes no replicas")]
+    #[error("node {id} cannot accept replicas")]
     NodeTakesNoReplicas { id: u64, is_away: bool },
     /// The shard has no replica on this node.
     #[error("shard {number} has no replica on node {node}")]
@@ -196,7 +196,7 @@ pub enum Error {
     #[error("no resharding is in progress")]
     NoResharding,
     /// A shard key without custom sharding, or none with it.
-    #[error("resharding needs a shard key with custom sharding, and none otherwise")]
+    #[error("resharding requires a shard key with custom sharding, and does not accept one otherwise")]
     ReshardingKey { is_custom: bool },
     /// The collection or key has the wanted number of shards.
     #[error("there are {count} shards already")]
@@ -237,7 +237,7 @@ pub enum Error {
     #[error(transparent)]
     Forbidden(Forbidden),
     /// The point is gone on which the caller's token depends.
-    #[error("the caller's token is not valid any more")]
+    #[error("the client's token is no longer valid")]
     CallerUnknown,
     /// A part of the protocol that this version lacks.
     #[error("{what} is not implemented")]

@@ -165,7 +165,7 @@ fn chosen(config: &CollectionConfig, vector: &str, named: String) -> Result<Stri
     match model_of(config, vector) {
         Some(own) if named.is_empty() => Ok(own.to_owned()),
         Some(own) if !own.eq_ignore_ascii_case(&named) => {
-            Err(wrong_input(format!("vector {vector:?} is made by the model `{own}`, not by `{named}`")))
+            Err(wrong_input(format!("vector {vector:?} is computed by the model `{own}`, not by `{named}`")))
         }
         None if named.is_empty() => Err(wrong_input(format!(
             "vector {vector:?} is a text, and has no model: name one beside the text, or in `metadata.{MODELS_KEY}` of the collection"

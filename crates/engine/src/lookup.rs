@@ -116,7 +116,7 @@ impl Engine {
         if !self.is_deleted(route) {
             return error;
         }
-        let why = format!("{name} has become another collection; repeat the call");
+        let why = format!("{name} now refers to a different collection; retry the request");
         self.collection(name).err().unwrap_or(Error::Unavailable { why })
     }
 }

@@ -144,7 +144,7 @@ impl Engine {
             made = decode_parts(parts).map_err(|error| error.to_string())?;
             match made.len() == asked.reads.len() {
                 true => Ok(()),
-                false => Err("an answer is incomplete".to_owned()),
+                false => Err("a response is incomplete".to_owned()),
             }
         };
         let node = self.ask_replicas(shard, (A::KIND, A::WHAT), &asked.body, options, &mut accept).await?;

@@ -59,8 +59,8 @@ impl Engine {
         let count = state.layout().nodes().values().filter(|node| node.site.state != NodeState::Lost).count();
         if replication_factor as usize > count {
             self.warn(format!(
-                "`replication_factor` is {replication_factor}, but a node has one replica of a shard at most, and the number of \
-                 nodes is {count}: add nodes, and the others are made"
+                "`replication_factor` is {replication_factor}, but a node holds at most one replica of a shard, and \
+                 the number of nodes is {count}: the remaining replicas are created when you add nodes"
             ));
         }
     }
@@ -77,8 +77,8 @@ impl Engine {
         }
         warnings.extend(wrong.into_iter().map(|((collection, path), count)| Warning {
             text: format!(
-                "points of `{collection}` have a value at `{path}` that is no datetime, so no condition on it finds them: write it \
-                 such as 2024-02-29 or 2024-02-29T12:30:00Z"
+                "points of `{collection}` have a value at `{path}` that is not a datetime, so no condition on it \
+                 matches them: use a format such as 2024-02-29 or 2024-02-29T12:30:00Z"
             ),
             collection,
             count,

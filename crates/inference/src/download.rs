@@ -104,7 +104,7 @@ impl Downloader<'_> {
             request = request.header(RANGE, format!("bytes={offset}-"));
         }
         let unreachable =
-            |error| Failure::Temporary(format!("{endpoint} does not answer: {}", root_cause(error)), Duration::ZERO);
+            |error| Failure::Temporary(format!("{endpoint} does not respond: {}", root_cause(error)), Duration::ZERO);
         let response = request.send().await.map_err(unreachable)?;
         let why = format!("{endpoint} answers {}", response.status());
         match response.status().as_u16() {
@@ -122,7 +122,7 @@ impl Downloader<'_> {
     async fn pause(&self, failure: Failure, backoff: &mut Backoff) -> Result<(), String> {
         match failure {
             Failure::Temporary(why, pause) if !pause.is_zero() && !self.patience.is_zero() => {
-                tracing::warn!(why, seconds = pause.as_secs(), "the model hub has asked for a pause");
+                tracing::warn!(why, seconds = pause.as_secs(), "the model hub is rate limiting requests");
                 if backoff.obey(pause).await { Ok(()) } else { Err(why) }
             }
             Failure::Temporary(why, least) if backoff.wait(least, self.patience).await => {
@@ -135,7 +135,7 @@ impl Downloader<'_> {
 }
 
 fn interrupted(route: &str, error: reqwest::Error) -> Failure {
-    Failure::Temporary(format!("the download of {route} broke off: {}", root_cause(error)), Duration::ZERO)
+    Failure::Temporary(format!("the download of {route} was interrupted: {}", root_cause(error)), Duration::ZERO)
 }
 
 pub(crate) fn create_parent(path: &Path) -> Result<(), String> {
@@ -143,5 +143,5 @@ pub(crate) fn create_parent(path: &Path) -> Result<(), String> {
 }
 
 pub(crate) fn unwritable(path: &Path, error: &io::Error) -> String {
-    format!("cannot write {}: {error}; HF_HOME names another folder", path.display())
+    format!("cannot write {}: {error}; set HF_HOME to use another directory", path.display())
 }

@@ -110,7 +110,8 @@ impl Endpoint {
                 request = request.header("api-key", key);
             }
         }
-        let unreachable = |error| (self.error(format!("does not answer: {}", root_cause(error))), Some(Duration::ZERO));
+        let unreachable =
+            |error| (self.error(format!("does not respond: {}", root_cause(error))), Some(Duration::ZERO));
         let response = request.send().await.map_err(unreachable)?;
         if !response.status().is_success() {
             return Err(self.refusal(response).await);
@@ -123,7 +124,7 @@ impl Endpoint {
             false => unexpected(format!("no embeddings: {error}")),
         })?;
         if answer.data.len() != texts.len() {
-            return Err(unexpected(format!("{} embeddings to {} texts", answer.data.len(), texts.len())));
+            return Err(unexpected(format!("{} embeddings for {} texts", answer.data.len(), texts.len())));
         }
         if let Some(wanted) = self.dimensions
             && let Some(size) = answer.data.iter().map(|one| one.embedding.len()).find(|size| *size != wanted)
@@ -138,7 +139,7 @@ impl Endpoint {
         let (status, pause) = (response.status(), retry_after(response.headers()));
         let words = self.message(&response.text().await.unwrap_or_default());
         let model = self.names.0.clone();
-        tracing::warn!(model, %status, words, "the endpoint of a model refused a call");
+        tracing::warn!(model, %status, words, "a model endpoint rejected a request");
         // llama.cpp reports a text that is too long as a server error.
         let is_too_long = words.contains("input") && words.contains("is too large");
         match status.as_u16() {

@@ -12,7 +12,7 @@ pub enum Error {
     #[error("{0}")]
     Input(String),
     /// Too many inputs wait already.
-    #[error("too many inputs wait for a model")]
+    #[error("too many inputs are queued for a model")]
     Overloaded,
     /// Its endpoint failed or refused.
     #[error("the endpoint of model `{model}` {why}")]

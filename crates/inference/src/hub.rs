@@ -42,7 +42,7 @@ impl<'a> Repository<'a> {
         name: &'a str,
         is_quantized: bool,
     ) -> Result<Repository<'a>, String> {
-        let cache = hub.cache.as_ref().ok_or("there is no home folder to keep it in; name one in HF_HOME")?;
+        let cache = hub.cache.as_ref().ok_or("there is no home directory to cache it in; set HF_HOME")?;
         let cache = cache.join(format!("models--{}", name.replace('/', "--")));
         Ok(Repository { downloader: Downloader { http, hub, patience: PATIENCE }, name, cache, is_quantized })
     }

@@ -340,7 +340,7 @@ impl Model {
         let does = match self.kind {
             Kind::Text => "embeds texts only",
             Kind::Image => "embeds images only",
-            Kind::Reranker => "makes no vectors; it reranks what the prefetches of a query have found",
+            Kind::Reranker => "does not produce vectors; it reranks the results of a query's prefetches",
         };
         Error::Input(format!("the model `{}` {does}", self.name))
     }

@@ -54,7 +54,7 @@ impl<'de> Deserialize<'de> for TextId {
 
 /// A text of this many bytes is no id.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a text as a point ID has 1 to {TEXT_ID_BYTES_MAX} bytes, this one has {0}")]
+#[error("a text point ID must have 1 to {TEXT_ID_BYTES_MAX} bytes, this one has {0}")]
 pub struct PointIdError(pub usize);
 
 /// Ids that a message names: those of a damaged block.

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// Options of BM25, and of a reranker. BM25 ignores unknown members.
+/// Options for BM25 or a reranker. BM25 ignores unknown fields.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "Bm25Options")]
 pub struct TextOptions {
@@ -12,7 +12,7 @@ pub struct TextOptions {
     pub b: Option<f64>,
     pub avg_len: Option<f64>,
     pub tokenizer: Option<TokenizerName>,
-    /// With a list, a word has its stems in all of these languages.
+    /// With a list, each word is stemmed in all of these languages.
     pub language: Option<Names>,
     pub lowercase: Option<bool>,
     pub ascii_folding: Option<bool>,
@@ -28,11 +28,11 @@ pub struct TextOptions {
     #[serde(rename = "field")]
     #[schemars(with = "Option<Names>")]
     _field: Option<IgnoredAny>,
-    /// For a reranker: how much the order before it counts. 0 ignores that order.
+    /// For a reranker: the weight of the original order. 0 ignores that order.
     #[serde(rename = "rank_weight")]
     #[schemars(with = "Option<f32>")]
     _rank_weight: Option<IgnoredAny>,
-    /// For a reranker: milliseconds after which the order before it counts, by default 2,000.
+    /// For a reranker: the timeout in milliseconds, after which the original order is used. The default is 2,000.
     #[serde(rename = "timeout_ms")]
     #[schemars(with = "Option<u32>")]
     _timeout_ms: Option<IgnoredAny>,
@@ -83,7 +83,7 @@ impl Names {
     }
 }
 
-/// The payload fields whose text indexes know the right spellings. `true` stands for the field `text`.
+/// The payload fields whose text indexes provide the correct spellings. `true` means the field `text`.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "Bm25Fuzzy")]
 #[serde(untagged, expecting = "`fuzzy` must be true, false or an object such as {\"fields\": [\"text\"]}")]

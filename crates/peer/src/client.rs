@@ -339,7 +339,10 @@ pub async fn cluster_before_founding(
 ) -> Result<Option<String>, JoinError> {
     let reply = who(address, credentials, Some(own.to_owned())).await?;
     match reply.founds {
-        true => Err(failed(address, "it founds one itself: `cluster.bootstrap` begins with another node there")),
+        true => Err(failed(
+            address,
+            "it is creating a cluster itself: its `cluster.bootstrap` begins with a different node",
+        )),
         false => Ok(reply.cluster),
     }
 }
@@ -543,7 +546,7 @@ fn from_answer(node: u64, answer: Result<pb::Answer, Status>) -> Result<Vec<u8>,
         Ok(pb::Answer { outcome: Some(Outcome::Body(body)) }) => Ok(body),
         Ok(pb::Answer { outcome: Some(Outcome::Refused(why)) }) => Err(unreachable(why)),
         Ok(pb::Answer { outcome: Some(Outcome::Failed(why)) }) => Err(TransportError::NoAnswer { node, why }),
-        Ok(pb::Answer { outcome: None }) => Err(TransportError::NoAnswer { node, why: "an empty answer".to_owned() }),
+        Ok(pb::Answer { outcome: None }) => Err(TransportError::NoAnswer { node, why: "an empty response".to_owned() }),
         Err(status) => Err(from_status(node, &status)),
     }
 }

@@ -29,8 +29,8 @@ const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const ALERT_RECORD: u8 = 0x15;
 
 /// Why nodes do not reach each other if only one of them encrypts.
-const NOT_ENCRYPTED: &str = "that node does not encrypt: `cluster.p2p.enable_tls` has to be the same on all nodes";
-pub(crate) const ENCRYPTED: &str = "that node encrypts: `cluster.p2p.enable_tls` has to be the same on all nodes";
+const NOT_ENCRYPTED: &str = "that node does not use TLS: `cluster.p2p.enable_tls` has to be the same on all nodes";
+pub(crate) const ENCRYPTED: &str = "that node uses TLS: `cluster.p2p.enable_tls` has to be the same on all nodes";
 
 /// Encryption between nodes.
 #[derive(Clone)]

@@ -514,7 +514,7 @@ async fn nodes_reach_each_other_while_their_cluster_changes_to_encryption() {
         assert_eq!(reaches(from, to).await, Ok(()), "{from:?} {to:?}");
     }
     assert_eq!(reaches(&new, &new).await, Ok(()));
-    for (from, to, says) in [(&old, &new, "that node encrypts"), (&new, &old, "that node does not encrypt")] {
+    for (from, to, says) in [(&old, &new, "that node uses TLS"), (&new, &old, "that node does not use TLS")] {
         // How the connection breaks differs from time to time.
         for _ in 0..20 {
             let why = reaches(from, to).await.unwrap_err();

@@ -177,7 +177,7 @@ async fn hand_over(
 }
 
 fn silence() -> io::Error {
-    io::Error::new(io::ErrorKind::TimedOut, "the other node has taken nothing of the snapshot for too long")
+    io::Error::new(io::ErrorKind::TimedOut, "the snapshot transfer to the other node has stalled")
 }
 
 /// A completely received snapshot.

@@ -141,7 +141,7 @@ impl Contacts {
         let groups = all.remove(&leader).map(|followers| followers.groups).unwrap_or_default();
         self.heard.lock().remove(&leader);
         if !groups.is_empty() {
-            tracing::debug!(node = leader, groups = groups.len(), "lost the contact to the leader of sleeping groups");
+            tracing::debug!(node = leader, groups = groups.len(), "lost contact with the leader of idle Raft groups");
         }
         replace_leader(groups, leader);
         false

@@ -216,7 +216,7 @@ pub(crate) fn decode_shared_entry(index: u64, bytes: &Bytes) -> io::Result<Entry
         }
         ENTRY_MEMBERSHIP => {
             let membership: Membership<NodeId, BasicNode> =
-                postcard::from_bytes(body).map_err(|_| malformed("a membership entry does not decode"))?;
+                postcard::from_bytes(body).map_err(|_| malformed("a membership entry cannot be decoded"))?;
             EntryPayload::Membership(membership)
         }
         _ => return Err(malformed("a log entry has an unknown kind")),
@@ -239,7 +239,8 @@ pub(crate) fn decode_position(position: &Position) -> io::Result<(Option<LogId>,
         [Position::VERSION, 1, rest @ ..] => split_log_id(rest).map(|(applied, rest)| (Some(applied), rest))?,
         _ => return Err(malformed("a stored position has an unknown format")),
     };
-    let members = postcard::from_bytes(rest).map_err(|_| malformed("the membership in a position does not decode"))?;
+    let members =
+        postcard::from_bytes(rest).map_err(|_| malformed("the membership in a position cannot be decoded"))?;
     Ok((applied, members))
 }
 

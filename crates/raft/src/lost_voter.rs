@@ -74,7 +74,7 @@ impl Group {
 
     /// Makes this node the only voter, as `lost` has lost its data, and will never do the same. Returns before it leads.
     pub async fn go_on_without(&self, lost: u64) -> Result<(), ProposeError> {
-        let impossible = || self.unavailable(format!("it cannot go on without node {lost}"));
+        let impossible = || self.unavailable(format!("it cannot continue without node {lost}"));
         if !self.can_go_on_without(lost) {
             return Err(impossible());
         }

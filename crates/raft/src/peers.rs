@@ -283,7 +283,7 @@ impl Link {
         self.progress.note_room(self.to.id, no_room);
         room.map_err(unreachable)?;
         match no_room {
-            Some(_) => Err(unreachable("this node has no room for the snapshot").into()),
+            Some(_) => Err(unreachable("this node has no disk space for the snapshot").into()),
             None => Ok(()),
         }
     }
@@ -305,7 +305,7 @@ impl Link {
                 shard = %self.shard,
                 node = self.to.id,
                 bytes,
-                "this disk has no room for the whole snapshot that the node needs: its replica stays behind",
+                "not enough disk space here for the snapshot that the node needs: its replica stays behind",
             );
             self.cut_short = exported;
         }
@@ -334,7 +334,7 @@ impl RaftNetworkV2<Types> for Link {
         let answer = if self.is_heartbeat {
             if self.sleep.is_asleep() {
                 // It was due before, and would wake the other replica.
-                return Err(unreachable("the group sleeps").into());
+                return Err(unreachable("the group is idle").into());
             }
             if !self.heartbeats.are_allowed() {
                 return Err(unreachable("no heartbeats are sent, as no majority has answered any").into());

@@ -161,7 +161,8 @@ impl Node {
             tracing::warn!(
                 %shard,
                 bytes,
-                "the disk has no room for this snapshot, and as much again while it is loaded: the replica stays behind",
+                "not enough disk space for this snapshot, which needs twice its size while it is loaded: the replica \
+                 stays behind",
             );
             io::Error::new(io::ErrorKind::StorageFull, error.to_string())
         })?;

@@ -95,7 +95,7 @@ impl Service {
         engine.control.run().await?;
         parts.backups.start_backups();
         if let Err(error) = parts.snapshots.remove_unfinished_recoveries().await {
-            tracing::warn!(%error, "cannot delete what an interrupted snapshot recovery left; the next start retries it");
+            tracing::warn!(%error, "cannot delete the leftovers of an interrupted snapshot recovery; the next start retries");
         }
         Ok(Service { parts, engine })
     }

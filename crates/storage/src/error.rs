@@ -9,7 +9,7 @@ use metrics::counter;
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum StorageError {
     /// The device is full, or free space is below the reserve. Reads still work; writes work again once there is space.
-    #[error("the device that holds {} has no room beyond storage.disk_reserve_mb", path.display())]
+    #[error("the device that holds {} has no free space beyond storage.disk_reserve_mb", path.display())]
     OutOfDisk {
         /// The database's folder.
         path: PathBuf,

@@ -38,9 +38,9 @@ const META: &str = "meta";
 const RECORD_VOTE: u8 = 1;
 const RECORD_PURGED: u8 = 2;
 
-const ADVICE: &str = "Acknowledged writes may be missing, so the node must not go on with it. In a cluster start the node \
-                      again, and the others fill it. A node that is alone needs an empty data folder, and a backup or \
-                      snapshot to restore";
+const ADVICE: &str = "Acknowledged writes may be missing, so the node must not continue with it. In a cluster, \
+                      restart the node, and it recovers from the other nodes. A single node needs an empty data \
+                      directory, and a backup or snapshot to restore";
 
 /// Size of the write-ahead logs at which the oldest memtable is flushed to free them.
 const WAL_BYTES_MAX: u64 = 128 << 20;

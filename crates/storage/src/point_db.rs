@@ -81,9 +81,9 @@ const FREED_BYTES_MIN: u64 = 1 << 20;
 const DAMAGED_FILE: &str = "damaged";
 
 /// What to do when the points are damaged, or what is stored beside them.
-pub const DAMAGED_POINTS_ADVICE: &str = "In a cluster start the node again, and the others fill it. A node that is alone \
-                                         goes on without what is damaged, if it can; docs/troubleshoot.md says how to \
-                                         restore that";
+pub const DAMAGED_POINTS_ADVICE: &str = "In a cluster, restart the node, and it recovers from the other nodes. A \
+                                         single node continues without the damaged data, if it can; \
+                                         docs/troubleshoot.md explains how to restore it";
 
 /// All points of a node. A cheap handle.
 #[derive(Clone)]
@@ -127,7 +127,7 @@ impl PointDb {
         let points = PointDb::over(zeros::open_without_zeros(&folder.join(DB_FOLDER), &open)?)?;
         points.store.remove_unused_copies()?;
         if is_damaged {
-            points.damaged("damage was found before, so deleted points free no room".to_owned());
+            points.damaged("corruption was found earlier, so deleting points does not free disk space".to_owned());
         }
         Ok(points)
     }

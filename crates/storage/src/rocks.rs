@@ -230,7 +230,7 @@ impl Rocks {
     fn check_small_files(&self) -> Result<(), StorageError> {
         let folder = self.folder.parent().unwrap_or(&self.folder);
         if !matches!(is_version_known(folder, self.damaged_advice), Ok(true)) {
-            tracing::warn!(folder = %folder.display(), "the file with the format version was damaged; writing it anew");
+            tracing::warn!(folder = %folder.display(), "the file with the format version was damaged; rewriting it");
             write_version(folder).map_err(|error| from_io(folder, &error))?;
         }
         let manifest = || synced::manifest(&self.folder);

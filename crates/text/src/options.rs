@@ -73,7 +73,7 @@ fn stopwords(body: StopwordsOption) -> Result<Stopwords, String> {
         }
     };
     match languages.iter().find(|language| !super::has_stopwords(language)) {
-        Some(language) => Err(format!("there are no stopwords of the language `{language}`")),
+        Some(language) => Err(format!("there are no stopwords for the language `{language}`")),
         None => Ok(Stopwords { is_bare, languages, custom: custom.into_iter().collect() }),
     }
 }
@@ -82,6 +82,6 @@ fn stemmer(body: StemmerOption) -> Result<Stemmer, String> {
     match body {
         StemmerOption::None => Ok(Stemmer::None),
         StemmerOption::Snowball { language } if super::has_stemmer(&language) => Ok(Stemmer::Snowball(language)),
-        StemmerOption::Snowball { language } => Err(format!("there is no stemmer of the language `{language}`")),
+        StemmerOption::Snowball { language } => Err(format!("there is no stemmer for the language `{language}`")),
     }
 }

@@ -127,7 +127,8 @@ fn check_tokens(service: &Listen) -> Result<(), (&'static str, String)> {
             Err(("service.jwt_jwks_url", "it must begin with http:// or https://".to_owned()))
         }
         Some(KeySource::Discovery(issuer)) if !is_http(&issuer) => {
-            let why = "it is no URL, so service.jwt_jwks_file or service.jwt_jwks_url must say where its keys are";
+            let why =
+                "it is not a URL, so service.jwt_jwks_file or service.jwt_jwks_url must specify where its keys are";
             Err(("service.jwt_issuer", why.to_owned()))
         }
         None if service.jwt_audience.is_some() => {
@@ -144,7 +145,8 @@ fn check_tokens(service: &Listen) -> Result<(), (&'static str, String)> {
 fn check_access_rules(service: &Listen) -> Result<(), (&'static str, String)> {
     let is_bound = service.jwt_issuer.is_some() && service.jwt_audience.is_some();
     if !service.jwt_access.is_empty() && !is_bound {
-        let why = "it needs service.jwt_issuer and service.jwt_audience: others have tokens with such values, too";
+        let why = "it needs service.jwt_issuer and service.jwt_audience: otherwise tokens issued for other services could \
+             match";
         return Err(("service.jwt_access", why.to_owned()));
     }
     match service.jwt_access.iter().position(|rule| !rule.is_valid()) {
@@ -189,7 +191,7 @@ fn check_cluster(config: &Config) -> Result<(), (&'static str, String)> {
 fn check_tls(config: &Config) -> Result<(), (&'static str, String)> {
     let (service, tls) = (&config.service, &config.tls);
     if service.verify_https_client_certificate && !service.enable_tls {
-        let why = "clients show certificates only if service.enable_tls is true, too";
+        let why = "client certificates require service.enable_tls to be true";
         return Err(("service.verify_https_client_certificate", why.to_owned()));
     }
     let clients = service.enable_tls.then_some("service.enable_tls");

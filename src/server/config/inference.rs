@@ -74,17 +74,17 @@ impl Model {
     fn source(&self) -> Result<Source, &'static str> {
         let Model { name, model, revision, path, url, api_key, quantized, .. } = self.clone();
         match (path, url) {
-            (Some(_), Some(_)) => Err("has a `path` or a `url`, not both"),
+            (Some(_), Some(_)) => Err("must have either a `path` or a `url`, not both"),
             (_, None) if api_key.is_some() => Err("has an `api_key` and no `url`"),
             (None, None) => {
                 let (repository, revision) = (model.unwrap_or(name), revision.unwrap_or_else(|| "main".to_owned()));
                 match is_hub_name(&repository) && is_hub_name(&revision) && repository.split('/').count() <= 2 {
                     true => Ok(Source::Hub { repository, revision }),
-                    false => Err("is no name on Hugging Face, such as `owner/name`; a folder is given as `path`"),
+                    false => Err("is not a Hugging Face model name, such as `owner/name`; use `path` for a directory"),
                 }
             }
             _ if revision.is_some() => Err("has a `revision`, which is for models on Hugging Face"),
-            (Some(_), None) if model.is_some() => Err("has a `path` or a `model`, not both"),
+            (Some(_), None) if model.is_some() => Err("must have either a `path` or a `model`, not both"),
             (Some(path), None) => Ok(Source::Folder(path)),
             (None, Some(url)) if !is_http(&url) => Err("has a `url` that begins with neither http:// nor https://"),
             (None, Some(_)) if quantized => Err("is computed by its endpoint, so it cannot be `quantized` here"),

@@ -311,7 +311,7 @@ fn config_error(error: figment::Error, figment: &Figment) -> ConfigError {
                 Kind::InvalidValue(Actual::Signed(found), expected) => {
                     format!("{found} is not {}", in_words(&expected))
                 }
-                Kind::UnknownVariant(found, known) => format!("`{found}` is none of {}", known.join(", ")),
+                Kind::UnknownVariant(found, known) => format!("`{found}` is not one of {}", known.join(", ")),
                 kind => kind.to_string(),
             };
             ConfigError::Invalid { key: path, from, why }
@@ -323,7 +323,7 @@ fn config_error(error: figment::Error, figment: &Figment) -> ConfigError {
 fn in_words(expected: &str) -> &str {
     match expected {
         "u16" => "a whole number from 0 to 65535",
-        "u32" | "u64" | "usize" => "a whole number from 0 on",
+        "u32" | "u64" | "usize" => "a non-negative whole number",
         "f64" => "a number",
         "a boolean" => "true or false",
         "a sequence" => "a list",

@@ -327,7 +327,7 @@ fn encryption_needs_its_files() {
     let verify = "service.verify_https_client_certificate";
     let clients = "service: {enable_tls: true, verify_https_client_certificate: true}";
     refused(&format!("{{{clients}, tls: {{cert: a, key: b}}}}"), "tls.ca_cert", &required(verify));
-    refused("service: {verify_https_client_certificate: true}", verify, "FILE is invalid: clients show");
+    refused("service: {verify_https_client_certificate: true}", verify, "FILE is invalid: client certificates require");
     refused("tls: {cert_ttl: 0}", "tls.cert_ttl", "FILE is invalid: 0 is not between 1 and");
 
     let env = "QUIVER__SERVICE__ENABLE_TLS=true QUIVER__TLS__CERT=a QUIVER__TLS__KEY=b QUIVER__TLS__CERT_TTL=60";
@@ -429,7 +429,7 @@ fn a_missing_configuration_file_is_an_error() {
 fn errors_say_what_is_expected() {
     let port = "a whole number from 0 to 65535";
     for (yaml, env, want) in [
-        ("logger: {format: xml}", "", "`logger.format` in FILE is invalid: `xml` is none of text, json".into()),
+        ("logger: {format: xml}", "", "`logger.format` in FILE is invalid: `xml` is not one of text, json".into()),
         ("audit: {enabled: yes}", "", "`audit.enabled` in FILE is invalid: expected true or false".into()),
         ("service: {http_port: 70000}", "", format!("`service.http_port` in FILE is invalid: 70000 is not {port}")),
         (
@@ -440,7 +440,7 @@ fn errors_say_what_is_expected() {
         (
             "storage: {disk_reserve_mb: -1}",
             "",
-            "`storage.disk_reserve_mb` in FILE is invalid: -1 is not a whole number from 0 on".into(),
+            "`storage.disk_reserve_mb` in FILE is invalid: -1 is not a non-negative whole number".into(),
         ),
     ] {
         check_error(yaml, env, &format!("setting {want}"));

@@ -42,7 +42,7 @@ impl Calls {
 
     /// Begins a call, with the service that the middleware put into its request's `extensions`: there is no other.
     pub(super) fn enter(&self, extensions: &Extensions) -> Result<(Call, Service), Status> {
-        let unchecked = || grpc_status(ApiError::internal("nobody has checked who calls"));
+        let unchecked = || grpc_status(ApiError::internal("the request has not been authenticated"));
         let service = extensions.get::<Service>().cloned().ok_or_else(unchecked)?;
         Ok((self.begin()?, service))
     }
@@ -118,7 +118,7 @@ mod tests {
         let second = calls.begin().unwrap();
         let refused = calls.begin().err().unwrap();
         assert_eq!(refused.code(), Code::ResourceExhausted);
-        assert_eq!(refused.message(), "Rate limiting exceeded: too many calls at once. Retry after 1s");
+        assert_eq!(refused.message(), "Rate limiting exceeded: too many concurrent requests. Retry after 1s");
         assert_eq!(refused.metadata().get("retry-after").unwrap(), "1");
         drop(first);
         assert!(calls.begin().is_ok());

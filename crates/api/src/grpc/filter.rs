@@ -474,8 +474,8 @@ mod tests {
         let is_null = ConditionOneOf::IsNull(pb::IsNullCondition { key: "a[".to_owned() });
         assert_eq!(one(is_null), Err("Wrong input: Invalid JSON path: `a[`".to_owned()));
         let unquoted = ConditionOneOf::IsNull(pb::IsNullCondition { key: "first name".to_owned() });
-        let want = "Wrong input: Invalid JSON path: `first name`: a key with other characters than letters, digits, _ and - \
-                    stands in double quotes";
+        let want = "Wrong input: Invalid JSON path: `first name`: a key with characters other than letters, digits, _ and - \
+                    must be in double quotes";
         assert_eq!(one(unquoted), Err(want.to_owned()));
     }
 

@@ -193,7 +193,7 @@ fn same_collection(errors: &mut ValidationErrors, at: At<'_>, batch: &str, entry
     if entry.is_empty() || entry == batch {
         return Ok(());
     }
-    errors.add(ApiError::bad_request(format_args!("`{at}` names collection `{entry}`, its batch `{batch}`")))
+    errors.add(ApiError::bad_request(format_args!("`{at}` names collection `{entry}`, but its batch names `{batch}`")))
 }
 
 #[cfg(test)]
@@ -433,7 +433,7 @@ mod tests {
         let want = "Validation error in body: [query_points[0].limit: value 0 invalid, must be 1 or larger; \
                     query_points[2].limit: value 0 invalid, must be 1 or larger]";
         assert_eq!(read(vec![entry("c", 0), entry("c", 1), entry("c", 0)]), Err(want.to_owned()));
-        let want = "Bad request: `query_points[1]` names collection `d`, its batch `c`";
+        let want = "Bad request: `query_points[1]` names collection `d`, but its batch names `c`";
         assert_eq!(read(vec![entry("c", 1), entry("d", 1)]), Err(want.to_owned()));
     }
 

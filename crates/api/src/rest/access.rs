@@ -7,12 +7,12 @@ use serde::Serialize;
 use super::call::Call;
 use super::envelope::{Envelope, answer};
 
-/// What the caller may do, and what this server is set up for.
+/// The client's permissions, and the features that this server is configured for.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "CallerAccess")]
 pub(super) struct AccessOut {
     access: RightsOut,
-    /// Whether calls need a key or a token.
+    /// Whether requests need a key or a token.
     needs_key: bool,
     /// Whether tokens are accepted.
     takes_tokens: bool,
@@ -20,8 +20,8 @@ pub(super) struct AccessOut {
     has_backups: bool,
 }
 
-/// As the claim `access` of a token, but that aliases are replaced by the collections that they lead to now. Of several rights to
-/// one collection, the first that allows a call counts for it.
+/// The same as the `access` claim of a token, except that aliases are replaced by the collections that they currently
+/// point to. If a collection has several rights, the first one that allows a request applies.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "AccessRights")]
 #[serde(untagged)]
@@ -30,7 +30,7 @@ enum RightsOut {
     Collections(Vec<CollectionOut>),
 }
 
-/// `m`: everything. `r`: reading everything.
+/// `m`: full access. `r`: read-only access to everything.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "GlobalAccess")]
 enum GlobalOut {
@@ -46,7 +46,7 @@ struct CollectionOut {
     /// It need not exist.
     collection: String,
     access: ModeOut,
-    /// Whether the right is to a tenant's points only.
+    /// Whether access is restricted to one tenant's points.
     is_tenant: bool,
 }
 

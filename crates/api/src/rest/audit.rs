@@ -32,13 +32,13 @@ pub type TakeLine<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "AuditLogRequest")]
 pub(super) struct AuditRequest {
-    /// Entries from this time on.
+    /// Only entries at or after this time.
     #[schemars(extend("format" = "date-time"))]
     time_from: Option<String>,
-    /// Entries before this time.
+    /// Only entries before this time.
     #[schemars(extend("format" = "date-time"))]
     time_to: Option<String>,
-    /// Members of an entry, each with the value that it must have, as text.
+    /// Fields of an entry, each with the value that it must have, as a string.
     filters: Option<BTreeMap<String, String>>,
     /// By default 100.
     #[schemars(range(min = 1, max = 10_000))]
@@ -68,7 +68,7 @@ impl AuditRequest {
         for (name, text) in self.filters.unwrap_or_default() {
             let Some((_, test)) = MEMBERS.iter().find(|(known, _)| *known == name) else {
                 let known = MEMBERS.map(|(known, _)| known).join(", ");
-                return errors.invalid(At::Root.field("filters"), format!("entries have these members only: {known}"));
+                return errors.invalid(At::Root.field("filters"), format!("entries have only these fields: {known}"));
             };
             members.push((*test, text));
         }
@@ -105,7 +105,7 @@ impl Wanted {
         });
         outcome.map_err(unreadable)?;
         if bytes > LINES_BYTES_MAX {
-            return Err(ApiError::bad_request("these entries are too large for one answer: use a smaller limit"));
+            return Err(ApiError::bad_request("these entries are too large for one response: use a smaller limit"));
         }
         // Calls that end together may be written in another order.
         found.sort_by_key(|(time, _)| std::cmp::Reverse(*time));

@@ -16,7 +16,7 @@ use crate::checks::{self, At};
 use crate::status::ApiError;
 use crate::times::with_zone;
 
-/// The archive of a cluster. Only that of the server's own has a schedule, and the present collections.
+/// The archive of a cluster. Only the server's own archive has a schedule and the current collections.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BackupArchive")]
 pub(super) struct ArchiveOut {
@@ -28,8 +28,8 @@ pub(super) struct ArchiveOut {
     collections: Option<Vec<ReachOut>>,
 }
 
-/// Hours between two backups (0: none are made), the number of backups that are kept, and the days for which any moment can be
-/// restored. In a request, what is left out stays as it is.
+/// The hours between backups (0 disables them), the number of backups to keep, and the number of days covered by
+/// point-in-time restore. Fields omitted from a request stay unchanged.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "BackupSchedule")]
 pub(super) struct Schedule {
@@ -40,8 +40,8 @@ pub(super) struct Schedule {
     history_days: Option<u32>,
 }
 
-/// A backup, which is named by its time, and the number of points of each collection. `missing`: the collections that could not
-/// be backed up, and why.
+/// A backup, identified by its time, with the number of points in each collection. `missing` lists the collections that
+/// could not be backed up, and why.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BackupDescription")]
 pub(super) struct BackupOut {
@@ -50,7 +50,7 @@ pub(super) struct BackupOut {
     missing: BTreeMap<String, String>,
 }
 
-/// The moments that a collection can be restored to: since this time, but for the gaps.
+/// The points in time that a collection can be restored to: any since this time, except in the gaps.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BackupReach")]
 struct ReachOut {
@@ -66,8 +66,8 @@ struct GapOut {
     to: String,
 }
 
-/// What a node does with backups, or did last. `id` is what the call that began it answered as `task`. `total` is 0 until it is
-/// known. `put_back`: the points that a restore of what is `missing` has written.
+/// The current or most recent backup task of a node. `id` is the `task` in the response to the request that started it.
+/// `total` is 0 until it is known. `put_back` is the number of points written by a restore with `missing`.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "BackupTask")]
 pub(super) struct TaskOut {
@@ -164,7 +164,7 @@ pub(super) async fn create(call: Call<()>) -> Answer {
     finished(&call, call.service.create_backup()?, BackupOut::from).await
 }
 
-/// Which backup is checked: that of a time, or else the newest one.
+/// The backup to verify: the one with the given time, or by default the newest.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "BackupVerify")]
 pub(super) struct Verify {
@@ -177,8 +177,8 @@ pub(super) async fn verify(BodyCall { call, body }: BodyCall<(), Verify>) -> Ans
     finished(&call, call.service.verify_backup(body.cluster, at)?, BackupOut::from).await
 }
 
-/// The collection is restored as it was at `to`, or else as it is now, under `name` or its own. `replace`: in the place of the
-/// collection that has this name. `missing`: that one gets the points that it lacks, and nothing else changes.
+/// Restores the collection as it was at `to` (by default, as it is now), under `name` or its own name. `replace`
+/// replaces the collection that has this name. `missing` only adds the points that are missing from that collection.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "BackupRestore")]
 pub(super) struct RestoreBody {

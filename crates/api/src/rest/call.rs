@@ -66,19 +66,19 @@ pub(super) struct BodyCall<P, B> {
 pub(super) struct Params {
     /// Whether to wait for a snapshot or backup (by default), and whether a change of unknown ids is an error (not by default).
     wait: Option<bool>,
-    /// The ordering of the write. Without effect: all writes are strongly ordered.
+    /// The ordering of the write. Has no effect: all writes are strongly ordered.
     ordering: Option<Ordering>,
     /// Seconds after which the request times out.
     #[schemars(range(min = 1))]
     timeout: Option<u64>,
-    /// The consistency of a read: a number of replicas, or which.
+    /// The read consistency: a number of replicas, or a named level.
     #[schemars(with = "Option<ConsistencyShape>")]
     consistency: Option<String>,
-    /// Whether the answer has the plan of the request, too.
+    /// Whether the response also includes the query plan.
     explain: Option<bool>,
     /// The number of requests to show.
     pub limit: Option<u64>,
-    /// A part of the names of the operations to show.
+    /// Show only operations whose names contain this string.
     pub request: Option<String>,
     /// Whether to remove a node that still has replicas.
     pub force: Option<bool>,
@@ -90,7 +90,7 @@ pub(super) struct Params {
     pub per_collection: Option<bool>,
     /// Further parts of the response, separated by commas.
     pub with: Option<String>,
-    /// The number of completed optimizations to show. Without effect: no history is kept.
+    /// The number of completed optimizations to show. Has no effect: no history is kept.
     #[serde(rename = "completed_limit")]
     _completed_limit: Option<u64>,
     /// Which data take precedence when a snapshot is recovered.
@@ -217,7 +217,7 @@ struct Head<P> {
 impl<P: DeserializeOwned + Send> Head<P> {
     async fn read(parts: &mut Parts, rest: &Rest) -> Result<Head<P>, ApiError> {
         let started = Instant::now();
-        let unchecked = || ApiError::internal("nobody has checked who calls");
+        let unchecked = || ApiError::internal("the request has not been authenticated");
         let service = parts.extensions.remove::<Service>().ok_or_else(unchecked)?;
         let Path(path) = Path::from_request_parts(parts, rest)
             .await
@@ -336,7 +336,7 @@ impl<P> Call<P> {
         }
         for field in unknown {
             self.service.warn(match field.kind {
-                Kind::List { .. } => format!("{field}. Its elements were taken for the fields, in their order."),
+                Kind::List { .. } => format!("{field}. Its elements were read as the fields, in order."),
                 Kind::Field | Kind::Parameter => format!("{field} It was ignored."),
             });
         }
@@ -391,7 +391,7 @@ pub(super) fn parse<B: DeserializeOwned>(bytes: &[u8]) -> Result<B, ApiError> {
 /// The error of a parser without the names of our types, which say nothing to a caller.
 fn without_type_names(error: &str) -> String {
     if let Some((before, after)) = error.split_once("unit variant, expected newtype variant") {
-        return format!("{before}a text, expected an object with a member of that name{after}");
+        return format!("{before}a string, expected an object with a field of that name{after}");
     }
     let expected = [("expected struct ", "an object"), ("expected internally tagged enum ", "an object with a `type`")];
     let found = expected.iter().find_map(|(ours, plain)| Some((error.split_once(ours)?, plain)));

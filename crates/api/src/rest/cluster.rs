@@ -48,8 +48,8 @@ pub(super) struct EnabledCluster {
     message_send_failures: BTreeMap<String, Value>,
 }
 
-/// A node. Only Quiver has `zone`, `state`, the numbers of replicas it should hold and lead, and `comment`: why it keeps replicas
-/// though it is drained, or which shards are missed with it.
+/// A node. Only Quiver has `zone`, `state`, the numbers of replicas it should hold and lead, and `comment`, which
+/// explains why a draining node still has replicas, or which shards are unavailable without it.
 #[derive(Serialize, JsonSchema)]
 struct PeerInfo {
     uri: String,
@@ -82,7 +82,8 @@ struct RaftInfo {
     is_voter: bool,
 }
 
-/// A node without a vote is a follower, too, as clients know no learners. The first version called it `Learner`.
+/// A non-voting node is also reported as a follower, because clients do not know learners. The first version called it
+/// `Learner`.
 #[derive(Serialize, JsonSchema)]
 pub(super) enum RaftRole {
     Leader,
@@ -155,7 +156,7 @@ impl EnabledCluster {
 
 fn comment_on_missed(MissedShards { count, collection }: MissedShards, state: NodeState) -> String {
     let advice = if state == NodeState::Lost { "restore their collections" } else { "start it" };
-    format!("no other node has its replicas of {count} shards, the first of {collection}: {advice}")
+    format!("{count} shards have their only replica on this node, the first of them in {collection}: {advice}")
 }
 
 fn comment_on_stuck(stuck: StuckReplicas) -> String {
@@ -280,10 +281,10 @@ impl ReshardingInfo {
 
 fn comment_on_room(no_room: NoRoom, to: u64) -> String {
     match no_room {
-        NoRoom::Disk => format!("node {to} has no room on its disk: make room there, or add a node"),
+        NoRoom::Disk => format!("node {to} has no disk space left: free some there, or add a node"),
         NoRoom::Memory => format!("node {to} has no memory left: free some there, or add a node"),
         NoRoom::LeadersDisk => {
-            "the node that leads the shard has no room on its disk for a copy to send: make room there".to_owned()
+            "the shard's leader has no disk space for the copy that it has to send: free some there".to_owned()
         }
     }
 }

@@ -121,7 +121,8 @@ enum Action {
     Delete { alias_name: String },
     #[serde(rename = "rename_alias")]
     Rename { old_alias_name: String, new_alias_name: String },
-    /// Its aliases follow it. With the header `quiver-rename-collection: true`, `rename_alias` means this.
+    /// The collection's aliases follow it. With the header `quiver-rename-collection: true`, `rename_alias` does the
+    /// same.
     #[serde(rename = "rename_collection")]
     RenameCollection { old_collection_name: String, new_collection_name: String },
 }

@@ -47,13 +47,13 @@ pub(super) struct CreateCollection {
     pub expiry_config: Option<ExpiryConfig>,
 }
 
-/// The collection to copy. Settings that are not given are its own. Under its own name it is changed in place. Also taken from the header
-/// `quiver-init-from`.
+/// The collection to copy. Omitted settings are taken from it. Copying a collection to its own name changes it in
+/// place. Also taken from the header `quiver-init-from`.
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "InitFrom")]
 pub(super) struct InitFromBody {
     pub collection: String,
-    /// Whether the answer comes only when the copy is complete, as by default.
+    /// Whether to respond only when the copy is complete (the default).
     pub wait: Option<bool>,
 }
 
@@ -311,7 +311,8 @@ schema!(CollectionInfo, "CollectionInfo", schemas => object_with(
     ],
 ));
 
-/// The settings in a collection's info: those of vectors as they were given, those of the collection with their defaults.
+/// The settings in a collection's info: vector settings as they were given, and collection settings with defaults
+/// filled in.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "CollectionConfig")]
 pub(super) struct ConfigOut {

@@ -55,7 +55,7 @@ impl Console {
 
     async fn file(&self, path: &str) -> Result<Bytes, ApiError> {
         if self.is_off {
-            return Err(ApiError::not_found("the console is switched off (service.enable_static_content)"));
+            return Err(ApiError::not_found("the console is disabled (service.enable_static_content)"));
         }
         if self.archive.is_empty() {
             return Err(ApiError::unimplemented(

@@ -40,7 +40,7 @@ impl Count {
 
 #[derive(Serialize, JsonSchema)]
 pub(super) struct CountResult {
-    /// Of points, or with `distinct` of values.
+    /// The number of points, or with `distinct` the number of values.
     count: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     stats: Option<StatsOut>,
@@ -50,7 +50,7 @@ pub(super) struct CountResult {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "FieldStats")]
 struct StatsOut {
-    /// The number of values: a point counts once for each of its different ones.
+    /// The number of values. A point counts once for each of its distinct values.
     count: u64,
     min: Option<Number>,
     max: Option<Number>,
@@ -59,7 +59,7 @@ struct StatsOut {
     histogram: Option<Vec<BucketOut>>,
 }
 
-/// The values from `from` up to, but without, `to`.
+/// The values from `from` (inclusive) to `to` (exclusive).
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "HistogramBucket")]
 struct BucketOut {

@@ -53,7 +53,7 @@ pub(super) struct Usage {
 
 #[derive(Debug, Default, Serialize, JsonSchema)]
 struct InferenceUsage {
-    /// By the model's name, as the request spells it.
+    /// Keyed by model name, as spelled in the request.
     models: BTreeMap<String, ModelUsage>,
 }
 
@@ -102,7 +102,7 @@ fn write<T: Serialize>(started: Instant, result: &T, plan: Option<&PlanOut>) -> 
         Enveloped { result, status: "ok", time: started.elapsed().as_secs_f64(), usage: Usage::so_far(), plan };
     match serde_json::to_vec(&envelope) {
         Ok(body) => Ok(json(StatusCode::OK, body)),
-        Err(error) => Err(ApiError::internal(format_args!("the answer could not be written: {error}"))),
+        Err(error) => Err(ApiError::internal(format_args!("the response could not be serialized: {error}"))),
     }
 }
 

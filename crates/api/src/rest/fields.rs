@@ -439,8 +439,7 @@ pub(super) struct Facet {
     #[serde(rename = "exact")]
     _exact: Option<bool>,
     shard_key: Option<Keys>,
-    /// Whether the answer has the number of all values, too.
-    /// Also taken from the header `quiver-with-total`.
+    /// Whether the response also includes the total number of values. Also taken from the header `quiver-with-total`.
     with_total: Option<bool>,
 }
 

@@ -398,7 +398,7 @@ impl ConditionBody {
             self.slice.is_some(),
         ];
         if kinds.into_iter().filter(|is_given| *is_given).count() > 1 {
-            return malformed(errors, at, "keys of several kinds of conditions in one object");
+            return malformed(errors, at, "one object has keys of several kinds of conditions");
         }
         if is_field_predicate && self.key.is_none() {
             return malformed(errors, at, "a condition on a field lacks its `key`");

@@ -112,7 +112,7 @@ fn every_kind_of_condition_is_read() {
 
 #[test]
 fn a_condition_of_two_kinds_or_none_is_refused() {
-    let two = "Format error in JSON body: filter.must[0]: keys of several kinds of conditions in one object";
+    let two = "Format error in JSON body: filter.must[0]: one object has keys of several kinds of conditions";
     for json in [
         r#"{"must": {"has_id": [], "has_vector": "v"}}"#,
         r#"{"must": {"key": "a", "match": {"value": 1}, "must": []}}"#,
@@ -201,7 +201,7 @@ fn a_range_has_numbers_or_datetimes() {
     );
     let (status, soon) = refused(r#"{"lt": "soon"}"#);
     assert!(status == 400 && soon.contains("`soon` is not a datetime") && soon.contains("2026-01-31"), "{soon}");
-    let quoted = "Format error in JSON body: `5` is not a datetime, and a number has no quotes";
+    let quoted = "Format error in JSON body: `5` is not a datetime, and a number must not be quoted";
     assert_eq!(refused(r#"{"gte": "5"}"#), (400, quoted.to_owned()));
     assert_eq!(refused(r#"{"lt": true}"#).0, 400);
     assert_eq!(refused(r#"{"lt": 1e400}"#).0, 400);

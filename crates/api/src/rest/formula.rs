@@ -127,7 +127,7 @@ fn operation(
         return Ok(Expression::Condition(Box::new(condition)));
     };
     if members.len() > 1 {
-        return errors.malformed(format_args!("{at}: an expression has one operation"));
+        return errors.malformed(format_args!("{at}: an expression must have exactly one operation"));
     }
     let operand = members.remove(name).unwrap_or_default();
     let at = at.field(name);

@@ -21,7 +21,7 @@ use super::vectors::VectorOrId;
 use crate::checks::{self, At, Checked, ValidationErrors};
 use crate::levels::{GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, MATRIX_LIMIT_DEFAULT, MATRIX_SAMPLE_DEFAULT};
 
-/// A vector's name, or an object with it.
+/// A vector's name, or an object that contains it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "the name of a vector, or an object with it as `name`")]
 enum Using {
@@ -37,7 +37,7 @@ impl Using {
     }
 }
 
-/// A request of the old recommend.
+/// A request to the legacy recommend API.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "RecommendRequest")]
 pub(super) struct Recommend {
@@ -88,7 +88,7 @@ impl From<Recommend> for QueryBody {
     }
 }
 
-/// A request of the old discover.
+/// A request to the legacy discover API.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "DiscoverRequest")]
 pub(super) struct Discover {
@@ -136,7 +136,7 @@ impl From<Discover> for QueryBody {
     }
 }
 
-/// A collection's name, or an object with it.
+/// A collection's name, or an object that contains it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "WithLookup")]
 #[serde(untagged, expecting = "the name of a collection, or an object with it as `collection`")]
@@ -253,7 +253,7 @@ impl GroupsBody for QueryGroups {
     }
 }
 
-/// An old request with groups. `limit` and `group_size` are required.
+/// A legacy grouped request. `limit` and `group_size` are required.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "Groups_of_{B}")]
 pub(super) struct OldGroups<B> {

@@ -11,7 +11,8 @@ use super::envelope::{Envelope, answer};
 use super::exposition::{Exposition, Labels};
 
 /// The memory usage of a collection, in bytes. Memory that all shards of a node share (caches, memtables) is not
-/// included. `components` has all of it. The fields after it have the same, as Qdrant's web interface reads it.
+/// included. `components` is the full breakdown. The fields after it repeat the same figures in the form that Qdrant's
+/// web UI reads.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "CollectionMemory")]
 pub(super) struct Memory {
@@ -30,17 +31,17 @@ struct Component {
     kind: Kind,
     /// The name of the vector or the field; empty for ids and slots.
     name: String,
-    /// Without the page cache.
+    /// Excludes the page cache.
     memory_bytes: u64,
-    /// In mapped files, by the collection's settings or for want of memory.
+    /// In memory-mapped files, because of the collection's settings or a lack of memory.
     disk_bytes: u64,
-    /// Of a vector index: its codes.
+    /// For a vector index: its quantized vectors.
     #[serde(skip_serializing_if = "Option::is_none")]
     codes: Option<Place>,
-    /// Of a vector index: its graph or its posting lists.
+    /// For a vector index: its graph or its posting lists.
     #[serde(skip_serializing_if = "Option::is_none")]
     links: Option<Place>,
-    /// Of a vector index that is an inverted file in some shards: its lists and centroids.
+    /// For a vector index that is an IVF index in some shards: its lists and centroids.
     #[serde(skip_serializing_if = "Option::is_none")]
     lists: Option<Place>,
 }

@@ -147,8 +147,8 @@ const HELD_GAUGES: [HeldGauge; 10] = [
         held.snapshots.recovering
     }),
     ("quiver_points", "collection", "points that this node holds", |held| held.point_count),
-    ("quiver_indexed_vectors", "collection", "vectors that are found without a scan", |held| held.vectors().indexed),
-    ("quiver_tail_vectors", "collection", "vectors that wait for their index", |held| held.vectors().waiting),
+    ("quiver_indexed_vectors", "collection", "vectors that are indexed", |held| held.vectors().indexed),
+    ("quiver_tail_vectors", "collection", "vectors that are not indexed yet", |held| held.vectors().waiting),
 ];
 
 fn write_each_collection(text: &mut Exposition, collections: &[CollectionStats]) {
@@ -182,11 +182,11 @@ fn write_each_collection(text: &mut Exposition, collections: &[CollectionStats])
 }
 
 fn write_recalls(text: &mut Exposition, measured: &[(Labels, RecallStats)]) {
-    let mut gauge = text.gauge("quiver_recall", "share of the true nearest that searches find");
+    let mut gauge = text.gauge("quiver_recall", "fraction of the true nearest neighbors that searches find");
     for (labels, recall) in measured {
         gauge.sample(labels, recall.latest());
     }
-    let mut gauge = text.gauge("quiver_search_ef", "candidates that searches without hnsw_ef keep");
+    let mut gauge = text.gauge("quiver_search_ef", "number of candidates kept by searches without hnsw_ef");
     for (labels, recall) in measured {
         gauge.sample(labels, recall.ef as f64);
     }

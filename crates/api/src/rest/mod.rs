@@ -154,7 +154,7 @@ pub(crate) fn operation_ids() -> impl Iterator<Item = (String, &'static str)> {
 
 /// Paths and methods that the protocol does not have are answered without a body, as it says. So the advice is in a header.
 async fn not_found() -> impl IntoResponse {
-    let advice = "there is no such path, or it has other methods: GET /openapi.json lists them";
+    let advice = "no such path, or the path does not support this method: GET /openapi.json lists all operations";
     (StatusCode::NOT_FOUND, [(WARNING_HEADER, advice)])
 }
 

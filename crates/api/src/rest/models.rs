@@ -11,7 +11,7 @@ use crate::status::ApiError;
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Models")]
 pub(super) struct ModelsOut {
-    /// Without `qdrant/bm25`, which every server has.
+    /// Excludes `qdrant/bm25`, which every server has.
     models: Vec<ModelOut>,
 }
 
@@ -20,9 +20,9 @@ pub(super) struct ModelsOut {
 struct ModelOut {
     name: String,
     kind: KindOut,
-    /// Of its vectors. Null for a reranker, and for an endpoint that has never answered.
+    /// The number of dimensions of its vectors. Null for a reranker, and for an endpoint that has not responded yet.
     size: Option<usize>,
-    /// Tokens of a text that it reads, if that is known; the rest is ignored.
+    /// The maximum number of tokens that the model reads from a text, if known. The rest is ignored.
     max_tokens: Option<usize>,
 }
 

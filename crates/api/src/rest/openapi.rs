@@ -166,7 +166,7 @@ fn responses(operation: &Operation, schemas: &mut SchemaGenerator) -> Value {
     }
     for status in statuses {
         let response = match (status, operation.answers) {
-            (202, Answers::Text(_)) => json!({ "description": "Accepted; there is no answer." }),
+            (202, Answers::Text(_)) => json!({ "description": "Accepted; the response has no body." }),
             (202, _) => accepted(operation),
             (400, Answers::Text(kind @ "application/json")) => {
                 json!({ "description": "Malformed.", "content": { kind: {} } })
@@ -199,7 +199,8 @@ fn enveloped(result: Schema, schemas: &mut SchemaGenerator) -> Value {
 fn accepted(operation: &Operation) -> Value {
     let mut properties = json!({ "status": { "type": "string", "enum": ["accepted"] }, "time": { "type": "number" } });
     if operation.begins_task {
-        properties["task"] = json!({ "type": "string", "description": "The `id` that `/backups/task` has meanwhile." });
+        properties["task"] =
+            json!({ "type": "string", "description": "The `id` that `/backups/task` reports while the task runs." });
     }
     let schema = json!({ "type": "object", "properties": properties, "required": ["status", "time"] });
     json!({ "description": "Accepted: the operation continues in the background.", "content": { "application/json": { "schema": schema } } })

@@ -62,17 +62,18 @@ pub(super) async fn write_batch(BodyCall { call, mut body }: BodyCall<String, Ba
     answer(call.started, acks.into_iter().map(UpdateOut::from).collect())
 }
 
-/// What the one point that the write names must be like. Otherwise nothing is changed, and the answer is 409. Also taken from the
-/// headers `quiver-if-version` and `quiver-if-exists`.
+/// A precondition on the single point that the write addresses. If it does not hold, nothing is changed and the status
+/// is 409. Also taken from the headers `quiver-if-version` and `quiver-if-exists`.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct OnlyIf {
-    /// Its version: that of a hit, of a retrieval with `with_version`, or the `operation_id` of a write of this point alone.
+    /// The version that the point must have: from a hit, from a retrieval with `with_version`, or the `operation_id` of
+    /// a write to this point alone.
     #[schemars(range(min = 1))]
     version: Option<u64>,
-    /// Whether it is there.
+    /// Whether the point must exist.
     exists: Option<bool>,
-    /// What it must pass.
+    /// A filter that the point must match.
     filter: Option<FilterBody>,
 }
 
@@ -275,8 +276,8 @@ fn named_lists(lists: VectorLists) -> Vec<(String, Vec<OneVector>)> {
     }
 }
 
-/// The points to change. With both ids and a filter, the filter is ignored. An unknown member is refused, because it could be a
-/// restriction.
+/// The points to change. With both ids and a filter, the filter is ignored. An unknown field is rejected, because it
+/// could be a restriction.
 #[derive(Default, Deserialize, JsonSchema)]
 #[schemars(rename = "PointSelection")]
 #[serde(deny_unknown_fields)]

@@ -60,12 +60,12 @@ pub(super) struct Telemetry {
     memory: Option<MemoryTelemetry>,
     #[serde(skip_serializing_if = "Option::is_none")]
     search_pool: Option<SearchThreadPoolTelemetry>,
-    /// Absent if the settings ask for none.
+    /// Absent unless enabled in the settings.
     #[serde(skip_serializing_if = "Option::is_none")]
     gpu: Option<GpuTelemetry>,
 }
 
-/// The memory of the process, without files. The C library does not tell more than one number.
+/// The memory of the process, excluding files. The C library reports only one figure.
 #[derive(Serialize, JsonSchema)]
 struct MemoryTelemetry {
     active_bytes: u64,
@@ -77,7 +77,7 @@ struct MemoryTelemetry {
     retained_bytes: u64,
 }
 
-/// The threads that search.
+/// The search threads.
 #[derive(Serialize, JsonSchema)]
 struct SearchThreadPoolTelemetry {
     /// Always `high_cpu`.
@@ -92,9 +92,9 @@ struct GpuTelemetry {
     /// The name of the device, if there is one.
     #[serde(skip_serializing_if = "Option::is_none")]
     device: Option<String>,
-    /// Whether it is used now.
+    /// Whether the device is currently in use.
     ready: bool,
-    /// Why there is none, or what went wrong last.
+    /// Why there is no device, or the most recent error.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -115,13 +115,13 @@ struct App {
     uptime_s: u64,
 }
 
-/// What the program was built with.
+/// The features that the server was built with.
 #[derive(Serialize, JsonSchema)]
 struct AppFeaturesTelemetry {
     debug: bool,
     gpu: bool,
     rocksdb: bool,
-    /// Always false, as the following.
+    /// Always false, like the fields that follow.
     service_debug_feature: bool,
     recovery_mode: bool,
     staging: bool,
@@ -199,7 +199,7 @@ struct LocalShardTelemetry {
 
 #[derive(Serialize, JsonSchema)]
 struct ShardUpdateQueueInfo {
-    /// Vectors that wait for the graphs.
+    /// Vectors that are not in the graphs yet.
     length: u64,
     /// The last applied log entry.
     op_num: u64,

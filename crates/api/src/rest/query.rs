@@ -127,7 +127,7 @@ struct NaiveStrategy {
     c: f32,
 }
 
-/// A field's path, or an object with it.
+/// A field's path, or an object that contains it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "OrderBy")]
 #[serde(untagged, expecting = "a field, or an object such as {\"key\": \"price\", \"direction\": \"desc\"}")]
@@ -182,7 +182,7 @@ pub(super) enum SampleName {
     Random,
 }
 
-/// A text, or an object with it.
+/// A text, or an object that contains it.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "TextQuery")]
 #[serde(untagged, expecting = "a text, or an object such as {\"query\": \"words\"}")]
@@ -517,10 +517,10 @@ pub(super) struct QueryBody {
     #[schemars(extend("x-aliases" = ["with_vectors"]))]
     pub(super) with_vector: Option<WithVector>,
     pub(super) shard_key: Option<Keys>,
-    /// Whether the answer has the number of points that pass `filter`, too.
-    /// Also taken from the header `quiver-with-total`.
+    /// Whether the response also includes the number of points that match `filter`. Also taken from the header
+    /// `quiver-with-total`.
     pub(super) with_total: Option<bool>,
-    /// Whether each hit has `prefetch`: the score that it had in each prefetch.
+    /// Whether each hit includes `prefetch`, its score in each prefetch.
     pub(super) with_prefetch_scores: Option<bool>,
     pub(super) highlight: Option<HighlightParams>,
 }

@@ -53,8 +53,8 @@ pub(super) struct Retrieve {
     #[schemars(extend("x-aliases" = ["with_vectors"]))]
     with_vector: Option<WithVector>,
     shard_key: Option<Keys>,
-    /// Whether the points come with their versions, for `only_if`.
-    /// Also taken from the header `quiver-with-version`.
+    /// Whether to return the version of each point, for use in `only_if`. Also taken from the header
+    /// `quiver-with-version`.
     with_version: Option<bool>,
 }
 
@@ -123,7 +123,7 @@ pub(super) async fn scroll(BodyCall { call, mut body }: BodyCall<String, Scroll>
     call.answer(Page { points, next_page_offset: page.next_offset.map(IdOut) })
 }
 
-/// A request of the old search. `limit` is required.
+/// A request to the legacy search API. `limit` is required.
 #[derive(Debug, Deserialize, JsonSchema)]
 #[schemars(rename = "SearchRequest")]
 pub(super) struct Search {
@@ -229,7 +229,7 @@ pub(super) struct QueryBatch {
     on_error: Option<OnError>,
 }
 
-/// What an error that one query has caused makes fail: the whole batch, as by default, or only that query.
+/// What fails when one query causes an error: the whole batch (the default), or only that query.
 #[derive(Clone, Copy, PartialEq, Deserialize, JsonSchema)]
 #[schemars(rename = "BatchErrorMode")]
 #[serde(rename_all = "snake_case")]
@@ -254,7 +254,7 @@ struct QueryErrorOut {
 #[schemars(rename = "QueryResponse")]
 pub(super) struct Hits {
     points: Vec<ScoredPointOut>,
-    /// With `with_total`: the number of points that pass the query's `filter`.
+    /// With `with_total`: the number of points that match the query's `filter`.
     #[serde(skip_serializing_if = "Option::is_none")]
     total: Option<u64>,
     /// In a batch with `on_error: fail_query`, if this query has failed. Then it has no points.

@@ -12,11 +12,11 @@ use super::envelope::{Envelope, answer};
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "CollectionRecall")]
 pub(super) struct RecallOut {
-    /// The largest share of searches that are measured. 0: none.
+    /// The maximum fraction of searches that are measured. 0 disables measuring.
     sample: f64,
-    /// The recall that searches without `hnsw_ef` are to have, if one is set.
+    /// The target recall for searches without `hnsw_ef`, if one is set.
     target: Option<f64>,
-    /// Without sparse vectors, whose searches are exact.
+    /// Excludes sparse vectors, whose searches are exact.
     vectors: Vec<VectorOut>,
 }
 
@@ -26,7 +26,7 @@ struct VectorOut {
     name: String,
     /// The mean of the latest 1,000 or so measured searches. Null if there are none.
     recall: Option<f64>,
-    /// That of searches that name none. Null if no replica is open on this node.
+    /// The value used by searches that do not specify one. Null if no replica is open on this node.
     hnsw_ef: Option<usize>,
     /// The latest 360 minutes in which searches were measured, oldest first.
     history: Vec<MinuteOut>,
@@ -35,11 +35,11 @@ struct VectorOut {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "RecallMinute")]
 struct MinuteOut {
-    /// Its beginning, in seconds since 1970.
+    /// The start of the minute, in seconds since 1970.
     time: i64,
-    /// The mean of its searches.
+    /// The mean recall of the searches in this minute.
     recall: f64,
-    /// How many were measured.
+    /// The number of measured searches.
     searches: u64,
 }
 

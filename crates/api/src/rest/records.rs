@@ -94,7 +94,10 @@ fn selected_schemas(schemas: &mut SchemaGenerator) -> [(&'static str, Schema); 5
         ("vector", schemas.subschema_for::<VectorsOut<'_>>()),
         ("shard_key", schemas.subschema_for::<Key>()),
         ("order_value", json_schema!({ "type": "number" })),
-        ("collection", json_schema!({ "type": "string", "description": "In a read of several collections." })),
+        (
+            "collection",
+            json_schema!({ "type": "string", "description": "Present when a request reads several collections." }),
+        ),
     ]
 }
 
@@ -188,7 +191,7 @@ type PrefetchResultsOut = Vec<Option<PrefetchResultOut>>;
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "PrefetchResult")]
 struct PrefetchResultOut {
-    /// Null if the prefetch ranks by id, by a field or by chance.
+    /// Null if the prefetch ranks by id, by a field or randomly.
     score: Option<f32>,
     /// The same for the prefetches of this prefetch, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -29,7 +29,7 @@ pub(super) struct Optimizations {
     /// With `with=completed`: always empty.
     #[serde(skip_serializing_if = "Option::is_none")]
     completed: Option<Vec<Optimization>>,
-    /// With `with=idle_segments`: the shards without a tail.
+    /// With `with=idle_segments`: the shards without unindexed vectors.
     #[serde(skip_serializing_if = "Option::is_none")]
     idle_segments: Option<Vec<Segment>>,
 }
@@ -121,7 +121,7 @@ struct Issue {
     /// When it was first noticed.
     timestamp: String,
     related_collection: String,
-    /// The number of requests, or points, that have it, if they are counted.
+    /// The number of affected requests or points, if they are counted.
     #[serde(skip_serializing_if = "Option::is_none")]
     count: Option<u64>,
 }
@@ -131,7 +131,7 @@ struct Issue {
 #[schemars(rename = "IssueSolution")]
 #[serde(rename_all = "snake_case")]
 enum Solution {
-    /// Requests of which any one solves the issue.
+    /// Alternative requests, any one of which solves the issue.
     Immediate(Vec<Action>),
 }
 
@@ -164,7 +164,7 @@ impl From<UnindexedField> for Issue {
         Issue {
             id: format!("UNINDEXED_FIELD/{collection}/{key}"),
             description: format!(
-                "Requests filter collection `{collection}` by `{key}`, which has no index that can answer: the payloads \
+                "Requests filter collection `{collection}` by `{key}`, which has no suitable index, so the payloads \
                  of its points are read"
             ),
             solution: Solution::Immediate(kinds.into_iter().map(action).collect()),

@@ -134,7 +134,8 @@ pub(super) struct SearchParams {
     quantization: Option<QuantizationParams>,
     acorn: Option<AcornParams>,
     idf: Option<IdfBody>,
-    /// Keeps only so many dimensions of a sparse query, those with the largest absolute weights. Not with `exact`.
+    /// Keeps only this many dimensions of a sparse query, those with the largest absolute weights. Cannot be used with
+    /// `exact`.
     #[schemars(range(min = 1))]
     max_sparse_dims: Option<u64>,
 }

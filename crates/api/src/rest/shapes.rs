@@ -24,7 +24,7 @@ impl<'de> Deserialize<'de> for Id {
         impl Visitor<'_> for IdVisitor {
             type Value = Id;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a point id: an unsigned integer or a text")
+                f.write_str("a point id: an unsigned integer or a string")
             }
             fn visit_u64<E: Error>(self, num: u64) -> Result<Id, E> {
                 Ok(Id(PointId::Num(num)))
@@ -103,7 +103,7 @@ impl<'de> Deserialize<'de> for Key {
         impl Visitor<'_> for KeyVisitor {
             type Value = Key;
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a shard key: a text or an unsigned integer")
+                f.write_str("a shard key: a string or an unsigned integer")
             }
             fn visit_u64<E: Error>(self, number: u64) -> Result<Key, E> {
                 Ok(Key(ShardKey::Number(number)))

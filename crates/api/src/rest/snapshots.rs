@@ -205,7 +205,7 @@ pub(super) async fn receive<P>(
         }
         if is_text {
             return Err(format_error(
-                "`snapshot` is a text and no file: curl needs an @, as in snapshot=@FILE".to_owned(),
+                "`snapshot` is a text field, not a file: curl needs an @, as in snapshot=@FILE".to_owned(),
             ));
         }
         return Ok(receiving.into());

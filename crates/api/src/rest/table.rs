@@ -53,12 +53,33 @@ fn service_operations() -> Vec<Operation> {
     vec![
         Operation::new(Nothing, GET, "/", "root", "Name and version", Plain(version, process::version))
             .grpc("/qdrant.Qdrant/HealthCheck"),
-        Operation::new(Nothing, GET, "/healthz", "healthz", "Whether the process runs", Plain(text, process::healthz))
-            .grpc("/grpc.health.v1.Health/Check"),
-        Operation::new(Nothing, GET, "/livez", "livez", "Whether the process runs", Plain(text, process::healthz))
-            .grpc("/grpc.health.v1.Health/Watch"),
-        Operation::new(Nothing, GET, "/readyz", "readyz", "Whether requests are served", Plain(text, process::readyz))
-            .statuses(&[503]),
+        Operation::new(
+            Nothing,
+            GET,
+            "/healthz",
+            "healthz",
+            "Whether the process is running",
+            Plain(text, process::healthz),
+        )
+        .grpc("/grpc.health.v1.Health/Check"),
+        Operation::new(
+            Nothing,
+            GET,
+            "/livez",
+            "livez",
+            "Whether the process is running",
+            Plain(text, process::healthz),
+        )
+        .grpc("/grpc.health.v1.Health/Watch"),
+        Operation::new(
+            Nothing,
+            GET,
+            "/readyz",
+            "readyz",
+            "Whether the node is ready to serve requests",
+            Plain(text, process::readyz),
+        )
+        .statuses(&[503]),
         Operation::new(AnyRight, GET, "/openapi.json", "openapi", "This document", Plain(document, openapi::serve))
             .grpc("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")
             .grpc("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"),
@@ -94,7 +115,7 @@ fn service_operations() -> Vec<Operation> {
             audit::entries,
         )
         .query(TIMED),
-        Operation::new(AnyRight, GET, "/access", "get_access", "What the caller may do", access::show),
+        Operation::new(AnyRight, GET, "/access", "get_access", "Permissions of the client", access::show),
         Operation::new(AnyRight, GET, "/models", "get_models", "The configured models", models::list),
         Operation::new(AnyRight, POST, "/models/tokens", "count_tokens", "Count the tokens of texts", models::tokens)
             .query(TIMED),
@@ -288,7 +309,7 @@ fn point_operations() -> Vec<Operation> {
             write::<DeleteVectors>,
         )
         .grpc("/qdrant.Points/DeleteVectors"),
-        Operation::new(WritePoints, POST, PAYLOAD, "set_payload", "Set members of payloads", write::<SetPayload>)
+        Operation::new(WritePoints, POST, PAYLOAD, "set_payload", "Set payload fields", write::<SetPayload>)
             .grpc("/qdrant.Points/SetPayload"),
         Operation::new(WritePoints, PUT, PAYLOAD, "overwrite_payload", "Replace payloads", write::<OverwritePayload>)
             .grpc("/qdrant.Points/OverwritePayload"),
@@ -297,13 +318,13 @@ fn point_operations() -> Vec<Operation> {
             POST,
             DELETE_PAYLOAD,
             "delete_payload",
-            "Delete members of payloads",
+            "Delete payload fields",
             write::<DeletePayload>,
         )
         .grpc("/qdrant.Points/DeletePayload"),
         Operation::new(WritePoints, POST, CLEAR_PAYLOAD, "clear_payload", "Delete payloads", write::<ClearPayload>)
             .grpc("/qdrant.Points/ClearPayload"),
-        Operation::new(WritePoints, POST, BATCH, "batch_update", "Several changes of points", points::write_batch)
+        Operation::new(WritePoints, POST, BATCH, "batch_update", "Update points in a batch", points::write_batch)
             .grpc("/qdrant.Points/UpdateBatch")
             .statuses(WITH_INFERENCE),
     ];
@@ -359,16 +380,23 @@ fn search_operations() -> Vec<Operation> {
     const DISCOVER: &str = "/collections/{name}/points/discover";
     const DISCOVER_BATCH: &str = "/collections/{name}/points/discover/batch";
     let current = [
-        Operation::new(ReadPoints, POST, QUERY, "query_points", "Points by a query", reads::query)
+        Operation::new(ReadPoints, POST, QUERY, "query_points", "Query points", reads::query)
             .grpc("/qdrant.Points/Query"),
-        Operation::new(ReadPoints, POST, QUERY_BATCH, "query_batch_points", "Several queries", reads::query_batch)
-            .grpc("/qdrant.Points/QueryBatch"),
+        Operation::new(
+            ReadPoints,
+            POST,
+            QUERY_BATCH,
+            "query_batch_points",
+            "Query points in a batch",
+            reads::query_batch,
+        )
+        .grpc("/qdrant.Points/QueryBatch"),
         Operation::new(
             ReadPoints,
             POST,
             QUERY_GROUPS,
             "query_points_groups",
-            "Points by a query, in groups",
+            "Query points in groups",
             groups::<QueryGroups>,
         )
         .grpc("/qdrant.Points/QueryGroups"),
@@ -392,27 +420,34 @@ fn search_operations() -> Vec<Operation> {
         .grpc("/qdrant.Points/SearchMatrixOffsets"),
     ];
     let old = [
-        Operation::new(ReadPoints, POST, SEARCH, "search_points", "Nearest points", old::<Search>)
+        Operation::new(ReadPoints, POST, SEARCH, "search_points", "Search points", old::<Search>)
             .grpc("/qdrant.Points/Search"),
-        Operation::new(ReadPoints, POST, SEARCH_BATCH, "search_batch_points", "Several searches", old_batch::<Search>)
-            .grpc("/qdrant.Points/SearchBatch"),
+        Operation::new(
+            ReadPoints,
+            POST,
+            SEARCH_BATCH,
+            "search_batch_points",
+            "Search points in a batch",
+            old_batch::<Search>,
+        )
+        .grpc("/qdrant.Points/SearchBatch"),
         Operation::new(
             ReadPoints,
             POST,
             SEARCH_GROUPS,
             "search_point_groups",
-            "Nearest points, in groups",
+            "Search points in groups",
             groups::<SearchGroups>,
         )
         .grpc("/qdrant.Points/SearchGroups"),
-        Operation::new(ReadPoints, POST, RECOMMEND, "recommend_points", "Recommended points", old::<Recommend>)
+        Operation::new(ReadPoints, POST, RECOMMEND, "recommend_points", "Recommend points", old::<Recommend>)
             .grpc("/qdrant.Points/Recommend"),
         Operation::new(
             ReadPoints,
             POST,
             RECOMMEND_BATCH,
             "recommend_batch_points",
-            "Several recommendations",
+            "Recommend points in a batch",
             old_batch::<Recommend>,
         )
         .grpc("/qdrant.Points/RecommendBatch"),
@@ -421,18 +456,18 @@ fn search_operations() -> Vec<Operation> {
             POST,
             RECOMMEND_GROUPS,
             "recommend_point_groups",
-            "Recommended points, in groups",
+            "Recommend points in groups",
             groups::<RecommendGroups>,
         )
         .grpc("/qdrant.Points/RecommendGroups"),
-        Operation::new(ReadPoints, POST, DISCOVER, "discover_points", "Discovered points", old::<Discover>)
+        Operation::new(ReadPoints, POST, DISCOVER, "discover_points", "Discover points", old::<Discover>)
             .grpc("/qdrant.Points/Discover"),
         Operation::new(
             ReadPoints,
             POST,
             DISCOVER_BATCH,
             "discover_batch_points",
-            "Several discoveries",
+            "Discover points in a batch",
             old_batch::<Discover>,
         )
         .grpc("/qdrant.Points/DiscoverBatch"),
@@ -474,7 +509,7 @@ fn snapshot_operations() -> Vec<Operation> {
             ids: ["list_snapshots", "create_snapshot", "get_snapshot", "delete_snapshot"],
             summaries: [
                 "Snapshots of a collection",
-                "Make a snapshot of a collection",
+                "Create a snapshot of a collection",
                 "Download a snapshot of a collection",
                 "Delete a snapshot of a collection",
             ],
@@ -488,7 +523,7 @@ fn snapshot_operations() -> Vec<Operation> {
             ids: ["list_shard_snapshots", "create_shard_snapshot", "get_shard_snapshot", "delete_shard_snapshot"],
             summaries: [
                 "Snapshots of a shard",
-                "Make a snapshot of a shard",
+                "Create a snapshot of a shard",
                 "Download a snapshot of a shard",
                 "Delete a snapshot of a shard",
             ],
@@ -507,7 +542,7 @@ fn snapshot_operations() -> Vec<Operation> {
             ids: ["list_full_snapshots", "create_full_snapshot", "get_full_snapshot", "delete_full_snapshot"],
             summaries: [
                 "Snapshots of the node",
-                "Make a snapshot of the node",
+                "Create a snapshot of the node",
                 "Download a snapshot of the node",
                 "Delete a snapshot of the node",
             ],
@@ -552,7 +587,7 @@ fn partial_snapshot_operations() -> [Operation; 4] {
             GET,
             MANIFEST,
             "get_shard_manifest",
-            "What a shard has, to find out what it lacks",
+            "Manifest of a shard, for a partial snapshot",
             partial_snapshots::manifest,
         ),
         Operation::new(
@@ -560,7 +595,7 @@ fn partial_snapshot_operations() -> [Operation; 4] {
             POST,
             CREATE,
             "create_partial_snapshot",
-            "Stream what a copy of a shard lacks",
+            "Stream a partial snapshot of a shard",
             Plain(Answers::File, partial_snapshots::create),
         )
         .json(SchemaGenerator::subschema_for::<ShardManifest>)
@@ -570,7 +605,7 @@ fn partial_snapshot_operations() -> [Operation; 4] {
             POST,
             RECOVER,
             "recover_partial_snapshot",
-            "Add what a shard lacks, from an uploaded snapshot",
+            "Recover a shard from an uploaded partial snapshot",
             Plain(DONE, partial_snapshots::recover),
         )),
         Operation::new(
@@ -578,7 +613,7 @@ fn partial_snapshot_operations() -> [Operation; 4] {
             POST,
             RECOVER_FROM,
             "recover_partial_snapshot_from",
-            "Add what a shard lacks, from another server",
+            "Recover a shard from another server's partial snapshot",
             Plain(DONE, partial_snapshots::recover_from),
         )
         .json(SchemaGenerator::subschema_for::<partial_snapshots::RecoverFrom>)
@@ -617,8 +652,15 @@ fn kept_snapshots(SnapshotPaths { all, one, reads, writes, grpc, ids, summaries 
 fn backup_operations() -> Vec<Operation> {
     let backup = Answers::Enveloped(SchemaGenerator::subschema_for::<backups::BackupOut>);
     vec![
-        Operation::new(ReadServer, GET, "/backups", "list_backups", "Backups, and what they reach", backups::list),
-        Operation::new(Manage, POST, "/backups", "create_backup", "Make a backup", Plain(backup, backups::create))
+        Operation::new(
+            ReadServer,
+            GET,
+            "/backups",
+            "list_backups",
+            "Backups and restorable time ranges",
+            backups::list,
+        ),
+        Operation::new(Manage, POST, "/backups", "create_backup", "Create a backup", Plain(backup, backups::create))
             .query(&["wait"])
             .statuses(&[202])
             .begins_task(),
@@ -627,7 +669,7 @@ fn backup_operations() -> Vec<Operation> {
             GET,
             "/backups/task",
             "get_backup_task",
-            "What this node does with backups",
+            "Current or last backup task of this node",
             backups::task,
         ),
         Operation::new(
@@ -635,7 +677,7 @@ fn backup_operations() -> Vec<Operation> {
             PATCH,
             "/backups/schedule",
             "update_backup_schedule",
-            "Change when backups are made",
+            "Change the backup schedule",
             backups::schedule,
         ),
         Operation::new(
@@ -655,7 +697,7 @@ fn backup_operations() -> Vec<Operation> {
             POST,
             "/backups/restore",
             "restore_backup",
-            "Restore a collection as it was",
+            "Restore a collection to a point in time",
             Plain(DONE, backups::restore),
         )
         .json(SchemaGenerator::subschema_for::<backups::RestoreBody>)
@@ -693,7 +735,7 @@ fn cluster_operations() -> Vec<Operation> {
         )
         .query(TIMED)
         .statuses(&[405]),
-        Operation::new(Manage, DELETE, PEER, "remove_peer", "Remove a node for good", cluster::remove_peer)
+        Operation::new(Manage, DELETE, PEER, "remove_peer", "Remove a node permanently", cluster::remove_peer)
             .query(&["force", "timeout"])
             .statuses(&[404, 405]),
         Operation::new(Manage, POST, DRAIN, "drain_peer", "Move a node's replicas elsewhere", cluster::drain_peer)

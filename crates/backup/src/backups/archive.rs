@@ -387,7 +387,7 @@ impl Archive {
         if difference > CLOCK_DIFFERENCE_MAX {
             let minutes = difference / 60_000_000;
             let what = "this node's clock and the archive's differ by";
-            return Err(failed(format_args!("{what} {minutes} minutes: set the one that is wrong")));
+            return Err(failed(format_args!("{what} {minutes} minutes: correct the one that is wrong")));
         }
         Ok(())
     }

@@ -224,7 +224,7 @@ pub(super) async fn archive_states(backups: Weak<Backups>) {
         }
         if checked_at.elapsed() >= CHECK_INTERVAL {
             if let Err(error) = backups.check_archived_groups().await {
-                tracing::warn!(%error, "cannot look whether the archive is whole; trying again in an hour");
+                tracing::warn!(%error, "cannot check whether the archive is complete; retrying in an hour");
             }
             checked_at = Instant::now();
         }
@@ -364,7 +364,7 @@ impl Backups {
             let Some(led) = archiving.known(shard).filter(|led| !led.lacks_state()) else { continue };
             let Some(last) = led.log.end.max(led.state.end).checked_sub(1) else { continue };
             if archiving.archive.of_group(&cluster, shard).await?.plan(Until::Index(last), 0).is_err() {
-                tracing::warn!(%shard, "somebody has deleted a part of a shard's archive; archiving the shard anew");
+                tracing::warn!(%shard, "part of a shard's archive was deleted; archiving the shard again");
                 archiving.led.lock().remove(&shard);
             }
         }
@@ -601,8 +601,8 @@ async fn check_history(archive: &Archive, cluster: &str, group: &Group, archived
     };
     match is_longer || has_other {
         true => {
-            let what = "the archive has another log, so the data were replaced by older ones";
-            Err(failed(format_args!("shard {}: {what}: give `backups` another place", group.shard())))
+            let what = "the archive has a different log, so the data was replaced by an older copy";
+            Err(failed(format_args!("shard {}: {what}: set `backups` to another location", group.shard())))
         }
         false => Ok(()),
     }

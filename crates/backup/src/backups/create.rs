@@ -150,7 +150,7 @@ impl Backups {
         let check = |group: ShardId, index: u64| match (lacking.get(&group), archived.get(&group)) {
             (Some(why), _) => Err(why.clone()),
             (None, Some(archived)) if archived.plan(Until::Index(index), 0).is_ok() => Ok(()),
-            _ => Err(format!("the archive lacks a part of shard {group}")),
+            _ => Err(format!("the archive is missing part of shard {group}")),
         };
         check(META_GROUP, meta_index).map_err(failed)?;
         let groups = [(META_GROUP, BackedUpGroup { index: meta_index, digest: None })].into();
@@ -173,7 +173,11 @@ impl Backups {
         }
         archive.put_backup(&own, &backup).await?;
         for (collection, why) in &backup.missing {
-            tracing::warn!(collection, why, "a backup lacks a collection; make another one once that answers");
+            tracing::warn!(
+                collection,
+                why,
+                "a collection is missing from a backup; create another backup once the collection is available"
+            );
         }
         Ok(backup)
     }
@@ -240,7 +244,7 @@ impl Backups {
                 Err(error) if name == self.archive_name() => return Err(error),
                 // It may be of others, who let nobody read it or have objects without proper names.
                 Err(error) => {
-                    tracing::warn!(folder = name, %error, "cannot look for backups in a folder of the archive");
+                    tracing::warn!(folder = name, %error, "cannot list the backups in a directory of the archive");
                 }
             }
         }

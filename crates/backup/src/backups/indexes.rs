@@ -101,7 +101,7 @@ fn pack(running: &RunningShard, folder: &Path) -> io::Result<Option<u64>> {
 impl Replay<'_> {
     /// Returns the archived graphs that are closest to a shard after this log entry, if it has any that can be read.
     pub(super) fn graphs(&self, collection: &Collection, shard: ShardId, index: u64) -> Option<ImageGraphs> {
-        let report = |error: &Error| tracing::warn!(%shard, %error, "cannot read the archived indexes of a shard, and builds them again");
+        let report = |error: &Error| tracing::warn!(%shard, %error, "cannot read the archived indexes of a shard, so they are rebuilt");
         self.read_graphs(collection, shard, index).inspect_err(report).ok()?
     }
 

@@ -31,7 +31,8 @@ impl Backups {
         now: Arc<Collection>,
     ) -> Result<(), Error> {
         if !then.config.has_same_vectors(&now.config) {
-            let why = format!("{} had other vectors then: restore it under another `name` (--as)", now.name);
+            let why =
+                format!("{} had different vectors at that time: restore it under another `name` (--as)", now.name);
             return Err(Error::BackupMissing { why });
         }
         // A vector that was dropped since stays dropped, though there is another one of its name.
@@ -76,7 +77,7 @@ impl Backups {
                 return Err(Error::CollectionNotFound { name: collection.name.clone() });
             }
             if route.collection.config.dropped_vectors != collection.config.dropped_vectors {
-                let why = format!("a vector of {} was dropped meanwhile; repeat the call", collection.name);
+                let why = format!("a vector of {} was dropped in the meantime; retry the request", collection.name);
                 return Err(Error::Unavailable { why });
             }
             Ok(route)

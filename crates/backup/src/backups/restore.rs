@@ -138,7 +138,7 @@ impl Moment {
             let versions = Versions::of(&points, &Stop::default()).map_err(|error| from_read(error, "a backup"))?;
             let known = self.backup().and_then(|backup| backup.groups.get(&shard)?.digest.as_ref());
             if known.is_some_and(|digest| *digest != versions.digest) {
-                let what = "is not as it was when the backup was made: the archive is damaged";
+                let what = "has changed since the backup was made: the archive is damaged";
                 return Err(failed(format_args!("shard {shard} of {} {what}", collection.name)).into());
             }
             let graphs = has_graphs.then(|| replay.graphs(collection, shard, points.status().applied_index)).flatten();
@@ -165,7 +165,7 @@ impl Moment {
             let plan = replay.plan(*shard, self.until(*shard))?;
             // Its log begins with entries of Raft's own, so there is something even of an empty one.
             if plan.state.is_none() && plan.segments.is_empty() {
-                let why = format!("the archive has nothing of {}", collection.shard_name(*shard));
+                let why = format!("the archive has no data for {}", collection.shard_name(*shard));
                 return Err(Error::BackupMissing { why });
             }
             Ok((*shard, plan))
@@ -200,7 +200,7 @@ impl Backups {
         let moment = self.moment(restore.cluster, Some(restore.to.unwrap_or(END_OF_TIME))).await?;
         // A local time without its zone, most likely. What is there now would be taken for what was there then.
         if moment.backup().is_none() && restore.to.is_some_and(|to| to > own_time()) {
-            let why = "this moment is still to come: a time without a zone is UTC".to_owned();
+            let why = "this time is in the future: a time without a zone is UTC".to_owned();
             return Err(Error::BackupMissing { why });
         }
         let mut moment = Moment { ends, ..moment };

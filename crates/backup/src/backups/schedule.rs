@@ -76,7 +76,7 @@ pub(super) async fn run(backups: Weak<Backups>) {
             Err(error) => Err(error),
         };
         if let Err(error) = outcome {
-            tracing::warn!(%error, "cannot make a backup that is due; retrying");
+            tracing::warn!(%error, "cannot create a scheduled backup; retrying");
         }
         if cleaned_at.elapsed() >= CLEAN_INTERVAL {
             match backups.clean_archive(own_time()).await {
@@ -156,7 +156,9 @@ impl Backups {
         let listed = archive.backup_times(&cluster).await?.len();
         let mut old = archive.backups(&cluster).await?;
         if old.len() < listed {
-            return Err(failed("a backup is damaged, and nobody knows what it needs: the log names its object"));
+            return Err(failed(
+                "a backup is damaged, so the files that it needs are unknown: the log names its object",
+            ));
         }
         let mut kept = old.split_off(old.len().saturating_sub(schedule.keep as usize));
         // Backups that lack something do not replace the last one that lacks nothing.

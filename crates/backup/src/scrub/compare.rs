@@ -144,7 +144,7 @@ impl Scrub {
             return;
         }
         tracing::error!(collection, shard, points, nodes = ?odd, "replicas differ from a majority and are replaced");
-        let what = format!("points of shard {shard} of {collection:?} are not what a majority has: {points}");
+        let what = format!("points of shard {shard} of {collection:?} differ from the majority of replicas: {points}");
         for node in odd {
             if node == self.scrubber.engine.control.node_id {
                 self.scrubber.note_difference(what.clone());
@@ -152,7 +152,7 @@ impl Scrub {
                 let request = encode(&PeerRequest::Differs { what: what.clone() });
                 let told = clients.call(&Peer { id: node, address: String::new() }, request, REMOTE_READ_TIMEOUT).await;
                 if let Err(error) = told {
-                    tracing::warn!(%error, node, "a node does not know that its replica differs; the next pass tells it");
+                    tracing::warn!(%error, node, "cannot notify a node that its replica differs; the next pass retries");
                 }
             }
         }

@@ -95,7 +95,7 @@ impl Scrubber {
                 }
                 drop(scrubber);
                 let pause = outcome.unwrap_or_else(|error| {
-                    tracing::warn!(%error, "cannot check everything that is stored; retrying");
+                    tracing::warn!(%error, "cannot verify all stored data; retrying");
                     RETRY_INTERVAL
                 });
                 tokio::time::sleep(pause).await;
@@ -146,7 +146,7 @@ impl Scrub {
         }
         self.check_snapshots().await?;
         self.store(Progress { since: now(), shard: None })?;
-        tracing::info!("checked everything that is stored");
+        tracing::info!("verified all stored data");
         Ok(Duration::ZERO)
     }
 
@@ -175,7 +175,7 @@ impl Scrub {
         let logs = Arc::clone(&self.scrubber.engine.control.logs);
         let damaged = self.check(move |pace| logs.check(&mut |bytes| pace.keep(bytes))).await?;
         for file in &damaged {
-            tracing::warn!(file = %file.display(), "a write-ahead log was damaged; its content is stored anew from memory");
+            tracing::warn!(file = %file.display(), "a write-ahead log was damaged; it was rewritten from memory");
         }
         count_damage(damaged.len());
         let points = self.scrubber.engine.control.points.clone();
@@ -212,7 +212,7 @@ impl Scrub {
                     collection,
                     shard = number,
                     count,
-                    "vectors were damaged in mapped files; they are stored anew"
+                    "vectors were damaged in mapped files; they are rewritten"
                 );
                 count_damage(count);
             }
@@ -221,7 +221,7 @@ impl Scrub {
             let written = self.scrubber.run_blocking(move || Ok(running.checkpoint())).await?;
             if let Err(error) = written {
                 // As on a full disk. The others are still to be checked.
-                tracing::warn!(collection, shard = number, %error, "cannot write a checkpoint of the index anew");
+                tracing::warn!(collection, shard = number, %error, "cannot rewrite the index checkpoint");
             }
         }
         if let Err(error) = self.compare_replicas(id).await {

@@ -192,7 +192,7 @@ impl CollectionHeader {
     /// Repeats the checks of `api` for new collections that the server depends on.
     fn check(&self) -> Result<(), &'static str> {
         if CollectionName::new(&self.name).is_err() {
-            return Err("a collection's name is none");
+            return Err("a collection's name is invalid");
         }
         let counts = [self.config.shard_number, self.config.replication_factor, self.config.write_consistency_factor];
         let of_keys = self.shards.iter().filter_map(|shard| shard.replication_factor);
@@ -216,7 +216,7 @@ impl CollectionHeader {
             return Err("a collection's vectors are out of range");
         }
         if self.config.sparse_vectors.iter().flatten().any(|(name, _)| name.is_empty() || vectors.contains_key(name)) {
-            return Err("two vectors of a collection have one name");
+            return Err("two vectors of a collection have the same name");
         }
         let mut objects = [&self.config.other].into_iter().chain(vectors.values().map(|vector| &vector.other));
         if objects.any(|object| object.values().any(|value| depth_of(value) >= PAYLOAD_DEPTH_MAX)) {
@@ -242,7 +242,7 @@ impl CollectionHeader {
         let is_whole = sets.values().all(|(next, count)| next == count);
         let is_keyed = sets.keys().all(|key| key.is_some() == is_custom);
         let is_counted = is_custom || self.shards.len() == self.config.shard_number as usize;
-        if is_whole && is_keyed && is_counted { Ok(()) } else { Err("a collection's shards are not all there") }
+        if is_whole && is_keyed && is_counted { Ok(()) } else { Err("some of a collection's shards are missing") }
     }
 }
 
@@ -475,7 +475,7 @@ fn read_start(input: &mut impl Read) -> Result<u8, SnapshotError> {
     match start.split_last() {
         Some((&format @ (FORMAT_2..=FORMAT_6), magic)) if magic == MAGIC => Ok(format),
         Some((&format, magic)) if magic == MAGIC => Err(SnapshotError::Format { found: format }),
-        _ => Err(SnapshotError::Damaged("it does not begin as one of Quiver's; those of Qdrant are not read")),
+        _ => Err(SnapshotError::Damaged("it is not in Quiver's format; Qdrant snapshots are not supported")),
     }
 }
 
@@ -483,10 +483,10 @@ impl<R: Read> Reader<R> {
     pub fn new(mut input: R) -> Result<Reader<R>, SnapshotError> {
         let format = read_start(&mut input)?;
         let (KIND_CONTENTS, contents) = read_block(&mut input)? else {
-            return Err(SnapshotError::Damaged("it does not say what it holds"));
+            return Err(SnapshotError::Damaged("it does not declare its content type"));
         };
         let contents = serde_json::from_slice(&contents)
-            .map_err(|_| SnapshotError::Damaged("what it holds is not known to this version"))?;
+            .map_err(|_| SnapshotError::Damaged("this version does not support its content type"))?;
         Ok(Reader {
             input,
             format,
@@ -542,20 +542,20 @@ impl<R: Read> Reader<R> {
 
     fn begin_shard(&mut self, content: &[u8]) -> Result<usize, SnapshotError> {
         let place = content.try_into().map(u32::from_le_bytes);
-        let place = place.map_err(|_| SnapshotError::Damaged("the begin of a shard is not readable"))? as usize;
+        let place = place.map_err(|_| SnapshotError::Damaged("the header of a shard is not readable"))? as usize;
         let is_next = match self.contents {
             Contents::Shard { .. } | Contents::PartialShard { .. } => self.begun == 0,
             _ => self.begun == place,
         };
         let found = self.collection.as_ref().and_then(|header| header.places().nth(place)).filter(|_| is_next);
-        self.place = Some(found.ok_or(SnapshotError::Damaged("a shard where none can be"))?);
+        self.place = Some(found.ok_or(SnapshotError::Damaged("a shard is in an unexpected position"))?);
         self.begun += 1;
         Ok(place)
     }
 
     fn check_points(&mut self, command: &[u8]) -> Result<(), SnapshotError> {
         let (Some(header), Some(place)) = (&self.collection, &self.place) else {
-            return Err(SnapshotError::Damaged("points of no shard"));
+            return Err(SnapshotError::Damaged("it has points outside any shard"));
         };
         if !self.decodes_points {
             return Ok(());
@@ -564,7 +564,7 @@ impl<R: Read> Reader<R> {
         self.point_count += points.len() as u64;
         for (id, mut vectors) in points {
             if shard_of_slot(id.hash_slot(), place.range_count) != place.range {
-                return Err(SnapshotError::Damaged("a point is of another shard"));
+                return Err(SnapshotError::Damaged("a point belongs to another shard"));
             }
             // A partial snapshot is compared with the shard point by point.
             if let Contents::PartialShard { ranges, .. } = &self.contents
@@ -598,7 +598,7 @@ impl<R: Read> Reader<R> {
         }
         match self.input.read(&mut [0])? {
             0 => Ok(()),
-            _ => Err(SnapshotError::Damaged("it goes on after its end")),
+            _ => Err(SnapshotError::Damaged("it has trailing data")),
         }
     }
 }

@@ -78,7 +78,8 @@ impl Ranges {
     /// Those of a copy with this manifest, which has nothing before the first of them.
     pub(super) fn of(manifest: ShardManifest) -> Result<Ranges, Error> {
         let by_text: ByText = manifest.into_iter().map(|(start, digest)| (start, Some(digest))).collect();
-        let foreign = |why: String| Error::SnapshotDamaged { why: format!("the manifest is none of Quiver's: {why}") };
+        let foreign =
+            |why: String| Error::SnapshotDamaged { why: format!("the manifest is not a Quiver manifest: {why}") };
         let mut ranges = Ranges::try_from(by_text).map_err(foreign)?;
         ranges.0.entry(FIRST_ID).or_default();
         Ok(ranges)

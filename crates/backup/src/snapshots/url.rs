@@ -200,7 +200,7 @@ fn refused(why: impl fmt::Display) -> Error {
 
 impl CheckedUrl {
     pub(super) fn new(rules: Option<&UrlRules>, text: &str, api_key: Option<&str>) -> Result<CheckedUrl, Error> {
-        let rules = rules.ok_or_else(|| refused("recovery from URLs is switched off"))?;
+        let rules = rules.ok_or_else(|| refused("recovery from URLs is disabled"))?;
         let malformed = |why: &str| Error::SnapshotUrl { why: why.to_owned() };
         let url = Url::parse(text).map_err(|error| malformed(&error.to_string()))?;
         if !matches!(url.scheme(), "http" | "https") {
@@ -215,7 +215,7 @@ impl CheckedUrl {
             None => rules.names(host),
         };
         if !is_allowed {
-            return Err(refused(format_args!("host {host} is not among those snapshots are recovered from")));
+            return Err(refused(format_args!("host {host} is not an allowed host for snapshot recovery")));
         }
         let api_key = api_key.map(HeaderValue::from_str).transpose();
         let mut api_key = api_key.map_err(|_| malformed("its api_key is not a valid header value"))?;
@@ -258,7 +258,7 @@ impl CheckedUrl {
         if response.status() != StatusCode::OK {
             let status = response.status();
             let redirects = if status.is_redirection() { "; redirects are not followed" } else { "" };
-            return Err(failed(format!("the answer was {status}{redirects}")));
+            return Err(failed(format!("the response was {status}{redirects}")));
         }
         let too_large = || failed(format!("it has more than {} bytes", rules.size_bytes_max));
         if response.content_length().is_some_and(|size| size > rules.size_bytes_max) {
@@ -321,7 +321,7 @@ impl CheckedUrl {
 }
 
 fn rules_of(store: &SnapshotStore) -> Result<&UrlRules, Error> {
-    store.url_rules.as_ref().ok_or_else(|| refused("recovery from URLs is switched off"))
+    store.url_rules.as_ref().ok_or_else(|| refused("recovery from URLs is disabled"))
 }
 
 async fn in_time<T>(rules: &UrlRules, download: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {

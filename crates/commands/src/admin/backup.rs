@@ -94,7 +94,7 @@ pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failur
         }
         BackupCommand::Verify { time, cluster } => {
             run("backups/verify", &json!({ "time": time, "cluster": cluster }))?;
-            writeln!(out, "the backup is as it was made")?;
+            writeln!(out, "the backup is intact")?;
         }
         BackupCommand::Restore { collection, to, name, replace, missing, cluster } => {
             let body = json!({
@@ -108,8 +108,9 @@ pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failur
             let put_back = run("backups/restore", &body)?;
             let restored = name.as_ref().unwrap_or(collection);
             if let Some(count) = put_back {
-                let advice = if count == 0 { ": it has all that it had then; take an earlier time (--to)" } else { "" };
-                writeln!(out, "{count} missing points are back in {restored}{advice}")?;
+                let advice =
+                    if count == 0 { ": no point from that time is missing; choose an earlier time (--to)" } else { "" };
+                writeln!(out, "{count} missing points were restored to {restored}{advice}")?;
                 return Ok(());
             }
             // Without them it is restored all the same.
@@ -124,10 +125,10 @@ pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failur
 
 fn planned(Schedule { every_hours, keep, history_days }: &Schedule) -> String {
     let every = match every_hours {
-        0 => "no backups by themselves".to_owned(),
+        0 => "no automatic backups".to_owned(),
         hours => format!("a backup every {hours} hours"),
     };
-    format!("{every}, {keep} are kept; any moment of the last {history_days} days")
+    format!("{every}, {keep} are kept; point-in-time restore for the last {history_days} days")
 }
 
 fn line(backup: &Backup) -> String {
@@ -140,7 +141,7 @@ fn line(backup: &Backup) -> String {
 fn shown(archive: &Archive) -> String {
     let reach = |Reach { name, since, gaps }: &Reach| {
         let gaps = gaps.iter().map(|gap| format!(", but not from {} to {}", gap.from, gap.to)).collect::<String>();
-        format!("{name}: any moment since {since}{gaps}")
+        format!("{name}: restorable to any time since {since}{gaps}")
     };
     let heading = match &archive.schedule {
         Some(schedule) => format!("this cluster, {}: {}", archive.cluster, planned(schedule)),
@@ -188,7 +189,7 @@ mod tests {
         let flags = BackupFlags { connection, command };
         let mut out = Vec::new();
         run_backup(&flags, &mut out).unwrap();
-        assert_eq!(out, b"3 missing points are back in books\n");
+        assert_eq!(out, b"3 missing points were restored to books\n");
     }
 
     #[test]
@@ -211,10 +212,10 @@ mod tests {
         ]))
         .unwrap();
         let want = "\
-this cluster, a: a backup every 24 hours, 14 are kept; any moment of the last 7 days
+this cluster, a: a backup every 24 hours, 14 are kept; point-in-time restore for the last 7 days
   2026-01-31T12:00:00Z  b (2 points), c (3 points)
   2026-02-01T12:00:00Z  b (2 points), without c: shard 7 has no leader
-  c: any moment since 2026-01-30T12:00:00Z, but not from 2026-01-30T13:00:00Z to 2026-01-30T14:00:00Z
+  c: restorable to any time since 2026-01-30T12:00:00Z, but not from 2026-01-30T13:00:00Z to 2026-01-30T14:00:00Z
 --cluster d
   2026-01-31T12:00:00Z  no collections
 ";

@@ -120,7 +120,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
         Command::Rebalance { no_wait } => {
             client.post("cluster/rebalance")?;
             if *no_wait {
-                writeln!(out, "replicas are being spread")?;
+                writeln!(out, "replicas are being rebalanced")?;
             } else {
                 watch::until_balanced(&client, out)?;
                 writeln!(out, "replicas are spread evenly")?;
@@ -139,7 +139,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
             let left = client.hand_over();
             watch::pause(Duration::from_secs(*linger));
             match left? {
-                0 => writeln!(out, "the node leads nothing")?,
+                0 => writeln!(out, "the node leads no Raft groups")?,
                 left => writeln!(out, "the node still leads {left} Raft groups: no other member can take over")?,
             }
         }
@@ -174,7 +174,7 @@ fn with_telemetry(client: &Client) -> Result<(Enabled, Telemetry), Failure> {
         peer.leads = 0;
         let known = peer.comment.take().map_or_else(String::new, |comment| format!("; {comment}"));
         peer.comment =
-            Some(format!("it does not answer: start it, or see its log; shards may wait for its replicas{known}"));
+            Some(format!("it does not respond: start it, or see its log; shards may wait for its replicas{known}"));
     }
     Ok((cluster, telemetry))
 }
@@ -186,7 +186,7 @@ fn table(cluster: &Enabled) -> String {
         let is_leader = cluster.raft_info.leader.is_some_and(|leader| leader.to_string() == *id);
         let is_asked = cluster.peer_id.to_string() == *id;
         let note = match (is_leader, is_asked) {
-            (true, true) => "leads the cluster, asked",
+            (true, true) => "leads the cluster, queried",
             (true, false) => "leads the cluster",
             (false, true) => "asked",
             (false, false) => "",

@@ -152,7 +152,8 @@ pub(super) fn until_backup_task_is_over(client: &Client, id: Option<&str>) -> Re
                 pause(OTHER_NODE_INTERVAL);
             }
             None => {
-                let why = "the node that did this was restarted, so it has ended, or does something else by now";
+                let why = "the node that ran this task was restarted, so the task has ended, or the node is now running \
+                     another one";
                 return Err(Failure::Refused(why.to_owned()));
             }
         }
@@ -268,7 +269,7 @@ mod tests {
         let out = String::from_utf8(out).unwrap();
         let lines: Vec<&str> = out.lines().collect();
         assert!(lines[1].contains(" up  ") && lines[2].contains(" no answer  "), "{out}");
-        assert!(lines[3].starts_with("node 2: it does not answer: start it"), "{out}");
+        assert!(lines[3].starts_with("node 2: it does not respond: start it"), "{out}");
         assert_eq!(lines[4..], ["a: it is busy", "shard 0 of b: from 1 to 2"]);
     }
 
@@ -276,7 +277,7 @@ mod tests {
     fn who_gives_up_says_what_to_run_to_look_again() {
         let ask = || Err::<(), _>(Failure::Unavailable("502 Bad Gateway".to_owned()));
         let given_up = poll_within(Duration::ZERO, STATUS, ask).unwrap_err();
-        let wanted = "502 Bad Gateway; the work may go on all the same, and `quiver cluster status` shows it";
+        let wanted = "502 Bad Gateway; the operation may still be running, check with `quiver cluster status`";
         assert_eq!((given_up.exit_code(), given_up.to_string().as_str()), (2, wanted));
     }
 }

@@ -61,10 +61,13 @@ pub(super) fn judgements(path: &Path) -> Result<HashMap<String, Grades>, Failure
             }
             let written = grade.map_or("1", |column| &row[column]);
             let grade = written.parse().ok().filter(|grade: &f64| grade.is_finite());
-            let grade = grade.ok_or_else(|| format!("line {line}: the grade `{written}` is no number"))?;
+            let grade = grade.ok_or_else(|| format!("line {line}: the grade `{written}` is not a number"))?;
             let before = judgements.entry(row[query].clone()).or_default().insert(row[document].clone(), grade);
             if before.is_some_and(|before| before != grade) {
-                return Err(format!("line {line}: document {} has another grade above", row[document]));
+                return Err(format!(
+                    "line {line}: document {} has a different grade on an earlier line",
+                    row[document]
+                ));
             }
         }
         Ok(judgements)
@@ -95,7 +98,7 @@ fn lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
 fn objects(text: &str) -> Result<Vec<(u64, Query)>, String> {
     let parse = |(number, line)| match serde_json::from_str(line) {
         Ok(query) => Ok((number, query)),
-        Err(error) => Err(format!("line {number} is no JSON object: {error}")),
+        Err(error) => Err(format!("line {number} is not a JSON object: {error}")),
     };
     lines(text).map(parse).collect()
 }

@@ -135,7 +135,7 @@ impl Search<'_> {
         match (found.iter().min(), judged.clone().min()) {
             (Some(a_found), Some(a_judged)) if !judged.any(|id| found.contains(id)) => Err(Failure::Refused(format!(
                 "template {} finds no judged document for any query: it finds ids like {a_found}, and the judgements \
-                 have ids like {a_judged}; name the payload field with these by `--id-field`",
+                 have ids like {a_judged}; name the payload field that holds them with `--id-field`",
                 template.name
             ))),
             _ => Ok(run),

@@ -89,7 +89,7 @@ fn lacking(name: &str, flags: &Flags) -> Failure {
         _ => "a reranker in the server's `inference.models`, and a vector with a model",
     };
     Failure::Refused(format!(
-        "template {name} needs {need} in `inference_models` of the metadata of {}; or give your own by `--template`",
+        "template {name} needs {need} in `inference_models` of the metadata of {}; or pass your own with `--template`",
         flags.collection
     ))
 }

@@ -189,7 +189,7 @@ impl Collection {
         }
         if vectors.is_empty() && !draft.is_whole {
             return Err(
-                "the collection has no model for text; name one by `--model`, or use a new collection".to_owned()
+                "the collection has no model for text; specify one with `--model`, or use a new collection".to_owned()
             );
         }
         Ok(vectors)

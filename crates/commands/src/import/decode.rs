@@ -46,7 +46,11 @@ pub(super) fn encoding(input: &Input) -> Result<&'static Encoding, Stop> {
         _ if head.starts_with(&[0xd0, 0xcf]) => {
             return Err(Stop::file("it is in an old Office format; save it as .docx or .pptx"));
         }
-        _ => return Err(Stop::file("it has NUL bytes, unlike text; `--format` or `--encoding` tells what it is")),
+        _ => {
+            return Err(Stop::file(
+                "it contains NUL bytes, so it does not look like text; specify `--format` or `--encoding`",
+            ));
+        }
     }
     let declared = declared(&head).filter(|_| input.format == Format::Html);
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
@@ -66,12 +70,12 @@ pub(super) fn encoding(input: &Input) -> Result<&'static Encoding, Stop> {
         (None, _) => Ok(UTF_8),
         // Any guess would garble the lines that are UTF-8. A few are so by chance in the encodings of East Asia.
         (Some(line), _) if valid * 4 >= invalid => {
-            Err(Stop::File(format!("line {line} is not UTF-8, though others are; mend it, or give `--encoding`")))
+            Err(Stop::File(format!("line {line} is not UTF-8, though others are; fix it, or pass `--encoding`")))
         }
         (_, Some(declared)) => Ok(declared),
         _ => {
             let guess = detector.guess(None, Utf8Detection::Deny);
-            input.note(format!("it is read as {}; `--encoding` names another", guess.name()));
+            input.note(format!("it is read as {}; use `--encoding` to override this", guess.name()));
             Ok(guess)
         }
     }
@@ -139,7 +143,9 @@ impl<R: BufRead> Read for Decoded<R> {
             });
             if let DecoderResult::Malformed(..) = outcome {
                 let (line, name) = (self.line, decoder.encoding().name());
-                return Err(io::Error::other(format!("line {line} is not {name}; name the encoding by `--encoding`")));
+                return Err(io::Error::other(format!(
+                    "line {line} is not {name}; specify the encoding with `--encoding`"
+                )));
             }
             self.ready = Cursor::new(ready);
             self.decoder.take_if(|_| is_last);

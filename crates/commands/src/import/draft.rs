@@ -220,7 +220,9 @@ fn point_id(value: &Value) -> Result<PointId, Rejection> {
         (_, Some(text)) if (1..=1024).contains(&text.len()) => {
             Ok(PointId::Text(Uuid::try_parse(text).map_or_else(|_| text.to_owned(), |uuid| uuid.to_string())))
         }
-        _ => Err(Rejection::Faulty("its id is neither an integer from 0 on nor a text of 1 to 1,024 bytes".to_owned())),
+        _ => Err(Rejection::Faulty(
+            "its id is neither a non-negative integer nor a string of 1 to 1,024 bytes".to_owned(),
+        )),
     }
 }
 

@@ -71,7 +71,9 @@ pub(super) struct Listing {
 impl Listing {
     pub(super) fn new(flags: &Flags) -> Result<Listing, Failure> {
         if flags.name.is_some() && flags.paths.len() > 1 {
-            return Err(Failure::Refused("`--name` names one PATH; import the others in runs of their own".to_owned()));
+            return Err(Failure::Refused(
+                "`--name` applies to one PATH; import the others in separate runs".to_owned(),
+            ));
         }
         let mut listing = Listing::default();
         for path in &flags.paths {
@@ -88,7 +90,7 @@ impl Listing {
                 let format = flags.format.or_else(|| format::by_name(path)).unwrap_or(Format::Text);
                 listing.files.push(File::new(root.clone(), format, &metadata));
             } else {
-                return Err(unusable("it is neither a file nor a folder; save it to a file first".to_owned()));
+                return Err(unusable("it is neither a file nor a directory; save it to a file first".to_owned()));
             }
             // It may be a disk that is not mounted, so its points stay.
             if listing.files.len() == before && !listing.is_unreadable(&root.key) {

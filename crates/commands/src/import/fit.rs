@@ -57,8 +57,8 @@ impl Window {
     /// Says what the model does not read of a fitted draft.
     pub(super) fn loss(&self, draft: &Draft) -> Option<String> {
         let why = match (draft.is_cut, draft.is_divisible()) {
-            (true, true) => "this collection keeps its longer passages, which a new one would divide",
-            (true, false) => "a row with an ID or a vector is not divided",
+            (true, true) => "this collection keeps its longer passages, which a new one would split",
+            (true, false) => "a row with an ID or a vector is not split",
             _ if draft.embedded_heading != draft.passage.heading => {
                 "a long heading is shortened to leave room for the text"
             }

@@ -175,10 +175,10 @@ impl Flags {
             _ => return None,
         };
         let columns: String = columns.collect::<Vec<_>>().join(", ").chars().take(200).collect();
-        Some(format!("{what} among: {columns}; name one by `--text` or `--vector`"))
+        Some(format!("{what} among: {columns}; specify one with `--text` or `--vector`"))
     }
 }
 
 fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {
-    Encoding::for_label_no_replacement(label.as_bytes()).ok_or("no known encoding; try utf-8, utf-16le or windows-1252")
+    Encoding::for_label_no_replacement(label.as_bytes()).ok_or("unknown encoding; try utf-8, utf-16le or windows-1252")
 }

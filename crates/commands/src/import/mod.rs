@@ -56,7 +56,7 @@ fn run_with(flags: &Flags, mut reader: Reader, out: &mut dyn Write) -> Result<()
     match import(&Listing::new(flags)?, out)? {
         0 => Ok(()),
         count => {
-            Err(Failure::Refused(format!("not taken, for the reasons listed: {count} of the rows, pages and files")))
+            Err(Failure::Refused(format!("not imported, for the reasons listed: {count} of the rows, pages and files")))
         }
     }
 }
@@ -129,7 +129,7 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload) -> Result<()
     let points = upload.end_file(at)?;
     upload.report.notes(source, notes)?;
     if points == 0 && upload.report.rejected == rejected {
-        upload.report.note(source, "it has no text, so it gave no point")?;
+        upload.report.note(source, "it has no text, so no point was created")?;
     } else if flags.dry_run {
         upload.report.note(source, &format!("{points} point{}", if points == 1 { "" } else { "s" }))?;
     }

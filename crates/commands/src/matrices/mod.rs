@@ -25,7 +25,7 @@ pub enum FileError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
     /// Its extension is unknown.
-    #[error("its name ends in none of .npy, .fvecs, .bvecs, .ivecs, .hdf5, .h5")]
+    #[error("its name does not end in .npy, .fvecs, .bvecs, .ivecs, .hdf5 or .h5")]
     Format,
     /// It ends within its header.
     #[error("it ends within its header")]
@@ -34,7 +34,7 @@ pub enum FileError {
     #[error("not a .npy file of version 1, 2 or 3")]
     NotNpy,
     /// A header that lacks a value.
-    #[error("its header does not say its {0}")]
+    #[error("its header does not specify its {0}")]
     Header(&'static str),
     /// An unsupported type of numbers.
     #[error("numbers of type {0} cannot be read")]
@@ -43,13 +43,13 @@ pub enum FileError {
     #[error("its numbers are in Fortran order; save it in C order")]
     FortranOrder,
     /// It has neither one nor two dimensions.
-    #[error("it has {0} dimensions; 1 or 2 are wanted")]
+    #[error("it has {0} dimensions; expected 1 or 2")]
     Rank(usize),
     /// It has no rows, or rows without numbers.
     #[error("it holds no numbers")]
     Empty,
     /// The header does not match the file's size.
-    #[error("its {rows} rows of {width} numbers do not take {got} bytes")]
+    #[error("its {rows} rows of {width} numbers do not match its data size of {got} bytes")]
     Length {
         /// According to the header.
         rows: usize,

@@ -157,8 +157,8 @@ mod tests {
         check_refused(b"PK\x03\x04".to_vec(), "not a .npy file of version 1, 2 or 3");
         check_refused(written(9, &dict("<f4", "(1, 1)"), &[0; 4]), "not a .npy file of version 1, 2 or 3");
         check_refused(written(1, &dict(">f4", "(1, 1)"), &[0; 4]), "numbers of type >f4 cannot be read");
-        check_refused(written(1, &dict("<f4", "(1, 1, 1)"), &[0; 4]), "it has 3 dimensions; 1 or 2 are wanted");
-        check_refused(written(1, &dict("<f4", "()"), &[0; 4]), "it has 0 dimensions; 1 or 2 are wanted");
+        check_refused(written(1, &dict("<f4", "(1, 1, 1)"), &[0; 4]), "it has 3 dimensions; expected 1 or 2");
+        check_refused(written(1, &dict("<f4", "()"), &[0; 4]), "it has 0 dimensions; expected 1 or 2");
         check_refused(written(1, &dict("<f4", "(0, 4)"), &[]), "it holds no numbers");
         check_refused(
             written(1, "{'descr': '<f4', 'fortran_order': True, 'shape': (1, 1), }", &[0; 4]),
@@ -166,7 +166,7 @@ mod tests {
         );
         check_refused(
             written(1, "{'descr': [('a', '<f4')], 'fortran_order': False, 'shape': (1,), }", &[0; 4]),
-            "its header does not say its type",
+            "its header does not specify its type",
         );
     }
 
@@ -175,12 +175,15 @@ mod tests {
         let huge = usize::MAX;
         check_refused(
             written(1, &dict("<f4", &format!("({huge}, {huge})")), &[0; 4]),
-            &format!("its {huge} rows of {huge} numbers do not take 4 bytes"),
+            &format!("its {huge} rows of {huge} numbers do not match its data size of 4 bytes"),
         );
-        check_refused(written(1, &dict("<f4", "(2, 1)"), &[0; 4]), "its 2 rows of 1 numbers do not take 4 bytes");
+        check_refused(
+            written(1, &dict("<f4", "(2, 1)"), &[0; 4]),
+            "its 2 rows of 1 numbers do not match its data size of 4 bytes",
+        );
         check_refused(
             written(1, &dict("<f4", "(99999999999999999999, 1)"), &[0; 4]),
-            "its header does not say its shape",
+            "its header does not specify its shape",
         );
         check_refused([MAGIC, &[2, 0], &u32::MAX.to_le_bytes(), b"{}"].concat(), "it ends within its header");
     }

@@ -52,8 +52,8 @@ mod tests {
     fn truncated_or_inconsistent_files_are_refused() {
         check_refused(&[], "it ends within its header");
         check_refused(&[1, 0], "it ends within its header");
-        check_refused(&row(2, &[1.0]), "its 1 rows of 2 numbers do not take 8 bytes");
-        check_refused(&row(i32::MAX, &[1.0]), "its 1 rows of 2147483647 numbers do not take 8 bytes");
+        check_refused(&row(2, &[1.0]), "its 1 rows of 2 numbers do not match its data size of 8 bytes");
+        check_refused(&row(i32::MAX, &[1.0]), "its 1 rows of 2147483647 numbers do not match its data size of 8 bytes");
         check_refused(&row(0, &[]), "it holds no numbers");
         check_refused(&row(-1, &[1.0]), "it holds no numbers");
         let bytes = [row(1, &[1.0]), row(2, &[1.0])].concat();

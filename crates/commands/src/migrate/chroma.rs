@@ -66,7 +66,7 @@ type Outcome<T> = Result<T, Box<dyn std::error::Error>>;
 fn with_database<T>(folder: &Path, work: impl FnOnce(&Connection) -> Outcome<T>) -> Result<T, Failure> {
     let outcome = || {
         if !folder.join(DATABASE).is_file() {
-            return Err(format!("it has no {DATABASE}, as a folder of Chroma has since version 0.4").into());
+            return Err(format!("it has no {DATABASE}, which every Chroma directory has since version 0.4").into());
         }
         let mut database = Connection::open_with_flags(folder.join(DATABASE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         work(&*database.transaction()?)
@@ -270,11 +270,13 @@ impl Vectors {
                 match encoding.as_str() {
                     "FLOAT32" => Ok(bytes.as_chunks().0.iter().copied().map(f32::from_le_bytes).collect()),
                     other => {
-                        Err(format!("the vector of record {id} has the encoding {other}, which is not read").into())
+                        Err(format!("the vector of record {id} has the encoding {other}, which is not supported")
+                            .into())
                     }
                 }
             }
-            _ => Err(format!("record {id} has no vector; stop Chroma, and copy its folder with all subfolders").into()),
+            _ => Err(format!("record {id} has no vector; stop Chroma, and copy its directory with all subdirectories")
+                .into()),
         }
     }
 }

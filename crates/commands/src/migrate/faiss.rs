@@ -45,7 +45,9 @@ impl Index {
             (None, 1) => Distance::Euclid,
             (None, 2) => Distance::Manhattan,
             (None, other) => {
-                return Err(file.failure(format!("no distance is FAISS's metric {other}; give `--distance`")));
+                return Err(
+                    file.failure(format!("FAISS's metric {other} has no equivalent distance; pass `--distance`"))
+                );
             }
         };
         Ok(Index { file, contents, distance })
@@ -113,7 +115,7 @@ fn unreadable(tag: &[u8; 4]) -> String {
         b"IxPq" | b"IwPQ" | b"IHNp" | b"IPfs" | b"IwPf" => "codes of product quantization",
         b"IxSQ" | b"IwSq" | b"IHNs" => "codes of scalar quantization",
         [_, b'B', ..] => "binary codes",
-        _ => "a kind that is not read",
+        _ => "an unsupported type",
     };
     format!(
         "its FAISS index has {kind}, `{}`; Flat, HNSW with Flat and IVF with Flat are read, also within IDMap. Save \

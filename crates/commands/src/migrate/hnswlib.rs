@@ -58,7 +58,8 @@ pub(super) struct Index {
 impl Index {
     pub(super) fn open(path: &Path, distance: Option<Distance>) -> Result<Index, Failure> {
         let mut file = Reader::open(path)?;
-        let unknown = "it is no index of FAISS or hnswlib; of Chroma name the folder, and `quiver import` reads tables";
+        let unknown =
+            "it is not a FAISS or hnswlib index; for Chroma, pass the directory, and for tables, use `quiver import`";
         let layout = Layout::read(&mut file).ok_or_else(|| file.failure(unknown))?;
         file.end_of(layout.count, layout.stride)?;
         let advice = "hnswlib does not save its space: give `--distance euclid` for l2, `dot` for ip, or `cosine`";

@@ -106,7 +106,7 @@ fn open(flags: &Flags) -> Result<(Sources, Option<Server>), Failure> {
         None if path.is_file() => vec![Box::new(hnswlib::Index::open(path, flags.distance)?) as _],
         // It is not repeated, as it may have a password.
         _ => {
-            let kinds = "no file or folder, and no URL that begins with http://, https:// or postgresql://";
+            let kinds = "not a file, a directory, or a URL that begins with http://, https:// or postgresql://";
             return Err(Failure::Refused(format!("`--from` is {kinds}")));
         }
     };
@@ -120,11 +120,11 @@ fn chosen(mut sources: Sources, flags: &Flags) -> Result<Sources, Failure> {
         return Err(Failure::Refused("the source has no collection, or no table with a vector".to_owned()));
     }
     if let Some(unknown) = flags.collection.iter().find(|name| !names.contains(&name.as_str())) {
-        return Err(Failure::Refused(format!("the source has no {unknown}, but {}", names.join(", "))));
+        return Err(Failure::Refused(format!("the source has no {unknown}; it has {}", names.join(", "))));
     }
     sources.retain(|source| flags.collection.is_empty() || flags.collection.iter().any(|name| name == source.name()));
     if flags.name.is_some() && sources.len() > 1 {
-        return Err(Failure::Refused("`--as` names one copy: choose its source by `--collection`".to_owned()));
+        return Err(Failure::Refused("`--as` applies to one collection: select it with `--collection`".to_owned()));
     }
     Ok(sources)
 }
@@ -180,7 +180,7 @@ fn copy(source: &mut dyn Source, target: &Target, flags: &Flags, out: &mut dyn W
         }
         if !writes {
             return Err(foreign(&format!(
-                "of {read} points it lacks {missing}, has {changed} otherwise, and {held} in all"
+                "of {read} points, {missing} are missing and {changed} differ; it has {held} in total"
             )));
         }
         writeln!(

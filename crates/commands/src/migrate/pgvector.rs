@@ -128,7 +128,7 @@ fn tls(ca_cert: Option<&Path>) -> Result<MakeRustlsConnect, Failure> {
 fn failure(error: postgres::Error) -> Failure {
     let why = with_causes(&error);
     let advice = match &why {
-        why if why.contains("certificate") => "; name its authority by `--from-ca-cert`, or add ?sslmode=disable",
+        why if why.contains("certificate") => "; specify its CA with `--from-ca-cert`, or add ?sslmode=disable",
         why if why.contains("`sslmode`") => "; it is disable, prefer or require, and a certificate is always verified",
         why if why.contains("password") => "; the password is taken from the URL or from PGPASSWORD",
         _ => "",
@@ -226,7 +226,9 @@ impl Table {
             all.iter().position(|column| self.id_column.as_ref().map_or(column.is_key, |name| *name == column.name));
         let id = all.remove(id.ok_or_else(|| match &self.id_column {
             Some(name) => Failure::Refused(format!("it has no column {name}")),
-            None => Failure::Refused("it has no primary key of one column; name a column by `--id-column`".to_owned()),
+            None => {
+                Failure::Refused("it has no single-column primary key; specify a column with `--id-column`".to_owned())
+            }
         })?);
         let (vectors, payload) =
             all.into_iter().partition(|one| matches!(&*one.kind, "vector" | "halfvec" | "sparsevec"));
@@ -236,7 +238,7 @@ impl Table {
     fn dense_settings(&self, client: &mut postgres::Client, column: &Column) -> Result<Value, Failure> {
         let Column { name, sql, kind, .. } = column;
         let distance = self.distance.or(column.distance());
-        let unknown = format!("no index tells the one distance of its column {name}; give `--distance`");
+        let unknown = format!("the indexes of its column {name} do not determine a single distance; pass `--distance`");
         let distance = distance.ok_or(Failure::Refused(unknown))?;
         let size = if column.size > 0 {
             column.size

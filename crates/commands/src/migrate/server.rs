@@ -28,7 +28,9 @@ struct Collection {
 impl Server {
     pub(super) fn new(flags: &Flags) -> Result<Server, Failure> {
         if flags.from.contains('@') {
-            return Err(Failure::Refused("`--from` takes no user or password; give a key by `--from-api-key`".into()));
+            return Err(Failure::Refused(
+                "`--from` takes no user or password; pass a key with `--from-api-key`".into(),
+            ));
         }
         // Never none: the client would then send the target's key, from the environment.
         let key = flags.from_api_key.clone().or_else(|| std::env::var(KEY_VARIABLE).ok()).unwrap_or_default();

@@ -35,7 +35,7 @@ impl Target<'_> {
         let present = describe(self.client, self.name)?;
         let (has, needs) = (shape(&present), shape(schema));
         if has != needs {
-            let advice = "delete it, or name another by `--as`";
+            let advice = "delete it, or choose another name with `--as`";
             return Err(Failure::Refused(format!("it exists with {has}, and the source has {needs}; {advice}")));
         }
         Ok(present.settings["metadata"][UNFINISHED] == origin)
@@ -108,7 +108,7 @@ pub(super) fn copy_aliases(
         match present.get(alias) {
             Some(other) if *other == collection => {}
             Some(other) if !overwrite => {
-                problems.push(format!("alias {alias} stands for {other}; `--overwrite` moves it"))
+                problems.push(format!("alias {alias} points to {other}; `--overwrite` moves it"))
             }
             _ => {
                 let body =

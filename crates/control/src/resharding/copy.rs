@@ -176,12 +176,12 @@ impl HandOff {
                 match proposed.await.unwrap_or_else(|_| Err(self.child_timed_out(child.id))) {
                     Ok((_, outcome)) => return Ok(Some(outcome)),
                     Err(error @ ProposeError::Unknown { .. }) => {
-                        tracing::info!(shard = %child.id, %error, "resharding: sending a batch of unknown outcome again");
+                        tracing::info!(shard = %child.id, %error, "resharding: resending a batch whose outcome is unknown");
                         return Ok(None);
                     }
                     // Certainly not applied.
                     Err(error) => {
-                        tracing::debug!(shard = %child.id, %error, "resharding: a new shard takes no points yet")
+                        tracing::debug!(shard = %child.id, %error, "resharding: a new shard does not accept points yet")
                     }
                 }
             }

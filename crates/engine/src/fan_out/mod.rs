@@ -126,7 +126,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<R::Output, Error> {
         let wholes = self.gather(route, vec![read], options).await?;
-        wholes.into_iter().next().ok_or_else(|| Error::Unavailable { why: format!("{} has no answer", R::WHAT) })
+        wholes.into_iter().next().ok_or_else(|| Error::Unavailable { why: format!("{} returned no response", R::WHAT) })
     }
 }
 

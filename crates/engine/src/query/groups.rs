@@ -71,7 +71,7 @@ impl Engine {
         self.interpret_texts(&route.collection.config, &mut request.root, 0)?;
         if has_rerank(&request.root) {
             // Groups are filled by several searches, and each would be reranked.
-            return Err(Error::Unimplemented { what: "reranking in a query of groups".to_owned() });
+            return Err(Error::Unimplemented { what: "reranking in a grouped query".to_owned() });
         }
         self.admit_groups(&route, &request, options)?;
         self.infer_targets(&route, super::pending_vectors([&mut request.root]), options).await?;

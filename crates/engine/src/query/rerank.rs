@@ -49,7 +49,9 @@ impl Engine {
         }
         let Some(scores) = self.scores_in_time(trace, rerank, &passages, options).await? else {
             metrics::counter!("quiver_rerank_timeouts_total").increment(1);
-            trace.note_warning("the reranker did not answer in time: order and scores are those before it".to_owned());
+            trace.note_warning(
+                "the reranker did not respond in time: the original order and scores are returned".to_owned(),
+            );
             return Ok(hits);
         };
         // A logit is a logarithm of odds, so this treats the earlier rank as a prior that falls by a power law.

@@ -53,7 +53,9 @@ impl Engine {
     /// Applies one change. Cancel safe, as [`Engine::write_batch`].
     pub async fn write(&self, scope: impl Into<Scope>, op: PointOp, options: WriteOptions) -> Result<WriteAck, Error> {
         let acks = self.write_batch(scope, vec![op], options).await?;
-        acks.into_iter().next().ok_or_else(|| Error::OutcomeUnknown { why: "the write has no answer".to_owned() })
+        acks.into_iter()
+            .next()
+            .ok_or_else(|| Error::OutcomeUnknown { why: "the write returned no response".to_owned() })
     }
 
     /// Validates all, then applies in order; when one fails while applying, earlier ones stay.

@@ -116,7 +116,10 @@ impl Bert {
                 states.resize(start + self.size, 0.0);
                 for (table, row) in [(&self.words, word), (&self.token_types, kind), (&self.positions, position)] {
                     let row = table.chunks_exact(self.size).nth(row);
-                    add(&mut states[start..], row.ok_or_else(|| Error::failed("its tokenizer is of another model"))?);
+                    add(
+                        &mut states[start..],
+                        row.ok_or_else(|| Error::failed("its tokenizer belongs to another model"))?,
+                    );
                 }
             }
         }

@@ -69,7 +69,7 @@ impl Config {
         }
         let (size, heads) = (self.hidden_size, self.num_attention_heads);
         if size == 0 || !size.is_multiple_of(heads) {
-            return Err(format!("{CONFIG} has {heads} heads for {size} numbers"));
+            return Err(format!("{CONFIG} has {heads} heads for {size} dimensions"));
         }
         match (self.hidden_act.as_str(), self.position_embedding_type.as_deref().unwrap_or("absolute")) {
             ("gelu", "absolute") => Ok(()),

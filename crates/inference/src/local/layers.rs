@@ -94,7 +94,7 @@ impl Attention {
         let (input, output) = (Linear::load(weights, &inputs, size)?, Linear::load(weights, &[output], size)?);
         match (input.outputs(), output.outputs()) == (3 * size, size) {
             true => Ok(Attention { input, output, heads: config.num_attention_heads }),
-            false => Err(format!("its attention is not of {size} numbers")),
+            false => Err(format!("its attention layers do not have {size} dimensions")),
         }
     }
 
@@ -156,7 +156,7 @@ impl FeedForward {
         let down = Linear::load(weights, &[down], up.outputs())?;
         match down.outputs() == config.hidden_size {
             true => Ok(FeedForward { up, down }),
-            false => Err(format!("its layers are not of {} numbers", config.hidden_size)),
+            false => Err(format!("its layers do not have {} dimensions", config.hidden_size)),
         }
     }
 

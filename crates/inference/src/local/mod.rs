@@ -79,7 +79,7 @@ impl LocalModel {
 
     /// A result for each item. They may be of different callers, so an invalid one fails alone.
     pub(crate) fn run(&self, items: &[&Item]) -> Vec<Result<Output, Error>> {
-        let unfit = || Error::failed("it does not take such an input");
+        let unfit = || Error::failed("it does not accept this kind of input");
         match &self.0 {
             Network::Image(model) => {
                 let output = |item: &&Item| match item {

@@ -41,7 +41,7 @@ impl Preprocessor {
         let Crop { width, height } = self.crop_size;
         let image = middle(&self.resized(&decoded(encoded)?), width, height);
         if image.dimensions() != (width, height) {
-            return Err(Error::failed("it crops more than it resizes to"));
+            return Err(Error::failed("its crop size is larger than its resize size"));
         }
         let mut values = Vec::with_capacity(image.len());
         for (top, left) in grid(height / side, width / side) {

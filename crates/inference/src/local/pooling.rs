@@ -136,7 +136,7 @@ impl Dense {
     fn apply(&self, input: &[f32]) -> Result<Vec<f32>, Error> {
         let DenseConfig { weights, inputs, activation, .. } = &self.config;
         if input.len() != *inputs {
-            return Err(Error::Failed(format!("{weights} takes {inputs} numbers, but gets {}", input.len())));
+            return Err(Error::Failed(format!("{weights} expects {inputs} dimensions, but gets {}", input.len())));
         }
         let mut output = Vec::new();
         self.linear.apply(input, &mut output)?;

@@ -47,7 +47,7 @@ impl CollectionConfig {
     pub fn misfit_for(&self, source: &CollectionConfig) -> Option<String> {
         let is_custom = |of: &CollectionConfig| of.sharding_method == Some(ShardingMethod::Custom);
         if is_custom(self) != is_custom(source) {
-            return Some("a copy has the `sharding_method` of its source".to_owned());
+            return Some("a copy must have the `sharding_method` of its source".to_owned());
         }
         // The source would not time the writes of the meantime, so they would expire early.
         let has_ttl = |of: &CollectionConfig| of.expiry.as_ref().is_some_and(Expiry::has_ttl);
@@ -60,7 +60,7 @@ impl CollectionConfig {
         };
         if names(self) != names(source) {
             let (dense, sparse) = names(source);
-            return Some(format!("a copy has the vectors of its source: dense {dense:?}, sparse {sparse:?}"));
+            return Some(format!("a copy must have the vectors of its source: dense {dense:?}, sparse {sparse:?}"));
         }
         self.vectors.by_name.iter().zip(source.vectors.by_name.values()).find_map(|((name, new), old)| {
             if (new.dim, new.is_multi) != (old.dim, old.is_multi) {
@@ -70,9 +70,7 @@ impl CollectionConfig {
                 ));
             }
             let is_lost = is_scaled(old) && new.datatype == Some(Datatype::Uint8);
-            is_lost.then(|| {
-                format!("vector {name:?} is stored at length 1 for Cosine, so as uint8 its numbers would be 0")
-            })
+            is_lost.then(|| format!("vector {name:?} is normalized for Cosine, so as uint8 its components would be 0"))
         })
     }
 }

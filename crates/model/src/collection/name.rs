@@ -12,7 +12,7 @@ pub struct CollectionName(String);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     /// Not 1 to 255 characters long.
-    #[error("a name has 1 to {max} characters, this one has {length}")]
+    #[error("a name must have 1 to {max} characters, this one has {length}")]
     Length { length: usize, max: usize },
     /// Holds one of `< > : " / \ | ? *`, NUL or 0x1F.
     #[error("a name may not contain {0:?}")]

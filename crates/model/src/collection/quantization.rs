@@ -5,7 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Memory;
 
-/// Quantization as the protocol names it. Codes have 8, 4 or 1 bits per number; other lengths get the next longer one.
+/// The quantization, as the protocol names it. Quantized vectors have 8, 4 or 1 bits per dimension; other sizes are
+/// rounded up to the next of these.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum QuantizationConfig {
@@ -65,7 +66,7 @@ pub struct TurboQuantization {
     pub memory: Option<Memory>,
 }
 
-/// How many times smaller than a vector its code is.
+/// The compression ratio of quantized vectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum CompressionRatio {
@@ -76,7 +77,7 @@ pub enum CompressionRatio {
     X64,
 }
 
-/// Bits per number of a binary code.
+/// Bits per dimension in binary quantization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum BinaryEncoding {
@@ -85,7 +86,7 @@ pub enum BinaryEncoding {
     OneAndHalfBits,
 }
 
-/// How a query is encoded that is compared with binary codes.
+/// How a query is encoded for comparison with binary quantized vectors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum BinaryQueryEncoding {
@@ -95,7 +96,7 @@ pub enum BinaryQueryEncoding {
     Scalar8Bits,
 }
 
-/// Bits per number of a Turbo code.
+/// Bits per dimension in Turbo quantization.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TurboBits {

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::VectorName;
 
-/// Limits that a collection enforces. Absent: not set. An unknown member is refused, because it could be a restriction.
+/// Limits that a collection enforces. An absent limit is not set. An unknown field is rejected, because it could be a
+/// restriction.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StrictModeConfig {
@@ -57,10 +58,10 @@ pub struct StrictModeConfig {
     /// By vector name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sparse_config: Option<BTreeMap<VectorName, StrictModeSparseConfig>>,
-    /// Whether reads by a filter must name their tenants, if a field index has `is_tenant`.
+    /// Whether filtered reads must specify their tenants, if a payload index has `is_tenant`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub require_tenant_filter: Option<bool>,
-    /// Without effect: the server has one memory limit for all collections.
+    /// Has no effect: the server has one memory limit for all collections.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_resident_memory_percent: Option<u32>,
 }

@@ -8,7 +8,7 @@ pub const HNSW_M_MAX: u64 = 512;
 /// Beam width while building.
 pub const HNSW_EF_CONSTRUCT_MAX: u64 = 65_536;
 
-/// Where data are kept. What is not pinned is in memory-mapped files.
+/// Where data is stored. Data that is not pinned is in memory-mapped files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Memory {
@@ -54,26 +54,26 @@ pub struct HnswConfigDiff {
     /// Beam width while building.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ef_construct: Option<u64>,
-    /// Fewer kilobytes of vectors than this are scanned, not searched through the graph.
+    /// Below this many kilobytes of vectors, searches scan instead of using the graph.
     #[serde(alias = "full_scan_threshold_kb", skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-aliases" = ["full_scan_threshold_kb"]))]
     pub full_scan_threshold: Option<u64>,
-    /// Without effect: all collections share the server's index threads.
+    /// Has no effect: all collections share the server's index threads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_indexing_threads: Option<u64>,
-    /// The graph is in files; with vectors on disk, an inverted file takes its place.
+    /// Stores the graph in files. If the vectors are on disk too, an IVF index replaces it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_disk: Option<bool>,
-    /// Takes the place of `m` if that is 0. One graph serves all tenants.
+    /// Used instead of `m` if `m` is 0. One graph serves all tenants.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub payload_m: Option<u64>,
-    /// Without effect.
+    /// Has no effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub inline_storage: Option<bool>,
-    /// Without effect, as `on_disk`.
+    /// Has no effect, like `on_disk`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub memory: Option<Memory>,
-    /// Without effect: graphs are always built by inserting one vector after the other.
+    /// Has no effect: graphs are always built by inserting vectors one at a time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub indexing_algorithm: Option<IndexingAlgorithm>,
     /// Sets the default of `ef_construct`: 64, 100, 200 or 400.
@@ -97,7 +97,7 @@ pub struct OptimizersConfigDiff {
     #[serde(alias = "memmap_threshold_kb")]
     #[schemars(extend("x-aliases" = ["memmap_threshold_kb"]))]
     pub memmap_threshold: Option<u64>,
-    /// The status is green while at most this many kilobytes of vectors wait for the graph. 0: no graph is built.
+    /// The status is green while at most this many kilobytes of vectors are unindexed. 0: no graph is built.
     #[serde(alias = "indexing_threshold_kb", skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-aliases" = ["indexing_threshold_kb"]))]
     pub indexing_threshold: Option<u64>,
@@ -132,7 +132,7 @@ fn thread_count<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64
     })
 }
 
-/// Write-ahead log settings as given. Without effect: the Raft log is the write-ahead log.
+/// Write-ahead log settings as given. Has no effect: the Raft log is the write-ahead log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WalConfigDiff {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -68,7 +68,7 @@ impl JsonSchema for VectorsConfig {
 /// One dense or multi vector of a collection.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct VectorParams {
-    /// Numbers per vector, 1 to 65,536.
+    /// The number of dimensions, 1 to 65,536.
     #[serde(rename = "size")]
     pub dim: u64,
     #[serde(rename = "distance")]
@@ -85,7 +85,7 @@ pub struct VectorParams {
     #[serde(rename = "multivector_config", default, with = "multivector", skip_serializing_if = "std::ops::Not::not")]
     #[schemars(!default, with = "Option<MultivectorConfig>")]
     pub is_multi: bool,
-    /// Absent: the collection's.
+    /// If absent, the collection's setting applies.
     #[serde(rename = "quantization_config", alias = "quantization", skip_serializing_if = "Option::is_none")]
     #[schemars(extend("x-aliases" = ["quantization"]))]
     pub quantization: Option<QuantizationConfig>,
@@ -151,8 +151,8 @@ fn default_if_null<'de, T: Default + Deserialize<'de>, D: Deserializer<'de>>(des
 
 /// The precision the values of a vector are stored in.
 ///
-/// `uint8` clamps to 0 to 255 and truncates. `turbo4` and `turbo8` are float32 on disk, with codes of 4 and 8 bits per
-/// number in memory, and `turbo16` is float32.
+/// `uint8` clamps to 0 to 255 and truncates. `turbo4` and `turbo8` are float32 on disk, with quantized vectors of 4 and
+/// 8 bits per dimension in memory, and `turbo16` is float32.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Datatype {
@@ -171,7 +171,7 @@ pub struct SparseVectorParams {
     /// Absent: none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub modifier: Option<Modifier>,
-    /// Without effect.
+    /// Has no effect.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<SparseIndexParams>,
 }

@@ -160,7 +160,7 @@ async fn points_that_are_missing_are_put_back_and_no_others_change() {
     assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("without `missing`")), "{refused:?}");
     service.create_collection(name_of("c"), config(1, &[("", 3, Metric::Dot)]), None).await.unwrap();
     let refused = done(service.restore(complete())).await;
-    assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("other vectors")), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("different vectors")), "{refused:?}");
     service.shutdown().await.unwrap();
 }
 
@@ -584,7 +584,7 @@ async fn a_shard_of_which_a_lost_cluster_has_archived_nothing_is_not_taken_for_e
     let (cluster, shard) = (service.backups().archive_name(), service.engine.collection("c").unwrap().shards[1]);
     std::fs::remove_dir_all(archive.path().join(&cluster).join(shard.to_string())).unwrap();
     let refused = done(service.restore(Restore { cluster: Some(cluster), ..to(None, "copy") })).await;
-    assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("nothing of")), "{refused:?}");
+    assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("no data for")), "{refused:?}");
     service.shutdown().await.unwrap();
 }
 
@@ -617,7 +617,10 @@ async fn a_folder_that_is_not_mounted_is_not_created() {
     let archive = place.path().join("archive");
     let service = filled(archived_in(folder.path(), &archive)).await;
     let failed = done(service.create_backup()).await;
-    assert!(matches!(&failed, Err(Error::BackupFailed { why }) if why.contains("there is no folder")), "{failed:?}");
+    assert!(
+        matches!(&failed, Err(Error::BackupFailed { why }) if why.contains("does not exist: mount or create it")),
+        "{failed:?}"
+    );
     assert!(!archive.exists());
     std::fs::create_dir(&archive).unwrap();
     done(service.create_backup()).await.unwrap();
@@ -719,7 +722,7 @@ async fn older_data_do_not_continue_an_archive() {
     }
     service.backups().archive_due_logs(true).await;
     let failures = service.parts.backups.archiving().unwrap().failures.lock().clone();
-    assert!(failures["log"].contains("replaced by older ones"), "{failures:?}");
+    assert!(failures["log"].contains("replaced by an older copy"), "{failures:?}");
     let objects = || files(archive.path()).into_iter().collect::<BTreeSet<_>>();
     let before = objects();
     service.backups().clean_archive(own_time()).await.unwrap_err();

@@ -353,16 +353,16 @@ async fn a_forged_snapshot_changes_nothing() {
         changed.insert(at, blocks[at].clone());
         changed
     };
-    check("no contents", &without(0), "what it holds").await;
-    check("unknown contents", &with(0, 1, b"\"universe\"".to_vec()), "what it holds").await;
-    check("no collection", &without(1), "a shard where none can be").await;
+    check("no contents", &without(0), "does not declare its content type").await;
+    check("unknown contents", &with(0, 1, b"\"universe\"".to_vec()), "does not support its content type").await;
+    check("no collection", &without(1), "a shard is in an unexpected position").await;
     check("two collections", &twice(1), "shards are missing").await;
-    check("no shard", &without(2), "points of no shard").await;
-    check("a shard twice", &twice(2), "a shard where none can be").await;
+    check("no shard", &without(2), "points outside any shard").await;
+    check("a shard twice", &twice(2), "a shard is in an unexpected position").await;
     check("points missing", &without(3), "points are missing").await;
     check("the second shard missing", &[&blocks[..4], &blocks[6..]].concat(), "shards are missing").await;
     check("points twice", &twice(5), "points are missing").await;
-    check("points of the other shard", &with(3, 2, blocks[5].1.clone()), "of another shard").await;
+    check("points of the other shard", &with(3, 2, blocks[5].1.clone()), "belongs to another shard").await;
     check(
         "a delete",
         &with(3, 2, quiver_shard::encode_command(&PointOp::Delete { select: by_ids(&[1]) })),
@@ -376,13 +376,17 @@ async fn a_forged_snapshot_changes_nothing() {
     let edits: [(&str, Edit<'_>, &str); 12] = [
         ("no shards", &|it| it["config"]["shard_number"] = json!(0), "out of range"),
         ("many shards", &|it| it["config"]["shard_number"] = json!(4_000_000_000_u32), "out of range"),
-        ("shards unlike their number", &|it| it["config"]["shard_number"] = json!(3), "not all there"),
+        (
+            "shards unlike their number",
+            &|it| it["config"]["shard_number"] = json!(3),
+            "collection's shards are missing",
+        ),
         ("ranges out of order", &|it| it["shards"][0]["range"] = json!(1), "not in order"),
         ("too few ranges", &|it| it["shards"][0]["range_count"] = json!(3), "not in order"),
         (
             "a range count of 0",
             &|it| it["shards"] = json!([{"key": null, "range": 0, "range_count": 0}]),
-            "not all there",
+            "collection's shards are missing",
         ),
         ("keys of none", &|it| it["shards"][0]["key"] = json!({"Number": 1}), "not in order"),
         ("no dimension", &|it| it["config"]["vectors"]["by_name"][""]["dim"] = json!(0), "out of range"),

@@ -29,7 +29,9 @@ impl PointDb {
         if !folder.join(DAMAGED_FILE).exists() {
             return Ok(());
         }
-        tracing::info!("copying all points, as some tables are damaged: what was deleted takes room until then");
+        tracing::info!(
+            "copying all points, as some tables are damaged: deleted data takes up disk space until this is done"
+        );
         let unfinished = folder.join(UNFINISHED_FOLDER);
         remove(&unfinished).map_err(failed)?;
         let copied = copy(folder, &unfinished, settings).and_then(|()| {

@@ -151,7 +151,7 @@ impl Header {
                 take(
                     line,
                     Err(format!(
-                        "a quote opens here and takes in all lines up to {last}; a quote within a cell must be doubled"
+                        "a quote opens here and spans all lines up to {last}; a quote within a cell must be doubled"
                     )),
                 )
             } else if line <= self.line || cells == self.cells {

@@ -46,7 +46,7 @@ pub(super) fn read_values(input: &Input, text: &str, first: u64, sink: Sink) -> 
         let line = first - 1 + lines.at(offset);
         input.reached(offset, text.len());
         let mut values = Deserializer::from_str(rest).into_iter();
-        match values.next().ok_or_else(|| Stop::file("it ends within its array"))? {
+        match values.next().ok_or_else(|| Stop::file("it ends in the middle of its array"))? {
             Ok(value) => sink(Place::Line(line), row(value, &rest[..values.byte_offset()], &mut rows))?,
             Err(error) => {
                 sink(Place::Line(line + error.line() as u64 - 1), no_json(&error))?;

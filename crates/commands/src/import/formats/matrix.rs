@@ -55,7 +55,9 @@ fn dataset(path: &Path, named: Option<&str>) -> Result<String, Stop> {
         (Some(name), _) => Ok(name.to_owned()),
         (None, [only]) => Ok(only.clone()),
         _ if found.iter().any(|name| name == "train") => Ok("train".to_owned()),
-        _ => Err(Stop::File(format!("the matrices at its top are [{}]; name one by `--dataset`", found.join(", ")))),
+        _ => {
+            Err(Stop::File(format!("its top-level matrices are [{}]; specify one with `--dataset`", found.join(", "))))
+        }
     }
 }
 

@@ -91,7 +91,7 @@ fn guarded<T>(read: impl FnOnce() -> T) -> Result<T, String> {
     IS_GUARDED.set(was_guarded);
     outcome.map_err(|panic| {
         let message = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-        format!("it is damaged, or uses what cannot be read: {:.200}", message.unwrap_or("no details"))
+        format!("it is damaged, or uses unsupported features: {:.200}", message.unwrap_or("no details"))
     })
 }
 

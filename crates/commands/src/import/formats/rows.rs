@@ -46,7 +46,8 @@ impl<'a> Rows<'a> {
         }
         if !texts.is_empty() {
             self.input.note(
-                "it has no column named text, so all columns with words are joined; `--text` chooses some".to_owned(),
+                "it has no column named text, so all columns with words are joined; use `--text` to select columns"
+                    .to_owned(),
             );
             let mut text = texts.join("\n\n");
             if remove_base64(&mut text) {
@@ -59,7 +60,7 @@ impl<'a> Rows<'a> {
 }
 
 pub(super) const ERROR_RESPONSE: &str =
-    "it looks like the error response of a failed download; if it is not, name its text by `--text`";
+    "it looks like the error response of a failed download; if it is not, specify its text column with `--text`";
 
 /// Such a response must not replace the points of the file that it has overwritten.
 pub(super) fn is_error_response<'a>(keys: impl Iterator<Item = &'a String>) -> bool {

@@ -31,7 +31,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     let bytes = input.bytes()?;
     let mut rest = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).trim_ascii_start();
     if !rest.starts_with(b"{\\rtf") {
-        return Err(Stop::file("it is not in Rich Text Format; `--format` tells what it is"));
+        return Err(Stop::file("it is not in Rich Text Format; specify its format with `--format`"));
     }
     if bytes.windows(8).any(|word| word == b" SYMBOL ") {
         input.note("characters that are inserted as symbol fields are left out".to_owned());

@@ -82,7 +82,7 @@ pub enum GpuUnavailable {
         found: String,
     },
     /// There are only devices that were not asked for: integrated ones, or drivers that compute on the processor.
-    #[error("{name} is no card of its own, and such devices are not allowed")]
+    #[error("{name} is not a discrete GPU, and such devices are not allowed")]
     NotAllowed {
         /// The best device.
         name: String,
@@ -121,7 +121,7 @@ pub enum GpuError {
     #[error("the device is out of memory")]
     OutOfMemory,
     /// The vectors do not fit [`GpuSettings::memory_max`] beside what is in use.
-    #[error("the budget of GPU memory is used up")]
+    #[error("the GPU memory budget is exhausted")]
     OverBudget,
     /// The work is not one for this GPU: its kind, its size, or vectors that are not in GPU memory yet.
     #[error("{0}")]

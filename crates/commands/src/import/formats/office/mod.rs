@@ -140,7 +140,7 @@ impl<'a> Office<'a> {
     fn main_part(&mut self) -> Result<String, Stop> {
         let main = self.archive.relations("")?.into_iter().find(|relation| relation.kind == "officeDocument");
         main.map(|relation| relation.path)
-            .ok_or_else(|| Stop::file("it is a ZIP archive, but no Microsoft Office file"))
+            .ok_or_else(|| Stop::file("it is a ZIP archive, but not a Microsoft Office file"))
     }
 
     /// Returns the paths of the slides or sheets, which the main part lists in elements of this name.

@@ -20,7 +20,7 @@ use glyphs::Interpreter;
 use lines::Line;
 use paragraphs::Paragraph;
 
-const DAMAGED: &str = "it is no PDF, or a damaged one";
+const DAMAGED: &str = "it is not a PDF, or it is damaged";
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     let bytes = input.bytes()?;
