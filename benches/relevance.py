@@ -3,7 +3,7 @@
 
     python3 benches/relevance.py --server "$(scripts/build)" --judged FOLDER
 
-The folder has documents.jsonl (id, title, text), queries.jsonl (id, text) and qrels.txt: docs/measurements.md, "Relevance".
+The folder has documents.jsonl (id, title, text), queries.jsonl (id, text) and qrels.txt: see docs/eval.md.
 """
 
 import argparse

@@ -34,7 +34,7 @@ async function randomVectors(name: string, using: string, limit: number, signal:
 
 /**
  * Vectors that lie among the stored ones, and are none of them: each is a random point, moved as far as another one is from its
- * tenth neighbour. Stored vectors would flatter the graph, which links them to their neighbours: docs/measurements.md#console.
+ * tenth neighbour. Stored vectors would flatter the graph, which links them to their neighbours: docs/internals/console.md.
  */
 async function madeUpQuestions(name: string, using: string, signal: AbortSignal): Promise<number[][]> {
   const points = await randomVectors(name, using, QUESTIONS, signal);
