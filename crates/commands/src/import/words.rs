@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 use super::sample::Languages;
 use crate::language::{self, ENGLISH};
 
-/// The tokens of a usual passage, without stopwords. BM25's own 256 finds less: docs/measurements.md, "Relevance".
+/// The tokens of a usual passage, without stopwords. BM25's own 256 finds less: docs/eval.md, "Relevance of the default settings".
 pub(super) const PASSAGE_TOKENS: usize = 100;
 /// The limit on characters that gives such passages.
 const PASSAGE_CHARS: usize = 1000;

@@ -13,7 +13,7 @@ use crate::inference::{Pending, collection_options, model_of, wrong_input};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
 
-/// What a hybrid search takes of each vector, unless more hits are wanted; and how it fuses them. docs/measurements.md, "Relevance",
+/// What a hybrid search takes of each vector, unless more hits are wanted; and how it fuses them. docs/eval.md, "Relevance of the default settings",
 /// has the choices.
 const CANDIDATES_MIN: usize = 50;
 pub(super) const FUSION: Fusion = Fusion::Rrf { k: 10, weights: None };
