@@ -338,7 +338,7 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
 
 /// `is_coded`: there are codes, which `inline_storage` would keep in the graph.
 fn warn_about_hnsw(warn: &mut impl FnMut(bool, &str, &str), hnsw: HnswConfigDiff, is_coded: bool, of: &str) {
-    let inserted = "graphs are always built by inserting vectors one at a time";
+    let inserted = "graphs are always built by inserting one vector after the other";
     warn(hnsw.indexing_algorithm.is_some(), &format!("hnsw_config.indexing_algorithm{of}"), inserted);
     let effort = format!("apart from setting the default of ef_construct, hnsw_config.indexing_effort{of}");
     warn(hnsw.indexing_effort.is_some(), &effort, inserted);
