@@ -34,6 +34,10 @@ pub(crate) enum Command {
     Cluster(admin::Flags),
     /// Create, list, verify and restore backups
     Backup(admin::BackupFlags),
+    /// Offload idle shards to the archive, wake them, and check their images
+    Cold(admin::ColdFlags),
+    /// Create a collection that starts with the points and indexes of another one, without copying them
+    Fork(admin::ForkFlags),
     /// Benchmark any server that speaks the Qdrant protocol
     Bench(Box<bench::Flags>),
     /// Print a shell completion script

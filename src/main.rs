@@ -30,6 +30,8 @@ fn main() {
         Command::Eval(flags) => end(eval::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Cluster(flags) => end(admin::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Backup(flags) => end(admin::run_backup(&flags, &mut io::stdout()), CommandFailure::exit_code),
+        Command::Cold(flags) => end(admin::run_cold(&flags, &mut io::stdout()), CommandFailure::exit_code),
+        Command::Fork(flags) => end(admin::run_fork(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Bench(flags) => end(bench::run(&flags, &mut io::stdout()), bench::Failure::exit_code),
         Command::Completions { shell } => end(completions(shell), |_| 1),
         Command::Man { folder } => end(manual(&folder), |_| 1),

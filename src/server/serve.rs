@@ -124,7 +124,9 @@ async fn serve(
         let storage = &extensions.storage;
         let index_bytes =
             storage.auto_index_mb.map_or(settings.node.block_cache_bytes as u64, |mib| u64::from(mib) << 20);
-        let options = StartOptions { cluster, pod, collection_defaults: storage.collection_defaults() };
+        let (collection_defaults, offload_after) =
+            (storage.collection_defaults(), Duration::from_secs(storage.offload_after_s));
+        let options = StartOptions { cluster, pod, collection_defaults, offload_after };
         let service = Service::start(settings, options).await?;
         service.allow_automatic_indexes(index_bytes, storage.auto_index_min_points);
         Ok::<_, Failure>(service)

@@ -51,11 +51,14 @@ impl Admin {
     ) -> Result<(), Error> {
         let begin = async {
             let _call = self.engine.control.gate.enter()?;
-            let source = self.engine.collection_now(&from.collection).await?;
+            let source = self.awake(&from.collection, None).await?;
             let changes_count = config.shard_number != source.config.shard_number;
-            if changes_count
-                && source.shard_keys.len() * config.shard_number as usize > SHARDS_PER_COLLECTION_MAX as usize
-            {
+            let count = if changes_count {
+                source.shard_keys.len() * config.shard_number as usize
+            } else {
+                source.shards.len()
+            };
+            if count > SHARDS_PER_COLLECTION_MAX as usize {
                 let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one collection");
                 return Err(Error::Unimplemented { what });
             }

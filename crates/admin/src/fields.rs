@@ -103,7 +103,8 @@ impl Admin {
     ) -> Result<(), Error> {
         let report = self.collection_report(&route.collection.name).await?;
         let is_empty = report.fields.get(path).is_some_and(|index| index.point_count == 0);
-        if report.point_count == 0 || !is_empty {
+        // Cold shards build the index only when they wake.
+        if report.point_count == 0 || !is_empty || route.cold.is_some() {
             return Ok(());
         }
         let some = route.local().next().map(|running| running.shard().field_names()).transpose()?.unwrap_or_default();

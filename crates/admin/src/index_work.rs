@@ -6,7 +6,7 @@ use std::time::Duration;
 use quiver_cluster::MetaCommand;
 use quiver_control::RunningShard;
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::{Error, WriteAck, WriteOptions, WriteStatus, with_deadline};
+use quiver_engine::{Error, Reach, WriteAck, WriteOptions, WriteStatus, with_deadline};
 
 use crate::Admin;
 
@@ -44,7 +44,7 @@ impl Admin {
     ) -> Result<Option<(CollectionRoute, u64)>, Error> {
         let changed = with_deadline(options.deadline, "changing indexes or vectors", async {
             // Waits, too, while the shards cannot follow an earlier change.
-            let route = self.engine.route(collection).await?;
+            let route = self.engine.route_to(collection, Reach::Active).await?;
             let (index, _) = self.engine.control.change_meta(&command(&route)?).await?;
             self.engine.control.reconcile_all_nodes().await?;
             Ok((route, index))

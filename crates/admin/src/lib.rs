@@ -3,12 +3,13 @@
 //! Reading order:
 //!
 //! - the schema: `collections`, `index_work`, `fields`, `vector_names`, `shard_keys`, `expiry`;
-//! - moving data: `copies`, `replicate_points`, `resharding`, `nodes`;
+//! - moving data: `copies`, `replicate_points`, `resharding`, `cold`, `nodes`;
 //! - reports: `reports`, `memory`, `recall`, `telemetry`.
 //!
 //! A change is proposed to the `meta` group, and the control plane carries it out. Collections are looked up through the engine,
 //! which checks the rights of the caller.
 
+mod cold;
 mod collections;
 mod copies;
 pub mod expiry;

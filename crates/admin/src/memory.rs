@@ -9,7 +9,7 @@ use quiver_core::index::{IndexMemory, Stop, Usage};
 use quiver_core::memory;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::ANY_REPLICA;
-use quiver_engine::{Error, ReadOptions, with_deadline};
+use quiver_engine::{Error, Reach, ReadOptions, with_deadline};
 use quiver_model::{Path, VectorName};
 use quiver_shard::{ReadError, Shard, ShardMemory};
 use quiver_storage::DbMemory;
@@ -49,7 +49,8 @@ impl Admin {
     /// The collection's use of memory.
     pub async fn memory_usage(&self, name: &str, deadline: Option<Instant>) -> Result<MemoryUsage, Error> {
         let _call = self.engine.control.gate.enter()?;
-        let route = with_deadline(deadline, "waiting for the collection", self.engine.route(name)).await?;
+        let route =
+            with_deadline(deadline, "waiting for the collection", self.engine.route_to(name, Reach::Active)).await?;
         let options = ReadOptions { deadline, ..ANY_REPLICA };
         let of_shards = match self.engine.read_all_shards(&route, MemoryPartsRead, options).await {
             // Nodes of an earlier version do not know this read.

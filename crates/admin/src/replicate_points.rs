@@ -16,7 +16,7 @@ use quiver_control::Overload;
 use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::plan_write;
-use quiver_engine::{Error, WriteOptions, with_deadline};
+use quiver_engine::{Error, Reach, WriteOptions, with_deadline};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
 use quiver_model::write::UpsertMode;
@@ -57,7 +57,9 @@ impl Admin {
     ) -> Result<(), Error> {
         let created_index = with_deadline(deadline, "replicating points", async {
             let known = self.engine.collection_now(collection).await?;
-            let missing = [&copy.from, &copy.to].into_iter().find(|key| !known.shard_keys.contains_key(key));
+            let state = self.engine.control.meta.state();
+            let known = state.collection(&known.name).unwrap_or(&known);
+            let missing = [&copy.from, &copy.to].into_iter().find(|key| !state.has_shard_key(known, key));
             missing.map_or(Ok(known.created_index), |key| Err(Error::ShardKeyNotFound { key: key.clone() }))
         })
         .await?;
@@ -120,10 +122,10 @@ impl Admin {
             with_payload: PayloadSelector::All,
             with_vectors: VectorSelector::All,
         };
-        let from = ShardKeySelector::Keys(vec![copy.from.clone()]);
+        let from = Some(ShardKeySelector::Keys(vec![copy.from.clone()]));
         let (checked, source, request) = (&checked, &from, &request);
-        let page = self.engine.read(name, LINEARIZABLE, |route| async move {
-            let route = checked(route)?.read_by(Some(source))?;
+        let page = self.engine.read_part(name, Reach::of_read(source), LINEARIZABLE, |route| async move {
+            let route = checked(route)?.read_by(source.as_ref())?;
             let route = self.engine.barrier(route, LINEARIZABLE).await?;
             self.engine.gather_one(&route, Scroll::new(request.clone()), LINEARIZABLE).await
         });
@@ -131,9 +133,9 @@ impl Admin {
         let count = page.points.len() as u64;
         let points = page.points.into_iter().map(whole).collect();
         let insert = PointOp::Upsert { points, mode: UpsertMode::InsertOnly, update_filter: None };
-        let to = ShardKeySelector::Keys(vec![copy.to.clone()]);
-        for (route, plan) in plan_write(checked(self.engine.route(name).await?)?.written_by(Some(&to))?, insert, None)?
-        {
+        let to = Some(ShardKeySelector::Keys(vec![copy.to.clone()]));
+        let targets = checked(self.engine.route_to(name, Reach::of_read(&to)).await?)?.written_by(to.as_ref())?;
+        for (route, plan) in plan_write(targets, insert, None)? {
             self.engine.apply(name, &route, &plan, WriteOptions { wait: true, deadline: None }).await?;
         }
         Ok((count, page.next_offset))

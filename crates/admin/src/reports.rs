@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quiver_cluster::Collection;
-use quiver_control::{ReadKind, unquantized_reason};
+use quiver_cluster::{ColdTotals, Collection};
+use quiver_control::{ReadKind, ShardRoute, field_checksum, unquantized_reason};
 use quiver_core::index::{Stop, UNCODED_DIM_MAX};
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::{ANY_REPLICA, LINEARIZABLE};
-use quiver_engine::{Error, ReadOptions};
+use quiver_engine::{Error, Reach, ReadOptions};
 use quiver_model::collection::{Datatype, HnswConfigDiff, ShardKey, WalConfigDiff, defaults};
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
-use quiver_model::{CollectionConfig, Path};
+use quiver_model::{CollectionConfig, Path, ShardId};
 use quiver_shard::{ReadError, Shard, ShardStatus, ShardSummary};
 use serde::{Deserialize, Serialize};
 
@@ -120,17 +120,18 @@ impl Admin {
     /// The collection's configuration and statistics.
     pub async fn collection_report(&self, name: &str) -> Result<CollectionReport, Error> {
         if let Some((collection, figures)) = self.closed_figures(name) {
-            return Ok(report(&collection, figures, None));
+            return Ok(report(&collection, Some(figures), None, None));
         }
         let soon = ReadOptions { deadline: Some(Instant::now() + EARLIER_WRITES_WAIT_MAX), ..LINEARIZABLE };
-        let counted = self.engine.read(name, LINEARIZABLE, |route| async move {
+        let counted = self.engine.read_part(name, Reach::Active, LINEARIZABLE, |route| async move {
             let route = self.engine.barrier(route.clone(), soon).await.unwrap_or(route);
             let figures = self.engine.read_all_shards(&route, StatsRead, ANY_REPLICA).await?;
             let expiry = self.expiry_counts(&route).await?;
             let copy = self.copy_report(&route).await;
-            Ok((route.collection, figures, expiry, copy))
+            let figures = route.shards.iter().map(ShardRoute::id).zip(figures).collect();
+            Ok((route.collection, Some(figures), route.cold, expiry, copy))
         });
-        let (collection, figures, expiry, copy) = match counted.await {
+        let (collection, figures, cold, expiry, copy) = match counted.await {
             Ok(counted) => counted,
             // An overload says nothing about the shards.
             Err(error @ (Error::CollectionNotFound { .. } | Error::Overloaded(_))) => return Err(error),
@@ -138,10 +139,10 @@ impl Admin {
                 // Nor does a shutdown.
                 self.engine.control.gate.check()?;
                 // A collection whose shard failed is reported, not hidden. One that is unknown here may be known to others.
-                (self.engine.collection(name).map_err(|_| error)?, Vec::new(), None, None)
+                (self.engine.collection(name).map_err(|_| error)?, None, None, None, None)
             }
         };
-        let mut report = report(&collection, figures, expiry);
+        let mut report = report(&collection, figures, cold.as_deref(), expiry);
         // For clients that know no `copy`.
         let told = |copy: &CopyReport| {
             format!("being copied to `{}`: {} of {} points", copy.to, copy.point_count, report.point_count)
@@ -152,20 +153,28 @@ impl Admin {
 
     /// The statistics of a collection whose shards are closed: so whoever looks at all collections opens none. `None`: it is open, or
     /// has to be opened to count the points of this caller.
-    fn closed_figures(&self, name: &str) -> Option<(Arc<Collection>, Vec<ShardStats>)> {
-        let collection = self.engine.collection(name).ok()?;
-        if self.engine.tenant(&self.engine.control.meta.state(), name).ok()?.is_some() {
+    fn closed_figures(&self, name: &str) -> Option<(Arc<Collection>, StatsByShard)> {
+        let (collection, state) = (self.engine.collection(name).ok()?, self.engine.control.meta.state());
+        if self.engine.tenant(&state, name).ok()?.is_some() || state.cold_parts(&collection).is_some() {
             return None;
         }
         let closed = collection.shards.iter().map(|shard| self.engine.control.shards.closed.get(*shard));
         let stats = |summary: Arc<ShardSummary>| ShardStats { status: summary.status, fields: summary.fields.clone() };
         let figures: Option<Vec<ShardStats>> = closed.map(|summary| summary.map(stats)).collect();
-        figures.filter(|figures| !figures.is_empty()).map(|figures| (collection, figures))
+        let figures = collection.shards.iter().copied().zip(figures.filter(|figures| !figures.is_empty())?).collect();
+        Some((collection, figures))
     }
 }
 
-/// `figures`: of the collection's shards; empty if one of them failed.
-fn report(collection: &Collection, figures: Vec<ShardStats>, expiry: Option<ExpiryCounts>) -> CollectionReport {
+/// `figures` are those of the active shards, or `None` if one of them failed.
+fn report(
+    collection: &Collection,
+    figures: Option<StatsByShard>,
+    cold: Option<&ColdTotals>,
+    expiry: Option<ExpiryCounts>,
+) -> CollectionReport {
+    // With custom sharding there may be none yet.
+    let (is_whole, figures) = (figures.is_some() || collection.shards.is_empty(), figures.unwrap_or_default());
     let mut report = CollectionReport {
         name: collection.name.clone(),
         status: CollectionStatus::Red,
@@ -173,7 +182,7 @@ fn report(collection: &Collection, figures: Vec<ShardStats>, expiry: Option<Expi
         expired_count: expiry.map(|counts| counts.expired).or(collection.config.expiry.as_ref().map(|_| 0)),
         indexed_vector_count: 0,
         tail_vector_count: 0,
-        shard_count: collection.shards.len(),
+        shard_count: cold.map_or(collection.shards.len(), |cold| figures.len() + cold.shards as usize),
         shards: Vec::with_capacity(figures.len()),
         fields: fields(&collection.config, &figures),
         copy: None,
@@ -181,16 +190,16 @@ fn report(collection: &Collection, figures: Vec<ShardStats>, expiry: Option<Expi
         warnings: warnings(&collection.config),
         config: collection.config.clone(),
     };
-    // With custom sharding there may be none yet.
-    let is_whole = figures.len() == collection.shards.len();
-    for (shard, figures) in collection.shards.iter().zip(figures) {
+    let keyed = collection.shard_keys.iter().flat_map(|(key, shards)| shards.iter().map(move |shard| (shard, key)));
+    let keys: BTreeMap<&ShardId, &ShardKey> = keyed.collect();
+    for (shard, figures) in &figures {
         let status = figures.status;
         report.point_count += status.point_count;
         report.indexed_vector_count += status.indexed_vector_count;
         report.tail_vector_count += status.tail_vector_count;
         report.shards.push(ShardReport {
             id: collection.shard_number(*shard),
-            key: collection.place(*shard).and_then(|place| place.key),
+            key: keys.get(shard).copied().cloned(),
             point_count: status.point_count,
             applied_index: status.applied_index,
             indexed_vector_count: status.indexed_vector_count,
@@ -198,6 +207,14 @@ fn report(collection: &Collection, figures: Vec<ShardStats>, expiry: Option<Expi
         });
     }
     report.point_count = expiry.map_or(report.point_count, |counts| counts.live);
+    if let Some(ColdTotals { counts, .. }) = cold {
+        report.point_count += counts.points;
+        report.indexed_vector_count += counts.indexed_vectors;
+        for (path, field) in &mut report.fields {
+            let checksum = field_checksum(path, &field.schema.kind);
+            field.point_count += counts.fields.iter().find(|(of, _)| *of == checksum).map_or(0, |(_, count)| *count);
+        }
+    }
     if is_whole {
         report.status = indexing_status(&collection.config, report.tail_vector_count);
     }
@@ -205,17 +222,19 @@ fn report(collection: &Collection, figures: Vec<ShardStats>, expiry: Option<Expi
 }
 
 /// The configured field indexes, with the number of points in them.
-fn fields(config: &CollectionConfig, shards: &[ShardStats]) -> BTreeMap<Path, FieldReport> {
+fn fields(config: &CollectionConfig, shards: &[(ShardId, ShardStats)]) -> BTreeMap<Path, FieldReport> {
     let report = |schema: &FieldIndexSchema| FieldReport { schema: schema.clone(), point_count: 0 };
     let mut reports: BTreeMap<Path, FieldReport> =
         config.field_indexes.iter().map(|(path, schema)| (path.clone(), report(schema))).collect();
-    for (path, kind, point_count) in shards.iter().flat_map(|figures| &figures.fields) {
+    for (path, kind, point_count) in shards.iter().flat_map(|(_, figures)| &figures.fields) {
         if let Some(report) = reports.get_mut(path).filter(|report| report.schema.kind == *kind) {
             report.point_count += point_count;
         }
     }
     reports
 }
+
+type StatsByShard = Vec<(ShardId, ShardStats)>;
 
 /// Statistics of a shard.
 #[derive(Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
-use quiver_cluster::{Collection, MetaCommand, ReshardingCommand};
-use quiver_control as control;
+use quiver_cluster::{COLD_DATA_FORMAT, Collection, MetaCommand, ReshardingCommand};
+use quiver_control::{self as control, ACTIVE_SHARDS_MAX};
 use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
 use quiver_model::ShardId;
 use quiver_model::collection::ShardKey;
@@ -58,6 +58,7 @@ impl Admin {
             if key.is_some() != is_custom {
                 return Err(Error::ReshardingKey { is_custom });
             }
+            let known = self.awake(collection, key.as_ref()).await?;
             let shards = match &key {
                 None => known.shards.len(),
                 Some(key) => known.shard_keys.get(key).ok_or(Error::ShardKeyNotFound { key: key.clone() })?.len(),
@@ -73,9 +74,13 @@ impl Admin {
                 return Err(Error::NoShardsLeft);
             }
             let others = known.shards.len().saturating_sub(shards);
-            if others.saturating_add(shard_count as usize) > SHARDS_PER_COLLECTION_MAX as usize {
-                let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one collection");
-                return Err(Error::Unimplemented { what });
+            let has_cold_format = self.engine.control.meta.state().data_format() >= COLD_DATA_FORMAT;
+            let limit = match has_cold_format && shard_count <= SHARDS_PER_COLLECTION_MAX {
+                true => ACTIVE_SHARDS_MAX,
+                false => SHARDS_PER_COLLECTION_MAX as usize,
+            };
+            if others.saturating_add(shard_count as usize) > limit {
+                return Err(Error::Unimplemented { what: format!("more than {limit} shards in one collection") });
             }
             let start = ReshardingCommand::Start { collection: known.name.clone(), key, shard_count };
             self.engine.control.change_meta(&MetaCommand::Reshard(start)).await?;

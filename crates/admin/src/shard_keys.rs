@@ -3,11 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use quiver_cluster::MetaCommand;
+use quiver_cluster::{ColdCommand, MetaCommand};
 use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
 use quiver_model::collection::ShardKey;
 
 use crate::Admin;
+
+/// The number of shard keys that a collection may have. Every node keeps a record of each one in memory.
+const SHARD_KEYS_MAX: usize = 100_000;
 
 /// A shard key to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,9 +47,31 @@ impl Admin {
             return Err(Error::UnknownNodes { key, nodes });
         }
         let wanted = shard_count.unwrap_or(current.config.shard_number) as usize;
-        if current.shards.len().saturating_add(wanted) > SHARDS_PER_COLLECTION_MAX as usize {
-            let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one collection");
+        if wanted > SHARDS_PER_COLLECTION_MAX as usize {
+            let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one shard key");
             return Err(Error::Unimplemented { what });
+        }
+        let cold = state.cold_parts(&current);
+        if current.shard_keys.len() + cold.map_or(0, |cold| cold.iter().len()) >= SHARD_KEYS_MAX {
+            return Err(Error::Unimplemented {
+                what: format!("more than {SHARD_KEYS_MAX} shard keys in one collection"),
+            });
+        }
+        // The keys of a large collection cost nothing until they are used.
+        let count = current.shards.len() + cold.map_or(0, |cold| cold.totals().shards as usize);
+        if count + wanted > SHARDS_PER_COLLECTION_MAX as usize {
+            if !placement.is_empty() {
+                let what = format!("`placement` in a collection with more than {SHARDS_PER_COLLECTION_MAX} shards");
+                return Err(Error::Unimplemented { what });
+            }
+            let create =
+                ColdCommand::CreateKey { collection: current.name.clone(), key, shard_count, replication_factor };
+            let created = async {
+                self.engine.control.change_cold(&create).await?;
+                self.engine.control.wait_for_other_nodes().await;
+                Ok(())
+            };
+            return with_deadline(deadline, what, created).await;
         }
         let command = MetaCommand::CreateShardKey {
             collection: collection.to_owned(),
@@ -74,7 +99,12 @@ impl Admin {
 
     /// Sorted; empty without custom sharding.
     pub async fn shard_keys(&self, collection: &str) -> Result<Vec<ShardKey>, Error> {
-        Ok(self.engine.collection_now(collection).await?.shard_keys.keys().cloned().collect())
+        let (state, collection) = self.latest(collection).await?;
+        let cold =
+            state.cold_parts(&collection).into_iter().flat_map(|cold| cold.iter().filter_map(|(key, _)| key.as_ref()));
+        let mut keys: Vec<ShardKey> = collection.shard_keys.keys().chain(cold).cloned().collect();
+        keys.sort();
+        Ok(keys)
     }
 
     async fn change_shard_keys(

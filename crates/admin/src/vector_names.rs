@@ -10,7 +10,7 @@ use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::ANY_REPLICA;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::TIMED_OUT;
-use quiver_engine::{Error, WriteAck, WriteOptions, WriteStatus};
+use quiver_engine::{Error, Reach, WriteAck, WriteOptions, WriteStatus};
 use quiver_model::VectorName;
 use quiver_model::collection::NewVector;
 use quiver_model::vector::Incarnation;
@@ -60,7 +60,7 @@ impl Admin {
         });
         let Some((before, operation_id)) = changed.await? else { return Ok(TIMED_OUT) };
         let removing = async {
-            let route = self.engine.route(&before.collection.name).await?;
+            let route = self.engine.route_to(&before.collection.name, Reach::Active).await?;
             for shard in route.local() {
                 self.wait_for_removal(&route, shard).await?;
             }

@@ -3,8 +3,9 @@
 
 use axum::http::HeaderMap;
 use quiver_model::collection::AliasAction;
-use quiver_service::InitFrom;
+use quiver_service::{Error, InitFrom, OFFLOAD_AFTER_SETTING, Service};
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use crate::status::ApiError;
 
@@ -22,6 +23,12 @@ pub(crate) const IF_EXISTS: &str = "quiver-if-exists";
 pub(crate) const EXPIRY_CONFIG: &str = "quiver-expiry-config";
 /// `init_from.collection` of a new collection.
 pub(crate) const INIT_FROM: &str = "quiver-init-from";
+/// `init_from.fork` of a new collection.
+pub(crate) const FORK: &str = "quiver-fork";
+
+/// `offload_after_s` of a collection.
+const OFFLOAD_AFTER: &str = "quiver-offload-after-s";
+
 /// With `true`, each `rename_alias` stands for a `rename_collection`.
 pub(crate) const RENAME_COLLECTION: &str = "quiver-rename-collection";
 
@@ -50,6 +57,26 @@ pub(crate) fn is_on(member: Option<bool>, headers: &HeaderMap, name: &str) -> Re
 /// The collection to copy, if the headers name one.
 pub(crate) fn init_from(headers: &HeaderMap) -> Option<InitFrom> {
     text(headers, INIT_FROM).map(|collection| InitFrom { collection, wait: true })
+}
+
+/// Returns whether a new collection is a fork, by its member or else by its header. That needs a source.
+pub(crate) fn is_fork(member: Option<bool>, headers: &HeaderMap, from: Option<&InitFrom>) -> Result<bool, ApiError> {
+    match is_on(member, headers, FORK)? {
+        true if from.is_none() => Err(ApiError::wrong_input(format_args!("the header {FORK} needs `init_from`"))),
+        is_fork => Ok(is_fork),
+    }
+}
+
+/// Returns the idle time of a collection, by its member or else by its header, as an entry of the `other` settings.
+pub(crate) fn offload_after(
+    member: Option<u64>,
+    headers: &HeaderMap,
+    service: &Service,
+) -> Result<Option<(String, Value)>, ApiError> {
+    match member.or(json(headers, OFFLOAD_AFTER)?) {
+        Some(1..) if !service.has_archive() => Err(Error::NoArchive.into()),
+        seconds => Ok(seconds.map(|seconds| (OFFLOAD_AFTER_SETTING.to_owned(), seconds.into()))),
+    }
 }
 
 /// The actions on aliases, as the headers mean them.

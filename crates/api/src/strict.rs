@@ -1,6 +1,6 @@
 //! Error texts of strict mode and its rate limits (docs/protocol.md, "Strict mode").
 
-use quiver_service::{RateExceeded, RetryLater, Violation};
+use quiver_service::{RateExceeded, RetryLater, Violation, WOKEN_SHARDS};
 
 /// A megabyte in the texts is a mebibyte.
 const MEGABYTE: f32 = 1024.0 * 1024.0;
@@ -20,6 +20,10 @@ fn described(violation: Violation) -> (String, Option<String>) {
     let formula_help = "Create an index for this key or use a different formula expression.";
     let group_help = "Create an index supporting `match` for this key.";
     match violation {
+        V::Above { name: WOKEN_SHARDS, value, limit } => with_help(
+            format!("This request would wake {value} cold shards, and the limit is {limit}."),
+            "Name fewer shard keys in `shard_key`.",
+        ),
         V::Above { name, value, limit } => above(name, value, limit),
         V::Oversampling { value, limit } => above("oversampling", value, limit),
         V::Exact => with_help("Exact search disabled!".to_owned(), "Set exact=false."),

@@ -12,7 +12,7 @@ mod place;
 pub use backups::Backups;
 pub use backups::{
     ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings,
-    BackupTask, BegunTask, Existing, OwnArchive, Restore,
+    BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OwnArchive, Restore,
 };
 pub use scrub::ScrubSettings;
 pub use scrub::Scrubber;

@@ -23,7 +23,7 @@ const PART_GROWTH_BYTES: usize = 512 << 10;
 const PARTS_AT_ONCE_MAX: usize = 2;
 /// Size of the parts in which an object is fetched, and how many are at once; each is held in memory.
 pub(crate) const FETCHED_BYTES: u64 = 4 << 20;
-const FETCHED_AT_ONCE_MAX: usize = 4;
+const FETCHED_AT_ONCE_MAX: usize = 8;
 
 /// The sizes of the parts of an upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(crate) enum PartSize {
 }
 
 impl PartSize {
-    fn of_file(bytes: u64) -> PartSize {
+    pub(crate) fn of_file(bytes: u64) -> PartSize {
         PartSize::Equal(PART_BYTES.max(bytes.div_ceil(PARTS_MAX) as usize))
     }
 

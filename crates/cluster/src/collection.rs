@@ -96,8 +96,10 @@ impl Collection {
 
     /// How many replicas a shard should have.
     pub fn replication_factor(&self, shard: ShardId) -> usize {
-        let (owner, key) = (self.owner_of(shard), self.place(shard).and_then(|place| place.key));
-        let own = owner.key_factors.iter().find(|(of, _)| Some(*of) == key.as_ref());
+        let owner = self.owner_of(shard);
+        // Finding the place of a shard takes a look at all keys.
+        let key = owner.key_factors.first_key_value().and_then(|_| self.place(shard)?.key);
+        let own = key.and_then(|key| owner.key_factors.get_key_value(&key));
         own.map_or(owner.config.replication_factor, |(_, factor)| *factor) as usize
     }
 

@@ -199,6 +199,16 @@ impl Layout {
         founders
     }
 
+    /// Returns all nodes that found a shard's group. There are none once one of them has left it.
+    #[doc(hidden)]
+    pub fn all_founders(&self, shard: ShardId) -> Vec<NodeId> {
+        self.founders.get(&shard).into_iter().flatten().copied().collect()
+    }
+
+    pub(crate) fn end_founding(&mut self, shard: ShardId) {
+        self.founders.remove(&shard);
+    }
+
     /// The input for the planner.
     pub fn sites(&self) -> BTreeMap<NodeId, Site> {
         self.nodes.iter().map(|(id, node)| (*id, node.site.clone())).collect()

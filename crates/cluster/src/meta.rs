@@ -4,7 +4,7 @@
 //! their settings, and in format 2 from then on. So nodes of the first version can be beside newer ones, and an operator can
 //! go back to it, until a setting is used that it lacks.
 //!
-//! Formats 3 and 4 mark the [data formats](MetaState::data_format) 2 and 3. Earlier versions refuse them as too new, and so open
+//! Formats 3 to 5 mark the [data formats](MetaState::data_format) 2 to 4. Earlier versions refuse them as too new, and so open
 //! none of the data.
 //!
 //! The state is stored as a whole, which takes longer the more collections there are. So it is not stored with each change, but
@@ -20,6 +20,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 
+use crate::cold::ColdCommand;
 use crate::command::{MetaCommand, MetaOutcome};
 use crate::state::MetaState;
 
@@ -31,10 +32,14 @@ const FORMAT_2: u8 = 2;
 const FORMAT_3: u8 = 3;
 /// The same JSON, in which strict mode may have `require_tenant_filter`.
 const FORMAT_4: u8 = 4;
+/// The same JSON, of a state that has a [`COLD_ENTRY`]. A command in this format is a [`ColdCommand`].
+const FORMAT_5: u8 = 5;
 /// Shard-level entry that holds the collections and aliases.
 const STATE_ENTRY: &[u8] = b"meta_state";
 /// Shard-level entry that holds the nodes and the placement of replicas.
 const LAYOUT_ENTRY: &[u8] = b"meta_layout";
+/// The shard-level entry with the records of cold shards. It is `postcard`, because there may be very many.
+const COLD_ENTRY: &[u8] = b"meta_cold";
 
 /// This node's copy of the cluster's metadata.
 pub struct Meta {
@@ -69,6 +74,17 @@ impl Meta {
         self.state.load_full()
     }
 
+    /// Returns the state together with the index of the last log entry that it includes.
+    #[doc(hidden)]
+    pub fn state_with_index(&self) -> Result<(Arc<MetaState>, u64), StorageError> {
+        let unstored = self.unstored.lock();
+        let position = match &*unstored {
+            Some(position) => Some(position.clone()),
+            None => self.store.position()?.map(Position),
+        };
+        Ok((self.state(), position.and_then(|position| position.index()).unwrap_or(0)))
+    }
+
     fn save(&self) -> Result<(), StorageError> {
         let mut unstored = self.unstored.lock();
         let Some(position) = &*unstored else { return Ok(()) };
@@ -76,7 +92,11 @@ impl Meta {
         let encoded = match state.data_format() {
             1 => encode(&*state),
             2 => as_json(FORMAT_3, &*state),
-            _ => as_json(FORMAT_4, &*state),
+            3 => as_json(FORMAT_4, &*state),
+            _ => {
+                batch.put_entry(COLD_ENTRY, &encode(&state.cold)?);
+                as_json(FORMAT_5, &*state)
+            }
         };
         batch.put_entry(STATE_ENTRY, &encoded?);
         batch.put_entry(LAYOUT_ENTRY, &encode(&**state.layout())?);
@@ -94,6 +114,10 @@ fn stored_state(store: &ShardStore) -> Result<MetaState, StorageError> {
         match bytes.first() {
             Some(&FORMAT_3) => state.raise_data_format(2),
             Some(&FORMAT_4) => state.raise_data_format(3),
+            Some(&FORMAT_5) => {
+                state.raise_data_format(4);
+                state.cold = decode(&store.entry(COLD_ENTRY)?.unwrap_or_default(), "the list of cold shards")?;
+            }
             _ => {}
         }
     }
@@ -124,6 +148,18 @@ impl MetaCommand {
     }
 }
 
+impl ColdCommand {
+    /// Returns the bytes to propose.
+    pub fn encode(&self) -> Result<Vec<u8>, StorageError> {
+        as_json(FORMAT_5, self)
+    }
+
+    /// Returns whether a proposed command is one of these rather than a [`MetaCommand`].
+    pub fn is_in(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&FORMAT_5)
+    }
+}
+
 /// Decodes a reply of [`Meta`]; `None` if it is invalid.
 pub fn outcome_from_reply(reply: &[u8]) -> Option<MetaOutcome> {
     postcard::from_bytes(reply).ok()
@@ -135,9 +171,12 @@ impl StateMachine for Meta {
         let mut replies = Vec::with_capacity(entries.len());
         for entry in entries {
             if let Some(bytes) = entry.command {
-                let command = MetaCommand::decode(bytes)?;
+                let outcome = match ColdCommand::is_in(bytes) {
+                    true => state.apply_cold(entry.index, decode(bytes, "a change of cold shards")?),
+                    false => state.apply(entry.index, MetaCommand::decode(bytes)?),
+                };
                 // Cannot fail: a vector grows as needed, and every value of these types is serialisable.
-                replies.push(postcard::to_stdvec(&state.apply(entry.index, command)).unwrap_or_default());
+                replies.push(postcard::to_stdvec(&outcome).unwrap_or_default());
             }
         }
         let mut unstored = self.unstored.lock();
@@ -203,14 +242,14 @@ fn as_json(format: u8, value: &impl Serialize) -> Result<Vec<u8>, StorageError> 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, StorageError> {
     let decoded = match bytes.split_first() {
         Some((&FORMAT_1, rest)) => postcard::from_bytes(rest).map_err(|error| error.to_string()),
-        Some((&(FORMAT_2..=FORMAT_4), rest)) => {
+        Some((&(FORMAT_2..=FORMAT_5), rest)) => {
             let mut json = serde_json::Deserializer::from_slice(rest);
             // Metadata may nest as deeply as any JSON, and here it is nested itself.
             json.disable_recursion_limit();
             T::deserialize(&mut json).map_err(|error| error.to_string())
         }
-        Some((&found, _)) if found > FORMAT_4 => {
-            return Err(StorageError::FormatVersion { path: PathBuf::from("kvdb"), found, supported: FORMAT_4 });
+        Some((&found, _)) if found > FORMAT_5 => {
+            return Err(StorageError::FormatVersion { path: PathBuf::from("kvdb"), found, supported: FORMAT_5 });
         }
         _ => Err("it has no valid format version".to_owned()),
     };

@@ -1,6 +1,7 @@
 //! The `meta` group's state. Pure: the same log gives the same state.
 
 mod aliases;
+mod cold;
 mod copies;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,6 +13,7 @@ use quiver_model::field_index::FieldIndexSchema;
 use quiver_model::{Path, ShardId, VectorName};
 use serde::{Deserialize, Serialize};
 
+use crate::cold::Cold;
 use crate::collection::Collection;
 use crate::collections::Collections;
 use crate::command::{ChangeError, MetaChange, MetaCommand, MetaOutcome};
@@ -20,7 +22,10 @@ use crate::placement::NodeId;
 use crate::resharding::{Resharding, ReshardingCommand};
 
 /// The newest data format.
-pub const DATA_FORMAT: u8 = 3;
+pub const DATA_FORMAT: u8 = 4;
+
+/// The data format that cold shards need.
+pub const COLD_DATA_FORMAT: u8 = 4;
 
 /// The metadata of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -33,6 +38,9 @@ pub struct MetaState {
     /// Stored separately.
     #[serde(skip)]
     layout: Arc<Layout>,
+    /// This is stored separately too.
+    #[serde(skip)]
+    pub(crate) cold: Cold,
     /// Stored as the number of the state's own format.
     #[serde(skip, default = "first_data_format")]
     data_format: u8,
@@ -49,6 +57,7 @@ impl Default for MetaState {
             aliases: BTreeMap::new(),
             next_shard_id: crate::META_GROUP.0 + 1,
             layout: Arc::default(),
+            cold: Cold::default(),
             data_format: first_data_format(),
         }
     }
@@ -115,11 +124,16 @@ impl MetaState {
             *places = std::mem::take(places).into_iter().filter(|(shard, _)| is_left(*shard)).collect();
         }
         let names = self.losing_shards(&command);
-        let before = self.shards_of(&names);
+        let before: Vec<Arc<Collection>> =
+            names.iter().filter_map(|name| self.collections.get(name)).cloned().collect();
         let outcome = self.change(index, command);
-        let now = self.shards_of(&names);
-        if before.iter().any(|shard| !now.contains(shard)) {
-            Arc::make_mut(&mut self.layout).remove_shards(before.difference(&now));
+        for collection in before {
+            let lost = collection.all_shards().filter(|shard| self.collections.of_shard(*shard).is_none());
+            lost.collect::<Vec<_>>().into_iter().for_each(|shard| self.forget_shard(shard));
+            let mut now = names.iter().filter_map(|name| self.collections.get(name));
+            if !now.any(|now| now.created_index == collection.created_index) {
+                self.cold.collections.remove(&collection.created_index);
+            }
         }
         outcome
     }
@@ -138,10 +152,6 @@ impl MetaState {
             }
             _ => Vec::new(),
         }
-    }
-
-    fn shards_of(&self, names: &[String]) -> BTreeSet<ShardId> {
-        names.iter().filter_map(|name| self.collections.get(name)).flat_map(|one| one.all_shards()).collect()
     }
 
     fn change(&mut self, index: u64, command: MetaCommand) -> MetaOutcome {
@@ -206,6 +216,9 @@ impl MetaState {
         if collection.resharding.is_some() {
             return Err(ChangeError::ReshardingUnderWay { name: collection.name });
         }
+        if self.cold_part(&collection, &key).is_some() {
+            return Err(ChangeError::CollectionChanged { name: collection.name });
+        }
         let is_custom = collection.is_custom_sharded();
         let parents = match &key {
             None if !is_custom => collection.shards.clone(),
@@ -226,6 +239,7 @@ impl MetaState {
         let places = children.iter().enumerate().filter_map(|(number, child)| Some((*child, beside(number)?)));
         let places = places.collect();
         Arc::make_mut(&mut self.layout).apply(LayoutCommand::PlaceNew { places })?;
+        parents.iter().for_each(|parent| self.abort_offload_of(*parent));
         collection.resharding = Some(Resharding::new(index, key, parents, children));
         self.collections.insert(Arc::new(collection));
         Ok(MetaChange::ReshardingStarted(index))
@@ -318,7 +332,7 @@ impl MetaState {
         placement: &[NodeId],
     ) -> MetaOutcome {
         let collection = self.custom_sharded(name, &key, false)?;
-        if collection.shard_keys.contains_key(&key) {
+        if self.has_shard_key(collection, &key) {
             return Err(ChangeError::ShardKeyExists { key });
         }
         let mut collection = Collection::clone(collection);
@@ -341,6 +355,9 @@ impl MetaState {
 
     fn delete_shard_key(&mut self, name: &str, key: ShardKey) -> MetaOutcome {
         let mut collection = Collection::clone(self.custom_sharded(name, &key, true)?);
+        if self.take_cold(collection.created_index, &Some(key.clone())).is_some() {
+            return Ok(MetaChange::ShardKeyDeleted);
+        }
         let Some(shards) = collection.shard_keys.remove(&key) else {
             return Err(ChangeError::ShardKeyNotFound { key });
         };
@@ -464,6 +481,7 @@ impl MetaState {
             let keyed: usize = collection.shard_keys.values().map(Vec::len).sum();
             let wanted = match collection.is_custom_sharded() {
                 true => (keyed, keyed),
+                false if self.cold_parts(collection).is_some() => (0, 0),
                 false => (collection.config.shard_number as usize, 0),
             };
             if (collection.shards.len(), keyed) != wanted {

@@ -43,21 +43,25 @@ impl ControlPlane {
         if self.meta.state().data_format() >= needed {
             return Ok(());
         }
-        if let Some(clients) = self.clients() {
-            let asked = self.other_nodes().into_iter().map(|id| async move {
-                match ask::<u8>(clients, id, &PeerRequest::DataFormat, MEMBERS_MAX).await {
-                    Ok(format) if format >= needed => Ok(()),
-                    _ => Err(Error::Unavailable {
-                        why: format!("node {id} has to be running and updated before the first use of {what}"),
-                    }),
-                }
-            });
-            try_join_all(asked).await?;
-        }
+        self.check_data_format(needed, what).await?;
         let raise = if needed == 2 { MetaCommand::RaiseDataFormat } else { MetaCommand::RaiseDataFormatTo3 };
         propose_meta(&self.meta_group, &raise).await?;
         tracing::info!(first_use_of = what, "switched to data format {needed}: earlier versions cannot open this data");
         Ok(())
+    }
+
+    /// Fails unless the cluster has this data format, or every node says that it reads it.
+    pub async fn check_data_format(&self, needed: u8, what: &str) -> Result<(), Error> {
+        let Some(clients) = self.clients().filter(|_| self.meta.state().data_format() < needed) else { return Ok(()) };
+        let asked = self.other_nodes().into_iter().map(|id| async move {
+            match ask::<u8>(clients, id, &PeerRequest::DataFormat, MEMBERS_MAX).await {
+                Ok(format) if format >= needed => Ok(()),
+                _ => Err(Error::Unavailable {
+                    why: format!("node {id} has to be running and updated before the first use of {what}"),
+                }),
+            }
+        });
+        try_join_all(asked).await.map(drop)
     }
 
     /// A node that says that it does not read this data format, if there is one.

@@ -80,6 +80,8 @@ impl ControlPlane {
         let placed = state.layout().placement().iter().filter(|(_, nodes)| nodes.contains(&own));
         let mut wanted: BTreeSet<ShardId> = placed.map(|(shard, _)| *shard).collect();
         wanted.extend(incoming_replicas(&state, own));
+        // The readiness of a node must not depend on the archive.
+        wanted.retain(|shard| !table.waking.contains(shard));
         let left = wanted.into_iter().filter(|shard| !caught_up.contains(shard) && !table.failed.contains_key(shard));
         let looks = left.map(|shard| {
             let running = table.running.get(&shard).cloned();
@@ -112,6 +114,10 @@ impl ControlPlane {
         let unloaded: usize = table.running.values().map(|running| running.shard().unloaded_vector_count()).sum();
         gauge!("quiver_vectors_not_loaded").set(unloaded as f64);
         gauge!("quiver_replicas_opening").set(table.opening.len() as f64);
+        gauge!("quiver_replicas_waking").set(table.waking.len() as f64);
+        let cold: Vec<_> = state.collections().filter_map(|one| Some(state.cold_parts(one)?.totals())).collect();
+        gauge!("quiver_cold_shards").set(cold.iter().map(|totals| totals.shards).sum::<u64>() as f64);
+        gauge!("quiver_cold_image_bytes").set(cold.iter().map(|totals| totals.image_bytes).sum::<u64>() as f64);
         gauge!("quiver_replicas").set((table.running.len() + self.shards.closed.len()) as f64);
         gauge!("quiver_replicas_closed").set(self.shards.closed.len() as f64);
         gauge!("quiver_replicas_failed").set(table.failed.len() as f64);

@@ -9,6 +9,7 @@
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
 //! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `removed_shards`, `background` (builds their
 //!   indexes), `reclaim` and `disk_space` (give back memory and disk space);
+//! - cold shards: `offload`, `waking` and `founding`;
 //! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`.
 //!
 //! Invariants:
@@ -28,6 +29,7 @@ mod data_format;
 mod disk_space;
 mod error;
 mod expiry;
+mod founding;
 mod gate;
 mod gpu;
 mod health;
@@ -42,6 +44,7 @@ mod meta;
 mod meta_lease;
 mod missing_room;
 mod moved_nodes;
+mod offload;
 mod opening;
 mod peer_requests;
 mod pod;
@@ -56,12 +59,14 @@ mod shard_settings;
 mod shards;
 mod topology;
 mod turns;
+mod waking;
 mod write_pacing;
 
 pub use clock::own_time;
 pub use data::open as open_databases;
 pub use error::Error;
 pub use error::Overload;
+pub use founding::ImageSource;
 pub use gpu::GpuReport;
 pub use identity::ClusterIdentity;
 pub use listener::PeerListener;
@@ -71,9 +76,10 @@ pub use peer_requests::{MembersReport, PeerRequest, ReadKind, ask, decode, encod
 pub use pod::Pod;
 pub use route::{ALL_LOST, RemoteShard, ShardRoute, holders, slot_range};
 pub use settings::{ClusterSettings, NodeSettings, OpenError, RecallSettings};
-pub use shard_settings::{unquantized_reason, vector_settings};
+pub use shard_settings::{field_checksum, index_checksum, unquantized_reason, vector_settings};
 pub use shards::{NotRunning, RunningShard, ShardTable, Shards};
 pub use turns::Turn;
+pub use waking::ACTIVE_SHARDS_MAX;
 pub use write_pacing::PacedWrite;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -152,6 +158,9 @@ pub struct ControlPlane {
     /// Last known leaders of shards on other nodes. Locked briefly.
     leader_hints: Mutex<BTreeMap<ShardId, LeaderHint>>,
     remote_pacing: write_pacing::RemotePacing,
+    images: founding::SharedImageSource,
+    /// Woken shards whose groups are known to have been founded. It is locked briefly.
+    founded: Mutex<BTreeSet<ShardId>>,
     /// Nodes known to run a later version than the first. Locked briefly.
     after_first_version: Mutex<BTreeSet<NodeId>>,
     /// `None`: the nodes have not been asked for their time, or there is no cluster. Locked briefly.
@@ -256,7 +265,9 @@ impl ControlPlane {
         let (automatic_indexes, replay_indexes) =
             (Arc::default(), Arc::<quiver_shard::AutomaticIndexLimits>::default());
         replay_indexes.set(settings.block_cache_bytes as u64, 0);
+        let images = founding::SharedImageSource::default();
         let topology = TopologyHandle::start(Topology {
+            images: Arc::clone(&images),
             runtime: tokio::runtime::Handle::current(),
             node: Arc::clone(&node),
             node_id,
@@ -295,6 +306,8 @@ impl ControlPlane {
             points,
             leader_hints: Mutex::default(),
             remote_pacing: Default::default(),
+            images,
+            founded: Mutex::default(),
             after_first_version: Mutex::default(),
             clock: RwLock::default(),
             topology: topology.map_err(OpenError::Thread)?,

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use quiver_cluster::{Collection, MetaChange, MetaCommand, MetaState, NodeId, outcome_from_reply};
+use quiver_cluster::{
+    COLD_DATA_FORMAT, ColdCommand, Collection, MetaChange, MetaCommand, MetaState, NodeId, outcome_from_reply,
+};
 use quiver_raft::{Group, ProposeError};
 use quiver_runtime::timing::{META_BARRIER_MAX, PLACEMENT_WAIT_MAX};
 
@@ -11,7 +13,11 @@ use crate::{ControlPlane, Error};
 
 /// Proposes a change of the `meta` state, and waits until this node has applied it. Returns its log index and its result.
 pub(crate) async fn propose_meta(group: &Group, command: &MetaCommand) -> Result<(u64, MetaChange), Error> {
-    let proposed = group.propose(command.encode()?).await?;
+    propose_encoded(group, command.encode()?).await
+}
+
+async fn propose_encoded(group: &Group, command: Vec<u8>) -> Result<(u64, MetaChange), Error> {
+    let proposed = group.propose(command).await?;
     let unreadable = || Error::OutcomeUnknown { why: "the meta group's reply is not readable".to_owned() };
     let change = outcome_from_reply(&proposed.reply).ok_or_else(unreadable)??;
     // The change is committed, even if this node does not learn it in time.
@@ -41,6 +47,18 @@ impl ControlPlane {
                 .await?;
         }
         propose_meta(&self.meta_group, command).await
+    }
+
+    /// Proposes a command about cold shards, and returns its log index. The first one switches to data format 4.
+    pub async fn change_cold(&self, command: &ColdCommand) -> Result<u64, Error> {
+        if self.meta.state().data_format() < COLD_DATA_FORMAT {
+            // There is no way back, which a command that is going to be refused must not cause.
+            self.sync_meta().await?;
+            MetaState::clone(&self.meta.state()).apply_cold(self.meta_group.applied_index() + 1, command.clone())?;
+            self.check_data_format(COLD_DATA_FORMAT, "cold shards, forks or more than 256 shards").await?;
+            tracing::info!("switching to data format {COLD_DATA_FORMAT}: earlier versions cannot open this data");
+        }
+        Ok(propose_encoded(&self.meta_group, command.encode()?).await?.0)
     }
 
     /// The collection that was created by this log entry, also if it was renamed.

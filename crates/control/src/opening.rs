@@ -19,6 +19,9 @@ use crate::{ControlPlane, Error};
 
 /// A shard that a request is waiting for is opened beside the others, unless this many are being opened.
 const URGENT_AT_ONCE_MAX: usize = 4 * OPEN_AT_ONCE_MAX;
+/// The number of images that are loaded at once. They have a queue of their own, so that no stored shard waits for the archive.
+const WAKING_AT_ONCE_MAX: usize = 8;
+
 /// The progress is logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -67,9 +70,9 @@ impl Queue {
     }
 
     /// Returns a shard that may be opened now, which is then under way.
-    fn take(&mut self) -> Option<ShardId> {
+    fn take(&mut self, at_once_max: usize) -> Option<ShardId> {
         let &(can_wait, _, id) = self.order.first()?;
-        if self.under_way.len() >= if can_wait { OPEN_AT_ONCE_MAX } else { URGENT_AT_ONCE_MAX } {
+        if self.under_way.len() >= if can_wait { at_once_max } else { URGENT_AT_ONCE_MAX } {
             return None;
         }
         self.order.pop_first();
@@ -83,13 +86,14 @@ impl Queue {
 pub(crate) struct Opener {
     inbox: WeakSender<Request>,
     queue: Queue,
+    waking: Queue,
     logged_at: Instant,
 }
 
 impl Opener {
     /// The results will be sent to `inbox`.
     pub(crate) fn new(inbox: WeakSender<Request>) -> Opener {
-        Opener { inbox, queue: Queue::default(), logged_at: Instant::now() }
+        Opener { inbox, queue: Queue::default(), waking: Queue::default(), logged_at: Instant::now() }
     }
 
     /// Begins to open as many shards as it may. Requests are waiting for the collections in `urgent`.
@@ -98,8 +102,9 @@ impl Opener {
         table.opening.iter().for_each(|id| self.queue.add(*id, || topology.points.shard(*id).table_bytes()));
         let urgent = urgent.iter().filter_map(|name| state.collection(name)).flat_map(|one| one.all_shards());
         urgent.for_each(|id| self.queue.hurry(id));
+        table.waking.iter().for_each(|id| self.waking.add(*id, || state.origin(*id).map_or(0, |image| image.size)));
         let _runtime = topology.runtime.enter();
-        while let Some(id) = self.queue.take() {
+        while let Some(id) = self.queue.take(OPEN_AT_ONCE_MAX).or_else(|| self.waking.take(WAKING_AT_ONCE_MAX)) {
             let (topology, inbox, collection) =
                 (Arc::clone(topology), self.inbox.clone(), state.collection_of(id).cloned());
             task::spawn_blocking(move || {
@@ -122,10 +127,12 @@ impl Opener {
             return false;
         }
         let (mut table, state) = (ShardTable::clone(&topology.shards.table()), topology.meta.state());
-        let mut has_changed = false;
+        let (mut has_changed, was_opening) = (false, !table.opening.is_empty());
         for (id, opened) in results {
             self.queue.under_way.remove(&id);
             table.opening.remove(&id);
+            self.waking.under_way.remove(&id);
+            table.waking.remove(&id);
             let is_current =
                 |opened: &Opened| state.collection_of(id).is_some_and(|now| Arc::ptr_eq(now, &opened.collection));
             has_changed |= !opened.as_deref().is_some_and(is_current);
@@ -140,7 +147,7 @@ impl Opener {
         }
         topology.shards.publish(table);
         topology.background.wake();
-        has_changed || left == 0
+        has_changed || (was_opening && left == 0)
     }
 }
 
@@ -159,7 +166,8 @@ mod tests {
     fn small_shards_come_first_and_an_urgent_one_does_not_wait_for_a_turn() {
         let mut queue = Queue::default();
         (1..=8).for_each(|id| queue.add(ShardId(id), || 100 - id));
-        let take_all = |queue: &mut Queue| std::iter::from_fn(|| queue.take()).map(|id| id.0).collect::<Vec<_>>();
+        let take_all =
+            |queue: &mut Queue| std::iter::from_fn(|| queue.take(OPEN_AT_ONCE_MAX)).map(|id| id.0).collect::<Vec<_>>();
         assert_eq!(take_all(&mut queue), [8, 7, 6, 5]);
         (1..=8).for_each(|id| queue.add(ShardId(id), || 0));
         [2, 8].into_iter().for_each(|id| queue.hurry(ShardId(id)));

@@ -79,6 +79,12 @@ pub enum PeerRequest {
     Graph { shard: ShardId, meta_index: u64, part: GraphPart },
     /// The machine that the node runs on, if it knows that. Earlier versions refuse this.
     Machine,
+    /// How far the node has come with founding a shard's group. Earlier versions refuse this and the next two.
+    Founding { shard: ShardId, meta_index: u64, waits: bool },
+    /// The shortest idle time of the node's replicas of these shards.
+    IdleTime { shards: Vec<ShardId> },
+    /// Answered with an image in the archive that has all acknowledged writes of a shard.
+    Image { shard: ShardId, meta_index: u64, awaits_indexes: bool },
 }
 
 /// Copies a `Vec<u8>` at once. By default, serde handles each byte separately.
@@ -118,6 +124,14 @@ pub enum ReadKind {
     ExpiredCount,
     MemoryParts,
     Spellings,
+}
+
+impl ReadKind {
+    /// Returns whether only reports and backups make such reads, which do not keep a shard from becoming cold.
+    pub fn is_report(self) -> bool {
+        use ReadKind::*;
+        matches!(self, Stats | Memory | MemoryParts | Sizes | FieldBuilt | Dropped | Versions | ExpiredCount)
+    }
 }
 
 /// The members of a group, as one of them knows it.

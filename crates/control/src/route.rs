@@ -42,6 +42,8 @@ pub struct RemoteShard {
     pub needs_barrier: AtomicBool,
     /// The log index at which the request has passed its read barrier, or 0 if it has not.
     pub barrier_index: AtomicU64,
+    /// The index base that the shard has kept from before it was cold.
+    pub kept_index_base: Option<u64>,
 }
 
 impl ShardRoute {
@@ -58,6 +60,15 @@ impl ShardRoute {
             ShardRoute::Local(running) => &running.place,
             ShardRoute::Remote(remote) => &remote.place,
         }
+    }
+
+    /// Returns what is added to the indexes of its log before clients see them, as [`Collection::index_base`] explains.
+    pub fn index_base(&self, collection: &Collection, has_data_format_2: bool) -> u64 {
+        let kept = match self {
+            ShardRoute::Local(running) => running.woken.as_ref().map(|woken| woken.index_base),
+            ShardRoute::Remote(remote) => remote.kept_index_base,
+        };
+        kept.unwrap_or_else(|| collection.index_base(self.id(), has_data_format_2))
     }
 
     pub fn local(&self) -> Option<&Arc<RunningShard>> {
@@ -149,13 +160,18 @@ impl ControlPlane {
             return Err(NotRunning::Closed);
         }
         let (own, state) = (self.node_id, self.meta.state());
-        if running.is_none() && !table.failed.contains_key(&id) && !state.layout().founders(id, own).is_empty() {
+        if running.is_none() && self.may_be_unfounded(&state, id) {
+            return Err(NotRunning::Waking);
+        }
+        let is_attempted = table.failed.contains_key(&id) || table.waking.contains(&id);
+        if running.is_none() && !is_attempted && !state.layout().founders(id, own).is_empty() {
             // This node is a founder of the group, and may become its leader.
             return Err(NotRunning::NotStarted);
         }
         match (self.remote(collection, id), running, table.failed.get(&id)) {
             (Some(remote), ..) => Ok(ShardRoute::Remote(Arc::new(remote))),
             (None, Some(running), _) => Ok(ShardRoute::Local(Arc::clone(running))),
+            (None, None, _) if table.waking.contains(&id) => Err(NotRunning::Waking),
             (None, None, Some(error)) => Err(NotRunning::Failed(error.clone())),
             (None, None, None) => {
                 // Calls that need a lost shard fail. The collection's others go on.
@@ -190,7 +206,8 @@ impl ControlPlane {
     fn elsewhere(&self, collection: &Collection, id: ShardId) -> Option<RemoteShard> {
         let own = self.node_id;
         let load = |id| self.clients().map_or(0, |clients| clients.load(&Peer { id, address: String::new() }));
-        let replicas = holders_by_load(&self.meta.state(), id, own, load);
+        let state = self.meta.state();
+        let replicas = holders_by_load(&state, id, own, load);
         let meta = Arc::clone(&self.meta);
         // Includes this node: its replica may become a voter, and the leader, during the call.
         let members = Arc::new(move || {
@@ -201,7 +218,18 @@ impl ControlPlane {
         let group = self.node.remote_group(id, members, self.leader_hint(id));
         let (number, place) = (collection.shard_number(id), collection.place(id)?);
         let (at_least, needs_barrier, barrier_index) = Default::default();
-        Some(RemoteShard { id, number, place, group, replicas, at_least, needs_barrier, barrier_index })
+        let kept_index_base = state.woken(id).map(|woken| woken.index_base);
+        Some(RemoteShard {
+            id,
+            number,
+            place,
+            group,
+            replicas,
+            at_least,
+            needs_barrier,
+            barrier_index,
+            kept_index_base,
+        })
     }
 }
 

@@ -73,6 +73,18 @@ pub fn vector_settings(config: &CollectionConfig) -> BTreeMap<VectorName, Vector
     graphs.chain(sparse).collect()
 }
 
+/// Returns a checksum of the settings that decide which indexes a shard has.
+pub fn index_checksum(config: &CollectionConfig) -> u32 {
+    // The text may change with the version of the server, which costs one more upload of each image.
+    let settings = (vector_settings(config), field_settings(config), config.builds_graphs());
+    crc32fast::hash(format!("{settings:?}").as_bytes())
+}
+
+/// Returns a checksum that identifies a payload index.
+pub fn field_checksum(path: &Path, kind: &FieldIndexKind) -> u32 {
+    crc32fast::hash(&serde_json::to_vec(&(path, kind)).unwrap_or_default())
+}
+
 /// Why searches compare the vectors themselves rather than their codes, if they do.
 pub fn unquantized_reason(config: &CollectionConfig, params: &VectorParams) -> Option<&'static str> {
     if params.is_multi {

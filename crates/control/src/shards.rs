@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use quiver_cluster::{Collection, ShardPlace};
+use quiver_cluster::{Collection, Image, ShardPlace, Woken};
 use quiver_model::ShardId;
 use quiver_model::collection::CollectionName;
 use quiver_model::field_index::FieldIndexKind;
@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 
 use crate::Error;
 use crate::closed_shards::ClosedShards;
+use crate::offload::Usage;
 use crate::turns::Turns;
 use crate::write_pacing::WritePacing;
 
@@ -53,6 +54,9 @@ pub struct RunningShard {
     pub(crate) pacing: WritePacing,
     /// A call had it since [`RunningShard::is_unused`] was last asked.
     is_used: AtomicBool,
+    pub(crate) usage: Usage,
+    /// Its record when it started, if it was cold before.
+    pub(crate) woken: Option<Box<Woken>>,
 }
 
 impl RunningShard {
@@ -61,6 +65,7 @@ impl RunningShard {
         place: ShardPlace,
         (replica, group): (Arc<Replica>, Group),
         known_collection: Arc<Collection>,
+        woken: Option<Woken>,
     ) -> RunningShard {
         RunningShard {
             id,
@@ -79,7 +84,14 @@ impl RunningShard {
             turns: Turns::new(),
             pacing: WritePacing::default(),
             is_used: AtomicBool::new(true),
+            usage: Usage::new(),
+            woken: woken.map(Box::new),
         }
+    }
+
+    /// Returns the image from which its group was founded, if the `meta` state had it when the replica started.
+    pub fn woken_from(&self) -> Option<&Image> {
+        self.woken.as_ref()?.image()
     }
 
     /// Notes that a call has it.
@@ -276,6 +288,8 @@ pub struct ShardTable {
     pub running: BTreeMap<ShardId, Arc<RunningShard>>,
     pub failed: BTreeMap<ShardId, Error>,
     pub opening: BTreeSet<ShardId>,
+    /// The shards whose images are being loaded. Unlike those that are opening, they do not delay the readiness of the node.
+    pub waking: BTreeSet<ShardId>,
 }
 
 /// The table of shards, with lock-free reads. Only the `topology` thread changes it.
@@ -297,6 +311,8 @@ pub enum NotRunning {
     NotStarted,
     /// [`ControlPlane::open_closed`](crate::ControlPlane::open_closed) opens it, or waits until it has been opened.
     Closed,
+    /// Its founders may still be [loading its image](crate::ControlPlane::wait_until_founded).
+    Waking,
     Failed(Error),
 }
 

@@ -29,6 +29,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::background::{Background, CHECKPOINT_UNITS_MIN};
+use crate::founding::SharedImageSource;
 use crate::health::has_quorum;
 use crate::known_nodes::KnownNodes;
 use crate::meta_lease::MetaLease;
@@ -102,6 +103,7 @@ pub(crate) struct Topology {
     /// The `meta` state that all shards here follow. `None`: there is something left to do. Locked briefly.
     pub(crate) reconciled: Mutex<Option<Arc<MetaState>>>,
     pub(crate) known_nodes: KnownNodes,
+    pub(crate) images: SharedImageSource,
 }
 
 /// Until when what has failed for a shard is not tried again. An immediate retry would probably fail again.
@@ -246,7 +248,9 @@ impl Topology {
         let elsewhere = shards.keys().copied().filter(|id| is_current && !kept.contains(id));
         let members = self.memberships(elsewhere.collect());
         kept.extend(&members);
-        kept.extend(&self.shards.table().opening);
+        let table = self.shards.table();
+        kept.extend(table.opening.union(&table.waking));
+        drop(table);
         self.shards.set_retiring(!retiring.is_empty() || !members.is_empty() || !is_current);
         let mut is_done = true;
         if is_current {
@@ -354,7 +358,7 @@ impl Topology {
         is_done
     }
 
-    fn has_data(&self, id: ShardId) -> bool {
+    pub(crate) fn has_data(&self, id: ShardId) -> bool {
         // After an error it is removed as if it were there.
         self.logs.contains(id) || self.points.shard(id).position().map_or(true, |position| position.is_some())
     }
@@ -422,13 +426,16 @@ impl Topology {
         let table = self.shards.table();
         self.start_pauses.0.lock().retain(|id, _| wanted.contains_key(id));
         let is_due = |id: &ShardId| !table.failed.contains_key(id) || self.start_pauses.is_over(*id);
-        let is_running = |id: &ShardId| table.running.contains_key(id) || table.opening.contains(id);
+        let is_running =
+            |id: &ShardId| table.running.contains_key(id) || table.opening.contains(id) || table.waking.contains(id);
         let missing = wanted.iter().filter(|(id, _)| !is_running(id) && is_due(id));
         let missing = missing.filter(|(id, one)| !self.shards.closed.is_settled(**id, one));
         let is_stored = |(id, _): &(ShardId, _)| self.logs.contains(*id) && !table.failed.contains_key(id);
         let (stored, others): (Vec<_>, Vec<_>) = missing.map(|(id, one)| (*id, one)).partition(is_stored);
-        if !stored.is_empty() {
+        let (waking, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|(id, _)| self.founding(*id).is_some());
+        if !stored.is_empty() || !waking.is_empty() {
             let mut table = ShardTable::clone(&table);
+            table.waking.extend(waking.iter().map(|(id, _)| *id));
             table.opening.extend(stored.iter().map(|(id, _)| *id));
             self.shards.publish(table);
             stored.iter().for_each(|(id, _)| self.shards.closed.remove(*id));
@@ -504,6 +511,8 @@ impl Topology {
             why: format!("shard {id} does not belong to its collection any more"),
         })?;
         let (name, number) = (&collection.name, collection.shard_number(id));
+        let woken = self.meta.state().woken(id).cloned();
+        let founding = self.load_origin(id).await?;
         let checks_unread = self.points.faults().damage().is_some() && self.has_only_replica(id);
         let replica = match self.open_replica(id, collection, checks_unread).await {
             Err(Error::Storage(damage)) if damage.is_damage() && self.has_only_replica(id) => {
@@ -547,9 +556,12 @@ impl Topology {
         replica.shard().set_shard_count(place.range_count);
         replica.shard().use_cache(&self.read_cache);
         replica.prepare_replay(&self.replay_indexes);
-        let group = self.open_group(id, Arc::clone(&replica), known).await?;
+        let group = match founding {
+            Some(founding) => self.node.found_group(&founding, Arc::clone(&replica) as _).await?,
+            None => self.open_group(id, Arc::clone(&replica), known).await?,
+        };
         replica.use_automatic_indexes(&self.automatic_indexes);
-        let running = RunningShard::new(id, place, (replica, group), Arc::clone(collection));
+        let running = RunningShard::new(id, place, (replica, group), Arc::clone(collection), woken);
         propose_drops(&running, collection).await;
         Ok(running)
     }
@@ -597,7 +609,7 @@ impl Topology {
         known.clone()?;
         let founders = self.meta.state().layout().founders(id, self.node_id);
         let peers = founders.into_iter().map(|id| Peer { id, address: String::new() }).collect::<Vec<_>>();
-        let group = match peers.is_empty() {
+        let group = match peers.is_empty() || self.began_with_image(id) {
             true => self.node.join_group(id, replica).await,
             false => self.node.bootstrap_group(id, replica, peers).await,
         };
@@ -666,7 +678,7 @@ impl Topology {
         }
     }
 
-    fn index_folder(&self, id: ShardId) -> PathBuf {
+    pub(crate) fn index_folder(&self, id: ShardId) -> PathBuf {
         self.storage_path.join(INDEX_FOLDER).join(id.to_string())
     }
 }

@@ -28,7 +28,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<(Vec<FacetHit>, Option<u64>), Error> {
         let (scope, request) = (&scope.into(), &request);
-        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
             let route = self.barrier(route, options).await?;

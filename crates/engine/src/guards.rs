@@ -38,7 +38,7 @@ fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Preconditio
     let mut precondition = precondition.clone();
     if let Precondition::Present { version: Some(version), .. } = &mut precondition {
         let shard = route.shards.get(shard_of(id, route.shards.len()));
-        let base = shard.map_or(0, |shard| route.collection.index_base(shard.id(), true));
+        let base = shard.map_or(0, |shard| shard.index_base(&route.collection, true));
         *version = version.checked_sub(base).unwrap_or(NO_VERSION);
     }
     let within = route.tenant.as_ref().map(|tenant| tenant.filter().clone());

@@ -40,6 +40,7 @@ pub mod merge;
 mod options;
 pub mod pool;
 pub mod query;
+mod reach;
 pub mod read;
 pub mod remote;
 mod retry;
@@ -66,6 +67,7 @@ pub use error::{Error, Gap};
 pub use explain::{CallPlan, Outline, PartPlan, ShardAnswer, Stage};
 pub use options::{Consistency, ReadOptions, ScrollPage, WriteAck, WriteOptions, WriteStatus, with_deadline};
 pub use query::{Candidate, CompiledFormula, FormulaError, HitsAndTotal, PrefetchScores, needs_payload};
+pub use reach::{Reach, WOKEN_SHARDS};
 pub use scope::Scope;
 pub use seen::{
     CallTrace, Identity, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace,

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
-use quiver_cluster::Collection;
+use quiver_cluster::{COLD_DATA_FORMAT, Collection, MetaState};
 use quiver_control::NotRunning;
 
 use crate::pool::Admission;
+use crate::reach::{Found, Reach};
 use crate::route::CollectionRoute;
 use crate::seen::TraceRecorder;
 use crate::{Consistency, Engine, Error, ReadOptions, RequestContext, with_deadline};
@@ -27,30 +28,38 @@ impl Engine {
         Ok(Arc::clone(collection))
     }
 
-    /// The route to all shards of the collection of this name or alias. Waits while they are being started or reconfigured.
+    /// The route to all shards of the collection of this name or alias. Waits while they are being woken, started or reconfigured.
     pub async fn route(&self, name: &str) -> Result<CollectionRoute, Error> {
-        self.route_with(&RequestContext::new(Admission::EACH_TIME), name, Consistency::Linearizable).await
+        self.route_to(name, Reach::All).await
     }
 
-    /// As [`Engine::route`], with the context, the consistency and the deadline of a read.
+    /// Like [`Engine::route`], but only to some shards.
+    pub async fn route_to(&self, name: &str, reach: Reach<'_>) -> Result<CollectionRoute, Error> {
+        self.route_with(&RequestContext::new(Admission::EACH_TIME), name, reach, Consistency::Linearizable).await
+    }
+
+    /// As [`Engine::route_to`], with the context, the consistency and the deadline of a read.
     pub(crate) async fn route_for_read(
         &self,
         context: &RequestContext,
         name: &str,
+        reach: Reach<'_>,
         options: ReadOptions,
     ) -> Result<CollectionRoute, Error> {
-        let route = self.route_with(context, name, options.consistency);
+        let route = self.route_with(context, name, reach, options.consistency);
         with_deadline(options.deadline, "waiting for the collection", route).await
     }
 
-    /// As [`Engine::route`], with a lookup of the name as fresh as `consistency` requires.
+    /// As [`Engine::route_to`], with a lookup of the name as fresh as `consistency` requires.
     async fn route_with(
         &self,
         context: &RequestContext,
         name: &str,
+        reach: Reach<'_>,
         consistency: Consistency,
     ) -> Result<CollectionRoute, Error> {
-        let (trace, mut is_reconciled) = (&context.trace, false);
+        // After a reconciliation, this is the first shard ID that it may not have seen.
+        let (trace, mut reconciled) = (&context.trace, None);
         loop {
             let collection = match self.find_collection(trace, name) {
                 known @ (Ok(_) | Err(Error::SeveralCollections { .. })) if consistency == Consistency::Any => known?,
@@ -59,30 +68,55 @@ impl Engine {
             if collection.config.expiry.is_some() {
                 Box::pin(self.control.prepare_read_time()).await;
             }
-            match self.control.shard_routes(&collection) {
-                Ok(shards) => {
-                    // Checked again: by now an alias may lead to this collection that the caller has no right to.
-                    let tenant = self.tenant(&self.control.meta.state(), &collection.name)?;
-                    let has_data_format_2 = self.control.has_data_format_2();
-                    let context = context.clone();
+            // The active and the cold shards must come from one state, or a shard that has just woken would be in neither.
+            let state = self.control.meta.state();
+            let is_outdated = |state: &MetaState| {
+                state.data_format() >= COLD_DATA_FORMAT
+                    && !state.collection(&collection.name).is_some_and(|now| Arc::ptr_eq(now, &collection))
+            };
+            if is_outdated(&state) {
+                continue;
+            }
+            // Checked again: by now an alias may lead to this collection that the caller has no right to.
+            let tenant = self.tenant(&state, &collection.name)?;
+            let found = match reach {
+                Reach::Active => Box::pin(self.find_active_shards(&state, &collection)).await,
+                _ => self.find_shards(&state, &collection, reach)?,
+            };
+            match found {
+                Found::Shards(shards, cold) => {
+                    let (has_data_format_2, context) = (state.data_format() >= 2, context.clone());
                     let route =
-                        CollectionRoute { collection, several: None, shards, tenant, has_data_format_2, context };
-                    if is_reconciled || route.local().all(|shard| shard.is_configured_for(&route.collection)) {
+                        CollectionRoute { collection, several: None, shards, cold, tenant, has_data_format_2, context };
+                    if reconciled.is_some() || route.local().all(|shard| shard.is_configured_for(&route.collection)) {
                         return Ok(route);
                     }
                 }
-                Err(NotRunning::Failed(error)) => return Err(error.into()),
-                Err(NotRunning::Closed) => {
+                Found::Cold(parts) => {
+                    Box::pin(self.control.wake(&state, &collection, parts)).await?;
+                    continue;
+                }
+                Found::NotRunning(NotRunning::Waking) => {
+                    Box::pin(self.wait_until_founded(&state, &collection, reach)).await?;
+                    continue;
+                }
+                Found::NotRunning(NotRunning::Failed(error)) => return Err(error.into()),
+                Found::NotRunning(NotRunning::Closed) => {
                     Box::pin(self.control.open_closed(&collection)).await?;
                     continue;
                 }
-                Err(NotRunning::NotStarted) if is_reconciled => {
+                // Other requests may wake shards all the time, so only those count that the last reconciliation has seen.
+                Found::NotRunning(NotRunning::NotStarted)
+                    if reconciled
+                        .is_some_and(|next| next == state.next_shard() || state.data_format() < COLD_DATA_FORMAT)
+                        && !is_outdated(&self.control.meta.state()) =>
+                {
                     return Err(Error::Unavailable { why: format!("collection {name} is being created or deleted") });
                 }
-                Err(NotRunning::NotStarted) => {}
+                Found::NotRunning(NotRunning::NotStarted) => {}
             }
             Box::pin(self.control.reconcile()).await?;
-            is_reconciled = true;
+            reconciled = Some(state.next_shard());
         }
     }
 

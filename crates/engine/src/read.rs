@@ -13,6 +13,7 @@ use crate::explain::Outline;
 use crate::fan_out::{FanOutRead, Fetch, FetchOf, FetchRead, FetchedPoints, ShardRead, and_unexpired};
 use crate::merge::first_ids;
 use crate::query::in_order;
+use crate::reach::Reach;
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::several::Origins;
@@ -36,7 +37,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Record>, Error> {
         let (scope, read) = (&scope.into(), &RecordsRead { ids, with_payload, with_vectors });
-        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             route.check_shown(&read.with_vectors)?;
             self.admit_retrieve(&route, read.ids.len(), options)?;
@@ -57,7 +58,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<ScrollPage, Error> {
         let (scope, request) = (&scope.into(), &request);
-        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             route.check_shown(&request.with_vectors)?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
@@ -75,7 +76,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<u64, Error> {
         let (scope, read) = (&scope.into(), &Count { filter });
-        self.read_from(&scope.collection, Accepts::Several, options, |route| async move {
+        self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
             let route = route.read_by(scope.selector(0))?;
             self.admit_listing(&route, None, read.filter.as_ref(), options, 1)?;
             let route = self.lazy_barrier(route, options).await?;
@@ -89,9 +90,10 @@ impl Engine {
         &self,
         context: &RequestContext,
         collection: &str,
+        reach: Reach<'_>,
         options: ReadOptions,
     ) -> Result<CollectionRoute, Error> {
-        match self.route_for_read(context, collection, options).await {
+        match self.route_for_read(context, collection, reach, options).await {
             Err(Error::CollectionNotFound { name }) => Err(Error::LookupNotFound { name }),
             found => found,
         }

@@ -13,7 +13,7 @@ use quiver_runtime::timing::{
 
 use crate::pool::Admission;
 use crate::route::CollectionRoute;
-use crate::{Engine, Error, ReadOptions, RequestContext, with_deadline};
+use crate::{Engine, Error, Reach, ReadOptions, RequestContext, with_deadline};
 
 /// How many collections a read may be of.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,14 +35,29 @@ impl Engine {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        self.read_from(collection, Accepts::One, options, attempt).await
+        self.read_part(collection, Reach::All, options, attempt).await
     }
 
-    /// As [`Engine::read`], but `accepts` decides whether `name` may stand for several collections.
+    /// Like [`Engine::read`], but the route leads only to some shards.
+    pub async fn read_part<T, F>(
+        &self,
+        collection: &str,
+        reach: Reach<'_>,
+        options: ReadOptions,
+        attempt: impl Fn(CollectionRoute) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        self.read_from(collection, Accepts::One, reach, options, attempt).await
+    }
+
+    /// As [`Engine::read_part`], but `accepts` decides whether `name` may stand for several collections.
     pub(crate) async fn read_from<T, F>(
         &self,
         name: &str,
         accepts: Accepts,
+        reach: Reach<'_>,
         options: ReadOptions,
         attempt: impl Fn(CollectionRoute) -> F,
     ) -> Result<T, Error>
@@ -54,9 +69,9 @@ impl Engine {
         let result: Result<T, Error> = async {
             let _call = self.control.gate.enter()?;
             loop {
-                let route = match self.route_for_read(&context, name, options).await {
+                let route = match self.route_for_read(&context, name, reach, options).await {
                     Err(Error::SeveralCollections { .. }) if accepts == Accepts::Several => {
-                        Box::pin(self.route_to_several(&context, name, options)).await
+                        Box::pin(self.route_to_several(&context, name, reach, options)).await
                     }
                     route => route,
                 };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use quiver_cluster::Collection;
+use quiver_cluster::{ColdTotals, Collection};
 use quiver_control::{RunningShard, ShardRoute};
 use quiver_model::collection::ShardKey;
 use quiver_model::{ShardId, VectorSelector};
@@ -20,6 +20,8 @@ pub struct CollectionRoute {
     pub several: Option<Arc<[Arc<Collection>]>>,
     /// All, or those of some shard keys; in the collection's order.
     pub shards: Arc<[ShardRoute]>,
+    /// The sums over the cold shards, if the route leads to [the active ones](crate::Reach::Active) and there are others.
+    pub cold: Option<Arc<ColdTotals>>,
     /// Whose points are read and written; `None`: all.
     pub tenant: Option<Arc<Tenant>>,
     /// See [`Collection::index_base`].
@@ -94,7 +96,7 @@ impl CollectionRoute {
             let name = self.several.as_ref().map(|_| collection.name.as_str());
             // Clients that know no `collection` show it in this way.
             let key = shard_route.place().key.clone().or_else(|| name.map(|name| ShardKey::Keyword(name.to_owned())));
-            let index_base = collection.index_base(shard_route.id(), self.has_data_format_2);
+            let index_base = shard_route.index_base(collection, self.has_data_format_2);
             ShardLabel { key, index_base, collection: name.map(Arc::from) }
         };
         self.shards.iter().map(label).collect()

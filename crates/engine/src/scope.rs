@@ -7,7 +7,7 @@ use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::write::Precondition;
 
 use crate::route::CollectionRoute;
-use crate::{Error, StoredPayloads};
+use crate::{Error, Reach, StoredPayloads};
 
 /// A collection's name or alias, for reads also a list of these, and the shard keys and the precondition of each request of the call.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,6 +80,16 @@ impl Scope {
     /// The shard keys of the request at `place` of the batch.
     pub(crate) fn selector(&self, place: usize) -> Option<&ShardKeySelector> {
         self.selectors.get(place).and_then(Option::as_ref)
+    }
+
+    /// Returns the shards that a batch of `count` reads needs.
+    pub(crate) fn reach(&self, count: usize) -> Reach<'_> {
+        if (0..count).all(|place| self.selector(place).is_some()) { Reach::Keys(&self.selectors) } else { Reach::All }
+    }
+
+    /// Returns the shards that its writes need. A write that lacks its shard key is refused, so it needs none.
+    pub(crate) fn reach_of_writes(&self) -> Reach<'_> {
+        Reach::Keys(&self.selectors)
     }
 
     /// The target of the request at `place` of the batch alone.

@@ -263,7 +263,7 @@ impl TraceRecorder {
                 if index > 0 {
                     // If a shard is read twice, the smaller index counts.
                     let (collection, id) = (&route.collection, shard_route.id());
-                    let base = collection.index_base(id, route.has_data_format_2);
+                    let base = shard_route.index_base(collection, route.has_data_format_2);
                     let noted = notes.indexes.entry(collection.shard_number(id)).or_insert(u64::MAX);
                     *noted = (base + index).min(*noted);
                 }

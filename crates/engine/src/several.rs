@@ -8,7 +8,7 @@ use quiver_model::collection::{Modifier, NAMES_MAX};
 use quiver_model::{CollectionConfig, PointId};
 
 use crate::route::CollectionRoute;
-use crate::{Engine, Error, Forbidden, ReadOptions, RequestContext};
+use crate::{Engine, Error, Forbidden, Reach, ReadOptions, RequestContext};
 
 /// For each shard of a route the position of its collection. Empty: there is one collection.
 #[derive(Clone, Debug, Default)]
@@ -26,11 +26,12 @@ impl Origins {
 }
 
 impl Engine {
-    /// The route to all shards of the collections that `list` stands for.
+    /// The route to the needed shards of the collections that `list` stands for.
     pub(crate) async fn route_to_several(
         &self,
         context: &RequestContext,
         list: &str,
+        reach: Reach<'_>,
         options: ReadOptions,
     ) -> Result<CollectionRoute, Error> {
         let state = self.control.meta.state();
@@ -38,7 +39,8 @@ impl Engine {
         if names.len() > NAMES_MAX {
             return Err(Error::TooManyCollections);
         }
-        let routes = try_join_all(names.into_iter().map(|name| self.route_for_read(context, name, options))).await?;
+        let routes =
+            try_join_all(names.into_iter().map(|name| self.route_for_read(context, name, reach, options))).await?;
         let first = routes.first().ok_or_else(|| Error::CollectionNotFound { name: list.to_owned() })?;
         if routes.iter().any(|route| route.tenant != first.tenant) {
             return Err(Error::Forbidden(Forbidden::OtherTenants));

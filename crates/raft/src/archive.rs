@@ -72,6 +72,22 @@ impl Group {
         self.logs.read(self.shard, from..self.committed_end(), bytes_max)
     }
 
+    /// Returns whether the log still has all committed entries from `from` on, and `is_harmless` holds for each of their commands.
+    #[doc(hidden)]
+    pub fn has_only(&self, mut from: u64, is_harmless: impl Fn(&[u8]) -> bool) -> bool {
+        let end = self.committed_end();
+        while from < end {
+            let record = self.committed_entries(from, 1).ok().and_then(|mut records| records.pop());
+            match record.map(ArchivedEntry::decode) {
+                Some(Ok(entry)) if entry.index == from && entry.command.as_deref().is_none_or(&is_harmless) => {
+                    from += 1
+                }
+                _ => return false,
+            }
+        }
+        true
+    }
+
     /// The archive has all entries before `end`, so they need not be kept for it.
     pub fn set_archived(&self, end: u64) {
         self.progress.set_archived(end);

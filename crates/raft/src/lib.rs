@@ -30,6 +30,7 @@ mod remote;
 mod encoding;
 mod failover;
 mod flusher;
+mod founding;
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
 mod group;
@@ -52,6 +53,7 @@ mod transport;
 mod wire;
 
 pub use archive::{ArchivedEntry, apply_archived};
+pub use founding::Founding;
 pub use group::{Group, GroupMembers, GroupStatus, NoRoom};
 pub use node::{Node, Settings, StartError, node_id};
 pub use quiver_storage::{APPLY_BYTES_MAX, Committed, Position, StateMachine};

@@ -267,8 +267,10 @@ impl Node {
         saved_operations::restore(&self.logs, shard, applier.applied(), &progress.operations)
             .map_err(StartError::Storage)?;
         let vote = self.logs.vote(shard).map_err(StartError::Storage)?;
-        // openraft reports a vote that cannot be decoded.
-        if let Some(Ok(vote)) = vote.as_deref().map(decode_vote) {
+        // openraft reports a vote that cannot be decoded. Term 0 has no leader to whom a promise could have been made.
+        if let Some(Ok(vote)) = vote.as_deref().map(decode_vote)
+            && vote.leader_id.term > 0
+        {
             progress.leases.restore(vote.leader_id.term);
         }
         if let Some(applied) = applier.applied() {

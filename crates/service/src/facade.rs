@@ -31,9 +31,10 @@ use crate::*;
 /// Each future is boxed in a function that is not generic. Otherwise the crate that calls a method would compile all the async code
 /// behind it, and would prove that code to be `Send` once for every request handler.
 macro_rules! delegate {
-    ($part:ident = self.$get:ident();
+    ($(#[$attribute:meta])? $part:ident = self.$get:ident();
      $(fn $sync_name:ident($($sync_arg:ident: $sync_type:ty),*) $(-> $sync_result:ty)?;)*
      $(async fn $name:ident($([$scope:ident])? $($arg:ident: $type:ty),*) -> $result:ty;)*) => {
+        $(#[$attribute])?
         impl Service {
             $(
                 #[doc = concat!("See [`", stringify!($part), "::", stringify!($sync_name), "`].")]
@@ -228,4 +229,21 @@ delegate! {
     async fn archived_clusters() -> Result<Vec<ArchivedCluster>, Error>;
     async fn backup_schedule() -> Result<BackupSchedule, Error>;
     async fn set_backup_schedule(diff: BackupScheduleDiff) -> Result<BackupSchedule, Error>;
+}
+
+delegate! {
+    #[doc(hidden)]
+    Admin = self.admin();
+    fn cold_totals(name: &str) -> Option<ColdTotals>;
+    async fn wake(name: &'a str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), Error>;
+}
+
+delegate! {
+    #[doc(hidden)]
+    Backups = self.backups();
+    fn fork_backup(restore: Restore) -> Result<BegunTask<()>, Error>;
+    async fn fork_collection(from: &'a str, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
+        -> Result<(), Error>;
+    async fn offload(name: &'a str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn check_images() -> Result<ImageCheck, Error>;
 }

@@ -27,11 +27,11 @@ pub use quiver_admin::{
 };
 pub use quiver_backup::{
     AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,
-    BackupScheduleDiff, BackupSettings, BackupTask, BegunTask, Existing, OtherCopy, OwnArchive, Receiving, Restore,
-    S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace,
-    SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
+    BackupScheduleDiff, BackupSettings, BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OtherCopy,
+    OwnArchive, Receiving, Restore, S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts,
+    SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
-pub use quiver_cluster::NodeState;
+pub use quiver_cluster::{ColdTotals, NodeState, OFFLOAD_AFTER_SETTING, offload_after_s};
 pub use quiver_control::{
     ClusterSettings, GpuReport, NodeSettings, OpenError, Overload, PeerListener, Pod, RecallSettings,
 };
@@ -39,7 +39,8 @@ pub use quiver_engine::{
     Bucket, CallPlan, CallTrace, Caller, CollectionMode, CollectionRights, Consistency, CountRequest, Counted, Error,
     FieldStats, Forbidden, FormulaError, Gap, HitsAndTotal, Identity, Need, Outline, PartPlan, RateExceeded,
     ReadOptions, RequiredPoint, RetryLater, Rights, SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage, ShardAnswer, Stage,
-    StatsRequest, StoredPayloads, Tenant, UnindexedField, Violation, Warning, WriteAck, WriteOptions, WriteStatus,
-    note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace, with_trace_or,
+    StatsRequest, StoredPayloads, Tenant, UnindexedField, Violation, WOKEN_SHARDS, Warning, WriteAck, WriteOptions,
+    WriteStatus, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace,
+    with_trace_or,
 };
 pub use quiver_raft::NoRoom;

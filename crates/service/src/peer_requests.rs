@@ -63,6 +63,21 @@ impl Parts {
             PeerRequest::HasGraphs { shards } => Ok(encode(&self.snapshots.has_graphs(&shards))),
             PeerRequest::DataFormat => Ok(encode(&DATA_FORMAT)),
             PeerRequest::Machine => Ok(encode(&self.engine.control.machine())),
+            PeerRequest::Founding { shard, meta_index, waits } => {
+                let progress = self.engine.control.founding_progress(shard, meta_index, waits).await;
+                Ok(encode(&progress.map_err(|error| error.to_string())?))
+            }
+            PeerRequest::IdleTime { shards } => Ok(encode(&self.engine.control.local_idle_time(&shards))),
+            PeerRequest::Image { shard, meta_index, awaits_indexes } => {
+                let image = async {
+                    self.engine.control.catch_up_to(meta_index).await?;
+                    self.backups.image_of_replica(shard, awaits_indexes).await
+                };
+                Ok(encode(&image.await.map_err(|error| match error {
+                    Error::Unavailable { why } => why,
+                    error => error.to_string(),
+                })))
+            }
             PeerRequest::Clock => Ok(encode(&own_time())),
             PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),
             PeerRequest::CatchUp { meta_index } => {
@@ -133,6 +148,9 @@ impl Parts {
         body: &[u8],
         until: Instant,
     ) -> Result<(u64, Vec<u8>), Error> {
+        if !kind.is_report() {
+            replica.note_request();
+        }
         let parts = self.run_reads(replica.shard(), kind, body, until).await?;
         replica.check_not_removed()?;
         Ok((replica.group.applied_index(), parts))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use quiver_admin::Admin;
@@ -47,6 +47,8 @@ pub struct StartOptions {
     pub pod: Option<Pod>,
     /// The defaults of collections that are created through the REST and gRPC APIs.
     pub collection_defaults: CollectionDefaults,
+    /// The idle time after which shards become cold, unless their collection sets its own. Zero means never.
+    pub offload_after: Duration,
 }
 
 impl Service {
@@ -71,7 +73,7 @@ impl Service {
     /// those that it needs.
     #[doc(hidden)]
     pub async fn start(settings: ServiceSettings, options: StartOptions) -> Result<Service, OpenError> {
-        let StartOptions { cluster, pod, collection_defaults } = options;
+        let StartOptions { cluster, pod, collection_defaults, offload_after } = options;
         let disk_reserve_bytes = settings.node.disk_reserve_bytes;
         let peer_requests: Arc<PeerRequestHandler> = Arc::default();
         let has_archive = settings.backups.is_some();
@@ -92,8 +94,9 @@ impl Service {
             collection_defaults,
         });
         peer_requests.open(&parts);
+        parts.backups.provide_images();
         engine.control.run().await?;
-        parts.backups.start_backups();
+        parts.backups.start_backups(offload_after);
         if let Err(error) = parts.snapshots.remove_unfinished_recoveries().await {
             tracing::warn!(%error, "cannot delete the leftovers of an interrupted snapshot recovery; the next start retries");
         }

@@ -205,6 +205,12 @@ pub fn is_copy(command: &[u8]) -> bool {
     }
 }
 
+/// Returns whether a command only sets or removes a fence.
+pub fn is_fence(command: &[u8]) -> bool {
+    command.first() == Some(&RESHARDING_FORMAT)
+        && matches!(decode(command), Ok(Command::Resharding(CopyCommand::Fence(_) | CopyCommand::Unfence(_))))
+}
+
 /// Whether a change has texts as ids, which need data format 2.
 pub fn has_text_ids(op: &PointOp) -> bool {
     op.named_ids().any(|id| id.as_text().is_some()) || op.filter().is_some_and(lists_text_ids)

@@ -21,7 +21,7 @@ use quiver_storage::{Position, ShardBatch, ShardStore, StorageError};
 use crate::checkpoint::folder;
 use crate::{Moment, Shard};
 
-const APPLIED_FILE: &str = "applied";
+pub(crate) const APPLIED_FILE: &str = "applied";
 pub(crate) const EXACT_FILE: &str = "exact";
 /// This entry of the store has the position that preceded the last log entry that was applied in parts.
 const BEFORE_PARTS: &[u8] = b"position_before_parts";

@@ -5,22 +5,27 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
-use std::path::Path;
+use std::io::{self, BufWriter, Read, Write};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quiver_core::index::{Ids, SavedLinks, Slots, VECTORS_SUFFIX, VectorSettings};
 use quiver_model::vector::split_stored_name;
 use quiver_model::{Slot, VectorName};
-use quiver_storage::PointHead;
+use quiver_storage::{DUMP_FILE, PointHead, ShardStore, StorageError};
 
-use crate::checkpoint::{PREFIX, SLOTS_FILE, file, newest, stamps};
-use crate::coverage::EXACT_FILE;
+use crate::checkpoint::{PREFIX, SLOTS_FILE, file, newest, stamps, storage_error};
+use crate::coverage::{APPLIED_FILE, EXACT_FILE};
 use crate::graphs::show_rows;
+use crate::resharding::ReshardingState;
+use crate::state_entry::StateEntry;
 use crate::{GraphPart, PointsView, ReadError, Shard};
 
 /// In an image, this separates the name of the checkpoint from that of its file.
 const SEPARATOR: char = '.';
+/// The files of a checkpoint are written in pieces of this size.
+const WRITE_BYTES: usize = 1 << 20;
+
 /// Graphs are nearly complete if they lack at most one vector in this many.
 const LACKING_ONE_IN: u64 = 16;
 
@@ -60,14 +65,75 @@ pub(crate) fn import_checkpoint(image: &Path, index_dir: &Path) -> io::Result<()
     for entry in fs::read_dir(image)? {
         let entry = entry?;
         let name = entry.file_name();
-        let parts = name.to_str().filter(|name| name.starts_with(PREFIX)).and_then(|name| name.split_once(SEPARATOR));
-        if let Some((folder, file)) = parts {
-            let folder = index_dir.join(folder);
-            fs::create_dir_all(&folder)?;
-            link(&entry.path(), &folder.join(file))?;
+        if let Some(path) = place_in_checkpoint(&name.to_string_lossy(), index_dir)? {
+            link(&entry.path(), &path)?;
         }
     }
     Ok(())
+}
+
+/// Returns where a file of an image belongs, and creates its directory. It returns `None` if the file is not part of a checkpoint.
+fn place_in_checkpoint(name: &str, index_dir: &Path) -> io::Result<Option<PathBuf>> {
+    let parts = name.split_once(SEPARATOR).filter(|_| name.starts_with(PREFIX) && !name.contains('/'));
+    let Some((folder, file)) = parts else { return Ok(None) };
+    fs::create_dir_all(index_dir.join(folder))?;
+    Ok(Some(index_dir.join(folder).join(file)))
+}
+
+/// Makes the checkpoint in `image` usable with points that may be older than it.
+pub fn distrust_image(image: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(image)? {
+        let path = entry?.path();
+        if path.extension().is_some_and(|file| file == APPLIED_FILE) {
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fills a shard that is not open from the files of an image, as they arrive.
+pub struct ImageLoader {
+    store: ShardStore,
+    index_dir: PathBuf,
+    has_points: bool,
+}
+
+impl ImageLoader {
+    /// The shard must be empty. It gets a position at once, so that an interrupted load is found and removed like any other shard.
+    pub fn new(store: ShardStore, index_dir: PathBuf) -> Result<ImageLoader, StorageError> {
+        let mut batch = store.batch();
+        batch.set_position(&[]);
+        store.commit(batch)?;
+        Ok(ImageLoader { store, index_dir, has_points: false })
+    }
+
+    /// Takes a file of `len` bytes.
+    pub fn add(&mut self, name: &str, len: u64, data: &mut dyn Read) -> Result<(), StorageError> {
+        if name == DUMP_FILE {
+            self.has_points = true;
+            return self.store.load_stream(data, len);
+        }
+        let mut save = || match place_in_checkpoint(name, &self.index_dir)? {
+            Some(path) => {
+                let mut file = BufWriter::with_capacity(WRITE_BYTES, fs::File::create(path)?);
+                io::copy(data, &mut file).and_then(|_| file.flush())
+            }
+            None => Ok(()),
+        };
+        save().map_err(|error| storage_error(&self.index_dir, &error))
+    }
+
+    /// Removes the fence that the image may have, and makes the shard durable at `position`.
+    pub fn finish(self, position: &[u8]) -> Result<(), StorageError> {
+        if !self.has_points {
+            return Err(StorageError::Failed { path: DUMP_FILE.into(), what: "the file is missing".to_owned() });
+        }
+        let mut batch = self.store.batch();
+        ReshardingState::default().put(&mut batch);
+        batch.set_position(position);
+        self.store.commit(batch)?;
+        self.store.flush()
+    }
 }
 
 /// Gives a file that never changes a second name, or copies it.

@@ -242,15 +242,34 @@ impl LogDb {
         for index in cut {
             batch.delete_cf(self.rocks.family(LOG), keys::log_entry(shard, index));
         }
-        let mut record = upto.to_le_bytes().to_vec();
-        record.extend_from_slice(mark);
-        let key = keys::log_record(shard, RECORD_PURGED);
-        batch.put_cf(self.rocks.family(META), key, values::encode_checksummed(0, &record));
+        self.put_purge_mark(&mut batch, shard, upto, mark);
         self.write(batch)?;
         bounds.indexes = first.max(bounds.indexes.start)..first.max(bounds.indexes.end);
         bounds.bytes = bounds.bytes.saturating_sub(removed_bytes);
         self.logs.lock().insert(shard, bounds);
         Ok(())
+    }
+
+    /// Creates a log that is purged up to `upto`, together with its vote. It is durable after a sync.
+    #[doc(hidden)]
+    pub fn begin_after(&self, shard: ShardId, upto: u64, mark: &[u8], vote: &[u8]) -> Result<(), StorageError> {
+        assert!(!self.contains(shard), "shard {shard} has a log already");
+        self.check_usable()?;
+        let mut batch = WriteBatch::default();
+        self.put_purge_mark(&mut batch, shard, upto, mark);
+        batch.put_cf(
+            self.rocks.family(META),
+            keys::log_record(shard, RECORD_VOTE),
+            values::encode_checksummed(0, vote),
+        );
+        self.write(batch)?;
+        self.logs.lock().insert(shard, LogBounds { indexes: upto + 1..upto + 1, bytes: 0 });
+        Ok(())
+    }
+
+    fn put_purge_mark(&self, batch: &mut WriteBatch, shard: ShardId, upto: u64, mark: &[u8]) {
+        let (key, record) = (keys::log_record(shard, RECORD_PURGED), [&upto.to_le_bytes(), mark].concat());
+        batch.put_cf(self.rocks.family(META), key, values::encode_checksummed(0, &record));
     }
 
     /// Whether the entry was purged, according to the mark that was written with the deletions.

@@ -24,6 +24,8 @@ pub struct StorageExtensions {
     pub auto_index_mb: Option<u32>,
     /// A shard with fewer points builds no automatic payload index.
     pub auto_index_min_points: u64,
+    /// The idle time in seconds after which shards move to the archive of `backups`. 0 means never.
+    pub offload_after_s: u64,
     pub(super) collection: Collection,
     pub(super) hnsw_index: HnswIndex,
     pub(super) optimizers: Optimizers,
@@ -34,6 +36,7 @@ impl Default for StorageExtensions {
         StorageExtensions {
             auto_index_mb: None,
             auto_index_min_points: 2_000,
+            offload_after_s: 0,
             collection: Collection::default(),
             hnsw_index: HnswIndex::default(),
             optimizers: Optimizers::default(),

@@ -67,20 +67,30 @@ impl Collections for CollectionsRpc {
         wire.expiry_config = wire.expiry_config.or(expiry_in(&metadata)?);
         let in_body =
             wire.init_from.take().map(|from| InitFrom { wait: from.wait != Some(false), collection: from.collection });
-        let made = match in_body.or_else(|| headers::init_from(metadata.as_ref())) {
+        let from = in_body.or_else(|| headers::init_from(metadata.as_ref()));
+        let is_fork = headers::is_fork(None, metadata.as_ref(), from.as_ref()).map_err(grpc_status)?;
+        let offload_after = headers::offload_after(None, metadata.as_ref(), &service).map_err(grpc_status)?;
+        let mut create = match &from {
             None => {
                 let defaults = service.collection_defaults();
                 wire.shard_number = wire.shard_number.or(defaults.shard_number);
                 wire.replication_factor = wire.replication_factor.or(defaults.replication_factor);
                 wire.write_consistency_factor = wire.write_consistency_factor.or(defaults.write_consistency_factor);
-                let create = checked(|errors| config::create(errors, wire, call.times))?;
-                service.create_collection(create.name, defaults.complete(create.config), create.deadline).await
+                let mut create = checked(|errors| config::create(errors, wire, call.times))?;
+                create.config = defaults.complete(create.config);
+                create
             }
             Some(from) => {
                 let source = service.collection_config(&from.collection).await.map_err(failed)?;
-                let create = checked(|errors| config::create_for(errors, wire, call.times, Some(&source)))?;
-                service.copy_collection(from, create.name, create.config, create.deadline).await
+                checked(|errors| config::create_for(errors, wire, call.times, Some(&source)))?
             }
+        };
+        create.config.other.extend(offload_after);
+        let (name, config, deadline) = (create.name, create.config, create.deadline);
+        let made = match from {
+            None => service.create_collection(name, config, deadline).await,
+            Some(from) if is_fork => service.fork_collection(&from.collection, name, config, deadline).await,
+            Some(from) => service.copy_collection(from, name, config, deadline).await,
         };
         made.map_err(failed)?;
         Ok(operation_response(true, &call))
@@ -93,7 +103,8 @@ impl Collections for CollectionsRpc {
         let (call, service) = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
         let (metadata, _, mut wire) = request.into_parts();
         wire.expiry_config = wire.expiry_config.or(expiry_in(&metadata)?);
-        let update = checked(|errors| config::update(errors, wire, call.times))?;
+        let mut update = checked(|errors| config::update(errors, wire, call.times))?;
+        update.diff.other.extend(headers::offload_after(None, metadata.as_ref(), &service).map_err(grpc_status)?);
         service.update_collection(&update.collection, update.diff, update.deadline).await.map_err(failed)?;
         Ok(operation_response(true, &call))
     }
@@ -159,7 +170,8 @@ impl Collections for CollectionsRpc {
         let layouts = service.shard_layouts(name).await.map_err(failed)?;
         let resharding = service.resharding(name).map_err(failed)?;
         let answer = shards::wire_from_shards(layouts, resharding, service.node_id());
-        Ok(Response::new(pb::CollectionClusterInfoResponse { time: call.elapsed_s(), ..answer }))
+        let shard_count = answer.shard_count + service.cold_totals(name).map_or(0, |cold| cold.shards);
+        Ok(Response::new(pb::CollectionClusterInfoResponse { time: call.elapsed_s(), shard_count, ..answer }))
     }
 
     async fn update_collection_cluster_setup(

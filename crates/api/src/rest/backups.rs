@@ -189,11 +189,18 @@ pub(super) struct RestoreBody {
     replace: bool,
     #[serde(default)]
     missing: bool,
+    /// Whether the collection begins cold, with the archived indexes. A collection that had cold shards always does.
+    #[serde(default)]
+    fork: bool,
     cluster: Option<String>,
 }
 
 pub(super) async fn restore(BodyCall { call, body }: BodyCall<(), RestoreBody>) -> Answer {
+    let is_fork = body.fork;
     let restore = from_body(|errors| {
+        if body.fork && body.missing {
+            return errors.invalid(At::Root.field("missing"), "must be false with `fork`");
+        }
         Ok(Restore {
             to: body.to.map(|time| checks::datetime(errors, &time)).transpose()?,
             name: body.name.map(|name| checks::name(errors, At::Root.field("name"), &name)).transpose()?,
@@ -207,5 +214,6 @@ pub(super) async fn restore(BodyCall { call, body }: BodyCall<(), RestoreBody>) 
             cluster: body.cluster,
         })
     })?;
-    finished(&call, call.service.restore(restore)?, |()| true).await
+    let task = if is_fork { call.service.fork_backup(restore) } else { call.service.restore(restore) };
+    finished(&call, task?, |()| true).await
 }

@@ -307,7 +307,7 @@ pub(super) async fn collection_cluster(call: Call<String>) -> Envelope<Collectio
     let layouts = call.service.shard_layouts(&call.path).await?;
     let mut info = CollectionClusterInfo {
         peer_id: own,
-        shard_count: layouts.len(),
+        shard_count: layouts.len() + call.service.cold_totals(&call.path).map_or(0, |cold| cold.shards as usize),
         local_shards: Vec::new(),
         remote_shards: Vec::new(),
         shard_transfers: Vec::new(),

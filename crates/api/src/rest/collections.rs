@@ -4,8 +4,10 @@ use quiver_model::collection::AliasAction;
 use quiver_service::{Alias, InitFrom};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::call::{BodyCall, Call};
+use super::cold::ColdOut;
 use super::config::{self, CreateCollection, CreateVector, UpdateCollection};
 use super::envelope::{Envelope, answer};
 use super::reads::from_body;
@@ -31,7 +33,11 @@ pub(super) async fn list(call: Call<()>) -> Envelope<Collections> {
 
 pub(super) async fn info(call: Call<String>) -> Envelope<config::CollectionInfo> {
     let report = call.service.collection_report(&call.path).await?;
-    answer(call.started, config::CollectionInfo(config::info(&report)))
+    let mut info = config::info(&report);
+    if let (Some(members), Some(cold)) = (info.as_object_mut(), call.service.cold_totals(&call.path)) {
+        members.insert("cold".to_owned(), json!(ColdOut::from(cold)));
+    }
+    answer(call.started, config::CollectionInfo(info))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -49,18 +55,24 @@ pub(super) async fn create(BodyCall { call, mut body }: BodyCall<String, CreateC
     let deadline = call.deadline()?;
     let name = |errors: &mut ValidationErrors| checks::name(errors, At::Root.field("collection_name"), &call.path);
     let name = checks::checked("path parameters", name)?;
+    let fork = body.init_from.as_ref().and_then(|from| from.fork);
     let in_body =
         body.init_from.take().map(|from| InitFrom { collection: from.collection, wait: from.wait != Some(false) });
-    match in_body.or_else(|| headers::init_from(&call.headers)) {
-        None => {
-            let config = from_body(|errors| body.convert_with_defaults(errors, call.service.collection_defaults()))?;
-            call.service.create_collection(name, config, deadline).await?;
-        }
+    let from = in_body.or_else(|| headers::init_from(&call.headers));
+    let is_fork = headers::is_fork(fork, &call.headers, from.as_ref())?;
+    let offload_after = headers::offload_after(body.offload_after_s, &call.headers, &call.service)?;
+    let mut config = match &from {
+        None => from_body(|errors| body.convert_with_defaults(errors, call.service.collection_defaults()))?,
         Some(from) => {
             let source = call.service.collection_config(&from.collection).await?;
-            let config = from_body(|errors| body.convert_for(errors, Some(&source)))?;
-            call.service.copy_collection(from, name, config, deadline).await?;
+            from_body(|errors| body.convert_for(errors, Some(&source)))?
         }
+    };
+    config.other.extend(offload_after);
+    match from {
+        None => call.service.create_collection(name, config, deadline).await?,
+        Some(from) if is_fork => call.service.fork_collection(&from.collection, name, config, deadline).await?,
+        Some(from) => call.service.copy_collection(from, name, config, deadline).await?,
     }
     answer(call.started, true)
 }
@@ -68,7 +80,9 @@ pub(super) async fn create(BodyCall { call, mut body }: BodyCall<String, CreateC
 pub(super) async fn update(BodyCall { call, mut body }: BodyCall<String, UpdateCollection>) -> Envelope<bool> {
     body.expiry_config = body.expiry_config.or(headers::json(&call.headers, headers::EXPIRY_CONFIG)?);
     let deadline = call.deadline()?;
-    let diff = from_body(|errors| body.convert(errors))?;
+    let offload_after = headers::offload_after(body.offload_after_s, &call.headers, &call.service)?;
+    let mut diff = from_body(|errors| body.convert(errors))?;
+    diff.other.extend(offload_after);
     call.service.update_collection(&call.path, diff, deadline).await?;
     answer(call.started, true)
 }

@@ -8,11 +8,12 @@ use quiver_model::collection::{
     SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
 };
 use quiver_model::{Metric, Payload, VectorName};
-use quiver_service::{CollectionDefaults, CollectionReport, CollectionStatus};
+use quiver_service::{CollectionDefaults, CollectionReport, CollectionStatus, offload_after_s};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
+use super::cold::ColdOut;
 use super::fields;
 use super::schemas::{any_of, list, map, nullable, object as object_of, object_with, schema};
 use crate::checks::{self, At, Checked, ValidationErrors};
@@ -45,6 +46,9 @@ pub(super) struct CreateCollection {
     rescoring_strategy: Option<RescoringStrategy>,
     /// Also taken from the header `quiver-expiry-config`.
     pub expiry_config: Option<ExpiryConfig>,
+    /// The idle time in seconds after which shards become cold; 0 means never. The default is the server's
+    /// `storage.offload_after_s`. Also taken from the header `quiver-offload-after-s`.
+    pub offload_after_s: Option<u64>,
 }
 
 /// The collection to copy. Omitted settings are taken from it. Copying a collection to its own name changes it in
@@ -55,6 +59,9 @@ pub(super) struct InitFromBody {
     pub collection: String,
     /// Whether to respond only when the copy is complete (the default).
     pub wait: Option<bool>,
+    /// Whether the new collection shares the source's images in the archive, instead of copying and indexing its points.
+    /// Also taken from the header `quiver-fork`.
+    pub fork: Option<bool>,
 }
 
 /// A change of a collection's settings.
@@ -75,6 +82,9 @@ pub(super) struct UpdateCollection {
     rescoring_strategy: Option<RescoringStrategy>,
     /// Also taken from the header `quiver-expiry-config`.
     pub expiry_config: Option<ExpiryConfig>,
+    /// The idle time in seconds after which shards become cold; 0 means never. The default is the server's
+    /// `storage.offload_after_s`. Also taken from the header `quiver-offload-after-s`.
+    pub offload_after_s: Option<u64>,
 }
 
 #[derive(Default, Deserialize, JsonSchema)]
@@ -307,6 +317,7 @@ schema!(CollectionInfo, "CollectionInfo", schemas => object_with(
         ("warnings", list(object_of([("message", schemas.subschema_for::<String>())]))),
         ("expired_points_count", schemas.subschema_for::<u64>()),
         ("copy", object_of([("to", schemas.subschema_for::<String>()), ("points_count", schemas.subschema_for::<u64>())])),
+        ("cold", schemas.subschema_for::<ColdOut>()),
         ("created_at", json_schema!({ "type": "string", "format": "date-time" })),
     ],
 ));
@@ -335,6 +346,9 @@ pub(super) struct ConfigOut {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(default, with = "RescoringStrategy")]
     rescoring_strategy: Option<RescoringStrategy>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(default, with = "u64")]
+    offload_after_s: Option<u64>,
 }
 
 fn nullable_quantization(schemas: &mut SchemaGenerator) -> Schema {
@@ -381,6 +395,7 @@ impl ConfigOut {
             metadata: config.metadata.clone(),
             expiry_config: config.expiry.as_ref().map(ExpiryConfig::from),
             rescoring_strategy: config.shown_rescoring_strategy(),
+            offload_after_s: offload_after_s(config),
         }
     }
 

@@ -11,6 +11,7 @@ mod audit;
 mod backups;
 mod call;
 mod cluster;
+mod cold;
 mod collections;
 mod config;
 mod console;

@@ -11,7 +11,7 @@ use schemars::SchemaGenerator;
 
 use super::operation::{Answers, Operation, Plain};
 use super::{
-    access, audit, backups, cluster, collections, counts, fields, groups, mcp, memory, metrics, models, openapi,
+    access, audit, backups, cluster, cold, collections, counts, fields, groups, mcp, memory, metrics, models, openapi,
     partial_snapshots, points, process, reads, recall, reports, snapshots, telemetry,
 };
 
@@ -714,6 +714,8 @@ fn cluster_operations() -> Vec<Operation> {
     const RESUME: &str = "/cluster/peer/{id}/resume";
     const SHARDS: &str = "/collections/{name}/shards";
     const DELETE_SHARDS: &str = "/collections/{name}/shards/delete";
+    const OFFLOAD: &str = "/collections/{name}/offload";
+    const WAKE: &str = "/collections/{name}/wake";
     vec![
         Operation::new(ReadServer, GET, "/cluster", "cluster_status", "The cluster's state", cluster::status),
         Operation::new(
@@ -797,5 +799,16 @@ fn cluster_operations() -> Vec<Operation> {
         )
         .grpc("/qdrant.Collections/DeleteShardKey")
         .query(TIMED),
+        Operation::new(Manage, POST, OFFLOAD, "offload_shards", "Move shards to the archive", cold::offload)
+            .query(TIMED),
+        Operation::new(Manage, POST, WAKE, "wake_shards", "Load cold shards from the archive", cold::wake).query(TIMED),
+        Operation::new(
+            ReadServer,
+            GET,
+            "/backups/images",
+            "check_images",
+            "Check the images of cold shards",
+            cold::check,
+        ),
     ]
 }

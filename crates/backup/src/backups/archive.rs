@@ -6,6 +6,7 @@
 //! | `CLUSTER/GROUP/state-INDEX-TIME` | the group's state after an entry, as `storage` dumps it |
 //! | `CLUSTER/GROUP/indexes-INDEX` | a tar file of a shard's checkpoint, see [`super::indexes`] |
 //! | `CLUSTER/GROUP/removed-END-TIME` | nothing: the cluster has removed the group, see [`Removed`] |
+//! | `CLUSTER/images/TIME-NONCE` | the image of a cold shard, see `cold::objects` |
 //! | `CLUSTER/backups/TIME` | a [`Backup`], as JSON; `TIME-incomplete` if it lacks a collection |
 //! | `CLUSTER/schedule` | a [`BackupSchedule`], as JSON, if one was set |
 //! | `CLUSTER/clock` | nothing: when it was modified is what [`Archive::check_clock`] reads |
@@ -23,6 +24,7 @@ use futures::future::try_join_all;
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
+use quiver_cluster::{Image, MetaState};
 use quiver_control::own_time;
 use quiver_engine::Error;
 use quiver_model::ShardId;
@@ -139,7 +141,7 @@ pub struct BackedUpGroup {
 }
 
 /// A place for archives of clusters.
-pub struct Archive(Place);
+pub struct Archive(pub(super) Place);
 
 impl Archive {
     /// Neither looks for the folder nor contacts the bucket.
@@ -151,7 +153,7 @@ impl Archive {
     }
 
     /// Fails while the folder is missing. It is looked for at each use, as it can be mounted and unmounted at any time.
-    async fn store(&self) -> Result<Arc<dyn ObjectStore>, Error> {
+    pub(super) async fn store(&self) -> Result<Arc<dyn ObjectStore>, Error> {
         self.0.store().await.map_err(failed)
     }
 
@@ -176,16 +178,20 @@ impl Archive {
         Ok(archived)
     }
 
-    /// What there is of these groups.
+    /// What there is of these groups, including the origins that they have in `state`.
     pub(super) async fn of_groups(
         &self,
         cluster: &str,
         groups: &[ShardId],
+        state: Option<&MetaState>,
     ) -> Result<BTreeMap<ShardId, Archived>, Error> {
         let mut all = BTreeMap::new();
         for some in groups.chunks(LISTED_AT_ONCE_MAX) {
             let archived = try_join_all(some.iter().map(|group| self.of_group(cluster, *group))).await?;
-            all.extend(some.iter().copied().zip(archived));
+            let origin = |group: ShardId| state.and_then(|state| state.origin(group));
+            all.extend(
+                some.iter().zip(archived).map(|(group, archived)| (*group, archived.with_origin(origin(*group)))),
+            );
         }
         Ok(all)
     }
@@ -338,9 +344,9 @@ impl Archive {
 
     /// Deletes what uploads into a folder have left whose process ended, and then the folder if it is empty. No listing has these
     /// files. A bucket has rules for that, and no folders.
-    pub(super) async fn delete_unfinished(&self, cluster: &str, group: ShardId) -> Result<(), Error> {
+    pub(super) async fn delete_unfinished(&self, cluster: &str, group: &str) -> Result<(), Error> {
         let Place::Directory(path) = &self.0 else { return Ok(()) };
-        let folder = path.join(cluster).join(group.to_string());
+        let folder = path.join(cluster).join(group);
         blocking(move || {
             for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
                 // So `object_store` names them until they are complete.
@@ -407,6 +413,11 @@ impl Segment {
 }
 
 impl State {
+    /// Returns whether it stands for the image from which the group was founded.
+    pub(super) fn is_origin(&self) -> bool {
+        self.named_at == Timestamp(0)
+    }
+
     fn path(&self, cluster: &str, group: ShardId) -> Path {
         State::name(cluster, group, self.index, self.named_at)
     }
@@ -453,6 +464,15 @@ fn backup_time(object: &ObjectMeta) -> Option<(Timestamp, bool)> {
 }
 
 impl Archived {
+    /// Adds the image from which the group was founded, if there is one, as its first state.
+    pub(super) fn with_origin(mut self, origin: Option<&Image>) -> Archived {
+        let at = Timestamp(0);
+        let state =
+            |image: &Image| State { index: image.index, at, named_at: at, is_backdated: false, size: image.size };
+        self.states.splice(..0, origin.map(state));
+        self
+    }
+
     /// Adds an object by its name; others are ignored.
     fn add(&mut self, object: &ObjectMeta) {
         let (size, written_at) = (object.size, object.last_modified.timestamp_micros());

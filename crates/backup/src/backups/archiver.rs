@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use quiver_cluster::{META_GROUP, Meta};
+use quiver_cluster::{Image, META_GROUP, Meta};
 use quiver_control::{PeerRequest, RunningShard, ask, own_time};
 use quiver_engine::Error;
 use quiver_model::ShardId;
@@ -363,7 +363,8 @@ impl Backups {
             // Read before the archive, which may get more meanwhile.
             let Some(led) = archiving.known(shard).filter(|led| !led.lacks_state()) else { continue };
             let Some(last) = led.log.end.max(led.state.end).checked_sub(1) else { continue };
-            if archiving.archive.of_group(&cluster, shard).await?.plan(Until::Index(last), 0).is_err() {
+            let archived = archiving.archive.of_group(&cluster, shard).await?;
+            if archived.with_origin(self.origin_of(shard).as_ref()).plan(Until::Index(last), 0).is_err() {
                 tracing::warn!(%shard, "part of a shard's archive was deleted; archiving the shard again");
                 archiving.led.lock().remove(&shard);
             }
@@ -408,8 +409,9 @@ impl Backups {
             Some(led) => led.log,
             None => {
                 let archived = archiving.archive.of_group(&cluster, shard).await?;
+                let origin = self.origin_of(shard);
                 check_history(&archiving.archive, &cluster, group, &archived).await?;
-                let mut led = Led::new(&archived);
+                let mut led = Led::new(&archived.with_origin(origin.as_ref()));
                 if self.has_lost_points(shard) {
                     led.forget_states();
                 }
@@ -446,6 +448,11 @@ impl Backups {
             group.close_archive();
         }
         Ok(())
+    }
+
+    /// Returns the image from which a group was founded. The replica still knows it after the cluster has removed the shard.
+    fn origin_of(&self, shard: ShardId) -> Option<Image> {
+        self.engine.control.shards.table().running.get(&shard)?.woken_from().cloned()
     }
 
     fn has_lost_points(&self, shard: ShardId) -> bool {

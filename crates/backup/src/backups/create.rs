@@ -1,15 +1,16 @@
 //! Makes and lists backups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quiver_cluster::{Collection, META_GROUP};
+use quiver_cluster::{Collection, Image, META_GROUP, MetaState};
 use quiver_control::{ReadKind, ShardRoute, own_time};
 use quiver_core::index::Stop;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::LINEARIZABLE;
-use quiver_engine::{Error, Gap, ReadOptions};
+use quiver_engine::route::CollectionRoute;
+use quiver_engine::{Error, Gap, Reach, ReadOptions};
 use quiver_model::collection::CollectionName;
 use quiver_model::datetime::Timestamp;
 use quiver_model::{PointId, ShardId};
@@ -28,6 +29,9 @@ use crate::snapshots::hex;
 
 /// How long a replica may take to read the versions of all its points.
 const VERSIONS_MAX: Duration = Duration::from_secs(3_600);
+
+/// The number of shards that are read together. If one of them is replaced or becomes cold, all of them are read again.
+const READ_AT_ONCE_MAX: usize = 64;
 
 /// The archive of a cluster.
 #[derive(Clone, Debug)]
@@ -73,11 +77,43 @@ pub struct Versions {
     pub(super) digest: String,
 }
 
-/// What each shard of a collection has.
-type ShardVersions = Vec<(ShardId, Versions)>;
+/// What a backup records of an active shard.
+#[derive(Clone)]
+struct ShardRecord {
+    group: BackedUpGroup,
+    point_count: u64,
+    /// Whether the shard is recorded as the image that it woke from, so that nothing of its log is needed.
+    is_origin: bool,
+}
 
-/// By collection, what its shards have, or why they cannot be read.
-type Collections = BTreeMap<String, Result<ShardVersions, String>>;
+impl ShardRecord {
+    fn of_origin(image: Option<&Image>) -> ShardRecord {
+        let (index, point_count) = image.map_or((0, 0), |image| (image.index, image.counts.points));
+        ShardRecord { group: BackedUpGroup { index, digest: None }, point_count, is_origin: image.is_some() }
+    }
+}
+
+/// The collections at one entry of the `meta` log.
+struct Collections {
+    state: Arc<MetaState>,
+    meta_index: u64,
+    /// It has all active shards of the collections that are not missing.
+    shards: BTreeMap<ShardId, ShardRecord>,
+    /// The collections that cannot be read, and why.
+    missing: BTreeMap<String, String>,
+}
+
+impl Collections {
+    fn present(&self) -> impl Iterator<Item = &Arc<Collection>> {
+        let is_present =
+            |one: &&Arc<Collection>| !CollectionName::is_restoring(&one.name) && !self.missing.contains_key(&one.name);
+        self.state.collections().filter(is_present)
+    }
+
+    fn records<'a>(&'a self, collection: &'a Collection) -> impl Iterator<Item = (ShardId, &'a ShardRecord)> {
+        collection.shards.iter().filter_map(|shard| Some((*shard, self.shards.get(shard)?)))
+    }
+}
 
 impl ShardRead for VersionsRead {
     const WHAT: &'static str = "making a backup";
@@ -107,14 +143,6 @@ impl Versions {
     }
 }
 
-impl Backup {
-    fn add(&mut self, collection: String, shards: ShardVersions) {
-        self.collections.insert(collection, shards.iter().map(|(_, versions)| versions.point_count).sum());
-        let group = |versions: Versions| BackedUpGroup { index: versions.index, digest: Some(versions.digest) };
-        self.groups.extend(shards.into_iter().map(|(shard, versions)| (shard, group(versions))));
-    }
-}
-
 impl Backups {
     /// Begins to make a backup of all collections. It names those that cannot be backed up now.
     pub fn create_backup(&self) -> Result<BegunTask<Backup>, Error> {
@@ -138,34 +166,40 @@ impl Backups {
         // Before anything is read: the backup has all that was acknowledged by then.
         let at = own_time();
         self.engine.control.sync_meta().await?;
-        let (meta_index, read) = self.read_collections(&lacking).await?;
-        let shards = read.values().flatten().flatten().map(|(shard, versions)| (*shard, versions.index));
-        let indexes: BTreeMap<ShardId, u64> = shards.chain([(META_GROUP, meta_index)]).collect();
+        let read = self.read_collections(&lacking).await?;
+        let logged = read.present().flat_map(|one| read.records(one)).filter(|(_, record)| !record.is_origin);
+        let indexes: BTreeMap<ShardId, u64> =
+            logged.map(|(shard, record)| (shard, record.group.index)).chain([(META_GROUP, read.meta_index)]).collect();
         let ends = indexes.iter().map(|(group, index)| (*group, index + 1)).collect();
         let lacking = self.wait_until_archived(ends).await?;
+
         let (archive, own) = (&self.archiving()?.archive, self.archive_name());
         let groups: Vec<ShardId> = indexes.keys().copied().collect();
-        let archived = archive.of_groups(&own, &groups).await?;
+        let archived = archive.of_groups(&own, &groups, Some(&read.state)).await?;
         // Only what can be restored is in the backup.
         let check = |group: ShardId, index: u64| match (lacking.get(&group), archived.get(&group)) {
             (Some(why), _) => Err(why.clone()),
             (None, Some(archived)) if archived.plan(Until::Index(index), 0).is_ok() => Ok(()),
             _ => Err(format!("the archive is missing part of shard {group}")),
         };
-        check(META_GROUP, meta_index).map_err(failed)?;
-        let groups = [(META_GROUP, BackedUpGroup { index: meta_index, digest: None })].into();
-        let mut backup = Backup { at, collections: BTreeMap::new(), missing: BTreeMap::new(), groups };
-        for (name, shards) in read {
-            let checked = shards.and_then(|shards| {
-                shards.iter().try_for_each(|(shard, versions)| check(*shard, versions.index))?;
-                Ok(shards)
-            });
-            match checked {
-                Ok(shards) => backup.add(name, shards),
-                Err(why) => {
-                    backup.missing.insert(name, why);
-                }
+        check(META_GROUP, read.meta_index).map_err(failed)?;
+        let groups = [(META_GROUP, BackedUpGroup { index: read.meta_index, digest: None })].into();
+        let mut backup = Backup { at, collections: BTreeMap::new(), missing: read.missing.clone(), groups };
+        let missing_images = self.check_images_of(&read.state).await?.missing;
+        for collection in read.present() {
+            let mut logged = read.records(collection).filter(|(_, record)| !record.is_origin);
+            let checked = match missing_images.iter().find(|missing| missing.collection == collection.name) {
+                Some(missing) => Err(format!("the image {} is missing from the archive", missing.object)),
+                None => logged.try_for_each(|(shard, record)| check(shard, record.group.index)),
+            };
+            if let Err(why) = checked {
+                backup.missing.insert(collection.name.clone(), why);
+                continue;
             }
+            let cold = read.state.cold_parts(collection).map_or(0, |parts| parts.totals().counts.points);
+            let active: u64 = read.records(collection).map(|(_, record)| record.point_count).sum();
+            backup.collections.insert(collection.name.clone(), active + cold);
+            backup.groups.extend(read.records(collection).map(|(shard, record)| (shard, record.group.clone())));
         }
         let is_refused = needs_all || backup.collections.is_empty();
         if let Some((name, why)) = backup.missing.first_key_value().filter(|_| is_refused) {
@@ -182,57 +216,70 @@ impl Backups {
         Ok(backup)
     }
 
-    /// What the shards of all collections have, and an entry of the `meta` group after which the cluster had just these shards.
-    /// `lacking`: shards that are not even tried.
-    async fn read_collections(&self, lacking: &Lacking) -> Result<(u64, Collections), Error> {
-        let mut read = Collections::new();
+    /// Reads the active shards of all collections, until the cluster has no others. `lacking`: shards that are not even tried.
+    async fn read_collections(&self, lacking: &Lacking) -> Result<Collections, Error> {
+        let meta = &self.engine.control.meta;
+        let (first_new, mut shards, mut missing) = (meta.state().next_shard(), BTreeMap::new(), BTreeMap::new());
         loop {
-            // In this order: shards that were read before the entry, and are there after it, were there at the entry. A number is
-            // never given out twice.
-            let index = self.engine.control.meta_group.committed_end().saturating_sub(1);
-            let state = self.engine.control.meta.state();
-            read.retain(|name, shards| {
-                let has_them = |collection: &Arc<Collection>| match &*shards {
-                    Ok(shards) => {
-                        let present = &collection.shards;
-                        present.len() == shards.len() && shards.iter().all(|(shard, _)| present.contains(shard))
-                    }
-                    Err(_) => true,
-                };
-                state.collection(name).is_some_and(has_them)
-            });
-            let collections = state.collections();
-            let is_missing =
-                |one: &&Arc<Collection>| !CollectionName::is_restoring(&one.name) && !read.contains_key(&one.name);
-            let missing: Vec<Arc<Collection>> = collections.filter(is_missing).cloned().collect();
-            if missing.is_empty() {
-                return Ok((index, read));
+            let (state, meta_index) = meta.state_with_index()?;
+            missing.retain(|name: &String, _| state.collection(name).is_some());
+            // A shard that has woken since the backup began counts as it was then. Otherwise the reading might never end.
+            for shard in state.collections().flat_map(|one| &one.shards) {
+                if let Some(origin) = state.origin_since(*shard, first_new) {
+                    shards.entry(*shard).or_insert_with(|| ShardRecord::of_origin(origin));
+                }
             }
-            for collection in missing {
-                let shards = match collection.shards.iter().find_map(|shard| lacking.get(shard)) {
+            let read = Collections { state, meta_index, shards, missing };
+            let is_unread = |one: &&Arc<Collection>| read.records(one).count() < one.shards.len();
+            let unread: Vec<Arc<Collection>> = read.present().filter(is_unread).cloned().collect();
+            if unread.is_empty() {
+                return Ok(read);
+            }
+            Collections { shards, missing, .. } = read;
+            for collection in unread {
+                let more = match collection.shards.iter().find_map(|shard| lacking.get(shard)) {
                     Some(why) => Err(why.clone()),
-                    None => match self.versions_of(&collection.name).await {
+                    None => match self.records_of(&collection.name, &shards).await {
                         // Deleted meanwhile.
                         Err(Error::CollectionNotFound { .. }) => continue,
                         Err(error) if !self.engine.control.gate.is_open() => return Err(error),
-                        shards => shards.map_err(|error| error.to_string()),
+                        more => more.map_err(|error| error.to_string()),
                     },
                 };
-                read.insert(collection.name.clone(), shards);
+                match more {
+                    Ok(more) => shards.extend(more),
+                    Err(why) => _ = missing.insert(collection.name.clone(), why),
+                }
             }
         }
     }
 
-    /// What the shards of a collection have, with everything that was acknowledged before the call.
-    async fn versions_of(&self, collection: &str) -> Result<ShardVersions, Error> {
+    /// Reads some active shards of a collection that are not `known`, with everything that was acknowledged before the call.
+    async fn records_of(
+        &self,
+        collection: &str,
+        known: &BTreeMap<ShardId, ShardRecord>,
+    ) -> Result<Vec<(ShardId, ShardRecord)>, Error> {
         let options = ReadOptions { deadline: Some(Instant::now() + VERSIONS_MAX), ..LINEARIZABLE };
-        self.engine
-            .read(collection, options, |route| async move {
-                let route = self.engine.barrier(route, options).await?;
-                let parts = self.engine.read_all_shards(&route, VersionsRead, options).await?;
-                Ok(route.shards.iter().map(ShardRoute::id).zip(parts).collect())
-            })
-            .await
+        let read = |route: CollectionRoute| async move {
+            let state = self.engine.control.meta.state();
+            let routed: BTreeSet<ShardId> = route.shards.iter().map(ShardRoute::id).collect();
+            let unfounded = route.collection.shards.iter().filter(|shard| !routed.contains(shard));
+            let mut records: Vec<_> = unfounded
+                .filter_map(|shard| Some((*shard, ShardRecord::of_origin(Some(state.origin(*shard)?)))))
+                .collect();
+            let unread = route.shards.iter().filter(|shard| !known.contains_key(&shard.id()));
+            let route = CollectionRoute { shards: unread.take(READ_AT_ONCE_MAX).cloned().collect(), ..route.clone() };
+            let route = self.engine.barrier(route, options).await?;
+            for (shard, versions) in
+                route.shards.iter().zip(self.engine.read_all_shards(&route, VersionsRead, options).await?)
+            {
+                let group = BackedUpGroup { index: versions.index, digest: Some(versions.digest) };
+                records.push((shard.id(), ShardRecord { group, point_count: versions.point_count, is_origin: false }));
+            }
+            Ok(records)
+        };
+        self.engine.read_part(collection, Reach::Active, options, read).await
     }
 
     /// What there is to restore, of this cluster and of others that use the same place.
@@ -273,7 +320,8 @@ impl Backups {
         let collections = state.collections().filter(|one| !CollectionName::is_restoring(&one.name));
         let collections: Vec<&Arc<Collection>> = collections.collect();
         let shards: Vec<ShardId> = collections.iter().flat_map(|one| one.shards.iter().copied()).collect();
-        let (of_meta, of_shards) = (archive.of_group(&own, META_GROUP).await?, archive.of_groups(&own, &shards).await?);
+        let (of_meta, of_shards) =
+            (archive.of_group(&own, META_GROUP).await?, archive.of_groups(&own, &shards, Some(&state)).await?);
         // The log of a node that has always been alone says nothing of the time before there was an archive.
         let begin = of_meta.begin().filter(|_| !self.engine.control.is_of_cluster());
         let reached = |collection: &&Arc<Collection>| {

@@ -14,7 +14,7 @@ use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_shard::ImageGraphs;
 
-use super::archive::Archived;
+use super::archive::{Archived, Indexes};
 use super::replay::Replay;
 use super::{Archiving, blocking, failed};
 use crate::Backups;
@@ -24,6 +24,9 @@ const TAR_FILE: &str = "indexes.tar";
 const IMAGE_FOLDER: &str = "image";
 /// Indexes are archived again once the log has grown by their size divided by this. That bounds what they add to the cost of a write.
 const SIZE_PER_LOG: u64 = 2;
+
+/// An image is about this many times as large as its indexes.
+const IMAGE_PER_INDEXES: u64 = 4;
 
 /// What the leader of a shard knows about its newest indexes in the archive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -37,7 +40,10 @@ pub(super) struct ArchivedIndexes {
 impl ArchivedIndexes {
     /// `log_bytes` is the present value of that count.
     pub(super) fn new(archived: &Archived, log_bytes: u64) -> ArchivedIndexes {
-        let Some(last) = archived.indexes.last() else { return ArchivedIndexes::default() };
+        // The image from which the group was founded has indexes too.
+        let origin = archived.states.first().filter(|state| state.is_origin());
+        let origin = origin.map(|state| Indexes { index: state.index, size: state.size / IMAGE_PER_INDEXES });
+        let Some(last) = archived.indexes.last().copied().or(origin) else { return ArchivedIndexes::default() };
         let later = archived.segments.iter().filter(|segment| segment.first > last.index).map(|segment| segment.size);
         let next_at_bytes = log_bytes + (last.size / SIZE_PER_LOG).saturating_sub(later.sum());
         ArchivedIndexes { index: last.index, size: last.size, next_at_bytes }
@@ -106,16 +112,21 @@ impl Replay<'_> {
     }
 
     fn read_graphs(&self, collection: &Collection, shard: ShardId, index: u64) -> Result<Option<ImageGraphs>, Error> {
+        let image = self.backups.snapshots.store.new_folder(0)?;
+        let read = |_| ImageGraphs::read(image.path(), &vector_settings(&collection.config)).map_err(failed);
+        self.fetch_indexes(shard, index, image.path())?.map(read).transpose()
+    }
+
+    /// Puts the archived indexes that are closest to this log entry into the directory `image`, and returns their own log index.
+    pub(super) fn fetch_indexes(&self, shard: ShardId, index: u64, image: &Path) -> Result<Option<u64>, Error> {
         let archived = self.runtime.block_on(self.archive.of_group(self.cluster, shard))?;
         let Some(indexes) = archived.indexes_near(index) else { return Ok(None) };
         let folder = self.backups.snapshots.store.new_folder(2 * indexes.size)?;
-        let file = folder.path().join(TAR_FILE);
+        let (file, unpacked) = (folder.path().join(TAR_FILE), folder.path().join(IMAGE_FOLDER));
         self.runtime.block_on(self.archive.fetch_indexes(self.cluster, shard, indexes, &file))?;
-        let image = folder.path().join(IMAGE_FOLDER);
-        unpack(&file, &image)
-            .and_then(|()| ImageGraphs::read(&image, &vector_settings(&collection.config)))
-            .map(Some)
-            .map_err(failed)
+        // They are unpacked elsewhere first, so that an error leaves no part of them in `image`.
+        unpack(&file, &unpacked).and_then(|()| fs::rename(&unpacked, image)).map_err(failed)?;
+        Ok(Some(indexes.index))
     }
 }
 

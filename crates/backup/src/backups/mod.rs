@@ -2,7 +2,8 @@
 //! docs/backups.md.
 //!
 //! Reading order: `archive` (the objects in a folder or bucket), `archiver` (what brings them there), `plan` (which of them give
-//! a moment), `replay` (makes a group's state of them), `indexes`, `create`, `restore`, `put_back`, `schedule`.
+//! a moment), `replay` (makes a group's state of them), `indexes`, `create`, `restore`, `put_back`, `schedule`. `cold` uses the archive for
+//! cold shards and forks.
 //!
 //! Invariants:
 //! - An archive is fed as a follower is: with committed entries of each Raft group, and with the whole state where the log does
@@ -16,6 +17,7 @@
 
 mod archive;
 mod archiver;
+mod cold;
 pub mod create;
 mod indexes;
 mod plan;
@@ -25,6 +27,7 @@ pub mod restore;
 mod schedule;
 
 pub use archive::Backup;
+pub use cold::{ImageCheck, MissingImage};
 pub use create::{ArchivedCluster, ArchivedCollection, OwnArchive};
 use quiver_engine::Engine;
 pub use restore::{Existing, Restore};
@@ -32,7 +35,7 @@ pub use schedule::{BackupSchedule, BackupScheduleDiff};
 
 pub use create::VersionsRead;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::future::Future;
 use std::path::PathBuf;
@@ -120,6 +123,8 @@ pub struct Archiving {
     /// Why logs or states could not be archived in the last round.
     pub failures: Mutex<BTreeMap<&'static str, String>>,
     task: Mutex<Option<BackupTask>>,
+    /// The first shard of each part that this node is offloading.
+    offloading: Mutex<BTreeSet<ShardId>>,
     /// The archiver, and what follows the schedule.
     background: Mutex<Vec<JoinHandle<()>>>,
 }
@@ -140,6 +145,7 @@ impl Archiving {
             log_progress: Mutex::default(),
             failures: Mutex::default(),
             task: Mutex::default(),
+            offloading: Mutex::default(),
             background: Mutex::default(),
         })
     }
@@ -178,8 +184,15 @@ impl Backups {
         Backups { state: self.state.clone(), snapshots: self.snapshots.with_engine(engine), engine: engine.clone() }
     }
 
-    /// Starts what is done for the archive, if there is one.
-    pub fn start_backups(self: &Arc<Self>) {
+    /// Lets cold shards wake from the archive, if there is one. It must be called before the control plane runs.
+    pub fn provide_images(self: &Arc<Self>) {
+        if self.has_archive() {
+            self.engine.control.load_images_from(cold::image_source(Arc::downgrade(self)));
+        }
+    }
+
+    /// Starts what is done for the archive, if there is one. `offload_after` is the idle time of collections that set none; zero means never.
+    pub fn start_backups(self: &Arc<Self>, offload_after: Duration) {
         if let Some(archiving) = &self.state {
             // Until the archive has been read.
             schedule::report(archiving.schedule, 0);
@@ -187,6 +200,7 @@ impl Backups {
                 task::spawn(archiver::archive_logs(Arc::downgrade(self), Arc::clone(&archiving.wake))),
                 task::spawn(archiver::archive_states(Arc::downgrade(self))),
                 task::spawn(schedule::run(Arc::downgrade(self))),
+                task::spawn(cold::offload_idle_shards(Arc::downgrade(self), offload_after)),
             ]);
         }
     }

@@ -136,15 +136,18 @@ impl Archived {
         let has_history = self.removed.is_none_or(|removed| removed.at >= since);
         let first = self.states.iter().rfind(|state| state.at <= since).map_or(0, |state| state.index);
         let plans: Vec<Plan> = entries.iter().filter_map(|entry| self.plan(Until::Index(*entry), 0).ok()).collect();
+        // A group that was founded from an image needs its whole log until it has a state of its own.
+        let stateless =
+            entries.iter().filter(|entry| self.states.first().is_none_or(|state| state.index > **entry)).max();
         let is_needed = |last: u64| has_history && last >= first;
         let states = self
             .states
             .iter()
             .filter(|state| !is_needed(state.index) && plans.iter().all(|plan| plan.state.as_ref() != Some(*state)));
-        let segments = self
-            .segments
-            .iter()
-            .filter(|segment| !is_needed(segment.last) && plans.iter().all(|plan| !plan.segments.contains(segment)));
+        let segments =
+            self.segments.iter().filter(|segment| stateless.is_none_or(|entry| segment.first > *entry)).filter(
+                |segment| !is_needed(segment.last) && plans.iter().all(|plan| !plan.segments.contains(segment)),
+            );
         let (states, segments): (Vec<_>, Vec<_>) = (states.copied().collect(), segments.copied().collect());
         let is_all = states.len() == self.states.len() && segments.len() == self.segments.len();
         // A restore to any other time uses those that are closest.

@@ -7,10 +7,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use quiver_cluster::Collection;
-use quiver_engine::Error;
 use quiver_engine::checks::{by_shard, name_for_log};
 use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
+use quiver_engine::{Error, Reach};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
 use quiver_model::write::UpsertMode;
@@ -20,7 +20,7 @@ use quiver_shard::{decode_plain_upsert, encode_command};
 use super::restore::Moment;
 use super::{blocking, failed};
 use crate::Backups;
-use crate::snapshots::Item;
+use crate::snapshots::{Item, blocks_of};
 
 impl Backups {
     /// Writes the points that `then` had and `now` lacks.
@@ -43,20 +43,30 @@ impl Backups {
         blocking(move || {
             let (mut key, mut count, total) = (None, 0, moment.size(&then)?);
             backups.archiving()?.note_put_back(count);
+            let mut put_back = |key: Option<ShardKey>, command: Vec<u8>| {
+                let mut points = decode_plain_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
+                points.iter_mut().for_each(|point| point.vectors.retain(|name, _| !dropped.contains(name)));
+                count += moment.runtime.block_on(backups.put_block_back(&now, key, points))?;
+                backups.archiving()?.note_put_back(count);
+                Ok(())
+            };
             moment.read(&then, (0, total), false, &mut |item| {
                 match item {
                     Item::Collection(_) | Item::Graph(_) => {}
                     Item::Shard(at) => key = then.shards.get(at).and_then(|shard| then.place(*shard)?.key),
-                    Item::Points(command) => {
-                        let mut points =
-                            decode_plain_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
-                        points.iter_mut().for_each(|point| point.vectors.retain(|name, _| !dropped.contains(name)));
-                        count += moment.runtime.block_on(backups.put_block_back(&now, key.clone(), points))?;
-                        backups.archiving()?.note_put_back(count);
-                    }
+                    Item::Points(command) => put_back(key.clone(), command)?,
                 }
                 Ok(())
             })?;
+            let (present, names) = (backups.engine.control.meta.state(), then.config.stored_names());
+            let cold = moment.state.iter().filter_map(|state| state.cold_parts(&then)).flat_map(|parts| parts.iter());
+            // A part that still has the same images lacks nothing, and is not woken.
+            for (key, part) in cold.filter(|(key, part)| present.cold_part(&now, key) != Some(part)) {
+                for image in part.images() {
+                    let replayed = moment.replay()?.image(image)?;
+                    blocks_of(&replayed.machine.shard(), &names, &mut |command, _| put_back(key.clone(), command))?;
+                }
+            }
             Ok(())
         })
         .await
@@ -92,14 +102,16 @@ impl Backups {
             with_payload: PayloadSelector::None,
             with_vectors: VectorSelector::None,
         };
-        let present = self.engine.read(&collection.name, LINEARIZABLE, |route| async move {
-            let route = self.engine.barrier(same(route)?.read_by(selector.as_ref())?, LINEARIZABLE).await?;
-            self.engine.gather_one(&route, Scroll::new(request.clone()), LINEARIZABLE).await
-        });
+        let present =
+            self.engine.read_part(&collection.name, Reach::of_read(selector), LINEARIZABLE, |route| async move {
+                let route = self.engine.barrier(same(route)?.read_by(selector.as_ref())?, LINEARIZABLE).await?;
+                self.engine.gather_one(&route, Scroll::new(request.clone()), LINEARIZABLE).await
+            });
         let present: HashSet<PointId> = present.await?.points.iter().map(|record| record.id.clone()).collect();
         points.retain(|point| !present.contains(&point.id));
         let count = points.len() as u64;
-        let targets = same(self.engine.route(&collection.name).await?)?.written_by(selector.as_ref())?;
+        let targets = same(self.engine.route_to(&collection.name, Reach::of_read(selector)).await?)?
+            .written_by(selector.as_ref())?;
         // It is one: the shards of the key, or all.
         let Some(route) = targets.first() else { return Ok(0) };
         points.iter_mut().for_each(|point| name_for_log(&route.collection.config, &mut point.vectors));

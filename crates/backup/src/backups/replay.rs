@@ -6,17 +6,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use quiver_cluster::{META_GROUP, Meta, MetaCommand, MetaState};
+use quiver_cluster::{ColdCommand, Image, META_GROUP, Meta, MetaCommand, MetaState};
 use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
 use quiver_raft::{ArchivedEntry, StateMachine, apply_archived};
-use quiver_shard::{Replica, ShardSettings, is_copy};
+use quiver_shard::{ImageLoader, Replica, ShardSettings, is_copy};
 use quiver_storage::{DUMP_FILE, DbSettings, LogRecord, PointDb, ShardStore, StorageError};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
-use super::archive::{Archive, Segment};
+use super::archive::{Archive, Segment, State};
 use super::failed;
 use super::plan::{Plan, Until};
 use crate::Backups;
@@ -25,6 +25,10 @@ use crate::Backups;
 const SEGMENTS_AHEAD_MAX: usize = 4;
 /// The database is written once and read once.
 const DB_SETTINGS: DbSettings = DbSettings { block_cache_bytes: 8 << 20, memtable_bytes: 32 << 20, reserve_bytes: 0 };
+
+/// The names in the temporary directory.
+const POINTS_FOLDER: &str = "points";
+const INDEX_FOLDER: &str = "index";
 
 /// A group as it was. Its files are deleted when it is dropped.
 pub(super) struct Replayed<M> {
@@ -41,6 +45,8 @@ pub(super) struct Replay<'a> {
     pub(super) cluster: &'a str,
     /// If this cluster was asked: one past the last entry that each group is known to have had.
     pub(super) ends: Option<&'a BTreeMap<ShardId, u64>>,
+    /// The `meta` state of the moment, which has the images that groups were founded from.
+    pub(super) state: Option<&'a MetaState>,
     pub(super) runtime: Handle,
 }
 
@@ -60,7 +66,8 @@ impl Replay<'_> {
         while let Some(records) = self.runtime.block_on(segments.next()) {
             for record in records?.into_iter().rev() {
                 let entry = decode(META_GROUP, record).map_err(failed)?;
-                let command = entry.command.as_deref().map(MetaCommand::decode).transpose()?;
+                let command = entry.command.as_deref().filter(|bytes| !ColdCommand::is_in(bytes));
+                let command = command.map(MetaCommand::decode).transpose()?;
                 if matches!(command, Some(MetaCommand::DeleteCollection { name: deleted, .. }) if deleted == name) {
                     return Ok(entry.sent_at);
                 }
@@ -71,21 +78,33 @@ impl Replay<'_> {
 
     /// A shard. It has no indexes.
     pub(super) fn shard(&self, shard: ShardId, plan: &Plan, until: Until) -> Result<Replayed<Replica>, Error> {
-        self.group(shard, plan, until, |store, folder| {
-            let settings = ShardSettings {
-                vectors: BTreeMap::new(),
-                tuning: BTreeMap::new(),
-                fields: BTreeMap::new(),
-                index_dir: folder.join("index"),
-                spill: None,
-            };
-            Replica::open(store, settings, Box::new(|| {}))
-        })
+        self.group(shard, plan, until, open_replica)
+    }
+
+    /// The shard in an image. It has no indexes either.
+    pub(super) fn image(&self, image: &Image) -> Result<Replayed<Replica>, Error> {
+        let folder = self.backups.snapshots.store.new_folder(image.size)?;
+        let points = PointDb::open(&folder.path().join(POINTS_FOLDER), &DB_SETTINGS)?;
+        let store = points.shard(ShardId(1));
+        self.load_image(image, &store, folder.path())?;
+        Ok(Replayed { machine: open_replica(store, folder.path())?, _points: points, _folder: folder })
+    }
+
+    fn load_image(&self, image: &Image, store: &ShardStore, folder: &Path) -> Result<(), Error> {
+        let mut loader = ImageLoader::new(store.clone(), folder.join(INDEX_FOLDER))?;
+        let is_wanted = || self.backups.engine.control.gate.is_open();
+        self.archive.load_image(&self.runtime, self.cluster, image, &is_wanted, &mut loader).map_err(failed)?;
+        Ok(loader.finish(&store.position()?.unwrap_or_default())?)
+    }
+
+    fn origin(&self, group: ShardId) -> Option<&Image> {
+        self.state?.origin(group)
     }
 
     /// Fails if the archive does not have the group at `until`.
     pub(super) fn plan(&self, group: ShardId, until: Until) -> Result<Plan, Error> {
-        let archived = self.runtime.block_on(self.archive.of_group(self.cluster, group))?;
+        let archived =
+            self.runtime.block_on(self.archive.of_group(self.cluster, group))?.with_origin(self.origin(group));
         let removed = archived.removed.map(|removed| removed.end);
         let known_end = match self.ends {
             // Of a group that is neither there nor said to be whole, the archive may lack the end.
@@ -104,9 +123,11 @@ impl Replay<'_> {
     ) -> Result<Replayed<M>, Error> {
         // The state is there twice while it is loaded.
         let folder = self.backups.snapshots.store.new_folder(2 * plan.size())?;
-        let points = PointDb::open(&folder.path().join("points"), &DB_SETTINGS)?;
+        let points = PointDb::open(&folder.path().join(POINTS_FOLDER), &DB_SETTINGS)?;
         let store = points.shard(group);
-        if let Some(state) = plan.state {
+        if let Some(origin) = plan.state.filter(State::is_origin).and(self.origin(group)) {
+            self.load_image(origin, &store, folder.path())?;
+        } else if let Some(state) = plan.state {
             let file = folder.path().join(DUMP_FILE);
             self.runtime.block_on(self.archive.fetch_state(self.cluster, group, state, &file))?;
             store.load(folder.path(), None)?;
@@ -136,6 +157,12 @@ impl Replay<'_> {
         }
         Ok(())
     }
+}
+
+fn open_replica(store: ShardStore, folder: &Path) -> Result<Replica, StorageError> {
+    let (vectors, tuning, fields) = Default::default();
+    let settings = ShardSettings { vectors, tuning, fields, index_dir: folder.join(INDEX_FOLDER), spill: None };
+    Replica::open(store, settings, Box::new(|| {}))
 }
 
 fn decode(group: ShardId, record: LogRecord) -> io::Result<ArchivedEntry> {

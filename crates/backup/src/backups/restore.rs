@@ -11,12 +11,14 @@ use quiver_engine::{Error, note_name};
 use quiver_model::ShardId;
 use quiver_model::collection::{AliasAction, CollectionName, NAME_SEPARATOR};
 use quiver_model::datetime::Timestamp;
+use quiver_shard::Replica;
 use tokio::runtime::Handle;
 
 use super::archive::{Backup, Segment};
+use super::cold::needs_images;
 use super::create::Versions;
 use super::plan::{END_OF_TIME, Plan, Until};
-use super::replay::Replay;
+use super::replay::{Replay, Replayed};
 use super::{BegunTask, blocking, failed};
 use crate::Backups;
 use crate::snapshots::{CollectionHeader, Item, SnapshotError, blocks_of};
@@ -52,12 +54,14 @@ pub enum Existing {
 pub(super) struct Moment {
     backups: Backups,
     pub(super) runtime: Handle,
-    cluster: String,
+    pub(super) cluster: String,
     at: Timestamp,
     /// All of the cluster, the oldest first.
     listed: Arc<Vec<Backup>>,
     /// If this cluster is asked, too: one past the last entry that each group is known to have had.
     ends: Option<BTreeMap<ShardId, u64>>,
+    /// The collections that there were, once they have been read.
+    pub(super) state: Option<Arc<MetaState>>,
 }
 
 impl Moment {
@@ -77,7 +81,8 @@ impl Moment {
     /// backup: they may have no leader any more.
     async fn ask_cluster(&mut self, groups: &[ShardId]) -> Result<(), Error> {
         let Some(mut ends) = self.ends.take() else { return Ok(()) };
-        let archived = self.backups.archiving()?.archive.of_groups(&self.cluster, groups).await?;
+        let archived =
+            self.backups.archiving()?.archive.of_groups(&self.cluster, groups, self.state.as_deref()).await?;
         // A backup whose time is still to come was made by a clock that was ahead, and may lack what was written since.
         let (mut asked, since_then) = (BTreeSet::new(), self.at..=own_time());
         for (group, archived) in &archived {
@@ -104,20 +109,22 @@ impl Moment {
         })
     }
 
-    fn replay(&self) -> Result<Replay<'_>, Error> {
+    pub(super) fn replay(&self) -> Result<Replay<'_>, Error> {
         Ok(Replay {
             backups: &self.backups,
             archive: &self.backups.archiving()?.archive,
             cluster: &self.cluster,
             ends: self.ends.as_ref(),
+            state: self.state.as_deref(),
             runtime: self.runtime.clone(),
         })
     }
 
     /// The collections that there were.
-    async fn state(&self) -> Result<Arc<MetaState>, Error> {
+    async fn read_state(&mut self) -> Result<Arc<MetaState>, Error> {
         let moment = self.clone();
-        blocking(move || moment.replay()?.meta(moment.until(META_GROUP))).await
+        let state = blocking(move || moment.replay()?.meta(moment.until(META_GROUP))).await?;
+        Ok(Arc::clone(self.state.insert(state)))
     }
 
     /// Passes a collection to `show`, as a snapshot would. Fails if a shard differs from what the backup had. `done` of `total`
@@ -133,14 +140,8 @@ impl Moment {
         show(Item::Collection(Box::new(CollectionHeader::new(collection))))?;
         for (place, (shard, plan)) in self.plans(collection)?.into_iter().enumerate() {
             show(Item::Shard(place))?;
-            let replayed = replay.shard(shard, &plan, self.until(shard))?;
+            let (replayed, versions) = self.checked_shard(collection, shard, &plan)?;
             let points = replayed.machine.shard();
-            let versions = Versions::of(&points, &Stop::default()).map_err(|error| from_read(error, "a backup"))?;
-            let known = self.backup().and_then(|backup| backup.groups.get(&shard)?.digest.as_ref());
-            if known.is_some_and(|digest| *digest != versions.digest) {
-                let what = "has changed since the backup was made: the archive is damaged";
-                return Err(failed(format_args!("shard {shard} of {} {what}", collection.name)).into());
-            }
             let graphs = has_graphs.then(|| replay.graphs(collection, shard, points.status().applied_index)).flatten();
             graphs.iter().try_for_each(|graphs| show(Item::Graph(graphs.begin())))?;
             let mut shown = 0;
@@ -158,19 +159,37 @@ impl Moment {
         Ok(())
     }
 
-    /// What gives the collection's shards. Fails if one is missing.
+    /// Rebuilds a shard. Fails if it differs from what the backup had.
+    pub(super) fn checked_shard(
+        &self,
+        collection: &Collection,
+        shard: ShardId,
+        plan: &Plan,
+    ) -> Result<(Replayed<Replica>, Versions), Error> {
+        let replayed = self.replay()?.shard(shard, plan, self.until(shard))?;
+        let versions =
+            Versions::of(&replayed.machine.shard(), &Stop::default()).map_err(|error| from_read(error, "a backup"))?;
+        let known = self.backup().and_then(|backup| backup.groups.get(&shard)?.digest.as_ref());
+        if known.is_some_and(|digest| *digest != versions.digest) {
+            let what = "has changed since the backup was made: the archive is damaged";
+            return Err(failed(format_args!("shard {shard} of {} {what}", collection.name)));
+        }
+        Ok((replayed, versions))
+    }
+
+    /// What gives the collection's active shards. Fails if one is missing.
     fn plans(&self, collection: &Collection) -> Result<Vec<(ShardId, Plan)>, Error> {
-        let replay = self.replay()?;
-        let plan = |shard: &ShardId| {
-            let plan = replay.plan(*shard, self.until(*shard))?;
-            // Its log begins with entries of Raft's own, so there is something even of an empty one.
-            if plan.state.is_none() && plan.segments.is_empty() {
-                let why = format!("the archive has no data for {}", collection.shard_name(*shard));
-                return Err(Error::BackupMissing { why });
-            }
-            Ok((*shard, plan))
-        };
-        collection.shards.iter().map(plan).collect()
+        collection.shards.iter().map(|shard| Ok((*shard, self.plan(collection, *shard)?))).collect()
+    }
+
+    pub(super) fn plan(&self, collection: &Collection, shard: ShardId) -> Result<Plan, Error> {
+        let plan = self.replay()?.plan(shard, self.until(shard))?;
+        // Its log begins with entries of Raft's own, so there is something even of an empty one.
+        if plan.state.is_none() && plan.segments.is_empty() {
+            let why = format!("the archive has no data for {}", collection.shard_name(shard));
+            return Err(Error::BackupMissing { why });
+        }
+        Ok(plan)
     }
 
     /// Bytes of the archive that the collection is made of.
@@ -182,18 +201,27 @@ impl Moment {
 impl Backups {
     /// Begins to restore a collection. Until it is complete, a collection that it replaces answers.
     pub fn restore(&self, restore: Restore) -> Result<BegunTask<()>, Error> {
+        self.begin_restore(restore, false)
+    }
+
+    /// Like [`Backups::restore`], but the collection begins cold, and no index is rebuilt. It is always so if it had cold shards.
+    pub fn fork_backup(&self, restore: Restore) -> Result<BegunTask<()>, Error> {
+        self.begin_restore(restore, true)
+    }
+
+    fn begin_restore(&self, restore: Restore, is_fork: bool) -> Result<BegunTask<()>, Error> {
         // The audit log tells which one it is by this alone.
         note_name(restore.name.as_ref().map_or(restore.collection.as_str(), CollectionName::as_str));
         let backups = self.clone();
         self.begin_task("restoring a collection", async move {
-            backups.restore_one(restore).await.map_err(|error| match error {
+            backups.restore_one(restore, is_fork).await.map_err(|error| match error {
                 Error::CollectionExists { name } => Error::RestoredExists { name },
                 error => error,
             })
         })
     }
 
-    async fn restore_one(&self, restore: Restore) -> Result<(), Error> {
+    async fn restore_one(&self, restore: Restore, is_fork: bool) -> Result<(), Error> {
         // Without a leader of the `meta` group there can be no further collection.
         self.engine.control.sync_meta().await?;
         let ends = restore.cluster.is_none().then(BTreeMap::new);
@@ -205,7 +233,7 @@ impl Backups {
         }
         let mut moment = Moment { ends, ..moment };
         moment.ask_cluster(&[META_GROUP]).await?;
-        let state = moment.state().await?;
+        let state = moment.read_state().await?;
         let Some(collection) = state.collection(&restore.collection).cloned() else {
             return Err(self.not_there_then(moment, &state, restore.collection).await);
         };
@@ -220,18 +248,17 @@ impl Backups {
         let target = self.snapshots.check_name_free(name, replaces)?;
         // After the `meta` group: then the shards have what a resharding has copied to them.
         moment.ask_cluster(&collection.shards).await?;
-        let header = CollectionHeader::new(&collection);
-        let (sized, of) = (moment.clone(), Arc::clone(&collection));
-        let total = blocking(move || sized.size(&of)).await?;
         let has_own_name = target == collection.name;
-        self.snapshots
-            .recover_items(
-                &header,
-                target.clone(),
-                replaces,
-                Box::new(move |show| moment.read(&collection, (0, total), true, show)),
-            )
-            .await?;
+        if is_fork || needs_images(&state, &collection) {
+            self.restore_as_images(&moment, (&state, &collection), target.clone(), replaces).await?;
+        } else {
+            let header = CollectionHeader::new(&collection);
+            let (sized, of) = (moment.clone(), Arc::clone(&collection));
+            let total = blocking(move || sized.size(&of)).await?;
+            let read =
+                Box::new(move |show: &mut dyn FnMut(Item) -> _| moment.read(&collection, (0, total), true, show));
+            self.snapshots.recover_items(&header, target.clone(), replaces, read).await?;
+        }
         // A copy beside the collection is to be found by its own name only.
         if has_own_name { self.restore_aliases(&state, &target).await } else { Ok(()) }
     }
@@ -274,9 +301,12 @@ impl Backups {
     pub fn verify_backup(&self, cluster: Option<String>, at: Option<Timestamp>) -> Result<BegunTask<Backup>, Error> {
         let backups = self.clone();
         self.begin_task("checking a backup", async move {
-            let moment = backups.moment(cluster, at).await?;
+            let mut moment = backups.moment(cluster, at).await?;
             let backup = moment.backup().cloned().ok_or_else(|| no_backup("of this time"))?;
-            let state = moment.state().await?;
+            let state = moment.read_state().await?;
+            for collection in backup.collections.keys().filter_map(|name| state.collection(name)).collect::<Vec<_>>() {
+                backups.verify_cold_images(&moment.cluster, &state, collection).await?;
+            }
             blocking(move || {
                 let collections = || backup.collections.keys().filter_map(|name| state.collection(name));
                 let sizes: Vec<u64> = collections().map(|one| moment.size(one)).collect::<Result<_, _>>()?;
@@ -304,7 +334,7 @@ impl Backups {
         let backups = archive.backups(&cluster).await?;
         let at = at.or_else(|| Some(backups.last()?.at)).ok_or_else(|| no_backup("yet"))?;
         let (backups, runtime, listed) = (self.clone(), Handle::current(), Arc::new(backups));
-        Ok(Moment { backups, runtime, cluster, at, listed, ends: None })
+        Ok(Moment { backups, runtime, cluster, at, listed, ends: None, state: None })
     }
 }
 

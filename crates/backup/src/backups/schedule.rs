@@ -11,7 +11,7 @@ use quiver_model::datetime::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::archive::{Backup, Removed};
-use super::{BackupTask, failed};
+use super::{BackupTask, MissingImage, failed};
 use crate::Backups;
 
 /// How often it is looked at whether a backup is due, and how often what is no longer needed is deleted.
@@ -55,13 +55,16 @@ pub(super) fn report(schedule: BackupSchedule, last: i64) {
 pub(super) async fn run(backups: Weak<Backups>) {
     // Nothing is deleted at first: after the start of its machine, a node's clock may not be set yet.
     let (mut due_since, mut cleaned_at): (Option<Instant>, Instant) = (None, Instant::now());
+    let mut checked_at: Option<Instant> = None;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(backups) = backups.upgrade() else { return };
         backups.engine.control.wait_until_open().await;
         let is_due = backups.is_backup_due().await;
         if !backups.engine.control.meta_group.status().is_leader {
-            due_since = None;
+            (due_since, checked_at) = (None, None);
+            // The leader reports them.
+            metrics::gauge!("quiver_images_missing").set(0.0);
             continue;
         }
         let outcome = match is_due {
@@ -77,6 +80,21 @@ pub(super) async fn run(backups: Weak<Backups>) {
         };
         if let Err(error) = outcome {
             tracing::warn!(%error, "cannot create a scheduled backup; retrying");
+        }
+        if checked_at.is_none_or(|at| at.elapsed() >= CLEAN_INTERVAL)
+            && let Ok(check) = backups.check_images().await
+        {
+            if let Some(MissingImage { object, collection, .. }) = check.missing.first() {
+                let count = check.missing.len();
+                tracing::error!(
+                    count,
+                    object,
+                    collection,
+                    "images are missing from the archive; run `quiver cold check`"
+                );
+            }
+            // Missing ones are looked for again soon, so that the alert ends when they are back.
+            checked_at = check.missing.is_empty().then(Instant::now);
         }
         if cleaned_at.elapsed() >= CLEAN_INTERVAL {
             match backups.clean_archive(own_time()).await {
@@ -172,6 +190,8 @@ impl Backups {
         }
         // At least a day: a backup that is being made is not listed yet. Some set more days than time has, to keep everything.
         let since = Timestamp(now.0 - i64::from(schedule.history_days).max(1).saturating_mul(DAY_MICROS));
+        // A failure here must not keep the logs from being cleaned.
+        let images = self.clean_images(now, since, &kept).await;
         let groups = archive.groups(&cluster).await?;
         // Read after that: a new group is there before the archive has anything of it.
         self.engine.control.sync_meta().await?;
@@ -188,8 +208,8 @@ impl Backups {
                 archived.removed = Some(removed);
             }
             archive.delete(&cluster, group, &archived.unneeded(since, &ends)).await?;
-            archive.delete_unfinished(&cluster, group).await?;
+            archive.delete_unfinished(&cluster, &group.to_string()).await?;
         }
-        Ok(())
+        images
     }
 }

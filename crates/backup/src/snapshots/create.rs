@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use quiver_control::ShardRoute;
-use quiver_engine::Error;
 use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
+use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX};
 use quiver_model::collection::{CollectionName, NAME_SEPARATOR};
 use quiver_runtime::task;
 use tokio::runtime::Handle;
@@ -160,6 +160,12 @@ impl Snapshots {
         };
         let mut shards = Vec::new();
         for (route, places) in &routes {
+            if route.shards.len() > SHARDS_PER_COLLECTION_MAX as usize {
+                let what = format!(
+                    "a snapshot of a collection with more than {SHARDS_PER_COLLECTION_MAX} shards; use a backup or a fork"
+                );
+                return Err(Error::Unimplemented { what });
+            }
             shards.extend(places.iter().filter_map(|place| route.shards.get(*place)));
         }
         let has_graphs = self.carries_graphs(&shards).await;

@@ -198,7 +198,11 @@ impl Snapshots {
             SnapshotsOf::Collection(name) => Ok(SnapshotOwner::collection(&self.engine.collection(name)?.name)),
             SnapshotsOf::Shard(name, number) => {
                 let collection = self.engine.collection(name)?;
-                collection.shard_numbered(*number).ok_or(Error::ShardNotFound { number: *number })?;
+                let state = self.engine.control.meta.state();
+                let now = state.collection(&collection.name).unwrap_or(&collection);
+                if now.shard_numbered(*number).is_none() && state.cold_part_numbered(now, *number).is_none() {
+                    return Err(Error::ShardNotFound { number: *number });
+                }
                 Ok(SnapshotOwner::shard(&collection.name, *number))
             }
             SnapshotsOf::Node => Ok(SnapshotOwner::node()),

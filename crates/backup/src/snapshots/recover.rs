@@ -13,9 +13,11 @@ use futures::stream::FuturesUnordered;
 use quiver_cluster::{Collection, MetaCommand, MetaState, NodeId, ShardPlace};
 use quiver_control::{COMMAND_BYTES_MAX, ShardRoute, own_time};
 use quiver_engine::Error;
+use quiver_engine::Reach;
 use quiver_engine::checks::name_for_log;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::ShardCommands;
+use quiver_model::collection::ShardKeySelector;
 use quiver_model::collection::{AliasAction, CollectionConfig, CollectionName};
 use quiver_model::write::UpsertMode;
 use quiver_model::{PointOp, ShardId};
@@ -336,7 +338,11 @@ impl Snapshots {
         name: &str,
         number: u64,
     ) -> Result<(Arc<Collection>, ShardId, ShardPlace), Error> {
-        let collection = self.engine.collection_now(name).await?;
+        let mut collection = self.engine.collection_now(name).await?;
+        if let Some(key) = self.engine.control.meta.state().cold_part_numbered(&collection, number).cloned() {
+            let selector = key.map(|key| ShardKeySelector::Keys(vec![key]));
+            collection = self.engine.route_to(name, Reach::of_read(&selector)).await?.collection;
+        }
         let shard = collection.shard_numbered(number).ok_or(Error::ShardNotFound { number })?;
         let place = collection.place(shard).ok_or(Error::ShardNotFound { number })?;
         Ok((collection, shard, place))

@@ -344,7 +344,12 @@ impl SnapshotStore {
         if free_bytes(&self.work).map_err(super::failed)? < self.reserve_bytes.saturating_add(bytes) {
             return Err(super::out_of_disk(&self.work));
         }
-        tempfile::tempdir_in(&self.work).map_err(super::failed)
+        self.new_folder_to_make_room()
+    }
+
+    /// Like [`SnapshotStore::new_folder`], for files that may use a part of the disk's reserve. Their writer must check the free space.
+    pub(crate) fn new_folder_to_make_room(&self) -> Result<TempDir, Error> {
+        fs::create_dir_all(&self.work).and_then(|()| tempfile::tempdir_in(&self.work)).map_err(super::failed)
     }
 
     fn new_part(&self) -> io::Result<Part> {

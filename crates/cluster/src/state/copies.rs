@@ -38,6 +38,10 @@ impl MetaState {
         if let Some(why) = config.misfit_for(&source.config) {
             return Err(ChangeError::CopyMisfit { why });
         }
+        if self.cold_parts(&source).is_some() {
+            return Err(ChangeError::CollectionChanged { name: source.name });
+        }
+        source.shards.iter().for_each(|shard| self.abort_offload_of(*shard));
         config.field_indexes.clone_from(&source.config.field_indexes);
         config.dropped_vectors.clone_from(&source.config.dropped_vectors);
         config.expiry = config.expiry.and_then(|expiry| expiry.replacing(source.config.expiry.as_ref()));

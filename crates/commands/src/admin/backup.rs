@@ -60,6 +60,9 @@ enum BackupCommand {
         /// Restore only the points that are missing from the existing collection, and keep all later writes
         #[arg(long, conflicts_with = "replace")]
         missing: bool,
+        /// Restore the collection as a cold one, without rebuilding its indexes
+        #[arg(long, conflicts_with = "missing")]
+        fork: bool,
         /// Cluster whose backups to restore from. If this cluster has lost shards, name it
         /// explicitly [default: this cluster]
         #[arg(long)]
@@ -96,8 +99,8 @@ pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failur
             run("backups/verify", &json!({ "time": time, "cluster": cluster }))?;
             writeln!(out, "the backup is intact")?;
         }
-        BackupCommand::Restore { collection, to, name, replace, missing, cluster } => {
-            let body = json!({
+        BackupCommand::Restore { collection, to, name, replace, missing, fork, cluster } => {
+            let mut body = json!({
                 "collection": collection,
                 "to": to,
                 "name": name,
@@ -105,6 +108,10 @@ pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failur
                 "missing": missing,
                 "cluster": cluster,
             });
+            // Earlier servers warn about a field that they do not know.
+            if *fork {
+                body["fork"] = true.into();
+            }
             let put_back = run("backups/restore", &body)?;
             let restored = name.as_ref().unwrap_or(collection);
             if let Some(count) = put_back {
@@ -185,7 +192,8 @@ mod tests {
 
         let connection = Connection { url, api_key: None, ca_cert: None, cert: None, timeout: 30 };
         let (collection, to, name, cluster) = ("books".to_owned(), None, None, None);
-        let command = BackupCommand::Restore { collection, to, name, replace: false, missing: true, cluster };
+        let command =
+            BackupCommand::Restore { collection, to, name, replace: false, missing: true, fork: false, cluster };
         let flags = BackupFlags { connection, command };
         let mut out = Vec::new();
         run_backup(&flags, &mut out).unwrap();

@@ -1,14 +1,16 @@
-//! `quiver cluster` and `quiver backup`: the commands to operate a cluster. They only use its REST API, through any node.
+//! `quiver cluster`, `backup`, `cold` and `fork`: the commands to operate a cluster. They only use its REST API, through any node.
 //!
 //! Commands wait for background work, with a progress bar if stderr is a terminal. Interrupting a command does not
 //! interrupt the work.
 
 mod backup;
+mod cold;
 mod cluster_calls;
 mod scale_down;
 mod watch;
 
 pub use backup::{BackupFlags, run_backup};
+pub use cold::{ColdFlags, ForkFlags, run_cold, run_fork};
 
 use std::fmt::Write as _;
 use std::io::Write;

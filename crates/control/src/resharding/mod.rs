@@ -117,7 +117,8 @@ impl ControlPlane {
                         id
                     })));
                 }
-                // Its resharding was aborted: this node knows all later decisions.
+                (None, Some(fenced)) if state.offload_of(id) == Some(fenced.resharding) => {}
+                // Its resharding or its offload was aborted: this node knows all later decisions.
                 (None, Some(fenced)) if fenced.resharding <= known => work.push((id, Box::pin(async move {
                     let by = Fence { round: u32::MAX, ..fenced };
                     let open = encode_copy_command(&shard::CopyCommand::Unfence(by));

@@ -21,6 +21,7 @@ use super::resolve::{Level, Resolved};
 use super::result_fields::ResultFields;
 use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
 use crate::merge::{Page, ScoredHit};
+use crate::reach::Reach;
 use crate::read::RecordsRead;
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
@@ -54,7 +55,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Group>, Error> {
         let scope = &scope.into();
-        self.read_from(&scope.collection, Accepts::Several, options, |route| {
+        self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| {
             self.groups_once(route, scope, request.clone(), options)
         })
         .await
@@ -78,7 +79,7 @@ impl Engine {
         route.check_shown(&request.with_vectors)?;
         let lookup = match &request.with_lookup {
             Some(lookup) => {
-                let elsewhere = self.lookup_route(&route.context, &lookup.collection, options).await?;
+                let elsewhere = self.lookup_route(&route.context, &lookup.collection, Reach::All, options).await?;
                 elsewhere.check_shown(&lookup.with_vectors)?;
                 Some((elsewhere, lookup.clone()))
             }

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use quiver_model::query::{LookupFrom, QueryLevel, Ranking, Target};
 use quiver_model::{PayloadSelector, PointId, Record, Vector, VectorName, VectorSelector};
 
+use crate::reach::Reach;
 use crate::read::RecordsRead;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
@@ -140,7 +141,10 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<CollectionRoute, Error> {
         let Some(LookupFrom { collection, shard_keys, .. }) = from else { return Ok(route.clone()) };
-        let elsewhere = self.lookup_route(&route.context, collection, options).await?.read_by(shard_keys.as_ref())?;
+        let elsewhere = self
+            .lookup_route(&route.context, collection, Reach::of_read(shard_keys), options)
+            .await?
+            .read_by(shard_keys.as_ref())?;
         self.barrier(elsewhere, options).await
     }
 }

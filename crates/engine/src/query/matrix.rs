@@ -31,7 +31,10 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Matrix, Error> {
         let scope = &scope.into();
-        self.read(&scope.collection, options, |route| self.matrix_once(route, scope, request.clone(), options)).await
+        self.read_part(&scope.collection, scope.reach(1), options, |route| {
+            self.matrix_once(route, scope, request.clone(), options)
+        })
+        .await
     }
 
     async fn matrix_once(

@@ -91,11 +91,15 @@ impl Engine {
             // the search threads. A retry may find another collection, so it needs the originals.
             let mut results: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
                 let attempt = |route| Box::pin(self.query_each_once(route, scope, requests.to_vec(), options));
-                let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
+                let found = self
+                    .read_from(&scope.collection, Accepts::Several, scope.reach(requests.len()), options, attempt)
+                    .await?;
                 found.into_iter().map(|outcome| outcome.map(|hits| (hits, None))).collect()
             } else {
                 let attempt = |route| Box::pin(self.query_once(route, scope, requests.to_vec(), options));
-                let found = self.read_from(&scope.collection, Accepts::Several, options, attempt).await?;
+                let found = self
+                    .read_from(&scope.collection, Accepts::Several, scope.reach(requests.len()), options, attempt)
+                    .await?;
                 found.into_iter().map(|hits| Ok((hits, None))).collect()
             };
             for (place, (request, with_total)) in requests.iter().zip(with_totals).enumerate() {

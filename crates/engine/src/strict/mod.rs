@@ -24,7 +24,8 @@ pub use violation::{RateExceeded, RetryLater, Violation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quiver_control::ReadKind;
+use quiver_cluster::Counts;
+use quiver_control::{ReadKind, field_checksum};
 use quiver_core::index::Stop;
 use quiver_model::collection::{CollectionConfig, Datatype, StrictModeConfig};
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema};
@@ -39,7 +40,7 @@ use serde::{Deserialize, Serialize};
 use crate::fan_out::ShardRead;
 use crate::read::{ANY_REPLICA, Count};
 use crate::route::CollectionRoute;
-use crate::{Engine, Error, ReadOptions, Scope, Tenant};
+use crate::{Engine, Error, Reach, ReadOptions, Scope, Tenant};
 use indexes::{Missing, conditions, missing_in_filter, missing_in_formula};
 use rate::BucketKey;
 
@@ -199,13 +200,19 @@ impl Engine {
         if let Some(strict) = strict
             && ops.iter().any(|op| strict.is_size_limited(op))
         {
-            let sizes = if strict.has_byte_limit() {
-                self.sizes(route, SizesRead::new(strict.config)).await?
+            let whole = &self.active_route(route).await?;
+            let mut sizes = if strict.has_byte_limit() {
+                self.sizes(whole, SizesRead::new(strict.config)).await?
             } else {
                 // Their number is known without reading any point.
-                let counts = self.read_all_shards(route, Count { filter: None }, ANY_REPLICA).await?;
+                let counts = self.read_all_shards(whole, Count { filter: None }, ANY_REPLICA).await?;
                 Sizes { points: counts.into_iter().sum(), ..Sizes::default() }
             };
+            if let Some(cold) = &whole.cold {
+                sizes.points += cold.counts.points;
+                sizes.vector_bytes += cold.counts.vector_bytes;
+                sizes.payload_bytes += cold.counts.payload_bytes;
+            }
             ops.iter().try_for_each(|op| strict.sizes(op, sizes)).map_err(Error::Strict)?;
         }
         if let Some(tenant) = &route.tenant {
@@ -221,6 +228,14 @@ impl Engine {
             cost += self.affected_points(&route, op).await?.max(1);
         }
         self.shared.rate_limits.take(&buckets, cost).map_err(Error::RateExceeded)
+    }
+
+    /// Returns the route to all active shards of a write's collection, because limits on sizes also count those of other shard keys.
+    async fn active_route(&self, route: &CollectionRoute) -> Result<CollectionRoute, Error> {
+        match route.collection.is_custom_sharded() {
+            true => Box::pin(self.route_to(&route.collection.name, Reach::Active)).await,
+            false => Ok(route.clone()),
+        }
     }
 
     /// Checks the creation of a field index.
@@ -266,6 +281,16 @@ fn check_read(
         check(strict).map_err(Error::Strict)?;
     }
     Ok(())
+}
+
+/// Returns the statistics that stand in for a shard while it is cold.
+pub fn cold_counts(config: &CollectionConfig, shard: &Shard) -> Result<Counts, ReadError> {
+    let Sizes { points, vector_bytes, payload_bytes } =
+        SizesRead::new(config).estimated(shard, None, &Stop::default())?;
+    let fields =
+        shard.fields().into_iter().map(|(path, index)| (field_checksum(&path, &index.kind), index.point_count));
+    let indexed_vectors = shard.status().indexed_vector_count;
+    Ok(Counts { points, indexed_vectors, vector_bytes, payload_bytes, fields: fields.collect() })
 }
 
 /// Estimates a shard's sizes from some of its points.

@@ -39,12 +39,13 @@ impl Engine {
         if let Some(Missing { key, kinds }) = missing_in_filter(&strict.config.field_indexes, tenant.filter()) {
             return Err(Error::Strict(Violation::FilterUnindexed { key, kinds }));
         }
+        let whole = &self.active_route(route).await?;
         if let Some(limit) = point_limit {
-            self.admit_points(route, scope, ops, limit).await?;
+            self.admit_points((route, whole), scope, ops, limit).await?;
         }
         if has_byte_limit {
             let read = TenantSizesRead { filter: tenant.filter().clone(), of_all: SizesRead::new(strict.config) };
-            let sizes = self.sizes(route, read).await?;
+            let sizes = self.sizes(whole, read).await?;
             ops.iter().try_for_each(|op| strict.sizes(op, sizes)).map_err(Error::Strict)?;
         }
         Ok(())
@@ -53,7 +54,7 @@ impl Engine {
     /// Fails if upserts would leave the tenant with more than `limit` points.
     async fn admit_points(
         &self,
-        route: &CollectionRoute,
+        (route, whole): (&CollectionRoute, &CollectionRoute),
         scope: &Scope,
         ops: &[PointOp],
         limit: u64,
@@ -71,7 +72,7 @@ impl Engine {
                 upserted.extend(targets.into_iter().map(|target| (target, ids.clone())));
             }
         }
-        let room = limit.saturating_sub(self.gather_one(route, Count { filter: None }, ANY_REPLICA).await?);
+        let room = limit.saturating_sub(self.gather_one(whole, Count { filter: None }, ANY_REPLICA).await?);
         let mut added: u64 = upserted.iter().map(|(_, ids)| ids.len() as u64).sum();
         for (target, ids) in upserted {
             // Which of them are new matters only close to the limit.

@@ -133,9 +133,9 @@ impl Engine {
         Ok(acks)
     }
 
-    /// The route to all shards of the collection, if the changes are allowed.
+    /// The route to the shards that the changes name, if they are allowed.
     async fn admit(&self, scope: &Scope, ops: &[PointOp]) -> Result<CollectionRoute, Error> {
-        let route = self.route(&scope.collection).await?;
+        let route = self.route_to(&scope.collection, scope.reach_of_writes()).await?;
         if ops.iter().any(|op| op.filter().is_some_and(has_fuzzy_conditions)) {
             return Err(Error::Unimplemented { what: "`fuzzy` in the filter of a write".to_owned() });
         }
@@ -236,13 +236,13 @@ impl Engine {
             metrics::counter!("quiver_proposals_total", "outcome" => outcome).increment(1);
             let located = match proposed {
                 Ok((index, Outcome { refused: None, missing, .. })) => {
-                    let operation_id = collection.index_base(shard.id(), self.control.has_data_format_2()) + index;
+                    let operation_id = shard.index_base(collection, self.control.has_data_format_2()) + index;
                     applied.extend(Applied { operation_id, missing: missing.into_iter().collect() });
                     (count, refused_since) = (count + 1, None);
                     continue;
                 }
                 Ok((_, Outcome { refused: Some(Refused::Precondition), .. })) => return Err(Error::PreconditionFailed),
-                // A resharding has fenced the shard.
+                // A resharding or an offload has fenced the shard.
                 Ok(_) => self.locate_fenced(collection, &shard, began).await?,
                 // The leader applies backpressure.
                 Err(ref error) if may_pass(error, &mut refused_since) => {

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bytes::Bytes;
 use quiver_cluster::{Collection, MetaState};
 use quiver_control::{ShardRoute, slot_range};
-use quiver_model::collection::Conversion;
+use quiver_model::collection::{Conversion, ShardKeySelector};
 use quiver_model::ids::SlotRange;
 use quiver_raft::ProposeError;
 use quiver_runtime::timing::{
@@ -19,7 +19,7 @@ use quiver_runtime::timing::{
 use quiver_shard::rerouted;
 
 use super::ShardCommands;
-use crate::{Engine, Error};
+use crate::{Engine, Error, Reach};
 
 /// Where a shard is now.
 pub enum Located {
@@ -49,6 +49,12 @@ impl Engine {
         let (id, asked) = (shard.id(), Instant::now());
         let mut changes = self.control.meta.changes();
         loop {
+            // A write never waits for an upload. If the abort fails, it is tried again in the next round.
+            if let Some(attempt) = self.control.meta.state().offload_of(id)
+                && let Ok(true) = self.control.abort_offload(attempt, std::slice::from_ref(shard)).await
+            {
+                return Ok(Located::There(shard.clone()));
+            }
             // First, too: the replica here may not have applied the fence yet.
             let _ = tokio::time::timeout(FENCE_CHECK_INTERVAL, changes.changed()).await;
             let collection = self.control.collection_created_at(known.created_index);
@@ -108,7 +114,8 @@ impl Engine {
         commands: &[Bytes],
     ) -> Result<Vec<ShardCommands>, Error> {
         let gone = |why: String| Error::Unavailable { why: format!("shard {}: {why}", replaced.id()) };
-        let route = self.route(&collection.name).await?;
+        let selector = replaced.place().key.clone().map(|key| ShardKeySelector::Keys(vec![key]));
+        let route = self.route_to(&collection.name, Reach::of_read(&selector)).await?;
         if route.collection.created_index != collection.created_index {
             return Err(Error::CollectionNotFound { name: collection.name.clone() });
         }
@@ -117,6 +124,17 @@ impl Engine {
         let ranges: Vec<SlotRange> = parts.iter().map(|part| slot_range(part.shard.place())).collect();
         if ranges.is_empty() {
             return Err(gone("its shard key has been deleted".to_owned()));
+        }
+        // A shard that has been cold is still the same shard, so conditions on versions remain valid.
+        let is_same = |part: &&mut ShardCommands| {
+            let base = part.shard.index_base(&route.collection, true);
+            route.has_data_format_2
+                && part.shard.place() == replaced.place()
+                && base == replaced.index_base(before, true)
+        };
+        if let Some(same) = parts.iter_mut().find(is_same) {
+            same.commands = commands.to_vec();
+            return Ok(parts);
         }
         let conversion = Conversion::new(&before.config, &route.collection.config);
         for command in commands {

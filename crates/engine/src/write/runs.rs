@@ -101,7 +101,7 @@ impl Engine {
             Err(Error::Timeout { .. }) => return Ok(vec![TIMED_OUT; count]),
             results => results.map_err(|error| self.unless_deleted(error, route, name))?,
         };
-        let base = route.collection.index_base(shard.id(), self.control.has_data_format_2());
+        let base = shard.index_base(&route.collection, self.control.has_data_format_2());
         let status = if options.wait { WriteStatus::Completed } else { WriteStatus::Acknowledged };
         let mut acks = Vec::with_capacity(count);
         for result in results {

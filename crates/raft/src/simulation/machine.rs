@@ -27,6 +27,17 @@ pub(super) struct MachineState {
     pub(super) commands: Vec<(u64, u64)>,
 }
 
+/// The last log index of the image from which a group may be founded.
+pub(super) const IMAGE_INDEX: u64 = 40;
+
+impl MachineState {
+    /// Returns the state that an earlier group has left. No client uses the numbers of its commands.
+    pub(super) fn image(position: Option<Position>) -> MachineState {
+        let commands = (0..=IMAGE_INDEX).map(|index| (index, u64::MAX - index)).collect();
+        MachineState { position, applied: Some(IMAGE_INDEX), commands }
+    }
+}
+
 pub(super) struct SimulatedMachine {
     pub(super) world: Arc<World>,
     pub(super) node: NodeId,

@@ -30,7 +30,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use self::checks::Counts;
-use self::scenarios::{ANY_GROUP, LOST_DISK, LOST_DISKS, MANY_READS, POWER_CUTS, Plan};
+use self::scenarios::{ANY_GROUP, FROM_IMAGE, LOST_DISK, LOST_DISKS, MANY_READS, POWER_CUTS, Plan};
 use crate::flusher::FlushWorker;
 
 /// A deliberate defect that the checks must detect.
@@ -56,6 +56,8 @@ pub(crate) enum Mutant {
     IgnoresEndOfLease,
     /// The leader commits entries without telling the holders of read leases.
     SendsNoNotices,
+    /// A founder begins at the position of an image without having its data.
+    FoundsWithoutImage,
 }
 
 thread_local! {
@@ -197,6 +199,17 @@ fn every_seed_ends_well() {
 }
 
 #[test]
+fn every_seed_ends_well_in_a_group_that_is_founded_from_an_image() {
+    let (count, sum) = check_seeds(&FROM_IMAGE, 8);
+    assert!(count < 8 || (sum.imports > 0 && sum.acknowledged > 20 * count), "{sum:?}");
+}
+
+#[test]
+fn a_founder_without_the_image_is_detected() {
+    check_detected(Mutant::FoundsWithoutImage, &["a wrong snapshot"]);
+}
+
+#[test]
 fn every_seed_ends_well_although_disks_are_lost() {
     let (count, sum) = check_seeds(&LOST_DISKS, 20);
     if count >= 20 {
@@ -311,6 +324,7 @@ fn check_detected(mutant: Mutant, texts: &[&str]) {
     let plan = match mutant {
         Mutant::AcknowledgesEarly => &POWER_CUTS,
         Mutant::GoesOnAlone => &LOST_DISKS,
+        Mutant::FoundsWithoutImage => &FROM_IMAGE,
         Mutant::IgnoresEndOfLease | Mutant::SendsNoNotices => &MANY_READS,
         _ => &ANY_GROUP,
     };

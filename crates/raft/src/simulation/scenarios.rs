@@ -37,13 +37,20 @@ pub(super) struct Plan {
     faults: &'static [&'static str],
     /// Whether each node has another client, which reads often enough to keep a lease.
     has_readers: bool,
+    /// Whether the group is founded from an image.
+    has_origin: bool,
 }
 
 /// Groups of all sizes, which move from node to node.
-pub(super) const ANY_GROUP: Plan = Plan { founder_counts: &[1, 3, 3, 5], faults: &FAULTS, has_readers: false };
+pub(super) const ANY_GROUP: Plan =
+    Plan { founder_counts: &[1, 3, 3, 5], faults: &FAULTS, has_readers: false, has_origin: false };
+
+/// The same faults in a group whose founders begin with an image.
+pub(super) const FROM_IMAGE: Plan = Plan { has_origin: true, ..ANY_GROUP };
 
 /// The same faults under a read-heavy load.
-pub(super) const MANY_READS: Plan = Plan { founder_counts: &[2, 3, 3, 5], faults: &FAULTS, has_readers: true };
+pub(super) const MANY_READS: Plan =
+    Plan { founder_counts: &[2, 3, 3, 5], faults: &FAULTS, has_readers: true, has_origin: false };
 
 /// Groups of two and three voters, which lose one disk after the other.
 pub(super) const LOST_DISKS: Plan = Plan {
@@ -65,10 +72,12 @@ pub(super) const LOST_DISKS: Plan = Plan {
         "handed over",
     ],
     has_readers: false,
+    has_origin: false,
 };
 
 /// A single voter that loses power again and again, while it may be writing.
-pub(super) const POWER_CUTS: Plan = Plan { founder_counts: &[1], faults: &["power cut"], has_readers: false };
+pub(super) const POWER_CUTS: Plan =
+    Plan { founder_counts: &[1], faults: &["power cut"], has_readers: false, has_origin: false };
 
 pub(super) const LOST_DISK: &str = "disk lost";
 
@@ -136,6 +145,9 @@ pub(super) async fn random_faults(
     };
     let world = World::new(settings, mutant, founders);
     let _guard = WorldGuard(Arc::clone(&world));
+    if plan.has_origin {
+        world.found_from_image();
+    }
     current().set_blocking_max(Duration::from_millis(choose(&[2, 2, 20, 100]).unwrap()));
     for id in &ids {
         world.add_host(*id, folder.path());

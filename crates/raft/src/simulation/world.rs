@@ -17,11 +17,11 @@ use tempfile::TempDir;
 use super::Mutant;
 use super::checks::Checks;
 use super::executor::{Process, current};
-use super::machine::{Disk, MachineState, SimulatedMachine};
+use super::machine::{Disk, IMAGE_INDEX, MachineState, SimulatedMachine};
 use super::network::SimulatedTransport;
 use crate::encoding::{decode_vote, encode_vote};
 use crate::testing::{SHARD, open_logs};
-use crate::{Change, Group, LeaderHint, Node, Peer, RemoteGroup, Settings, StartError, runtime};
+use crate::{Change, Founding, Group, LeaderHint, Node, Peer, RemoteGroup, Settings, StartError, runtime};
 
 pub(super) type NodeId = u64;
 
@@ -31,6 +31,10 @@ const DELAY_MAX: Duration = Duration::from_millis(5);
 const LOOK_MAX: Duration = Duration::from_millis(300);
 /// The timeout of one membership change.
 const STEP_MAX: Duration = Duration::from_secs(30);
+/// The longest time that loading an image takes, and how often the bucket fails.
+const LOAD_MAX: Duration = Duration::from_secs(3);
+const LOAD_FAILURE_PERCENT: u32 = 30;
+
 /// Name of a node's id in its log database.
 const NODE_ID: &str = "node_id";
 
@@ -64,6 +68,8 @@ pub(super) struct Layout {
     pub(super) leaving: BTreeSet<NodeId>,
     /// The initial members; empty once one of them has left.
     founders: Vec<NodeId>,
+    /// Whether the founders begin with [`MachineState::image`].
+    has_origin: bool,
 }
 
 struct Host {
@@ -95,9 +101,19 @@ fn peer(id: NodeId) -> Peer {
 
 impl World {
     pub(super) fn new(settings: Settings, mutant: Option<Mutant>, founders: Vec<NodeId>) -> Arc<World> {
-        let layout = Layout { wanted: founders.clone(), leaving: BTreeSet::new(), founders };
+        let layout = Layout { wanted: founders.clone(), leaving: BTreeSet::new(), founders, has_origin: false };
         let state = Mutex::new(State { layout, ..State::default() });
         Arc::new(World { settings, mutant, state, checks: Mutex::default() })
+    }
+
+    /// Makes the founders begin with an image. It must be called before any node starts.
+    pub(super) fn found_from_image(&self) {
+        self.state.lock().layout.has_origin = true;
+        let mut checks = self.checks.lock();
+        MachineState::image(None)
+            .commands
+            .into_iter()
+            .for_each(|(index, number)| checks.applied(0, index, Some(number)));
     }
 
     /// Kills all nodes, to break the reference cycle between them and the world.
@@ -263,7 +279,15 @@ impl World {
     /// this node.
     async fn open_group(self: &Arc<World>, id: NodeId) {
         let Some((node, logs, disk)) = self.parts(id) else { return };
-        let founders = self.layout().founders;
+        let Layout { founders, has_origin, .. } = self.layout();
+        let is_new = !logs.contains(SHARD);
+        if has_origin && is_new && founders.contains(&id) {
+            return self.found_group(id, &node, disk, founders).await;
+        }
+        if has_origin && is_new {
+            // An earlier process may have crashed after loading the image.
+            *disk.lock() = MachineState::default();
+        }
         current().log(|| {
             let (log, state) = (logs.bounds(SHARD).indexes, disk.lock().applied);
             format!("node {id} opens its group: log {log:?}, state {state:?}")
@@ -279,6 +303,25 @@ impl World {
         match opened {
             Ok(group) => self.set_group(id, Some((group, machine))),
             Err(error) => current().fail(format!("node {id} cannot open its group: {error}")),
+        }
+    }
+
+    /// Loads the image, which takes a while and may fail, and then founds the group.
+    async fn found_group(self: &Arc<World>, id: NodeId, node: &Node, disk: Disk, founders: Vec<NodeId>) {
+        runtime::sleep(current().up_to(LOAD_MAX)).await;
+        if current().happens(LOAD_FAILURE_PERCENT) {
+            return;
+        }
+        let founding = Founding { shard: SHARD, index: IMAGE_INDEX, founders };
+        let mut state = MachineState::image(founding.position().ok());
+        if self.mutant == Some(Mutant::FoundsWithoutImage) {
+            state.commands.clear();
+        }
+        *disk.lock() = state;
+        let machine = Arc::new(SimulatedMachine::open(Arc::clone(self), id, disk));
+        match node.found_group(&founding, Arc::clone(&machine) as _).await {
+            Ok(group) => self.set_group(id, Some((group, machine))),
+            Err(error) => current().fail(format!("node {id} cannot found its group: {error}")),
         }
     }
 

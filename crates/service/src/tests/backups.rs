@@ -28,40 +28,40 @@ use super::{READ, WAIT, by_ids, config, copy, name_of, payload, point, scroll_al
 use crate::{Error, NewShardKey, Scope, Service, ServiceSettings, ShardCount};
 
 /// Settings of a node in this folder, with an archive in another one.
-fn archived_in(folder: &Path, archive: &Path) -> ServiceSettings {
+pub(super) fn archived_in(folder: &Path, archive: &Path) -> ServiceSettings {
     let place = BackupPlace::Folder(archive.to_owned());
     let schedule = BackupSchedule { every_hours: 0, keep: 10, history_days: 1 };
     let backups = Some(BackupSettings { place, interval: Duration::from_secs(3_600), schedule });
     ServiceSettings { backups, ..ServiceSettings::small(folder) }
 }
 
-async fn done<T>(task: Result<BegunTask<T>, Error>) -> Result<T, Error> {
+pub(super) async fn done<T>(task: Result<BegunTask<T>, Error>) -> Result<T, Error> {
     task?.outcome.await.unwrap()
 }
 
-fn to(at: Option<Timestamp>, name: &str) -> Restore {
+pub(super) fn to(at: Option<Timestamp>, name: &str) -> Restore {
     let name = Some(name_of(name));
     Restore { collection: "c".to_owned(), to: at, name, existing: Existing::Replaced, cluster: None }
 }
 
-async fn contents(service: &Service, name: &str) -> Vec<Record> {
+pub(super) async fn contents(service: &Service, name: &str) -> Vec<Record> {
     let with_vectors = VectorSelector::All;
     let request = ScrollRequest { with_payload: PayloadSelector::All, with_vectors, ..scroll_all() };
     service.scroll(name, request, READ).await.unwrap().points
 }
 
 /// The present moment and what the collection has. The next write comes later.
-async fn moment(service: &Service) -> (Timestamp, Vec<Record>) {
+pub(super) async fn moment(service: &Service) -> (Timestamp, Vec<Record>) {
     let at = own_time();
     tokio::time::sleep(Duration::from_millis(2)).await;
     (at, contents(service, "c").await)
 }
 
-fn points(ids: std::ops::Range<u64>, x: f32) -> Vec<Point> {
+pub(super) fn points(ids: std::ops::Range<u64>, x: f32) -> Vec<Point> {
     ids.map(|id| point(id, &[x, id as f32])).collect()
 }
 
-async fn filled(settings: ServiceSettings) -> Service {
+pub(super) async fn filled(settings: ServiceSettings) -> Service {
     let service = Service::open(settings).await.unwrap();
     service.create_collection(name_of("c"), config(2, &[("", 2, Metric::Dot)]), None).await.unwrap();
     service.write("c", upsert(points(0..5, 1.0)), WAIT).await.unwrap();
@@ -76,13 +76,13 @@ async fn member(archive: &Path, bootstrap: Option<&str>) -> Member {
     Member { service, folder, address }
 }
 
-async fn three_members(archive: &Path) -> Vec<Member> {
+pub(super) async fn three_members(archive: &Path) -> Vec<Member> {
     let first = member(archive, None).await;
     let (second, third) = (member(archive, Some(&first.address)).await, member(archive, Some(&first.address)).await);
     vec![first, second, third]
 }
 
-fn files(folder: &Path) -> Vec<PathBuf> {
+pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }

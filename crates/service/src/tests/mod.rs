@@ -6,6 +6,7 @@ mod capacity;
 mod closed;
 mod cluster;
 mod cluster_snapshots;
+mod cold;
 mod collections;
 mod data;
 mod explain;

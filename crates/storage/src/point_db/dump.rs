@@ -84,8 +84,18 @@ impl ShardStore {
     /// Loads what [`ReadView::dump`] wrote into `folder`; fails if that was not at `position`, unless it is `None`. The
     /// shard must be empty; after an error it may have a part of the data.
     pub fn load(&self, folder: &Path, position: Option<&[u8]>) -> Result<(), StorageError> {
+        self.load_blocks(BlockReader::open(folder.join(DUMP_FILE))?, position)
+    }
+
+    /// Like [`ShardStore::load`], but reads the file from a stream of `len` bytes.
+    #[doc(hidden)]
+    pub fn load_stream(&self, input: &mut dyn Read, len: u64) -> Result<(), StorageError> {
+        self.load_blocks(BlockReader::new(DUMP_FILE.into(), input, len)?, None)
+    }
+
+    fn load_blocks(&self, blocks: BlockReader<impl Read>, position: Option<&[u8]>) -> Result<(), StorageError> {
         let mut batch = WriteBatch::default();
-        self.each_record(folder, position, |family, key, value| {
+        self.each_record(blocks, position, |family, key, value| {
             batch.put_cf(self.store.rocks.family(family), key, value);
             if batch.size_in_bytes() >= BATCH_BYTES {
                 self.store.write(std::mem::take(&mut batch))?;
@@ -99,7 +109,7 @@ impl ShardStore {
     /// must fit into memory.
     pub fn replace(&self, folder: &Path, position: &[u8]) -> Result<(), StorageError> {
         let mut batch = self.store.deletion_of_all(&[self.prefix]);
-        self.each_record(folder, Some(position), |family, key, value| {
+        self.each_record(BlockReader::open(folder.join(DUMP_FILE))?, Some(position), |family, key, value| {
             batch.put_cf(self.store.rocks.family(family), key, value);
             Ok(())
         })?;
@@ -112,11 +122,10 @@ impl ShardStore {
 
     fn each_record(
         &self,
-        folder: &Path,
+        mut blocks: BlockReader<impl Read>,
         position: Option<&[u8]>,
         mut visit: impl FnMut(&'static str, Vec<u8>, &[u8]) -> Result<(), StorageError>,
     ) -> Result<(), StorageError> {
-        let mut blocks = BlockReader::open(folder.join(DUMP_FILE))?;
         let (own_position, mut found) = (keys::position(self.prefix), None);
         while let Some(content) = blocks.next()? {
             let mut rest = content.as_slice();
@@ -192,17 +201,23 @@ impl BlockWriter {
     }
 }
 
-struct BlockReader {
+struct BlockReader<R> {
     path: PathBuf,
     /// Limited to the length of the file.
-    input: Take<BufReader<File>>,
+    input: Take<R>,
 }
 
-impl BlockReader {
-    fn open(path: PathBuf) -> Result<BlockReader, StorageError> {
+impl BlockReader<BufReader<File>> {
+    fn open(path: PathBuf) -> Result<Self, StorageError> {
         let opened = File::open(&path).and_then(|file| Ok((file.metadata()?.len(), file)));
         let (len, file) = opened.map_err(|error| from_io(&path, &error))?;
-        let mut blocks = BlockReader { path, input: BufReader::new(file).take(len) };
+        BlockReader::new(path, BufReader::new(file), len)
+    }
+}
+
+impl<R: Read> BlockReader<R> {
+    fn new(path: PathBuf, input: R, len: u64) -> Result<Self, StorageError> {
+        let mut blocks = BlockReader { path, input: input.take(len) };
         if blocks.exactly()? != *MAGIC {
             return Err(blocks.damaged("it is not a dump of a known format"));
         }

@@ -1,0 +1,167 @@
+//! Wakes cold shards for a request, and waits until their groups have been founded.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use quiver_cluster::{ColdCommand, Collection, MetaState, NodeId, NodeState, PartKey};
+use quiver_model::ShardId;
+use serde::{Deserialize, Serialize};
+
+use crate::peer_requests::{MEMBERS_MAX, that_answer};
+use crate::{ControlPlane, Error, PeerRequest, ask};
+
+/// The number of shards that a collection may have active. Each wake-up and each offload takes time in proportion to it.
+pub const ACTIVE_SHARDS_MAX: usize = 4_096;
+
+/// A founder that is still loading responds after this time, and is asked again.
+const LOADING_WAIT_MAX: Duration = Duration::from_secs(5);
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// The number of founded shards that a node remembers. Forgetting one costs a request.
+const FOUNDED_MAX: usize = 65_536;
+
+/// How far a node has come with founding a group.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum FoundingProgress {
+    /// The node has a log of the group, or is not a founder any more.
+    Done,
+    /// The node has not taken part in the group yet.
+    Loading,
+    /// It has not either, and its last attempt failed for this reason.
+    Failed(String),
+}
+
+impl ControlPlane {
+    /// Gives cold parts of a collection new groups. It returns before their images are loaded.
+    pub async fn wake(&self, state: &MetaState, collection: &Collection, keys: Vec<PartKey>) -> Result<(), Error> {
+        let factors = |key: &PartKey| {
+            let part = state.cold_part(collection, key)?;
+            let factor = part.replication_factor.unwrap_or(collection.config.replication_factor);
+            Some(vec![factor as usize; part.shards.len()])
+        };
+        let factors: Vec<Vec<usize>> = keys.iter().map(|key| factors(key).unwrap_or_default()).collect();
+        if collection.shards.len() + factors.iter().flatten().count() > ACTIVE_SHARDS_MAX {
+            let why = format!(
+                "collection {} cannot have more than {ACTIVE_SHARDS_MAX} active shards; offload some of its shard keys",
+                collection.name
+            );
+            return Err(Error::ShardFull { why });
+        }
+        let mut places = self.plan_founders(state, factors.concat()).await.into_iter();
+        let parts =
+            keys.into_iter().zip(factors).map(|(key, shards)| (key, places.by_ref().take(shards.len()).collect()));
+        self.change_cold(&ColdCommand::Wake { collection: collection.name.clone(), parts: parts.collect() }).await?;
+        Ok(())
+    }
+
+    /// Chooses the nodes of new groups with these replication factors. Nodes that do not respond are used only if there are too few
+    /// others. They are still needed then, because a group that begins with one voter would acknowledge writes that have only one copy.
+    async fn plan_founders(&self, state: &MetaState, factors: Vec<usize>) -> Vec<Vec<NodeId>> {
+        let layout = state.layout();
+        let up = layout.nodes().iter().filter(|(_, node)| node.site.state == NodeState::Up);
+        let up: Vec<NodeId> = up.map(|(id, _)| *id).collect();
+        let responding = match self.clients().filter(|_| factors.iter().any(|factor| *factor < up.len())) {
+            Some(clients) => that_answer(clients, up.iter().copied().filter(|id| *id != self.node_id).collect()).await,
+            None => up.iter().copied().collect::<BTreeSet<NodeId>>(),
+        };
+        let ids = || (state.next_shard().0..).map(ShardId).zip(factors.iter().copied());
+        let places = layout.plan(ids(), &|id| id == self.node_id || responding.contains(&id));
+        let filled = |(id, factor): (ShardId, usize)| {
+            let planned = places.get(&id).cloned().unwrap_or_default();
+            let others = up.iter().filter(|node| !planned.contains(node));
+            planned.iter().chain(others).copied().take(factor).collect()
+        };
+        ids().map(filled).collect()
+    }
+
+    /// Returns whether a majority of a shard's founders may still be loading its image.
+    pub(crate) fn may_be_unfounded(&self, state: &MetaState, id: ShardId) -> bool {
+        state.origin(id).is_some() && !self.founded.lock().contains(&id)
+    }
+
+    /// Waits until a majority of a shard's founders have loaded its image. It fails with the reason if they cannot.
+    pub async fn wait_until_founded(&self, id: ShardId) -> Result<(), Error> {
+        let began = Instant::now();
+        while !self.ask_founders(id, true).await? {
+            self.gate.check()?;
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        }
+        metrics::histogram!("quiver_wakeup_wait_seconds").record(began.elapsed());
+        Ok(())
+    }
+
+    /// Returns whether a shard's group may have acknowledged a write. Otherwise the shard has exactly the points of its image.
+    pub async fn is_founded(&self, id: ShardId) -> bool {
+        self.ask_founders(id, false).await.unwrap_or(false)
+    }
+
+    /// Returns false or an error only if a majority of the founders have not taken part in the group. If too few of them respond, the
+    /// shard counts as founded, and its requests fail like those of any other shard without a majority.
+    async fn ask_founders(&self, id: ShardId, waits: bool) -> Result<bool, Error> {
+        let (founders, meta_index) = (self.meta.state().layout().all_founders(id), self.meta_group.applied_index());
+        let request = &PeerRequest::Founding { shard: id, meta_index, waits };
+        let within = MEMBERS_MAX + if waits { LOADING_WAIT_MAX } else { Duration::ZERO };
+        let progress_of = |node: NodeId| async move {
+            match self.clients().filter(|_| node != self.node_id) {
+                Some(clients) => ask(clients, node, request, within).await.ok(),
+                None => self.founding_progress(id, meta_index, waits).await.ok(),
+            }
+        };
+        let mut responses: FuturesUnordered<_> = founders.iter().copied().map(progress_of).collect();
+        let (majority, mut done, mut loading, mut failures) = (founders.len() / 2 + 1, 0, 0, Vec::new());
+        while done < majority
+            && loading + failures.len() < majority
+            && let Some(response) = responses.next().await
+        {
+            match response {
+                Some(FoundingProgress::Done) => done += 1,
+                Some(FoundingProgress::Loading) => loading += 1,
+                Some(FoundingProgress::Failed(why)) => failures.push(why),
+                None => {}
+            }
+        }
+        let is_unfounded = loading + failures.len() >= majority;
+        if done < majority && (waits || is_unfounded) {
+            if loading > 0 && done + loading + responses.len() >= majority {
+                return Ok(false);
+            }
+            if let Some(why) = failures.pop() {
+                return Err(Error::Unavailable { why });
+            }
+        }
+        if !is_unfounded {
+            let mut founded = self.founded.lock();
+            if founded.len() >= FOUNDED_MAX {
+                founded.clear();
+            }
+            founded.insert(id);
+        }
+        Ok(!is_unfounded)
+    }
+
+    /// Returns how far this node has come with a shard's group. With `waits`, it first waits a while for the image to be loaded.
+    pub async fn founding_progress(
+        &self,
+        id: ShardId,
+        meta_index: u64,
+        waits: bool,
+    ) -> Result<FoundingProgress, Error> {
+        self.catch_up_to(meta_index).await?;
+        // Once there is a log, the replica runs in a moment.
+        if waits || self.logs.contains(id) {
+            let _ =
+                tokio::time::timeout(LOADING_WAIT_MAX, self.shards.wait_for(|table| !table.waking.contains(&id))).await;
+        }
+        let table = self.shards.table();
+        if self.logs.contains(id) || self.meta.state().layout().founders(id, self.node_id).is_empty() {
+            return Ok(FoundingProgress::Done);
+        }
+        Ok(match table.failed.get(&id).filter(|_| !table.waking.contains(&id)) {
+            Some(Error::Unavailable { why }) => FoundingProgress::Failed(why.clone()),
+            Some(error) => FoundingProgress::Failed(format!("a cold shard cannot wake: {error}")),
+            None => FoundingProgress::Loading,
+        })
+    }
+}
