@@ -124,6 +124,7 @@ read-server:
     POST   /collections/*/shards/*/points/count
     GET    /backups
     GET    /backups/task
+    GET    /backups/images
     GET    /logger
     GET    /stacktrace
     GET    /profiler/slow_requests
@@ -137,6 +138,8 @@ manage:
     POST   /collections/*/cluster                       qdrant.Collections/UpdateCollectionClusterSetup
     PUT    /collections/*/shards                        qdrant.Collections/CreateShardKey
     POST   /collections/*/shards/delete                 qdrant.Collections/DeleteShardKey
+    POST   /collections/*/offload
+    POST   /collections/*/wake
     PUT    /collections/*/snapshots/recover
     POST   /collections/*/snapshots/upload
     PUT    /collections/*/shards/*/snapshots/recover

@@ -139,7 +139,9 @@ fn differing(server: &Server, recorded: Vec<Exchange>) -> (Vec<Exchange>, Vec<St
 /// server and its directory.
 fn check_data(archive: &str, count: usize) -> (Server, TempDir) {
     let folder = unpacked(archive);
-    let server = Server::start(&folder.path().join("storage"), &[]);
+    let images = folder.path().join("archive");
+    let settings = images.exists().then(|| ("BACKUPS__PATH", images.to_str().unwrap()));
+    let server = Server::start(&folder.path().join("storage"), settings.as_slice());
     let recorded = recorded(archive, &folder);
     assert_eq!(recorded.len(), count);
     let (answers, differences) = differing(&server, recorded);
@@ -241,6 +243,12 @@ fn data_and_snapshots_of_format_2_give_the_same_answers() {
 fn data_and_snapshots_of_format_3_give_the_same_answers() {
     check_data("format-3", 5);
     check_snapshots("format-3", &[]);
+}
+
+/// Its requests wake shards from the images in its archive.
+#[test]
+fn cold_shards_and_forks_of_format_4_give_the_same_answers() {
+    check_data("format-4", 7);
 }
 
 /// A point's version is a log index, which differs after a recovery.

@@ -371,7 +371,7 @@ async fn backups_and_points_in_time_are_restored_across_offloads_and_survive_cle
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fork_of_a_backup_rebuilds_no_graph() {
     let Node { service, folder: _folder, archive } = Node::filled().await;
-    service.write("c", upsert(points(5..1_200, 2.0)), WAIT).await.unwrap();
+    service.write("c", upsert(points(5..4_600, 2.0)), WAIT).await.unwrap();
     let (want, table) = (contents(&service, "c").await, service.engine.control.shards.table());
     until("the graphs are built", || table.running.values().all(|running| !running.may_have_index_work())).await;
     table.running.values().for_each(|running| running.checkpoint().unwrap());
@@ -388,7 +388,7 @@ async fn a_fork_of_a_backup_rebuilds_no_graph() {
     diff.optimizers.indexing_threshold = Some(0);
     service.update_collection("fork", diff, None).await.unwrap();
     assert_eq!((cold_shards(&service, "fork"), contents(&service, "fork").await), (2, want));
-    assert_eq!(service.collection_report("fork").await.unwrap().indexed_vector_count, 1_200);
+    assert_eq!(service.collection_report("fork").await.unwrap().indexed_vector_count, 4_600);
 }
 
 #[tokio::test(flavor = "multi_thread")]
