@@ -95,6 +95,32 @@ def copy_collection(
     send(client, "PUT", target, "", (dump(changes) if changes else {}) | {"init_from": {"collection": source}}, timeout=timeout)
 
 
+def fork_collection(
+    client: QdrantClient, source: str, target: str, changes: models.CreateCollection | None = None, *, timeout: int = 3600
+) -> None:
+    """Creates an independent collection that starts with the points and indexes of `source`. The server needs an archive.
+
+    `changes` cannot affect the sharding, or the names, sizes, distances and datatypes of the vectors. Use `copy_collection` for that.
+    """
+    body = (dump(changes) if changes else {}) | {"init_from": {"collection": source, "fork": True}}
+    send(client, "PUT", target, "", body, timeout=timeout)
+
+
+def set_offload_after(client: QdrantClient, collection: str, seconds: int) -> None:
+    """Sets the idle time after which the shards of a collection move to the server's archive. 0 means never."""
+    send(client, "PATCH", collection, "", {"offload_after_s": seconds})
+
+
+def offload(client: QdrantClient, collection: str, *, shard_keys: Sequence[models.ShardKey] | None = None, timeout: int = 3600) -> None:
+    """Moves the shards of these keys, or all shards, to the server's archive. The next request that needs them wakes them."""
+    send(client, "POST", collection, "/offload", fields(shard_keys=shard_keys), timeout=timeout)
+
+
+def wake(client: QdrantClient, collection: str, *, shard_keys: Sequence[models.ShardKey] | None = None, timeout: int = 3600) -> None:
+    """Loads the cold shards of these keys, or all cold shards, so that the next request does not have to wait for them."""
+    send(client, "POST", collection, "/wake", fields(shard_keys=shard_keys), timeout=timeout)
+
+
 def rename_collection(client: QdrantClient, old: str, new: str) -> None:
     """Renames a collection. Its aliases follow it."""
     send(client, "POST", "aliases", "", {"actions": [{"rename_collection": {"old_collection_name": old, "new_collection_name": new}}]})
