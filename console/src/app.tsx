@@ -1,8 +1,9 @@
 // Signs in, and shows the page that the address names.
 
-import { useEffect, useErrorBoundary, useMemo } from "preact/hooks";
+import { useEffect, useErrorBoundary, useMemo, useState } from "preact/hooks";
 import { ApiError, call, credentials } from "./api/client";
 import { allows, type Need, type Session, SessionContext, useSession } from "./api/rights";
+import { ColdNotice } from "./collection/cold";
 import { type Collection, describe } from "./collection/describe";
 import { DataPage } from "./data/page";
 import { ExplainPage, SlowPlanPage } from "./explain/page";
@@ -41,15 +42,18 @@ async function openSession(signal: AbortSignal): Promise<Omit<Session, "reload">
 
 function OfCollection({ name, route }: { name: string; route: Route }) {
   const { may } = useSession();
-  const described = useLoad((signal) => describe(name, may("ReadCollection", name), signal), []);
+  const [mayWake, setMayWake] = useState(false);
+  const described = useLoad((signal) => describe(name, may("ReadCollection", name), signal, mayWake), [mayWake]);
   const { value, reload } = described;
   const collection = useMemo((): Collection | undefined => value && { ...value, reload }, [value]);
   const page = route.page as CollectionPage;
   const Shown = OF_COLLECTION[page];
-  if (collection) return <Shown collection={collection} route={route} />;
+  if (collection && !collection.leftCold) return <Shown collection={collection} route={route} />;
   return (
     <Page title={t.frame.pages[page]}>
-      <Loaded from={described}>{() => null}</Loaded>
+      <Loaded from={described}>
+        {({ leftCold }) => leftCold && <ColdNotice cold={leftCold} isWaking={mayWake} wake={() => setMayWake(true)} />}
+      </Loaded>
     </Page>
   );
 }

@@ -24,6 +24,8 @@ export const t = {
     next: "Next",
     onePoint: "1 point",
     points: (count: string) => `${count} points`,
+    oneColdShard: "1 cold shard",
+    coldShards: (count: string) => `${count} cold shards`,
     time: "Time",
     close: "Close",
     cancel: "Cancel",
@@ -49,6 +51,11 @@ export const t = {
     content: "Search type",
     dimensions: "Dimensions",
     metric: "Metric",
+    fork: "Fork",
+    forkTitle: "Fork the collection",
+    forkText: (name: string) =>
+      `The fork starts with the points and indexes of ${name}, and is independent from then on. The server needs an archive for backups.`,
+    forkName: "Name of the fork",
     deleteTitle: "Delete the collection",
     delete: "Delete",
     deleteText: "This also deletes all points in the collection.",
@@ -95,6 +102,10 @@ export const t = {
     endTour: "End the tour",
   },
   collection: {
+    hasCold: (shards: string) => `This collection has ${shards}`,
+    coldHint: (points: string, size: string) =>
+      `The archive holds ${points} (${size}). Opening this page loads all cold shards onto the nodes.`,
+    wake: "Wake and open",
     loadPictures: "Load images from other servers",
     point: (id: string) => `Point ${id}`,
     moreFields: (count: number) => `${count} more fields`,
@@ -429,6 +440,7 @@ export const t = {
     splitText:
       "The points are copied into new shards while reads and writes continue. This requires space for a second copy of the collection.",
     shardsOf: (name: string) => `Shards of ${name}`,
+    coldHint: (shards: string) => `Not listed: ${shards} in the archive, without replicas.`,
     resharding: (from: number, to: number) => `Resharding from ${from} to ${to} shards`,
     replicas: "Replicas",
     rebalance: "Rebalance",

@@ -77,7 +77,8 @@ test("a wrong key is refused, and the right one stays in its tab", async ({ page
 });
 
 test("a key that reads is offered no change", async ({ page, demo }) => {
-  const changes = /^(New collection|Delete|Edit|Try on a sample|Split or merge|Restore|Back up now|Create snapshot)$/;
+  const changes =
+    /^(New collection|Fork|Delete|Edit|Try on a sample|Split or merge|Restore|Back up now|Create snapshot)$/;
   for (const [route, shown] of [
     ["collections", "ready"],
     ["data", "Similar"],

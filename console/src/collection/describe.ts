@@ -33,6 +33,8 @@ export interface Collection {
   vectors: Vector[];
   fields: Field[];
   sample: Point[];
+  /** Set if no sample was read, because that would have woken these shards. */
+  leftCold?: Schemas["ColdShards"];
   reload: () => void;
 }
 
@@ -118,10 +120,12 @@ function vectorsSeenIn(point: Point | undefined): Vector[] {
   return names.map((name) => ({ name, size: denseOf(point, name)?.length }));
 }
 
+/** Reading the sample wakes all cold shards, so a collection that is known to have some is sampled only with `mayWake`. */
 export async function describe(
   name: string,
   mayKnowSettings: boolean,
   signal: AbortSignal,
+  mayWake = false,
 ): Promise<Omit<Collection, "reload">> {
   const path = { collection_name: name };
   const scroll = async (limit: number) => {
@@ -131,7 +135,9 @@ export async function describe(
   const info = mayKnowSettings
     ? (await call("get", "/collections/{collection_name}", { path, signal })).result
     : undefined;
-  const sample = await scroll(Math.min(SAMPLE, info?.config.strict_mode_config?.max_query_limit ?? SAMPLE));
+  const leftCold = mayWake ? undefined : info?.cold;
+  const limit = Math.min(SAMPLE, info?.config.strict_mode_config?.max_query_limit ?? SAMPLE);
+  const sample = leftCold ? [] : await scroll(limit);
   const vectors = info ? vectorsOf(info) : vectorsSeenIn(sample[0]);
-  return { name, info, sample, vectors, fields: fieldsOf(sample, info?.payload_schema ?? {}) };
+  return { name, info, sample, leftCold, vectors, fields: fieldsOf(sample, info?.payload_schema ?? {}) };
 }

@@ -87,7 +87,9 @@ export function SlowPlanPage() {
       hint={[request.request_name, name, moment(request.datetime)].join(" · ")}
       actions={back}
     >
-      {value && <Advice collection={{ ...value, reload }} plan={request.plan} seconds={request.duration} />}
+      {value && !value.leftCold && (
+        <Advice collection={{ ...value, reload }} plan={request.plan} seconds={request.duration} />
+      )}
       <PlanView plan={request.plan} seconds={request.duration} />
     </Page>
   );

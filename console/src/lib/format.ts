@@ -11,6 +11,8 @@ export const rounded = (value: number): string => significant.format(value);
 export const score = (value: number): string => precise.format(value);
 export const percent = (share: number): string => `${(share * 100).toFixed(1)} %`;
 export const points = (value: number): string => (value === 1 ? t.common.onePoint : t.common.points(count(value)));
+export const coldShards = (value: number): string =>
+  value === 1 ? t.common.oneColdShard : t.common.coldShards(count(value));
 
 export function duration(seconds: number): string {
   return seconds < 1 ? `${rounded(seconds * 1000)} ms` : `${rounded(seconds)} s`;

@@ -4,7 +4,7 @@ import { useState } from "preact/hooks";
 import { call } from "../api/client";
 import { useSession } from "../api/rights";
 import type { Schemas } from "../api/types";
-import { count, points } from "../lib/format";
+import { coldShards, count, points } from "../lib/format";
 import { useLoad } from "../lib/load";
 import { t } from "../texts";
 import { type Closable, Confirm, FormDialog, Opener } from "../ui/dialog";
@@ -160,15 +160,19 @@ function SplitDialog({ collection, present, close }: Closable & { collection: st
 
 function Shards(props: ShardsProps & { maySplit: boolean }) {
   const { collection, topology, maySplit } = props;
-  const { shards, nodes, reshardings } = topology;
+  const { shards, coldCount, nodes, reshardings } = topology;
   // Those of shard keys are split one key at a time, by `quiver cluster split`.
-  const split = maySplit && !reshardings.length && shards.every((shard) => shard.key == null) && (
+  const split = maySplit && !reshardings.length && shards.length > 0 && shards.every((shard) => shard.key == null) && (
     <Opener label={t.operations.split}>
       {(close) => <SplitDialog collection={collection} present={shards.length} close={close} />}
     </Opener>
   );
   return (
-    <Panel title={t.operations.shardsOf(collection)} actions={split}>
+    <Panel
+      title={t.operations.shardsOf(collection)}
+      hint={coldCount > 0 ? t.operations.coldHint(coldShards(coldCount)) : undefined}
+      actions={split}
+    >
       {reshardings.map(({ from_shards, to_shards, copied_shards }, at) => (
         <label key={at} class="field">
           {t.operations.resharding(from_shards, to_shards)}

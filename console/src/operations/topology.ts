@@ -22,6 +22,8 @@ export interface Topology {
   nodes: Node[];
   /** Of the chosen collection. */
   shards: Shard[];
+  /** The number of its cold shards, which are not among `shards`. */
+  coldCount: number;
   transfers: Schemas["ShardTransfer"][];
   reshardings: Schemas["ReshardingInfo"][];
   /** Transfers of other collections. */
@@ -52,10 +54,12 @@ export async function readTopology(collection: string | undefined, signal: Abort
     replicas.length === 1
       ? replicas[0]?.peer_id
       : local?.result.local_shards.find((shard) => shard.shard_id === id)?.leader;
+  const listed = local ? [...local.result.local_shards, ...local.result.remote_shards] : [];
   return {
     isCluster: !!cluster,
     nodes: nodes.sort((one, other) => one.label.localeCompare(other.label, "en", { numeric: true })),
     shards: own?.shards.map((shard) => ({ ...shard, leader: leaderOf(shard) })) ?? [],
+    coldCount: (local?.result.shard_count ?? 0) - new Set(listed.map((shard) => shard.shard_id)).size,
     transfers: own?.shard_transfers ?? [],
     reshardings: own?.reshardings ?? [],
     otherTransfers: Object.values(live.collections).flatMap((one) => (one === own ? [] : one.shard_transfers)).length,

@@ -5,7 +5,7 @@ import { call } from "../api/client";
 import { useSession } from "../api/rights";
 import type { Schemas } from "../api/types";
 import { vectorsOf } from "../collection/describe";
-import { count } from "../lib/format";
+import { coldShards, count } from "../lib/format";
 import { useLoad, useTask } from "../lib/load";
 import { href } from "../lib/route";
 import { t } from "../texts";
@@ -20,6 +20,8 @@ import { startTour } from "./tour";
 
 /** Only these are asked for their size: a server may have ten thousand. */
 const PAGE = 20;
+/** A fork first uploads the shards that have changed, which can take longer than the server's default timeout. */
+const FORK_TIMEOUT_S = 3600;
 
 function DeleteDialog({ name, close }: Closable & { name: string }) {
   const { reload } = useSession();
@@ -37,6 +39,24 @@ function DeleteDialog({ name, close }: Closable & { name: string }) {
     >
       <p>{t.start.deleteText}</p>
       <TextInput label={t.start.typeName(name)} value={typed} onChange={setTyped} />
+    </FormDialog>
+  );
+}
+
+function ForkDialog({ source, close }: Closable & { source: string }) {
+  const { reload } = useSession();
+  const [name, setName] = useState(`${source}-fork`);
+  const submit = () =>
+    call("put", "/collections/{collection_name}", {
+      path: { collection_name: name },
+      query: { timeout: FORK_TIMEOUT_S },
+      body: { init_from: { collection: source, fork: true } },
+      hasNoTimeout: true,
+    }).then(reload);
+  return (
+    <FormDialog title={t.start.forkTitle} action={t.start.fork} submit={submit} close={close}>
+      <p>{t.start.forkText(source)}</p>
+      <TextInput label={t.start.forkName} required value={name} onChange={setName} />
     </FormDialog>
   );
 }
@@ -83,7 +103,12 @@ function List() {
     },
     {
       title: t.start.status,
-      cell: known(({ status }) => <span class={`badge ${status}`}>{t.start.statuses[status]}</span>),
+      cell: known(({ status, cold }) => (
+        <div class="row">
+          <span class={`badge ${status}`}>{t.start.statuses[status]}</span>
+          {cold && <span class="badge">{coldShards(cold.shards_count)}</span>}
+        </div>
+      )),
     },
     { title: t.start.points, isNumber: true, cell: known((info) => count(info.points_count)) },
     { title: t.start.vectors, cell: known((info) => <UserText text={spellVectors(info)} />) },
@@ -93,12 +118,17 @@ function List() {
       cell: known(({ config: { params } }) => `${params.shard_number} × ${params.replication_factor}`),
     },
   ];
-  const deletion = (name: string) => (
-    <Opener key={name} label={t.start.delete} class="small">
-      {(close) => <DeleteDialog name={name} close={close} />}
-    </Opener>
+  const actions = (name: string) => (
+    <div key={name} class="row">
+      <Opener label={t.start.fork} class="small">
+        {(close) => <ForkDialog source={name} close={close} />}
+      </Opener>
+      <Opener label={t.start.delete} class="small">
+        {(close) => <DeleteDialog name={name} close={close} />}
+      </Opener>
+    </div>
   );
-  if (may("Manage")) columns.push({ title: t.common.actions, cell: deletion });
+  if (may("Manage")) columns.push({ title: t.common.actions, cell: actions });
   return (
     <div class="panel stack">
       <TextInput isBare label={t.start.find} placeholder={t.start.find} value={part} onChange={setPart} />
