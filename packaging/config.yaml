@@ -131,6 +131,9 @@ storage:
   #auto_index_mb: 128
   # A shard with fewer points builds no such index.
   auto_index_min_points: 2000
+  # Idle time in seconds after which a shard moves to the archive of `backups`, until a request needs it. 0 means never.
+  # A collection's own offload_after_s overrides this. Use the same value on all nodes. See docs/cold.md.
+  offload_after_s: 0
   # Defaults for collections that are created through this node. A request overrides them, and existing collections and
   # copies are not affected. Use the same values on all nodes. The settings mean what they do in a request.
   collection:

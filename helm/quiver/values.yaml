@@ -51,6 +51,9 @@ tls:
 config:
   logger:
     format: json
+  # To move shards to the archive after an idle time in seconds (docs/cold.md), set this and a location in `backups`.
+  # storage:
+  #   offload_after_s: 3600
 
 # The address that the pods listen on. Use "::" to include IPv6.
 listenAddress: 0.0.0.0

@@ -100,6 +100,7 @@ INVALID = [
     ({"podAnnotations": {"checksum/config": "a"}}, "checksum/config"),
     ({"config": {"logger": {"format": "xml"}}}, "format"),
     ({"config": {"service": {"drain_timeout_s": 100000}}}, "drain_timeout_s"),
+    ({"config": {"storage": {"offload_after_s": -1}, "backups": {"path": "/a"}}}, "offload_after_s"),
     # Settings that the chart sets, and secrets.
     ({"config": {"service": {"host": "127.0.0.1"}}}, "host"),
     ({"config": {"service": {"http_port": 80}}}, "http_port"),
@@ -120,6 +121,8 @@ INVALID = [
     ({"auth": {"existingSecret": "s"}}, "auth.existingSecret holds all keys"),
     ({"auth": {"enabled": False}}, "auth.enabled is false"),
     ({"auth": {"enabled": False, "apiKey": "", "jwks": "{}"}}, "auth.enabled is false"),
+    ({"config": {"storage": {"offload_after_s": 60}}}, "offload_after_s needs an archive"),
+    ({"config": {"storage": {"offload_after_s": 60}, "backups": {"keep": 3}}}, "offload_after_s needs an archive"),
     ({"zone": {"value": "a", "fromPodLabel": "b"}}, "one of them"),
     ({"terminationGracePeriodSeconds": 94}, "must be 95 or more with a drain of 30 seconds"),
     ({"prometheusRule": {"enabled": True, "omit": ["QuiverSlow"]}}, "no alert is called QuiverSlow"),
@@ -134,6 +137,20 @@ INVALID = [
 def test_invalid_values_are_refused(values, word):
     with pytest.raises(HelmError, match=re.escape(word)):
         chart.render(merged(chart.KEY, values))
+
+
+@pytest.mark.parametrize(
+    "seconds, archive",
+    [
+        (0, {}),
+        (2_592_000, {"config": {"backups": {"path": "/mnt/backups"}}}),
+        (60, {"config": {"backups": {"s3_config": {"bucket": "backups"}}}}),
+        (60, {"extraEnv": [{"name": "QUIVER__BACKUPS__S3_CONFIG__BUCKET", "value": "backups"}]}),
+    ],
+)
+def test_an_idle_time_is_accepted_with_any_kind_of_archive(seconds, archive):
+    objects = chart.render(merged(chart.KEY, archive, {"config": {"storage": {"offload_after_s": seconds}}}))
+    assert chart.settings(objects)["storage"]["offload_after_s"] == seconds
 
 
 def test_a_release_whose_name_begins_with_a_digit_is_refused():

@@ -207,8 +207,19 @@ volumeMounts:
 {{- toYaml $affinity -}}
 {{- end -}}
 
+{{/* Whether the values name a location for backups, in `config` or in `extraEnv`; empty if not. */}}
+{{- define "quiver.hasArchive" -}}
+{{- if or (dig "backups" "path" "" .Values.config) (dig "backups" "s3_config" "bucket" "" .Values.config) -}}true{{- end -}}
+{{- range .Values.extraEnv -}}
+{{- if has .name (list "QUIVER__BACKUPS__PATH" "QUIVER__BACKUPS__S3_CONFIG__BUCKET") -}}true{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The settings file. Folders below the volume's root: a new ext4 has lost+found there. */}}
 {{- define "quiver.config" -}}
+{{- if and (dig "storage" "offload_after_s" 0 .Values.config) (not (include "quiver.hasArchive" .)) -}}
+{{- fail "config.storage.offload_after_s needs an archive: set config.backups.path or config.backups.s3_config.bucket" -}}
+{{- end -}}
 {{- $service := dict
     "host" .Values.listenAddress
     "http_port" (include "quiver.httpPort" . | int)
