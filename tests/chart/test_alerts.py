@@ -33,6 +33,10 @@ HEALTHY = {
     "quiver_archive_interval_seconds": "900x180",
     "quiver_last_backup_timestamp_seconds": "0x180",
     "quiver_backup_interval_seconds": "86400x180",
+    "quiver_images_missing": "0x180",
+    'quiver_image_loads_total{outcome="done"}': "0+6x180",
+    'quiver_offloads_total{outcome="done"}': "0+6x180",
+    'quiver_offloads_total{outcome="interrupted"}': "0+6x180",
     # In 30 days. The clock begins at 0.
     "quiver_certificate_expiry_timestamp_seconds": "2592000x180",
     'quiver_tail_vectors{collection="books"}': "500x180",
@@ -207,6 +211,32 @@ CASES: list[tuple[str, str, dict[str, str], dict[int, set[str]]]] = [
         "ab",
         {"quiver_last_backup_timestamp_seconds": "-86400x180", "quiver_backup_interval_seconds": "0x180"},
         {180: set()},
+    ),
+    ("an image is deleted", "b", {"quiver_images_missing": "0x60 1x60 0x60"}, {64: set(), 67: {"QuiverImagesMissing"}, 125: set()}),
+    (
+        "images cannot be loaded",
+        "b",
+        {'quiver_image_loads_total{outcome="failed"}': "_x60 1+2x60 121x60"},
+        {68: set(), 73: {"QuiverWakeUpsFail"}, 130: set()},
+    ),
+    (
+        "images cannot be written",
+        "b",
+        {'quiver_offloads_total{outcome="failed"}': "_x60 1+2x60 121x60"},
+        {73: set(), 78: {"QuiverOffloadsFail"}, 130: set()},
+    ),
+    (
+        "the archive is away for two minutes",
+        "ab",
+        {'quiver_image_loads_total{outcome="failed"}': "_x60 1+5x2 11x118", 'quiver_offloads_total{outcome="failed"}': "_x60 1+2x2 5x118"},
+        dict.fromkeys(range(60, 84, 2), set()),
+    ),
+    (
+        "all shards become cold",
+        "ab",
+        {metric: values.replace("x180", "x60 stale") for metric, values in HEALTHY.items() if "collection=" in metric}
+        | {"collection_active_replicas_min": "1x60 0x120", "quiver_archive_lag_seconds": "900x60 0x120"},
+        {65: set(), 90: set(), 180: set()},
     ),
     (
         "a certificate that is renewed an hour late",

@@ -98,6 +98,10 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Series:
         client.upsert("books", [models.PointStruct(id=2, vector=[4, 3])])
         client.query_points("books", query=[3, 4])
         client.close()
+        # The metrics of cold shards begin with the first offload, wake-up and check.
+        call(server.http_port, "POST", "/collections/books/offload", {})
+        call(server.http_port, "POST", "/collections/books/wake", {})
+        call(server.http_port, "GET", "/backups/images")
         exposition = recall_measured(server.http_port)
     series: Series = collections.defaultdict(list)
     for metric, labels in re.findall(r"(?m)^(\w+)(?:\{(.*)\})? \S+$", exposition):

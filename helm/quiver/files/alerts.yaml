@@ -228,6 +228,33 @@ groups:
         annotations:
           summary: A backup of all collections is overdue
           runbook_url: docs/troubleshoot.md#a-backup-is-overdue
+      - alert: QuiverImagesMissing
+        # The leader of the cluster's metadata checks the archive, and the other nodes report 0.
+        expr: max by (namespace, job) (quiver_images_missing{job="quiver"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $value }} images of cold shards are missing from the archive"
+          runbook_url: docs/troubleshoot.md#images-of-cold-shards-are-missing
+      - alert: QuiverWakeUpsFail
+        # A node keeps retrying. The duration exceeds the range of the query, so that a short outage does not count.
+        expr: rate(quiver_image_loads_total{job="quiver",outcome="failed"}[5m]) > 0
+        for: 10m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} cannot load cold shards from the archive"
+          runbook_url: docs/troubleshoot.md#cold-shards-do-not-wake
+      - alert: QuiverOffloadsFail
+        # An offload that a write has interrupted is not a failure.
+        expr: rate(quiver_offloads_total{job="quiver",outcome="failed"}[5m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot move idle shards to the archive"
+          runbook_url: docs/troubleshoot.md#offloading-fails
       - alert: QuiverCertificateExpires
         expr: quiver_certificate_expiry_timestamp_seconds{job="quiver"} - time() < 14 * 24 * 3600
         labels:
