@@ -95,7 +95,7 @@ async fn serve(
     let mut signals = Signals::install()?;
     let exporter = Exporter::install()?;
     warn_of_risks(&config);
-    warn_of_ignored(&config);
+    warn_of_ignored(&config, extensions);
     warn_of_keys(&config.service);
     warn_of_other_data(&config.storage.storage_path);
     let memory = memory::of_process(&config.storage);

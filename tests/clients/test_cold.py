@@ -204,6 +204,7 @@ def test_bad_bodies_change_nothing(cold_server, name):
     for method, path, body, text in [
         ("POST", "absent/offload", {}, "404: .*absent"),
         ("POST", "absent/wake", {}, "404: .*absent"),
+        ("POST", f"{name}/offload", {"shard_key": "a"}, "400: .*unknown field"),
         ("POST", f"{name}/offload", {"shard_keys": ["a", "nobody"]}, "40[04]: .*nobody"),
         ("POST", f"{name}/wake", {"shard_keys": ["nobody"]}, "40[04]: .*nobody"),
         ("POST", f"{name}/offload", {"shard_keys": [1.5]}, "400: "),

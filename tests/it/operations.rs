@@ -601,7 +601,7 @@ async fn shard_keys_are_created_listed_and_deleted_over_both_transports() {
     assert_eq!(node.put("/collections/c/shards", unknown_node).await.failure(), (400, text));
     let node_id = node.get("/collections/c/cluster").await.result()["peer_id"].clone();
     node.put("/collections/c/shards", json!({"shard_key": "f", "placement": [node_id]})).await.result();
-    let too_many = json!({"shard_key": "g", "shards_number": 256});
+    let too_many = json!({"shard_key": "g", "shards_number": 257});
     assert_eq!(node.put("/collections/c/shards", too_many).await.failure().0, 501);
 }
 

@@ -14,6 +14,10 @@ use crate::Admin;
 impl Admin {
     /// Wakes the shards of these keys, or all shards of a collection, and returns once they serve requests.
     pub async fn wake(&self, name: &str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), Error> {
+        let (state, collection) = self.latest(name).await?;
+        if let Some(key) = keys.iter().flatten().find(|key| !state.has_shard_key(&collection, key)) {
+            return Err(Error::ShardKeyNotFound { key: key.clone() });
+        }
         let (options, keys) = (ReadOptions { deadline, ..LINEARIZABLE }, &keys.map(ShardKeySelector::Keys));
         let wait = |route: CollectionRoute| async move {
             self.engine.barrier(route.read_by(keys.as_ref())?, options).await.map(drop)

@@ -21,8 +21,8 @@ fn described(violation: Violation) -> (String, Option<String>) {
     let group_help = "Create an index supporting `match` for this key.";
     match violation {
         V::Above { name: WOKEN_SHARDS, value, limit } => with_help(
-            format!("This request would wake {value} cold shards, and the limit is {limit}."),
-            "Name fewer shard keys in `shard_key`.",
+            format!("This request would wake {value} cold shards, and the limit is {limit}"),
+            "Name the shard keys that the request needs, or fewer of them.",
         ),
         V::Above { name, value, limit } => above(name, value, limit),
         V::Oversampling { value, limit } => above("oversampling", value, limit),

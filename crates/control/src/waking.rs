@@ -88,7 +88,9 @@ impl ControlPlane {
             self.gate.check()?;
             tokio::time::sleep(ASK_AGAIN_AFTER).await;
         }
-        metrics::histogram!("quiver_wakeup_wait_seconds").record(began.elapsed());
+        // A histogram would keep its samples until the next scrape, which may never come.
+        metrics::counter!("quiver_wakeup_waits_total").increment(1);
+        metrics::gauge!("quiver_wakeup_waited_seconds").increment(began.elapsed());
         Ok(())
     }
 

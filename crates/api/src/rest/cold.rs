@@ -9,8 +9,9 @@ use super::call::{BodyCall, Call};
 use super::envelope::{Envelope, answer};
 use super::shapes::{Key, KeyOut};
 
-/// The shards to offload or wake.
+/// The shards to offload or wake. Unknown fields are rejected, because a misspelled one would select all shards.
 #[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 #[schemars(rename = "ColdShardsSelector")]
 pub(super) struct Selection {
     /// The shard keys. Without this field, all shards of the collection are selected.
