@@ -117,8 +117,13 @@ class Workload:
     #: The share of writes that are conditional.
     conditional_share: float = 0.0
     serials: itertools.count = dataclasses.field(default_factory=lambda: itertools.count(1))
-    #: Operations of an operator who mends lost points.
+    #: Operations of an operator who mends lost points or reads forks.
     repairs: list[Op] = dataclasses.field(default_factory=list)
+    #: Clients begin no operation while this is cleared.
+    may_send: threading.Event = dataclasses.field(default_factory=threading.Event)
+
+    def __post_init__(self) -> None:
+        self.may_send.set()
 
 
 class Client(threading.Thread):
@@ -143,6 +148,7 @@ class Client(threading.Thread):
             else:
                 self.step(kind, self.choose_key())
             time.sleep(self.random.uniform(0, self.workload.think_s))
+            self.workload.may_send.wait()
         self.connections.close()
 
     def choose_key(self):

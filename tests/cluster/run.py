@@ -10,6 +10,7 @@
     python tests/cluster/run.py convert                                    copies in place, during each of which a leader is killed
     python tests/cluster/run.py expiry                                     points expire on nodes with wrong clocks
     python tests/cluster/run.py spill                                      memory runs out, while a replica moves and a node is killed
+    python tests/cluster/run.py cold                                       offloads, wake-ups and forks during faults, also of the archive
     python tests/cluster/run.py update --released OLD-BINARY               a rolling update from another version
     python tests/cluster/run.py encrypt                                    node by node to encryption between them, and back
     python tests/cluster/run.py failover | rolling | refill | costs        measurements
@@ -40,9 +41,10 @@ import time
 from collections import Counter
 
 import checker
+import cold
 import expiry
 import spill
-from cluster import Cluster, digest, read_replica
+from cluster import SCRATCH, Cluster, digest, read_replica
 from faults import BALLAST_COUNT, SCRUB, Faults
 from history import ANY, COLLECTION, DIM, OK, READ, UNKNOWN, Clients, Workload, Op, Connections, save
 from network import NetworkError
@@ -279,6 +281,29 @@ def spill_to_disk(run: Run) -> None:
             for failure in one.run(victims, run.arguments.short):
                 run.add_failure(failure)
             run.figures[f"round {number}"] = one.figures()
+
+
+def cold_shards(run: Run) -> None:
+    """See cold.py."""
+    plan = (run.arguments.kinds or (cold.SHORT if run.arguments.short else cold.LONG + cold.WITHOUT_OFFLOADS)) * run.arguments.each
+    run.random.shuffle(plan)
+    with tempfile.TemporaryDirectory(prefix=f"{SCRATCH}{os.getpid()}-") as folder:
+        archive = cold.Archive(pathlib.Path(folder))
+        with run.cluster(settings=archive.settings) as cluster, run.clients(cluster, conditional_share=CONDITIONAL_SHARE) as clients:
+            with cold.Operator(cluster, clients.workload, run.add_failure) as operator:
+                faults = cold.ColdFaults(cluster, run.random, operator, archive)
+                run.figures["faults"] = dict(Counter(plan))
+                for at, kind in enumerate(plan, 1):
+                    time.sleep(run.random.uniform(*CALM_S) * (1 if run.arguments.short else 2))
+                    description = faults.inject(kind)
+                    run.note(f"{at}/{len(plan)} {kind}: {description}; all nodes accept writes {cluster.recover():.2f} s later")
+                until = time.monotonic() + cold.EXTRA_S
+                while time.monotonic() < until and (operator.shortfalls(len(plan)) or clients.acknowledged() < run.arguments.operations):
+                    time.sleep(0.2)
+            operator.finish()
+            run.figures["operator"] = dict(operator.counts)
+            for failure in operator.shortfalls(len(plan)):
+                run.add_failure(failure)
 
 
 def update(run: Run) -> None:
@@ -604,6 +629,7 @@ SCENARIOS = {
     "convert": convert,
     "expiry": expire,
     "spill": spill_to_disk,
+    "cold": cold_shards,
     "update": update,
     "encrypt": encrypt,
     "failover": failover,
@@ -631,7 +657,7 @@ def main():
     parser.add_argument("--keys", type=int, default=200)
     parser.add_argument("--each", type=int, help="how often each kind of fault is injected; default: 6, in a short run 1")
     parser.add_argument("--operations", type=int, help="minimum of acknowledged operations; default: 60000 in a long linearizability run")
-    parser.add_argument("--kinds", type=lambda text: text.split(","), help=f"faults of linearizability, of {','.join(LONG)},power-one,power-all")
+    parser.add_argument("--kinds", type=lambda text: text.split(","), help=f"faults of linearizability and cold, of {','.join(LONG)},power-one,power-all; cold also has archive")
     parser.add_argument("--read-heavy", action="store_true", help="of linearizability and failover: most requests are reads, under leases")
     parser.add_argument("--kills", type=int, default=20, help="of failover")
     parser.add_argument("--restart", action="store_true", help="of failover: starts the killed leader again at once, as a supervisor does")
@@ -653,15 +679,19 @@ def main():
         parser.error("set QUIVER_BINARY, or give --binary")
     if arguments.scenario == "update" and not arguments.released:
         parser.error("set QUIVER_RELEASED_BINARY, or give --released")
-    is_soak = arguments.scenario in ("linearizability", "kill-all", "power", "replace", "damage", "scrub", "stale", "split", "update", "encrypt")
+    is_soak = arguments.scenario in ("linearizability", "kill-all", "power", "replace", "damage", "scrub", "stale", "split", "cold", "update", "encrypt")
     is_long = arguments.scenario == "linearizability" and not arguments.short
+    is_long_cold = arguments.scenario == "cold" and not arguments.short
     defaults = {
         "seed": secrets.randbits(32),
-        "nodes": 4 if is_long or arguments.scenario in ("damage", "scrub", "stale", "spill") else 5 if arguments.scenario == "costs" else 3,
+        "nodes": 4 if is_long or is_long_cold or arguments.scenario in ("damage", "scrub", "stale", "spill") else 5 if arguments.scenario == "costs" else 3,
         "shards": 2 if is_soak else 1,
         "each": 1 if arguments.short else 6,
         "operations": 60_000 if is_long and arguments.nodes != 1 else 1_000 if arguments.scenario == "stale" else 2_000,
     }
+    if arguments.scenario == "cold" and arguments.short:
+        # The clients are idle for much of the time.
+        defaults["operations"] = 300
     for name, value in defaults.items():
         if getattr(arguments, name) is None:
             setattr(arguments, name, value)
