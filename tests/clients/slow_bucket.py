@@ -2,48 +2,23 @@
 
 import http.client
 import http.server
-import json
-import pathlib
 import re
-import subprocess
 import threading
 import time
 import urllib.parse
 import urllib.request
 
 import pytest
-from quiver_server import Server, die_with_parent, free_ports
+from quiver_server import Server
 from rest_calls import call, wait_until
-
-ROOT = pathlib.Path(__file__).parents[2]
-BUCKET = "bucket"
-S3_CONFIG = {"BUCKET": BUCKET, "REGION": "us-east-1", "ACCESS_KEY": "key", "SECRET_KEY": "secret"}
+from seaweed import BUCKET, S3_CONFIG, running_seaweedfs
 
 
 @pytest.fixture(scope="module")
 def seaweedfs(tmp_path_factory):
     """Returns the port of an S3 server with an empty bucket."""
-    prefix = subprocess.run([ROOT / "scripts/conda", "seaweedfs"], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
-    directory = tmp_path_factory.mktemp("seaweedfs")
-    user = {"name": "test", "credentials": [{"accessKey": "key", "secretKey": "secret"}], "actions": ["Admin", "Read", "Write", "List"]}
-    (directory / "s3.json").write_text(json.dumps({"identities": [user, {"name": "anonymous", "actions": ["Admin"]}]}))
-    names = [f"{part}.port{suffix}" for part in ("master", "volume", "filer", "s3") for suffix in ("", ".grpc")]
-    ports = dict(zip(names, free_ports(len(names)), strict=True))
-    flags = [f"-dir={directory}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=64"]
-    flags += ["-s3", "-s3.port.iceberg=0", f"-s3.config={directory}/s3.json", *(f"-{name}={port}" for name, port in ports.items())]
-
-    def has_bucket():
-        try:
-            return urllib.request.urlopen(urllib.request.Request(f"http://127.0.0.1:{ports['s3.port']}/{BUCKET}", method="PUT"), timeout=5)
-        except OSError:
-            return False
-
-    with subprocess.Popen([f"{prefix}/bin/weed", "server", *flags], cwd=directory, preexec_fn=die_with_parent) as process:
-        try:
-            wait_until(has_bucket)
-            yield ports["s3.port"]
-        finally:
-            process.kill()
+    with running_seaweedfs(tmp_path_factory.mktemp("seaweedfs")) as (_, port):
+        yield port
 
 
 class Proxy(http.server.ThreadingHTTPServer):
