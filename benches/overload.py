@@ -79,15 +79,16 @@ class Node(Server):
 
 
 @contextlib.contextmanager
-def cluster(program, count):
-    """So many nodes of one cluster, which are ready."""
+def cluster(program, count, settings=None):
+    """So many nodes of one cluster, which are ready. `settings` is a list with more settings for each node."""
     uris = [f"http://127.0.0.1:{port}" for port in free_ports(count)]
     with contextlib.ExitStack() as stack:
         nodes = []
-        for uri in uris:
+        for number, uri in enumerate(uris):
             flags = ["--cluster", "--peer-port", uri.rpartition(":")[2], "--uri", uri, "--bootstrap", ",".join(uris)]
             nodes.append(Node(program, flags if count > 1 else ()))
             stack.callback(nodes[-1].close)
+            nodes[-1].settings |= settings[number] if settings else {}
         # Each waits for the others.
         [node.spawn() for node in nodes]
         until = time.monotonic() + READY_TIMEOUT_S
