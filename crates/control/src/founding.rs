@@ -4,8 +4,9 @@
 //! the replica, which is tried again like any other.
 
 use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
-use quiver_cluster::{Image, Origin};
+use quiver_cluster::{Image, NodeId, Origin};
 use quiver_model::ShardId;
 use quiver_raft::Founding;
 use quiver_runtime::task;
@@ -16,6 +17,19 @@ use crate::{ControlPlane, Error};
 
 /// Passes the files of a shard's image to a loader, and verifies them. It blocks, and its error names the image.
 pub type ImageSource = Box<dyn Fn(ShardId, &Image, &mut ImageLoader) -> Result<(), String> + Send + Sync>;
+
+/// A founder that the majority does not need waits as long as this many bytes per second would take, within these limits. The others then
+/// share the archive's bandwidth with fewer downloads. If one of them is down, the request waits that much longer.
+const SPARE_BYTES_PER_S: f64 = 100e6;
+const SPARE_DELAY_MIN: Duration = Duration::from_secs(1);
+const SPARE_DELAY_MAX: Duration = Duration::from_secs(10);
+
+/// Returns how long a node waits before it loads an image of this size.
+fn delay_of(node: NodeId, founders: &[NodeId], bytes: u64) -> Duration {
+    let is_spare = founders.iter().skip(founders.len() / 2 + 1).any(|founder| *founder == node);
+    let delay = Duration::from_secs_f64(bytes as f64 / SPARE_BYTES_PER_S);
+    if is_spare && delay >= SPARE_DELAY_MIN { delay.min(SPARE_DELAY_MAX) } else { Duration::ZERO }
+}
 
 /// It is set once, if the node has an archive.
 pub(crate) type SharedImageSource = Arc<OnceLock<ImageSource>>;
@@ -47,8 +61,16 @@ impl Topology {
         if self.logs.contains(shard) || !self.began_with_image(shard) {
             return Ok(None);
         }
-        // Once a founder has left a group, it must not found it again.
+        let began = Instant::now();
+        let is_early = |(founding, image): (Founding, Image)| {
+            began.elapsed() < delay_of(self.node_id, &founding.founders, image.size)
+        };
+        // Once a founder has left a group, it must not found it again. The barrier also fails once this node is stopping.
         self.meta_group.read_barrier().await?;
+        while self.founding(shard).is_some_and(is_early) {
+            tokio::time::sleep(SPARE_DELAY_MIN / 4).await;
+            self.meta_group.read_barrier().await?;
+        }
         let (founding, images) = (self.founding(shard), Arc::clone(&self.images));
         let (points, index_dir, has_leftovers) = (self.points.clone(), self.index_folder(shard), self.has_data(shard));
         let load = move || {
@@ -67,5 +89,21 @@ impl Topology {
         let panicked =
             |_| Error::Unavailable { why: format!("loading the image of shard {shard} failed unexpectedly") };
         task::spawn_blocking(load).await.map_err(panicked)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_spare_founders_of_large_shards_wait() {
+        let seconds = |founders: &[NodeId], megabytes: u64| {
+            Vec::from_iter(founders.iter().map(|node| delay_of(*node, founders, megabytes * 1_000_000).as_secs()))
+        };
+        assert_eq!(seconds(&[7, 3, 5], 400), [0, 0, 4]);
+        assert_eq!(seconds(&[7, 3, 5], 50), [0, 0, 0]);
+        assert_eq!(seconds(&[7, 3], 400), [0, 0]);
+        assert_eq!(seconds(&[1, 2, 3, 4, 5], 9_000), [0, 0, 0, 10, 10]);
     }
 }

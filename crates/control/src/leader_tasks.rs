@@ -293,8 +293,10 @@ impl LeaderTasks {
     }
 
     async fn plan(&self) -> Job {
-        if let Err(error) = self.try_plan().await {
-            tracing::warn!(%error, "cannot commit a plan for the placement of replicas; retrying");
+        match self.try_plan().await {
+            // Plans are often outdated while shards wake and become cold.
+            Ok(()) | Err(Error::Refused(quiver_cluster::ChangeError::PlanOutdated { .. })) => {}
+            Err(error) => tracing::warn!(%error, "cannot commit a plan for the placement of replicas; retrying"),
         }
         Job::Plan
     }
