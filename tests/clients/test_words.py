@@ -105,7 +105,7 @@ def test_each_of_several_collections_is_searched_with_its_own_options(server, wo
 def test_conditions_tolerate_typos_with_any_index(server, name, index):
     create(server, name, [*TEXTS, ["musical", "instrument"]], index=index)
     for match, want in [
-        ({"text": "musicla instrumnet"}, [0]),
+        ({"text": "musicla instrumnet"}, [0, 7] if index == INDEX else [0]),
         ({"text_any": "musicla instrumnet"}, [0, 6, 7]),
         ({"text": "planet"}, [1, 2]),
         ({"text": "e1043"}, []),
@@ -114,6 +114,61 @@ def test_conditions_tolerate_typos_with_any_index(server, name, index):
     ]:
         assert ids(server, name, filter=matching(fuzzy=True, **match)) == want, match
     assert ids(server, name, filter=matching(text="musicla", fuzzy=False)) == []
+
+
+@pytest.mark.parametrize("others", ["contact", "contrct"])
+def test_typos_are_corrected_among_the_points_that_pass_the_filter(server, name, others):
+    create(server, name, ["contract", others, others, "contrat contrat", "contrat"])
+    own = {"must": [{"key": "n", "match": {"value": 0}}]}
+    for body in [{"query": {"text": "contrct"}}, {"using": "text", "query": {"text": {"query": "contrct", "fuzzy": True}}}]:
+        assert ids(server, name, filter=own, **body) == [0]
+        assert ids(server, name, filter=own, prefetch=body, query={"fusion": "rrf"}) == [0]
+
+
+def test_with_a_text_index_reads_and_writes_find_words_in_different_elements(server, name):
+    create(server, name, [["red", "cotton"], ["red"], "red cotton"], index=INDEX | {"phrase_matching": True})
+    assert ids(server, name, filter=matching(text="red cotton")) == [0, 2]
+    assert ids(server, name, filter=matching(phrase="red cotton")) == [2]
+    points = f"/collections/{name}/points"
+    call(server, "POST", f"{points}/payload?wait=true", {"points": [0], "payload": {"n": 9}, "only_if": {"filter": matching(text="cotton red")}})
+    call(server, "POST", f"{points}/delete?wait=true", {"filter": matching(text="red cotton")})
+    assert ids(server, name) == [1]
+
+
+def test_the_arabic_article_finds_nothing(server, name):
+    create(server, name, ["البيت", "الكتاب", "كتاب"], options={"tokenizer": "multilingual", "language": "none"})
+    for body in [{"query": {"text": "الكتاب"}}, {"using": "text", "query": {"text": "الكتاب"}}, {"filter": matching(text_any="الكتاب")}]:
+        assert sorted(ids(server, name, **body)) == [1, 2]
+    call(server, "POST", f"/collections/{name}/points/delete?wait=true", {"filter": matching(text_any="الكتاب")})
+    assert ids(server, name) == [0]
+
+
+@pytest.mark.parametrize("typo, word", [("чаник", "чайник"), ("데이터베스", "데이터베이스")])
+def test_a_missing_letter_is_one_edit_in_any_script(server, name, typo, word):
+    create(server, name, [word, "other"])
+    text_query = {"using": "text", "query": {"text": {"query": typo, "fuzzy": True}}}
+    for body in [{"query": {"text": typo}}, text_query, {"filter": matching(text=typo, fuzzy=True)}]:
+        assert [marked(hit) for hit in query(server, name, highlight={}, **body)] == [[word]]
+
+
+@pytest.mark.parametrize(
+    "index, text, body, want",
+    [
+        ({"ascii_folding": True}, "Herr Müller", {"filter": matching(text="muler", fuzzy=True)}, ["Müller"]),
+        ({"ascii_folding": True}, "Herr Müller", {"query": {"text": "muler"}}, ["Müller"]),
+        (None, "Ask the WHO", {"filter": matching(text="WHO")}, ["WHO"]),
+        (None, "Ask the WHO", {"highlight": {"text": "WHO"}}, ["WHO"]),
+        ({"tokenizer": "prefix"}, "A keyboard", {"filter": matching(text="keyb")}, ["keyboard"]),
+        ({"tokenizer": "prefix"}, "A keyboard", {"using": "text", "query": {"text": "keyb"}}, ["keyboard"]),
+        ({"tokenizer": "whitespace"}, "C is not C++ or C#", {"filter": matching(text="C++")}, ["C++"]),
+        ({"tokenizer": "whitespace"}, "C is not C++ or C#", {"using": "text", "query": {"text": "C++"}}, ["C++"]),
+        (None, "York is not new, but New York is", {"filter": matching(phrase="new york")}, ["New York"]),
+        ({"phrase_matching": True}, ["new", "york", "Ne\u0301e in New York"], {"filter": matching(phrase="new york")}, ["New York"]),
+    ],
+)
+def test_a_highlight_marks_what_matched(server, name, index, text, body, want):
+    create(server, name, [text], index=index and {"type": "text", "scoring": True} | index)
+    assert [marked(hit) for hit in query(server, name, **{"highlight": {}} | body)] == [want]
 
 
 def test_typos_are_corrected_with_the_dictionaries_of_other_nodes(server, words):

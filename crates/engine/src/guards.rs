@@ -41,8 +41,12 @@ fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Preconditio
         let base = shard.map_or(0, |shard| shard.index_base(&route.collection, true));
         *version = version.checked_sub(base).unwrap_or(NO_VERSION);
     }
+    let texts = route.collection.config.text_indexes();
+    if let Precondition::Present { filter: Some(filter), .. } = &mut precondition {
+        quiver_shard::translate_for_log(filter, &texts);
+    }
     let within = route.tenant.as_ref().map(|tenant| tenant.filter().clone());
-    Ok(OnlyIf { id: id.clone(), precondition, within, texts: route.collection.config.text_indexes() })
+    Ok(OnlyIf { id: id.clone(), precondition, within, texts })
 }
 
 impl WritePlan {

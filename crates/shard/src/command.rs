@@ -4,10 +4,12 @@
 //! leaves the process that applied the command.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use quiver_core::filter::{has_text_conditions, lists_text_ids};
+use quiver_core::filter::{TextFields, for_log, has_text_conditions, lists_text_ids};
+use quiver_core::index::payload::FieldSpec;
 use quiver_model::collection::Conversion;
-use quiver_model::field_index::TextParams;
+use quiver_model::field_index::{FieldIndexKind, TextParams};
 use quiver_model::ids::SlotRange;
 use quiver_model::payload::Path;
 use quiver_model::vector::Incarnation;
@@ -238,8 +240,24 @@ pub fn encode_command_with_texts(op: &PointOp, texts: &TextIndexes) -> Vec<u8> {
     if texts.is_empty() || !op.filter().is_some_and(has_text_conditions) {
         return encode_command(op);
     }
+    let mut op = op.clone();
+    if let PointOp::Upsert { update_filter: Some(filter), .. }
+    | PointOp::UpdateVectors { update_filter: Some(filter), .. } = &mut op
+    {
+        translate_for_log(filter, texts);
+    } else if let Some(quiver_model::PointSelector::Filter(filter)) = op.selector_mut() {
+        translate_for_log(filter, texts);
+    }
     // As above: cannot fail.
     postcard::to_extend(&(texts, op), vec![TEXTS_FORMAT]).unwrap_or_default()
+}
+
+/// Rewrites the filter of a request, so that it selects the same points in a log entry with these text indexes.
+pub fn translate_for_log(filter: &mut Filter, texts: &TextIndexes) {
+    let spec = |(path, params)| Arc::new(FieldSpec::new(path, FieldIndexKind::Text(params)));
+    if let Some(logged) = for_log(filter, &TextFields::new(texts.iter().cloned().map(spec))) {
+        *filter = logged;
+    }
 }
 
 /// Encodes how many vectors of each name have been dropped.

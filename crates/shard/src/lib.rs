@@ -113,7 +113,7 @@ pub use command::decode_command;
 pub use command::{
     ENTRY_POINTS_MAX, Outcome, PART_POINTS_MAX, TextIndexes, added_points, changed_points, command_has_text_ids,
     encode_command, encode_command_with_texts, encode_copy_batch, encode_copy_command, encode_dropped, guarded,
-    has_text_ids, is_copy, is_fence, rerouted, upserted_points,
+    has_text_ids, is_copy, is_fence, rerouted, translate_for_log, upserted_points,
 };
 pub use command::{decode_plain_upsert, decode_plain_vectors};
 pub use digests::PointDigest;

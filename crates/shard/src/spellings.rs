@@ -30,7 +30,7 @@ impl Spellings {
 
 impl Shard {
     /// The spellings of each word, within its number of edits, among the points of `corpus`. Fields whose text index is not ready
-    /// are skipped.
+    /// are skipped. Two edits are asked for only to replace an unknown word, so such a word is its own spelling if a point has it.
     pub fn spellings(
         &self,
         keys: &[Path],
@@ -51,7 +51,9 @@ impl Shard {
         };
         let nearest = |(word, edits_max): &(String, usize)| {
             stop.poll()?;
-            Ok((1..=2).take(*edits_max).find_map(|edits| with_edits(word, edits)).unwrap_or_default())
+            Ok((usize::from(*edits_max < 2)..=2.min(*edits_max))
+                .find_map(|edits| with_edits(word, edits))
+                .unwrap_or_default())
         };
         words.iter().map(nearest).collect()
     }

@@ -1,21 +1,23 @@
 //! Finds the words of a query in texts, and the fragment of each text that has most of them.
 
 use std::collections::{HashMap, HashSet};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
+use quiver_model::field_index::{TextParams, TokenizerKind};
 use quiver_model::highlight::{Highlight, HighlightMatch};
 
-use super::{FuzzyWord, Tokenizer, composed, is_unspaced, runs, words, words_to_correct};
+use super::positions::Positions;
+use super::{FuzzyWord, Pattern, Tokenizer, composed, fold, is_unspaced, runs, words_to_correct};
 
 /// Only this much of a text or a query is read, which takes some tens of milliseconds.
 const BYTES_MAX: usize = 256 << 10;
 
-/// The words of one query.
+/// The words that one query ranks by.
 #[derive(Debug)]
 pub struct Highlighter {
-    tokenizers: Vec<Tokenizer>,
-    /// The number of the query's word for each of its tokens.
-    tokens: HashMap<String, usize>,
+    /// Each has the number of the query's word for each of its tokens.
+    tokenizers: Vec<(Tokenizer, HashMap<String, usize>)>,
+    word_count: usize,
     /// The words that also match with typos, with their numbers.
     fuzzy: Vec<(FuzzyWord, usize)>,
 }
@@ -27,17 +29,37 @@ struct Found {
 }
 
 impl Highlighter {
-    pub fn new(tokenizers: Vec<Tokenizer>, query: &str, is_fuzzy: bool) -> Highlighter {
-        let (query, mut tokens) = (beginning(query), HashMap::new());
-        let of_word = |word: &str| Vec::from_iter(tokenizers.iter().flat_map(|tokenizer| tokenizer.query(word)));
-        let parts = runs(query).flat_map(|run| if is_unspaced(run) { words::pairs(run).collect() } else { vec![run] });
-        for (number, part) in parts.enumerate() {
-            tokens.extend(of_word(part).into_iter().map(|token| (token, number)));
+    pub fn new(mut tokenizers: Vec<Tokenizer>, query: &str, is_fuzzy: bool) -> Highlighter {
+        let query = beginning(query);
+        // A query that consists of stopwords means them.
+        if tokenizers.iter().all(|tokenizer| tokenizer.query(query).is_empty()) {
+            tokenizers = vec![Tokenizer::new(&TextParams::default())];
         }
-        let numbered =
-            |word| Some((FuzzyWord::new(composed(word).to_lowercase()), *tokens.get(of_word(word).first()?)?));
+        let has_pairs = tokenizers.iter().any(Tokenizer::is_multilingual);
+        let mut queries: Vec<(Tokenizer, &str)> = tokenizers.into_iter().map(|tokenizer| (tokenizer, query)).collect();
+        // Other tokenizers would find a word of a script without spaces only where it stands alone.
+        let unspaced = Vec::from_iter(runs(query).filter(|run| !has_pairs && is_unspaced(run))).join(" ");
+        let multilingual = TextParams { tokenizer: Some(TokenizerKind::Multilingual), ..TextParams::default() };
+        queries.push((Tokenizer::new(&multilingual), &unspaced));
+
+        let (mut numbers, mut tokenizers) = (HashMap::new(), Vec::new());
+        for (tokenizer, query) in queries {
+            let mut tokens = HashMap::new();
+            for word in tokenizer.query_words(query) {
+                for token in &word.tokens {
+                    let (name, next) = (if word.tokens.len() == 1 { &word.text } else { token }, numbers.len());
+                    tokens.insert(token.clone(), *numbers.entry(name.clone()).or_insert(next));
+                }
+            }
+            tokenizers.extend((!tokens.is_empty()).then_some((tokenizer, tokens)));
+        }
+        let numbered = |word: &str| {
+            let number =
+                tokenizers.iter().find_map(|(tokenizer, tokens)| tokens.get(tokenizer.query(word).first()?))?;
+            Some((FuzzyWord::new(spelling(word)), *number))
+        };
         let fuzzy = words_to_correct(query).into_iter().filter(|_| is_fuzzy).filter_map(numbered).collect();
-        Highlighter { tokenizers, tokens, fuzzy }
+        Highlighter { tokenizers, word_count: numbers.len(), fuzzy }
     }
 
     /// Stops tolerating typos in the words that `text` has, because these are spelled correctly.
@@ -50,8 +72,38 @@ impl Highlighter {
 
     /// The best fragment of at most `chars_max` characters. Without a match, that is the beginning of the text.
     pub fn highlight(&self, text: &str, chars_max: usize) -> Highlight {
-        let text = beginning(text);
-        let (found, chars) = (self.find(text, &self.fuzzy), Vec::from_iter(text.chars()));
+        self.highlight_with(&[text], &[], chars_max)
+    }
+
+    /// Like [`Highlighter::highlight`], for texts that are joined by line breaks. It also marks what `conditions` find in each of them.
+    #[doc(hidden)]
+    pub fn highlight_with(&self, texts: &[&str], conditions: &[Pattern<'_>], chars_max: usize) -> Highlight {
+        let (mut found, mut chars, mut terms, mut bytes_left) = (Vec::new(), Vec::new(), HashMap::new(), BYTES_MAX);
+        for (nth, text) in texts.iter().enumerate() {
+            chars.extend((nth > 0).then_some('\n'));
+            let text = text.split_at(text.floor_char_boundary(bytes_left)).0;
+            let mut here = self.find(text, &self.fuzzy);
+            for pattern in conditions {
+                let mut positions = None;
+                let _ = pattern.find(&pattern.normalized(text), &mut |term, bytes| {
+                    let positions =
+                        positions.get_or_insert_with(|| Positions::new(text, |part| pattern.normalized(part)));
+                    let next = self.word_count + terms.len();
+                    here.push(Found { chars: positions.chars(bytes), word: *terms.entry(term).or_insert(next) });
+                    ControlFlow::Continue(())
+                });
+            }
+            let offset = chars.len();
+            found.extend(
+                here.into_iter().map(|one| Found { chars: offset + one.chars.start..offset + one.chars.end, ..one }),
+            );
+            chars.extend(text.chars());
+            let Some(left) = bytes_left.checked_sub(texts[nth].len() + 1) else { break };
+            bytes_left = left;
+        }
+        // Afterwards, both the starts and the ends ascend.
+        found.sort_by_key(|found| (found.chars.start, found.chars.end));
+        found.dedup_by(|next, last| next.chars.end <= last.chars.end);
         let Range { start, end } = with_context(&chars, densest(&found, chars_max), chars_max);
         let mut matches: Vec<HighlightMatch> = Vec::new();
         for Found { chars, .. } in found.iter().filter(|found| found.chars.end > start && found.chars.start < end) {
@@ -64,30 +116,29 @@ impl Highlighter {
         Highlight { fragment: chars[start..end].iter().collect(), offset: start as u32, matches }
     }
 
-    /// Both the starts and the ends of the results ascend.
     fn find(&self, text: &str, fuzzy: &[(FuzzyWord, usize)]) -> Vec<Found> {
-        let (mut found, mut bytes, mut chars) = (Vec::new(), 0, 0);
-        let mut visit = |part: &str| {
-            let Some(word) = self.word_of(part, fuzzy) else { return };
-            let start = part.as_ptr().addr() - text.as_ptr().addr();
-            chars += text.get(std::mem::replace(&mut bytes, start)..start).map_or(0, |skipped| skipped.chars().count());
-            found.push(Found { chars: chars..chars + part.chars().count(), word });
-        };
-        for run in runs(text) {
-            if is_unspaced(run) { words::letters_and_pairs(run).for_each(&mut visit) } else { visit(run) }
+        let mut found = Vec::new();
+        for (tokenizer, tokens) in &self.tokenizers {
+            let (normalized, mut positions) = (tokenizer.normalized(text), None);
+            tokenizer.scan(&normalized, |token, bytes| {
+                let with_typos = || {
+                    let spelled = spelling(fuzzy.first().and(normalized.get(bytes.clone()))?);
+                    fuzzy.iter().find(|(word, _)| word.matches(&spelled)).map(|(_, number)| *number)
+                };
+                if let Some(word) = tokens.get(&token).copied().or_else(with_typos) {
+                    let positions =
+                        positions.get_or_insert_with(|| Positions::new(text, |part| tokenizer.normalized(part)));
+                    found.push(Found { chars: positions.chars(bytes), word });
+                }
+            });
         }
         found
     }
+}
 
-    fn word_of(&self, part: &str, fuzzy: &[(FuzzyWord, usize)]) -> Option<usize> {
-        // As a document, a pair of unspaced letters would also match by each of its letters.
-        let tokenize = if is_unspaced(part) { Tokenizer::query } else { Tokenizer::document };
-        let mut tokens = self.tokenizers.iter().flat_map(|tokenizer| tokenize(tokenizer, part));
-        tokens.find_map(|token| self.tokens.get(&token).copied()).or_else(|| {
-            let part = fuzzy.first().map(|_| composed(part).to_lowercase())?;
-            fuzzy.iter().find(|(word, _)| word.matches(&part)).map(|(_, number)| *number)
-        })
-    }
+/// Returns the form of a word in which typos are counted. It has no accents, because the index that corrects typos may lack them.
+fn spelling(word: &str) -> String {
+    fold::plain(&fold::ascii(&composed(word)))
 }
 
 fn beginning(text: &str) -> &str {
@@ -127,7 +178,6 @@ fn with_context(chars: &[char], inner: Range<usize>, chars_max: usize) -> Range<
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use quiver_model::field_index::TextParams;
 
     use super::*;
 

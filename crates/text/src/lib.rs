@@ -11,7 +11,9 @@ mod bm25;
 mod fold;
 mod highlight;
 mod language;
+mod matching;
 mod options;
+mod positions;
 mod tokenizer;
 mod typos;
 mod words;
@@ -19,13 +21,14 @@ mod words;
 pub use bm25::{Bm25, Bm25Error, Bm25Options};
 pub use fold::composed;
 pub use highlight::Highlighter;
+pub use matching::{Pattern, Words, lowercase_words};
 pub use options::WordSearch;
-pub use tokenizer::Tokenizer;
+pub use tokenizer::{QueryWord, Tokenizer};
 pub use typos::{FuzzyWord, words_to_correct};
 pub use words::{is_unspaced, runs};
 
 /// To be raised when the tokens of some text change. Stored tokens of another version are rebuilt.
-pub const TOKENS_VERSION: u32 = 2;
+pub const TOKENS_VERSION: u32 = 3;
 
 /// The protocol's name of a language that is given by its name or its code, as `en`.
 pub fn language_name(language: &str) -> Option<&'static str> {

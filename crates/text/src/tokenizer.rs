@@ -3,18 +3,47 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fmt;
+use std::ops::Range;
 
 use quiver_model::field_index::{Stemmer, TextParams, TokenizerKind};
 use unicode_normalization::UnicodeNormalization;
 
 use super::fold;
 use super::language::{self, WordStemmer};
-use super::words::{self, identifier_parts};
+use super::words::{self, identifier_parts, range_in};
 
 /// Characters of the longest indexed prefix: all prefixes of a word take memory by the square of their number.
 const PREFIX_LENGTH_MAX: usize = 128;
 
 const ARABIC_ARTICLE: &str = "ال";
+
+/// What the tokens are for.
+#[derive(Clone, Copy, PartialEq)]
+enum Purpose {
+    /// `multilingual` tokens are decomposed, as in the BM25 weights that are stored already.
+    Weights,
+    /// Tokens are composed, so that a typo in a letter with a mark, or in a Korean syllable, is one edit.
+    Index,
+    /// As for an index, but a query is one word that keeps its Arabic articles.
+    Log,
+}
+
+/// A word of a query.
+#[derive(Debug)]
+pub struct QueryWord {
+    /// A text that has the same tokens. It lacks the Arabic article if possible.
+    pub text: String,
+    /// There is at least one. Only scripts without spaces have several.
+    pub tokens: Vec<String>,
+}
+
+/// A word of a text, before it becomes tokens.
+struct Word<'a> {
+    /// Where it is in the normalized text. An Arabic article and its noun have the same source.
+    source: &'a str,
+    text: Cow<'a, str>,
+    is_article: bool,
+}
 
 /// A tokenizer with its parameters, for many texts.
 pub struct Tokenizer {
@@ -22,6 +51,7 @@ pub struct Tokenizer {
     is_lowercasing: bool,
     is_folding: bool,
     keeps_numbers: bool,
+    purpose: Purpose,
     stopwords: HashSet<Cow<'static, str>>,
     stemmer: Option<WordStemmer>,
     /// Characters.
@@ -65,6 +95,7 @@ impl Tokenizer {
             is_lowercasing,
             is_folding: params.ascii_folding.unwrap_or(false),
             keeps_numbers: false,
+            purpose: Purpose::Weights,
             stopwords,
             stemmer,
             length_min: params.min_token_len.unwrap_or(0),
@@ -72,49 +103,123 @@ impl Tokenizer {
         }
     }
 
+    /// Returns the tokenizer of a text index.
+    #[doc(hidden)]
+    pub fn of_index(params: &TextParams) -> Tokenizer {
+        Tokenizer { purpose: Purpose::Index, ..Tokenizer::new(params) }
+    }
+
+    /// Returns the tokenizer for the filters in a Raft log. Its results must never change, because replicas of all versions apply them.
+    #[doc(hidden)]
+    pub fn of_log(params: &TextParams) -> Tokenizer {
+        Tokenizer { purpose: Purpose::Log, ..Tokenizer::new(params) }
+    }
+
     /// Sets whether the `multilingual` tokenizer keeps words of digits, as all others do.
     pub(super) fn keeping_numbers(self, keeps_numbers: bool) -> Tokenizer {
         Tokenizer { keeps_numbers, ..self }
     }
 
+    pub(super) fn is_multilingual(&self) -> bool {
+        self.kind == TokenizerKind::Multilingual
+    }
+
+    /// Returns a text in the Unicode form that is split into words.
+    pub(super) fn normalized<'a>(&self, text: &'a str) -> Cow<'a, str> {
+        if self.is_multilingual() && !text.is_ascii() {
+            Cow::Owned(text.nfkc().collect())
+        } else {
+            fold::composed(text)
+        }
+    }
+
     /// The tokens of a stored text, in order, repeated words repeated.
     pub fn document(&self, text: &str) -> Vec<String> {
-        self.tokens(text, true, |stem, tokens| match self.kind {
-            TokenizerKind::Prefix => tokens.extend(self.prefixes(&stem)),
-            TokenizerKind::Multilingual if words::is_unspaced(&stem) => {
-                tokens.extend(words::letters_and_pairs(&stem).map(str::to_owned));
+        let mut tokens = Vec::new();
+        self.scan(&self.normalized(text), |token, _| tokens.push(token));
+        tokens
+    }
+
+    /// Passes the tokens of a normalized text to `visit`, each with the range of the bytes that it comes from.
+    pub(super) fn scan(&self, text: &str, mut visit: impl FnMut(String, Range<usize>)) {
+        self.split(text, |word| {
+            let Some(stem) = self.stem(word.text, true) else { return };
+            let whole = range_in(text, word.source);
+            let mut add = |token, range| visit(self.finished(token), range);
+            match self.kind {
+                TokenizerKind::Prefix => self.prefixes(&stem).for_each(|prefix| add(prefix, whole.clone())),
+                TokenizerKind::Multilingual if words::is_unspaced(&stem) => {
+                    for part in words::letters_and_pairs(&stem) {
+                        let Range { start, end } = range_in(&stem, part);
+                        let is_aligned = stem == word.source;
+                        add(
+                            part.to_owned(),
+                            if is_aligned { whole.start + start..whole.start + end } else { whole.clone() },
+                        );
+                    }
+                }
+                _ => self.measured(stem).into_iter().for_each(|token| add(token, whole.clone())),
             }
-            _ => tokens.extend(self.measured(stem)),
-        })
+        });
     }
 
     /// The tokens of a query, in order.
     pub fn query(&self, text: &str) -> Vec<String> {
-        // A stopword may be a prefix of another word.
-        let drops_stopwords = self.kind != TokenizerKind::Prefix;
-        self.tokens(text, drops_stopwords, |stem, tokens| match self.kind {
-            TokenizerKind::Prefix => tokens.extend(self.longest_prefix(&stem)),
-            TokenizerKind::Multilingual if words::is_unspaced(&stem) => {
-                tokens.extend(words::pairs(&stem).map(str::to_owned));
-            }
-            _ => tokens.extend(self.measured(stem)),
-        })
-    }
-
-    /// What `add` makes of the stem of each word.
-    fn tokens(&self, text: &str, drops_stopwords: bool, add: impl Fn(String, &mut Vec<String>)) -> Vec<String> {
         let mut tokens = Vec::new();
-        split(self.kind, self.keeps_numbers, &fold::composed(text), |word| {
-            if let Some(stem) = self.stem(word, drops_stopwords) {
-                add(stem, &mut tokens);
+        self.split(&self.normalized(text), |word| {
+            // Nearly every Arabic text has the article.
+            if !word.is_article || self.purpose == Purpose::Log {
+                self.add_query_tokens(word.text, &mut tokens);
             }
         });
-        if self.kind == TokenizerKind::Multilingual {
-            // As in BM25 weights that are stored already.
-            let decomposed = |token: &mut String| *token = token.nfd().collect();
-            tokens.iter_mut().filter(|token| !token.is_ascii()).for_each(decomposed);
-        }
         tokens
+    }
+
+    /// Returns the words of a query that have tokens.
+    #[doc(hidden)]
+    pub fn query_words(&self, text: &str) -> Vec<QueryWord> {
+        let mut found = Vec::new();
+        if self.purpose == Purpose::Log {
+            found.push(QueryWord { text: text.to_owned(), tokens: self.query(text) });
+        } else {
+            self.split(&self.normalized(text), |Word { source, text, is_article }| {
+                let tokens = if is_article { Vec::new() } else { self.query(source) };
+                let is_bare = self.has_article(source) && !self.has_article(&text) && self.query(&text) == tokens;
+                found.push(QueryWord { text: if is_bare { text.into_owned() } else { source.to_owned() }, tokens });
+            });
+        }
+        found.retain(|word| !word.tokens.is_empty());
+        found
+    }
+
+    /// Returns whether an Arabic article is split from a noun of this text.
+    #[doc(hidden)]
+    pub fn has_article(&self, text: &str) -> bool {
+        let mut has_article = false;
+        if self.is_multilingual() && !text.is_ascii() {
+            self.split(&self.normalized(text), |word| has_article |= word.is_article);
+        }
+        has_article
+    }
+
+    fn add_query_tokens(&self, word: Cow<'_, str>, tokens: &mut Vec<String>) {
+        // A stopword may be a prefix of another word.
+        let Some(stem) = self.stem(word, self.kind != TokenizerKind::Prefix) else { return };
+        match self.kind {
+            TokenizerKind::Prefix => tokens.extend(self.longest_prefix(&stem)),
+            TokenizerKind::Multilingual if words::is_unspaced(&stem) => {
+                tokens.extend(words::pairs(&stem).map(|pair| self.finished(pair.to_owned())));
+            }
+            _ => tokens.extend(self.measured(stem).map(|token| self.finished(token))),
+        }
+    }
+
+    fn finished(&self, token: String) -> String {
+        match self.purpose {
+            _ if !self.is_multilingual() || token.is_ascii() => token,
+            Purpose::Weights => token.nfd().collect(),
+            Purpose::Index | Purpose::Log => fold::composed(&token).into_owned(),
+        }
     }
 
     /// `None`: too short or too long.
@@ -157,27 +262,26 @@ impl Tokenizer {
         let prefix: String = word.chars().take(self.length_max).collect();
         (!prefix.is_empty()).then_some(prefix)
     }
-}
 
-/// Hands out the words of `text`, in order.
-fn split(kind: TokenizerKind, keeps_numbers: bool, text: &str, mut word: impl FnMut(Cow<'_, str>)) {
-    let words = words::words(text);
-    match kind {
-        TokenizerKind::Word | TokenizerKind::Prefix => words.for_each(|word_text| word(Cow::Borrowed(word_text))),
-        TokenizerKind::Whitespace => text.split_whitespace().for_each(|word_text| word(Cow::Borrowed(word_text))),
-        TokenizerKind::Multilingual => {
-            let text: String = text.nfkc().collect();
-            let parts = words::runs(&text).flat_map(words::script_parts);
-            for part in parts.filter(|part| keeps_numbers || part.contains(char::is_alphabetic)) {
-                let part = fold::plain(part);
-                // The Arabic article is written together with its noun.
-                let noun = part.strip_prefix(ARABIC_ARTICLE).filter(|noun| !noun.is_empty()).unwrap_or(&part);
-                if noun.len() < part.len() {
-                    word(Cow::Borrowed(ARABIC_ARTICLE));
+    /// Passes the words of a normalized text to `visit`, in order.
+    fn split<'a>(&self, text: &'a str, mut visit: impl FnMut(Word<'a>)) {
+        let as_it_is = |source| Word { source, text: Cow::Borrowed(source), is_article: false };
+        match self.kind {
+            TokenizerKind::Word | TokenizerKind::Prefix => words::words(text).map(as_it_is).for_each(visit),
+            TokenizerKind::Whitespace => text.split_whitespace().map(as_it_is).for_each(visit),
+            TokenizerKind::Code => words::words(text).flat_map(identifier_parts).map(as_it_is).for_each(visit),
+            TokenizerKind::Multilingual => {
+                let parts = words::runs(text).flat_map(words::script_parts);
+                for source in parts.filter(|part| self.keeps_numbers || part.contains(char::is_alphabetic)) {
+                    let mut noun = fold::plain(source);
+                    // The Arabic article is written together with its noun.
+                    if noun.starts_with(ARABIC_ARTICLE) && noun != ARABIC_ARTICLE {
+                        noun.drain(..ARABIC_ARTICLE.len());
+                        visit(Word { source, text: Cow::Borrowed(ARABIC_ARTICLE), is_article: true });
+                    }
+                    visit(Word { source, text: Cow::Owned(noun), is_article: false });
                 }
-                word(Cow::Borrowed(noun));
             }
         }
-        TokenizerKind::Code => words.flat_map(identifier_parts).for_each(|word_text| word(Cow::Borrowed(word_text))),
     }
 }

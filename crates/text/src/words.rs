@@ -4,6 +4,8 @@
 //! by single letters and by pairs of neighbouring letters, and queries look for pairs. So a text is found by any of its
 //! words.
 
+use std::ops::Range;
+
 use unicode_normalization::char::is_combining_mark;
 use unicode_script::{Script, ScriptExtension, UnicodeScript};
 
@@ -22,6 +24,12 @@ pub fn runs(text: &str) -> impl Iterator<Item = &str> + Clone {
     let runs = text.split(|letter: char| !letter.is_alphanumeric() && !is_combining_mark(letter));
     // A mark without a letter, as in emoji, is no word.
     runs.flat_map(|run| parts(run.trim_start_matches(is_combining_mark), first_run_length))
+}
+
+/// Returns the bytes of `text` that `part` occupies, which must be a slice of it.
+pub(super) fn range_in(text: &str, part: &str) -> Range<usize> {
+    let start = part.as_ptr().addr() - text.as_ptr().addr();
+    start..start + part.len()
 }
 
 /// Whether `run` is of a script without spaces between words.

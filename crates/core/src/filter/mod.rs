@@ -1,8 +1,8 @@
 //! Evaluates filters (docs/protocol.md, "Filters") on a point's id, payload and names of vectors.
 //!
 //! A [`CompiledFilter`] is made once per query: words are split and lowercased, lists sorted, polygons prepared.
-//! Evaluation then borrows from the payload and allocates next to nothing: the lowercase form of words that are not ASCII, and a
-//! flag for each word that a text has to have.
+//! Evaluation then borrows from the payload and allocates next to nothing: the lowercase form of words that are not ASCII, and the
+//! set of the wanted words that a text has.
 //!
 //! Recursion is as deep as the filter, which the API limits.
 //!
@@ -11,20 +11,22 @@
 //!
 //! What it deliberately does not do: use field indexes, which give the same results faster.
 
+mod logged;
 mod value;
-mod words;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+pub use self::logged::for_log;
 pub use self::value::ValueTest;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
 use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, ValuesCount};
 use quiver_model::payload::{Path, Segment};
 use quiver_model::{Condition, Filter, Payload, PointId};
+use quiver_text::QueryWord;
 
 use crate::index::payload::FieldSpec;
 
@@ -233,6 +235,13 @@ impl<'a> Scope<'a> {
         whole
     }
 
+    /// Returns the scope inside a `nested` condition.
+    fn inside(&self, key: &Path) -> Scope<'a> {
+        let mut parent = self.whole(&without_last_each(key));
+        parent.rest.push(Segment::Each);
+        Scope { texts: self.texts, parent: Some(parent) }
+    }
+
     fn text_index(&self, key: &Path) -> Option<&'a FieldSpec> {
         if self.texts.0.is_empty() { None } else { self.texts.of(&self.whole(key)) }
     }
@@ -316,11 +325,7 @@ impl<'a> Check<'a> {
             Condition::HasId(ids) => Check::HasId(ids),
             Condition::HasVector(name) => Check::HasVector(name),
             Condition::Nested { key, filter } => {
-                let key = without_last_each(key);
-                let mut parent = scope.whole(&key);
-                parent.rest.push(Segment::Each);
-                let scope = Scope { texts: scope.texts, parent: Some(parent) };
-                Check::Nested { key, clauses: Clauses::new(filter, &scope) }
+                Check::Nested { key: without_last_each(key), clauses: Clauses::new(filter, &scope.inside(key)) }
             }
             Condition::Slice { total, index } => Check::Slice { total: *total, index: *index },
             Condition::Filter(filter) => Check::Clauses(Clauses::new(filter, scope)),
@@ -355,6 +360,16 @@ enum FieldTest<'a> {
     Null(bool),
     /// Some selected value, or some element of a selected array, passes one of these.
     Some(Vec<ValueTest<'a>>),
+    /// Each of these words of the test occurs in some element.
+    Spread(ValueTest<'a>, Vec<QueryWord>),
+    /// One of these holds.
+    Either(Vec<FieldTest<'a>>),
+}
+
+/// Returns the words of a condition if they may be in different elements of an array.
+fn spread_words(predicate: &Predicate, text_index: Option<&FieldSpec>) -> Option<Vec<QueryWord>> {
+    let Predicate::Match(Match::Text(query) | Match::FuzzyText(query)) = predicate else { return None };
+    Some(text_index?.tokenizer()?.query_words(query)).filter(|words| words.len() > 1)
 }
 
 impl<'a> FieldTest<'a> {
@@ -365,8 +380,18 @@ impl<'a> FieldTest<'a> {
             EffectivePredicates::Empty(want) => FieldTest::Empty(want),
             EffectivePredicates::Null(want) => FieldTest::Null(want),
             EffectivePredicates::Any(predicates) => {
-                let tests = predicates.into_iter().filter_map(|predicate| ValueTest::new(predicate, text_index));
-                FieldTest::Some(tests.collect())
+                let (mut tests, mut spread) = (Vec::new(), Vec::new());
+                for predicate in predicates {
+                    match (ValueTest::new(predicate, text_index), spread_words(predicate, text_index)) {
+                        (Some(test), Some(words)) => spread.push(FieldTest::Spread(test, words)),
+                        (test, _) => tests.extend(test),
+                    }
+                }
+                if spread.is_empty() {
+                    return FieldTest::Some(tests);
+                }
+                spread.push(FieldTest::Some(tests));
+                FieldTest::Either(spread)
             }
         }
     }
@@ -390,6 +415,15 @@ impl<'a> FieldTest<'a> {
                     value => passes(value),
                 })
             }
+            FieldTest::Spread(test, words) => {
+                let terms_in = |text| Some(test.pattern()?.terms_in(text, usize::MAX));
+                let elements: Vec<_> = key.strings(object).into_iter().filter_map(terms_in).collect();
+                let occurs = |word: &QueryWord| {
+                    elements.iter().any(|terms| word.tokens.iter().all(|token| terms.contains(&**token)))
+                };
+                words.iter().all(occurs)
+            }
+            FieldTest::Either(tests) => tests.iter().any(|test| test.holds(key, object)),
         }
     }
 }
@@ -412,3 +446,5 @@ fn is_null(value: &Value) -> bool {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod text_tests;

@@ -8,9 +8,8 @@ use quiver_model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
 use quiver_model::number::Number;
 use serde_json::Value;
 
-use super::words::{self, Words};
 use crate::index::payload::FieldSpec;
-use quiver_text::{FuzzyWord, Tokenizer, is_unspaced};
+use quiver_text::{FuzzyWord, Pattern, Tokenizer, Words, lowercase_words};
 
 /// A prepared predicate on one value. Values of another type fail it.
 pub enum ValueTest<'a> {
@@ -25,7 +24,7 @@ pub enum ValueTest<'a> {
     NotNullAndNot(Box<ValueTest<'a>>),
     AllWords(Words),
     SomeWord(Words),
-    /// Words as `words::of_query` gives them.
+    /// Words as `lowercase_words` gives them.
     Phrase(Vec<String>),
     /// Tokens as the field's text index makes them, here and below.
     AllTokens(&'a FieldSpec, HashSet<String>),
@@ -84,11 +83,11 @@ impl<'a> ValueTest<'a> {
             Match::Phrase(query) => match indexed.filter(|(spec, _)| spec.has_phrases()) {
                 // Tokenised as a document, of which a phrase is a part, even if queries are tokenised differently.
                 Some((spec, tokenizer)) => ValueTest::TokenPhrase(spec, tokenizer.document(query)),
-                None => ValueTest::Phrase(words::of_query(query)),
+                None => ValueTest::Phrase(lowercase_words(query)),
             },
             Match::FuzzyText(query) | Match::FuzzyTextAny(query) => {
                 let tokenizer = indexed.map(|(_, tokenizer)| tokenizer);
-                let query = tokenizer.map_or_else(|| words::of_query(query), |tokenizer| tokenizer.query(query));
+                let query = tokenizer.map_or_else(|| lowercase_words(query), |tokenizer| tokenizer.query(query));
                 let query = query.into_iter().map(FuzzyWord::new).collect();
                 ValueTest::Fuzzy { tokenizer, query, needs_all: matches!(operand, Match::FuzzyText(_)) }
             }
@@ -147,34 +146,35 @@ impl<'a> ValueTest<'a> {
         }
     }
 
+    /// Returns what a full-text condition looks for.
+    #[doc(hidden)]
+    pub fn pattern(&self) -> Option<Pattern<'_>> {
+        Some(match self {
+            ValueTest::AllWords(query) | ValueTest::SomeWord(query) => Pattern::Words(query),
+            ValueTest::Phrase(query) => Pattern::Phrase(query),
+            ValueTest::AllTokens(spec, query) | ValueTest::SomeToken(spec, query) => {
+                Pattern::Tokens(spec.tokenizer()?, query)
+            }
+            ValueTest::TokenPhrase(spec, query) => Pattern::TokenPhrase(spec.tokenizer()?, query),
+            ValueTest::Fuzzy { tokenizer, query, .. } => Pattern::Fuzzy(*tokenizer, query),
+            _ => return None,
+        })
+    }
+
     /// Whether a string passes.
     pub fn passes_text(&self, text: &str) -> bool {
-        let document =
-            |spec: &FieldSpec| spec.tokenizer().map(|tokenizer| tokenizer.document(text)).unwrap_or_default();
         match self {
             ValueTest::Keyword(operand) => text == *operand,
             ValueTest::KeywordIn(sorted) => sorted.binary_search(&text).is_ok(),
             ValueTest::NotNullAndNot(test) => !test.passes_text(text),
-            ValueTest::AllWords(query) => query.are_in(text),
-            ValueTest::SomeWord(query) => query.is_some_in(text),
-            ValueTest::Phrase(query) => words::has_phrase(text, query),
-            ValueTest::AllTokens(spec, query) => {
-                let tokens = document(spec);
-                let found: HashSet<&String> = tokens.iter().filter(|token| query.contains(*token)).collect();
-                !query.is_empty() && found.len() == query.len()
+            ValueTest::AllWords(_) | ValueTest::AllTokens(..) | ValueTest::Fuzzy { needs_all: true, .. } => {
+                self.pattern().is_some_and(|pattern| pattern.is_all_in(text))
             }
-            ValueTest::SomeToken(spec, query) => document(spec).iter().any(|token| query.contains(token)),
-            ValueTest::TokenPhrase(spec, query) => {
-                !query.is_empty() && document(spec).windows(query.len()).any(|window| window == query)
-            }
-            ValueTest::Fuzzy { tokenizer, query, needs_all } => {
-                let tokens = tokenizer.map_or_else(|| words::of_query(text), |tokenizer| tokenizer.document(text));
-                let occurs = |word: &FuzzyWord| match tokenizer.is_none() && is_unspaced(word.as_str()) {
-                    true => tokens.iter().any(|run| run.contains(word.as_str())),
-                    false => tokens.iter().any(|token| word.matches(token)),
-                };
-                if *needs_all { !query.is_empty() && query.iter().all(occurs) } else { query.iter().any(occurs) }
-            }
+            ValueTest::SomeWord(_)
+            | ValueTest::SomeToken(..)
+            | ValueTest::Phrase(_)
+            | ValueTest::TokenPhrase(..)
+            | ValueTest::Fuzzy { .. } => self.pattern().is_some_and(|pattern| pattern.is_some_in(text)),
             ValueTest::Prefix(operand) => text.starts_with(operand),
             ValueTest::Substring(operand) => text.contains(operand),
             ValueTest::DatetimeRange(range) => Timestamp::parse(text).is_some_and(|instant| range.contains(&instant)),

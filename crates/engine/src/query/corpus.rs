@@ -67,10 +67,11 @@ impl Engine {
             for_each_sparse(&mut level.ranking, &mut |vector| *vector = weighted(vector, &weights));
         }
         for (level, of_field) in texts.into_iter().zip(stats) {
+            let filter = level.filter.clone();
             if let Resolved::Text { key, stats, is_fuzzy, .. } = &mut level.ranking {
                 *stats = of_field;
                 if *is_fuzzy {
-                    self.correct_stats(route, key, stats, options).await?;
+                    self.correct_stats(route, (key, filter.as_deref()), stats, options).await?;
                 }
             }
         }

@@ -145,7 +145,7 @@ impl Engine {
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
         let route = self.lazy_barrier(route.read_by(selector)?, options).await?;
         let highlights = highlights::take(&route, &mut requests)?;
-        let texts = pending_vectors(requests.iter_mut().map(|request| &mut request.root));
+        let texts = words::filtered_texts(requests.iter_mut().map(|request| &mut request.root));
         if !texts.is_empty() {
             Box::pin(self.weigh_words(&route, texts, options)).await?;
         }

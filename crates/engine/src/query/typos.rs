@@ -1,7 +1,8 @@
 //! Corrects the typos of BM25 queries (docs/text.md, "Typos").
 //!
 //! A sparse vector has only the hashes of its words, so the spellings come from the dictionary of a text index. Words that the
-//! collection has often are not looked up, which keeps the scores and the cost of well-spelled queries.
+//! collection has often are not looked up, which keeps the scores and the cost of well-spelled queries. Only the points that pass the filter of
+//! the query count, because a spelling that only others have would find nothing.
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_core::text::words_to_correct;
 use quiver_model::field_index::{FieldIndexKind, TextParams};
+use quiver_model::query::IdfCorpus;
 use quiver_model::{Filter, Path};
 use quiver_shard::{ReadError, Shard, Spellings, TextStats};
 use serde::{Deserialize, Serialize};
@@ -32,7 +34,7 @@ impl Engine {
     pub(super) async fn corrections(
         &self,
         route: &CollectionRoute,
-        using: &str,
+        (using, filter): (&str, Option<&Filter>),
         WordQuery { search, words, .. }: &WordQuery,
         options: ReadOptions,
     ) -> Result<Vec<(u32, f32)>, Error> {
@@ -46,7 +48,8 @@ impl Engine {
                 .note_warning(format!("`fuzzy` ignores the field `{field}`, because it has no text index"));
         }
         let indices = words.iter().flat_map(|(_, vector)| vector.indices()).copied().collect();
-        let frequencies = self.gather_one(route, CorpusCounts::new(using, indices, None), options).await?;
+        let corpus = filter.cloned().map(IdfCorpus::Filter);
+        let frequencies = self.gather_one(route, CorpusCounts::new(using, indices, corpus.as_ref()), options).await?;
         let doubtful = words.iter().filter_map(|(word, vector)| {
             match vector.indices().iter().map(|index| frequencies.of(*index)).max()? {
                 0 => Some(((word.clone(), 2), 1.0)),
@@ -56,7 +59,7 @@ impl Engine {
         let (words, weights): (Vec<_>, Vec<f32>) = doubtful.unzip();
         let mut entries = Vec::new();
         for (spellings, weight) in
-            self.spellings(route, &search.fuzzy_fields, words, options).await?.iter().zip(weights)
+            self.spellings(route, &search.fuzzy_fields, filter, words, options).await?.iter().zip(weights)
         {
             let total: u64 = spellings.iter().map(|(_, count)| count).sum();
             for (spelling, count) in spellings {
@@ -67,19 +70,23 @@ impl Engine {
         Ok(entries)
     }
 
-    /// Adds to a text query the most frequent spelling of each token that no point has.
+    /// Adds to a text query the most frequent spelling of each token that none of the points that pass `filter` has.
     pub(super) async fn correct_stats(
         &self,
         route: &CollectionRoute,
-        key: &Path,
+        (key, filter): (&Path, Option<&Filter>),
         stats: &mut TextStats,
         options: ReadOptions,
     ) -> Result<(), Error> {
-        let unknown = stats.frequencies.iter().filter(|(_, count)| **count == 0).map(|(token, _)| token.as_str());
+        // The statistics are those of all points, so with a filter any token may be unknown.
+        let unknown = stats.frequencies.iter().filter(|(_, count)| **count == 0 || filter.is_some());
+        let unknown = unknown.map(|(token, _)| token.as_str());
         let words =
             words_to_correct(&Vec::from_iter(unknown).join(" ")).into_iter().map(|word| (word.to_owned(), 2)).collect();
-        let found = self.spellings(route, std::slice::from_ref(key), words, options).await?;
-        stats.frequencies.extend(found.into_iter().filter_map(|spellings| spellings.into_iter().next()));
+        let found = self.spellings(route, std::slice::from_ref(key), filter, words, options).await?;
+        for (token, count) in found.into_iter().filter_map(|spellings| spellings.into_iter().next()) {
+            stats.frequencies.entry(token).or_insert(count);
+        }
         Ok(())
     }
 
@@ -87,13 +94,15 @@ impl Engine {
         &self,
         route: &CollectionRoute,
         keys: &[Path],
+        filter: Option<&Filter>,
         words: Vec<(String, usize)>,
         options: ReadOptions,
     ) -> Result<Vec<Vec<(String, u64)>>, Error> {
         if words.is_empty() {
             return Ok(Vec::new());
         }
-        Box::pin(self.gather_one(route, SpellingsRead { keys: keys.to_vec(), words, corpus: None }, options)).await
+        Box::pin(self.gather_one(route, SpellingsRead { keys: keys.to_vec(), words, corpus: filter.cloned() }, options))
+            .await
     }
 }
 

@@ -7,7 +7,8 @@ use quiver_cluster::Collection;
 use quiver_core::index::Stop;
 use quiver_core::text::{WordSearch, words_to_correct};
 use quiver_model::inference::Inference;
-use quiver_model::{SparseVector, Vector};
+use quiver_model::query::{QueryLevel, Target};
+use quiver_model::{Filter, SparseVector, Vector};
 
 use crate::inference::{Pending, bm25_text, options_for, wrong_input};
 use crate::route::CollectionRoute;
@@ -25,15 +26,35 @@ pub(super) struct WordQuery {
     pub(super) words: Vec<(String, SparseVector)>,
 }
 
+/// A text that is still to be weighed, with the filters of its level and the levels above it, the root's first.
+pub(super) type FilteredText<'a> = (Pending<'a>, Vec<&'a Filter>);
+
+/// Returns the texts that these queries still have.
+pub(super) fn filtered_texts<'a>(roots: impl IntoIterator<Item = &'a mut QueryLevel>) -> Vec<FilteredText<'a>> {
+    fn collect<'a>(level: &'a mut QueryLevel, above: &[&'a Filter], texts: &mut Vec<FilteredText<'a>>) {
+        let (using, own) = (level.using.as_str(), level.filter.as_ref());
+        let filters = || Vec::from_iter(above.iter().copied().chain(own));
+        level.ranking.visit_targets(|target| {
+            if let Target::Vector(vector @ Vector::Pending(_)) = target {
+                texts.push(((using, vector), filters()));
+            }
+        });
+        level.prefetch.iter_mut().for_each(|prefetch| collect(prefetch, &filters(), texts));
+    }
+    let mut texts = Vec::new();
+    roots.into_iter().for_each(|root| collect(root, &[], &mut texts));
+    texts
+}
+
 impl Engine {
     /// Replaces the texts that `infer_targets` has left. It reads the shards, so it comes after the read barrier.
     pub(super) async fn weigh_words(
         &self,
         route: &CollectionRoute,
-        pending: Vec<Pending<'_>>,
+        texts: Vec<FilteredText<'_>>,
         options: ReadOptions,
     ) -> Result<(), Error> {
-        for (using, vector) in pending {
+        for ((using, vector), filters) in texts {
             let Vector::Pending(inference) = std::mem::replace(vector, Vector::Dense(Vec::new())) else { continue };
             let model = inference.model.clone();
             let queries = if bm25_text(&inference.input)?.len() <= INLINE_BYTES_MAX {
@@ -43,11 +64,16 @@ impl Engine {
                 let job = move |_: &Stop| word_queries(&collections, &using, &inference);
                 self.shared.pool.run_one(&route.context.admission, "tokenizing", options.deadline, job).await?
             };
+            let may_correct = queries.iter().any(|query| !query.words.is_empty());
+            let filter = filters.into_iter().rev().filter(|_| may_correct).cloned().reduce(Filter::merged);
             let mut weights: BTreeMap<u32, f32> = BTreeMap::new();
             for query in queries {
                 route.context.trace.note_tokens(&model, query.token_count as u64);
-                for (index, weight) in
-                    self.corrections(route, using, &query, options).await?.into_iter().chain(query.exact.iter())
+                for (index, weight) in self
+                    .corrections(route, (using, filter.as_ref()), &query, options)
+                    .await?
+                    .into_iter()
+                    .chain(query.exact.iter())
                 {
                     let sum = weights.entry(index).or_default();
                     *sum = f32::min(*sum + weight, 1.0);

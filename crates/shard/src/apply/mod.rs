@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
-use quiver_core::filter::{CompiledFilter, PointView, TextFields, has_text_conditions, needs_vectors};
+use quiver_core::filter::{CompiledFilter, PointView, TextFields, for_log, has_text_conditions, needs_vectors};
 use quiver_core::index::Pin;
 use quiver_core::index::payload::{FieldSpec, Signature};
 use quiver_model::field_index::FieldIndexKind;
@@ -101,7 +101,7 @@ impl Shard {
 
 /// The text indexes of an entry, for filters.
 fn text_fields_of(texts: TextIndexes) -> TextFields {
-    let spec = |(path, params)| Arc::new(FieldSpec::new(path, FieldIndexKind::Text(params)));
+    let spec = |(path, params)| Arc::new(FieldSpec::of_log(path, params));
     TextFields::new(texts.into_iter().map(spec))
 }
 
@@ -491,10 +491,10 @@ impl<'a> Edit<'a> {
         if !has_text_conditions(filter) {
             return self.matching_by_indexes(filter, &condition);
         }
-        // The shard's own text indexes can be used if they are equivalent to those of the entry, and are not replaced
-        // meanwhile.
+        // The shard's own text indexes can be used if they are equivalent to those of the entry, give the filter the meaning that
+        // it has in the log, and are not replaced meanwhile.
         let texts = self.shard.text_fields();
-        if texts.is_equivalent(&self.texts) {
+        if texts.is_equivalent(&self.texts) && for_log(filter, &texts).is_none() {
             let matching = self.matching_by_indexes(filter, &condition)?;
             if Arc::ptr_eq(&texts, &self.shard.text_fields()) {
                 return Ok(matching);

@@ -530,11 +530,22 @@ impl FieldIndex {
             let unsure = texts.iter().map(of_one).fold(RoaringBitmap::new(), |found, slots| found | slots);
             Answer { sure: RoaringBitmap::new(), unsure }
         };
+        // Different words may be in different elements, but the tokens of one word may not.
+        let with_whole_words = |query: &str, found: RoaringBitmap| {
+            let of_query = self.spec.tokenizer().into_iter().flat_map(|tokenizer| tokenizer.query_words(query));
+            let long = of_query.filter(|word| word.tokens.len() > 1);
+            Answer::sure(long.fold(found, |found, word| words.with_all(&word.tokens, &found)))
+        };
         match predicate {
-            Predicate::Match(Match::Text(query)) => Answer::sure(words.with_all(&self.query_tokens(query), within)),
+            Predicate::Match(Match::Text(query)) => {
+                with_whole_words(query, words.with_all_anywhere(&self.query_tokens(query), within))
+            }
             Predicate::Match(Match::TextAny(query)) => Answer::sure(words.with_any(&self.query_tokens(query), within)),
-            Predicate::Match(fuzzy @ (Match::FuzzyText(query) | Match::FuzzyTextAny(query))) => {
-                Answer::sure(words.with_similar(self.query_tokens(query), matches!(fuzzy, Match::FuzzyText(_)), within))
+            Predicate::Match(Match::FuzzyText(query)) => {
+                with_whole_words(query, words.with_similar(self.query_tokens(query), true, within))
+            }
+            Predicate::Match(Match::FuzzyTextAny(query)) => {
+                Answer::sure(words.with_similar(self.query_tokens(query), false, within))
             }
             Predicate::Match(Match::Phrase(query)) if self.spec.has_phrases() => {
                 Answer::sure(words.with_phrase(&self.document_tokens(query), within))
@@ -594,8 +605,8 @@ impl FieldIndex {
         Some(Order { ordered, of })
     }
 
-    /// The tokens that differ from that of `word` by up to `edits`, with their numbers of slots among `within`. Returns `None` if the
-    /// word is too short for that many edits, or if this is no text index.
+    /// The tokens that differ from that of `word` by up to `edits`, with their numbers of slots among `within`. With no edits, that is
+    /// the token itself. Returns `None` if the word is too short for that many edits, or if this is no text index.
     pub fn similar_tokens(
         &self,
         word: &str,

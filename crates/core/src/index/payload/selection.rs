@@ -50,10 +50,16 @@ impl FieldSpec {
     /// A field index of this kind for this path.
     pub fn new(path: Path, kind: FieldIndexKind) -> FieldSpec {
         let tokenizer = match &kind {
-            FieldIndexKind::Text(params) => Some(Tokenizer::new(params)),
+            FieldIndexKind::Text(params) => Some(Tokenizer::of_index(params)),
             _ => None,
         };
         FieldSpec { path, kind, tokenizer }
+    }
+
+    /// Returns a text index as the conditions in a Raft log see it.
+    #[doc(hidden)]
+    pub fn of_log(path: Path, params: TextParams) -> FieldSpec {
+        FieldSpec { path, tokenizer: Some(Tokenizer::of_log(&params)), kind: FieldIndexKind::Text(params) }
     }
 
     /// The tokenizer of a text index.

@@ -160,33 +160,32 @@ impl TokenIndex {
         found
     }
 
+    /// Like [`TokenIndex::with_all`], but the tokens may be in different texts of a slot.
+    pub(super) fn with_all_anywhere(&self, tokens: &[String], within: &RoaringBitmap) -> RoaringBitmap {
+        self.candidates(tokens, within).map(|(_, found)| found).unwrap_or_default()
+    }
+
     /// Slots among `within` with a text that has one of `tokens`.
     pub(super) fn with_any(&self, tokens: &[String], within: &RoaringBitmap) -> RoaringBitmap {
         union(tokens.iter().map(|token| self.dictionary.posting(token.as_bytes()))) & within
     }
 
-    /// Like [`TokenIndex::with_all`] or [`TokenIndex::with_any`], for tokens that may have typos.
+    /// Like [`TokenIndex::with_all_anywhere`] or [`TokenIndex::with_any`], for tokens that may have typos.
     pub(super) fn with_similar(&self, tokens: Vec<String>, needs_all: bool, within: &RoaringBitmap) -> RoaringBitmap {
         let similar = Vec::from_iter(tokens.into_iter().map(|token| self.dictionary.similar(&FuzzyWord::new(token))));
         let slots =
             similar.iter().map(|numbers| union(numbers.iter().map(|number| self.dictionary.posting_of(*number))));
-        let mut found = slots.reduce(|a, b| if needs_all { a & b } else { a | b }).unwrap_or_default() & within;
-        if needs_all && !found.is_disjoint(&self.several) {
-            let has_all =
-                |element: &[u32]| similar.iter().all(|numbers| numbers.iter().any(|one| element.contains(one)));
-            found.retain(|slot| self.texts.get(slot).split(|number| *number == ELEMENT_END).any(has_all));
-        }
-        found
+        slots.reduce(|a, b| if needs_all { a & b } else { a | b }).unwrap_or_default() & within
     }
 
-    /// The other tokens that match a word with typos, with their numbers of slots among `within`.
+    /// The other tokens that match a word with typos, with their numbers of slots among `within`. A word without edits matches itself.
     pub(super) fn similar_tokens(&self, word: &FuzzyWord, within: Option<&RoaringBitmap>) -> Vec<(String, u64)> {
         let counted = self.dictionary.similar(word).into_iter().map(|number| {
             let posting = self.dictionary.posting_of(number);
             let count = within.map_or_else(|| posting.len(), |within| posting.len_within(within));
             (String::from_utf8_lossy(self.dictionary.key(number)).into_owned(), count)
         });
-        counted.filter(|(token, count)| *count > 0 && token != word.as_str()).collect()
+        counted.filter(|(token, count)| *count > 0 && (token != word.as_str() || word.edits_max() == 0)).collect()
     }
 
     /// Slots among `within` with a text that has `tokens` one after another. Needs `keeps_order`.
