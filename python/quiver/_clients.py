@@ -38,6 +38,7 @@ def connect(
     Args:
         path: The data directory, which is created if necessary. Without one, the database is temporary.
         models: The models that the server runs, as names on Hugging Face or as entries of `inference.models`.
+            The directory remembers them until you pass others.
         settings: Server settings, nested as in the configuration file.
         options: Arguments for `QdrantClient`, such as `prefer_grpc` or `timeout`.
 

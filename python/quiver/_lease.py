@@ -11,9 +11,9 @@ import time
 from pathlib import Path
 from typing import IO, Any
 
-from . import _program, _supervisor
+from . import _program, _remembered, _supervisor
 from ._errors import QuiverError
-from ._settings import differences
+from ._settings import differences, models_of, with_models
 from ._supervisor import CLIENTS, PRIVATE, RUNNING, STATE, try_lock
 
 POLL_SECONDS = 0.01
@@ -39,6 +39,9 @@ class Lease:
             fcntl.flock(self._lock, fcntl.LOCK_SH)
             state = self._join({"program": program, "version": version, "settings": settings or {}})
             self._check(state, version, settings)
+            # The server has loaded these models, so a mistyped name is never remembered.
+            if (models := models_of(settings)) is not None:
+                _remembered.remember(self.directory, models)
         except BaseException as error:
             self.release()
             if isinstance(error, OSError):
@@ -103,6 +106,10 @@ class Lease:
 
     def _start(self, running: int, request: dict[str, Any]) -> None:
         kind = "temporary" if self._is_temporary else "permanent"
+        advice = ""
+        if models_of(request["settings"]) is None and (models := _remembered.recall(self.directory)):
+            request = request | {"settings": with_models(request["settings"], models)}
+            advice = f"\nThe server was started with the models in {_remembered.FILE}. To replace them, pass `models`, which may be empty."
         with subprocess.Popen(
             [sys.executable, "-I", "-S", _supervisor.__file__, self.directory, str(running), kind],
             stdin=subprocess.PIPE,
@@ -119,7 +126,7 @@ class Lease:
             answer = supervisor.stdout.readline()
         error = json.loads(answer) if answer else "the process that starts the server ended unexpectedly"
         if error is not None:
-            raise self._error(error)
+            raise self._error(error + advice)
 
     def _check(self, state: dict[str, Any], version: str, settings: dict[str, Any] | None) -> None:
         if state["version"] != version:

@@ -31,11 +31,28 @@ def combine(models: Models | None, settings: Mapping[str, Any] | None) -> dict[s
     for name in RESERVED:
         if name in given:
             raise ValueError(f"connect() chooses `{name}` itself. Run `quiver serve` to set it.")
-    if models:
-        if "inference.models" in given:
+    if "inference.models" in given:
+        if models:
             raise ValueError("Pass either `models` or the setting `inference.models`, not both.")
-        combined["inference"] = {**combined.get("inference", {}), "models": [models] if isinstance(models, str) else list(models)}
+        models = given["inference.models"]
+    if models is not None:
+        combined = with_models(combined, [absolute(model) for model in ([models] if isinstance(models, str) else models)])
     return dict(json.loads(json.dumps(combined, default=os.path.abspath)))
+
+
+def absolute(model: Any) -> Any:
+    """A remembered model must also be found from another working directory."""
+    return {**model, "path": os.path.abspath(model["path"])} if isinstance(model, Mapping) and model.get("path") else model
+
+
+def models_of(settings: Mapping[str, Any] | None) -> list[Any] | None:
+    """Returns None if the settings leave the choice to the directory."""
+    models: list[Any] | None = (settings or {}).get("inference", {}).get("models")
+    return models
+
+
+def with_models(settings: Mapping[str, Any], models: list[Any]) -> dict[str, Any]:
+    return {**settings, "inference": {**settings.get("inference", {}), "models": models}}
 
 
 def flatten(settings: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
@@ -45,7 +62,9 @@ def flatten(settings: Mapping[str, Any], prefix: str = "") -> dict[str, Any]:
     return flat
 
 
-def differences(first: Mapping[str, Any], second: Mapping[str, Any]) -> list[str]:
-    """Returns only the names of the settings that differ, because their values may be secrets."""
-    first, second = flatten(first), flatten(second)
+def differences(wanted: Mapping[str, Any], running: Mapping[str, Any]) -> list[str]:
+    """Returns only the names of the settings that differ, because their values may be secrets. Models count only if they are wanted."""
+    running = with_models(running, models_of(running) or [])
+    first, second = flatten(wanted), flatten(running)
+    first.setdefault("inference.models", second["inference.models"])
     return sorted(name for name in {*first, *second} if first.get(name) != second.get(name))
