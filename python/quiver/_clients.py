@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 import os
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Self
 
 from qdrant_client import AsyncQdrantClient, QdrantClient
 
@@ -20,6 +20,12 @@ class Client(QdrantClient):
         if self._lease:
             self._lease.release()
 
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
 
 class AsyncClient(AsyncQdrantClient):
     _lease: Lease | None = None
@@ -29,11 +35,19 @@ class AsyncClient(AsyncQdrantClient):
         if self._lease:
             await asyncio.to_thread(self._lease.release)
 
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
 
 def connect(
     path: str | os.PathLike[str] | None = None, *, models: Models | None = None, settings: Mapping[str, Any] | None = None, **options: Any
-) -> QdrantClient:
+) -> Client:
     """Starts a server for a directory, or joins the one that is running. The server stops after its last client.
+
+    The result is a `QdrantClient` that also works in a `with` statement, which closes it.
 
     Args:
         path: The data directory, which is created if necessary. Without one, the database is temporary.
@@ -57,8 +71,8 @@ def connect(
 
 async def connect_async(
     path: str | os.PathLike[str] | None = None, *, models: Models | None = None, settings: Mapping[str, Any] | None = None, **options: Any
-) -> AsyncQdrantClient:
-    """Works like `connect`, but returns the asynchronous client."""
+) -> AsyncClient:
+    """Works like `connect`, but returns the asynchronous client. To close it after a block, write `async with await connect_async()`."""
     lease = await asyncio.to_thread(Lease, path, combine(models, settings))
     try:
         client = AsyncClient(**client_options(lease, options))

@@ -1,5 +1,6 @@
 """A server runs for exactly as long as it has clients, whichever process is forked or killed."""
 
+import asyncio
 import itertools
 import multiprocessing
 import os
@@ -150,3 +151,16 @@ def test_a_directory_is_deleted_and_opened_again(tmp_path):
     old.close()
     write(new, 1)
     assert quiver.connect(tmp_path).count("c").count == 1
+
+
+def test_a_block_closes_its_client(tmp_path):
+    async def use():
+        async with await quiver.connect_async(tmp_path) as client:
+            assert await client.collection_exists("c")
+        assert log(tmp_path).endswith("stopped\n")
+
+    with pytest.raises(ZeroDivisionError), quiver.connect(tmp_path) as client:
+        client.create_collection("c", {})
+        raise ZeroDivisionError
+    assert log(tmp_path).endswith("stopped\n")
+    asyncio.run(use())
