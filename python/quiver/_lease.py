@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import IO, Any
 
-from . import _program, _remembered, _supervisor
+from . import _local_mode, _program, _remembered, _supervisor
 from ._errors import QuiverError
 from ._settings import differences, models_of, with_models
 from ._supervisor import CLIENTS, PRIVATE, RUNNING, STATE, try_lock
@@ -32,6 +32,7 @@ class Lease:
         self._is_temporary = path is None
         self.directory = Path(tempfile.mkdtemp(prefix="quiver-") if path is None else path).expanduser().resolve()
         self._private = self.directory / PRIVATE
+        _local_mode.check(self.directory)
         try:
             self._create_directory()
             self._wait_for_unused_server()
