@@ -1,5 +1,6 @@
 """Opens a directory as a Quiver database, and adds the requests that the Qdrant client cannot send."""
 
+from ._adding import add_texts, add_texts_async
 from ._clients import Address, address, connect, connect_async
 from ._errors import ConditionFailed, QuiverError
 from ._importing import import_files
@@ -18,6 +19,7 @@ from ._requests import (
     wake,
     write_if,
 )
+from ._searching import Passage, search_texts, search_texts_async
 
 __all__ = [
     "Address",
@@ -26,11 +28,14 @@ __all__ = [
     "Fragment",
     "Highlight",
     "Hit",
+    "Passage",
     "QueryResult",
     "QuiverError",
     "Span",
     "Stats",
     "VersionedRecord",
+    "add_texts",
+    "add_texts_async",
     "address",
     "connect",
     "connect_async",
@@ -42,6 +47,8 @@ __all__ = [
     "query",
     "rename_collection",
     "retrieve_versioned",
+    "search_texts",
+    "search_texts_async",
     "set_expiry",
     "set_offload_after",
     "stats",

@@ -1,0 +1,70 @@
+"""Runs an operation of several REST calls with either kind of client, so that it needs to be written only once.
+
+An operation is a generator. It yields each call, and receives the call's result or its error.
+"""
+
+import dataclasses
+from collections.abc import Generator
+from typing import Any, TypeVar
+
+from qdrant_client import AsyncQdrantClient, QdrantClient
+from qdrant_client.http.exceptions import UnexpectedResponse
+
+from ._requests import Response
+
+T = TypeVar("T")
+
+
+@dataclasses.dataclass(frozen=True)
+class Call:
+    """`path` is relative to the collection, if there is one."""
+
+    method: str
+    collection: str | None
+    path: str = ""
+    body: dict[str, Any] | None = None
+    wait: bool = False
+
+    def arguments(self) -> dict[str, Any]:
+        url = self.path if self.collection is None else "/collections/{name}" + self.path
+        params = {"wait": "true"} if self.wait else {}
+        return dict(type_=Response, method=self.method, url=url, path_params={"name": self.collection}, params=params, json=self.body)
+
+
+Operation = Generator[Call, Any, T]
+
+
+def run(client: QdrantClient, operation: Operation[T]) -> T:
+    if not isinstance(client, QdrantClient):
+        raise TypeError("This function needs a QdrantClient. For an AsyncQdrantClient, use the function whose name ends in `_async`.")
+    outcome: Any = None
+    while True:
+        try:
+            call = resume(operation, outcome)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        try:
+            outcome = client.http.client.request(**call.arguments()).result
+        except UnexpectedResponse as error:
+            outcome = error
+
+
+async def run_async(client: AsyncQdrantClient, operation: Operation[T]) -> T:
+    if not isinstance(client, AsyncQdrantClient):
+        raise TypeError("This function needs an AsyncQdrantClient. For a QdrantClient, use the function without `_async` in its name.")
+    outcome: Any = None
+    while True:
+        try:
+            call = resume(operation, outcome)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        try:
+            outcome = (await client.http.client.request(**call.arguments())).result
+        except UnexpectedResponse as error:
+            outcome = error
+
+
+def resume(operation: Operation[Any], outcome: Any) -> Call:
+    return operation.throw(outcome) if isinstance(outcome, UnexpectedResponse) else operation.send(outcome)
