@@ -108,7 +108,7 @@ export const t = {
     wake: "Wake and open",
     loadPictures: "Load images from other servers",
     point: (id: string) => `Point ${id}`,
-    moreFields: (count: number) => `${count} more fields`,
+    moreFields: (count: number) => (count === 1 ? "1 more field" : `${count} more fields`),
     unnamed: "unnamed vector",
     filter: "Filter",
     remove: (what: string) => `Remove ${what}`,

@@ -7,11 +7,13 @@ import type { Hit, Payload } from "../api/types";
 import { stringify } from "../lib/json";
 import { useStored } from "../lib/store";
 import { t } from "../texts";
-import { HighlightedText, UserText } from "../ui/text";
+import { HighlightedText, hasLines, Lines, UserText } from "../ui/text";
 import { valuesOf } from "./describe";
 
 const TITLES = ["title", "name", "word", "heading", "label", "question"];
 const MEMBERS_SHOWN = 8;
+/** `quiver import` keeps its own state in this field, so it is shown only on request. */
+const INTERNAL = "_import";
 
 const isEmbedded = (value: unknown) => typeof value === "string" && /^data:image\/[\w+.-]+[;,]/.test(value);
 const isLinked = (value: unknown) =>
@@ -51,14 +53,15 @@ export function Card({ point, highlighted, rank, aside, children }: CardProps) {
   const title = TITLES.find((name) => typeof payload[name] === "string" && payload[name]);
   const picture = Object.entries(payload).find(([, value]) => isEmbedded(value) || isLinked(value));
   const marked = highlighted && point.highlight?.matches.length ? highlighted : undefined;
-  const fragment = marked && point.highlight && (
-    <HighlightedText text={textAt(payload, marked)} highlight={point.highlight} />
-  );
+  const markedText = marked ? textAt(payload, marked) : "";
+  const Marked = hasLines(markedText) ? Lines : HighlightedText;
+  const fragment = marked && point.highlight && <Marked text={markedText} highlight={point.highlight} />;
   const hasFragmentRow = marked && marked !== title;
   const members = Object.entries(payload).filter(
     ([name, value]) => name !== title && name !== marked && !isEmbedded(value),
   );
   const texts = members.map(([name, value]) => [name, typeof value === "string" ? value : stringify(value)] as const);
+  const shown = isWhole ? texts : texts.filter(([name]) => name !== INTERNAL).slice(0, MEMBERS_SHOWN);
   const id = spellId(point.id);
   return (
     <article class="card" aria-label={t.collection.point(id)}>
@@ -77,7 +80,7 @@ export function Card({ point, highlighted, rank, aside, children }: CardProps) {
             {children}
           </span>
         </header>
-        {(texts.length > 0 || hasFragmentRow) && (
+        {(shown.length > 0 || hasFragmentRow) && (
           <dl class="payload">
             {hasFragmentRow && (
               <div class="long">
@@ -87,21 +90,19 @@ export function Card({ point, highlighted, rank, aside, children }: CardProps) {
                 <dd>{fragment}</dd>
               </div>
             )}
-            {(isWhole ? texts : texts.slice(0, MEMBERS_SHOWN)).map(([name, text]) => (
-              <div key={name} class={text.length > 50 ? "long" : undefined}>
+            {shown.map(([name, text]) => (
+              <div key={name} class={text.length > 50 || hasLines(text) ? "long" : undefined}>
                 <dt>
                   <UserText text={name} max={60} />
                 </dt>
-                <dd>
-                  <UserText text={text} />
-                </dd>
+                <dd>{hasLines(text) ? <Lines text={text} /> : <UserText text={text} />}</dd>
               </div>
             ))}
           </dl>
         )}
-        {!isWhole && texts.length > MEMBERS_SHOWN && (
+        {shown.length < texts.length && (
           <button type="button" class="link" onClick={() => setWhole(true)}>
-            {t.collection.moreFields(texts.length - MEMBERS_SHOWN)}
+            {t.collection.moreFields(texts.length - shown.length)}
           </button>
         )}
       </div>

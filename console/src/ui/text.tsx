@@ -40,22 +40,49 @@ export function UserText({ text, max = 400 }: { text: string; max?: number }) {
   );
 }
 
+/** Alternates between plain and marked parts. `shift` is added to the positions of the matches, which may then lie outside the text. */
+function withMarks(text: string, matches: Highlight["matches"], shift: number) {
+  // The server counts code points, whereas the indexes of a string count an emoji twice.
+  const characters = [...text];
+  const cuts = [0, ...matches.flatMap(({ start, end }) => [start, end]).map((at) => Math.max(0, at + shift))];
+  const parts = cuts.map((from, at) => characters.slice(from, cuts[at + 1]).join(""));
+  return parts.map((part, at) => part && (at % 2 ? <mark key={at}>{visible(part)}</mark> : visible(part)));
+}
+
 /** Shows the best fragment of `text` with the matching words marked, and the rest after a click. */
 export function HighlightedText({ text, highlight }: { text: string; highlight: Highlight }) {
   const [isWhole, setWhole] = useState(false);
   const { fragment, offset, matches } = highlight;
-  // The server counts code points, whereas the indexes of a string count an emoji twice.
-  const characters = [...(isWhole ? text : fragment)];
-  const cuts = [0, ...matches.flatMap(({ start, end }) => [start, end]).map((at) => at + (isWhole ? offset : 0))];
-  const parts = cuts.map((from, at) => visible(characters.slice(from, cuts[at + 1]).join("")));
   const isCut = !isWhole && fragment.trim() !== text.trim();
   return (
     <>
       {isCut && offset > 0 && <span class="muted">… </span>}
-      <bdi>{parts.map((part, at) => (at % 2 ? <mark key={at}>{part}</mark> : part))}</bdi>
+      <bdi>{isWhole ? withMarks(text, matches, offset) : withMarks(fragment, matches, 0)}</bdi>
       {isCut && <More onClick={() => setWhole(true)} />}
     </>
   );
+}
+
+/** Twice the default size of an imported passage. Longer texts are cut like prose. */
+const LINES_LENGTH_MAX = 2000;
+
+const isIndented = (text: string) => /^[ \t]+\S/m.test(text);
+
+/** Whether a text has the rows of a table, or is indented like code. */
+export const hasLines = (text: string): boolean =>
+  text.length <= LINES_LENGTH_MAX &&
+  text.includes("\n") &&
+  (isIndented(text) || text.split("\n").filter((line) => line.includes("|")).length > 1);
+
+/** Shows the whole text, because a row means little without the header above it. A line that wraps continues indented. */
+export function Lines({ text, highlight }: { text: string; highlight?: Highlight | null }) {
+  let shift = highlight?.offset ?? 0;
+  const lines = text.split(/(?<=\n)/).map((line, at) => {
+    const parts = withMarks(line, highlight?.matches ?? [], shift);
+    shift -= [...line].length;
+    return <span key={at}>{parts}</span>;
+  });
+  return <bdi class={isIndented(text) && !text.includes(" | ") ? "lines indented" : "lines"}>{lines}</bdi>;
 }
 
 /** Text for machines, with a button that copies it. */
