@@ -6,6 +6,7 @@ The docs' machine `10.0.0.1` is this one, and its port 6333 is that of the serve
 import contextlib
 import functools
 import http.server
+import importlib
 import io
 import json
 import os
@@ -13,9 +14,7 @@ import pathlib
 import re
 import shutil
 import subprocess
-import sys
 import threading
-import types
 from collections.abc import Iterator
 
 import pytest
@@ -40,11 +39,14 @@ def run_python(program: str, server: Server) -> tuple[dict[str, object], str]:
     names: dict[str, object] = {}
     imports = "import ssl\nfrom qdrant_client import QdrantClient\n"
     with pytest.MonkeyPatch.context() as patch, contextlib.redirect_stdout(io.StringIO()) as printed:
+        patch.syspath_prepend(REPOSITORY / "python")
+        # The package subclasses the client, so it must be imported before the client is replaced.
+        quiver = importlib.import_module("quiver")
         # With other ports where the program names none.
         client = functools.partial(QdrantClient, port=server.http_port, grpc_port=server.grpc_port)
         patch.setattr(qdrant_client, "QdrantClient", client)
         # Other pages continue the README's program on a server.
-        patch.setitem(sys.modules, "quiver", types.SimpleNamespace(connect=lambda _path: client("localhost")))
+        patch.setattr(quiver, "connect", lambda _path: client("localhost"))
         exec(imports + here(program, server), names)
     return names, printed.getvalue()
 
@@ -67,7 +69,7 @@ def test_readme(shell: Shell) -> None:
 
 def test_tuning(shell: Shell) -> None:
     """The page's commands are for the collection of the README."""
-    (books,) = blocks("README.md", "python")
+    _texts, books = blocks("README.md", "python")
     with Server() as server:
         client = run_python(books, server)[0]["client"]
         assert '"plan":' in shell.run_all(blocks("docs/tuning.md"), server)
@@ -229,7 +231,7 @@ def test_expiry(shell: Shell) -> None:
 
 
 def test_copies(shell: Shell) -> None:
-    (books,), (program,) = blocks("README.md", "python"), blocks("docs/copy.md", "python")
+    (_texts, books), (program,) = blocks("README.md", "python"), blocks("docs/copy.md", "python")
     with Server() as server:
         client = run_python(books, server)[0]["client"]
         shell.run_all(blocks("docs/copy.md"), server)

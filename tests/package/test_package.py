@@ -114,7 +114,7 @@ def test_the_wheel_runs_the_programs_of_the_docs(python: pathlib.Path, page: str
     done = subprocess.run([python, "-c", program], cwd=tmp_path, env={"PATH": ""}, capture_output=True, text=True)
     assert (done.returncode, done.stderr) == (0, "") and done.stdout
     if page == "README.md":
-        assert f"# {done.stdout.strip()}" in program
+        assert all(f"# {line}" in program for line in done.stdout.splitlines())
     else:
         assert done.stdout == "".join(blocks(page, "text"))
 
@@ -147,7 +147,7 @@ def test_the_wheel_runs_on_glibc_2_28(packages: list[pathlib.Path], tmp_path: pa
     enter = "mkdir dev proc tmp; mount --rbind /dev dev; mount -t proc proc proc; exec chroot . /python/bin/python -"
     command, environment = ["unshare", "--mount", "--pid", "--fork", "sh", "-ec", enter], {"PATH": os.environ["PATH"]}
     output = subprocess.check_output(command, input=program, cwd=tmp_path, env=environment, text=True)
-    assert output == "glibc 2.28\n{'title': 'Dracula', 'year': 1897}\n"
+    assert output == "glibc 2.28\nInvoices are due in May.\n{'title': 'Dracula', 'year': 1897}\n"
 
 
 def run_setup(part: str, folder: pathlib.Path, stubs: dict[str, str]) -> str:
