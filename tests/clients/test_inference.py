@@ -250,7 +250,8 @@ def test_the_example_finds_a_passage_with_its_source_also_in_each_framework(serv
     (tmp_path / "faq" / "basics.md").write_text("# Basics\n\n## Pets\n\nCats get fish twice a day.\n\n## The name\n\nSay Debian as Deb-ee-en.\n")
     shell = Shell(tmp_path)
     shell.run_all(blocks("docs/rag.md"), server)
-    printed = run_python("\n".join(blocks("docs/rag.md", "python")), server)[1].splitlines()
+    # tests/frameworks runs the last two programs.
+    printed = run_python("\n".join(blocks("docs/rag.md", "python")[:-2]), server)[1].splitlines()
     assert len(printed) == 4 and all(0 <= line.find("Deb-ee-en") < line.find("Cats get fish") for line in printed)
     asked = f"{sys.executable} {REPOSITORY}/examples/rag/ask.py --url {server.url} --passages-only 'What does a kitten eat?'"
     first = shell.run(asked).split("[2]")[0]
