@@ -6,6 +6,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use quiver::bench;
 use quiver::server::config::Flags;
+use quiver_commands::database::supervisor;
 use quiver_commands::{admin, eval, export, import, migrate, search};
 
 /// A vector database that speaks the Qdrant protocol
@@ -40,6 +41,9 @@ pub(crate) enum Command {
     Fork(admin::ForkFlags),
     /// Benchmark any server that speaks the Qdrant protocol
     Bench(Box<bench::Flags>),
+    /// Run the server of a database directory for as long as it has clients
+    #[command(hide = true)]
+    Supervise(supervisor::Flags),
     /// Print a shell completion script
     Completions {
         /// Shell to generate the script for

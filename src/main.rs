@@ -11,6 +11,7 @@ use clap_complete::Shell;
 use quiver::bench;
 use quiver::server::config::{self, Flags};
 use quiver::server::{self, Build, Failure};
+use quiver_commands::database::supervisor;
 use quiver_commands::{Failure as CommandFailure, admin, eval, export, import, migrate, search};
 
 use crate::cli::{Cli, Command};
@@ -33,6 +34,7 @@ fn main() {
         Command::Cold(flags) => end(admin::run_cold(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Fork(flags) => end(admin::run_fork(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Bench(flags) => end(bench::run(&flags, &mut io::stdout()), bench::Failure::exit_code),
+        Command::Supervise(flags) => end(supervisor::run(&flags), |_| 1),
         Command::Completions { shell } => end(completions(shell), |_| 1),
         Command::Man { folder } => end(manual(&folder), |_| 1),
     }

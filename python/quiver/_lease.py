@@ -5,7 +5,6 @@ import fcntl
 import json
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from pathlib import Path
@@ -112,7 +111,7 @@ class Lease:
             request = request | {"settings": with_models(request["settings"], models)}
             advice = f"\nThe server was started with the models in {_remembered.FILE}. To replace them, pass `models`, which may be empty."
         with subprocess.Popen(
-            [sys.executable, "-I", "-S", _supervisor.__file__, self.directory, str(running), kind],
+            _supervisor.command(request["program"], self.directory, running, kind),
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,

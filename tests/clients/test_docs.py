@@ -59,12 +59,11 @@ def shell(tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch) -> Shell:
 
 def test_readme(shell: Shell) -> None:
     """tests/package installs the wheel, and runs the programs of the README and the tutorial on it."""
-    _install, serve, search, build = blocks("README.md")
+    _install, search, serve, build = blocks("README.md")
     assert "scripts/demo" in shell.run_all([serve, build])
     (shell.folder / "docs").mkdir()
     shutil.copy(REPOSITORY / "docs" / "copy.md", shell.folder / "docs")
-    with Server(environment=shell.served()) as server:
-        assert "Rename a collection" in shell.run(search.replace("\n", f" --url {server.url}\n"))
+    assert "Rename a collection" in shell.run(search)
 
 
 def test_tuning(shell: Shell) -> None:

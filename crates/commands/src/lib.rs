@@ -7,6 +7,7 @@ mod models;
 mod language;
 mod terminal;
 mod progress;
+pub mod database;
 pub mod admin;
 pub mod matrices;
 pub mod export;

@@ -19,7 +19,8 @@ use self::metrics::{Grades, Measures};
 use self::report::{Report, Run};
 use self::template::Template;
 use crate::Failure;
-use crate::client::{Client, Connection};
+use crate::client::Client;
+use crate::database::{Needs, Target};
 use crate::points::{PointId, Points};
 use crate::progress::Progress;
 
@@ -62,7 +63,7 @@ pub struct Flags {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connection: Connection,
+    target: Target,
 }
 
 /// A query that has a relevant document.
@@ -86,9 +87,9 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
             format!("it has no relevant document for any of the {given} queries; do the ids of the queries agree?");
         return Err(Failure::File { path: flags.judgements.clone(), why });
     }
-    let client = Client::new(&flags.connection)?;
-    let templates = template::chosen(flags, &client)?;
-    let search = Search { client: &client, id_field: flags.id_field.as_deref(), at: flags.at.get() };
+    let client = &flags.target.open(Needs { model: flags.reranker.as_deref(), ..Needs::default() })?.client;
+    let templates = template::chosen(flags, client)?;
+    let search = Search { client, id_field: flags.id_field.as_deref(), at: flags.at.get() };
     // A mistake in the last template shows before the long work, and no model's loading is timed.
     templates.iter().try_for_each(|template| search.ranking(template, &topics[0]).map(drop))?;
     let runs: Vec<Run> = templates.iter().map(|template| search.run(template, &topics)).collect::<Result<_, _>>()?;

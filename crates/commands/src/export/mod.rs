@@ -12,7 +12,7 @@ use flate2::write::GzEncoder;
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::client::{Client, Connection};
+use crate::database::{Needs, Target};
 use crate::points::Points;
 use crate::progress::Progress;
 use settings::Settings;
@@ -36,7 +36,7 @@ pub struct Flags {
     #[arg(long)]
     no_vectors: bool,
     #[command(flatten)]
-    connection: Connection,
+    target: Target,
 }
 
 /// Writes all points to a file, and returns their number.
@@ -50,9 +50,9 @@ struct Export<'a> {
 
 /// Runs the command.
 pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
-    let client = Client::new(&flags.connection)?;
-    let settings = Settings::of(&client, &flags.collection)?;
-    let export = Export { flags, points: Points { client: &client, collection: &flags.collection }, settings };
+    let client = &flags.target.open(Needs::default())?.client;
+    let settings = Settings::of(client, &flags.collection)?;
+    let export = Export { flags, points: Points { client, collection: &flags.collection }, settings };
     let path = &flags.file;
     let name = path.to_string_lossy().to_lowercase();
     let write: WriteFile = match name.as_str() {

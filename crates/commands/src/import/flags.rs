@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use encoding_rs::Encoding;
 
 use super::format::Format;
-use crate::client::Connection;
+use crate::database::Target;
 
 /// The columns that count as the text, the heading and the vector unless a flag names one, the best first.
 const TEXT_COLUMNS: [&str; 7] = ["text", "content", "page_content", "body", "passage", "abstract", "description"];
@@ -97,7 +97,7 @@ pub struct Flags {
     #[arg(long, help_heading = "Tables")]
     pub(super) dataset: Option<String>,
     #[command(flatten)]
-    pub(super) connection: Connection,
+    pub(super) target: Target,
 }
 
 #[derive(Clone, Copy, Debug, serde::Serialize, clap::ValueEnum)]

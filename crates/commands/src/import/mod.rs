@@ -27,6 +27,8 @@ use std::io::Write;
 
 use crate::Failure;
 use crate::client::Client;
+use crate::database::{Access, Needs};
+use crate::models::is_bm25;
 use crate::progress::Progress;
 use document::Document;
 use draft::{Drafter, Rejection};
@@ -48,12 +50,16 @@ pub fn run_isolated(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
 }
 
 fn run_with(flags: &Flags, mut reader: Reader, out: &mut dyn Write) -> Result<(), Failure> {
-    let client = Client::new(&flags.connection)?;
-    let mut import = |listing: &Listing, out: &mut dyn Write| import_all(flags, &client, listing, &mut reader, out);
+    // A mistyped path must not leave an empty database behind.
+    let listing = Listing::new(flags)?;
+    let model = flags.model.as_deref().filter(|model| !is_bm25(model));
+    let access = if flags.dry_run { Access::DryRun } else { Access::Write };
+    let client = &flags.target.open(Needs { model, access })?.client;
+    let mut import = |listing: &Listing, out: &mut dyn Write| import_all(flags, client, listing, &mut reader, out);
     if flags.watch {
-        return watch::run(flags, out, &mut import);
+        return watch::run(flags, listing, out, &mut import);
     }
-    match import(&Listing::new(flags)?, out)? {
+    match import(&listing, out)? {
         0 => Ok(()),
         count => {
             Err(Failure::Refused(format!("not imported, for the reasons listed: {count} of the rows, pages and files")))

@@ -21,8 +21,7 @@ type Versions = HashMap<PathBuf, (u64, i64, i64)>;
 type Import<'a> = &'a mut dyn FnMut(&Listing, &mut dyn Write) -> Result<u64, Failure>;
 
 /// Returns only if the first import fails. Later failures are reported, and the import is repeated.
-pub(super) fn run(flags: &Flags, out: &mut dyn Write, import: Import) -> Result<(), Failure> {
-    let first = Listing::new(flags)?;
+pub(super) fn run(flags: &Flags, first: Listing, out: &mut dyn Write, import: Import) -> Result<(), Failure> {
     import(&first, out)?;
     writeln!(out, "watching for changes; press Ctrl+C to stop")?;
     let (mut watch, mut pause) = (Watch { imported: versions(&first), seen: versions(&first) }, PAUSE_MIN);

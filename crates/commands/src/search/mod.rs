@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use self::hits::Screen;
-use crate::client::{Client, Connection};
+use crate::client::Client;
+use crate::database::{Needs, Target};
 use crate::export::settings::Settings;
 use crate::terminal::printable;
 use crate::{Failure, language, models};
@@ -48,7 +49,7 @@ pub struct Flags {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    connection: Connection,
+    target: Target,
 }
 
 fn filter(text: &str) -> Result<Value, String> {
@@ -92,14 +93,14 @@ fn search(flags: &Flags) -> Result<Vec<Value>, Failure> {
     if question.trim().is_empty() {
         return Err(Failure::Refused("the question is empty".to_owned()));
     }
-    let client = Client::new(&flags.connection)?;
-    let settings = settings(&client, flags)?;
-    let reranker = reranker(&client, flags)?;
+    let client = &flags.target.open(Needs { model: flags.reranker.as_deref(), ..Needs::default() })?.client;
+    let settings = settings(client, flags)?;
+    let reranker = reranker(client, flags)?;
     let mut body = json!({ "query": { "text": question }, "using": flags.using, "filter": flags.filter });
     if let Some(model) = &reranker {
         body["limit"] = flags.limit.max(CANDIDATES_MIN).into();
         // Half of the request's time, so that a slow reranker ends in a warning and not in an error.
-        let timeout_ms = flags.connection.timeout.saturating_mul(500);
+        let timeout_ms = flags.target.connection.timeout.saturating_mul(500);
         // The server has these defaults only for collections with `inference_options`.
         let options = json!({ "field": ["title", "heading", "text"], "rank_weight": 3, "timeout_ms": timeout_ms });
         body = json!({ "prefetch": body, "query": { "text": question, "model": model, "options": options } });
@@ -149,8 +150,8 @@ fn reranker(client: &Client, flags: &Flags) -> Result<Option<String>, Failure> {
             .find(|name| name.eq_ignore_ascii_case(wanted))
             .ok_or(format!("the server has no reranker `{wanted}`; start it with `--model {wanted}`")),
         None => names.next().ok_or_else(|| {
-            "the server has no reranker; for English text, start it with `--model cross-encoder/ms-marco-MiniLM-L6-v2`"
-                .to_owned()
+            let how = if flags.target.database.is_some() { "pass `--reranker" } else { "start it with `--model" };
+            format!("the server has no reranker; for English text, {how} cross-encoder/ms-marco-MiniLM-L6-v2`")
         }),
     };
     found.map(Some).map_err(Failure::Refused)
