@@ -184,6 +184,8 @@ impl Collection {
                     let is_weighed = model.eq_ignore_ascii_case(BM25);
                     (draft.embedded(), is_weighed.then(|| json!({ "avg_len": words::PASSAGE_TOKENS })))
                 };
+                let has_keywords = is_bm25(model) && !draft.keywords.is_empty();
+                let text = if has_keywords { format!("{text}\n{}", draft.keywords) } else { text };
                 vectors.entry(name).or_insert_with(|| json!({ "text": text, "model": model, "options": options }));
             }
         }

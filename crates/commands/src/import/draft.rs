@@ -7,11 +7,11 @@ use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
 
-use super::Flags;
 use super::files::File;
 use super::format::Format;
 use super::input::Place;
 use super::passages::{Passage, Splitter, normalized};
+use super::{Flags, record};
 use crate::points::PointId;
 
 /// A point before the collection has told which vectors it has.
@@ -22,6 +22,8 @@ pub(super) struct Draft {
     pub(super) payload: Map<String, Value>,
     /// The passage's heading, or as much of it as leaves the model room for the text.
     pub(super) embedded_heading: String,
+    /// The short values of a row that its text lacks, one on each line. Only a search by words finds them.
+    pub(super) keywords: String,
     /// Whether the model reads only the beginning of the text.
     pub(super) is_cut: bool,
     /// Whether the file gives the ID.
@@ -34,8 +36,29 @@ pub(super) struct Draft {
 
 impl Draft {
     fn new(id: PointId, passage: Passage, payload: Map<String, Value>, vectors: Map<String, Value>) -> Draft {
-        let embedded_heading = passage.heading.clone();
-        Draft { id, passage, payload, embedded_heading, is_cut: false, has_own_id: false, vectors, is_whole: false }
+        let (embedded_heading, keywords) = (passage.heading.clone(), String::new());
+        Draft {
+            id,
+            passage,
+            payload,
+            embedded_heading,
+            keywords,
+            is_cut: false,
+            has_own_id: false,
+            vectors,
+            is_whole: false,
+        }
+    }
+
+    /// Adds the name of a record to its heading. The ID does not depend on it.
+    fn named(mut self, name: Option<&str>) -> Draft {
+        if let Some(name) = name.filter(|_| self.has_text()) {
+            let heading = &mut self.passage.heading;
+            heading.extend([if heading.is_empty() { "" } else { " > " }, name]);
+            self.embedded_heading = heading.clone();
+            self.payload.insert("heading".to_owned(), heading.clone().into());
+        }
+        self
     }
 
     pub(super) fn has_text(&self) -> bool {
@@ -73,7 +96,8 @@ impl Draft {
                     payload.entry(key).and_modify(|value| *value = number.into());
                 }
             }
-            Draft { embedded_heading: self.embedded_heading.clone(), ..Draft::new(id, passage, payload, Map::new()) }
+            let (embedded_heading, keywords) = (self.embedded_heading.clone(), self.keywords.clone());
+            Draft { embedded_heading, keywords, ..Draft::new(id, passage, payload, Map::new()) }
         };
         self.passage.divided(chars_max).into_iter().enumerate().map(part).collect()
     }
@@ -121,13 +145,29 @@ impl<'a> Drafter<'a> {
             return Err(Rejection::Faulty(why));
         }
         let vectors = vectors(roles.vector.and_then(|column| row.remove(&column)).unwrap_or_default())?;
-        let heading = roles.heading.map(|column| words(&row[&column])).unwrap_or_default();
+        let heading = roles.heading.as_ref().map(|column| words(&row[column])).unwrap_or_default();
         let id = roles.id.map(|column| row[&column].clone());
         let texts = roles.texts.iter().filter_map(|column| row.remove(column)).map(|value| words(&value));
-        let text = texts.filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n\n");
-        if text.is_empty() && vectors.is_empty() {
-            return Err(Rejection::Empty);
+        let mut text = texts.filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n\n");
+        // The reader of spreadsheets adds the name of the sheet as this column.
+        let is_in_sheet = matches!(place, Place::Sheet { .. }) && roles.heading.as_deref() == Some("heading");
+        let name = record::name(&row)
+            .filter(|name| (heading.is_empty() || is_in_sheet) && !text.lines().any(|line| line == name));
+        if is_in_sheet && name.is_some() {
+            row.remove("heading");
         }
+        if text.is_empty() && vectors.is_empty() {
+            let others = record::values(&row).into_iter().filter(|value| Some(value) != name.as_ref());
+            text = name.iter().cloned().chain(others).collect::<Vec<_>>().join("\n");
+            // In a table of vectors, a row without one has nothing to be found by.
+            if text.is_empty() || roles.texts.is_empty() {
+                return Err(Rejection::Empty);
+            }
+        }
+        let keywords =
+            record::keywords(&row).into_iter().filter(|keyword| *keyword != heading && Some(keyword) != name.as_ref());
+        let keywords: Vec<String> = keywords.filter(|keyword| !text.lines().any(|line| line == keyword)).collect();
+        let described = |draft: Draft| Draft { keywords: keywords.join("\n"), ..draft.named(name.as_deref()) };
         let id = match (id, self.flags.id.as_deref(), place) {
             (Some(id), _, _) => Some(point_id(&id)?),
             (None, None, _) => None,
@@ -139,11 +179,12 @@ impl<'a> Drafter<'a> {
             row.insert("text_column".to_owned(), unused);
         }
         if id.is_some() || !vectors.is_empty() {
-            return Ok(vec![self.draft(id, of_row(heading, text), vectors, row)]);
+            return Ok(vec![described(self.draft(id, of_row(heading, text), vectors, row))]);
         }
         let mut splitter = Splitter::new(self.flags.passage_chars as usize);
         let passages = splitter.push(place, &heading, &text).into_iter().chain(splitter.finish());
-        Ok(passages.map(|part| self.draft(None, of_row(part.heading, part.text), Map::new(), row.clone())).collect())
+        let drafts = passages.map(|part| self.draft(None, of_row(part.heading, part.text), Map::new(), row.clone()));
+        Ok(drafts.map(described).collect())
     }
 
     /// Columns go before what the import knows: a table may name the true source of its rows.

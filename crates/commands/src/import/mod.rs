@@ -12,6 +12,7 @@ mod formats;
 mod reader;
 mod passages;
 mod document;
+mod record;
 mod draft;
 mod fit;
 mod sample;

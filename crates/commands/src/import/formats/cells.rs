@@ -1,11 +1,13 @@
 //! The types of the columns of a CSV file. A column has a type if all of its cells do; else they stay text.
 
+use std::collections::HashMap;
+
 use serde_json::Value;
 
 use super::dates;
-use super::rows::exact_number;
-use crate::import::Flags;
+use super::rows::{exact_number, has_padded_fraction};
 use crate::import::flags::{DateOrder, DecimalMark};
+use crate::import::{Flags, record};
 
 /// What stands for a missing value in a column that is not text.
 const MISSING: [&str; 11] = ["#div/0!", "#value!", "#ref!", "na", "n/a", "#n/a", "null", "none", "nan", "-", "\\n"];
@@ -16,6 +18,11 @@ const CURRENCIES: [&str; 10] = ["$", "€", "£", "¥", "₹", "%", "USD", "EUR"
 
 /// After this many cells of no type, a column is plainly text.
 const UNTYPED_MAX: u64 = 100;
+
+/// The last word in the name of a column in which `1.10` and `1.1` are surely the same.
+const QUANTITY_COLUMNS: &str = "price cost amount total sum fee rate score rating weight value quantity";
+/// The spellings of this many different numbers in a column are compared.
+const SPELLINGS_MAX: usize = 10_000;
 
 /// One way to read the cells of a column.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -54,10 +61,39 @@ pub(super) struct Column {
     /// How many of these are amounts with a currency or a percent sign.
     amounts: u64,
     first_untyped: Option<(u64, String)>,
+    spellings: Spellings,
+    /// The first cell that would lose its meaning as a number, and its line.
+    label: Option<(u64, String)>,
+}
+
+/// Finds out whether the trailing zeros in a column mean something, as in versions and the numbers of sections.
+#[derive(Clone)]
+enum Spellings {
+    Matter,
+    DoNotMatter,
+    /// They matter if one number is spelled in two ways. This has the length of each spelling, by its digits without these zeros.
+    Seen(HashMap<String, usize>),
+}
+
+impl Spellings {
+    fn is_label(&mut self, cell: &str) -> bool {
+        match self {
+            Spellings::Matter => has_padded_fraction(cell),
+            Spellings::Seen(lengths) if lengths.len() < SPELLINGS_MAX && cell.contains(['.', ',']) => {
+                *lengths.entry(cell.trim_end_matches('0').to_owned()).or_insert(cell.len()) != cell.len()
+            }
+            _ => false,
+        }
+    }
 }
 
 impl Column {
-    pub(super) fn new(flags: &Flags) -> Column {
+    pub(super) fn new(name: &str, flags: &Flags) -> Column {
+        let spellings = match () {
+            () if record::holds_labels(name) => Spellings::Matter,
+            () if flags.decimal.is_some() || record::ends_with_one_of(name, QUANTITY_COLUMNS) => Spellings::DoNotMatter,
+            () => Spellings::Seen(HashMap::new()),
+        };
         let marks = flags.decimal.map_or(vec![DecimalMark::Point, DecimalMark::Comma], |mark| vec![mark]);
         let orders = flags.dates.map_or(vec![DateOrder::DayFirst, DateOrder::MonthFirst], |order| vec![order]);
         let readings = marks.into_iter().map(Reading::Number).chain(orders.into_iter().map(Reading::Date));
@@ -70,6 +106,8 @@ impl Column {
             untyped: 0,
             amounts: 0,
             first_untyped: None,
+            spellings,
+            label: None,
         }
     }
 
@@ -80,6 +118,11 @@ impl Column {
         self.cells += 1;
         let mut values = Vec::new();
         self.readings.retain(|reading| reading.value(cell).map(|value| values.push(value)).is_some());
+        let is_fraction = |value: &Value| value.is_f64() && !cell.contains(['e', 'E']);
+        if values.iter().all(is_fraction) && !values.is_empty() && self.spellings.is_label(cell) {
+            self.readings.clear();
+            self.label = Some((line, cell.to_owned()));
+        }
         if values.first() != values.last() {
             self.ambiguous.get_or_insert_with(|| (line, cell.to_owned()));
         }
@@ -91,6 +134,16 @@ impl Column {
             );
             self.first_untyped.get_or_insert_with(|| (line, cell.chars().take(40).collect()));
         }
+    }
+
+    /// Whether the column would keep a type with this cell.
+    pub(super) fn admits(&self, cell: &str) -> bool {
+        self.readings.iter().any(|reading| reading.value(cell).is_some())
+    }
+
+    /// The first cell whose trailing zeros keep a column of numbers as text, and its line.
+    pub(super) fn label(&self) -> Option<&(u64, String)> {
+        self.label.as_ref()
     }
 
     /// The first of a few cells, or of many amounts, that keep a column of numbers or dates as text, and its line.

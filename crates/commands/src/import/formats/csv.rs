@@ -10,7 +10,7 @@ use super::cells::{Column, Reading};
 use super::rows::{Rows, column_names};
 use crate::import::flags::Roles;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
-use crate::import::{Flags, decode};
+use crate::import::{Flags, decode, record};
 
 /// The first is in no text, and so reads a table of one column.
 const SEPARATORS: [u8; 5] = [0x1f, b',', b';', b'\t', b'|'];
@@ -52,15 +52,15 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         roles.texts.iter().chain(&roles.heading).chain(&roles.vector).chain(&roles.id).any(|role| role == name)
     };
 
-    let mut columns = vec![Column::new(input.flags); names.len()];
+    let mut columns: Vec<_> = names.iter().map(|name| Column::new(name, input.flags)).collect();
     // Data frames write integers as `1.0` if one is missing, but `1.0` beside `1.1` is a name.
     let (id_column, mut has_float_ids) = (names.iter().position(|name| Some(name) == roles.id.as_ref()), true);
     header.rows(open()?, &mut |line, cells| {
-        // A line of totals, which has no text, says nothing about types.
-        if let Ok(cells) = cells
-            && names.iter().zip(cells).any(|(name, cell)| !cell.is_empty() && is_content(&roles, name))
-        {
+        if let Ok(cells) = cells {
+            // A line of totals has no text, and must not take a column's type away.
+            let has_content = names.iter().zip(cells).any(|(name, cell)| !cell.is_empty() && is_content(&roles, name));
             let typed = columns.iter_mut().zip(cells).zip(&names).filter(|(_, name)| !has_role(name));
+            let typed = typed.filter(|((column, cell), _)| has_content || column.admits(cell));
             typed.for_each(|((column, cell), _)| column.see(line, cell));
             has_float_ids &=
                 id_column.and_then(|at| cells.get(at)).is_none_or(|id| id.ends_with(".0") || !id.contains('.'));
@@ -70,6 +70,11 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     for (name, (line, cell)) in names.iter().zip(&columns).filter_map(|(name, column)| Some((name, column.outlier()?)))
     {
         input.note(format!("the column `{name}` is stored as text, because line {line} has `{cell}`"));
+    }
+    for (name, (line, cell)) in names.iter().zip(&columns).filter_map(|(name, column)| Some((name, column.label()?))) {
+        let advice = if record::holds_labels(name) { "" } else { "; `--decimal` stores numbers" };
+        let why = format!("numbers that differ only in trailing zeros, such as `{cell}` on line {line}");
+        input.note(format!("the column `{name}` is stored as text, to tell apart {why}{advice}"));
     }
     let certain: Vec<_> = columns.iter().filter_map(Column::certain).collect();
     let readings = columns.iter().map(|column| column.reading(&certain, header.separator));
@@ -85,7 +90,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
                 let digits = cell.strip_suffix(".0").filter(|_| has_float_ids).unwrap_or(cell);
                 let id =
                     digits.parse::<u64>().ok().filter(|id| Some(name) == roles.id.as_ref() && id.to_string() == digits);
-                (name.clone(), id.map(Value::from).or_else(|| reading.value(cell)).unwrap_or_default())
+                (name.clone(), id.map(Value::from).or_else(|| reading.value(cell)).unwrap_or_else(|| (*cell).into()))
             });
             values.collect::<Map<_, _>>()
         });

@@ -1,14 +1,16 @@
 //! JSON Lines. Objects that go over several lines, and one array of objects, are read too, but not streamed.
 
+use std::collections::HashMap;
 use std::io::BufRead;
 
-use serde_json::{Deserializer, Value};
+use serde_json::value::RawValue;
+use serde_json::{Deserializer, Map, Value};
 
 use super::Lines;
 use super::lenient_json::repaired;
-use super::rows::Rows;
-use crate::import::decode;
+use super::rows::{Rows, has_padded_fraction};
 use crate::import::input::{Input, Item, Place, Sink, Stop};
+use crate::import::{decode, record};
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     let (mut is_first, mut rows) = (true, Rows::new(input));
@@ -59,8 +61,21 @@ pub(super) fn read_values(input: &Input, text: &str, first: u64, sink: Sink) -> 
 
 fn row(value: Value, source: &str, rows: &mut Rows) -> Item {
     match value {
-        Value::Object(fields) => rows.item(fields, |key| source.find(&format!("\"{key}\""))),
+        Value::Object(mut fields) => {
+            keep_spelling(&mut fields, source);
+            rows.item(fields, |key| source.find(&format!("\"{key}\"")))
+        }
         _ => Item::Unreadable("it is not a JSON object".to_owned()),
+    }
+}
+
+/// The version `1.10` is not the version `1.1`, so it becomes a string.
+fn keep_spelling(fields: &mut Map<String, Value>, source: &str) {
+    for (key, value) in fields.iter_mut().filter(|(key, value)| value.is_f64() && record::holds_labels(key)) {
+        let spelled: HashMap<String, &RawValue> = serde_json::from_str(source).unwrap_or_default();
+        if let Some(number) = spelled.get(key).filter(|number| has_padded_fraction(number.get())) {
+            *value = number.get().into();
+        }
     }
 }
 

@@ -14,17 +14,29 @@ const REPEATED_BYTES_MAX: usize = 256;
 pub(super) struct Rows<'a> {
     input: &'a Input<'a>,
     joins_columns: Option<bool>,
+    /// The text columns of the first row that had them all.
+    texts: Vec<String>,
 }
 
 impl<'a> Rows<'a> {
     pub(super) fn new(input: &'a Input<'a>) -> Rows<'a> {
         // The objects of a `.json` file often differ from each other, so the first says nothing about the rest.
-        Rows { input, joins_columns: (input.format == Format::Json).then_some(true) }
+        Rows { input, joins_columns: (input.format == Format::Json).then_some(true), texts: Vec::new() }
     }
 
     /// `position` returns where a column is in the file.
     pub(super) fn item(&mut self, mut row: Map<String, Value>, position: impl Fn(&str) -> Option<usize>) -> Item {
         let flags = self.input.flags;
+        if self.texts.is_empty() && flags.finds_content(row.keys().map(String::as_str)) {
+            self.texts = flags.roles(row.keys().map(String::as_str)).texts;
+        } else if (flags.names_content() || self.joins_columns == Some(false))
+            && !flags.finds_content(row.keys().map(String::as_str))
+            && !is_whole_point(&row)
+            && !is_error_response(row.keys())
+        {
+            // An object may omit a field that a table would leave empty.
+            self.texts.iter().for_each(|column| _ = row.entry(column).or_insert(Value::Null));
+        }
         let lacks_content =
             || !flags.names_content() && !is_whole_point(&row) && !flags.finds_content(row.keys().map(String::as_str));
         if !*self.joins_columns.get_or_insert_with(lacks_content) || !lacks_content() {
@@ -105,6 +117,13 @@ pub(super) fn column_names(cells: &[String]) -> Vec<String> {
         names.push(if cell.is_empty() || names.contains(cell) { format!("{name}_{number}") } else { cell.clone() });
     }
     names
+}
+
+/// Whether a number ends with a zero that its value does not keep, as `1.10` does. Data frames write whole numbers as `1.0`.
+pub(super) fn has_padded_fraction(number: &str) -> bool {
+    let is_padded =
+        |digits: &str| digits.len() > 1 && digits.ends_with('0') && digits.bytes().all(|c| c.is_ascii_digit());
+    number.rsplit_once(['.', ',']).is_some_and(|(_, fraction)| is_padded(fraction))
 }
 
 /// Returns a number in decimal notation as JSON, unless that would change one of its digits.

@@ -13,6 +13,7 @@ use super::inline::table_row;
 use super::office::{SheetExtras, sheet_extras};
 use super::rows::{Rows, column_names};
 use crate::import::input::{Input, Item, Place, Sink, Stop};
+use crate::import::record;
 
 /// The rows among which the header is looked for.
 const HEAD_ROWS: usize = 50;
@@ -116,7 +117,8 @@ fn read_sheet(input: &Input, name: &str, cells: &Range<Data>, extras: &SheetExtr
             let roles = flags.roles(names.iter().map(String::as_str));
             let mut fields: Map<String, Value> = names.iter().cloned().zip(row.iter().cloned()).collect();
             // A row of totals has no text, and is kept as a paragraph.
-            if flags.id.is_some() || roles.texts.iter().chain(&roles.vector).any(|column| !fields[column].is_null()) {
+            let has_content = roles.texts.iter().chain(&roles.vector).any(|column| !fields[column].is_null());
+            if flags.id.is_some() || has_content || record::name(&fields).is_some() {
                 fields.extend(roles.heading.is_none().then(|| ("heading".to_owned(), name.into())));
                 take(number, table.item(fields, |column| names.iter().position(|name| name == column)))?;
                 continue;
