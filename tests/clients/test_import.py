@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from importing import Importer, pdf, shown
+from pages import blocks
 from quiver_server import REPOSITORY
 
 
@@ -264,3 +265,16 @@ def test_a_killed_import_is_resumed_with_nothing_missing_or_doubled(importer: Im
     summary = importer.run(path).split()
     assert int(summary[summary.index("unchanged,") - 1]) >= stored
     assert importer.values("line", "text") == list(enumerate(texts, 2))
+
+
+def test_neighbors_are_found_after_an_edit(importer: Importer) -> None:
+    def rows(*texts: str) -> str:
+        # All rows are on one line, so only their sequence numbers tell their order.
+        return importer.write("docs/guide.md", json.dumps([{"text": text} for text in texts]))
+
+    importer.run(rows(*"bcdefghijk"), "--format", "json")
+    importer.call("POST", "/points/payload?wait=true", {"payload": {"mine": 1}, "filter": {}})
+    assert "1 points written, 10 updated" in importer.run(rows(*"abcdefghijk"), "--format", "json")
+    (neighbors,) = (json.loads(block) for block in blocks("docs/import.md", "json") if '"must"' in block)
+    found = [point["payload"] for point in importer.call("POST", "/points/scroll", {"filter": neighbors})["points"]]
+    assert sorted((one["sequence"], one["text"], one["mine"]) for one in found) == [(6, "g", 1), (7, "h", 1), (8, "i", 1)]

@@ -1,5 +1,6 @@
 """Which files of a directory `quiver import` takes, and how it follows their changes."""
 
+import shutil
 import subprocess
 import time
 
@@ -71,3 +72,38 @@ def test_watch_follows_changes(importer):
             wait_for(["A", "c", "d"])
         finally:
             process.kill()
+
+
+def test_the_data_of_quiver_is_skipped(importer):
+    for path in ["a.md", "storage/quiver.lock", "storage/LOG", "snapshots/tmp/LOG", "library/.connect/clients.lock", "library/LOG"]:
+        importer.write(path, path)
+    assert "Quiver's own data is skipped: library, snapshots, storage" in importer.run(".", "--no-ignore")
+    assert "it is a Quiver database" in importer.run("library", code=2)
+    assert importer.texts() == ["a.md"]
+
+
+def test_a_renamed_project_keeps_its_points(importer):
+    for name, text in {"a.md": "# A\nsame\n# B\ntwice\n# C\nx\n# B\ntwice", "b.txt": "old", "c.txt": "removed"}.items():
+        importer.write(f"old/docs/{name}", text)
+    importer.run("old/docs")
+    ids = {point["id"] for point in importer.points() if point["payload"]["source"].endswith("a.md")}
+    (importer.folder / "old").rename(importer.folder / "new")
+    importer.write("new/docs/b.txt", "edited")
+    (importer.folder / "new/docs/c.txt").unlink()
+    report = importer.run("new/docs")
+    assert "has moved to" in report and "1 points written, 4 updated, 0 unchanged, 2 removed" in report
+    assert importer.texts() == ["edited", "same", "twice", "twice", "x"] and ids < {point["id"] for point in importer.points()}
+    assert "0 points written, 0 updated, 5 unchanged, 0 removed" in importer.run("new/docs")
+    (importer.folder / "new").rename(importer.folder / "old")
+    assert "0 points written, 5 updated, 0 unchanged, 0 removed" in importer.run("old")
+
+
+def test_other_files_of_the_same_names_are_no_move(importer):
+    importer.write("may/a.txt", "May")
+    importer.run("may")
+    shutil.rmtree(importer.folder / "may")
+    importer.write("june/a.txt", "June")
+    assert "0 of its 1 points were found again" in importer.run("june")
+    shutil.copytree(importer.folder / "june", importer.folder / "copy")
+    importer.run("copy")
+    assert importer.texts() == ["June", "June", "May"]

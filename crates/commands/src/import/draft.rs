@@ -27,7 +27,7 @@ pub(super) struct Draft {
     /// Whether the model reads only the beginning of the text.
     pub(super) is_cut: bool,
     /// Whether the file gives the ID.
-    has_own_id: bool,
+    pub(super) has_own_id: bool,
     /// The file's own vectors, by their names; the name of a bare one is empty.
     pub(super) vectors: Map<String, Value>,
     /// A whole point, as an export has it, is written as it is.

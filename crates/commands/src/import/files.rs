@@ -9,6 +9,7 @@ use super::Flags;
 use super::format::{self, Format};
 use super::selection::Selection;
 use crate::Failure;
+use crate::database::is_database;
 
 /// A file or a folder.
 #[derive(Clone, Debug)]
@@ -54,7 +55,7 @@ impl File {
 /// All that is under the paths of an import.
 #[derive(Default)]
 pub(super) struct Listing {
-    roots: Vec<Source>,
+    pub(super) roots: Vec<Source>,
     pub(super) files: Vec<File>,
     /// Folders and links that could not be looked into, and why.
     pub(super) unreadable: Vec<(Source, String)>,
@@ -62,7 +63,9 @@ pub(super) struct Listing {
     pub(super) skipped: BTreeMap<String, u64>,
     /// What `--no-ignore` would add.
     pub(super) ignored: Vec<Source>,
-    /// The keys of these, and of what `--include` and `--exclude` leave out.
+    /// The directories in which a server stores its data and its snapshots.
+    pub(super) databases: Vec<Source>,
+    /// The keys of both, and of what `--include` and `--exclude` leave out.
     deselected: HashSet<PathBuf>,
     /// The keys of files that `--watch` has imported already.
     pub(super) unchanged: HashSet<PathBuf>,
@@ -84,7 +87,12 @@ impl Listing {
             let shown = flags.name.as_ref().unwrap_or(path).components().filter(|part| *part != Component::CurDir);
             let root = Source { path: path.clone(), shown: shown.collect(), key };
             let before = listing.files.len();
-            if metadata.is_dir() {
+            if is_database(path) {
+                return Err(unusable(
+                    "it is a Quiver database; name the files to import, or use `quiver export` to copy from it"
+                        .to_owned(),
+                ));
+            } else if metadata.is_dir() {
                 listing.walk(&root, &mut Selection::new(flags, path)?, flags.format);
             } else if metadata.is_file() {
                 let format = flags.format.or_else(|| format::by_name(path)).unwrap_or(Format::Text);
@@ -103,6 +111,7 @@ impl Listing {
         listing.files.dedup_by(|one, other| one.source.key == other.source.key);
         listing.files.sort_by_key(|file| file.is_incidental);
         listing.ignored.sort_by(|one, other| one.key.cmp(&other.key));
+        listing.databases.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(listing)
     }
 
@@ -115,6 +124,16 @@ impl Listing {
             let (name, is_directory) =
                 (PathBuf::from(entry.file_name()), entry.file_type().is_ok_and(|kind| kind.is_dir()));
             let (source, is_excluded) = (folder.join(&name), selection.excludes(&name, is_directory));
+            // A server keeps both of these in its working directory by default.
+            let is_own = || {
+                is_database(&source.path)
+                    || (name == Path::new("snapshots") && is_database(&folder.path.join("storage")))
+            };
+            if is_directory && is_own() {
+                self.deselected.insert(source.key.clone());
+                self.databases.push(source);
+                continue;
+            }
             if is_excluded || selection.ignores(&name, is_directory) {
                 self.deselected.insert(source.key.clone());
                 self.ignored.extend((!is_excluded).then_some(source));

@@ -33,7 +33,9 @@ impl Window {
 
     /// Returns drafts that either fit or are marked as cut, in the same order.
     pub(super) fn fit(&self, client: &Client, drafts: Vec<Draft>) -> Result<Vec<Draft>, Failure> {
-        let (mut open, mut done): (Vec<_>, Vec<_>) = (drafts.into_iter().enumerate().collect(), Vec::new());
+        // Each draft has its position, followed by that of the part for each time that it was divided.
+        let mut open: Vec<_> = drafts.into_iter().enumerate().map(|(at, draft)| (vec![at], draft)).collect();
+        let mut done = Vec::new();
         while !open.is_empty() {
             let counts = self.count(client, open.iter().map(|(_, draft)| draft.embedded()))?;
             let mut long = Vec::new();
@@ -47,10 +49,11 @@ impl Window {
             }
             let counts = self.count(client, long.iter().map(|(_, draft, _)| draft.embedded_heading.clone()))?;
             for ((at, draft, tokens), of_heading) in long.into_iter().zip(counts) {
-                open.extend(self.reduce(draft, tokens, of_heading).into_iter().map(|part| (at, part)));
+                let parts = self.reduce(draft, tokens, of_heading).into_iter().enumerate();
+                open.extend(parts.map(|(number, part)| ([&at[..], &[number]].concat(), part)));
             }
         }
-        done.sort_by_key(|(at, draft)| (*at, draft.passage.place.parts().1));
+        done.sort_by(|a, b| a.0.cmp(&b.0));
         Ok(done.into_iter().map(|(_, draft)| draft).collect())
     }
 

@@ -18,6 +18,8 @@ mod fit;
 mod sample;
 mod words;
 mod collection;
+mod moves;
+mod stamps;
 mod report;
 mod upload;
 mod watch;

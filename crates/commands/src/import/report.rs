@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use super::Flags;
 use super::files::{Listing, Source};
 use super::input::{Notes, Place};
+use super::moves::Move;
 use crate::progress::Progress;
 use crate::terminal::printable;
 
@@ -105,6 +106,17 @@ impl Report<'_> {
         lines.iter().try_for_each(|line| self.note(source, line))
     }
 
+    pub(super) fn moved(&mut self, found: &Move) -> io::Result<()> {
+        let (from, to, Move { points, recognized, .. }) = (found.from.display(), found.to.display(), found);
+        self.line(&if found.is_confirmed() {
+            format!("{from} has moved to {to}, which takes over its points")
+        } else {
+            format!(
+                "{from} no longer exists, and had files of the same names; {recognized} of its {points} points were found again in {to}, and the others are kept"
+            )
+        })
+    }
+
     pub(super) fn line(&mut self, line: &str) -> io::Result<()> {
         self.flush()?;
         self.progress.write_line(self.out, &printable(line))
@@ -129,6 +141,10 @@ impl Report<'_> {
         if !listing.ignored.is_empty() {
             let names: Vec<String> = listing.ignored.iter().map(name).collect();
             self.line(&format!("ignored without `--no-ignore`: {}", some_of(&names, flags)))?;
+        }
+        if !listing.databases.is_empty() {
+            let names: Vec<String> = listing.databases.iter().map(name).collect();
+            self.line(&format!("Quiver's own data is skipped: {}", some_of(&names, flags)))?;
         }
         if !listing.skipped.is_empty() {
             let endings: Vec<_> = listing.skipped.iter().map(|(ending, count)| format!("{count} .{ending}")).collect();

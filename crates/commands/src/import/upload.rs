@@ -1,13 +1,10 @@
 //! Makes the collection agree with the files: writes what is new or has changed, and removes what is gone.
-//!
-//! Each point has a stamp in its payload that names its file and has digests of its content. The stamps are all the
-//! state there is, and are written with their points, so an import may end at any moment.
 
 use std::collections::{HashMap, HashSet};
 use std::mem;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::collection::Collection;
@@ -16,25 +13,19 @@ use super::files::Listing;
 use super::input::Place;
 use super::reader::Reader;
 use super::report::Report;
+use super::stamps::{Earlier, STAMP, Stamp};
 use super::{Flags, sample};
 use crate::Failure;
 use crate::client::Client;
 use crate::points::{PointId, Points, retrying};
 
-/// The stamp's key in a payload.
-const STAMP: &str = "_import";
+/// The payload field with the position of a passage among those of its file.
+const SEQUENCE: &str = "sequence";
 /// The points of one call: few if a model has to embed them.
 const BATCH_EMBEDDED: usize = 32;
 const BATCH: usize = 256;
 /// The bytes of payloads at which a batch is full, too.
 const BATCH_BYTES: usize = 4 << 20;
-
-#[derive(Serialize, Deserialize)]
-struct Stamp {
-    file: String,
-    vectors: String,
-    payload: String,
-}
 
 /// A change that waits for its batch to fill.
 struct Pending {
@@ -44,6 +35,8 @@ struct Pending {
     payload: Map<String, Value>,
     /// None if only the payload has changed.
     vectors: Option<Map<String, Value>>,
+    /// Whether the payload has only some keys, and leaves the others as they are.
+    is_partial: bool,
 }
 
 /// Files are given by their positions in the listing.
@@ -59,8 +52,7 @@ pub(super) struct Upload<'a> {
     unfitted: Vec<Draft>,
     /// The number of points that the current file has given.
     file_points: usize,
-    /// The points of earlier runs over these paths that this run has not come across.
-    earlier: HashMap<PointId, Stamp>,
+    earlier: Earlier,
     seen: HashSet<PointId>,
     /// The files that have points. One without may be what a failed download or export has left.
     filled: HashSet<usize>,
@@ -87,11 +79,9 @@ impl<'a> Upload<'a> {
             found => (found?, Some(sampler)),
         };
         collection.iter().flat_map(|found| &found.notes).try_for_each(|note| report.line(note))?;
-        let mut earlier = if collection.is_some() { stamps(points, listing)? } else { HashMap::new() };
-        let seen = earlier
-            .extract_if(|_, stamp| listing.unchanged.contains(Path::new(&stamp.file)))
-            .map(|(id, _)| id)
-            .collect();
+        let mut earlier = if collection.is_some() { Earlier::read(points, listing)? } else { Earlier::default() };
+        let unchanged = earlier.extract(|stamp| listing.unchanged.contains(Path::new(&stamp.file)));
+        let seen = unchanged.into_iter().map(|(id, _)| id).collect();
         let (filled, incomplete) = Default::default();
         Ok(Upload {
             flags,
@@ -151,6 +141,7 @@ impl<'a> Upload<'a> {
 
     fn enqueue(&mut self, file: usize, mut draft: Draft) -> Result<(), Failure> {
         let (listed, place) = (&self.listing.files[file], draft.passage.place);
+        let sequence = Some(self.file_points).filter(|_| draft.has_text() && !draft.payload.contains_key(SEQUENCE));
         self.file_points += 1;
         let Some(collection) = &self.collection else {
             self.report.counts.written += 1;
@@ -161,31 +152,46 @@ impl<'a> Upload<'a> {
             Ok(vectors) => vectors,
             Err(why) => return self.reject(file, Some(place), why),
         };
-        let Draft { id, mut payload, is_whole, .. } = draft;
+        let Draft { mut id, mut payload, is_whole, has_own_id, .. } = draft;
+        let (mut stamp, mut bytes) = (None, 0);
+        if !is_whole {
+            payload.remove(STAMP);
+            let options = &collection.options;
+            let (vectors, _) =
+                if options.is_empty() { fingerprint(&vectors) } else { fingerprint(&(&vectors, options)) };
+            let of_payload;
+            (of_payload, bytes) = fingerprint(&payload);
+            let file = listed.source.key_text();
+            let stamp = stamp.insert(Stamp { file, vectors, payload: of_payload, sequence, moved: false });
+            if !has_own_id && let Some(before) = self.earlier.id_before_move(&id, stamp) {
+                (id, stamp.moved) = (before, true);
+            }
+        }
         if !self.seen.insert(id.clone()) {
             return Ok(self.report.reject_at(&listed.source, place, format!("an earlier row has the id {id}, too"))?);
         }
         self.filled.insert(file);
-        let earlier = self.earlier.remove(&id);
-        let mut vectors = Some(vectors);
-        if !is_whole {
-            payload.remove(STAMP);
-            let options = &collection.options;
-            let (of_vectors, _) =
-                if options.is_empty() { fingerprint(&vectors) } else { fingerprint(&(&vectors, options)) };
-            let (of_payload, bytes) = fingerprint(&payload);
-            let stamp = Stamp { file: listed.source.key_text(), vectors: of_vectors, payload: of_payload };
-            if let Some(earlier) = earlier.filter(|earlier| earlier.vectors == stamp.vectors) {
-                if earlier.payload == stamp.payload && earlier.file == stamp.file {
-                    self.report.counts.unchanged += 1;
-                    return Ok(());
-                }
-                vectors = None;
-            }
-            payload.insert(STAMP.to_owned(), json!(stamp));
-            self.batch_bytes += bytes;
+        let earlier = self.earlier.take(&id, stamp.as_ref().map(|stamp| stamp.vectors.as_str()));
+        if earlier.is_some() && earlier == stamp {
+            self.report.counts.unchanged += 1;
+            return Ok(());
         }
-        self.batch.push(Pending { file, place, id, payload, vectors });
+        // A new sequence number or path is no reason to drop the keys that an application has added.
+        let is_partial = earlier.as_ref().zip(stamp.as_ref()).is_some_and(|(old, new)| old.payload == new.payload);
+        if is_partial {
+            payload.clear();
+        }
+        payload.extend(sequence.map(|sequence| (SEQUENCE.to_owned(), sequence.into())));
+        payload.extend(stamp.map(|stamp| (STAMP.to_owned(), json!(stamp))));
+        self.batch_bytes += bytes;
+        self.batch.push(Pending {
+            file,
+            place,
+            id,
+            payload,
+            vectors: earlier.is_none().then_some(vectors),
+            is_partial,
+        });
         if self.batch.len() >= batch_max || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
 
@@ -202,6 +208,7 @@ impl<'a> Upload<'a> {
     /// Removal comes last, so that a search finds the old text until the new one is there.
     pub(super) fn finish(&mut self) -> Result<(), Failure> {
         self.flush()?;
+        self.earlier.moves.iter().try_for_each(|found| self.report.moved(found))?;
         if self.flags.keep {
             return Ok(());
         }
@@ -210,8 +217,12 @@ impl<'a> Upload<'a> {
             .map(|(at, file)| (file.source.key_text(), self.filled.contains(&at) && !self.incomplete.contains(&at)))
             .collect();
         let mut gone = Vec::new();
-        for (id, stamp) in mem::take(&mut self.earlier) {
-            let is_deselected = self.listing.is_deselected(Path::new(&stamp.file));
+        for (id, stamp) in self.earlier.extract(|_| true) {
+            if self.earlier.move_of(&stamp).is_some_and(|found| !found.is_confirmed()) {
+                continue;
+            }
+            let file = self.earlier.present_file(&stamp);
+            let is_deselected = self.listing.is_deselected(Path::new(&file));
             let is_gone = |key: &String| {
                 if is_deselected {
                     self.flags.prune && !self.listing.is_unreadable(Path::new(key))
@@ -219,7 +230,7 @@ impl<'a> Upload<'a> {
                     self.listing.is_gone(Path::new(key))
                 }
             };
-            match is_known.entry(stamp.file).or_insert_with_key(is_gone) {
+            match is_known.entry(file).or_insert_with_key(is_gone) {
                 true => gone.push(id),
                 false if is_deselected => self.report.counts.deselected += 1,
                 false => self.report.counts.kept += 1,
@@ -237,7 +248,7 @@ impl<'a> Upload<'a> {
             self.report.counts.updated += payloads.len() as u64;
             return Ok(());
         }
-        self.overwrite_payloads(&payloads)?;
+        self.update_payloads(&payloads)?;
         self.upsert(&whole)
     }
 
@@ -265,12 +276,14 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    fn overwrite_payloads(&mut self, batch: &[Pending]) -> Result<(), Failure> {
+    fn update_payloads(&mut self, batch: &[Pending]) -> Result<(), Failure> {
         if batch.is_empty() {
             return Ok(());
         }
-        let operation =
-            |point: &Pending| json!({ "overwrite_payload": { "payload": point.payload, "points": [point.id] } });
+        let operation = |point: &Pending| {
+            let name = if point.is_partial { "set_payload" } else { "overwrite_payload" };
+            json!({ name: { "payload": point.payload, "points": [point.id] } })
+        };
         let body = json!({ "operations": batch.iter().map(operation).collect::<Vec<_>>() });
         let client = self.points.client;
         let url = format!("{}?wait=true", client.at_collection(self.points.collection, "points/batch"));
@@ -278,26 +291,6 @@ impl<'a> Upload<'a> {
         self.report.counts.updated += batch.len() as u64;
         Ok(())
     }
-}
-
-/// The stamps of the points that came from the listing's paths.
-fn stamps(points: Points, listing: &Listing) -> Result<HashMap<PointId, Stamp>, Failure> {
-    #[derive(Deserialize)]
-    struct Stored {
-        id: PointId,
-        #[serde(default)]
-        payload: Value,
-    }
-    let mut stamps = HashMap::new();
-    // Without a filter, for which strict mode would want an index.
-    for page in points.pages::<Stored>(json!({ "limit": 1000, "with_payload": [STAMP], "with_vector": false })) {
-        let found = page?
-            .points
-            .into_iter()
-            .filter_map(|point| Some((point.id, Stamp::deserialize(&point.payload[STAMP]).ok()?)));
-        stamps.extend(found.filter(|(_, stamp)| listing.covers(Path::new(&stamp.file))));
-    }
-    Ok(stamps)
 }
 
 /// A digest of the value's JSON, and the length of that.

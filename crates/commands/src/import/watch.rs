@@ -57,7 +57,7 @@ impl Watch {
         }
         listing.files.retain(|file| due.contains(&file.source.key));
         // The first import has reported these.
-        (listing.skipped, listing.ignored) = Default::default();
+        (listing.skipped, listing.ignored, listing.databases) = Default::default();
         import(&listing, out)?;
         self.imported.retain(|key, _| !due.contains(key));
         self.imported.extend(versions(&listing));
