@@ -52,7 +52,7 @@ pub(super) fn encoding(input: &Input) -> Result<&'static Encoding, Stop> {
             ));
         }
     }
-    let declared = declared(&head).filter(|_| input.format == Format::Html);
+    let declared = declared(&head).filter(|_| matches!(input.format, Format::Html | Format::Xml));
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
     let (mut valid, mut invalid, mut first_invalid, mut sampled) = (0, 0, None, 0);
     for (number, line) in (1_u64..).zip(BufReader::new(Cursor::new(head).chain(bytes)).split(b'\n')) {
@@ -81,10 +81,13 @@ pub(super) fn encoding(input: &Input) -> Result<&'static Encoding, Stop> {
     }
 }
 
-/// The legacy encoding that a page names.
+/// The legacy encoding that a page or an XML file names.
 fn declared(head: &[u8]) -> Option<&'static Encoding> {
     let head = String::from_utf8_lossy(head).to_ascii_lowercase();
-    let label = head.split_once("charset=")?.1.trim_start_matches(['"', '\'']);
+    let label = head
+        .split_once(if head.starts_with("<?xml") && !head.contains("charset=") { "encoding=" } else { "charset=" })?
+        .1
+        .trim_start_matches(['"', '\'']);
     let label = label.split(['"', '\'', ' ', ';', '/', '>']).next()?;
     Encoding::for_label_no_replacement(label.as_bytes()).filter(|encoding| encoding.output_encoding() != UTF_8)
 }

@@ -40,7 +40,7 @@ pub(super) struct File {
     pub(super) size: u64,
     /// Its inode and the time of its last change.
     pub(super) version: (u64, i64, i64),
-    /// Whether it is source code or JSON in a directory. Such files often lie next to vectors, and must not decide what kind of
+    /// Whether it is source code, JSON or XML in a directory. Such files often lie next to vectors, and must not decide what kind of
     /// collection is created.
     pub(super) is_incidental: bool,
 }
@@ -145,7 +145,7 @@ impl Listing {
                 _ if is_directory => selection.within(&name, |selection| self.walk(&source, selection, forced)),
                 (Ok(found), _) if !found.is_file() => {}
                 (Ok(found), Some(format)) => {
-                    let is_incidental = forced.is_none() && matches!(format, Format::Code | Format::Json);
+                    let is_incidental = forced.is_none() && matches!(format, Format::Code | Format::Json | Format::Xml);
                     self.files.push(File { is_incidental, ..File::new(source, format, &found) });
                 }
                 (Ok(_), None) => *self.skipped.entry(format::ending(&name).1).or_default() += 1,

@@ -25,6 +25,13 @@ pub(super) enum Format {
     Eml,
     Mbox,
     Xml,
+    #[value(alias = "tex")]
+    Latex,
+    Ipynb,
+    #[value(aliases = ["qmd", "rmd"])]
+    Quarto,
+    #[value(aliases = ["srt", "vtt"])]
+    Subtitles,
     Code,
     #[value(aliases = ["ods", "xls"])]
     Xlsx,
@@ -60,6 +67,11 @@ pub(super) fn by_name(path: &Path) -> Option<Format> {
         "rtf" => Format::Rtf,
         "eml" => Format::Eml,
         "mbox" => Format::Mbox,
+        "xml" => Format::Xml,
+        "tex" | "latex" | "ltx" => Format::Latex,
+        "ipynb" => Format::Ipynb,
+        "qmd" | "rmd" => Format::Quarto,
+        "srt" | "vtt" => Format::Subtitles,
         "xlsx" | "xlsm" | "xls" | "ods" => Format::Xlsx,
         "json" => Format::Json,
         "csv" | "tsv" => Format::Csv,

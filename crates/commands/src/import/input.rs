@@ -28,6 +28,10 @@ pub(super) enum Place {
     Slide(u64),
     Chapter(u64),
     Message(u64),
+    /// A cell of a notebook.
+    Cell(u64),
+    /// The time in a recording.
+    Second(u64),
     /// Both are counted from 1, as spreadsheet programs do.
     Sheet {
         sheet: u64,
@@ -46,13 +50,15 @@ impl Place {
             Place::Slide(number) => ("slide", number),
             Place::Chapter(number) => ("chapter", number),
             Place::Message(number) => ("message", number),
+            Place::Cell(number) => ("cell", number),
+            Place::Second(number) => ("second", number),
         }
     }
 
     /// The number of the page, or of a similar part, beyond which a passage does not continue.
     pub(super) fn section(self) -> Option<u64> {
         match self {
-            Place::Line(_) | Place::Row(_) | Place::Paragraph(_) => None,
+            Place::Line(_) | Place::Row(_) | Place::Paragraph(_) | Place::Cell(_) | Place::Second(_) => None,
             Place::Sheet { sheet, .. } => Some(sheet),
             _ => Some(self.parts().1),
         }
@@ -139,13 +145,15 @@ pub(super) struct Input<'a> {
     pub(super) format: Format,
     size: u64,
     pub(super) flags: &'a Flags,
+    /// The number of emails that it is attached to, one within the other.
+    pub(super) depth: usize,
     pub(super) notes: RefCell<Notes>,
     position: Rc<Cell<u64>>,
 }
 
 impl<'a> Input<'a> {
     pub(super) fn new(path: &'a Path, format: Format, size: u64, flags: &'a Flags) -> Input<'a> {
-        Input { path, format, size, flags, notes: RefCell::default(), position: Rc::default() }
+        Input { path, format, size, flags, depth: 0, notes: RefCell::default(), position: Rc::default() }
     }
 
     pub(super) fn note(&self, line: String) {

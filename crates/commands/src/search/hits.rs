@@ -10,7 +10,8 @@ use crate::terminal::{is_command, printable};
 
 pub(super) const FRAGMENT_CHARS: usize = 300;
 /// The payload fields in which an import records where a passage is.
-const PLACES: [&str; 8] = ["sheet", "row", "chapter", "message", "page", "slide", "paragraph", "line"];
+const PLACES: [&str; 10] =
+    ["sheet", "row", "chapter", "message", "page", "slide", "cell", "second", "paragraph", "line"];
 const INDENT: &str = "   ";
 /// The parameters of ANSI styles.
 const PLAIN: &str = "";

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use mail_parser::{Address, Message, MessageParser, MimeHeaders, PartType};
 use serde_json::{Value, json};
 
-use super::html;
+use super::{attachment, html};
 use crate::import::input::{Block, Input, Item, Place, Sink, Stop};
 
 /// How deeply forwarded messages may be nested.
@@ -98,9 +98,13 @@ fn body(
                 text.replace("\r\n", "\n").split("\n\n").try_for_each(|text| take(Item::paragraph(text)))?;
             }
             PartType::Message(forwarded) if depth < DEPTH_MAX => body(input, forwarded, depth + 1, take)?,
-            _ => {
-                take(Item::Note(format!("the attachment {:?} is left out", part.attachment_name().unwrap_or(subtype))))?
-            }
+            _ => attachment::read(
+                input,
+                part.attachment_name().unwrap_or(subtype),
+                part.contents(),
+                DEPTH_MAX + 1,
+                take,
+            )?,
         }
     }
     Ok(())

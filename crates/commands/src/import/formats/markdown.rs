@@ -11,8 +11,12 @@ use crate::import::decode;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
+    blocks(input, &decode::text(input)?, sink)
+}
+
+pub(super) fn blocks(input: &Input, source: &str, sink: Sink) -> Result<(), Stop> {
     // With a no-break space after it, `#` would begin no heading.
-    let source = decode::text(input)?.replace('\u{a0}', " ");
+    let source = source.replace('\u{a0}', " ");
     let options = Options::ENABLE_TABLES
         | Options::ENABLE_FOOTNOTES
         | Options::ENABLE_HEADING_ATTRIBUTES

@@ -11,6 +11,10 @@ mod archive;
 mod office;
 mod epub;
 mod rtf;
+mod latex;
+mod notebook;
+mod subtitles;
+mod attachment;
 mod mail;
 mod rows;
 mod dates;
@@ -56,6 +60,10 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         Format::Eml => mail::read_message,
         Format::Mbox => mail::read_mailbox,
         Format::Xml => xml::read,
+        Format::Latex => latex::read,
+        Format::Ipynb => notebook::read_jupyter,
+        Format::Quarto => notebook::read_quarto,
+        Format::Subtitles => subtitles::read,
         Format::Code => code::read,
         Format::Xlsx => sheets::read,
         Format::Json => json::read,

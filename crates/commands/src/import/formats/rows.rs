@@ -26,6 +26,9 @@ impl<'a> Rows<'a> {
 
     /// `position` returns where a column is in the file.
     pub(super) fn item(&mut self, mut row: Map<String, Value>, position: impl Fn(&str) -> Option<usize>) -> Item {
+        if self.input.depth > 0 {
+            return Item::paragraph(labeled(&row, position));
+        }
         let flags = self.input.flags;
         if self.texts.is_empty() && flags.finds_content(row.keys().map(String::as_str)) {
             self.texts = flags.roles(row.keys().map(String::as_str)).texts;
@@ -69,6 +72,14 @@ impl<'a> Rows<'a> {
         }
         Item::Row(row)
     }
+}
+
+/// The values of a row with the names of their columns. A table that is attached to an email is read in this form.
+fn labeled(row: &Map<String, Value>, position: impl Fn(&str) -> Option<usize>) -> String {
+    let (mut columns, mut lines): (Vec<_>, _) = (row.iter().collect(), Vec::new());
+    columns.sort_by_cached_key(|(name, _)| position(name));
+    columns.into_iter().for_each(|(name, value)| flatten(name, value, &mut lines));
+    lines.join("\n")
 }
 
 pub(super) const ERROR_RESPONSE: &str =

@@ -1,5 +1,7 @@
 //! XML of an unknown vocabulary, and helpers for the known ones. Names are compared without their namespaces.
 
+use std::collections::HashMap;
+
 use roxmltree::{Document, Node, ParsingOptions};
 
 use super::Lines;
@@ -9,23 +11,61 @@ use crate::import::input::{Input, Item, Place, Sink, Stop};
 
 /// How deeply elements may be nested.
 const DEPTH_MAX: usize = 256;
+/// The names of such elements say nothing about their text.
+const PROSE: [&str; 9] = ["para", "simpara", "paragraph", "text", "content", "body", "item", "entry", "line"];
 
-/// Each outermost element that has text of its own is a paragraph.
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     let source = decode::text(input)?;
-    let (document, mut lines) = (parse(&source)?, Lines::new(&source));
-    if document.descendants().any(|node| node.attributes().len() > 0) {
-        input.omit("XML attributes");
+    // A declaration is valid only at the very beginning, but generated files often have empty lines above it.
+    let (blank, mut lines) = (source.len() - source.trim_start().len(), Lines::new(&source));
+    let document = parse(&source[blank..])?;
+    element(document.root_element(), 1, &mut |node, item| sink(Place::Line(lines.at(blank + node.range().start)), item))
+}
+
+/// Each outermost element with text of its own is a paragraph, and a `title` is the heading of its parent. Attributes, and
+/// children that occur once, are the fields of a record. They stay together as lines such as `price: 30`.
+fn element(node: Node, level: usize, take: &mut dyn FnMut(Node, Item) -> Result<(), Stop>) -> Result<(), Stop> {
+    if has_text(node) {
+        return take(node, Item::paragraph(with_attributes(node)));
     }
-    let mut stack = vec![document.root_element()];
-    while let Some(node) = stack.pop() {
-        if node.children().any(|child| child.is_text() && !text(child).trim().is_empty()) {
-            sink(Place::Line(lines.at(node.range().start)), Item::paragraph(one_line(&text(node))))?;
+    let title = child(node, &["title"]).filter(|title| has_text(*title));
+    if let Some(title) = title {
+        take(node, Item::heading(level, with_attributes(title)))?;
+    }
+    let mut counts = HashMap::<&str, usize>::new();
+    node.children().for_each(|child| *counts.entry(name(child)).or_default() += 1);
+    let is_label = |label: &str| counts[label] == 1 && label.len() > 1 && !PROSE.contains(&label);
+    let (mut first, mut fields) = (node, attributes(node));
+    for child in node.children().filter(|child| child.is_element() && Some(*child) != title) {
+        if is_label(name(child)) && (has_text(child) || !child.children().any(|inner| inner.is_element())) {
+            first = if fields.is_empty() { child } else { first };
+            let value = with_attributes(child);
+            fields.extend((!value.is_empty()).then(|| format!("{}: {value}", name(child))));
         } else {
-            stack.extend(node.children().rev());
+            take(first, Item::paragraph(std::mem::take(&mut fields).join("\n")))?;
+            element(child, level + 1, take)?;
         }
     }
-    Ok(())
+    take(first, Item::paragraph(fields.join("\n")))?;
+    if title.is_some() { take(node, Item::heading(level, "")) } else { Ok(()) }
+}
+
+fn has_text(node: Node) -> bool {
+    node.children().any(|child| child.is_text() && !text(child).trim().is_empty())
+}
+
+/// Attributes in a namespace, such as `xml:lang` and `xsi:type`, are meant for programs.
+fn attributes(node: Node) -> Vec<String> {
+    let own = node.attributes().filter(|attribute| attribute.namespace().is_none());
+    own.map(|attribute| format!("{}: {}", attribute.name(), one_line(attribute.value()))).collect()
+}
+
+/// The text of an element, followed by all attributes in it, as in `30 (currency: EUR)`.
+fn with_attributes(node: Node) -> String {
+    match node.descendants().flat_map(attributes).collect::<Vec<_>>().join(", ").as_str() {
+        "" => one_line(&text(node)),
+        all => one_line(&format!("{} ({all})", text(node))),
+    }
 }
 
 pub(super) fn parse(source: &str) -> Result<Document<'_>, Stop> {
