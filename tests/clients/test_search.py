@@ -104,6 +104,14 @@ def test_a_terminal_gets_colors_and_wrapped_lines(importer: Importer) -> None:
     )
 
 
+def test_rows_and_code_are_shown_as_lines(importer: Importer) -> None:
+    rows = ["Item | Price", *(f"item number {number} | {number}" for number in range(30)), "Zeppelin | 99"]
+    code = ["def boil():", "    if cold:", "        heat()"]
+    importer.run(importer.write("a.txt", "\n".join(rows)), importer.write("b.py", "\n".join(code)))
+    assert search(importer, "zeppelin").stdout.splitlines()[1:] == [f"   {row}" for row in rows]
+    assert search(importer, "boil").stdout.splitlines()[2:] == [f"   {line}" for line in code]
+
+
 def test_control_characters_are_never_printed(importer: Importer) -> None:
     assert "\x1b" not in importer.run(importer.write("a.txt", "other"), importer.write("\x1b[2J.txt", ""))
     text = "\x1b[2J \x9b2J \x07\x08\x7f\r \u202e kettle"
@@ -206,6 +214,14 @@ def test_divided_passages_fit_lose_nothing_and_know_their_lines(embedder: Import
     assert max(call(embedder.server, "POST", "/models/tokens", {"model": MULTILINGUAL, "texts": embedder.texts()})["tokens"]) <= 128
 
 
+def test_divided_passages_are_numbered_in_reading_order(embedder: Importer) -> None:
+    # The digits take many more tokens than the words, so only some parts are divided again.
+    text = "1 2 3 4 5 6 7 8 9 . " * 22 + "The international organization communicates. " * 12
+    embedder.run(embedder.write("a.txt", text))
+    numbers, parts = zip(*embedder.values("sequence", "text"), strict=True)
+    assert numbers == tuple(range(len(parts))) and " ".join(parts).split() == text.split()
+
+
 def test_text_that_is_not_embedded_whole_is_named(embedder: Importer) -> None:
     rows = embedder.write("a.csv", f"id,text\n1,short\n2,{'long ' * 200}\n")
     assert "is not split: a.csv line 3\n" in embedder.run(rows, "--id", "id")
@@ -227,10 +243,11 @@ def test_a_model_is_added_after_a_first_import(embedder: Importer) -> None:
 def test_a_collection_of_version_0_1_keeps_its_points(embedder: Importer) -> None:
     """Version 0.1.0 imported these two files with `--name docs`, and exported the collection."""
     embedder.run(str(DOCUMENTS / "imported-by-0.1.jsonl"))
-    before = embedder.points()
     copied(embedder, "tail.md", "german.txt")
     report = embedder.run(".", "--name", "docs")
-    assert "0 points written, 0 updated, 2 unchanged, 0 removed" in report and "a new one would split: docs/tail.md line 3" in report
+    # The points have got their sequence numbers, and have kept their IDs and vectors.
+    before = embedder.points()
+    assert "0 points written, 2 updated, 0 unchanged, 0 removed" in report and "a new one would split: docs/tail.md line 3" in report
     embedder.call("POST", "/points/delete?wait=true", {"filter": {}})
     embedder.run(".", "--name", "docs")
     for old, new in zip(before, embedder.points(), strict=True):

@@ -9,6 +9,10 @@ use unicode_width::UnicodeWidthChar;
 use crate::terminal::{is_command, printable};
 
 pub(super) const FRAGMENT_CHARS: usize = 300;
+/// The most characters that are added on each side of a fragment with the rows of a table.
+const CONTEXT_CHARS_MAX: usize = 1000;
+/// A line with fewer words did not end because it was full.
+const PROSE_WORDS_MIN: usize = 7;
 /// The payload fields in which an import records where a passage is.
 const PLACES: [&str; 10] =
     ["sheet", "row", "chapter", "message", "page", "slide", "cell", "second", "paragraph", "line"];
@@ -52,11 +56,13 @@ impl Screen {
         let place: String =
             PLACES.iter().filter_map(|unit| Some(format!(", {unit} {}", hit["payload"][unit].as_u64()?))).collect();
         let heading = field("heading").or(field("title")).or(scalar(&hit["payload"]["front_matter"]["title"]));
-        let mut text = format!("{rank}. {}{place}\n", self.styled(&cells(&source, SOURCE)));
-        for mut paragraph in [cells(&heading.unwrap_or_default(), HEADING), fragment(hit)] {
-            paragraph.dedup_by(|one, other| one.0 == ' ' && other.0 == ' ');
-            for line in wrapped(&paragraph, self.columns.saturating_sub(INDENT.len())) {
-                text.extend([INDENT, self.styled(line).trim(), "\n"]);
+        let mut text = format!("{rank}. {}{place}\n", self.styled(&cells(&printable(&source), SOURCE)));
+        let is_code = hit["payload"]["end_line"].is_u64();
+        for line in
+            [cells(&one_line(&heading.unwrap_or_default()), HEADING)].into_iter().chain(lines(&fragment(hit), is_code))
+        {
+            for part in wrapped(&line, self.columns.saturating_sub(INDENT.len())) {
+                text.extend([INDENT, self.styled(part).trim_end(), "\n"]);
             }
         }
         text
@@ -75,8 +81,14 @@ fn scalar(value: &Value) -> Option<String> {
     value.as_str().filter(|text| !text.is_empty()).map(str::to_owned).or(value.as_number().map(ToString::to_string))
 }
 
+fn one_line(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// Line ends and tabs are kept for [`lines`].
 fn cells(text: &str, style: &'static str) -> Vec<Cell> {
-    printable(text).chars().map(|c| (c, style)).collect()
+    let shown = |(c, printed)| (if matches!(c, '\n' | '\t') { c } else { printed }, style);
+    text.chars().zip(printable(text).chars()).map(shown).collect()
 }
 
 /// The best part of the text. A point without a text shows the beginning of its payload.
@@ -84,13 +96,43 @@ fn fragment(hit: &Value) -> Vec<Cell> {
     let whole = scalar(&hit["payload"]["text"]).unwrap_or_else(|| hit["payload"].to_string());
     let beginning = |_| Highlight { fragment: whole.chars().take(FRAGMENT_CHARS).collect(), ..Highlight::default() };
     let Highlight { fragment, offset, matches } = Highlight::deserialize(&hit["highlight"]).unwrap_or_else(beginning);
-    let mut shown = cells(&fragment, PLAIN);
+    let (whole, mut shown) = (cells(whole.trim_end(), PLAIN), cells(&fragment, PLAIN));
+    let (mut start, mut end) = (offset, offset.saturating_add(shown.len()));
+    let is_excerpt = whole.get(start..end) == Some(&shown);
     for range in matches {
         shown.get_mut(range).into_iter().flatten().for_each(|cell| cell.1 = MATCH);
     }
-    let before = if offset > 0 { "… " } else { "" };
-    let after = if offset.saturating_add(shown.len()) < whole.trim_end().chars().count() { " …" } else { "" };
+    // A row is misleading without its header, which is at the beginning of the passage, or without its last cells.
+    if is_excerpt && is_row(&fragment) && offset <= CONTEXT_CHARS_MAX {
+        let rest = whole[end..].iter().take(CONTEXT_CHARS_MAX).take_while(|cell| cell.0 != '\n').count();
+        shown = [&whole[..start], &shown, &whole[end..end + rest]].concat();
+        (start, end) = (0, end + rest);
+    }
+    let (before, after) = (if start > 0 { "… " } else { "" }, if end < whole.len() { " …" } else { "" });
     [cells(before, PLAIN), shown, cells(after, PLAIN)].concat()
+}
+
+fn is_row(text: &str) -> bool {
+    text.contains(" | ") || text.starts_with("| ")
+}
+
+/// The lines of a text that are not empty. Those of running prose are joined, so that they can be wrapped to the terminal.
+fn lines(text: &[Cell], is_code: bool) -> Vec<Vec<Cell>> {
+    let (mut lines, mut may_continue) = (Vec::<Vec<Cell>>::new(), false);
+    for line in text.split(|cell| cell.0 == '\n') {
+        let plain: String = line.iter().map(|cell| cell.0).collect();
+        let is_prose = !is_code && !plain.starts_with([' ', '\t']) && !plain.contains(['|', '=', '{', '}', '#']);
+        let expanded = line.iter().flat_map(|cell| if cell.0 == '\t' { vec![(' ', PLAIN); 4] } else { vec![*cell] });
+        match lines.last_mut() {
+            _ if plain.trim().is_empty() => {}
+            Some(last) if may_continue && is_prose && plain.starts_with(char::is_alphabetic) => {
+                last.extend([(' ', PLAIN)].into_iter().chain(expanded));
+            }
+            _ => lines.push(expanded.collect()),
+        }
+        may_continue = is_prose && plain.split_whitespace().count() >= PROSE_WORDS_MIN && !plain.ends_with([';', ':']);
+    }
+    lines
 }
 
 /// Breaks lines at spaces and before wide characters, whose scripts have no spaces.
