@@ -49,14 +49,15 @@ class Importer:
             assert [row[1:] for row in found if row[0] == path] == sorted(want), path
 
 
-def pdf(*pages: str) -> bytes:
-    """A document with these streams of operators."""
+def pdf(*pages: str, annotations: str = "") -> bytes:
+    """A document with these streams of operators. Each page has the given annotations."""
     kids = " ".join(f"{4 + 2 * number} 0 R" for number in range(len(pages)))
     objects = ["<</Type/Catalog/Pages 2 0 R>>", f"<</Type/Pages/Kids[{kids}]/Count {len(pages)}/MediaBox[0 0 600 800]>>"]
     objects.append("<</Type/Font/Subtype/Type1/BaseFont/Helvetica/Encoding/WinAnsiEncoding>>")
     for page in pages:
         content = f"{len(objects) + 2} 0 R"
-        objects.append(f"<</Type/Page/Parent 2 0 R/Resources<</Font<</F 3 0 R>>/XObject<</Self {content}>>>>/Contents {content}>>")
+        resources = f"<</Font<</F 3 0 R>>/XObject<</Self {content}>>>>"
+        objects.append(f"<</Type/Page/Parent 2 0 R/Resources{resources}/Annots[{annotations}]/Contents {content}>>")
         objects.append(f"<</Length {len(page)}>>\nstream\n{page}\nendstream")
     text, table = "%PDF-1.4\n", "0000000000 65535 f \n"
     for number, body in enumerate(objects, 1):

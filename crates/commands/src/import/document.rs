@@ -34,6 +34,14 @@ impl Document {
             Block::Paragraph(text) => self.paragraph(place, &text),
             Block::Heading(level, text) => self.heading(place, level, &text, false),
             Block::Title(text) => self.heading(place, 1, &text, true),
+            Block::Table(head) => {
+                let path = self.use_path();
+                self.splitter.begin_table(place, &path, &head)
+            }
+            Block::Row(row) => {
+                let path = self.use_path();
+                self.splitter.push_row(place, &path, &row)
+            }
         }
     }
 
@@ -43,9 +51,14 @@ impl Document {
     }
 
     fn paragraph(&mut self, place: Place, text: &str) -> Vec<Passage> {
+        let path = self.use_path();
+        self.splitter.push(place, &path, text)
+    }
+
+    /// Returns the headings for a passage at the current place.
+    fn use_path(&mut self) -> String {
         self.outline.iter_mut().for_each(|heading| heading.is_used = true);
-        let path: Vec<&str> = self.outline.iter().map(|heading| heading.text.as_str()).collect();
-        self.splitter.push(place, &path.join(" > "), text)
+        self.outline.iter().map(|heading| heading.text.as_str()).collect::<Vec<_>>().join(" > ")
     }
 
     fn heading(&mut self, place: Place, level: usize, whole: &str, is_title: bool) -> Vec<Passage> {

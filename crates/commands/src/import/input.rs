@@ -13,6 +13,7 @@ use serde_json::{Map, Value};
 
 use super::Flags;
 use super::format::Format;
+use super::table::Head;
 use crate::Failure;
 
 const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
@@ -55,6 +56,11 @@ impl Place {
         }
     }
 
+    /// The place of a later line of the same paragraph.
+    pub(super) fn after_lines(self, lines: u64) -> Place {
+        if let Place::Line(line) = self { Place::Line(line + lines) } else { self }
+    }
+
     /// The number of the page, or of a similar part, beyond which a passage does not continue.
     pub(super) fn section(self) -> Option<u64> {
         match self {
@@ -94,6 +100,10 @@ pub(super) enum Block {
     Heading(usize, String),
     /// A heading of level 1 that the first real one usually repeats.
     Title(String),
+    /// Begins a table. At least one row follows.
+    Table(Head),
+    /// A row of that table, with `|` between the cells.
+    Row(String),
 }
 
 impl Item {

@@ -7,6 +7,8 @@ mod format;
 mod selection;
 mod files;
 mod input;
+mod pieces;
+mod table;
 mod decode;
 mod formats;
 mod reader;

@@ -3,10 +3,8 @@
 use unicode_normalization::UnicodeNormalization;
 
 use super::input::Place;
-
-/// Where a long paragraph is divided, the best first.
-const BREAKS: [&[&str]; 4] =
-    [&["\n\n"], &[". ", ".\n", "? ", "?\n", "! ", "!\n", "。", "？", "！"], &["\n"], &[" ", "\t"]];
+use super::pieces::{count_lines, pieces};
+use super::table::{self, Head, Part, Table};
 
 #[derive(Debug, PartialEq)]
 pub(super) struct Passage {
@@ -16,17 +14,29 @@ pub(super) struct Passage {
     pub(super) end_line: u64,
     pub(super) heading: String,
     pub(super) text: String,
-    /// The line of `text`, from 0, at which each paragraph begins, and its place. The text of a row has none.
-    pub(super) paragraphs: Vec<(u64, Place)>,
+    /// The text of a record has none.
+    pub(super) paragraphs: Vec<Paragraph>,
+}
+
+#[derive(Debug, PartialEq)]
+pub(super) struct Paragraph {
+    /// The line of the passage's text at which it begins, from 0.
+    line: u64,
+    place: Place,
+    table: Option<Table>,
 }
 
 impl Passage {
     /// Parts of at most `chars_max` characters, each with its own place.
     pub(super) fn divided(&self, chars_max: usize) -> Vec<Passage> {
+        if self.paragraphs.iter().any(|paragraph| paragraph.table.is_some()) {
+            return packed(&self.heading, self.parts(), chars_max);
+        }
         let part = |(first, text): (u64, &str)| {
             let (place, last) = (self.place_of(first), first + count_lines(text));
-            let paragraphs = self.paragraphs.iter().filter(|(line, _)| *line <= last).map(|(line, _)| first.max(*line));
-            let paragraphs = paragraphs.map(|line| (line - first, self.place_of(line))).collect();
+            let lines = self.paragraphs.iter().filter(|one| one.line <= last).map(|one| first.max(one.line));
+            let paragraphs =
+                lines.map(|line| Paragraph { line: line - first, place: self.place_of(line), table: None }).collect();
             let end_line = self.place_of(last).parts().1;
             Passage { place, end_line, heading: self.heading.clone(), text: text.to_owned(), paragraphs }
         };
@@ -34,23 +44,72 @@ impl Passage {
     }
 
     fn place_of(&self, line: u64) -> Place {
-        match self.paragraphs.iter().rfind(|(first, _)| *first <= line) {
-            Some((first, Place::Line(number))) => Place::Line(number + line - first),
-            Some((_, place)) => *place,
-            None => self.place,
-        }
+        let paragraph = self.paragraphs.iter().rfind(|paragraph| paragraph.line <= line);
+        paragraph.map_or(self.place, |paragraph| paragraph.place.after_lines(line - paragraph.line))
+    }
+
+    fn parts(&self) -> Vec<Part> {
+        let lines: Vec<&str> = self.text.split('\n').collect();
+        let ends = self.paragraphs.iter().skip(1).map(|next| next.line as usize).chain([lines.len()]);
+        let part = |(Paragraph { line, place, table }, end): (&Paragraph, usize)| match table {
+            Some(table) => Part::Table(table.clone()),
+            None => Part::Text(*place, lines[*line as usize..end].join("\n")),
+        };
+        self.paragraphs.iter().zip(ends).map(part).collect()
     }
 }
 
-/// Makes passages of the paragraphs of one document. None goes across a heading or a page.
+/// Joins paragraphs into as few passages as `chars_max` allows. A divided paragraph continues in a new passage.
+fn packed(heading: &str, parts: Vec<Part>, chars_max: usize) -> Vec<Passage> {
+    let divided = |part| match part {
+        Part::Text(place, text) => table::texts(place, &text, chars_max),
+        Part::Table(table) => table.divided(chars_max),
+    };
+    let mut passages: Vec<Passage> = Vec::new();
+    for (at, part) in parts.into_iter().flat_map(|part| divided(part).into_iter().enumerate()) {
+        let (place, text, table) = match part {
+            Part::Text(place, text) => (Some(place), text, None),
+            Part::Table(table) => (table.place(), table.text(), Some(table)),
+        };
+        let Some(place) = place.filter(|_| !text.is_empty()) else { continue };
+        let end_line = place.parts().1 + count_lines(&text);
+        match passages.last_mut() {
+            Some(open) if at == 0 && open.text.chars().count() + 2 + text.chars().count() <= chars_max => {
+                open.paragraphs.push(Paragraph { line: count_lines(&open.text) + 2, place, table });
+                open.text.extend(["\n\n", &text]);
+                open.end_line = end_line;
+            }
+            _ => {
+                let paragraphs = vec![Paragraph { line: 0, place, table }];
+                passages.push(Passage { place, end_line, heading: heading.to_owned(), text, paragraphs });
+            }
+        }
+    }
+    passages
+}
+
+/// Makes passages of the paragraphs and tables of one document. None goes across a heading or a page.
+///
+/// Each line of a table counts as a paragraph when the ends of passages are chosen. The repeated head does not count, so that it
+/// does not move the passages after the table. If it makes a passage too long, that passage is divided further.
 pub(super) struct Splitter {
     chars_max: usize,
-    open: Option<Passage>,
+    /// The heading, the page, the paragraphs and the counted length of the open passage.
+    heading: String,
+    section: Option<u64>,
+    parts: Vec<Part>,
+    chars: usize,
+    /// The last paragraph, if it may be the caption of a table.
+    caption: Option<(Place, String)>,
+    /// The head of the current table, and its place until the first row has come.
+    head: Head,
+    start: Option<Place>,
 }
 
 impl Splitter {
     pub(super) fn new(chars_max: usize) -> Splitter {
-        Splitter { chars_max, open: None }
+        let (heading, parts, head) = Default::default();
+        Splitter { chars_max, heading, section: None, parts, chars: 0, caption: None, head, start: None }
     }
 
     /// Takes a paragraph, and returns the passages that are complete.
@@ -58,34 +117,73 @@ impl Splitter {
         let (heading, paragraph) = (normalized(heading), normalized(paragraph));
         let mut complete = Vec::new();
         for (lines_before, piece) in pieces(&paragraph, self.chars_max) {
-            let place = if let Place::Line(line) = place { Place::Line(line + lines_before) } else { place };
-            let chars = piece.chars().count();
-            complete.extend(self.open.take_if(|open| {
-                let is_new_page = open.place.section() != place.section();
-                is_new_page || open.heading != heading || open.text.chars().count() + 2 + chars > self.chars_max
-            }));
-            let open = self.open.get_or_insert_with(|| Passage {
-                place,
-                end_line: 0,
-                heading: heading.clone(),
-                text: String::new(),
-                paragraphs: Vec::new(),
-            });
-            open.end_line = place.parts().1 + count_lines(piece);
-            open.text += if open.text.is_empty() { "" } else { "\n\n" };
-            open.paragraphs.push((count_lines(&open.text), place));
-            open.text += piece;
-            // Were passages only filled to the brim, an insertion could move the ends of all that follow. So about
-            // every fourth paragraph, chosen by its content, ends one.
-            let is_chosen = piece.bytes().fold(0_u8, u8::wrapping_add).is_multiple_of(4);
-            complete.extend(self.open.take_if(|open| is_chosen && open.text.chars().count() >= self.chars_max / 3));
+            complete.extend(self.make_room(place, &heading, piece));
+            self.parts.push(Part::Text(place.after_lines(lines_before), piece.to_owned()));
+            complete.extend(self.count(piece));
+        }
+        self.caption = table::is_caption(paragraph.trim()).then(|| (place, paragraph.trim().to_owned()));
+        complete
+    }
+
+    /// Takes the head of a table, which at least one row has to follow.
+    pub(super) fn begin_table(&mut self, mut place: Place, heading: &str, head: &Head) -> Vec<Passage> {
+        let rows = head.rows.iter().map(|row| normalized(row)).collect();
+        let (heading, own) = (normalized(heading), Head { caption: normalized(&head.caption), rows });
+        self.head = own.clone();
+        if let Some((above, caption)) = self.caption.take()
+            && self.heading == heading
+            && self.section == place.section()
+        {
+            if self.parts.pop_if(|last| matches!(last, Part::Text(_, text) if *text == caption)).is_some() {
+                place = above;
+            }
+            self.head.caption = format!("{caption}\n{}", own.caption);
+        }
+        self.start = Some(place);
+        let mut complete = Vec::new();
+        for line in own.lines() {
+            complete.extend(self.make_room(place, &heading, line));
+            complete.extend(self.count(line));
         }
         complete
     }
 
-    /// The last passage.
-    pub(super) fn finish(&mut self) -> Option<Passage> {
-        self.open.take()
+    /// Takes a row of the current table.
+    pub(super) fn push_row(&mut self, place: Place, heading: &str, row: &str) -> Vec<Passage> {
+        let row = normalized(row);
+        let mut complete = self.make_room(place, &normalized(heading), &row);
+        let rows = vec![(place, row.clone())];
+        match (self.parts.last_mut(), self.start.take()) {
+            (Some(Part::Table(table)), None) => table.rows.extend(rows),
+            (_, start) => self.parts.push(Part::Table(Table { head: self.head.clone(), start, rows })),
+        }
+        complete.extend(self.count(&row));
+        complete
+    }
+
+    /// Ends the open passage.
+    pub(super) fn finish(&mut self) -> Vec<Passage> {
+        self.chars = 0;
+        packed(&self.heading, std::mem::take(&mut self.parts), self.chars_max)
+    }
+
+    /// Ends the open passage unless a paragraph can join it.
+    fn make_room(&mut self, place: Place, heading: &str, text: &str) -> Vec<Passage> {
+        let fits = self.chars + 2 + text.chars().count() <= self.chars_max;
+        if fits && self.section == place.section() && self.heading == heading {
+            return Vec::new();
+        }
+        let complete = self.finish();
+        (self.section, self.heading) = (place.section(), heading.to_owned());
+        complete
+    }
+
+    /// Counts a paragraph. If passages were only filled to the brim, an insertion could move the ends of all that follow. So
+    /// about every fourth paragraph, chosen by its content, ends one.
+    fn count(&mut self, text: &str) -> Vec<Passage> {
+        self.chars += text.chars().count() + if self.chars == 0 { 0 } else { 2 };
+        let is_chosen = text.bytes().fold(0_u8, u8::wrapping_add).is_multiple_of(4);
+        if is_chosen && self.chars >= self.chars_max / 3 { self.finish() } else { Vec::new() }
     }
 }
 
@@ -99,30 +197,6 @@ pub(super) fn normalized(text: &str) -> String {
     let others = parts.map(|part| part.split_once(|c: char| c.is_ascii_alphabetic()).map_or(part, |(_, rest)| rest));
     let text = first.into_iter().chain(others).collect::<String>().replace("\r\n", "\n");
     text.chars().filter(|c| !is_invisible(*c)).map(|c| if c == '\u{a0}' { ' ' } else { c }).nfc().collect()
-}
-
-fn count_lines(text: &str) -> u64 {
-    text.matches('\n').count() as u64
-}
-
-/// Parts of at most `chars_max` characters, each with the number of lines before it.
-fn pieces(text: &str, chars_max: usize) -> Vec<(u64, &str)> {
-    let (mut pieces, mut rest, mut lines) = (Vec::new(), text.trim_end(), 0);
-    while !rest.is_empty() {
-        let (blank, begun) = rest.split_at(rest.len() - rest.trim_start().len());
-        let end = begun.char_indices().nth(chars_max).map_or(begun.len(), |(limit, _)| {
-            let last = |mark: &&str| begun[..limit].rfind(mark).map(|at| at + mark.len());
-            BREAKS
-                .iter()
-                .find_map(|marks| marks.iter().filter_map(last).max().filter(|end| *end > limit / 3))
-                .unwrap_or(limit)
-        });
-        lines += count_lines(blank);
-        pieces.push((lines, begun[..end].trim_end()));
-        lines += count_lines(&begun[..end]);
-        rest = &begun[end..];
-    }
-    pieces
 }
 
 #[cfg(test)]
@@ -148,13 +222,19 @@ mod tests {
     }
 
     #[test]
-    fn a_long_paragraph_is_divided_after_a_sentence() {
-        assert_eq!(pieces("One two\nthree. Four five\nsix.", 20), [(0, "One two\nthree."), (1, "Four five\nsix.")]);
+    fn what_is_invisible_is_dropped() {
+        assert_eq!(normalized("\u{1b}[1;32mim\u{ad}port\u{1b}[0m\u{a0}it\0"), "import it");
     }
 
     #[test]
-    fn what_is_invisible_is_dropped() {
-        assert_eq!(normalized("\u{1b}[1;32mim\u{ad}port\u{1b}[0m\u{a0}it\0"), "import it");
+    fn a_table_keeps_its_head_when_it_is_divided_for_a_model() {
+        let mut splitter = Splitter::new(1000);
+        splitter.push(Place::Line(1), "", "Hello.");
+        splitter.begin_table(Place::Line(3), "", &Head { caption: String::new(), rows: vec!["a | b".to_owned()] });
+        (5..9).for_each(|line| _ = splitter.push_row(Place::Line(line), "", &format!("{line} | x")));
+        let parts = splitter.finish()[0].divided(18);
+        let parts: Vec<_> = parts.iter().map(|part| (part.place.parts().1, part.text.as_str())).collect();
+        assert_eq!(parts, [(1, "Hello."), (3, "a | b\n5 | x\n6 | x"), (7, "a | b\n7 | x\n8 | x")]);
     }
 
     #[test]

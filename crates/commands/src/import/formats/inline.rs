@@ -1,5 +1,7 @@
 //! Writes as plain text what documents express by formatting.
 
+pub(super) use crate::import::table::line as table_row;
+
 const BASELINE: &str = "0123456789+-−=()";
 const RAISED: &str = "⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻⁻⁼⁽⁾";
 const LOWERED: &str = "₀₁₂₃₄₅₆₇₈₉₊₋₋₌₍₎";
@@ -40,13 +42,6 @@ pub(super) fn mark_position(text: &mut String, start: usize, position: Position)
         None => return,
     };
     text.replace_range(start..end, &marked);
-}
-
-/// Joins the cells of a table row. Empty cells keep the later ones in their columns.
-pub(super) fn table_row(cells: &[impl AsRef<str>]) -> String {
-    let mut cells: Vec<String> = cells.iter().map(|cell| one_line(cell.as_ref())).collect();
-    while cells.pop_if(|cell| cell.is_empty()).is_some() {}
-    one_line(&cells.join(" | "))
 }
 
 pub(super) fn one_line(text: &str) -> String {

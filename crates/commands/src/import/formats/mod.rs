@@ -1,6 +1,7 @@
 //! The readers of the formats. Each turns a file into paragraphs or rows.
 
 mod inline;
+mod grid;
 mod text;
 mod code;
 mod markdown;
@@ -20,6 +21,7 @@ mod rows;
 mod dates;
 mod cells;
 mod csv;
+mod sheet_tables;
 mod sheets;
 mod lenient_json;
 mod jsonl;
@@ -73,9 +75,12 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         Format::Npy | Format::Fvecs | Format::Bvecs | Format::Hdf5 => matrix::read,
     };
     let mut checked = |place, mut item| {
-        if let Item::Block(Block::Paragraph(text)) = &mut item
-            && inline::remove_base64(text)
-        {
+        let texts = match &mut item {
+            Item::Block(Block::Paragraph(text) | Block::Row(text)) => vec![text],
+            Item::Block(Block::Table(head)) => head.rows.iter_mut().chain([&mut head.caption]).collect(),
+            _ => Vec::new(),
+        };
+        if texts.into_iter().map(inline::remove_base64).filter(|had_some| *had_some).count() > 0 {
             sink(place, Item::Note("Base64 data is left out".to_owned()))?;
         }
         sink(place, item)

@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, Write};
 
-use calamine::{Data, Range, Reader, SheetType};
+use calamine::{Data, Dimensions, Range, Reader, SheetType, Sheets};
 use jiff::SignedDuration;
 use serde_json::{Map, Value};
 use zip::write::SimpleFileOptions;
@@ -12,6 +12,7 @@ use super::archive::Archive;
 use super::inline::table_row;
 use super::office::{SheetExtras, sheet_extras};
 use super::rows::{Rows, column_names};
+use super::sheet_tables::SheetTables;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
 use crate::import::record;
 
@@ -44,7 +45,12 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
                 {
                     report_uncalculated(&formulas, &cells, &mut take)?;
                 }
-                read_sheet(input, &about.name, &cells, &extras, &mut take)?;
+                let mut merged = || match &mut workbook {
+                    Sheets::Xls(book) => book.merge_cells_by_sheet_name(&about.name).unwrap_or_default(),
+                    Sheets::Xlsx(book) => book.merge_cells_by_sheet_name(&about.name).unwrap_or_default(),
+                    _ => extras.merged.get(sheet as usize - 1).cloned().unwrap_or_default(),
+                };
+                read_sheet(input, &about.name, (&cells, &mut merged), &extras, &mut take)?;
             }
             Err(_) if about.typ != SheetType::WorkSheet => {}
             Err(error) => take(0, Item::Unreadable(format!("the sheet cannot be read: {error}")))?,
@@ -85,7 +91,10 @@ fn report_uncalculated(formulas: &Range<String>, cells: &Range<Data>, take: Take
     take(row as usize, Item::Note(note.to_owned()))
 }
 
-fn read_sheet(input: &Input, name: &str, cells: &Range<Data>, extras: &SheetExtras, take: Take) -> Result<(), Stop> {
+/// The cells of a sheet, and a function that finds the merged ones. It reads the sheet again, so it is called only if needed.
+type Sheet<'a> = (&'a Range<Data>, &'a mut dyn FnMut() -> Vec<Dimensions>);
+
+fn read_sheet(input: &Input, name: &str, (cells, merged): Sheet, extras: &SheetExtras, take: Take) -> Result<(), Stop> {
     let (flags, top) = (input.flags, cells.start().map_or(0, |(row, _)| row as usize));
     let rows = || {
         let rows = cells.rows().map(|row| row.iter().map(|cell| value(cell, extras)).collect::<Vec<_>>());
@@ -110,6 +119,14 @@ fn read_sheet(input: &Input, name: &str, cells: &Range<Data>, extras: &SheetExtr
     }
     if let Some((number, names)) = header.as_ref().filter(|(_, names)| names.len() == 2 && !flags.names_content()) {
         take(*number, Item::Note(format!("it is taken as the header: {:.200}", names.join(", "))))?;
+    }
+    if header.is_none() && widest > 0 {
+        let mut tables = SheetTables::new(&merged(), cells.start().map_or(0, |(_, column)| column));
+        take(rows().next().map_or(top, |(number, _)| number), Item::heading(1, name))?;
+        let mut take_all =
+            |items: Vec<(u64, Item)>| items.into_iter().try_for_each(|(row, item)| take(row as usize, item));
+        rows().try_for_each(|(number, row)| take_all(tables.push(number, &texts(&row))))?;
+        return take_all(tables.finish());
     }
     let mut table = Rows::new(input);
     for (number, row) in rows().filter(|(number, _)| header.as_ref().is_none_or(|(own, _)| own != number)) {

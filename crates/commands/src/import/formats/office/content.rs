@@ -1,4 +1,4 @@
-//! Turns the XML of office files into headings and paragraphs.
+//! Turns the XML of office files into headings, paragraphs and tables.
 //!
 //! The vocabularies of Word, PowerPoint and OpenDocument have the same structure, so one walk serves all of them. It descends into
 //! the elements that it does not know, so their text is not lost.
@@ -8,9 +8,11 @@ use std::collections::HashMap;
 use roxmltree::Node;
 
 use super::styles::{Styles, value};
+use crate::import::formats::grid::{Cell, Grid};
 use crate::import::formats::inline::{HIDDEN, MARGINS, Position, mark_position, table_row};
 use crate::import::formats::xml::{self, attribute, child, name};
 use crate::import::input::{Block, Input, Item};
+use crate::import::table;
 
 /// Spreadsheets repeat an empty cell up to the last column that there could be.
 const REPEATS_MAX: usize = 256;
@@ -53,7 +55,11 @@ impl<'a> Content<'a> {
             "" if node.is_text() => write(&characters(node)),
             "p" | "h" | "si" => self.paragraph(node, items),
             "text" if matches!(parent, "cm" | "comment") => self.paragraph(node, items),
-            "tr" | "table-row" => self.row(node, items),
+            "tbl" | "table" => {
+                let (mut grid, mut others) = (Grid::default(), Vec::new());
+                self.rows(node, &mut grid, &mut others);
+                items.extend(grid.finish().into_iter().map(|(_, item)| item).chain(others));
+            }
             // The name, the categories and the values of a series in a chart.
             "strCache" | "numCache" | "multiLvlStrCache" | "strLit" | "numLit" => {
                 items.push(Item::paragraph(table_row(&xml::all(node, "v").map(xml::text).collect::<Vec<_>>())));
@@ -117,19 +123,46 @@ impl<'a> Content<'a> {
         text.push_str(after);
     }
 
-    fn row(&self, node: Node, items: &mut Vec<Item>) {
-        let mut cells =
-            vec![String::new(); value(node, &["trPr", "gridBefore"]).map_or(0, |before| count(Some(before)))];
-        for cell in node.children().filter(|cell| {
-            cell.is_element() && !matches!(name(*cell), "trPr" | "tblPrEx" | "bookmarkStart" | "bookmarkEnd")
-        }) {
-            cells.extend(std::iter::repeat_n(
-                joined(self.items(cell), items),
-                count(attribute(cell, "number-columns-repeated")),
-            ));
-            cells.resize(cells.len() + count(value(cell, &["tcPr", "gridSpan"])) - 1, String::new());
+    /// Adds the rows below an element to a table, and what is in none of their cells to `others`.
+    fn rows(&self, node: Node, grid: &mut Grid, others: &mut Vec<Item>) {
+        let is_row = |node: Node| matches!(name(node), "tr" | "table-row");
+        for part in node.children() {
+            if is_row(part) {
+                let is_header = name(node) == "table-header-rows"
+                    || child(part, &["trPr", "tblHeader"]).is_some_and(|flag| !is_off(attribute(flag, "val")));
+                grid.push(0, is_header, self.cells(part, others));
+            } else if part.descendants().any(is_row) {
+                self.rows(part, grid, others);
+            } else {
+                others.extend(self.items(part));
+            }
         }
-        items.push(Item::paragraph(table_row(&cells)));
+    }
+
+    fn cells(&self, row: Node, others: &mut Vec<Item>) -> Vec<Cell> {
+        let before = value(row, &["trPr", "gridBefore"]).filter(|before| *before != "0");
+        let mut cells = Vec::from_iter(before.map(|before| Cell { columns: count(Some(before)), ..Cell::new("") }));
+        for part in row.children() {
+            // Word may wrap a cell in a content control.
+            let is_cell = |node: &Node| matches!(name(*node), "tc" | "table-cell");
+            let is_covered = |cell: &Node| {
+                ["hMerge", "vMerge"].iter().any(|key| attribute(*cell, key).is_some_and(|flag| !is_off(Some(flag))))
+            };
+            let Some(node) = part.descendants().find(is_cell).filter(|cell| !is_covered(cell)) else {
+                others.extend(self.items(part));
+                continue;
+            };
+            let span = |keys: [&str; 2]| keys.iter().find_map(|key| attribute(node, key));
+            let cell = Cell {
+                text: joined(self.items(part), others),
+                columns: count(value(node, &["tcPr", "gridSpan"]).or(span(["gridSpan", "number-columns-spanned"]))),
+                rows: span(["rowSpan", "number-rows-spanned"]).and_then(|rows| rows.parse().ok()).unwrap_or(1),
+                is_continued: child(node, &["tcPr", "vMerge"])
+                    .is_some_and(|flag| attribute(flag, "val") != Some("restart")),
+            };
+            cells.extend(std::iter::repeat_n(cell, count(attribute(node, "number-columns-repeated"))));
+        }
+        cells
     }
 
     /// Reads something that has paragraphs of its own.
@@ -165,12 +198,18 @@ fn count(number: Option<&str>) -> usize {
     number.and_then(|number| number.parse().ok()).unwrap_or(1).clamp(1, REPEATS_MAX)
 }
 
+fn is_off(flag: Option<&str>) -> bool {
+    matches!(flag, Some("0" | "false" | "off"))
+}
+
 /// Joins the texts of some items, and passes the others on.
 fn joined(items: Vec<Item>, others: &mut Vec<Item>) -> String {
     let mut texts = Vec::new();
     for item in items {
         match item {
             Item::Block(Block::Paragraph(text) | Block::Heading(_, text)) => texts.push(text),
+            Item::Block(Block::Table(head)) => texts.extend(head.lines().map(|line| table::cells(line).join(" "))),
+            Item::Block(Block::Row(row)) => texts.push(table::cells(&row).join(" ")),
             other => others.push(other),
         }
     }

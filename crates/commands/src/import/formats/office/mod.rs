@@ -5,6 +5,8 @@ mod content;
 
 use std::collections::HashMap;
 
+use calamine::Dimensions;
+
 use super::archive::{Archive, Relation};
 use super::inline::MARGINS;
 use super::xml;
@@ -90,6 +92,8 @@ fn slide(number: u64, mut items: Vec<Item>, sink: Sink) -> Result<(), Stop> {
 pub(super) struct SheetExtras {
     /// The comments, text boxes and charts of each sheet.
     pub(super) of_sheets: Vec<Vec<Item>>,
+    /// The merged cells of each sheet of an `.ods` file.
+    pub(super) merged: Vec<Vec<Dimensions>>,
     /// The texts with superscripts or subscripts, by what the library makes of them.
     pub(super) formatted: HashMap<String, String>,
     /// Whether the writer left it to the next spreadsheet program to calculate the formulas.
@@ -110,10 +114,15 @@ pub(super) fn sheet_extras(input: &Input) -> Result<SheetExtras, Stop> {
     }
     let (path, string) = if is_odf { ("content.xml", "p") } else { ("xl/sharedStrings.xml", "si") };
     let source = if office.archive.has(path) { office.archive.text(path)? } else { String::new() };
-    if !["vertAlign", "text-position", ":annotation", "<draw:"].iter().any(|mark| source.contains(mark)) {
+    let has_text = ["vertAlign", "text-position", ":annotation", "<draw:"].iter().any(|mark| source.contains(mark));
+    if !has_text && !source.contains("-spanned=") {
         return Ok(extras);
     }
     let (document, content) = (xml::parse(&source)?, &mut office.content);
+    extras.merged = xml::all(document.root(), "table").map(merged_cells).collect();
+    if !has_text {
+        return Ok(extras);
+    }
     content.styles.add(document.root());
     let texts = xml::all(document.root(), string).map(|node| (xml::text(node), content.text(node)));
     let unformatted: HashMap<String, String>;
@@ -130,6 +139,22 @@ pub(super) fn sheet_extras(input: &Input) -> Result<SheetExtras, Stop> {
         extras.of_sheets.push(shapes.flat_map(|shape| content.items(shape)).collect());
     }
     Ok(extras)
+}
+
+fn merged_cells(sheet: roxmltree::Node) -> Vec<Dimensions> {
+    let count = |node, name| xml::attribute(node, name).and_then(|count| count.parse().ok()).unwrap_or(1_u32).max(1);
+    let (mut merged, mut top) = (Vec::new(), 0_u32);
+    for row in xml::all(sheet, "table-row") {
+        let mut left = 0_u32;
+        for cell in row.children().filter(roxmltree::Node::is_element) {
+            let bottom = top.saturating_add(count(cell, "number-rows-spanned") - 1);
+            let (start, end) = ((top, left), (bottom, left.saturating_add(count(cell, "number-columns-spanned") - 1)));
+            merged.extend((start != end).then_some(Dimensions { start, end }));
+            left = left.saturating_add(count(cell, "number-columns-repeated"));
+        }
+        top = top.saturating_add(count(row, "number-rows-repeated"));
+    }
+    merged
 }
 
 impl<'a> Office<'a> {

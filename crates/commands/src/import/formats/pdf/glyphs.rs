@@ -1,4 +1,4 @@
-//! Interprets a page, and records its glyphs instead of painting them.
+//! Interprets a page, and records its glyphs and lines instead of painting them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,18 +8,21 @@ use hayro_interpret::hayro_cmap::WritingMode;
 use hayro_interpret::hayro_syntax::Pdf;
 use hayro_interpret::hayro_syntax::object::{Array, Dict, Stream};
 use hayro_interpret::hayro_syntax::page::Page;
-use hayro_interpret::kurbo::{BezPath, Point, Rect, Vec2};
+use hayro_interpret::kurbo::{BezPath, Rect, Vec2};
 use hayro_interpret::{
     BlendMode, ClipPath, Context, Device, DrawMode, DrawProps, Image, ImageDrawProps, InterpreterCache,
-    InterpreterSettings, InterpreterWarning, SoftMask, TransformExt, interpret_page,
+    InterpreterSettings, InterpreterWarning, RenderContent, SoftMask, TransformExt, interpret_page,
 };
 
+use super::annotations::Field;
+use super::rules::Rules;
 use super::unicode::{Unicode, text_string};
 
 /// Glyph coordinates are in thousandths of the font size.
 const EM: f64 = 1000.0;
 
 /// A glyph on a page that is turned so that its text runs to the right. Lengths are in points, and `y` grows downwards.
+#[derive(Clone)]
 pub(super) struct Glyph {
     pub(super) text: String,
     /// The angle of that turn in degrees.
@@ -32,8 +35,17 @@ pub(super) struct Glyph {
     pub(super) is_near_edge: bool,
 }
 
+impl Glyph {
+    /// Whether another glyph is the next on the same line, at most a wide space away.
+    pub(super) fn is_followed_by(&self, next: &Glyph) -> bool {
+        self.angle == next.angle && (next.y - self.y).abs() < 0.6 * self.size && (next.x - self.end).abs() < self.size
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Drawn {
+    pub(super) rules: Rules,
+    pub(super) has_text_outside: bool,
     pub(super) glyphs: Vec<Glyph>,
     pub(super) has_unknown_glyphs: bool,
     pub(super) is_mostly_image: bool,
@@ -55,7 +67,8 @@ impl<'a> Interpreter<'a> {
         Interpreter { cache, unicode, bounds: Rect::ZERO, drawn: Drawn::default(), marked: Vec::new() }
     }
 
-    pub(super) fn draw(&mut self, page: &Page<'a>) -> Drawn {
+    /// Leaves out what the given fields draw, because their values are known.
+    pub(super) fn draw(&mut self, page: &Page<'a>, fields: &[Field]) -> Drawn {
         let ((width, height), lacks_font) = (page.render_dimensions(), Arc::new(AtomicBool::new(false)));
         (self.drawn, self.marked) = Default::default();
         self.bounds = Rect::new(0.0, 0.0, width.into(), height.into());
@@ -63,14 +76,24 @@ impl<'a> Interpreter<'a> {
         let warn =
             move |warning| _ = flag.fetch_or(matches!(warning, InterpreterWarning::UnsupportedFont), Ordering::Relaxed);
         let settings = InterpreterSettings { warning_sink: Arc::new(warn), ..InterpreterSettings::default() };
-        let mut context =
-            Context::new(page.initial_transform(true).to_kurbo(), self.bounds, &self.cache, page.xref(), settings);
-        interpret_page(page, &mut context, self);
+        self.interpret(page, InterpreterSettings { render_content: RenderContent::PAGE, ..settings.clone() });
+        let (count, rules) = (self.drawn.glyphs.len(), std::mem::take(&mut self.drawn.rules));
+        self.marked.clear();
+        self.interpret(page, InterpreterSettings { render_content: RenderContent::ANNOTATIONS, ..settings });
+        let mut added = self.drawn.glyphs.split_off(count);
+        added.retain(|glyph| !fields.iter().any(|field| field.bounds.inflate(1.0, 1.0).contains((glyph.x, glyph.y))));
+        self.drawn.glyphs.extend(added);
         let damage = match lacks_font.load(Ordering::Relaxed) {
             true => Some("one of its fonts cannot be read"),
             false => (!has_all_streams(page)).then_some("its content cannot be decoded"),
         };
-        Drawn { damage, ..std::mem::take(&mut self.drawn) }
+        Drawn { damage, rules, ..std::mem::take(&mut self.drawn) }
+    }
+
+    fn interpret(&mut self, page: &Page<'a>, settings: InterpreterSettings) {
+        let mut context =
+            Context::new(page.initial_transform(true).to_kurbo(), self.bounds, &self.cache, page.xref(), settings);
+        interpret_page(page, &mut context, self);
     }
 }
 
@@ -101,6 +124,8 @@ impl<'a> Device<'a> for Interpreter<'a> {
         let has_own_scale =
             matches!(**first, font::Glyph::Type3(_)) && mean > 0.0 && !(0.2 * EM..1.5 * EM).contains(&mean);
         let is_replaced = self.marked.iter().any(Option::is_some);
+        let origins = run.glyphs().iter().map(|glyph| (props.transform * glyph.transform()).translation().to_point());
+        let is_run_visible = origins.into_iter().any(|origin| self.bounds.contains(origin));
         for glyph in run.glyphs() {
             let [a, b, c, d, x, y] = (props.transform * glyph.transform()).as_coeffs();
             let (right, up, origin) = (Vec2::new(a, b), Vec2::new(c, d), Vec2::new(x, y));
@@ -111,14 +136,24 @@ impl<'a> Device<'a> for Interpreter<'a> {
                     (right.normalize(), advance(glyph) * if is_stretched { up } else { right }.length())
                 }
             };
-            if !self.bounds.inflate(self.bounds.width(), size).contains(Point::new(x, y)) || !along.is_finite() {
+            if !along.is_finite() {
                 continue;
             }
             let (text, angle) = (self.unicode.of(glyph), along.atan2().to_degrees().round() as i32);
-            self.drawn.has_unknown_glyphs |= text.is_none() && !is_replaced;
+            let (is_unknown, text) = (text.is_none(), text.unwrap_or_else(|| " ".to_owned()));
             let is_near_edge = angle == 0 && !(0.2..0.8).contains(&(y / self.bounds.height()));
-            let (text, x, y) = (text.unwrap_or_else(|| " ".to_owned()), along.dot(origin), along.cross(origin));
-            self.drawn.glyphs.push(Glyph { text, angle, x, y, end: x + width, size, is_near_edge });
+            let (x, y) = (along.dot(origin), along.cross(origin));
+            let glyph = Glyph { text, angle, x, y, end: x + width, size, is_near_edge };
+            // A line that runs over the edge of the page is kept whole.
+            let is_within = |margin: f64| self.bounds.inflate(margin, size).contains(origin.to_point());
+            let is_overflow =
+                is_run_visible || self.drawn.glyphs.last().is_some_and(|last| last.is_followed_by(&glyph));
+            if is_within(size) || (is_overflow && is_within(self.bounds.width())) {
+                self.drawn.has_unknown_glyphs |= is_unknown && !is_replaced;
+                self.drawn.glyphs.push(glyph);
+            } else {
+                self.drawn.has_text_outside |= !glyph.text.trim().is_empty();
+            }
         }
     }
 
@@ -140,7 +175,16 @@ impl<'a> Device<'a> for Interpreter<'a> {
         self.drawn.is_mostly_image |= area > 0.7 * self.bounds.area();
     }
 
-    fn draw_path(&mut self, _: &BezPath, _: DrawProps<'a>, _: &DrawMode) {}
+    fn draw_path(&mut self, path: &BezPath, props: DrawProps<'a>, mode: &DrawMode) {
+        match mode {
+            DrawMode::Fill(_) => self.drawn.rules.add_area(&(props.transform * path)),
+            DrawMode::Stroke(_) | DrawMode::FillAndStroke(..) => {
+                self.drawn.rules.add_outline(&(props.transform * path))
+            }
+            DrawMode::Invisible => {}
+        }
+    }
+
     fn push_clip_path(&mut self, _: &ClipPath) {}
     fn push_transparency_group(&mut self, _: f32, _: Option<SoftMask<'a>>, _: BlendMode) {}
     fn pop_clip(&mut self) {}

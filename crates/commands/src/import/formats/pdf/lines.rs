@@ -4,12 +4,16 @@ use std::collections::HashSet;
 
 use super::glyphs::Glyph;
 use super::unicode::combining;
+use crate::import::formats::grid;
 use crate::import::formats::inline::{Position, mark_position, one_line};
 
 /// A wider gap separates words.
 const WORD_GAP: f64 = 0.11;
 /// A wider gap may separate the cells of a table.
 const CELL_GAP: f64 = 1.05;
+
+/// The cells of a table, row by row.
+pub(super) type Rows = Vec<Vec<grid::Cell>>;
 
 pub(super) struct Line {
     /// Its parts between wide gaps. There is at least one.
@@ -19,6 +23,8 @@ pub(super) struct Line {
     /// The size of its first glyph, which is smaller for the number of a footnote or of a list item.
     pub(super) first_size: f64,
     pub(super) is_near_edge: bool,
+    /// The table that it stands for, if it is not a line of text.
+    pub(super) table: Option<Rows>,
 }
 
 pub(super) struct Cell {
@@ -65,7 +71,7 @@ fn line(glyphs: &[&Glyph]) -> Option<Line> {
     let first_size = glyphs[*visible.first()?].size;
     visible.sort_by(|a, b| glyphs[*a].size.total_cmp(&glyphs[*b].size));
     let usual = glyphs[*visible.get(visible.len() / 2)?];
-    Some(Line { cells, y: usual.y, size: usual.size, first_size, is_near_edge: usual.is_near_edge })
+    Some(Line { cells, y: usual.y, size: usual.size, first_size, is_near_edge: usual.is_near_edge, table: None })
 }
 
 /// Returns the text of some glyphs from left to right.

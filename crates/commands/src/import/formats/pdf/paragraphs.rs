@@ -1,6 +1,6 @@
 //! Joins lines into paragraphs, and undoes hyphenation and page breaks.
 
-use super::lines::{Line, is_unspaced};
+use super::lines::{Line, Rows, is_unspaced};
 use super::tables;
 
 /// Lines that are more font sizes apart belong to different paragraphs.
@@ -14,20 +14,32 @@ pub(super) struct Paragraph {
     size: f64,
     /// Whether its last line is a row of a table.
     ends_with_row: bool,
+    /// The table that it stands for. It has no text then.
+    pub(super) table: Option<Rows>,
 }
 
-pub(super) fn of_page(lines: &[Line], is_heading: impl Fn(&str) -> bool) -> Vec<Paragraph> {
+/// `open_width` is the number of columns of the table with which the page before ended.
+pub(super) fn of_page(lines: &[Line], open_width: Option<usize>, is_heading: impl Fn(&str) -> bool) -> Vec<Paragraph> {
     let (mut paragraphs, mut last_y) = (Vec::<Paragraph>::new(), 0.0);
+    let mut unruled = tables::with_headers(lines, open_width).into_iter().peekable();
     let near = lines.windows(2).filter(|pair| (pair[1].y - pair[0].y).abs() <= LINE_DISTANCE_MAX * pair[1].size);
     let is_widely_spaced = near.count() * 3 < lines.len();
-    for (line, row) in lines.iter().zip(tables::rows(lines)) {
-        let next =
-            Paragraph { ends_with_row: row.is_some(), text: row.unwrap_or_else(|| line.text()), size: line.size };
+    let mut table_end = 0;
+    for (at, (line, row)) in lines.iter().zip(tables::rows(lines)).enumerate() {
         let distance = (line.y - std::mem::replace(&mut last_y, line.y)) / line.size;
+        let found = unruled.next_if(|(range, _)| range.start == at).inspect(|(range, _)| table_end = range.end);
+        if let Some(rows) = found.map(|(_, rows)| rows).or_else(|| line.table.clone()) {
+            paragraphs.push(Paragraph { text: String::new(), size: line.size, ends_with_row: true, table: Some(rows) });
+            continue;
+        } else if at < table_end {
+            continue;
+        }
+        let (ends_with_row, text) = (row.is_some(), row.unwrap_or_else(|| line.text()));
+        let next = Paragraph { text, size: line.size, ends_with_row, table: None };
         let is_near = distance.abs() * line.size
             <= LINE_DISTANCE_MAX * if next.ends_with_row { line.size } else { line.first_size };
         let may_continue = distance < if is_widely_spaced { 2.5 } else { LINE_DISTANCE_MAX };
-        match paragraphs.last_mut() {
+        match paragraphs.last_mut().filter(|open| open.table.is_none()) {
             Some(open) if open.size > 1.05 * next.size && is_heading(&open.text) => paragraphs.push(next),
             Some(open) if next.size > 1.05 * open.size && is_heading(&next.text) => paragraphs.push(next),
             Some(open)
@@ -93,7 +105,7 @@ fn is_hyphenated(text: &str, line: &str) -> bool {
         || (stem.is_some_and(|stem| stem.ends_with(char::is_lowercase)) && line.starts_with(char::is_lowercase))
 }
 
-fn append(text: &mut String, line: &str) {
+pub(super) fn append(text: &mut String, line: &str) {
     if is_hyphenated(text, line) {
         // The hyphens of a URL or a command-line flag belong to it.
         if !text.rsplit(' ').next().is_some_and(|word| word.contains("://") || word.starts_with("--")) {

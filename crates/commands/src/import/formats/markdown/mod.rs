@@ -1,14 +1,19 @@
 //! Markdown: the text without its markup. Front matter becomes payload.
 
+mod literals;
+mod html_tables;
+
 use std::mem;
 
 use pulldown_cmark::{Event, Options, Parser, Tag, TagEnd};
 use serde_json::{Map, Value};
 
+use super::grid::{Cell, Grid};
 use super::inline::{HIDDEN, Position, mark_position, one_line};
 use super::{Lines, html};
 use crate::import::decode;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
+use literals::{Tags, is_false_emphasis};
 
 pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     blocks(input, &decode::text(input)?, sink)
@@ -22,16 +27,23 @@ pub(super) fn blocks(input: &Input, source: &str, sink: Sink) -> Result<(), Stop
         | Options::ENABLE_HEADING_ATTRIBUTES
         | Options::ENABLE_YAML_STYLE_METADATA_BLOCKS
         | Options::ENABLE_PLUSES_DELIMITED_METADATA_BLOCKS;
-    let (mut lines, mut is_in_row, mut tag_start) = (Lines::new(&source), false, None);
+    let (mut lines, tags, mut tag_start) = (Lines::new(&source), Tags::new(&source, options), None);
     let (mut text, mut start) = (String::new(), 0);
-    for (event, range) in Parser::new_ext(&source, options).into_offset_iter() {
+    let (mut grid, mut cells, mut cell_end) = (Grid::default(), Vec::new(), 0);
+    // The end of the last table in HTML that has empty lines.
+    let mut table_end = 0;
+    let mut events = Parser::new_ext(&source, options).into_offset_iter().peekable();
+    while let Some((event, range)) = events.next() {
         if text.is_empty() {
             start = range.start;
         }
         match event {
             Event::Text(words) | Event::Code(words) | Event::Html(words) => text.push_str(&words),
             Event::SoftBreak | Event::HardBreak => text.push('\n'),
-            Event::InlineHtml(tag) if tag.starts_with("<br") => text.push(' '),
+            Event::InlineHtml(tag) if tags.is_text(&tag) => text.push_str(&tag),
+            Event::InlineHtml(tag) if ["<br", "<BR", "<li>", "<p>"].iter().any(|gap| tag.starts_with(gap)) => {
+                text.push(' ')
+            }
             Event::InlineHtml(tag) => match (&*tag, tag_start) {
                 ("<sup>" | "<sub>" | "<del>" | "<s>", _) => tag_start = Some(text.len()),
                 ("</sup>", Some(start)) => mark_position(&mut text, start, Position::Raised),
@@ -42,8 +54,29 @@ pub(super) fn blocks(input: &Input, source: &str, sink: Sink) -> Result<(), Stop
                 }
                 _ => {}
             },
-            Event::Start(Tag::TableHead | Tag::TableRow) => is_in_row = false,
-            Event::Start(Tag::TableCell) => text.push_str(if mem::replace(&mut is_in_row, true) { " | " } else { "" }),
+            Event::Start(Tag::Emphasis) | Event::End(TagEnd::Emphasis) if is_false_emphasis(&source, &range) => {
+                text.push_str(&source[range.start..][..1]);
+            }
+            Event::Start(Tag::Strong) | Event::End(TagEnd::Strong) if is_false_emphasis(&source, &range) => {
+                text.push_str(&source[range.start..][..2]);
+            }
+            Event::End(TagEnd::TableCell) => {
+                cells.push(Cell::new(mem::take(&mut text)));
+                (cell_end, tag_start) = (range.end, None);
+            }
+            Event::End(row @ (TagEnd::TableHead | TagEnd::TableRow)) => {
+                // The parser drops the cells for which the header has no column.
+                let surplus = source.get(cell_end..range.end).unwrap_or_default().split('|');
+                grid.push(
+                    lines.at(range.start),
+                    row == TagEnd::TableHead,
+                    cells.drain(..).chain(surplus.skip(1).map(Cell::new)),
+                );
+            }
+            Event::End(TagEnd::Table) => {
+                input.reached(range.end, source.len());
+                mem::take(&mut grid).finish().into_iter().try_for_each(|(line, item)| sink(Place::Line(line), item))?;
+            }
             Event::End(TagEnd::MetadataBlock(_)) if source[..range.start].trim().is_empty() => {
                 front_matter(&mem::take(&mut text), sink)?
             }
@@ -51,8 +84,17 @@ pub(super) fn blocks(input: &Input, source: &str, sink: Sink) -> Result<(), Stop
                 sink(Place::Line(lines.at(start)), Item::heading(level as usize, mem::take(&mut text)))?
             }
             Event::End(TagEnd::HtmlBlock) => {
-                let first = lines.at(start);
-                html::blocks(input, &mem::take(&mut text), &mut |line, item| {
+                let (first, rest) = (lines.at(start), &source[range.start..]);
+                if text.contains("<table") && !text.contains("</table") && range.start >= table_end {
+                    let length = html_tables::length(rest);
+                    table_end = range.start + length.unwrap_or(rest.len());
+                    let whole = html_tables::as_html(&rest[..length.unwrap_or(0)], options);
+                    if html::has_data_table(&whole) {
+                        text = whole;
+                        while events.next_if(|(_, range)| range.start < table_end).is_some() {}
+                    }
+                }
+                html::blocks(input, &tags.escaped(&mem::take(&mut text)), &mut |line, item| {
                     sink(Place::Line(first + line - 1), item)
                 })?;
             }
@@ -65,14 +107,9 @@ pub(super) fn blocks(input: &Input, source: &str, sink: Sink) -> Result<(), Stop
                 | Tag::HtmlBlock
                 | Tag::Table(_),
             )
-            | Event::End(
-                TagEnd::Paragraph
-                | TagEnd::Item
-                | TagEnd::CodeBlock
-                | TagEnd::TableHead
-                | TagEnd::TableRow
-                | TagEnd::MetadataBlock(_),
-            ) if !text.is_empty() => {
+            | Event::End(TagEnd::Paragraph | TagEnd::Item | TagEnd::CodeBlock | TagEnd::MetadataBlock(_))
+                if !text.is_empty() =>
+            {
                 input.reached(start, source.len());
                 let text = mem::take(&mut text).lines().map(str::trim_end).collect::<Vec<_>>().join("\n");
                 tag_start = None;

@@ -1,5 +1,7 @@
 //! HTML: the text that a reader sees, without navigation, scripts and styles.
 
+mod tables;
+
 use std::collections::HashSet;
 use std::mem;
 
@@ -10,6 +12,7 @@ use super::inline::{HIDDEN, Position, mark_position, one_line};
 use crate::import::decode;
 use crate::import::format::Format;
 use crate::import::input::{Block, Input, Item, Place, Sink, Stop};
+use tables::OpenTable;
 
 /// Elements that hold no text for readers.
 const NOT_TEXT: &str = "script style template annotation";
@@ -22,6 +25,7 @@ const BLOCKS: &str = "address article aside blockquote body caption dd details d
 const VOID: &str = "area base br col embed hr img input link meta source track wbr";
 /// Elements that also end where the next of their kind begins.
 const SIBLINGS: [&str; 4] = ["li", "dd dt", "td th", "tr"];
+const TABLE_PARTS: &str = "caption thead tbody tfoot tr td th";
 /// The title stands for a page's first heading until there is one.
 const HEADINGS: [&str; 7] = ["title", "h1", "h2", "h3", "h4", "h5", "h6"];
 /// Shorter descriptions of images are usually the names of icons.
@@ -32,24 +36,19 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     blocks(input, &decode::text(input)?, &mut |line, item| sink(Place::Line(line), item))
 }
 
-/// Calls `take` with the line and the content of each heading and paragraph.
+/// Calls `take` with the line and the content of each heading, paragraph and row of a table.
 pub(super) fn blocks(
     input: &Input,
     source: &str,
     take: &mut dyn FnMut(u64, Item) -> Result<(), Stop>,
 ) -> Result<(), Stop> {
-    let mut tokens = Tokenizer::new_with_emitter(source, DefaultEmitter::<usize>::new_with_span());
     let (mut page, mut lines, mut start) = (Page::default(), Lines::new(source), 0);
     page.is_book = input.format == Format::Epub;
-    while let Some(Ok(token)) = tokens.next() {
+    page.data_tables = tables::of_data(source);
+    for token in tokens(source) {
         let (was_blank, first) = (page.text.trim_end().is_empty(), start);
         let item = match token {
             Token::StartTag(tag) => {
-                // In XHTML, `<title/>` is empty, and must not turn the rest of the page into its text.
-                html5gum::naive_next_state(&tag.name)
-                    .filter(|_| !tag.self_closing)
-                    .into_iter()
-                    .for_each(|state| tokens.set_state(state));
                 start = if was_blank { tag.span.start } else { start };
                 page.open(&tag)
             }
@@ -64,8 +63,31 @@ pub(super) fn blocks(
             _ => None,
         };
         item.map_or(Ok(()), |item| take(lines.at(first), item))?;
+        page.table_items.drain(..).try_for_each(|(offset, item)| take(lines.at(offset as usize), item))?;
     }
+    page.end_table();
+    page.table_items.drain(..).try_for_each(|(offset, item)| take(lines.at(offset as usize), item))?;
     page.end_block().map_or(Ok(()), |item| take(lines.at(start), item))
+}
+
+/// Whether a page has a table that is not only there for the layout.
+pub(super) fn has_data_table(source: &str) -> bool {
+    !tables::of_data(source).is_empty()
+}
+
+fn tokens(source: &str) -> impl Iterator<Item = Token<usize>> {
+    let mut tokens = Tokenizer::new_with_emitter(source, DefaultEmitter::<usize>::new_with_span());
+    std::iter::from_fn(move || {
+        let token = tokens.next()?.ok()?;
+        // In XHTML, `<title/>` is empty, and must not turn the rest of the page into its text.
+        if let Token::StartTag(tag) = &token
+            && !tag.self_closing
+            && let Some(state) = html5gum::naive_next_state(&tag.name)
+        {
+            tokens.set_state(state);
+        }
+        Some(token)
+    })
 }
 
 fn is_in(names: &str, name: &str) -> bool {
@@ -91,8 +113,13 @@ struct Page {
     text: String,
     /// The position in [`HEADINGS`], if the text is a heading.
     level: Option<usize>,
-    /// The number of cell borders that precede the next cell of the current row.
+    /// The number of cell borders that precede the next cell of the current row, in a table that is not one of data.
     borders: usize,
+    /// The offsets at which the tables of data begin.
+    data_tables: HashSet<usize>,
+    table: Option<OpenTable>,
+    /// The items of a table that has just ended, with their offsets.
+    table_items: Vec<(u64, Item)>,
 }
 
 impl Page {
@@ -169,16 +196,24 @@ impl Page {
     }
 
     fn begin(&mut self, name: &str, tag: &StartTag<usize>) -> Option<Item> {
+        let item = if self.table.is_some() {
+            self.table_tag(name, Some(tag));
+            None
+        } else if name == "table" && self.data_tables.contains(&tag.span.start) {
+            self.table = Some(OpenTable::new(tag.span.start));
+            self.end_block()
         // A paragraph also ends a heading that was never closed.
-        let item = if name == "p" && self.level.is_some() && !self.text.trim().is_empty() {
+        } else if name == "p" && self.level.is_some() && !self.text.trim().is_empty() {
             self.end_block()
         } else {
             self.boundary(name)
         };
-        self.level = HEADINGS.iter().position(|heading| *heading == name && !tag.self_closing).or(self.level);
+        if self.table.is_none() {
+            self.level = HEADINGS.iter().position(|heading| *heading == name && !tag.self_closing).or(self.level);
+        }
         match name {
             "br" => self.text.push('\n'),
-            "td" | "th" => {
+            "td" | "th" if self.table.is_none() => {
                 let span = attribute(tag, "colspan").and_then(|span| span.parse().ok()).unwrap_or(1_u8);
                 let borders = mem::replace(&mut self.borders, span.max(1).into());
                 self.text.push_str(&" | ".repeat(borders.max(usize::from(!self.text.trim().is_empty()))));
@@ -197,9 +232,35 @@ impl Page {
         let element = at.map(|at| &self.open[at]);
         element.inspect(|element| mark_position(&mut self.text, element.start, element.position));
         let is_shown = element.map_or(self.omitted(), |element| element.omitted).is_none();
-        let item = if is_shown { self.boundary(name) } else { None };
+        let item = if is_shown && self.table.is_none() { self.boundary(name) } else { None };
+        if is_shown {
+            self.table_tag(name, None);
+        }
         self.open.truncate(at.unwrap_or(usize::MAX));
         item
+    }
+
+    /// Takes a start tag or an end tag if a table of data is open. Paragraphs do not end a cell.
+    fn table_tag(&mut self, name: &str, start: Option<&StartTag<usize>>) {
+        let Some(table) = &mut self.table else { return };
+        match (name, start) {
+            ("table", None) if table.depth == 0 => return self.end_table(),
+            ("table", None) => table.depth -= 1,
+            ("table", Some(_)) => table.depth += 1,
+            ("tr", None) if table.depth == 0 => table.end_empty_row(),
+            _ => {}
+        }
+        if table.depth == 0 && is_in(TABLE_PARTS, name) {
+            table.take(name, start, &mem::take(&mut self.text));
+        } else if is_in(BLOCKS, name) || is_in(TABLE_PARTS, name) || HEADINGS.contains(&name) {
+            self.text.push(' ');
+        }
+    }
+
+    fn end_table(&mut self) {
+        if let Some(table) = self.table.take() {
+            self.table_items = table.finish(&mem::take(&mut self.text));
+        }
     }
 
     /// Ends the current block if a tag of this name does that.

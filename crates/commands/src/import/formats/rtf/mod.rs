@@ -1,12 +1,15 @@
 //! Rich Text Format: paragraphs, headings, tables and footnotes, in the code pages of their fonts.
 
+mod tables;
+
 use std::collections::HashMap;
 use std::mem;
 
 use encoding_rs::{Encoding, WINDOWS_1252};
 
-use super::inline::{HIDDEN, MARGINS, Position, mark_position, table_row};
+use super::inline::{HIDDEN, MARGINS, Position, mark_position};
 use crate::import::input::{Input, Item, Place, Sink, Stop};
+use tables::OpenTable;
 
 const DEPTH_MAX: usize = 256;
 /// Groups that hold no text for readers.
@@ -117,7 +120,7 @@ struct Parser {
     bytes: Vec<u8>,
     text: String,
     aside: String,
-    cells: Vec<String>,
+    table: OpenTable,
     items: Vec<Item>,
 }
 
@@ -200,8 +203,14 @@ impl Parser {
             "intbl" => group.is_in_table = true,
             "par" | "\n" | "\r" | "cell" | "row" if group.is_aside => self.aside.push('\n'),
             "par" | "\n" | "\r" if group.is_in_table => self.text.push(' '),
-            "cell" => self.cells.push(mem::take(&mut self.text)),
-            "par" | "\n" | "\r" | "row" | "sect" | "page" => self.end_paragraph(),
+            "trowd" | "trhdr" | "clmrg" | "clvmrg" | "cellx" if !group.is_aside => self.table.define(word, number),
+            "cell" => self.table.cells.push(mem::take(&mut self.text)),
+            "row" => {
+                self.table.end_row();
+                let texts = [mem::take(&mut self.text), mem::take(&mut self.aside)];
+                self.table.asides.extend(texts.into_iter().filter(|text| !text.trim().is_empty()).map(Item::paragraph));
+            }
+            "par" | "\n" | "\r" | "sect" | "page" => self.end_paragraph(),
             "header" | "headerl" | "headerr" | "headerf" | "footer" | "footerl" | "footerr" | "footerf" => {
                 group.is_skipped = true;
                 input.omit(MARGINS);
@@ -218,9 +227,8 @@ impl Parser {
     }
 
     fn end_paragraph(&mut self) {
-        let (row, text, aside) =
-            (table_row(&mem::take(&mut self.cells)), mem::take(&mut self.text), mem::take(&mut self.aside));
-        for (text, level) in [(row, None), (text, self.group.level), (aside, None)] {
+        self.items.extend(self.table.finish());
+        for (text, level) in [(mem::take(&mut self.text), self.group.level), (mem::take(&mut self.aside), None)] {
             if !text.trim().is_empty() {
                 self.items.push(level.map_or_else(|| Item::paragraph(&text), |level| Item::heading(level, &text)));
             }
