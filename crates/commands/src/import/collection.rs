@@ -108,7 +108,9 @@ impl Collection {
     ) -> Result<Collection, Failure> {
         let dense: Vec<String> = settings.dense().into_iter().map(|(name, _)| name.to_owned()).collect();
         let mut models = settings.models();
-        let is_new = |model: &&String| !models.values().any(|known| known.eq_ignore_ascii_case(model));
+        let is_new = |model: &&String| {
+            !models.values().any(|known| known.eq_ignore_ascii_case(model) || is_bm25(known) && is_bm25(model))
+        };
         if let Some(model) = flags.model.as_ref().filter(is_new) {
             match dense.as_slice() {
                 [only] if !models.contains_key(only) => models.insert(only.clone(), model.clone()),
