@@ -20,8 +20,8 @@ pub type ImageSource = Box<dyn Fn(ShardId, &Image, &mut ImageLoader) -> Result<(
 
 /// A founder that the majority does not need waits as long as this many bytes per second would take, within these limits. The others then
 /// share the archive's bandwidth with fewer downloads. If one of them is down, the request waits that much longer.
-const SPARE_BYTES_PER_S: f64 = 100e6;
-const SPARE_DELAY_MIN: Duration = Duration::from_secs(1);
+const SPARE_BYTES_PER_S: f64 = 50e6;
+const SPARE_DELAY_MIN: Duration = Duration::from_millis(250);
 const SPARE_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Returns how long a node waits before it loads an image of this size.
@@ -39,6 +39,17 @@ impl ControlPlane {
     pub fn load_images_from(&self, source: ImageSource) {
         let _ = self.images.set(source);
     }
+}
+
+/// Runs `work` on a thread that yields to the requests of active shards. It returns `None` if that thread cannot start, or panics.
+fn at_low_priority<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    const NICENESS: i32 = 5;
+    let thread = std::thread::Builder::new().name("waking".to_owned()).spawn(move || {
+        // SAFETY: it takes and returns plain numbers. On Linux, it affects only this thread.
+        unsafe { libc::nice(NICENESS) };
+        work()
+    });
+    thread.ok()?.join().ok()
 }
 
 impl Topology {
@@ -68,7 +79,7 @@ impl Topology {
         // Once a founder has left a group, it must not found it again. The barrier also fails once this node is stopping.
         self.meta_group.read_barrier().await?;
         while self.founding(shard).is_some_and(is_early) {
-            tokio::time::sleep(SPARE_DELAY_MIN / 4).await;
+            tokio::time::sleep(SPARE_DELAY_MIN).await;
             self.meta_group.read_barrier().await?;
         }
         let (founding, images) = (self.founding(shard), Arc::clone(&self.images));
@@ -86,9 +97,8 @@ impl Topology {
             loader.finish(&founding.position()?.0)?;
             Ok(Some(founding))
         };
-        let panicked =
-            |_| Error::Unavailable { why: format!("loading the image of shard {shard} failed unexpectedly") };
-        task::spawn_blocking(load).await.map_err(panicked)?
+        let failed = || Error::Unavailable { why: format!("loading the image of shard {shard} failed unexpectedly") };
+        task::spawn_blocking(move || at_low_priority(load)).await.ok().flatten().ok_or_else(failed)?
     }
 }
 
@@ -101,8 +111,8 @@ mod tests {
         let seconds = |founders: &[NodeId], megabytes: u64| {
             Vec::from_iter(founders.iter().map(|node| delay_of(*node, founders, megabytes * 1_000_000).as_secs()))
         };
-        assert_eq!(seconds(&[7, 3, 5], 400), [0, 0, 4]);
-        assert_eq!(seconds(&[7, 3, 5], 50), [0, 0, 0]);
+        assert_eq!(seconds(&[7, 3, 5], 400), [0, 0, 8]);
+        assert_eq!(delay_of(5, &[7, 3, 5], 10_000_000), Duration::ZERO);
         assert_eq!(seconds(&[7, 3], 400), [0, 0]);
         assert_eq!(seconds(&[1, 2, 3, 4, 5], 9_000), [0, 0, 0, 10, 10]);
     }
