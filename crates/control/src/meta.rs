@@ -38,7 +38,7 @@ impl ControlPlane {
     pub async fn change_meta(&self, command: &MetaCommand) -> Result<(u64, MetaChange), Error> {
         if let Some((format, what)) = command.needed_data_format() {
             // There is no way back, which a command that is going to be refused must not cause.
-            if self.meta.state().data_format() < format && self.is_meta_current() {
+            if self.meta.state().data_format() < format && (self.is_meta_current() || answers(&self.meta_group).await) {
                 MetaState::clone(&self.meta.state()).apply(self.meta_group.applied_index() + 1, command.clone())?;
             }
             self.require_data_format(format, what).await?;

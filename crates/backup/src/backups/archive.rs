@@ -659,13 +659,13 @@ mod tests {
         std::mem::forget(upload);
         let group = folder.path().join(CLUSTER).join(GROUP.to_string());
         let files = || std::fs::read_dir(&group).unwrap().map(|entry| entry.unwrap().path()).collect::<Vec<_>>();
-        archive.delete_unfinished(CLUSTER, GROUP).await.unwrap();
+        archive.delete_unfinished(CLUSTER, &GROUP.to_string()).await.unwrap();
         assert_eq!(files().len(), 2, "it may go on");
         for path in files() {
             let file = std::fs::File::options().write(true).open(path).unwrap();
             file.set_modified(SystemTime::now() - 2 * UPLOAD_IDLE_MAX).unwrap();
         }
-        archive.delete_unfinished(CLUSTER, GROUP).await.unwrap();
+        archive.delete_unfinished(CLUSTER, &GROUP.to_string()).await.unwrap();
         assert_eq!(files().len(), 1);
         assert_eq!(archive.segment(CLUSTER, GROUP, segment).await.unwrap(), records(0..5));
     }
