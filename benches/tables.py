@@ -3,9 +3,12 @@
 
     benches/tables.py DIRECTORY "$(scripts/build)" "$(scripts/released-binary)"
 
-It needs pandas, lxml, markdown-it-py, python-docx, python-pptx, openpyxl and pdfplumber, which read the reference tables.
+It needs pandas, lxml, markdown-it-py, python-docx, python-pptx, openpyxl, odfpy and pdfplumber, which read the reference tables.
 Their header is the rows that the file marks as one, or else the first row with two different texts. In a sheet, the tables are
 those that it defines, or else its first block of rows. Sheets that the import reads as records are not counted.
+
+Two kinds of tables have no known column headers, and are not counted: those in which the file marks the first column as the header
+instead of the first row, and blocks of a sheet that begin with a row of mostly numbers other than years.
 
 A cell is right if a passage has it in a column that has all its headers further up. Texts are compared by their first letters
 and digits. Some readers repeat a merged cell, so a cell that equals its left neighbor is not counted.
@@ -54,6 +57,9 @@ def html_tables(page: str | bytes) -> Iterator[Table]:
     # Without a declaration, lxml would read UTF-8 as Latin-1.
     root = html.fromstring(page, parser=html.HTMLParser(encoding="utf-8"))
     for table in root.xpath("//table[not(.//table or ancestor::nav or ancestor::footer)][count(.//tr) > 1]"):
+        rows = [[cell.tag for cell in row.xpath("th|td")] for row in table.xpath(".//tr[*[2]]")]
+        if not table.xpath("thead") and all(row == ["th", "td"] for row in rows):
+            continue
         source = io.StringIO(html.tostring(table, encoding="unicode", with_tail=False))
         try:
             frame = library("pandas").read_html(
@@ -67,17 +73,57 @@ def html_tables(page: str | bytes) -> Iterator[Table]:
         yield len(header), header + frame.fillna("").to_numpy().tolist()
 
 
-def sheet_tables(path: pathlib.Path) -> Iterator[Table]:
+def has_records(rows: list[list[Any]]) -> bool:
+    return any(key(cell) in TEXT_COLUMNS for row in rows[:50] for cell in row)
+
+
+def first_block(rows: list[list[Any]]) -> Iterator[Table]:
+    texts = [list(filter(None, map(key, row))) for row in rows]
+    widths = [len(row) if len({*row}) > 1 else min(len(row), 1) for row in texts]
+    if any(widths):
+        first = next(at for at, width in enumerate(widths) if 2 * width > max(widths))
+        amounts = sum(isinstance(cell, int | float) and cell not in range(1900, 2100) for cell in rows[first])
+        if 2 * amounts <= widths[first]:
+            yield 0, rows[first : [*widths, 0].index(0, first)]
+
+
+def xlsx_tables(path: pathlib.Path) -> Iterator[Table]:
     for sheet in library("openpyxl").load_workbook(path, data_only=True).worksheets:
         rows = [list(row) for row in sheet.iter_rows(values_only=True)]
-        if any(key(cell) in TEXT_COLUMNS for row in rows[:50] for cell in row):
+        if has_records(rows):
             continue
         for table in sheet.tables.values():
             yield (0, [[cell.value for cell in row] for row in sheet[table.ref]] if table.headerRowCount else [])
-        widths = [sum(map(bool, map(key, row))) for row in rows]
-        if not sheet.tables and any(widths):
-            first = next(at for at, width in enumerate(widths) if 2 * width > max(widths))
-            yield 0, rows[first : [*widths, 0].index(0, first)]
+        # A merged cell stands in each of its columns, as it does with pandas and python-docx.
+        for left, top, right, _ in (merged.bounds for merged in sheet.merged_cells.ranges):
+            for row in rows[top - 1 : top]:
+                row[left:right] = row[left - 1 : left] * (right - left)
+        if not sheet.tables:
+            yield from first_block(rows)
+
+
+def docx_tables(path: pathlib.Path) -> Iterator[Table]:
+    document, etree = library("docx").Document(path), library("lxml.etree")
+    # python-docx skips the cells and the text inside these elements.
+    etree.strip_elements(document.element, "{*}sdtPr", "{*}sdtEndPr")
+    etree.strip_tags(document.element, "{*}sdt", "{*}sdtContent", "{*}fldSimple", "{*}smartTag", "{*}ins")
+    for table in document.tables:
+        rows = [[""] * row.grid_cols_before + [cell.text for cell in row.cells] for row in table.rows]
+        marked = len(table._tbl.xpath("./w:tr/w:trPr/w:tblHeader[not(@w:val='0' or @w:val='false')]")) % max(len(rows), 1)
+        if marked or not table._tbl.xpath("./w:tblPr/w:tblLook[@w:firstRow='0' and @w:firstColumn='1']"):
+            yield marked, rows
+
+
+def odf_tables(path: pathlib.Path) -> Iterator[Table]:
+    def texts(row: Any) -> Iterator[str]:
+        for cell in (child for child in row.childNodes if child.tagName.endswith("table-cell")):
+            yield from [library("odf.teletype").extractText(cell)] * int(cell.getAttribute("numbercolumnsrepeated") or 1)
+
+    kinds = library("odf.table")
+    for table in library("odf.opendocument").load(path).body.getElementsByType(kinds.Table):
+        if len(table.getElementsByType(kinds.Table)) == 1:
+            rows = table.getElementsByType(kinds.TableRow)
+            yield sum(row.parentNode.tagName == "table:table-header-rows" for row in rows), [list(texts(row)) for row in rows]
 
 
 def tables(path: pathlib.Path) -> Iterator[Table]:
@@ -90,14 +136,18 @@ def tables(path: pathlib.Path) -> Iterator[Table]:
             with zipfile.ZipFile(path) as book:
                 yield from (table for name in book.namelist() if name.endswith("html") for table in html_tables(book.read(name)))
         case ".docx":
-            for table in library("docx").Document(path).tables:
-                rows = [[""] * row.grid_cols_before + [cell.text for cell in row.cells] for row in table.rows]
-                yield (len(table._tbl.xpath("./w:tr/w:trPr/w:tblHeader[not(@w:val='0' or @w:val='false')]")) % max(len(rows), 1), rows)
+            yield from docx_tables(path)
         case ".pptx":
             shapes = [shape for slide in library("pptx").Presentation(path).slides for shape in slide.shapes if shape.has_table]
             yield from ((0, [[cell.text for cell in row.cells] for row in shape.table.rows]) for shape in shapes)
         case ".xlsx":
-            yield from sheet_tables(path)
+            yield from xlsx_tables(path)
+        case ".odt" | ".odp":
+            yield from odf_tables(path)
+        case ".ods":
+            frames = library("pandas").read_excel(path, sheet_name=None, header=None, dtype=object, keep_default_na=False)
+            sheets = [frame.fillna("").to_numpy().tolist() for frame in frames.values()]
+            yield from (table for rows in sheets if not has_records(rows) for table in first_block(rows))
         case ".pdf":
             with library("pdfplumber").open(path) as document:
                 yield from ((0, rows) for page in document.pages for rows in page.extract_tables())
