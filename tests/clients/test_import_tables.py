@@ -193,6 +193,33 @@ def test_a_sheet_has_sections_and_several_tables(importer):
     assert passages(importer, "a.xlsx", workbook(rows)) == [want]
 
 
+def test_a_header_may_be_wrapped_over_three_rows(importer):
+    head = [["Item", "Percent", "Median"], ["", "of sales", "monthly"], ["", "", "price"]]
+    texts = passages(importer, "a.xlsx", workbook(head + PRICES[1:]))
+    check_split(texts, ["Item | Percent | Median", "| of sales | monthly", "| | price"], map(" | ".join, PRICES[1:]))
+
+
+def test_a_sum_that_rounds_to_a_whole_number_has_no_fraction(importer):
+    with zipfile.ZipFile(io.BytesIO(workbook([["Item", "Share"], ["Total", "x"]]))) as archive:
+        parts = {name: archive.read(name) for name in archive.namelist()}
+    content = {name: part.replace(b' t="inlineStr"><is><t>x</t></is>', b"><v>0.9999999999999998</v>") for name, part in parts.items()}
+    assert passages(importer, "a.xlsx", zipped(content)) == ["Item | Share\nTotal | 1"]
+
+
+def test_a_workbook_may_have_other_dates_in_its_zip_directory(importer):
+    content = bytearray(workbook(PRICES[:2]))
+    with zipfile.ZipFile(io.BytesIO(content)) as archive:
+        for part in archive.infolist():
+            content[part.header_offset + 12] ^= 1
+    assert passages(importer, "a.xlsx", bytes(content)) == ["Item | Wholesale | Retail\nitem number 0 | 0 | 0"]
+
+
+def test_tables_side_by_side_in_a_titled_frame_keep_their_rows(importer):
+    tea, pot = (f"<td><table><tr><th>Item<th>Price<tr><td>{item}<td>3</table>" for item in ["Tea", "Pot"])
+    content = f"<table><tr><th colspan=2>Offers<tr>{tea}{pot}</table>"
+    assert passages(importer, "a.html", content) == ["Offers\n\nItem | Price\nTea | 3\n\nItem | Price\nPot | 3"]
+
+
 @pytest.mark.parametrize(
     ("file", "content", "text"),
     [

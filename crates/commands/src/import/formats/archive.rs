@@ -35,6 +35,10 @@ impl<'a> Archive<'a> {
         self.zip.index_for_name(path).is_some()
     }
 
+    pub(super) fn paths(&self) -> Vec<String> {
+        self.zip.file_names_raw().filter_map(|name| String::from_utf8(name.to_vec()).ok()).collect()
+    }
+
     /// Fails if all XML parts together are too large. The library does not read beyond a declared size.
     pub(super) fn check_size(&mut self) -> Result<(), Stop> {
         let mut bytes = 0_u64;

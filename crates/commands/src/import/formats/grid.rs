@@ -225,15 +225,16 @@ fn header_count(rows: &[Row], mut count: usize, is_guessed: bool) -> usize {
             before(first + cell.columns) - before(*first) > 1
         };
         let is_tied = next.cells.iter().any(|(_, cell)| cell.is_continued);
-        let is_indented = next.own().next().map(|(column, _)| *column) > rows[count + 1].own().next().map(|own| own.0);
+        let numbers = rows[count + 1..].iter().take(3).find(|row| row.has_numbers());
+        let first_column = |row: &Row| row.own().next().map(|(column, _)| *column);
+        let is_indented = first_column(next) > first_column(numbers.unwrap_or(&rows[count + 1]));
         let fills_gap = next.own().any(|(column, _)| *column > 0 && !header.iter().any(|row| row.covers(*column)));
-        let is_above_numbers = rows[count + 1..].iter().take(3).any(Row::has_numbers);
         let is_header = match (last.own().any(divides), next.has_numbers()) {
             (true, true) => is_tied || is_indented,
             (true, false) => is_guessed || is_tied,
             (false, true) => false,
             (false, false) => {
-                is_tied || (is_guessed && (!last.is_wide() || (is_above_numbers && (fills_gap || is_indented))))
+                is_tied || (is_guessed && (!last.is_wide() || (numbers.is_some() && (fills_gap || is_indented))))
             }
         };
         if !is_header || next.own().any(|(_, cell)| cell.label().is_empty()) {

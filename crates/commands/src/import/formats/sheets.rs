@@ -30,7 +30,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     let (open, mut repaired) = (|bytes| calamine::open_workbook_auto_from_rs(Cursor::new(bytes)).ok(), None);
     let mut workbook = open(&bytes);
     if workbook.is_none()
-        && let Some(bytes) = without_named_ranges(input)
+        && let Some(bytes) = repaired_copy(input)
     {
         workbook = open(repaired.insert(bytes));
     }
@@ -65,11 +65,13 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
 
 type Take<'a> = &'a mut dyn FnMut(usize, Item) -> Result<(), Stop>;
 
-/// Returns a copy of an `.ods` file without its list of named ranges. The library refuses that if it is indented, as by Gnumeric.
-fn without_named_ranges(input: &Input) -> Option<Vec<u8>> {
+/// Returns a copy of the XML parts without two things that the library refuses: ZIP headers that differ from the archive's
+/// directory, and the list of named ranges of an `.ods` file, if it is indented as by Gnumeric.
+fn repaired_copy(input: &Input) -> Option<Vec<u8>> {
     const END: &str = "</table:named-expressions>";
     let (mut archive, mut copy) = (Archive::open(input).ok()?, ZipWriter::new(Cursor::new(Vec::new())));
-    for path in ["mimetype", "META-INF/manifest.xml", "content.xml"] {
+    let is_needed = |path: &&String| ["mimetype", ".xml", ".rels"].iter().any(|end| path.ends_with(end));
+    for path in archive.paths().iter().filter(is_needed) {
         copy.start_file(path, SimpleFileOptions::default().compression_method(CompressionMethod::Stored)).ok()?;
         for part in archive.text(path).ok()?.split("<table:named-expressions>") {
             copy.write_all(part.split_once(END).map_or(part, |(_, rest)| rest).as_bytes()).ok()?;
@@ -163,9 +165,12 @@ fn value(cell: &Data, extras: &SheetExtras) -> Value {
         Data::String(text) => extras.formatted.get(text).unwrap_or(text).trim().into(),
         Data::Bool(value) => (*value).into(),
         Data::Int(number) => (*number).into(),
-        Data::Float(number) if number.fract() == 0.0 && number.abs() < 1e18 => (*number as i64).into(),
+        Data::Float(number) if let Some(whole) = whole(*number) => whole.into(),
         // Spreadsheet programs show 15 digits, which hides the rounding errors of formulas.
-        Data::Float(number) => format!("{number:.14e}").parse::<f64>().ok().into(),
+        Data::Float(number) => {
+            let shown = format!("{number:.14e}").parse::<f64>().ok();
+            shown.and_then(whole).map_or_else(|| shown.into(), Value::from)
+        }
         Data::DateTime(time) if time.is_duration() || time.as_f64() < 1.0 => clock(time.as_f64() * 86_400.0).into(),
         Data::DateTime(time) => {
             let (year, month, day, hour, minute, second, millis) = time.to_ymd_hms_milli();
@@ -176,6 +181,10 @@ fn value(cell: &Data, extras: &SheetExtras) -> Value {
         Data::DurationIso(text) if let Ok(time) = text.parse::<SignedDuration>() => clock(time.as_secs_f64()).into(),
         Data::DateTimeIso(_) | Data::DurationIso(_) | Data::Error(_) => cell.to_string().into(),
     }
+}
+
+fn whole(number: f64) -> Option<i64> {
+    (number.fract() == 0.0 && number.abs() < 1e18).then_some(number as i64)
 }
 
 /// Formats a time of day or a duration.

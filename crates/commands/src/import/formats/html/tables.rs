@@ -20,15 +20,21 @@ struct Survey {
     /// The number of cells in the current row, and the length of the current cell.
     cells: usize,
     bytes: usize,
-    has_columns: bool,
+    row_has_table: bool,
+    had_columns: bool,
     has_header: bool,
     has_article: bool,
     is_presentation: bool,
 }
 
 impl Survey {
+    /// Whether a row has several cells. Those that only place other tables side by side do not count.
+    fn has_columns(&self) -> bool {
+        self.had_columns || (self.cells > 1 && !self.row_has_table)
+    }
+
     fn is_data(&self) -> bool {
-        self.rows > 1 && !self.is_presentation && (self.has_header || !self.has_article) && self.has_columns
+        self.rows > 1 && !self.is_presentation && (self.has_header || !self.has_article) && self.has_columns()
     }
 }
 
@@ -41,15 +47,14 @@ pub(super) fn of_data(source: &str) -> HashSet<usize> {
     for token in tokens(source) {
         match (token, open.last_mut()) {
             (Token::StartTag(tag), outer) if tag.name.as_slice() == b"table" => {
-                outer.into_iter().for_each(|outer| outer.has_article = true);
+                outer.into_iter().for_each(|outer| (outer.has_article, outer.row_has_table) = (true, true));
                 let is_presentation = attribute(&tag, "role").is_some_and(|role| role == "presentation");
                 open.push(Survey { start: tag.span.start, is_presentation, ..Survey::default() });
             }
             (Token::StartTag(tag), Some(table)) => match &*String::from_utf8_lossy(&tag.name) {
-                "tr" => table.cells = 0,
+                "tr" => (table.had_columns, table.cells, table.row_has_table) = (table.has_columns(), 0, false),
                 name @ ("td" | "th") => {
                     table.rows += usize::from(table.cells == 0);
-                    table.has_columns |= table.cells > 0;
                     table.has_header |= name == "th";
                     (table.cells, table.bytes) = (table.cells + 1, 0);
                 }
