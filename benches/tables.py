@@ -157,7 +157,7 @@ def reference(path: pathlib.Path) -> Cells:
     cells: Cells = Counter()
     for marked, values in tables(path):
         rows = [[key(value) for value in row] for row in values]
-        first = next((at for at, row in enumerate(rows) if len({*row} - {""}) > 1), len(rows))
+        first = next((at for at, row in enumerate(rows) if len({*row} if at < marked else {*row} - {""}) > 1), len(rows))
         header, body = (rows[:marked], rows[marked:]) if marked > first else (rows[first : first + 1], rows[first + 1 :])
         header = [row for row in header if len({*row}) > 1]
         for row in body:
