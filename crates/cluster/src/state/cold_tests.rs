@@ -1,3 +1,5 @@
+//! Tests of how the `meta` state makes shards cold, wakes them and forks them.
+
 use quiver_model::Metric;
 use quiver_model::collection::{CollectionName, ShardingMethod, VectorParams, VectorsConfig};
 
