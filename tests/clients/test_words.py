@@ -130,7 +130,8 @@ def test_with_a_text_index_reads_and_writes_find_words_in_different_elements(ser
     assert ids(server, name, filter=matching(text="red cotton")) == [0, 2]
     assert ids(server, name, filter=matching(phrase="red cotton")) == [2]
     points = f"/collections/{name}/points"
-    call(server, "POST", f"{points}/payload?wait=true", {"points": [0], "payload": {"n": 9}, "only_if": {"filter": matching(text="cotton red")}})
+    only_if = {"filter": matching(text="cotton red")}
+    call(server, "POST", f"{points}/payload?wait=true", {"points": [0], "payload": {"n": 9}, "only_if": only_if})
     call(server, "POST", f"{points}/delete?wait=true", {"filter": matching(text="red cotton")})
     assert ids(server, name) == [1]
 

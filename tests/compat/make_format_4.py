@@ -12,9 +12,9 @@ import tempfile
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "clients"))
 
-from make_format_3 import exchange
-from quiver_server import Server
-from rest_calls import call
+from make_format_3 import exchange  # noqa: E402
+from quiver_server import Server  # noqa: E402
+from rest_calls import call  # noqa: E402
 
 PATH, DIM = "/collections/tenants", 8
 COUNTS = {"cold": 2_100, "woken": 30, 7: 5, "empty": 0}
