@@ -40,6 +40,8 @@ CENTERS, LIMIT, BATCH = 100, 10, 250
 FILLED_AT_ONCE = 32
 #: The pause between the searches of an active tenant, and how long a woken tenant stays active if it is offloaded again.
 THINK_S, AWAKE_S = 0.005, 1.0
+#: A node renews its lease on the cluster state for half a minute after its last request.
+IDLE_AFTER_S = 32
 TENANTS = "/collections/tenants"
 
 Vectors = NDArray[np.float32]
@@ -229,7 +231,10 @@ def restart(bench: Bench) -> str:
 
 
 def tenants(bucket: Bucket, arguments: argparse.Namespace) -> None:
-    """The collection grows in steps. Only the key 0 is active, and sizes are those of the last node."""
+    """The collection grows in steps. Idle CPU time is measured while all keys are cold, and the rest with the key 0 active.
+
+    Sizes are those of the last node.
+    """
     with running(bucket, arguments) as bench:
         bench.create(TENANTS, sharding_method="custom")
         bench.add_cold_tenants(range(arguments.filled), arguments.tenant_points)
@@ -246,12 +251,13 @@ def tenants(bucket: Bucket, arguments: argparse.Namespace) -> None:
             count = target
             # A new key begins active as long as the collection has few shards.
             bench.offload(TENANTS)
-            bench.search(TENANTS, bench.vectors(1)[0], key=0)
-            bench.settle(1)
-            print(size("memory", memory_kb(node)), size("disk", disk_kb(node)), sep="\n")
+            time.sleep(IDLE_AFTER_S)
             before = bench.cpu()["nodes"]
             time.sleep(arguments.seconds)
             print(f"  idle CPU: {(bench.cpu()['nodes'] - before) / arguments.seconds / arguments.nodes:.2%} of a core per node")
+            bench.search(TENANTS, bench.vectors(1)[0], key=0)
+            bench.settle(1)
+            print(size("memory", memory_kb(node)), size("disk", disk_kb(node)), sep="\n")
             print(f"  searches of one key: {latencies([bench.search(TENANTS, query, 0)[0] for query in bench.vectors(arguments.queries)])}")
             print(f"  start: {restart(bench)}")
             bench.settle(1)

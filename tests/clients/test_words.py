@@ -168,7 +168,7 @@ def test_a_missing_letter_is_one_edit_in_any_script(server, name, typo, word):
     ],
 )
 def test_a_highlight_marks_what_matched(server, name, index, text, body, want):
-    create(server, name, [text], index=index and {"type": "text", "scoring": True} | index)
+    create(server, name, [text], OPTIONS | {"language": "english"}, index and {"type": "text", "scoring": True} | index)
     assert [marked(hit) for hit in query(server, name, **{"highlight": {}} | body)] == [want]
 
 
