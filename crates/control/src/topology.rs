@@ -482,7 +482,10 @@ impl Topology {
                 table.running.insert(id, Arc::new(shard));
             }
             Err(error) => {
-                log_failed_start(collection, id, &error, table.failed.get(&id));
+                // Loading an image ends with an error if its shard is deleted meanwhile.
+                if self.meta.state().collection_of(id).is_some() {
+                    log_failed_start(collection, id, &error, table.failed.get(&id));
+                }
                 table.failed.insert(id, error);
             }
         }
