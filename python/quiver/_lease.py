@@ -5,6 +5,7 @@ import fcntl
 import json
 import os
 import subprocess
+import sys
 import tempfile
 import time
 from pathlib import Path
@@ -111,7 +112,7 @@ class Lease:
             request = request | {"settings": with_models(request["settings"], models)}
             advice = f"\nThe server was started with the models in {_remembered.FILE}. To replace them, pass `models`, which may be empty."
         with subprocess.Popen(
-            _supervisor.command(request["program"], self.directory, running, kind),
+            [sys.executable, "-I", "-S", _supervisor.__file__, self.directory, str(running), kind],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
