@@ -278,3 +278,8 @@ def test_neighbors_are_found_after_an_edit(importer: Importer) -> None:
     (neighbors,) = (json.loads(block) for block in blocks("docs/import.md", "json") if '"must"' in block)
     found = [point["payload"] for point in importer.call("POST", "/points/scroll", {"filter": neighbors})["points"]]
     assert sorted((one["sequence"], one["text"], one["mine"]) for one in found) == [(6, "g", 1), (7, "h", 1), (8, "i", 1)]
+
+
+def test_bm25_may_be_named_without_its_prefix(importer: Importer) -> None:
+    importer.run(importer.write("a.txt", "A kettle."), "--model", "bm25")
+    assert importer.texts() == ["A kettle."]
