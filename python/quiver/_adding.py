@@ -50,7 +50,7 @@ def add_texts(
         language: The languages of a new collection, such as "german" or ["de", "en"]. The default is English.
 
     Raises:
-        QuiverError: The collection is not for texts, has another model or language, or needs a model that the server does not run.
+        QuiverError: The collection cannot embed texts, has another model or language, or needs a model that the server does not run.
     """
     return run(client, adding(collection, points(texts, metadata, ids), model, _languages.parse(language)))
 
@@ -130,7 +130,7 @@ def adding(name: str, points: list[tuple[Id, Payload]], model: str | None, langu
     if narrowest and too_long:
         warn(
             f"`{narrowest['name']}` reads only the first {narrowest['max_tokens']} tokens of a text, which cuts off {too_long} of these "
-            f"{len(points)}. Split long texts, or use `import_files`, so that all of a text is found by its meaning."
+            f"{len(points)}. Split long texts, or use `import_files`, so that semantic search covers the whole text."
         )
     return [key for key, _ in points]
 

@@ -131,7 +131,7 @@ class Lease:
 
     def _check(self, state: dict[str, Any], version: str, settings: dict[str, Any] | None) -> None:
         if state["version"] != version:
-            raise self._error(f"it is open in {state['version']}, but this is {version}. Close its other clients first.")
+            raise self._error(f"its server runs {state['version']}, but this client has {version}. Close its other clients first.")
         if settings is not None and (names := differences(settings, state["settings"])):
             raise self._error(
                 f"its server is running with other values for {', '.join(names)}. "

@@ -47,7 +47,7 @@ def search_texts(
         reranker: A model of the server that reorders the best 20 passages.
 
     Raises:
-        QuiverError: The collection does not exist, is not for texts, or needs a model that the server does not run.
+        QuiverError: The collection does not exist, cannot embed texts, or needs a model that the server does not run.
     """
     return run(client, searching(client, collection, query, limit, conditions(where, filter), using, reranker))
 

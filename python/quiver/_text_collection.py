@@ -38,7 +38,7 @@ class TextCollection:
     def check(self, offered: dict[str, Model], using: str | None = None) -> None:
         """Raises an error that says what to do if the server cannot embed a text for these vectors."""
         if not self.models:
-            raise QuiverError(f"`{self.name}` is not for texts, because its `metadata.inference_models` names no model for its vectors.")
+            raise QuiverError(f"`{self.name}` cannot embed texts, because `metadata.inference_models` names no model for its vectors.")
         if using is not None and using not in self.models:
             raise QuiverError(f"`{self.name}` has no vector `{using}` with a model. `using` takes {' or '.join(self.models)}.")
         for vector, model in self.models.items():

@@ -53,7 +53,7 @@ def equals(path: str, value: Any) -> Condition:
     if isinstance(value, int | float | datetime.date):
         # Unlike a match, a range treats 10 and 10.0 as equal.
         return {"key": path, "range": {"gte": bound(path, value), "lte": bound(path, value)}}
-    raise ValueError(f"`{path}` can equal a string, a number, a boolean, a date or None. For several values, use `$in`.")
+    raise ValueError(f"The value for `{path}` must be a string, a number, a boolean, a date or None. For several values, use `$in`.")
 
 
 def is_among(path: str, values: Any) -> Condition:

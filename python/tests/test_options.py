@@ -53,7 +53,7 @@ def test_other_settings_and_versions_are_refused(tmp_path):
     with pytest.raises(quiver.QuiverError, match="other values for inference.models, log_level"):
         quiver.connect(tmp_path, models=[{"name": "m", "path": tmp_path}])
     (tmp_path / ".connect/server.json").write_text(json.dumps(state(tmp_path) | {"version": "quiver 0.0.1"}))
-    with pytest.raises(quiver.QuiverError, match="open in quiver 0.0.1"):
+    with pytest.raises(quiver.QuiverError, match="its server runs quiver 0.0.1"):
         quiver.connect(tmp_path)
 
 

@@ -143,7 +143,7 @@ def test_a_filter_applies_together_with_conditions(client):
         ({"language": "germna"}, ValueError, "'germna' is unknown"),
         ({"model": "absent"}, quiver.QuiverError, "--model absent"),
         ({"model": RERANKER}, quiver.QuiverError, "does not embed texts"),
-        ({"collection": "vectors"}, quiver.QuiverError, "not for texts"),
+        ({"collection": "vectors"}, quiver.QuiverError, "cannot embed texts"),
         ({"collection": "books", "language": "de"}, quiver.QuiverError, "set up for english"),
     ],
 )
@@ -160,7 +160,7 @@ def test_bad_texts_change_nothing(client, name, arguments, error, message):
         ({"query": ["book"]}, TypeError, "must be a string"),
         ({"limit": 0}, ValueError, "at least 1"),
         ({"collection": "absent"}, quiver.QuiverError, "no collection `absent`"),
-        ({"collection": "vectors"}, quiver.QuiverError, "not for texts"),
+        ({"collection": "vectors"}, quiver.QuiverError, "cannot embed texts"),
         ({"using": "dense"}, quiver.QuiverError, "`using` takes words"),
         ({"reranker": "absent"}, quiver.QuiverError, "no reranker `absent`"),
         ({"filter": {"year": 1}}, TypeError, "as `where`"),
