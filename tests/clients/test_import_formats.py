@@ -45,7 +45,7 @@ if a { % b
 \end{verbatim}
 \end{document}
 """
-LATEX_TEXT = f"{CAFE} (See [ada, p. 3].) It costs 5 % of $x_{{1}}^2$, or a%b.\n\nItem | Price\n\nKettle | | 40\n\nif a {{ % b"
+LATEX_TEXT = f"{CAFE} (See [ada, p. 3].) It costs 5 % of $x_{{1}}^2$, or a%b.\n\nItem | Price | Price\nKettle | | 40\n\nif a {{ % b"
 FILES = {
     "srt": (SRT, "second", [(61, "", f"{CAFE}\n\n42")]),
     "vtt": (VTT, "second", [(61, "", f"Ada: {CAFE} 1 < 2")]),

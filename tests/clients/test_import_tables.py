@@ -86,12 +86,23 @@ def rtf():
     return text + "}"
 
 
-def workbook(rows, merged=()):
+def latex():
+    def cell(text, columns, rows):
+        text = r"\makecell{" + text.replace("\n", r"\\") + "}"
+        return rf"&\multicolumn{{{columns}}}{{c}}{{\multirow{{{rows}}}{{*}}{{{text}}}}}"
+
+    rows = markup("\n{} \\\\ \\hline", cell, above="&").replace("\n&", "\n")
+    table = r"\begin{center}\begin{tabular}{lllll}" + rows + r"\end{tabular}\end{center}"
+    return rf"\begin{{table}}\caption{{{CAPTION}}}{table}\end{{table}}"
+
+
+def workbook(rows, merged=(), tables=()):
     def cells(number, row):
-        return "".join(f'<c r="{"ABCDE"[at]}{number}" t="inlineStr"><is><t>{text}</t></is></c>' for at, text in enumerate(row))
+        return "".join(f'<c r="{"ABCDEFG"[at]}{number}" t="inlineStr"><is><t>{text}</t></is></c>' for at, text in enumerate(row))
 
     data = "".join(f'<row r="{number}">{cells(number, row)}</row>' for number, row in enumerate(rows, 1))
     ranges = "".join(f'<mergeCell ref="{one}"/>' for one in merged)
+    links = "".join(f'<Relationship Id="{at}" Type="http://x/table" Target="{at}.xml"/>' for at in range(len(tables)))
     space = "http://schemas.openxmlformats.org/officeDocument/2006/relationships"
     return zipped(
         {
@@ -99,6 +110,8 @@ def workbook(rows, merged=()):
             "xl/workbook.xml": f'<workbook xmlns:r="{space}"><sheets><sheet name="A" sheetId="1" r:id="a"/></sheets></workbook>',
             "xl/_rels/workbook.xml.rels": relations("worksheet", "worksheets/a.xml").replace("http://x", space),
             "xl/worksheets/a.xml": f"<worksheet><sheetData>{data}</sheetData><mergeCells>{ranges}</mergeCells></worksheet>",
+            "xl/worksheets/_rels/a.xml.rels": f"<Relationships>{links}</Relationships>",
+            **{f"xl/worksheets/{at}.xml": f'<table ref="{one}"/>' for at, one in enumerate(tables)},
         }
     )
 
@@ -146,6 +159,7 @@ FILES = {
     "a.odt": lambda: odf("text"),
     "a.ods": lambda: odf("spreadsheet"),
     "a.rtf": rtf,
+    "a.tex": latex,
     "a.xlsx": xlsx,
     "a.pdf": ruled_pdf,
 }
@@ -175,6 +189,82 @@ PLAIN = {
 def test_a_long_table_repeats_its_header(importer, file):
     head, *rows = map(" | ".join, PRICES)
     check_split(passages(importer, file, PLAIN[file]()), [head], rows)
+
+
+def line(row):
+    return " ".join(" | ".join(row).split()).rstrip("| ")
+
+
+def in_each_format(rows, marked):
+    """Writes a table without merged cells. Its first rows are marked as the header if the format can do that."""
+
+    def written(row, cell, marked_row=None):
+        return "".join(((at < marked and marked_row) or row).format("".join(map(cell.format, one))) for at, one in enumerate(rows))
+
+    word = written("<tr>{}</tr>", "<tc><p><t>{}</t></p></tc>", "<tr><trPr><tblHeader/></trPr>{}</tr>")
+    odf_row = "<table-row>{}</table-row>"
+    text = written(odf_row, "<table-cell><p>{}</p></table-cell>", f"<table-header-rows>{odf_row}</table-header-rows>")
+    tex = written("{}\\\\\n", "{}&", "{}\\\\ \\midrule\n")
+    files = {
+        "a.html": f"<table>{written('<tr>{}', '<td>{}', '<thead><tr>{}</thead>')}</table>",
+        "a.docx": zipped({"_rels/.rels": relations("officeDocument", "a.xml"), "a.xml": f"<tbl>{word}</tbl>"}),
+        "a.odt": zipped({"content.xml": f'<table xmlns="urn:opendocument">{text}</table>'}),
+        "a.rtf": r"{\rtf1 " + written(r"\trowd {}\row", r"\intbl {}\cell", r"\trowd\trhdr {}\row") + "}",
+        "a.tex": r"\begin{tabular}{l}" + tex + r"\end{tabular}",
+        "a.xlsx": workbook(rows),
+    }
+    return files | ({"a.md": written("|{}\n", "{}|", "|{}\n" + "|-" * len(rows[0]) + "|\n")} if marked else {})
+
+
+NAMES = "Item,Shop,Web,Post,Phone,Fair,Other"
+#: The number of marked rows, and the rows that each passage repeats.
+HEADS = {
+    "below a marked title": (1, ["Sales,,,,,,", NAMES]),
+    "below two rows of groups": (0, [",Home,,,Abroad", ",net,,,gross", NAMES]),
+    "below marked groups": (1, [",Home,,,Abroad,,", NAMES]),
+    "a series of numbers": (0, [",Boxes", "Item,1,2,4,8,16,32"]),
+    "one long name": (0, [NAMES + " ways" * 45]),
+    "only one row": (0, [NAMES]),
+    "only a title": (1, ["Sales,,,,,,"]),
+}
+
+
+@pytest.mark.parametrize("kind", HEADS)
+def test_each_format_finds_the_same_header(importer, kind):
+    marked, head = HEADS[kind][0], [row.split(",") for row in HEADS[kind][1]]
+    body = [[f"item {n}", *[f"{n}.5e-9" if kind == "only a title" else "yes"] * 6] for n in range(90)]
+    files = in_each_format(head + body, marked)
+    if kind == "only a title":
+        del files["a.xlsx"]
+    importer.run(*(importer.write(*file) for file in files.items()))
+    found = importer.values("source", "text")
+    for file in files:
+        check_split([text for source, text in found if source == file], [*map(line, head)], map(line, body))
+
+
+def test_properties_above_a_table_are_not_its_header(importer):
+    rows = [["Author", "Ada"], ["State", "draft"], ["Item", "Shop", "Web", "Post"], ["Tea", 1, 5, 3]]
+    want = "Author | Ada\nState | draft\n\nItem | Shop | Web | Post\nTea | 1 | 5 | 3"
+    assert passages(importer, "a.xlsx", workbook(rows)) == [want]
+
+
+def test_the_tables_that_a_workbook_defines_are_read_separately(importer):
+    rows = [["Item", "Color"], ["Tea", "green", "", "Name", "Age"], ["Pot", "red", "", "Ada", 36], ["City", "Land"], ["Rome", "Italy"]]
+    want = "Item | Color\nTea | green\nPot | red\n\nCity | Land\nRome | Italy\n\nName | Age\nAda | 36"
+    assert passages(importer, "a.xlsx", workbook(rows, tables=["D2:E3", "A4:B5", "Z9:A1", "A0:"])) == [want]
+
+
+def test_a_table_that_begins_beside_another_has_its_own_header(importer):
+    rows = [["Item", "Price"], ["Tea", 3, "", "Name", "Age"], ["Pot", 9, "", "Ada", 36], ["Cup", 2], ["Jug", 5, "", "sold", "out"]]
+    want = "Item | Price\nTea | 3\nPot | 9\nCup | 2\nJug | 5 | | sold | out\n\nName | Age\nAda | 36"
+    assert passages(importer, "a.xlsx", workbook(rows)) == [want]
+
+
+def test_a_longtable_has_its_head_and_its_foot_once(importer):
+    content = r"""\begin{longtable}{ll} \caption{Prices} \\ \toprule[1pt] Item & Price \\ \endfirsthead
+        \caption{Continued} \\ Item & Price \\ \endhead Turn over \\ \endfoot Sum & 3 \\ \endlastfoot
+        \rowcolor{red} \begin{tabular}{l} green \\ tea \end{tabular} & 3 \end{longtable} End"""
+    assert passages(importer, "a.tex", content) == ["Prices\nItem | Price\ngreen tea | 3\nSum | 3\n\nEnd"]
 
 
 def test_a_band_without_lines_does_not_end_a_table(importer):
@@ -234,6 +324,9 @@ def test_tables_side_by_side_in_a_titled_frame_keep_their_rows(importer):
             "Region | Item | Price\nNorth | Tea | 3\nNorth | Coffee | 4",
         ),
         ("a.html", "<table><tr><th>a<th>b<tr><td><table><tr><td>x<td>y</table><td>z</table>end", "a | b\nx y | z\n\nend"),
+        ("a.tex", r"\begin{tabular}{ll} a & b \\ never & closed", "a | b\nnever | closed"),
+        ("a.tex", "\\begin{table}\\caption{Prices}\n%\\begin{tabular}\n\\end{table}", "Prices"),
+        ("a.md", "a | b\n-|-\nz | <table><tr><td>x</td><td>y</td></tr></table>", "a | b\nz | x y"),
         ("a.md", "a | b\n-|-\n`x \\| y` | 1 | surplus", "a | b\nx \\| y | 1 | surplus"),
         ("a.md", "<table><tr><td>a<td>b\n<tr><td>one\n\n*two* `<i>`\n\n</td><td>z</table>\n\nend", "a | b\none two <i> | z\n\nend"),
         ("a.md", "It returns List<String>. Send <your-api-key> to <branch>.", "It returns List<String>. Send <your-api-key> to <branch>."),

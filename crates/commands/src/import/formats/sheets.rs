@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, Write};
 
-use calamine::{Data, Dimensions, Range, Reader, SheetType, Sheets};
+use calamine::{Data, Range, Reader, SheetType, Sheets};
 use jiff::SignedDuration;
 use serde_json::{Map, Value};
 use zip::write::SimpleFileOptions;
@@ -50,7 +50,9 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
                     Sheets::Xlsx(book) => book.merge_cells_by_sheet_name(&about.name).unwrap_or_default(),
                     _ => extras.merged.get(sheet as usize - 1).cloned().unwrap_or_default(),
                 };
-                read_sheet(input, &about.name, (&cells, &mut merged), &extras, &mut take)?;
+                let defined = extras.tables.get(sheet as usize - 1).map_or(&[][..], Vec::as_slice);
+                let mut tables = || SheetTables::new(&merged(), defined, cells.start().map_or(0, |(_, column)| column));
+                read_sheet(input, &about.name, (&cells, &mut tables), &extras, &mut take)?;
             }
             Err(_) if about.typ != SheetType::WorkSheet => {}
             Err(error) => take(0, Item::Unreadable(format!("the sheet cannot be read: {error}")))?,
@@ -93,10 +95,10 @@ fn report_uncalculated(formulas: &Range<String>, cells: &Range<Data>, take: Take
     take(row as usize, Item::Note(note.to_owned()))
 }
 
-/// The cells of a sheet, and a function that finds the merged ones. It reads the sheet again, so it is called only if needed.
-type Sheet<'a> = (&'a Range<Data>, &'a mut dyn FnMut() -> Vec<Dimensions>);
+/// The cells of a sheet, and a function that prepares to find its tables. It reads the sheet again, so it is called only if needed.
+type Sheet<'a> = (&'a Range<Data>, &'a mut dyn FnMut() -> SheetTables);
 
-fn read_sheet(input: &Input, name: &str, (cells, merged): Sheet, extras: &SheetExtras, take: Take) -> Result<(), Stop> {
+fn read_sheet(input: &Input, name: &str, (cells, tables): Sheet, extras: &SheetExtras, take: Take) -> Result<(), Stop> {
     let (flags, top) = (input.flags, cells.start().map_or(0, |(row, _)| row as usize));
     let rows = || {
         let rows = cells.rows().map(|row| row.iter().map(|cell| value(cell, extras)).collect::<Vec<_>>());
@@ -123,11 +125,15 @@ fn read_sheet(input: &Input, name: &str, (cells, merged): Sheet, extras: &SheetE
         take(*number, Item::Note(format!("it is taken as the header: {:.200}", names.join(", "))))?;
     }
     if header.is_none() && widest > 0 {
-        let mut tables = SheetTables::new(&merged(), cells.start().map_or(0, |(_, column)| column));
+        let mut tables = tables();
         take(rows().next().map_or(top, |(number, _)| number), Item::heading(1, name))?;
         let mut take_all =
             |items: Vec<(u64, Item)>| items.into_iter().try_for_each(|(row, item)| take(row as usize, item));
-        rows().try_for_each(|(number, row)| take_all(tables.push(number, &texts(&row))))?;
+        let mut rows = rows().map(|(number, row)| (number, texts(&row))).peekable();
+        while let Some((number, row)) = rows.next() {
+            let below = rows.peek().filter(|(next, _)| *next == number + 1).map_or(&[][..], |(_, below)| below);
+            take_all(tables.push(number, row, below))?;
+        }
         return take_all(tables.finish());
     }
     let mut table = Rows::new(input);

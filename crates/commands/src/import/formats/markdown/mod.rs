@@ -41,7 +41,9 @@ pub(super) fn blocks(input: &Input, source: &str, sink: Sink) -> Result<(), Stop
             Event::Text(words) | Event::Code(words) | Event::Html(words) => text.push_str(&words),
             Event::SoftBreak | Event::HardBreak => text.push('\n'),
             Event::InlineHtml(tag) if tags.is_text(&tag) => text.push_str(&tag),
-            Event::InlineHtml(tag) if ["<br", "<BR", "<li>", "<p>"].iter().any(|gap| tag.starts_with(gap)) => {
+            Event::InlineHtml(tag)
+                if ["<br", "<BR", "<li>", "<p>", "<td", "<th", "</table"].iter().any(|gap| tag.starts_with(gap)) =>
+            {
                 text.push(' ')
             }
             Event::InlineHtml(tag) => match (&*tag, tag_start) {

@@ -94,6 +94,8 @@ pub(super) struct SheetExtras {
     pub(super) of_sheets: Vec<Vec<Item>>,
     /// The merged cells of each sheet of an `.ods` file.
     pub(super) merged: Vec<Vec<Dimensions>>,
+    /// The ranges that each sheet of an `.xlsx` file defines as tables with a header row.
+    pub(super) tables: Vec<Vec<Dimensions>>,
     /// The texts with superscripts or subscripts, by what the library makes of them.
     pub(super) formatted: HashMap<String, String>,
     /// Whether the writer left it to the next spreadsheet program to calculate the formulas.
@@ -109,8 +111,10 @@ pub(super) fn sheet_extras(input: &Input) -> Result<SheetExtras, Stop> {
         let main = office.main_part()?;
         extras.is_uncalculated = xml::all(xml::parse(&office.archive.text(&main)?)?.root(), "calcPr")
             .any(|node| matches!(node.attribute("fullCalcOnLoad"), Some("1" | "true")));
-        extras.of_sheets =
-            office.listed("sheet")?.iter().map(|path| office.attached(path)).collect::<Result<_, _>>()?;
+        for sheet in office.listed("sheet")? {
+            extras.of_sheets.push(office.attached(&sheet)?);
+            extras.tables.push(office.defined_tables(&sheet)?);
+        }
     }
     let (path, string) = if is_odf { ("content.xml", "p") } else { ("xl/sharedStrings.xml", "si") };
     let source = if office.archive.has(path) { office.archive.text(path)? } else { String::new() };
@@ -157,6 +161,14 @@ fn merged_cells(sheet: roxmltree::Node) -> Vec<Dimensions> {
     merged
 }
 
+/// Returns the row and the column of a cell such as `AB12`, both from 0.
+fn cell_position(name: &str) -> Option<(u32, u32)> {
+    let (letters, digits) =
+        name.split_at(name.find(|c: char| !c.is_ascii_uppercase()).filter(|at| (1..=3).contains(at))?);
+    let column = letters.bytes().fold(0, |column, letter| 26 * column + u32::from(letter - b'A') + 1);
+    Some((digits.parse::<u32>().ok()?.checked_sub(1)?, column - 1))
+}
+
 impl<'a> Office<'a> {
     fn open(input: &'a Input<'a>) -> Result<Office<'a>, Stop> {
         Ok(Office { archive: Archive::open(input)?, content: Content::new(input) })
@@ -184,6 +196,20 @@ impl<'a> Office<'a> {
 
     fn part(&mut self, path: &str) -> Result<Vec<Item>, Stop> {
         Ok(self.content.items(xml::parse(&self.archive.text(path)?)?.root()))
+    }
+
+    /// A damaged definition is ignored, because the cells are in the sheet itself.
+    fn defined_tables(&mut self, sheet: &str) -> Result<Vec<Dimensions>, Stop> {
+        let parts = self.archive.relations(sheet)?.into_iter().filter(|relation| relation.kind == "table");
+        let range = |part: Relation| {
+            let source = self.archive.text(&part.path).ok()?;
+            let document = xml::parse(&source).ok()?;
+            let table = document.root_element();
+            let (start, end) = table.attribute("ref")?.split_once(':')?;
+            let range = Dimensions { start: cell_position(start)?, end: cell_position(end)? };
+            (table.attribute("headerRowCount") != Some("0")).then_some(range)
+        };
+        Ok(parts.filter_map(range).collect())
     }
 
     fn attached(&mut self, path: &str) -> Result<Vec<Item>, Stop> {

@@ -1,13 +1,13 @@
 //! Puts the cells of a table into their columns, and finds its caption and its header. All readers build their tables here.
 
+mod header;
+
 use crate::import::input::{Block, Item};
 use crate::import::table::{self, CAPTION_CHARS_MAX, Head};
 
 pub(super) const COLUMN_SPAN_MAX: usize = 256;
 /// A longer text is not repeated in the rows or columns that its cell spans, and is not guessed to be a header.
 const LABEL_CHARS_MAX: usize = 200;
-const MARKED_HEADER_ROWS_MAX: usize = 8;
-const GUESSED_HEADER_ROWS_MAX: usize = 4;
 const HEADER_BYTES_MAX: usize = 32 << 10;
 /// Cells that span rows may add this many bytes to a table, and more in proportion to the cells that the file really has.
 const ADDED_BYTES_FREE: usize = 16 << 10;
@@ -54,6 +54,10 @@ impl Row {
 
     fn has_numbers(&self) -> bool {
         self.own().any(|(_, cell)| is_number(&cell.text))
+    }
+
+    fn has_labels(&self) -> bool {
+        are_labels(self.own().map(|(_, cell)| cell.text.as_str()))
     }
 
     fn covers(&self, column: usize) -> bool {
@@ -143,8 +147,7 @@ impl Grid {
     /// Whether a table at the top of the next page has more rows of this one, and no header of its own.
     pub(super) fn is_continued_by(&self, next: &Grid) -> bool {
         let Some(first) = next.rows.first() else { return false };
-        let is_repeated =
-            self.rows.iter().take(MARKED_HEADER_ROWS_MAX).any(|row| row.texts(false) == first.texts(false));
+        let is_repeated = self.rows.iter().take(header::ROWS_MAX).any(|row| row.texts(false) == first.texts(false));
         let is_like_last = first.has_numbers() || !self.rows.last().is_some_and(Row::has_numbers);
         width(&self.rows) == width(&next.rows) && !is_repeated && is_like_last
     }
@@ -160,10 +163,8 @@ impl Grid {
         let mut items = Vec::from_iter(overflow.map(|at| (at, Item::Note(OVERFLOW.to_owned()))));
         let start = rows.first().map_or(0, |row| row.at);
         rows.retain(|row| row.own().next().is_some());
-        let marked = rows.iter().take_while(|row| row.is_header).count();
-        let marked = if marked < rows.len() && marked <= MARKED_HEADER_ROWS_MAX { marked } else { 0 };
-        let titles = title_count(&rows);
-        if rows.len() - titles < 2 || (marked == 0 && !rows.iter().any(Row::is_wide)) {
+        let titles = header::title_count(&rows);
+        if rows.len() - titles < 2 || (header::marked_count(&rows) == 0 && !rows.iter().any(Row::is_wide)) {
             items.extend((!caption.is_empty()).then(|| (start, Item::paragraph(caption))));
             items.extend(rows.iter().map(Row::paragraph));
             return items;
@@ -180,11 +181,8 @@ impl Grid {
         let own_titles = rows[notes..titles].iter().flat_map(Row::own).map(|(_, cell)| table::line(&[&cell.text]));
         let caption = [caption].into_iter().chain(own_titles).collect::<Vec<_>>().join("\n").trim().to_owned();
 
-        let count = match marked {
-            0 if lacks_header || !may_be_header(&rows[titles]) => 0,
-            0 => header_count(&rows[titles..], 1, true),
-            _ => header_count(&rows[titles..], marked.saturating_sub(titles), false),
-        };
+        let is_data = titles > 0 && rows[titles - 1].is_header && !header::may_follow_marked_title(&rows[titles]);
+        let count = header::row_count(&rows[titles..], !lacks_header && !is_data);
         let width = width(&rows);
         let mut header: Vec<String> = rows[titles..][..count].iter().map(|row| row.line(true, width)).collect();
         if header.iter().map(String::len).sum::<usize>() > HEADER_BYTES_MAX {
@@ -202,53 +200,27 @@ fn width(rows: &[Row]) -> usize {
     rows.iter().filter_map(|row| row.cells.last()).map(|(column, _)| column + 1).max().unwrap_or(0)
 }
 
-/// Counts the first rows that have only one text. The last of them is a header instead if it stands over the later columns.
-fn title_count(rows: &[Row]) -> usize {
-    let count = rows.iter().position(Row::is_wide).unwrap_or(0);
-    let first_column = |row: &Row| row.cells.first().map(|(column, _)| *column);
-    let left = rows[count..].iter().filter_map(first_column).min();
-    count - usize::from(rows[..count].last().is_some_and(|last| first_column(last) > left))
+/// Whether the texts of a row could name columns: less than a third of them are numbers, or these are a series.
+pub(super) fn are_labels<'a>(texts: impl Iterator<Item = &'a str>) -> bool {
+    let (numbers, words): (Vec<&str>, Vec<&str>) = texts.partition(|text| is_number(text));
+    2 * numbers.len() < words.len() || is_series(&numbers)
 }
 
-fn may_be_header(row: &Row) -> bool {
-    let has_corner = row.covers(0);
-    row.own().all(|(_, cell)| !cell.label().is_empty())
-        && !(has_corner && row.own().all(|(_, cell)| is_number(&cell.text)))
-}
-
-/// Returns how many rows the header has, given that it has at least `count`.
-fn header_count(rows: &[Row], mut count: usize, is_guessed: bool) -> usize {
-    while (1..GUESSED_HEADER_ROWS_MAX.min(rows.len() - 1)).contains(&count) {
-        let (header, last, next) = (&rows[..count], &rows[count - 1], &rows[count]);
-        let divides = |(first, cell): &(usize, Cell)| {
-            let before = |end: usize| next.cells.partition_point(|(column, _)| *column < end);
-            before(first + cell.columns) - before(*first) > 1
-        };
-        let is_tied = next.cells.iter().any(|(_, cell)| cell.is_continued);
-        let numbers = rows[count + 1..].iter().take(3).find(|row| row.has_numbers());
-        let first_column = |row: &Row| row.own().next().map(|(column, _)| *column);
-        let is_indented = first_column(next) > first_column(numbers.unwrap_or(&rows[count + 1]));
-        let fills_gap = next.own().any(|(column, _)| *column > 0 && !header.iter().any(|row| row.covers(*column)));
-        let is_header = match (last.own().any(divides), next.has_numbers()) {
-            (true, true) => is_tied || is_indented,
-            (true, false) => is_guessed || is_tied,
-            (false, true) => false,
-            (false, false) => {
-                is_tied || (is_guessed && (!last.is_wide() || (numbers.is_some() && (fills_gap || is_indented))))
-            }
-        };
-        if !is_header || next.own().any(|(_, cell)| cell.label().is_empty()) {
-            break;
-        }
-        count += 1;
-    }
-    count
+/// Whether numbers rise by a fixed step or factor, as in 1, 2, 4. They may start again for each group of columns.
+fn is_series(numbers: &[&str]) -> bool {
+    let Ok(numbers) =
+        numbers.iter().map(|text| text.parse().map(|number: u32| u64::from(number))).collect::<Result<Vec<_>, _>>()
+    else {
+        return false;
+    };
+    let is_regular = |three: &[u64]| three[0] + three[2] == 2 * three[1] || three[0] * three[2] == three[1] * three[1];
+    numbers.chunk_by(|a, b| a < b).all(|run| run.len() > 2 && run.windows(3).all(is_regular))
 }
 
 /// Whether a cell holds an amount. A year does not count, because headers often are years.
 pub(super) fn is_number(text: &str) -> bool {
     let is_year = |part: &str| part.len() == 4 && part.parse().is_ok_and(|year: u16| (1900..2100).contains(&year));
     text.contains(|c: char| c.is_ascii_digit())
-        && !text.contains(char::is_alphabetic)
+        && (!text.contains(char::is_alphabetic) || text.parse::<f64>().is_ok())
         && !text.split(['-', '–', '/']).any(is_year)
 }

@@ -1,12 +1,15 @@
 //! LaTeX: the text without its commands. Formulas and listings stay as they are written.
 
+mod tables;
+
 use std::collections::HashMap;
 use std::mem;
 
 use super::Lines;
-use super::inline::{one_line, table_row};
+use super::inline::{MARGINS, one_line};
 use crate::import::decode;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
+use tables::OpenTable;
 
 const HEADINGS: [&str; 8] =
     ["title", "part", "chapter", "section", "subsection", "subsubsection", "frametitle", "paragraph"];
@@ -14,8 +17,8 @@ const HEADINGS: [&str; 8] =
 const SETTINGS: [(&str, usize); 4] = [
     (
         "maketitle tableofcontents listoffigures listoftables titlepage appendix frontmatter mainmatter backmatter centering \
-         raggedright raggedleft noindent indent newpage clearpage cleardoublepage pagebreak hline toprule midrule bottomrule \
-         endhead endfirsthead endfoot endlastfoot tiny scriptsize footnotesize small normalsize large Large LARGE huge Huge bf it \
+         raggedright raggedleft noindent indent newpage clearpage cleardoublepage pagebreak hline arraybackslash strut \
+         tiny scriptsize footnotesize small normalsize large Large LARGE huge Huge bf it \
          em tt rm sc sf sl bfseries itshape ttfamily rmfamily sffamily scshape normalfont smallskip medskip bigskip hfill vfill \
          protect relax xspace pause makeindex makeatletter makeatother printbibliography printindex today",
         0,
@@ -23,18 +26,25 @@ const SETTINGS: [(&str, usize); 4] = [
     (
         "documentclass usepackage label index vspace hspace includegraphics bibliography bibliographystyle addbibresource \
          pagestyle thispagestyle pagenumbering cline cmidrule color textcolor colorbox href hypersetup lstset nocite scalebox \
-         parbox graphicspath usetheme",
+         parbox graphicspath usetheme rowcolor cellcolor arrayrulecolor hhline noalign rotatebox",
         1,
     ),
-    ("setlength addtolength setcounter addtocounter multirow resizebox rule newtheorem fontsize", 2),
-    ("addcontentsline definecolor newenvironment renewenvironment", 3),
+    ("setlength addtolength setcounter addtocounter resizebox rule newtheorem fontsize", 2),
+    ("addcontentsline definecolor specialrule newenvironment renewenvironment", 3),
 ];
 const REFERENCES: &str = "ref eqref autoref cref Cref pageref cite citep citet parencite textcite autocite bibitem";
 const FORMULAS: &str = "equation align alignat gather multline eqnarray displaymath math";
 const LISTINGS: &str = "verbatim Verbatim lstlisting minted alltt";
 /// Environments with their number of arguments. Only those of tables and boxes are not text.
-const TABLES: [(&str, usize); 5] =
-    [("tabular", 1), ("longtable", 1), ("tabular*", 2), ("tabularx", 2), ("tabulary", 2)];
+const TABLES: [(&str, usize); 7] = [
+    ("tabular", 1),
+    ("longtable", 1),
+    ("supertabular", 1),
+    ("xltabular", 2),
+    ("tabular*", 2),
+    ("tabularx", 2),
+    ("tabulary", 2),
+];
 const BOXES: [(&str, usize); 5] =
     [("minipage", 1), ("subfigure", 1), ("multicols", 1), ("thebibliography", 1), ("wrapfigure", 2)];
 /// Pairs of a command and what it stands for.
@@ -55,6 +65,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     loop {
         let is_done = !reader.step();
         if is_done {
+            reader.end_table();
             reader.end_paragraph();
         }
         for (left, item) in reader.items.drain(..) {
@@ -74,10 +85,9 @@ struct Reader<'a> {
     definitions: HashMap<&'a str, String>,
     depth: usize,
     is_preamble: bool,
-    /// The cells of the current row, inside a table.
-    cells: Option<Vec<String>>,
-    /// The empty cells that follow the current one, because it spans their columns.
-    spanned: usize,
+    table: Option<OpenTable>,
+    /// The caption of the open table, or of the one that is about to begin.
+    caption: String,
     text: String,
     start: usize,
     items: Vec<(usize, Item)>,
@@ -85,14 +95,14 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     fn new(input: &'a Input<'a>, rest: &'a str, definitions: HashMap<&'a str, String>, depth: usize) -> Reader<'a> {
-        let (text, items) = Default::default();
-        Reader { input, rest, definitions, depth, is_preamble: false, cells: None, spanned: 0, text, start: 0, items }
+        let (caption, text, items) = Default::default();
+        Reader { input, rest, definitions, depth, is_preamble: false, table: None, caption, text, start: 0, items }
     }
 
     /// Reads one character or command. Returns false at the end.
     fn step(&mut self) -> bool {
         let Some(next) = self.rest.chars().next() else { return false };
-        if self.text.is_empty() && self.cells.as_ref().is_none_or(Vec::is_empty) {
+        if self.text.is_empty() && self.table.as_ref().is_none_or(OpenTable::is_between_rows) {
             self.start = self.rest.len();
         }
         if let Some((_, plain)) = LIGATURES.iter().find(|(written, _)| self.eat(written)) {
@@ -100,6 +110,9 @@ impl<'a> Reader<'a> {
             return true;
         }
         self.rest = &self.rest[next.len_utf8()..];
+        if let Some(table) = &mut self.table {
+            table.braces = (table.braces + usize::from(next == '{')).saturating_sub(usize::from(next == '}'));
+        }
         match next {
             '\\' => self.command(),
             '%' => {
@@ -112,7 +125,10 @@ impl<'a> Reader<'a> {
             }
             '$' if self.eat("$") => self.formula("$$"),
             '$' => self.formula("$"),
-            '&' if self.cells.is_some() => self.end_cell(),
+            '&' if let Some(table) = &mut self.table => match table.inner_tables {
+                0 => table.end_cell(&mem::take(&mut self.text)),
+                _ => self.text.push(' '),
+            },
             '\n' if self.rest.trim_start_matches([' ', '\t']).starts_with('\n') => self.empty_line(),
             // Two arguments are not one word.
             '}' if self.rest.starts_with('{') => self.text.push(' '),
@@ -141,7 +157,10 @@ impl<'a> Reader<'a> {
             "[" => self.formula("\\]"),
             "\\" | "newline" | "tabularnewline" => {
                 self.option();
-                if self.cells.is_some() && name != "newline" { self.end_row() } else { self.text.push(' ') }
+                match self.table.as_mut().filter(|table| name != "newline" && table.inner_tables + table.braces == 0) {
+                    Some(table) => table.end_row(self.start, &mem::take(&mut self.text)),
+                    None => self.text.push(' '),
+                }
             }
             "item" | "par" => {
                 self.empty_line();
@@ -172,13 +191,49 @@ impl<'a> Reader<'a> {
                     self.text.extend([" (", &text, ")"]);
                 }
             }
-            "multicolumn" => {
-                self.spanned = self.argument().trim().parse::<u8>().map_or(0, |count| count.saturating_sub(1).into());
-                self.argument();
-            }
             "," | ";" | ":" | " " | "\n" | "quad" | "qquad" | "and" => self.text.push(' '),
+            // Generated tables have these even in empty cells.
+            "textbf" | "textit" | "texttt" | "emph" | "makecell" | "thead" | "shortstack" => _ = self.option(),
             "-" | "/" | "!" | "@" => {}
-            _ => self.listed_command(name, letters > 0),
+            _ => self.table_command(name, letters > 0),
+        }
+    }
+
+    fn table_command(&mut self, name: &str, is_word: bool) {
+        let precedes_table =
+            |rest: &str| rest.split_once("\\end{").is_some_and(|(before, _)| before.contains("\\begin{tabular"));
+        match name {
+            "multicolumn" | "multirow" => {
+                let count = self.argument().trim().parse().unwrap_or(1);
+                self.argument();
+                self.option();
+                match &mut self.table {
+                    Some(table) if name == "multirow" => table.row_span = count,
+                    Some(table) if table.inner_tables == 0 => table.column_span = count,
+                    _ => {}
+                }
+            }
+            "toprule" | "midrule" | "bottomrule" | "addlinespace" => {
+                self.option();
+                self.eat("()");
+                self.table.iter_mut().filter(|_| name == "midrule").for_each(OpenTable::rule);
+            }
+            "endfirsthead" | "endhead" | "endfoot" | "endlastfoot" => {
+                let Some(table) = &mut self.table else { return };
+                table.end_row(self.start, &mem::take(&mut self.text));
+                if table.end_part(name) {
+                    self.input.omit(MARGINS);
+                }
+            }
+            "caption"
+                if self.depth == 0
+                    && self.caption.is_empty()
+                    && (self.table.is_some() || precedes_table(self.rest)) =>
+            {
+                let written = self.argument();
+                self.caption = self.inline(written);
+            }
+            _ => self.listed_command(name, is_word),
         }
     }
 
@@ -238,8 +293,10 @@ impl<'a> Reader<'a> {
             self.until(&end);
         } else if let Some((_, count)) = TABLES.iter().chain(&BOXES).find(|(known, _)| *known == name) {
             self.skip_arguments(*count);
-            if is_table(name) {
-                self.cells.get_or_insert_default();
+            match &mut self.table {
+                _ if !is_table(name) || self.depth > 0 || self.is_preamble => {}
+                Some(table) => table.inner_tables += 1,
+                None => self.table = Some(OpenTable::default()),
             }
         } else {
             // The option of a theorem is its name, and that of a figure or a list is a setting.
@@ -253,9 +310,11 @@ impl<'a> Reader<'a> {
     }
 
     fn end(&mut self) {
-        if is_table(self.argument()) {
-            self.end_row();
-            self.cells = None;
+        let name = self.argument();
+        match &mut self.table {
+            Some(_) if !is_table(name) => {}
+            Some(table) if table.inner_tables > 0 => table.inner_tables -= 1,
+            _ => self.end_table(),
         }
         self.empty_line();
     }
@@ -295,7 +354,7 @@ impl<'a> Reader<'a> {
     }
 
     fn empty_line(&mut self) {
-        if self.cells.is_some() { self.text.push(' ') } else { self.end_paragraph() }
+        if self.table.is_some() { self.text.push(' ') } else { self.end_paragraph() }
     }
 
     fn end_paragraph(&mut self) {
@@ -309,19 +368,14 @@ impl<'a> Reader<'a> {
         self.start = self.rest.len();
     }
 
-    fn end_cell(&mut self) {
-        if let Some(cells) = &mut self.cells {
-            cells.push(mem::take(&mut self.text));
-            cells.resize(cells.len() + mem::take(&mut self.spanned), String::new());
-        }
-    }
-
-    fn end_row(&mut self) {
-        self.end_cell();
-        if let Some(cells) = &mut self.cells {
-            self.text = table_row(&mem::take(cells));
-        }
-        self.end_paragraph();
+    /// Ends the open table. A caption whose table never began becomes text.
+    fn end_table(&mut self) {
+        let caption = mem::take(&mut self.caption);
+        let Some(mut table) = self.table.take() else { return self.text.extend([" ", &caption]) };
+        table.end_row(self.start, &mem::take(&mut self.text));
+        // A table without rows has no position of its own.
+        let end = self.rest.len();
+        self.items.extend(table.finish(caption).map(|(position, item)| (position.max(end), item)));
     }
 
     fn eat(&mut self, text: &str) -> bool {
