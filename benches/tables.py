@@ -7,8 +7,8 @@ It needs pandas, lxml, markdown-it-py, python-docx, python-pptx, openpyxl, odfpy
 Their header is the rows that the file marks as one, or else the first row with two different texts. In a sheet, the tables are
 those that it defines, or else its first block of rows. Sheets that the import reads as records are not counted.
 
-Two kinds of tables have no known column headers, and are not counted: those in which the file marks the first column as the header
-instead of the first row, and blocks of a sheet that begin with a row of mostly numbers other than years.
+Three kinds of tables have no known column headers, and are not counted: those in which the file marks the first column as the header
+instead of the first row, those whose unmarked first row has a number other than a year or a date, and two columns below a marked title.
 
 A cell is right if a passage has it in a column that has all its headers further up. Texts are compared by their first letters
 and digits. Some readers repeat a merged cell, so a cell that equals its left neighbor is not counted.
@@ -77,14 +77,18 @@ def has_records(rows: list[list[Any]]) -> bool:
     return any(key(cell) in TEXT_COLUMNS for row in rows[:50] for cell in row)
 
 
-def first_block(rows: list[list[Any]]) -> Iterator[Table]:
-    texts = [list(filter(None, map(key, row))) for row in rows]
-    widths = [len(row) if len({*row}) > 1 else min(len(row), 1) for row in texts]
+def has_amount(row: list[Any]) -> bool:
+    texts = [f"{cell:f}" if isinstance(cell, float) else str(cell).strip() for cell in row]
+    return any(re.fullmatch(r"\W*\d[\d\W]*", text) and not re.search(r"(?<![\d.])(19|20)\d\d(?![\d.])", text) for text in texts)
+
+
+def first_block(rows: list[list[Any]], unmerged: list[list[Any]]) -> Iterator[Table]:
+    """Yields the rows from the first that is more than half as wide as the widest. Merged cells count fully only in a row of names."""
+    own = [sum(bool(key(cell)) for cell in row) for row in unmerged]
+    widths = [width if width < 2 or has_amount(row) else sum(bool(key(cell)) for cell in row) for width, row in zip(own, rows, strict=True)]
     if any(widths):
-        first = next(at for at, width in enumerate(widths) if 2 * width > max(widths))
-        amounts = sum(isinstance(cell, int | float) and cell not in range(1900, 2100) for cell in rows[first])
-        if 2 * amounts <= widths[first]:
-            yield 0, rows[first : [*widths, 0].index(0, first)]
+        first = next(at for at, width in enumerate(widths) if 2 * width > max(own))
+        yield 0, rows[first : [*widths, 0].index(0, first)]
 
 
 def xlsx_tables(path: pathlib.Path) -> Iterator[Table]:
@@ -93,13 +97,16 @@ def xlsx_tables(path: pathlib.Path) -> Iterator[Table]:
         if has_records(rows):
             continue
         for table in sheet.tables.values():
-            yield (0, [[cell.value for cell in row] for row in sheet[table.ref]] if table.headerRowCount else [])
+            yield (1, [[cell.value for cell in row] for row in sheet[table.ref]] if table.headerRowCount else [])
+        unmerged = [row.copy() for row in rows]
         # A merged cell stands in each of its columns, as it does with pandas and python-docx.
-        for left, top, right, _ in (merged.bounds for merged in sheet.merged_cells.ranges):
+        for left, top, right, bottom in (merged.bounds for merged in sheet.merged_cells.ranges):
             for row in rows[top - 1 : top]:
-                row[left:right] = row[left - 1 : left] * (right - left)
+                # With nothing directly below it, it is a title or a remark.
+                is_title = right > left and all(cell is None for below in unmerged[bottom : bottom + 1] for cell in below[left - 1 : right])
+                row[left - 1 : right] = ([None] if is_title else row[left - 1 : left]) * (right - left + 1)
         if not sheet.tables:
-            yield from first_block(rows)
+            yield from first_block(rows, unmerged)
 
 
 def docx_tables(path: pathlib.Path) -> Iterator[Table]:
@@ -131,7 +138,9 @@ def tables(path: pathlib.Path) -> Iterator[Table]:
         case ".html":
             yield from html_tables(path.read_bytes())
         case ".md":
-            yield from html_tables(f"<body>{library('markdown_it').MarkdownIt().enable('table').render(path.read_text())}</body>")
+            # This parser does not know the marks of footnotes.
+            source = re.sub(r"\[\^[\w-]+\]", "", path.read_text())
+            yield from html_tables(f"<body>{library('markdown_it').MarkdownIt().enable('table').render(source)}</body>")
         case ".epub":
             with zipfile.ZipFile(path) as book:
                 yield from (table for name in book.namelist() if name.endswith("html") for table in html_tables(book.read(name)))
@@ -147,7 +156,7 @@ def tables(path: pathlib.Path) -> Iterator[Table]:
         case ".ods":
             frames = library("pandas").read_excel(path, sheet_name=None, header=None, dtype=object, keep_default_na=False)
             sheets = [frame.fillna("").to_numpy().tolist() for frame in frames.values()]
-            yield from (table for rows in sheets if not has_records(rows) for table in first_block(rows))
+            yield from (table for rows in sheets if not has_records(rows) for table in first_block(rows, rows))
         case ".pdf":
             with library("pdfplumber").open(path) as document:
                 yield from ((0, rows) for page in document.pages for rows in page.extract_tables())
@@ -157,7 +166,10 @@ def reference(path: pathlib.Path) -> Cells:
     cells: Cells = Counter()
     for marked, values in tables(path):
         rows = [[key(value) for value in row] for row in values]
-        first = next((at for at, row in enumerate(rows) if len({*row} if at < marked else {*row} - {""}) > 1), len(rows))
+        texts = [{"" if value is None else str(value).strip() for value in row} for row in values]
+        first = next((at for at, row in enumerate(texts) if len(row if at < marked else row - {""}) > 1), len(rows))
+        if marked <= first < len(rows) and (has_amount(values[first]) or (marked and len(rows[first]) == 2)):
+            continue
         header, body = (rows[:marked], rows[marked:]) if marked > first else (rows[first : first + 1], rows[first + 1 :])
         header = [row for row in header if len({*row}) > 1]
         for row in body:
