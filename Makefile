@@ -91,17 +91,18 @@ fuzz: ## Run the fuzz targets (10 minutes per target, two at a time)
 
 bench-databases: ## Benchmark the server against pgvector, Redis, Chroma and Qdrant Edge; ARGS=--help lists the options
 	@scripts/setup build python
-	@scripts/bench-databases $(ARGS)
+	@scripts/bench databases $(ARGS)
 
 bench: ## Benchmark the index against other libraries (benches/RESULTS.md) and the server against SymphonyQG and hnswlib
 	@scripts/setup build python python-headers
-	@scripts/bench-libraries
-	@scripts/bench-cpu
-	@scripts/bench
+	@scripts/bench libraries --output benches
+	@scripts/bench cpu_costs --data sentences --recall 0.98 --payloads
+	@scripts/bench cpu_costs --data fashion --recall 0.99
+	@scripts/bench cpu_costs --data glove --points 100000 --recall 0.975
 
 bench-requests: ## Measure the CPU time of each kind of request at 100,000 and a million points; ARGS go to quiver bench requests
-	@scripts/setup build
-	@scripts/bench-requests $(ARGS)
+	@scripts/setup build python
+	@scripts/bench request_costs $(ARGS)
 
 gpu-bench: ## Benchmark a GPU against the CPU, and Faiss and cuVS if installed; ARGS="1000000 128" sets vectors and dimensions
 	@scripts/setup build

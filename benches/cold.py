@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures cold shards and forks on a cluster whose archive is SeaweedFS behind a proxy that delays and throttles requests.
 
     scripts/bench-cold                                       # all parts
@@ -15,24 +14,23 @@ Each part gets a new cluster and a new bucket. Every node has a replica of every
 import argparse
 import concurrent.futures
 import contextlib
-import hashlib
 import itertools
 import json
-import os
 import pathlib
 import re
 import statistics
+import subprocess
 import threading
 import time
-import urllib.request
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import numpy as np
-from distant_bucket import Bucket, distant_bucket
-from many_collections import disk_kb, memory_kb
+from harness import cli, usage
+from harness.bucket import Bucket, distant_bucket
+from harness.report import latencies, timed
+from harness.servers import Node, Rest, cluster, cpu_seconds, wait_until, wait_until_idle
 from numpy.typing import NDArray
-from overload import Node, cluster, wait_for_rest
 
 TIMEOUT_S = 900
 CENTERS, LIMIT, BATCH = 100, 10, 250
@@ -47,25 +45,9 @@ TENANTS = "/collections/tenants"
 Vectors = NDArray[np.float32]
 
 
-def timed(job: Callable[..., object], *arguments: object) -> float:
-    began = time.perf_counter()
-    job(*arguments)
-    return time.perf_counter() - began
-
-
-def latencies(seconds: Sequence[float]) -> str:
-    median, p99, longest = np.percentile(seconds, [50, 99, 100]) * 1e3
-    return f"median {median:.2f} ms, p99 {p99:.2f} ms, longest {longest:.0f} ms"
-
-
-def cpu_seconds(pid: int) -> float:
-    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-def replica_count(node: Node) -> float:
-    with urllib.request.urlopen(f"{node.url}/metrics") as response:
-        return sum(map(float, re.findall(r"(?m)^quiver_replicas(?:_waking|_opening)? (.*)$", response.read().decode())))
+def disk_bytes(node: Node) -> int:
+    # du fails if a file is deleted while it runs, but still prints the total.
+    return int(subprocess.run(["du", "-sk", node.storage], capture_output=True, check=False).stdout.split()[0]) << 10
 
 
 class Bench:
@@ -84,20 +66,10 @@ class Bench:
         return unit
 
     def call(self, method: str, path: str, body: object = None, node: int = 0) -> Any:
-        """Returns the result of a request. A thread reuses its connection to a node, unless the node may have closed it."""
-        kept = vars(self.local)
-        connection, used_at = kept.get(f"{node}", (None, 0.0))
-        if connection is None or time.monotonic() - used_at > 1:
-            connection = self.nodes[node].connect()
-            connection.timeout = TIMEOUT_S
-        text = body if body is None or isinstance(body, str) else json.dumps(body)
-        connection.request(method, path, text, {"content-type": "application/json"})
-        response = connection.getresponse()
-        content = response.read()
-        kept[f"{node}"] = connection, time.monotonic()
-        if response.status != 200:
-            raise SystemExit(f"{method} {path}: {response.status} {content.decode()}\n{self.nodes[node].log_tail()}")
-        return json.loads(content)["result"]
+        """Returns the result of a request. Each thread has its own connection to each node."""
+        if str(node) not in (connections := vars(self.local)):
+            connections[str(node)] = Rest(self.nodes[node])
+        return connections[str(node)].call(method, path, body)
 
     def search(self, path: str, query: Vectors, key: int | None = None, node: int = 0) -> tuple[float, list[int]]:
         """Returns the seconds that a search takes, and the IDs that it finds."""
@@ -144,31 +116,17 @@ class Bench:
 
     def settle(self, active_shards: int) -> None:
         """Waits until each node has only the replicas of the active shards, and all nodes are quiet."""
-        until = time.monotonic() + TIMEOUT_S
-        while (counts := [replica_count(node) for node in self.nodes]) != [active_shards] * len(self.nodes):
-            if time.monotonic() > until:
-                raise SystemExit(f"the nodes have {counts} replicas instead of {active_shards} each")
-            time.sleep(0.2)
-        wait_for_rest(self.nodes)
+        wait_until(lambda: all(node.metric("quiver_replicas(?:_waking|_opening)?") == active_shards for node in self.nodes), 0.2)
+        wait_until_idle(*self.nodes)
 
     def cpu(self) -> dict[str, float]:
-        return {"nodes": sum(node.cpu_time() for node in self.nodes)} | {name: cpu_seconds(pid) for name, pid in self.bucket.pids.items()}
-
-    def digest(self, path: str, key: int | None) -> str:
-        """Returns a digest of all IDs, vectors and payloads."""
-        digest, offset = hashlib.sha256(), None
-        while True:
-            body = {"limit": 1_000, "with_vector": True, "shard_key": key, "offset": offset}
-            page = self.call("POST", f"{path}/points/scroll?timeout={TIMEOUT_S}", body)
-            digest.update(json.dumps(page["points"], sort_keys=True).encode())
-            if (offset := page["next_page_offset"]) is None:
-                return digest.hexdigest()
+        return {"nodes": cpu_seconds(*self.nodes)} | {name: usage.process_seconds(pid) for name, pid in self.bucket.pids.items()}
 
 
 @contextlib.contextmanager
 def running(bucket: Bucket, arguments: argparse.Namespace) -> Iterator[Bench]:
     """Yields a new cluster. Afterwards its nodes are killed and their directories are deleted."""
-    with cluster(arguments.server, arguments.nodes, bucket.settings) as nodes:
+    with cluster(arguments.nodes, bucket.settings, binary=arguments.server) as nodes:
         try:
             yield Bench(nodes, bucket, arguments)
         finally:
@@ -189,8 +147,7 @@ def wake_shard(bench: Bench, count: int) -> None:
     path, base, first = "/collections/bench", bench.vectors(count), bench.nodes[0]
     bench.create(path)
     np.save(first.scratch / "base.npy", base)
-    if error := first.bench("load", "--base", first.scratch / "base.npy", "--metric", "cosine", "--first-id", 0, "--timeout", TIMEOUT_S)[0]:
-        raise SystemExit(error)
+    first.bench("load", "--base", first.scratch / "base.npy", "--metric", "cosine", "--first-id", 0, "--timeout", TIMEOUT_S)
     bench.settle(1)
     print(f"{count} points\n  searches before it was ever cold: {search_quality(bench, path, base)}")
     print(f"  first offload: {timed(bench.offload, path):.2f} s")
@@ -222,7 +179,6 @@ def wake(bucket: Bucket, arguments: argparse.Namespace) -> None:
 def restart(bench: Bench) -> str:
     """Restarts the last node, and describes how long it has taken."""
     node = bench.nodes[-1]
-    node.ready_timeout_s = TIMEOUT_S
     node.restart("term")
     ready_s = node.start_seconds or 0.0
     vars(bench.local).clear()
@@ -240,9 +196,9 @@ def tenants(bucket: Bucket, arguments: argparse.Namespace) -> None:
         bench.add_cold_tenants(range(arguments.filled), arguments.tenant_points)
         node, count, baseline = bench.nodes[-1], arguments.filled, dict[str, int]()
 
-        def size(what: str, kib: int) -> str:
-            added, keys = kib - baseline.setdefault(what, kib), count - arguments.filled
-            return f"  {what}: {kib / 1024:.1f} MiB" + (f", {added * 1024 / keys:.0f} bytes per added key" if keys else "")
+        def size(what: str, used: int) -> str:
+            added, keys = used - baseline.setdefault(what, used), count - arguments.filled
+            return f"  {what}: {used / 2**20:.1f} MiB" + (f", {added / keys:.0f} bytes per added key" if keys else "")
 
         for target in sorted({count, max(count, arguments.keys // 10), max(count, arguments.keys)}):
             print(f"{target} keys, of which {arguments.filled} have {arguments.tenant_points} points each")
@@ -257,11 +213,11 @@ def tenants(bucket: Bucket, arguments: argparse.Namespace) -> None:
             print(f"  idle CPU: {(bench.cpu()['nodes'] - before) / arguments.seconds / arguments.nodes:.2%} of a core per node")
             bench.search(TENANTS, bench.vectors(1)[0], key=0)
             bench.settle(1)
-            print(size("memory", memory_kb(node)), size("disk", disk_kb(node)), sep="\n")
+            print(size("memory", node.memory()), size("disk", disk_bytes(node)), sep="\n")
             print(f"  searches of one key: {latencies([bench.search(TENANTS, query, 0)[0] for query in bench.vectors(arguments.queries)])}")
             print(f"  start: {restart(bench)}")
             bench.settle(1)
-            print(size("memory after the start", memory_kb(node)), size("disk after the start", disk_kb(node)), sep="\n")
+            print(size("memory after the start", node.memory()), size("disk after the start", disk_bytes(node)), sep="\n")
             print(f"  fork: {bench.fork(TENANTS)}")
 
 
@@ -319,16 +275,16 @@ def recovery(bucket: Bucket, arguments: argparse.Namespace) -> None:
         bench.create(TENANTS, sharding_method="custom")
         bench.create_keys([0])
         bench.write(TENANTS, range(points), 0)
-        expected = [bench.digest(*part) for part in parts[:2]]
+        expected = [bench.nodes[0].digest(*part) for part in parts[:2]]
         # The digests are taken before the offloads, so that they do not depend on the images.
         for start in range(1, len(keys), FILLED_AT_ONCE):
             bench.create_keys(some := keys[start : start + FILLED_AT_ONCE])
             for key in some:
                 bench.write(TENANTS, range(points), key)
-                expected.append(bench.digest(TENANTS, key))
+                expected.append(bench.nodes[0].digest(TENANTS, key))
             bench.offload(TENANTS, some)
         bench.write(TENANTS, range(points // 2, 2 * points), 1)
-        expected[2] = bench.digest(TENANTS, 1)
+        expected[2] = bench.nodes[0].digest(TENANTS, 1)
         cold = bench.call("GET", TENANTS)["cold"]["shards_count"]
         print(f"a collection of {arguments.active_points} points, and {len(keys)} tenants of {points} points, of which {cold} are cold")
         print(f"  backup: {timed(bench.call, 'POST', '/backups'):.1f} s")
@@ -336,7 +292,7 @@ def recovery(bucket: Bucket, arguments: argparse.Namespace) -> None:
     with running(bucket, arguments) as bench:
         for name in ("plain", "tenants"):
             print(f"  restore of {name}: {timed(bench.call, 'POST', '/backups/restore', {'collection': name, 'cluster': lost}):.1f} s")
-        different = [part for part, digest in zip(parts, expected, strict=True) if bench.digest(*part) != digest]
+        different = [part for part, digest in zip(parts, expected, strict=True) if bench.nodes[0].digest(*part) != digest]
         if different:
             raise SystemExit(f"the restored points differ in {different}")
         print("  all IDs, vectors and payloads are equal")
@@ -346,27 +302,24 @@ PARTS = {"wake": wake, "tenants": tenants, "neighbors": neighbors, "recovery": r
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = cli.Parser(__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)} (default: all)")
     parser.add_argument("--server", type=pathlib.Path, help="the binary (default: $QUIVER_BINARY)")
     parser.add_argument("--points", type=int, nargs="+", default=[1_000, 10_000, 100_000], help="wake: the sizes of the shard")
-    for flag, default, meaning in [
-        ("--nodes", 3, "the number of nodes and of replicas"),
-        ("--dimensions", 768, "the size of the vectors"),
-        ("--delay-ms", 60, "the latency that the proxy adds to each request"),
-        ("--mb-per-s", 200, "the bandwidth of each node in each direction"),
-        ("--rounds", 5, "wake, neighbors: how often each measurement is repeated"),
-        ("--queries", 1_000, "wake, tenants: the number of searches for a latency"),
-        ("--seconds", 20, "tenants: how long idle CPU time is measured; neighbors: the length of a turn"),
-        ("--keys", 100_000, "tenants: the final number of shard keys"),
-        ("--clients", 32, "tenants: how many keys are created at once"),
-        ("--filled", 300, "tenants, recovery: the number of keys that get points"),
-        ("--tenant-points", 100, "tenants, recovery: the points of each of these keys"),
-        ("--active-points", 10_000, "neighbors, recovery: the points of the shard that stays active"),
-        ("--neighbor-points", 1_000, "neighbors: the points of each tenant that wakes"),
-        ("--rate", 2.0, "neighbors: wake-ups per second"),
-    ]:
-        parser.add_argument(flag, type=type(default), default=default, metavar="N", help=f"{meaning} (default: {default})")
+    parser.number("--nodes", 3, "the number of nodes and of replicas")
+    parser.number("--dimensions", 768, "the size of the vectors")
+    parser.number("--delay-ms", 60, "the latency that the proxy adds to each request")
+    parser.number("--mb-per-s", 200, "the bandwidth of each node in each direction")
+    parser.number("--rounds", 5, "wake, neighbors: how often each measurement is repeated")
+    parser.number("--queries", 1_000, "wake, tenants: the number of searches for a latency")
+    parser.number("--seconds", 20, "tenants: how long idle CPU time is measured; neighbors: the length of a turn")
+    parser.number("--keys", 100_000, "tenants: the final number of shard keys")
+    parser.number("--clients", 32, "tenants: how many keys are created at once")
+    parser.number("--filled", 300, "tenants, recovery: the number of keys that get points")
+    parser.number("--tenant-points", 100, "tenants, recovery: the points of each of these keys")
+    parser.number("--active-points", 10_000, "neighbors, recovery: the points of the shard that stays active")
+    parser.number("--neighbor-points", 1_000, "neighbors: the points of each tenant that wakes")
+    parser.number("--rate", 2.0, "neighbors: wake-ups per second")
     arguments = parser.parse_args()
     if unknown := set(arguments.parts) - set(PARTS):
         parser.error(f"there is no part named {', '.join(sorted(unknown))}")

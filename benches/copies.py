@@ -1,99 +1,54 @@
-#!/usr/bin/env python3
-"""A collection gets another metric in place, while it is written to and searched: is anything lost, and what do searches notice?
+"""Converts a collection from Dot to Cosine in place while clients write and search. Measures latencies, and counts lost writes."""
 
-    python3 benches/copies.py --server "$(scripts/build)" --words FOLDER    # of scripts/glove.py
-"""
-
-import argparse
-import concurrent.futures
-import itertools
-import pathlib
-import statistics
 import sys
-import threading
 import time
 
 import numpy as np
+from harness import cli, datasets
+from harness.report import latencies
+from harness.servers import BENCH, Node, wait_until
+from harness.workloads import repeating
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
-
-from quiver_server import Server
-from rest_calls import call
-
-PATH = "/collections/words"
-CALM_S, PAGE = 10, 5_000
-#: Between the writes of the one writer, and the searches of the one caller.
-PAUSE_S = 0.004
-
-
-def write(server: Server, points: dict[int, np.ndarray], stopping: threading.Event) -> list[float]:
-    """Adds, replaces and deletes points, also in `points`. Returns the seconds of each write."""
-    rng, seconds, count, size = np.random.default_rng(1), [], len(points), len(points[0])
-    while not stopping.wait(PAUSE_S):
-        key, began = int(rng.integers(count * 1.2)), time.monotonic()
-        if rng.random() < 0.2:
-            points.pop(key, None)
-            call(server, "POST", f"{PATH}/points/delete", {"points": [key]})
-        else:
-            points[key] = rng.standard_normal(size)
-            call(server, "PUT", f"{PATH}/points", {"points": [{"id": key, "vector": points[key].tolist()}]})
-        seconds.append(time.monotonic() - began)
-    return seconds
-
-
-def search(server: Server, queries: np.ndarray, stopping: threading.Event) -> list[tuple[float, float]]:
-    """When each search began, and its seconds."""
-    searches = []
-    for query in itertools.takewhile(lambda _: not stopping.wait(PAUSE_S), itertools.cycle(queries.tolist())):
-        began = time.monotonic()
-        call(server, "POST", f"{PATH}/points/query", {"query": query})
-        searches.append((began, time.monotonic() - began))
-    return searches
-
-
-def differing(server: Server, points: dict[int, np.ndarray]) -> int:
-    """How many points are missing, too many, or not what Cosine makes of their last write."""
-    left, wrong, offset = dict(points), 0, 0
-    while offset is not None:
-        page = call(server, "POST", f"{PATH}/points/scroll", {"offset": offset, "limit": PAGE, "with_vector": True})
-        for point in page["points"]:
-            want = left.pop(point["id"], None)
-            wrong += want is None or np.abs(want / np.linalg.norm(want) - point["vector"]).max() > 1e-5
-        offset = page["next_page_offset"]
-    return int(wrong) + len(left)
+CALM_S, PAUSE_S = 10, 0.004
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", type=pathlib.Path, required=True)
-    parser.add_argument("--words", type=pathlib.Path, required=True)
+    parser = cli.Parser(__doc__)
+    parser.data("glove")
     arguments = parser.parse_args()
-    base, stopping = np.load(arguments.words / "base.npy"), threading.Event()
-    points = dict(enumerate(base))
-    with Server(arguments.server) as server, concurrent.futures.ThreadPoolExecutor(2) as pool:
-        server.run_bench("load", "--collection", "words", "--base", arguments.words / "base.npy", "--metric", "dot")
-        writes = pool.submit(write, server, points, stopping)
-        searches = pool.submit(search, server, np.load(arguments.words / "queries.npy"), stopping)
-        times = [time.monotonic()]
-        try:
-            time.sleep(CALM_S)
-            times.append(time.monotonic())
-            call(server, "PUT", PATH, {"init_from": {"collection": "words", "wait": False}, "vectors": {"size": base.shape[1], "distance": "Cosine"}})
-            while "copy" in call(server, "GET", PATH):
-                time.sleep(0.2)
-            times.append(time.monotonic())
-            time.sleep(CALM_S)
-            times.append(time.monotonic())
-        finally:
-            stopping.set()
-        print(f"{len(base)} points copied in {times[2] - times[1]:.1f} s")
-        print(f"{len(writes.result())} writes, the longest in {max(writes.result()):.2f} s")
-        for phase, (start, end) in zip(("before", "during", "after"), itertools.pairwise(times), strict=True):
-            ms = [seconds * 1e3 for began, seconds in searches.result() if start <= began < end]
-            print(f"searches {phase}: median {statistics.median(ms):.2f} ms, 99th percentile {np.percentile(ms, 99):.2f} ms")
-        wrong = differing(server, points)
-        print(f"{wrong} of {len(points)} points differ")
-    sys.exit(bool(wrong))
+    data, rng = datasets.prepare(arguments.data, arguments.points), np.random.default_rng(1)
+    expected, queries = dict(enumerate(data.read("base"))), data.read("queries").tolist()
+
+    def write(_: int) -> None:
+        key = int(rng.integers(data.points * 6 // 5))
+        if rng.random() < 0.2:
+            expected.pop(key, None)
+            node.call("POST", f"{BENCH}/points/delete", {"points": [key]})
+        else:
+            expected[key] = rng.standard_normal(data.dimensions)
+            node.call("PUT", f"{BENCH}/points", {"points": [{"id": key, "vector": expected[key].tolist()}]})
+
+    def search(number: int) -> None:
+        node.call("POST", f"{BENCH}/points/query", {"query": queries[number % len(queries)]})
+
+    with Node() as node:
+        node.bench("load", "--base", data.path("base"), "--metric", "dot")
+        with repeating(write, PAUSE_S) as writes:
+            for phase in ["before", "during", "after"]:
+                with repeating(search, PAUSE_S) as searches:
+                    if phase == "during":
+                        vectors = {"size": data.dimensions, "distance": "Cosine"}
+                        node.call("PUT", BENCH, {"init_from": {"collection": "bench", "wait": False}, "vectors": vectors})
+                        wait_until(lambda: "copy" not in node.call("GET", BENCH), 0.2)
+                    else:
+                        time.sleep(CALM_S)
+                print(f"{len(searches)} searches {phase} the copy: {latencies(searches)}")
+        wrong = 0
+        for point in node.scroll(BENCH):
+            vector = expected.pop(point["id"], None)
+            wrong += vector is None or np.abs(datasets.unit(vector) - point["vector"]).max() > 1e-5
+    print(f"{len(writes)} writes: {latencies(writes)}\n{wrong} points are wrong, and {len(expected)} are missing")
+    sys.exit(bool(wrong or expected))
 
 
 if __name__ == "__main__":

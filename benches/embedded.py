@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Compares databases that `pip install` provides and that live in a directory. docs/python.md has the method and the results.
 
 Each database is installed with uv into its own environment in FOLDER, and is measured in its own processes.

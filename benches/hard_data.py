@@ -1,61 +1,51 @@
-#!/usr/bin/env python3
-"""Recall, and distances per search, on data that is hard for an index: hard_data.py [BINARY]
+"""Recall, and distances per search, on data that is hard for an index.
 
 The server has its default settings. All data is seeded, and no figure depends on the speed of the machine or of the build.
 """
 
 import json
-import pathlib
-import sys
 from typing import Any
 
 import numpy as np
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
-
-from quiver_server import Server
-from rest_calls import call, wait_until
+from harness import cli
+from harness.datasets import unit
+from harness.servers import Node, Rest
 
 BATCH, QUERY_COUNT = 2_000, 100
 Settings = dict[str, Any]
 
 
-def unit(vectors: np.ndarray) -> np.ndarray:
-    return vectors / np.linalg.norm(vectors, axis=-1, keepdims=True)
-
-
-def load(server: Server, vectors: np.ndarray, settings: Settings, tenants: list[str] | None = None) -> None:
+def load(server: Node, vectors: np.ndarray, settings: Settings, tenants: list[str] | None = None) -> None:
     """Creates the collection `c`, and waits until its index is complete."""
-    call(server, "PUT", "/collections/c", settings | {"optimizers_config": {"indexing_threshold": 1}})
+    server.call("PUT", "/collections/c", settings | {"optimizers_config": {"indexing_threshold": 1}})
     if tenants:
         index = {"field_name": "tenant", "field_schema": {"type": "keyword", "is_tenant": True}}
-        call(server, "PUT", "/collections/c/index?wait=true", index)
+        server.call("PUT", "/collections/c/index?wait=true", index)
     for first in range(0, len(vectors), BATCH):
         ids = list(range(first, min(first + BATCH, len(vectors))))
         payloads = [{"tenant": tenants[number]} for number in ids] if tenants else None
         batch = {"ids": ids, "vectors": vectors[ids].round(6).tolist(), "payloads": payloads}
-        call(server, "PUT", "/collections/c/points?wait=true", {"batch": batch})
-    wait_until(lambda: call(server, "GET", "/collections/c")["status"] == "green")
+        server.call("PUT", "/collections/c/points?wait=true", {"batch": batch})
+    server.wait_for_index("/collections/c")
 
 
-def report(server: Server, name: str, queries: np.ndarray, best: np.ndarray, more: Settings | None = None) -> None:
+def report(server: Node, name: str, queries: np.ndarray, best: np.ndarray, more: Settings | None = None) -> None:
     """Prints the share of the `best` ids of each query that is found, and deletes the collection."""
-    connection, found, distances = server.connect(), 0, 0
+    rest, found, distances = Rest(server), 0, 0
     for query, ids in zip(queries, best):
         body = {"query": query.tolist(), "limit": len(ids)} | (more or {})
-        connection.request("POST", "/collections/c/points/query?explain=true", json.dumps(body), {"Content-Type": "application/json"})
-        response = json.load(connection.getresponse())
+        response = json.loads(rest.send("POST", "/collections/c/points/query?explain=true", body))
         found += len({point["id"] for point in response["result"]["points"]} & set(ids.tolist()))
         distances += response["plan"]["stages"][0]["shards"][0]["distances"]
     print(f"{name:<58} recall {found / best.size:.3f}  {distances / len(queries):>7.0f} distances", flush=True)
-    call(server, "DELETE", "/collections/c")
+    server.call("DELETE", "/collections/c")
 
 
 def top_ten(vectors: np.ndarray, queries: np.ndarray) -> np.ndarray:
     return np.argsort(-(queries @ vectors.T))[:, :10]
 
 
-def unequal_lengths(server: Server, random: np.random.Generator) -> None:
+def unequal_lengths(server: Node, random: np.random.Generator) -> None:
     count, dim = 100_000, 32
     directions, queries = (unit(random.standard_normal((rows, dim))) for rows in (count, QUERY_COUNT))
     log_normal = directions * random.lognormal(0, 1, (count, 1))
@@ -70,7 +60,7 @@ def unequal_lengths(server: Server, random: np.random.Generator) -> None:
         report(server, f"inverted file, {name}", queries, top_ten(vectors, queries))
 
 
-def documents(server: Server, random: np.random.Generator) -> None:
+def documents(server: Node, random: np.random.Generator) -> None:
     dim, sizes = 128, [20] * 50 + [5_000]
     centers = unit(random.standard_normal((len(sizes), dim)))
     chunks = unit(np.repeat(centers, sizes, axis=0) + 0.2 * unit(random.standard_normal((sum(sizes), dim))))
@@ -84,7 +74,7 @@ def documents(server: Server, random: np.random.Generator) -> None:
     report(server, "questions about the small documents", questions, top_ten(chunks, questions))
 
 
-def tenants(server: Server, random: np.random.Generator) -> None:
+def tenants(server: Node, random: np.random.Generator) -> None:
     count, large_count, dim = 24_000, 20_000, 384
     vectors = unit(random.standard_normal((count + QUERY_COUNT, 16)) @ random.standard_normal((16, dim)))
     vectors, queries = vectors[:count], vectors[count:]
@@ -96,7 +86,8 @@ def tenants(server: Server, random: np.random.Generator) -> None:
 
 
 def main() -> None:
-    with Server(binary=sys.argv[1] if len(sys.argv) > 1 else None) as server:
+    cli.Parser(__doc__).parse_args()
+    with Node() as server:
         for measure in (unequal_lengths, documents, tenants):
             measure(server, np.random.default_rng(1))
 

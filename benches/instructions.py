@@ -7,24 +7,18 @@ Each build has one column. The counts hardly depend on the load of the machine, 
 include neither the kernel nor waiting for memory. The data is generated from a fixed seed, and one request is in flight.
 """
 
-import argparse
 import functools
 import pathlib
 import re
-import shlex
 import shutil
 import subprocess
-import sys
 from collections.abc import Callable
+from typing import Any
 
 import numpy as np
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
-
-import workloads
-from quiver_server import Server
-from scaling import pid, show
-from versions import Figures, bench
+from harness import cli, workloads
+from harness.report import Figures, show
+from harness.servers import Node
 
 POINTS, QUERIES, DIMENSIONS = 10_000, 200, 384
 ROUNDS = 4
@@ -38,30 +32,29 @@ CASES = {
 }
 
 
-def write_data(directory: pathlib.Path) -> tuple[np.ndarray, np.ndarray]:
-    """Like embeddings, the vectors vary in far fewer directions than they have dimensions."""
+def load(server: Node) -> np.ndarray:
+    """Loads both collections, and returns the queries. Like embeddings, the vectors vary in only a few directions."""
     rng = np.random.default_rng(1)
     vectors = (rng.standard_normal((POINTS + QUERIES, 24)) @ rng.standard_normal((24, DIMENSIONS))).astype(np.float32)
     base, queries = np.split(vectors / np.linalg.norm(vectors, axis=1, keepdims=True), [POINTS])
     for name, array in {"base": base, "queries": queries, "truth": np.argsort(-queries @ base.T)[:, :10].astype(np.uint32)}.items():
-        np.save(directory / name, array)
-    return base, queries
+        np.save(server.scratch / name, array)
+    payloads = workloads.payload_flags(server.scratch, POINTS)
+    server.bench("load", "--base", server.scratch / "base.npy", "--metric", "cosine", "--threads", 1, *payloads)
+    workloads.load_hybrid(server, base)
+    return queries
 
 
-def restart_under_callgrind(server: Server) -> None:
-    command = ["valgrind", "--tool=callgrind", "--instr-atstart=no", "--compress-strings=no", "--fair-sched=yes", str(server.binary)]
-    server.binary = server.scratch / "under-callgrind"
-    server.binary.write_text(f'#!/bin/sh\nexec {shlex.join(command)} "$@"\n')
-    server.binary.chmod(0o755)
-    server.restart("term")
-    control(server, "instrumentation", "on")
+def search(server: Node, transport: str, *flags: object) -> Any:
+    files = ["--query", server.scratch / "queries.npy", "--truth", server.scratch / "truth.npy"]
+    return server.bench("search", *files, "--ef", 48, "--threads", 1, *flags, transport=transport)
 
 
-def control(server: Server, *command: str) -> None:
-    subprocess.run(["vgdb", f"--pid={pid(server)}", *command], check=True, capture_output=True)
+def control(server: Node, *command: str) -> None:
+    subprocess.run(["vgdb", f"--pid={server.pid}", *command], check=True, capture_output=True)
 
 
-def run_pass(server: Server, search: Callable[[], int]) -> tuple[int, int, str]:
+def run_pass(server: Node, search: Callable[[], int]) -> tuple[int, int, str]:
     """Returns the number of instructions, the number of searches and the profile of one pass."""
     control(server, "zero")
     searches = search()
@@ -81,23 +74,21 @@ def count(name: str, passes: list[tuple[int, int, str]], keep: pathlib.Path | No
     return {f"{name}: thousand instructions": instructions / searches / 1e3, f"{name}: allocations": allocations / searches}
 
 
-def search_once(generator: pathlib.Path, server: Server, transport: str, *flags: str) -> int:
+def search_once(server: Node, transport: str, *flags: str) -> int:
     """Returns the number of searches: all queries for the recall, and one request each for the warm-up and the timing."""
-    files = ["--query", server.scratch / "queries.npy", "--truth", server.scratch / "truth.npy"]
-    record = bench(generator, server, transport, "search", *files, "--ef", 48, "--in-flight", 1, "--seconds", 0, "--warm-up", 0, *flags)
+    record = search(server, transport, "--in-flight", 1, "--seconds", 0, "--warm-up", 0, *flags)
     return QUERIES + 2 * int(record["batch"])
 
 
 def measure(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | None) -> Figures:
-    with Server(binary, settings={"STORAGE__PERFORMANCE__RECALL_SAMPLE": 0}) as server:
-        data = server.scratch
+    with Node(binary, generator, settings={"STORAGE__PERFORMANCE__RECALL_SAMPLE": 0}) as server:
         figures: Figures = {}
-        base, queries = write_data(data)
-        bench(generator, server, "grpc", "load", "--base", data / "base.npy", "--metric", "cosine", *workloads.payload_flags(data, POINTS))
-        workloads.load_hybrid(server.http_port, base)
-        restart_under_callgrind(server)
-        cases = {name: functools.partial(search_once, generator, server, *flags) for name, flags in CASES.items()}
-        cases["REST, hybrid"] = functools.partial(workloads.search_hybrid, server.http_port, queries)
+        queries = load(server)
+        server.wrap("exec valgrind --tool=callgrind --instr-atstart=no --compress-strings=no --fair-sched=yes")
+        server.restart("term")
+        control(server, "instrumentation", "on")
+        cases = {name: functools.partial(search_once, server, *flags) for name, flags in CASES.items()}
+        cases["REST, hybrid"] = functools.partial(workloads.search_hybrid, server, queries)
         rounds = [{name: run_pass(server, search) for name, search in cases.items()} for _ in range(ROUNDS)]
         for name in cases:
             figures |= count(name, [passes[name] for passes in rounds], keep)
@@ -105,14 +96,14 @@ def measure(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | 
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binaries", type=pathlib.Path, nargs="+", metavar="BINARY")
+    parser = cli.Parser(__doc__)
+    parser.binaries()
     parser.add_argument("--keep", type=pathlib.Path, help="a directory for the profiles of the first build, for callgrind_annotate")
     arguments = parser.parse_args()
     if not shutil.which("valgrind"):
         raise SystemExit("Valgrind is not installed")
-    first = arguments.binaries[0]
-    show([[measure(binary, first, arguments.keep if binary is first else None) for binary in arguments.binaries]])
+    first, *others = arguments.binaries or [cli.default_binary()]
+    show(measure(first, first, arguments.keep), *(measure(binary, first, None) for binary in others))
 
 
 if __name__ == "__main__":

@@ -1,15 +1,12 @@
-#!/usr/bin/env python3
-r"""Search by words in several languages, and the share of text that a model never reads, on Debian's FAQ.
+"""Search by words in several languages, and the share of text that a model never reads, on Debian's FAQ.
 
     apt-get download debian-faq-de debian-faq-ru debian-faq-ja debian-faq-zh-cn
-    "$(scripts/venv tests/requirements.txt)" benches/languages.py debian-faq*.deb \
-        --server "$(scripts/released-binary)" --server "$(scripts/build)"
+    scripts/bench languages debian-faq*.deb
 
 Each section becomes a file without its heading. The heading is the question, and that file is the only right answer.
 Text that is never embedded is counted in characters other than spaces, with Hugging Face's tokenizer and not the server's.
 """
 
-import argparse
 import pathlib
 import re
 import subprocess
@@ -17,13 +14,10 @@ import sys
 import tempfile
 from xml.etree import ElementTree
 
+from harness import cli
+from harness.servers import Node
 from huggingface_hub import hf_hub_download
 from tokenizers import Tokenizer
-
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
-
-from quiver_server import Server
-from rest_calls import call
 
 MODEL, MODEL_TOKENS = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2", 128
 
@@ -49,10 +43,10 @@ def write_sections(package: pathlib.Path, folder: pathlib.Path) -> dict[str, str
     return questions
 
 
-def reciprocal_rank(server: Server, question: str, answer: str) -> float:
+def reciprocal_rank(server: Node, question: str, answer: str) -> float:
     """Files are ranked by their best passages, and the first 10 count."""
     body = {"query": {"text": question}, "using": "words", "limit": 100, "with_payload": ["source"]}
-    hits = call(server, "POST", "/collections/faq/points/query", body)["points"]
+    hits = server.call("POST", "/collections/faq/points/query", body)["points"]
     files = list(dict.fromkeys(hit["payload"]["source"] for hit in hits))[:10]
     return 1 / (files.index(answer) + 1) if answer in files else 0
 
@@ -64,29 +58,26 @@ def unread_share(texts: list[str]) -> float:
     return len("".join("".join(unread).split())) / len("".join("".join(texts).split()))
 
 
-def measure(server: Server, package: pathlib.Path, embeds: bool) -> str:
+def measure(server: Node, package: pathlib.Path, embeds: bool) -> str:
     with tempfile.TemporaryDirectory() as folder:
         questions = write_sections(package, pathlib.Path(folder))
-        call(server, "DELETE", "/collections/faq")
+        server.call("DELETE", "/collections/faq")
         subprocess.run([server.binary, "import", "faq", ".", "--url", server.url], cwd=folder, check=True, stdout=sys.stderr)
     mrr = sum(reciprocal_rank(server, question, answer) for answer, question in questions.items()) / len(questions)
-    points = call(server, "POST", "/collections/faq/points/scroll", {"limit": 100_000})["points"]
+    points = server.call("POST", "/collections/faq/points/scroll", {"limit": 100_000})["points"]
     texts = [f"{point['payload']['heading']}\n{point['payload']['text']}".lstrip() for point in points]
     unread = f", {unread_share(texts):.1%} never embedded" if embeds else ""
     return f"{len(questions)} questions, {len(texts)} passages, MRR@10 by words {mrr:.3f}{unread}"
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
+    parser = cli.Parser(__doc__)
     parser.add_argument("packages", type=pathlib.Path, nargs="+")
-    parser.add_argument("--server", type=pathlib.Path, action="append", required=True, help="a binary; repeat the flag to compare")
     parser.add_argument("--embed", action="store_true", help=f"import with {MODEL}, and count the text that it does not read")
     arguments = parser.parse_args()
-    Server.ready_timeout_s = 900
-    for binary in arguments.server:
-        with Server(binary, arguments=["--model", MODEL] if arguments.embed else []) as server:
-            for package in arguments.packages:
-                print(f"{binary}, {package.stem}: {measure(server, package, arguments.embed)}", flush=True)
+    with Node(arguments=["--model", MODEL] if arguments.embed else []) as server:
+        for package in arguments.packages:
+            print(f"{package.stem}: {measure(server, package, arguments.embed)}")
 
 
 if __name__ == "__main__":

@@ -6,17 +6,14 @@
 It needs pandoc and LibreOffice. The imports are dry runs, so they include neither the server's work nor embedding.
 """
 
-import argparse
 import gzip
 import pathlib
 import random
 import subprocess
-import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
-
-from quiver_server import Server
-from workloads import text
+from harness import cli
+from harness.servers import Node
+from harness.workloads import text
 
 SECTIONS, WORDS_PER_SECTION, ROWS_PER_SECTION = 100, 200, 100
 
@@ -33,18 +30,19 @@ def write_files(directory: pathlib.Path, sections: int) -> None:
         subprocess.run(["soffice", "--headless", "--convert-to", ending, source], cwd=directory, check=True, capture_output=True)
 
 
-def measure(server: Server, path: pathlib.Path) -> None:
+def measure(server: Node, path: pathlib.Path) -> None:
     """GNU time reports the larger peak of the command and its parser."""
     command = ["time", "--format", "%U %S %M", server.binary, "import", "large", path, "--dry-run", "--url", server.url]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     user, system, kib = map(float, done.stderr.split()[-3:])
-    print(f"{user + system:6.2f} s {kib / 1024:5.0f} MiB  {done.stdout.splitlines()[0].removeprefix(str(server.scratch))}", flush=True)
+    outcome = next((line for line in done.stdout.splitlines() if path.name in line), f"{path}: {done.stderr.splitlines()[0]}")
+    print(f"{user + system:6.2f} s {kib / 1024:5.0f} MiB  {outcome.removeprefix(str(server.scratch))}", flush=True)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("binary", type=pathlib.Path)
-    with Server(parser.parse_args().binary) as server:
+    parser = cli.Parser(__doc__)
+    parser.add_argument("binary", type=pathlib.Path, nargs="?")
+    with Node(parser.parse_args().binary) as server:
         for sections in [SECTIONS, 10 * SECTIONS]:
             (directory := server.scratch / str(sections)).mkdir()
             write_files(directory, sections)

@@ -1,82 +1,66 @@
-#!/usr/bin/env python3
-"""What a server takes in memory, what it gives back, and how it does with too little.
+"""Measures how much memory a server needs for a data set, and what it does when it has too little.
 
-    python3 benches/memory.py --server "$(scripts/build)" --data ~/.cache/quiver/data/libraries/glove --metric cosine --delete
-    sudo python3 benches/memory.py --server "$(scripts/build)" --data FOLDER --metric cosine --limit-mb 256 --restart
-
-FOLDER has base.npy, queries.npy and neighbors.npy, as `make bench` prepares them. Flags that are not known here are passed on to
-`quiver bench load`, such as `--on-disk`. With a limit, the folder for temporary files has to be on a disk: files in a tmpfs are memory of the group.
+Unknown flags, such as --on-disk, go to `quiver bench load`. A memory limit requires root, and $TMPDIR must then be on a disk.
 """
 
 import argparse
 import contextlib
+import importlib
+import os
 import pathlib
-import re
+import shutil
 import time
-import urllib.request
-from typing import Any
+from collections.abc import Iterator
 
-from overload import Node, control_group, kills
+from harness import cli, datasets, usage
+from harness.report import show
+from harness.servers import BENCH, Node, RequestError, cluster, wait_until
+from harness.workloads import random_vectors
 
-COLLECTION = "memory"
-#: The server gives memory back some seconds after its last work.
+#: The server releases memory some seconds after its last work.
 REST_S = 15
-#: How long after a deletion its memory is watched, and how often.
-WATCHED_S, WATCH_INTERVAL_S = 90, 5
-#: The interval of checkpoints, and time to write one.
+#: The interval of checkpoints, plus the time to write one.
 CHECKPOINT_DUE_S = 80
-DELETED_AT_ONCE = 10_000
-READY_TIMEOUT_S = 3_600
+CGROUPS = pathlib.Path("/sys/fs/cgroup")
 
 
-def of_process(node: Node, file: str, name: str) -> int:
-    """A number of the server's process in /proc."""
-    line = re.search(rf"^{name}:\s*(\d+)", pathlib.Path(f"/proc/{node.process.pid}/{file}").read_text(), re.MULTILINE)
-    if not line:
-        raise SystemExit(f"/proc has no {name}")
-    return int(line[1])
+@contextlib.contextmanager
+def limited(node: Node, limit_mb: int) -> Iterator[None]:
+    """Makes a node start in a cgroup with a memory limit, and reports the OOM kills afterwards."""
+    if (CGROUPS / "cgroup.controllers").exists():
+        # In version 2, a cgroup that has processes cannot have children, so the new one goes to the top level.
+        parent, limit, events = CGROUPS, "memory.max", "memory.events"
+        (CGROUPS / "cgroup.subtree_control").write_text("+memory")
+    else:
+        own = pathlib.Path("/proc/self/cgroup").read_text().partition(":memory:/")[2].partition("\n")[0]
+        parent, limit, events = CGROUPS / "memory" / own, "memory.limit_in_bytes", "memory.oom_control"
+    (group := parent / f"quiver-bench-{os.getpid()}").mkdir()
+    try:
+        (group / limit).write_text(str(limit_mb << 20))
+        node.wrap(f"echo $$ >{group}/cgroup.procs && exec")
+        yield
+    finally:
+        show({"OOM kills": usage.counter(group / events, "oom_kill")})
+        group.rmdir()
 
 
-def resident(node: Node) -> tuple[int, int]:
-    """Bytes: all, and without the program and mapped files."""
-    return of_process(node, "status", "VmRSS") << 10, of_process(node, "status", "RssAnon") << 10
+def show_memory(node: Node, when: str, points: int = 0) -> None:
+    sizes = {"resident": node.memory("VmRSS"), "anonymous": node.memory(), "peak": node.memory("VmHWM")}
+    show({f"{when}: {name} MiB": size / 2**20 for name, size in sizes.items()})
+    if points:
+        print("Bytes per point:")
+        show({f"  {name}": size / points for name, size in (sizes | node.metrics("quiver_(?:memory|index_file)_bytes")).items() if size})
 
 
-def show_memory(node: Node, when: str, points: int) -> None:
-    whole, anonymous = resident(node)
-    peak = of_process(node, "status", "VmHWM") << 10
-    print(f"{when}: {whole >> 20} MiB resident, {whole / points:.0f} bytes per point, {anonymous / points:.0f} anonymous; peak {peak >> 20} MiB")
-    metrics = urllib.request.urlopen(f"{node.url}/metrics").read().decode()
-    for metric, title in [("quiver_memory_bytes", "in memory"), ("quiver_index_file_bytes", "in files")]:
-        parts = re.findall(rf'^{metric}{{part="(\w+)"}} (\S+)', metrics, re.MULTILINE)
-        shown = [f"{part} {float(value) / points:.0f}" for part, value in parts if float(value) > 0]
-        print(f"  bytes per point {title}:", ", ".join(shown) or "-", flush=True)
-
-
-def bench(node: Node, step: str, *flags: object) -> Any:
-    error, record = node.bench(step, "--collection", COLLECTION, *flags)
-    if error:
-        raise SystemExit(f"{error}\n{node.log_tail()}")
-    return record
-
-
-def search(node: Node, arguments: argparse.Namespace, has_truth: bool = True) -> None:
-    """Without the true neighbors, recall is measured against the server's exact search."""
-    truth = ["--truth", arguments.data / "neighbors.npy"] if has_truth else []
-    for ef in arguments.ef:
-        flags = ["--query", arguments.data / "queries.npy", *truth, "--ef", ef, "--in-flight", 8, "--threads", 1, "--warm-up", 0]
-        read_bytes, cpu_s = of_process(node, "io", "read_bytes"), node.cpu_time()
-        record = bench(node, "search", *flags, "--seconds", 8)
-        cell = record["cells"][0]
-        # Those for the recall come first.
-        rate, p99, count = cell["pace"]["queries_per_s"], cell["pace"]["p99_ms"], record["queries"] + cell["pace"]["requests"]
-        pages, cpu_ms = (of_process(node, "io", "read_bytes") - read_bytes) / 4096 / count, (node.cpu_time() - cpu_s) * 1e3 / count
-        print(f"ef {ef}: recall {cell['recall']:.3f}, {rate:.0f} per second with 8 in flight, p99 {p99:.1f} ms;", end=" ")
-        print(f"per query {cpu_ms:.2f} ms of processor time, {pages:.0f} pages of 4 KiB from the disk", flush=True)
+def search(node: Node, ef: int, *files: object) -> None:
+    before = usage.counter(f"/proc/{node.pid}/io", "read_bytes")
+    record = node.bench("search", *files, "--ef", ef, "--in-flight", 8, "--threads", 1, "--warm-up", 0, "--seconds", 8)
+    cell, pages = record["cells"][0], (usage.counter(f"/proc/{node.pid}/io", "read_bytes") - before) / 4096
+    show({f"recall at ef {ef}": cell["recall"], "pages of 4 KiB read per query": pages / (record["queries"] + cell["pace"]["requests"])})
 
 
 def wait_for_checkpoint(node: Node, changed_at: float) -> None:
-    """Returns when the indexes were saved after this time, or no checkpoint was due."""
+    """Returns when the indexes have been saved after this time, or when no checkpoint was due."""
     while time.time() < changed_at + CHECKPOINT_DUE_S:
         with contextlib.suppress(FileNotFoundError):
             if any(file.parent.stat().st_mtime > changed_at for file in node.storage.glob("index/*/checkpoint-*/slots")):
@@ -85,52 +69,124 @@ def wait_for_checkpoint(node: Node, changed_at: float) -> None:
 
 
 def delete_half(node: Node, points: int) -> None:
-    before = resident(node)
-    ids = range(0, points, 2)
-    for first in range(0, len(ids), DELETED_AT_ONCE):
-        body = {"points": list(ids[first : first + DELETED_AT_ONCE])}
-        status, answer = node.call("POST", f"/collections/{COLLECTION}/points/delete?wait=true", body)
-        if status != 200:
-            raise SystemExit(answer)
-    for seconds in range(WATCH_INTERVAL_S, WATCHED_S + 1, WATCH_INTERVAL_S):
-        time.sleep(WATCH_INTERVAL_S)
-        whole, anonymous = (now / then for now, then in zip(resident(node), before, strict=True))
-        print(f"{seconds} s after every other point was deleted: {whole:.2f} of the resident memory, {anonymous:.2f} of the anonymous")
+    before, ids = {kind: node.memory(kind) for kind in ["VmRSS", "RssAnon"]}, range(0, points, 2)
+    for first in range(0, len(ids), 10_000):
+        node.call("POST", f"{BENCH}/points/delete?wait=true", {"points": list(ids[first : first + 10_000])})
+    for seconds in range(5, 95, 5):
+        time.sleep(5)
+        show(*({f"{seconds} s after the deletion: resident and anonymous, %": 100 * node.memory(kind) / before[kind]} for kind in before))
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", type=pathlib.Path, required=True, help="the program")
-    parser.add_argument("--data", type=pathlib.Path, required=True)
-    parser.add_argument("--ef", type=int, nargs="*", default=[128], help="of the searches")
-    parser.add_argument("--limit-mb", type=int, help="of a control group for the server")
-    parser.add_argument("--restart", action="store_true", help="then kill the server, and start it again")
-    parser.add_argument("--delete", action="store_true", help="then delete half of the points")
-    arguments, load_flags = parser.parse_known_args()
-    limit = control_group(arguments.limit_mb << 20) if arguments.limit_mb else contextlib.nullcontext()
-    with limit as group, Node(arguments.server, group=group) as node:
-        node.ready_timeout_s = READY_TIMEOUT_S
-        print("empty: {} MiB resident, {} anonymous".format(*(bytes_ >> 20 for bytes_ in resident(node))))
-        loaded = bench(node, "load", "--base", arguments.data / "base.npy", *load_flags)
-        points, loaded_at = loaded["points"], time.time()
-        print(f"{points} points loaded and linked in {loaded['indexed_s']:.0f} s")
+def load(arguments: argparse.Namespace) -> None:
+    """Measures the memory of one node by part, after it has loaded a data set. The points of GloVe have their words as payloads."""
+    data, node = datasets.prepare(arguments.data, arguments.points), Node()
+    payloads = ["--payload", datasets.glove_payloads(data.points)] if data.name == "glove" else []
+
+    def measure(when: str) -> None:
         time.sleep(REST_S)
-        show_memory(node, "at rest", points)
-        search(node, arguments)
+        show_memory(node, when, data.points)
+        search(node, arguments.ef, *data.search_flags())
+
+    with limited(node, arguments.limit_mb) if arguments.limit_mb else contextlib.nullcontext(), node:
+        show_memory(node, "empty")
+        node.bench("load", *data.load_flags(), *payloads, *arguments.load_flags)
+        loaded_at = time.time()
+        measure("loaded")
         if arguments.restart:
             wait_for_checkpoint(node, loaded_at)
             node.restart("kill")
-            print(f"ready {node.start_seconds:.1f} s after kill -9")
-            time.sleep(REST_S)
-            show_memory(node, "restarted", points)
-            search(node, arguments)
+            measure("restarted")
         if arguments.delete:
-            delete_half(node, points)
-            show_memory(node, "half deleted", points // 2)
-            search(node, arguments, has_truth=False)
+            delete_half(node, data.points)
+            search(node, arguments.ef, "--query", data.path("queries"))
         print(*(line for line in node.log_tail().splitlines() if "server::memory" in line or "IVF index" in line), sep="\n")
-        if group:
-            print(f"killed by the kernel: {kills(group)} times")
+
+
+def hnswlib(arguments: argparse.Namespace) -> None:
+    """Measures how much a process grows while it adds vectors that it already holds to hnswlib."""
+    data = datasets.prepare(arguments.data, arguments.points)
+    index = importlib.import_module("hnswlib").Index(space="l2" if data.metric == "euclid" else "ip", dim=data.dimensions)
+    index.init_index(max_elements=data.points, M=16, ef_construction=200, random_seed=1)
+    base, before = data.read("base"), usage.memory_bytes(os.getpid(), "VmRSS")
+    index.add_items(base, num_threads=os.cpu_count())
+    show({"bytes per point": (usage.memory_bytes(os.getpid(), "VmRSS") - before) / data.points})
+
+
+def operations(arguments: argparse.Namespace) -> None:
+    """Measures the larger of two nodes after a load, a crash, a backup, a move and a split. It needs disk space for five copies."""
+    data = datasets.prepare(arguments.data, arguments.points)
+
+    def measure(step: str) -> None:
+        show({f"{step}: anonymous MiB": max(node.memory() for node in nodes) / 2**20})
+
+    def is_settled(shards: int) -> bool:
+        state, info = target.call("GET", f"{BENCH}/cluster"), target.call("GET", BENCH)
+        is_moving = state["shard_transfers"] or state.get("resharding_operations")
+        is_indexed = info["status"] == "green" and info["indexed_vectors_count"] == data.points
+        return len(state["local_shards"] + state["remote_shards"]) == shards and is_indexed and not is_moving
+
+    with cluster(2) as nodes:
+        nodes[0].bench("load", *data.load_flags(), *arguments.load_flags)
+        measure("load and build")
+        loaded_at, (target, source) = time.time(), sorted(nodes, key=lambda node: node.active_replicas(BENCH))
+        search(source, arguments.ef, *data.search_flags())
+        wait_for_checkpoint(source, loaded_at)
+        # The archive is configured only now, so that the load is not archived.
+        (archive := source.scratch / "archive").mkdir()
+        for node, signal in [(target, "term"), (source, "kill")]:
+            node.settings |= {"BACKUPS__PATH": archive, "BACKUPS__EVERY_HOURS": 0}
+            node.restart(signal)
+        measure("startup after kill -9")
+        source.call("POST", "/backups")
+        measure("backup")
+        for node in [source, target]:
+            del node.settings["BACKUPS__PATH"]
+            node.restart("term")
+        shutil.rmtree(archive)
+        from_id, to_id = (node.call("GET", f"{BENCH}/cluster")["peer_id"] for node in [source, target])
+        source.call("POST", f"{BENCH}/cluster", {"move_shard": {"shard_id": 0, "from_peer_id": from_id, "to_peer_id": to_id}})
+        wait_until(lambda: target.active_replicas(BENCH) and is_settled(1))
+        measure("moving the replica")
+        target.call("POST", f"{BENCH}/cluster", {"start_resharding": {"shard_number": 2}})
+        wait_until(lambda: is_settled(2))
+        measure("splitting the shard")
+
+
+def overload(arguments: argparse.Namespace) -> None:
+    """Uploads four times the memory limit with spill_to_disk off. The server must reject uploads and keep working."""
+    node, vector, accepted = Node(settings={"STORAGE__QUOTAS__SPILL_TO_DISK": "false"}), [0.5] * 768, 0
+    uploads = -(-4 * (arguments.limit_mb << 20) // (arguments.points * len(vector) * 4))
+    with limited(node, arguments.limit_mb), node:
+        flags = ["--base", random_vectors(node, arguments.points, len(vector)), "--metric", "dot", "--in-flight", 8]
+        for number in range(uploads):
+            try:
+                node.bench("load", "--collection", f"c{number}", *flags, *arguments.load_flags)
+                accepted += 1
+            except RequestError as error:
+                print(f"c{number}: {error}")
+        show({"accepted uploads": accepted, "rejected uploads": uploads - accepted})
+        node.call("POST", "/collections/c0/points/query", {"query": vector, "limit": 3})
+        node.call("DELETE", "/collections/c0")
+        # The server needs a moment to notice that it has memory again.
+        time.sleep(1)
+        node.call("PUT", f"/collections/c{uploads - 1}/points?wait=true", {"points": [{"id": 1, "vector": vector}]})
+        print("A search, a deletion and a write succeeded afterwards.")
+
+
+def main() -> None:
+    parser = cli.Parser(__doc__)
+    for_load, for_hnswlib, for_operations, for_overload = parser.parts(load, hnswlib, operations, overload)
+    for part, data in [(for_load, "glove"), (for_operations, "clustered")]:
+        part.data(data)
+        part.number("--ef", 128, "the hnsw_ef of the searches")
+    for_load.number("--limit-mb", 0, "the server's memory limit; 0 means none")
+    for_load.add_argument("--restart", action="store_true", help="also measure after kill -9 and a new start")
+    for_load.add_argument("--delete", action="store_true", help="also measure after every second point is deleted")
+    for_hnswlib.data("glove")
+    for_overload.number("--limit-mb", 1024, "the server's memory limit")
+    for_overload.number("--points", 50_000, "the number of points in each upload")
+    arguments, load_flags = parser.parse_known_args()
+    arguments.part(argparse.Namespace(load_flags=load_flags, **vars(arguments)))
 
 
 if __name__ == "__main__":

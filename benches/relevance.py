@@ -1,12 +1,10 @@
-#!/usr/bin/env python3
 """Relevance on judged questions, by `quiver import` and `quiver eval`: the four usual queries, with and without typos.
 
-    python3 benches/relevance.py --server "$(scripts/build)" --judged FOLDER
+    scripts/bench relevance --judged FOLDER
 
 The folder has documents.jsonl (id, title, text), queries.jsonl (id, text) and qrels.txt: see docs/eval.md.
 """
 
-import argparse
 import json
 import pathlib
 import random
@@ -16,12 +14,8 @@ import string
 import subprocess
 import sys
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
-
-from quiver_server import Server
-from rest_calls import call
-from scaling import cpu_seconds
-from workloads import Rest
+from harness import cli
+from harness.servers import Node, Rest, cpu_seconds
 
 MINILM, RERANKER = "sentence-transformers/all-MiniLM-L6-v2", "cross-encoder/ms-marco-MiniLM-L6-v2"
 #: Options of BM25 beside those of an import.
@@ -48,16 +42,16 @@ def reranked(**options: object) -> Template:
     return {"prefetch": {"query": {"text": "{{text}}"}, "limit": 20}, "query": reranker}
 
 
-def add_words(server: Server) -> dict[str, Template]:
+def add_words(server: Node) -> dict[str, Template]:
     """Copies the passages into a collection with a sparse vector for each set of options."""
     options = {name: {"avg_len": 100} | of for name, of in ({"default": {}} | WORDS).items()}
-    call(server, "PUT", "/collections/words", {"vectors": {}, "sparse_vectors": {name: {"modifier": "idf"} for name in options}})
-    points = call(server, "POST", "/collections/1000/points/scroll", {"limit": 100_000})["points"]
+    server.call("PUT", "/collections/words", {"vectors": {}, "sparse_vectors": {name: {"modifier": "idf"} for name in options}})
+    points = server.call("POST", "/collections/1000/points/scroll", {"limit": 100_000})["points"]
     for point in points:
         text = f"{point['payload'].get('heading', '')}\n{point['payload']['text']}"
         point["vector"] = {name: {"text": text, "model": "bm25", "options": of} for name, of in options.items()}
     for start in range(0, len(points), 200):
-        call(server, "PUT", "/collections/words/points", {"points": points[start : start + 200]})
+        server.call("PUT", "/collections/words/points", {"points": points[start : start + 200]})
     return {name: {"collection": "words", "using": name, "query": {"text": "{{text}}", "model": "bm25", "options": of}} for name, of in options.items()}
 
 
@@ -70,15 +64,15 @@ def with_typo(text: str, rng: random.Random) -> str:
     return text[:at] + rng.choice([edit for edit in edits if edit != pair]) + text[at + 2 :]
 
 
-def show_costs(server: Server, right: list[str], wrong: list[str]) -> None:
+def show_costs(server: Node, right: list[str], wrong: list[str]) -> None:
     """Compares the server's CPU time for searches by words, in turns."""
-    rest = Rest(server.http_port)
+    rest = Rest(server, compressed=True)
 
     def cost(texts: list[str], **options: object) -> float:
-        began = cpu_seconds([server])
+        began = cpu_seconds(server)
         for text in texts * 3:
             rest.call("POST", "/collections/1000/points/query", {"query": {"text": text, "model": "", "options": options}, "using": "words"})
-        return cpu_seconds([server]) - began
+        return cpu_seconds(server) - began
 
     rounds = [(cost(right, fuzzy=False), cost(right), cost(wrong)) for _ in range(7)]
     without, misspelled = (statistics.median(one[at] / one[0] for one in rounds) for at in (1, 2))
@@ -86,14 +80,12 @@ def show_costs(server: Server, right: list[str], wrong: list[str]) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", type=pathlib.Path, required=True)
+    parser = cli.Parser(__doc__)
     parser.add_argument("--judged", type=pathlib.Path, required=True)
     parser.add_argument("--alternatives", action="store_true", help="compare the defaults with other settings instead")
     arguments = parser.parse_args()
     models = [{"name": MINILM}, {"name": "int8", "model": MINILM, "quantized": True}, {"name": RERANKER}]
-    Server.ready_timeout_s = 900
-    with Server(arguments.server, settings={"INFERENCE__MODELS": json.dumps(models), "INFERENCE__CACHED_QUERIES": 0}) as server:
+    with Node(settings={"INFERENCE__MODELS": json.dumps(models), "INFERENCE__CACHED_QUERIES": 0}) as server:
 
         def run(*command: object) -> None:
             # Code 2: documents without a text were left out.

@@ -1,11 +1,4 @@
-#!/usr/bin/env python3
-"""Measures the time from a start of the server to its first search result, for several builds in turns.
-
-    python3 benches/restart.py --server NEW OLD --directory DIR --vectors FILE.npy
-    python3 benches/restart.py --server NEW OLD --directory DIR --passages 115000 --deletes 1000 --restore
-
-Each build gets a subdirectory of DIR, which it loads unless an earlier run has done so. The first build generates the load.
-"""
+"""Measures how long starts, snapshot recoveries and rolling restarts take."""
 
 import argparse
 import contextlib
@@ -13,155 +6,169 @@ import itertools
 import os
 import pathlib
 import random
-import re
-import statistics
-import subprocess
 import time
-import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
-from overload import Node, wait_for_rest
+from harness import cli
+from harness.report import Figures, latencies, show, show_medians, timed
+from harness.servers import BENCH, Node, cluster, cpu_seconds, wait_until, wait_until_idle
+from harness.workloads import repeating
 
-PATH = "/collections/bench"
-TIMEOUT_S = 900
-#: The default interval of checkpoints, and time to write one.
+#: The default interval of checkpoints, plus the time to write one.
 CHECKPOINT_DUE_S = 35
+#: The pause between two requests of a client, the time from taking a node out of service to stopping it, and the time before that.
+PAUSE_S, DRAIN_S, BASELINE_S = 0.02, 1, 10
+QUERY = f"{BENCH}/points/query"
 
 Queries = Iterator[dict[str, Any]]
 
 
-def result(node: Node, method: str, path: str, body: object = None) -> Any:
-    status, response = node.call(method, path, body, TIMEOUT_S)
-    if status != 200:
-        raise SystemExit(f"{method} {path}: {status} {response}\n{node.log_tail()}")
-    return response["result"]
-
-
-def load(node: Node, arguments: argparse.Namespace) -> None:
-    if arguments.vectors:
-        flags = ["load", "--url", f"http://127.0.0.1:{node.grpc_port}", "--base", arguments.vectors, "--metric", "cosine"]
-    else:
-        flags = ["requests", "--url", node.url, "--keep", str(arguments.passages), "--only", "retrieve", "--duration-ms", "1"]
-    subprocess.run([arguments.server[0], "bench", *flags], check=True, stdout=subprocess.DEVNULL)
-    print(f"{node.program.name}: loading and indexing took {node.cpu_time():.0f} s of CPU time", flush=True)
-    time.sleep(CHECKPOINT_DUE_S)
-
-
 def sample_queries(node: Node, count: int) -> Queries:
     """Returns queries that never repeat, each of which is near a stored vector."""
-    points = result(node, "POST", f"{PATH}/points/query", {"query": {"sample": "random"}, "limit": count, "with_vector": True})["points"]
+    points = node.call("POST", QUERY, {"query": {"sample": "random"}, "limit": count, "with_vector": True})["points"]
     vectors = [point["vector"][""] if isinstance(point["vector"], dict) else point["vector"] for point in points]
     return ({"query": [value * random.gauss(1, 0.3) for value in vector]} for vector in itertools.cycle(vectors))
 
 
-def is_loading(node: Node) -> bool:
-    with urllib.request.urlopen(f"{node.url}/metrics") as response:
-        return re.search(rb"\nquiver_vectors_not_loaded [1-9]", response.read()) is not None
-
-
-def start(node: Node, queries: Queries) -> dict[str, float]:
-    """Starts the server, and returns the seconds until its first result and until all vectors are in memory."""
+def start(node: Node, queries: Queries, when: str) -> Figures:
     began = time.monotonic()
     node.spawn()
-    while node.call("POST", f"{PATH}/points/query", next(queries), TIMEOUT_S)[0] != 200:
-        if not node.is_alive():
-            raise SystemExit(node.log_tail())
-        if time.monotonic() - began > node.ready_timeout_s:
-            return {"no result after": node.ready_timeout_s}
-        time.sleep(0.01)
+    wait_until(lambda: node.succeeds("POST", QUERY, next(queries)) or not node.is_alive(), 0.01)
     first = time.monotonic() - began
-    while is_loading(node):
-        time.sleep(0.1)
-    return {"first result": first, "full speed": time.monotonic() - began}
+    if not node.is_alive():
+        raise SystemExit(node.log_tail())
+    wait_until(lambda: not node.metric("quiver_vectors_not_loaded"))
+    return {f"{when}: first result, s": first, f"{when}: all vectors in memory, s": time.monotonic() - began}
 
 
-def search_cpu_ms(node: Node, queries: Queries, count: int = 1_000) -> float:
-    before = node.cpu_time()
-    for _ in range(count):
-        result(node, "POST", f"{PATH}/points/query", next(queries))
-    return float(node.cpu_time() - before) * 1e3 / count
+def warm_starts(node: Node, queries: Queries) -> Figures:
+    for file in node.files():
+        file.read_bytes()
+    figures, before = start(node, queries, "after SIGTERM"), cpu_seconds(node)
+    for query in itertools.islice(queries, 1_000):
+        node.call("POST", QUERY, query)
+    figures["1,000 searches afterwards, CPU s"] = cpu_seconds(node) - before
+    node.kill()
+    figures |= start(node, queries, "after kill -9")
+    node.terminate()
+    return figures
 
 
-def files(node: Node) -> list[pathlib.Path]:
-    return [file for file in node.storage.rglob("*") if file.is_file()]
+def recover_snapshot(node: Node) -> Figures:
+    (file,) = node.scratch.rglob(node.call("POST", f"{BENCH}/snapshots")["name"])
+    began, before = time.monotonic(), cpu_seconds(node)
+    node.call("PUT", "/collections/copy/snapshots/recover", {"location": f"file://{file}"})
+    node.wait_for_index("/collections/copy")
+    figures = {"snapshot recovery, s": time.monotonic() - began, "snapshot recovery, CPU s": cpu_seconds(node) - before}
+    node.call("DELETE", "/collections/copy")
+    return figures
 
 
-def drop_page_cache(node: Node) -> None:
+def other_starts(node: Node, queries: Queries, arguments: argparse.Namespace) -> Figures:
     os.sync()
-    for file in files(node):
+    for file in node.files():
         with open(file, "rb") as opened:
             os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-
-
-def restore_seconds(node: Node) -> float:
-    """Returns how long it takes until a copy from a snapshot is fully indexed."""
-    name = result(node, "POST", f"{PATH}/snapshots")["name"]
-    (file,) = node.scratch.rglob(name)
-    began = time.monotonic()
-    result(node, "PUT", "/collections/copy/snapshots/recover", {"location": f"file://{file}"})
-    while result(node, "GET", "/collections/copy")["status"] != "green":
-        time.sleep(0.05)
-    seconds = time.monotonic() - began
-    result(node, "DELETE", "/collections/copy")
-    return seconds
-
-
-def report(node: Node, what: str, runs: list[dict[str, float]]) -> None:
-    figures = (f"{name} {statistics.median(run[name] for run in runs):.2f}" for name in runs[0])
-    print(f"{node.program.name}, {what}: {', '.join(figures)}", flush=True)
-
-
-def measure(nodes: list[Node], queries: Queries, arguments: argparse.Namespace) -> None:
-    """Every server is stopped before and afterwards, and only one runs at a time."""
-    runs: dict[tuple[str, Node], list[dict[str, float]]] = {}
-    for node in nodes * arguments.rounds:
-        for file in files(node):
-            file.read_bytes()
-        runs.setdefault(("after SIGTERM", node), []).append(start(node, queries) | {"search CPU ms": search_cpu_ms(node, queries)})
+    figures = {"disk MiB": sum(file.stat().st_size for file in node.files()) / 2**20} | start(node, queries, "cold page cache")
+    if arguments.restore:
+        figures |= recover_snapshot(node)
+    if arguments.deletes:
+        for _ in range(arguments.deletes):
+            condition = {"key": "unindexed", "match": {"value": random.getrandbits(32)}}
+            node.call("POST", f"{BENCH}/points/delete?wait=true", {"filter": {"must": [condition]}})
         node.kill()
-        runs.setdefault(("after kill -9", node), []).append(start(node, queries))
-        node.terminate()
-    for (what, node), of_node in runs.items():
-        report(node, what, of_node)
-    for node in nodes:
-        drop_page_cache(node)
-        disk_mib = sum(file.stat().st_size for file in files(node)) / 2**20
-        report(node, "with a cold page cache", [start(node, queries) | {"disk MiB": disk_mib}])
-        if arguments.restore:
-            report(node, "from a snapshot", [{"fully indexed": restore_seconds(node)}])
-        if arguments.deletes:
-            for _ in range(arguments.deletes):
-                condition = {"key": "unindexed", "match": {"value": random.getrandbits(32)}}
-                result(node, "POST", f"{PATH}/points/delete?wait=true", {"filter": {"must": [condition]}})
-            node.kill()
-            report(node, f"after {arguments.deletes} deletes by an unindexed filter and kill -9", [start(node, queries)])
-        node.kill()
+        figures |= start(node, queries, "after deletes and kill -9")
+    node.kill()
+    return figures
+
+
+def single(arguments: argparse.Namespace) -> None:
+    """Measures the time from the start of one node to its first search result. The builds take turns, and only one runs at a time."""
+    binaries = arguments.binaries or [cli.default_binary()]
+    with contextlib.ExitStack() as stack:
+        nodes = [stack.enter_context(contextlib.closing(Node(binary, binaries[0]))) for binary in binaries]
+        for number, node in enumerate(nodes):
+            if arguments.directory:
+                node.storage = arguments.directory.resolve() / f"{number}-{node.binary.name}"
+            node.settings["STORAGE__SNAPSHOTS_PATH"] = node.scratch / "snapshots"
+            node.start()
+            if not node.succeeds("GET", BENCH):
+                if arguments.vectors:
+                    node.bench("load", "--base", arguments.vectors, "--metric", "cosine")
+                else:
+                    node.bench("requests", "--keep", arguments.passages, "--only", "retrieve", "--duration-ms", 1, transport="rest")
+                show({f"{node.binary.name}: loading and indexing, CPU s": cpu_seconds(node)})
+                time.sleep(CHECKPOINT_DUE_S)
+            wait_until_idle(node)
+            queries = sample_queries(node, 5_000)
+            node.terminate()
+        show_medians([warm_starts(node, queries) for node in nodes] for _ in range(arguments.rounds))
+        show(*(other_starts(node, queries, arguments) for node in nodes))
+
+
+@contextlib.contextmanager
+def clients(serving: list[Node], when: str) -> Iterator[None]:
+    """Searches and writes during the block. Like a Kubernetes Service, each request goes to a random node that is serving."""
+    queries, vectors = sample_queries(serving[0], 1_000), sample_queries(serving[0], 1_000)
+    answered, written = [], []
+
+    def search(number: int) -> None:
+        if random.choice(list(serving)).succeeds("POST", QUERY, next(queries)):
+            answered.append(number)
+
+    def write(_: int) -> None:
+        point = {"id": random.getrandbits(62), "vector": next(vectors)["query"]}
+        if random.choice(list(serving)).succeeds("PUT", f"{BENCH}/points?wait=true", {"points": [point]}):
+            written.append(point["id"])
+
+    with repeating(search, PAUSE_S) as searches, repeating(write, PAUSE_S) as writes:
+        yield
+    lost = len(written) - min(len(node.call("POST", f"{BENCH}/points", {"ids": written})) for node in serving)
+    print(f"{len(searches)} searches {when}: {len(searches) - len(answered)} failed, {latencies(searches)}")
+    print(f"{len(writes)} writes {when}: {len(writes) - len(written)} failed, {lost} were lost, {latencies(writes)}")
+
+
+def rolling(arguments: argparse.Namespace) -> None:
+    """Copies one replica to two more nodes, and restarts all three in turn under load. Each node needs room for the data twice."""
+    with cluster(3) as nodes:
+        nodes[0].bench("load", "--base", arguments.vectors, "--metric", "cosine")
+        # New replicas get the graph from the checkpoint.
+        time.sleep(CHECKPOINT_DUE_S)
+        began, loaded, serving = time.monotonic(), cpu_seconds(*nodes), list(nodes)
+        show({"loading one replica, CPU s": loaded})
+        nodes[0].call("PATCH", BENCH, {"params": {"replication_factor": len(nodes)}})
+        wait_until(lambda: all(node.active_replicas(BENCH) for node in nodes))
+        wait_until_idle(*nodes)
+        show({"adding two replicas, s": time.monotonic() - began, "adding two replicas, CPU s": cpu_seconds(*nodes) - loaded})
+        with clients(serving, "before"):
+            time.sleep(BASELINE_S)
+        with clients(serving, "meanwhile"):
+            began = time.monotonic()
+            for node in nodes:
+                serving.remove(node)
+                time.sleep(DRAIN_S)
+                show({"stopping a node, s": timed(node.terminate), "starting it, s": timed(node.start)})
+                serving.append(node)
+            show({"restarting all nodes, s": time.monotonic() - began})
+            wait_until(lambda: not any(node.metric("quiver_vectors_not_loaded") for node in nodes), 0.5)
+            show({"until all vectors are in memory, s": time.monotonic() - began})
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
-    parser.add_argument("--server", nargs="+", required=True, type=pathlib.Path, help="the builds to compare")
-    parser.add_argument("--directory", required=True, type=pathlib.Path, help="where their data is kept")
-    data = parser.add_mutually_exclusive_group(required=True)
+    parser = cli.Parser(__doc__)
+    for_single, for_rolling = parser.parts(single, rolling)
+    for_single.binaries()
+    data = for_single.add_mutually_exclusive_group(required=True)
     data.add_argument("--vectors", help="a file of vectors for `quiver bench load`")
     data.add_argument("--passages", type=int, help="the number of synthetic passages of `quiver bench requests`")
-    parser.add_argument("--rounds", type=int, default=3, help="the medians of this many starts are reported")
-    parser.add_argument("--deletes", type=int, default=0, help="also crash after this many deletes by a filter without an index")
-    parser.add_argument("--restore", action="store_true", help="also recover a snapshot")
+    for_single.add_argument("--directory", type=pathlib.Path, help="keep the loaded data here for later runs")
+    for_single.add_argument("--restore", action="store_true", help="also recover a snapshot")
+    for_single.number("--rounds", 3, "the number of starts with a warm page cache")
+    for_single.number("--deletes", 0, "also crash after this many deletes by a filter without an index")
+    for_rolling.add_argument("--vectors", required=True, help="a file of vectors for `quiver bench load`")
     arguments = parser.parse_args()
-    with contextlib.ExitStack() as stack:
-        nodes = [stack.enter_context(contextlib.closing(Node(server))) for server in arguments.server]
-        for node in nodes:
-            node.storage, node.ready_timeout_s = arguments.directory.resolve() / node.program.name, TIMEOUT_S
-            node.settings["STORAGE__SNAPSHOTS_PATH"] = node.scratch / "snapshots"
-            node.start()
-            if node.call("GET", PATH)[0] != 200:
-                load(node, arguments)
-            wait_for_rest([node])
-            queries = sample_queries(node, 5_000)
-            node.terminate()
-        measure(nodes, queries, arguments)
+    arguments.part(arguments)
 
 
 if __name__ == "__main__":

@@ -6,20 +6,17 @@ API key, set QDRANT_GRPC_URL and QDRANT_PID instead. The benchmark creates a col
 
 import argparse
 import contextlib
-import datetime
 import json
 import os
 import pathlib
-import signal
-import sys
 import tempfile
 import urllib.parse
 from typing import Any
 
-import data
-from run import machine
+from harness import cli, usage
+from harness.report import machine, new_directory
 
-from databases import measure, report, usage
+from databases import measure, report
 from databases.chroma import Chroma
 from databases.database import Database
 from databases.edge import Edge
@@ -56,9 +53,8 @@ def has_qdrant(parser: argparse.ArgumentParser) -> bool:
 
 
 def parse_arguments() -> argparse.Namespace:
-    parser = argparse.ArgumentParser("bench-databases", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--data", choices=data.SOURCES, default="fashion")
-    parser.add_argument("--points", type=int, default=0, help="use only this many points")
+    parser = cli.Parser(__doc__, prog="databases")
+    parser.data("fashion")
     parser.add_argument("--only", nargs="+", choices=DATABASES, help="measure only these databases")
     parser.add_argument("--report", type=pathlib.Path, metavar="RECORD", help="only write the report and the plots of an earlier run again")
     arguments = parser.parse_args()
@@ -92,14 +88,11 @@ def compare(keys: list[str], workload: Workload, folder: pathlib.Path) -> dict[s
 
 
 def main() -> None:
-    arguments, cache = parse_arguments(), pathlib.Path(os.environ["QUIVER_CACHE"]).resolve()
+    arguments = parse_arguments()
     path = arguments.report
     if not path:
-        # Exiting by an exception stops the servers and deletes their files.
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-        workload = Workload(arguments.data, arguments.points, cache / "data")
-        path = cache / "bench-databases" / f"{datetime.datetime.now():%Y%m%dT%H%M%S}" / "record.json"
-        path.parent.mkdir(parents=True)
+        workload = Workload(arguments.data, arguments.points)
+        path = new_directory("databases") / "record.json"
         title = f"{workload.name}, {workload.points:,} x {workload.dimensions}"
         results = compare(arguments.only, workload, path.parent)
         path.write_text(json.dumps({"data": title, "machine": machine(), "databases": results}, indent=1))

@@ -6,9 +6,9 @@ import pathlib
 import sys
 
 import chromadb  # type: ignore[import-not-found]
+from harness import process
 from quiver_server import free_ports
 
-from databases import process
 from databases.database import Database
 from databases.workload import LIMIT, Query
 

@@ -4,7 +4,8 @@ import abc
 import contextlib
 import pathlib
 
-from databases import usage
+from harness import usage
+
 from databases.workload import Query, Workload
 
 

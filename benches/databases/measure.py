@@ -4,7 +4,8 @@ import dataclasses
 import statistics
 import time
 
-from databases import usage
+from harness import usage
+
 from databases.database import Database
 from databases.workload import EFS, LIMIT, Query, Workload
 

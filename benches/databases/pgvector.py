@@ -8,9 +8,9 @@ import subprocess
 
 import numpy as np
 import psycopg  # type: ignore[import-not-found]
+from harness import cli, process
 from quiver_server import free_ports
 
-from databases import process
 from databases.database import Database
 from databases.workload import LIMIT, SPACING, Query
 
@@ -33,7 +33,7 @@ def halfvec(vector: np.ndarray) -> bytes:
 
 class Pgvector(Database):
     def start(self) -> None:
-        programs, password = pathlib.Path(os.environ["POSTGRES_PREFIX"]) / "bin", secrets.token_hex()
+        programs, password = pathlib.Path(cli.shell("scripts/conda postgres")) / "bin", secrets.token_hex()
         (self.folder / "password").write_text(password)
         initdb = [*AS_USER, str(programs / "initdb"), "-D", "data", "-U", "bench", "-A", "scram-sha-256", "--pwfile", "password"]
         subprocess.run([*initdb, "--no-sync"], cwd=self.folder, check=True, stdout=subprocess.DEVNULL)

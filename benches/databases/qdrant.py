@@ -9,9 +9,9 @@ from typing import Any
 
 import grpc  # type: ignore[import-untyped]
 import qdrant_client.grpc
+from harness import cli, process
 from quiver_server import free_ports
 
-from databases import process
 from databases.database import Database
 from databases.workload import LIMIT, Query
 
@@ -85,7 +85,7 @@ class Quiver(Server):
     """Runs with its default settings."""
 
     def start(self) -> None:
-        binary = os.environ["QUIVER_BINARY"]
+        binary = str(cli.default_binary())
         self.launch([binary, "serve"], "QUIVER", {})
         self.version = subprocess.check_output([binary, "--version"], text=True).split()[1]
 

@@ -1,13 +1,12 @@
 """The vector sets of Redis 8. The Redis Query Engine, which also searches vectors, is not in conda-forge's package."""
 
 import json
-import os
 import pathlib
 
 import redis  # type: ignore[import-not-found]
+from harness import cli, process
 from quiver_server import free_ports
 
-from databases import process
 from databases.database import Database
 from databases.workload import LIMIT, Query
 
@@ -19,7 +18,7 @@ class Redis(Database):
 
     def start(self) -> None:
         (port,) = free_ports(1)
-        program = pathlib.Path(os.environ["REDIS_PREFIX"]) / "bin" / "redis-server"
+        program = pathlib.Path(cli.shell("scripts/conda redis")) / "bin" / "redis-server"
         self.client = redis.Redis("127.0.0.1", port, protocol=2, socket_timeout=None, retry=None)
         command = [program, "--bind", "127.0.0.1", "--port", port, "--save", ""]
         self.pid = self.cleanup.enter_context(process.running(command, self.folder, process.succeeds(self.client.ping, redis.RedisError)))

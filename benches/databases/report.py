@@ -1,33 +1,18 @@
 """Turns the record of a run into Markdown tables and SVG plots."""
 
-import itertools
 import pathlib
 from typing import Any
 
-import plot
-from results import table
+from harness.report import Sweep, at_recall, plot, table
 
 from databases.measure import RECALL
 from databases.workload import FILTERS
 
-Sweep = list[dict[str, float]]
-
-
-def at_recall(sweep: Sweep, figure: str) -> float | None:
-    """Interpolates a figure geometrically between the steps around the target. If the first step reaches the target, it counts."""
-    if sweep[0]["recall"] >= RECALL:
-        return sweep[0][figure]
-    for below, above in itertools.pairwise(sweep):
-        if above["recall"] >= RECALL:
-            share = (RECALL - below["recall"]) / (above["recall"] - below["recall"])
-            return float(below[figure] * (above[figure] / below[figure]) ** share)
-    return None
-
 
 def rows(result: dict[str, Any]) -> dict[str, float | None]:
     """Returns the figures that are compared. Less is better in all of them."""
-    figures = {f"CPU ms per search, {kind}": at_recall(sweep, "cpu_ms") for kind, sweep in result["sweeps"].items()}
-    figures |= {f"Median latency in ms, {kind}": at_recall(sweep, "latency_ms") for kind, sweep in result["sweeps"].items()}
+    figures = {f"CPU ms per search, {kind}": at_recall(sweep, RECALL, "cpu_ms") for kind, sweep in result["sweeps"].items()}
+    figures |= {f"Median latency in ms, {kind}": at_recall(sweep, RECALL, "latency_ms") for kind, sweep in result["sweeps"].items()}
     figures |= {"Load and index, CPU s": result["load"]["cpu_s"], "Load and index, wall s": result["load"]["wall_s"]}
     return figures | {"Memory after the load, MiB": result["load"]["memory_mib"], "Memory, MiB": sum(result["memory_mib"].values())}
 
@@ -56,33 +41,20 @@ def losses(columns: dict[str, dict[str, float | None]]) -> list[str]:
 def markdown(record: dict[str, Any]) -> str:
     results = record["databases"]
     columns = {name: rows(result) for name, result in results.items()}
-    cells = [
-        {"Version": result["version"]}
+    cells = {
+        name: {"Version": result["version"]}
         | {row: number(value) for row, value in columns[name].items()}
         | {f"Of which {kind}": f"{size:.0f}" for kind, size in result["memory_mib"].items()}
         | {f"Recall at `ef`, {kind}": reached(sweep) for kind, sweep in result["sweeps"].items()}
         for name, result in results.items()
-    ]
-    heading = f"{record['data']}, at recall@10 of {RECALL}, on {record['machine']['cores']} cores of {record['machine']['cpu']}"
-    body = table(["", *results], [[row, *(column[row] for column in cells)] for row in cells[0]])
-    return "\n".join([heading, "", body, *losses(columns), ""])
-
-
-def curve(sweep: Sweep) -> list[tuple[float, float]]:
-    """Leaves out the steps whose larger `ef` did not raise the recall, because the line would turn back at them."""
-    points: list[tuple[float, float]] = []
-    for step in sweep:
-        if not points or step["recall"] > points[-1][0]:
-            points.append((step["recall"], 1000 / step["cpu_ms"]))
-    return points
+    }
+    heading = f"{record['data']}, at recall@10 of {RECALL}, on {record['machine']}"
+    return "\n".join([heading, "", table(cells), *losses(columns), ""])
 
 
 def write(record: dict[str, Any], folder: pathlib.Path) -> None:
     (folder / "report.md").write_text(markdown(record))
     for kind, percent in FILTERS.items():
-        curves = [
-            plot.Curve(name, name.lower().removesuffix(" 8-bit"), curve(result["sweeps"][kind]))
-            for name, result in record["databases"].items()
-        ]
+        sweeps = {name: result["sweeps"][kind] for name, result in record["databases"].items()}
         name = "databases.svg" if percent == 100 else f"databases-filter-{percent}.svg"
-        (folder / name).write_text(plot.svg(f"{record['data']}, {kind}", curves, "searches per second of the database's CPU time"))
+        plot(folder / name, f"{record['data']}, {kind}", sweeps)

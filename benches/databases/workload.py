@@ -1,11 +1,10 @@
 """The points, the queries and their exact answers, which are the same for every database."""
 
 import dataclasses
-import pathlib
 from collections.abc import Iterator
 
-import data
 import numpy as np
+from harness import datasets
 
 LIMIT = 10
 #: The percentage of the points that each kind of search may return.
@@ -36,10 +35,10 @@ class Query:
 class Workload:
     """All vectors have length 1 and are compared by cosine, because Redis's vector sets have no other metric."""
 
-    def __init__(self, key: str, points: int, cache: pathlib.Path) -> None:
+    def __init__(self, key: str, points: int) -> None:
         self.random = np.random.default_rng(1)
-        self.name: str = vars(data.SOURCES[key])["name"]
-        self.vectors, self.unused = (rows / np.linalg.norm(rows, axis=1, keepdims=True) for rows in self.read(key, points, cache))
+        self.name = datasets.SOURCES[key].name
+        self.vectors, self.unused = map(datasets.unit, self.read(key, points))
         self.points, self.dimensions = self.vectors.shape
         ranks = self.random.permutation(self.points)
         self.numbers = ranks * SPACING
@@ -47,13 +46,11 @@ class Workload:
         self.vectors_by_number = self.vectors[self.ids_by_number]
         self.used_ranges: set[range] = set()
 
-    def read(self, key: str, points: int, cache: pathlib.Path) -> tuple[np.ndarray, np.ndarray]:
+    def read(self, key: str, points: int) -> tuple[np.ndarray, np.ndarray]:
         """Returns the points and the queries. A prepared data set has too few queries, so some of its points become queries."""
         if key == "fashion":
-            source = data.Fashion(cache)
-            base, queries = (source.pictures(name) for name in source.FILES)
-            return base[: points or None], queries
-        rows = self.random.permutation(data.prepare(key, points and points + QUERIES, cache).base())
+            return datasets.fashion(points or datasets.SOURCES[key].points)
+        rows = self.random.permutation(datasets.prepare(key, points and points + QUERIES).read("base"))
         return rows[QUERIES:], rows[:QUERIES]
 
     def batches(self, size: int) -> Iterator[Batch]:
@@ -66,13 +63,13 @@ class Workload:
         vectors, self.unused = self.unused[:QUERIES_PER_EF], self.unused[QUERIES_PER_EF:]
         if percent < 100:
             return [self.filtered(vector, self.points * percent // 100) for vector in vectors]
-        nearest = data.nearest(self.vectors, vectors, "cosine")[:, :LIMIT].tolist()
+        nearest = datasets.nearest(self.vectors, vectors, "cosine")[:, :LIMIT].tolist()
         return [Query(vector, None, frozenset(ids)) for vector, ids in zip(vectors, nearest, strict=True)]
 
     def filtered(self, vector: np.ndarray, matches: int) -> Query:
         numbers = self.new_range(matches)
         first = -(-numbers.start // SPACING)
-        nearest = data.nearest(self.vectors_by_number[first : first + matches], vector[None], "cosine")[0, :LIMIT]
+        nearest = datasets.nearest(self.vectors_by_number[first : first + matches], vector[None], "cosine")[0, :LIMIT]
         return Query(vector, numbers, frozenset(self.ids_by_number[first + nearest].tolist()))
 
     def new_range(self, matches: int) -> range:

@@ -11,8 +11,8 @@
 //! is in the place of 200.
 //!
 //! With `--filters` it searches with filters of several selectivities instead. With `--lines` it is controlled by
-//! `benches/libraries/`: it prints a line of JSON once the index is built, and for every line `EF` on stdin one with
-//! the processor time of all queries in seconds and the rows they found.
+//! `benches/harness/indexes.py`: it prints a line of JSON once the index is built, and for every line `EF` on stdin
+//! one with the processor time of all queries in seconds and the rows they found.
 
 use std::error::Error;
 use std::io::{BufRead, Write};

@@ -1,20 +1,20 @@
-"""The payloads, filters, writes and hybrid queries of an application, for `cpu_costs.py` and `instructions.py`."""
+"""The payloads, filters, writes and hybrid queries of an application."""
 
 import contextlib
-import gzip
-import http.client
 import itertools
 import json
 import pathlib
 import random
 import string
 import threading
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import numpy as np
+
+from harness.report import timed
+from harness.servers import BENCH, Node, Rest
 
 HYBRID_POINTS_MAX, TENANTS = 20_000, 20
 WRITES_PER_S = 50
@@ -23,20 +23,14 @@ WORDS = ["".join(random.Random(number).choices(string.ascii_lowercase, k=6)) for
 WEIGHTS = list(itertools.accumulate(1 / (rank + 50) for rank in range(len(WORDS))))
 
 
-class Rest:
-    """A connection that accepts compressed responses, as the official clients do."""
+def random_vectors(node: Node, count: int, dimensions: int) -> pathlib.Path:
+    np.save(path := pathlib.Path(node.scratch, "base.npy"), np.random.default_rng(1).random((count, dimensions), np.float32))
+    return path
 
-    def __init__(self, port: int) -> None:
-        self.connection = http.client.HTTPConnection("127.0.0.1", port)
 
-    def call(self, method: str, path: str, body: object = None) -> Any:
-        headers = {"Content-Type": "application/json", "Accept-Encoding": "gzip, deflate"}
-        self.connection.request(method, path, None if body is None else json.dumps(body).encode(), headers)
-        response = self.connection.getresponse()
-        content = gzip.decompress(response.read()) if response.getheader("Content-Encoding") else response.read()
-        if response.status != 200:
-            raise RuntimeError(f"{method} {path}: {content.decode()}")
-        return json.loads(content)["result"]
+def upsert(node: Node, path: str, points: Iterator[object], batch_size: int) -> None:
+    while batch := list(itertools.islice(points, batch_size)):
+        node.call("PUT", f"{path}/points?wait=true", {"points": batch})
 
 
 def text(rng: random.Random, words: int) -> str:
@@ -62,43 +56,51 @@ def range_flags(percent: int) -> list[str]:
 
 
 @contextlib.contextmanager
-def writing(port: int, count: int) -> Iterator[None]:
-    """Keeps changing the filtered field of random points in the collection of `quiver bench`."""
-    rest, rng, done = Rest(port), random.Random(2), threading.Event()
+def repeating(request: Callable[[int], object], pause_s: float) -> Iterator[list[float]]:
+    """Calls `request` with 0, 1, 2 and so on in another thread, until the block ends. Yields the list of its latencies."""
+    seconds: list[float] = []
+    done = threading.Event()
 
-    def write() -> None:
-        while not done.wait(1 / WRITES_PER_S):
-            change = {"points": [rng.randrange(count)], "payload": {"n": rng.randrange(10_000)}}
-            rest.call("POST", "/collections/bench/points/payload?wait=true", change)
+    def repeat() -> None:
+        while not done.wait(pause_s):
+            seconds.append(timed(request, len(seconds)))
 
     with ThreadPoolExecutor(1) as pool:
-        writer = pool.submit(write)
+        client = pool.submit(repeat)
         try:
-            yield
+            yield seconds
         finally:
             done.set()
-        writer.result()
+        client.result()
 
 
-def load_hybrid(port: int, vectors: np.ndarray) -> None:
+def writing(node: Node, count: int) -> contextlib.AbstractContextManager[list[float]]:
+    """Keeps changing the filtered field of random points in the collection of `quiver bench`."""
+    rest, rng = Rest(node, compressed=True), random.Random(2)
+
+    def write(_: int) -> None:
+        rest.call("POST", f"{BENCH}/points/payload?wait=true", {"points": [rng.randrange(count)], "payload": {"n": rng.randrange(10_000)}})
+
+    return repeating(write, 1 / WRITES_PER_S)
+
+
+def load_hybrid(node: Node, vectors: np.ndarray) -> None:
     """Creates a collection with dense vectors, BM25 vectors and tenants, and waits for its indexes."""
-    rest, vectors = Rest(port), vectors[:HYBRID_POINTS_MAX]
+    vectors = vectors[:HYBRID_POINTS_MAX]
     dense = {"size": vectors.shape[1], "distance": "Cosine"}
-    rest.call("PUT", "/collections/hybrid", {"vectors": {"dense": dense}, "sparse_vectors": {"words": {"modifier": "idf"}}})
-    rest.call("PUT", "/collections/hybrid/index?wait=true", {"field_name": "tenant", "field_schema": "keyword"})
+    node.call("PUT", "/collections/hybrid", {"vectors": {"dense": dense}, "sparse_vectors": {"words": {"modifier": "idf"}}})
+    node.call("PUT", "/collections/hybrid/index?wait=true", {"field_name": "tenant", "field_schema": "keyword"})
     points = (
         {"id": number, "vector": {"dense": vectors[number].tolist(), "words": bm25(payload["text"])}, "payload": payload}
         for number, payload in enumerate(payloads(len(vectors)))
     )
-    while batch := list(itertools.islice(points, 500)):
-        rest.call("PUT", "/collections/hybrid/points?wait=true", {"points": batch})
-    while rest.call("GET", "/collections/hybrid")["status"] != "green":
-        time.sleep(0.1)
+    upsert(node, "/collections/hybrid", points, 500)
+    node.wait_for_index("/collections/hybrid")
 
 
-def search_hybrid(port: int, vectors: np.ndarray) -> int:
+def search_hybrid(node: Node, vectors: np.ndarray) -> int:
     """Sends queries one after the other, and returns their number. Each fuses 20 dense and 20 BM25 hits of one tenant."""
-    rest, rng = Rest(port), random.Random(3)
+    rest, rng = Rest(node, compressed=True), random.Random(3)
     for number, vector in enumerate(vectors):
         body = {
             "prefetch": [

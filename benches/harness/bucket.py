@@ -11,7 +11,6 @@ import os
 import pathlib
 import re
 import socket
-import sys
 import tempfile
 import threading
 import time
@@ -19,11 +18,9 @@ import urllib.parse
 import urllib.request
 from collections.abc import Iterator
 
-sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests" / "clients"))
-
-from quiver_server import die_with_parent  # noqa: E402
-from rest_calls import wait_until  # noqa: E402
-from seaweed import BUCKET, S3_CONFIG, running_seaweedfs  # noqa: E402
+from quiver_server import die_with_parent
+from rest_calls import wait_until
+from seaweed import BUCKET, S3_CONFIG, running_seaweedfs
 
 CHUNK_BYTES = 1 << 20
 #: A link makes up for this much lost time, so that late wake-ups of the proxy's threads do not lower its bandwidth.
@@ -107,6 +104,10 @@ class Bucket:
                 return {key for key in keys if "/images/" in key}
 
 
+def archive_settings(port: int) -> dict[str, str]:
+    return {f"BACKUPS__S3_CONFIG__{name}": value for name, value in (S3_CONFIG | {"ENDPOINT_URL": f"http://127.0.0.1:{port}"}).items()}
+
+
 def accepts_large_object(port: int) -> bool:
     """Right after its start, SeaweedFS can take 15 seconds to accept or refuse an object of several chunks."""
     url = f"http://127.0.0.1:{port}/{BUCKET}/probe"
@@ -130,6 +131,5 @@ def distant_bucket(nodes: int, delay_s: float, bytes_per_s: float) -> Iterator[B
         process.start()
         stack.callback(process.join)
         stack.callback(process.kill)
-        configs = [S3_CONFIG | {"ENDPOINT_URL": f"http://127.0.0.1:{listener.getsockname()[1]}"} for listener in listeners]
-        settings = [{f"BACKUPS__S3_CONFIG__{name}": value for name, value in config.items()} for config in configs]
+        settings = [archive_settings(listener.getsockname()[1]) for listener in listeners]
         yield Bucket(port, {"proxy": process.pid or 0, "SeaweedFS": pid}, settings)

@@ -1,4 +1,4 @@
-"""Runs a server as a child process that ends when the benchmark does."""
+"""Runs another product's server as a child process that ends when the benchmark does."""
 
 import contextlib
 import os

@@ -1,14 +1,24 @@
-"""Reads the CPU time and the memory of a process and all its descendants from Linux."""
+"""Reads the CPU time and the memory of a process, or of a process and all its descendants, from Linux."""
 
 import contextlib
 import ctypes
 import os
 import pathlib
+import re
 import time
 
 LIBC = ctypes.CDLL(None)
 #: The kinds of resident memory, by their names in `smaps_rollup`.
 MEMORY_KINDS = {"Pss_Anon:": "private", "Pss_Shmem:": "shared", "Pss_File:": "mapped"}
+
+
+def counter(path: str | pathlib.Path, name: str) -> int:
+    return int(re.findall(rf"(?m)^{name}:?\s+(\d+)", pathlib.Path(path).read_text())[0])
+
+
+def memory_bytes(pid: int, kind: str) -> int:
+    """Returns the resident memory (`VmRSS`), its peak (`VmHWM`) or its part without mapped files (`RssAnon`)."""
+    return counter(f"/proc/{pid}/status", kind) << 10
 
 
 def status(pid: int) -> list[str]:
