@@ -38,7 +38,7 @@ def main() -> None:
     parser.add_argument("questions", nargs="+")
     parser.add_argument("--url", default="http://127.0.0.1:6333")
     parser.add_argument("--collection", default="manual")
-    parser.add_argument("--passages-only", action="store_true", help="needs no language model")
+    parser.add_argument("--passages-only", action="store_true", help="print only the passages, without running a language model")
     arguments = parser.parse_args()
     client = QdrantClient(arguments.url, cloud_inference=True, timeout=60)
     answer = None if arguments.passages_only else writer()

@@ -62,7 +62,7 @@ pub(crate) fn of_null(record: &NullRecord) -> String {
         std::iter::once(transport.to_owned()).chain(pace(&cell.pace)).collect()
     }));
     format!(
-        "{}against a server that answers every search at once, with nothing, on one thread of this machine\n",
+        "{}measured against a local single-threaded stub server that returns empty results immediately\n",
         aligned(&rows)
     )
 }
