@@ -2,7 +2,7 @@
 //!
 //! Once the state has stopped referring to an image, it never refers to it again. Cleaning relies on that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quiver_model::ShardId;
@@ -76,6 +76,11 @@ impl MetaState {
         cold.chain(collection.parts().flat_map(move |(key, shards)| {
             shards.iter().flat_map(|shard| self.images_of(*shard)).map(move |image| (key.clone(), image))
         }))
+    }
+
+    /// Returns the names of all images that the state refers to.
+    pub fn image_names(&self) -> BTreeSet<ImageName> {
+        self.collections().flat_map(|collection| self.images_in(collection)).map(|(_, image)| image.name).collect()
     }
 
     /// Returns the attempts to make parts cold, by their IDs.

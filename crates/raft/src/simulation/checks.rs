@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quiver_model::ShardId;
+
 use super::executor;
 
 type NodeId = u64;
@@ -21,9 +23,9 @@ pub(super) struct Checks {
     /// The highest log index that a completed call has seen.
     seen: u64,
     /// The leader of each term.
-    leaders: BTreeMap<u64, NodeId>,
+    leaders: BTreeMap<(ShardId, u64), NodeId>,
     /// The candidate that a node voted for in a term.
-    votes: BTreeMap<(NodeId, u64), NodeId>,
+    votes: BTreeMap<(ShardId, NodeId, u64), NodeId>,
     pub(super) counts: Counts,
 }
 
@@ -47,6 +49,8 @@ pub(super) struct Counts {
     pub(super) sleeps: u64,
     /// Faults, by name.
     pub(super) faults: BTreeMap<&'static str, u64>,
+    /// What has happened to cold shards, by name.
+    pub(super) events: BTreeMap<&'static str, u64>,
 }
 
 impl Counts {
@@ -63,6 +67,9 @@ impl Counts {
         self.sleeps += other.sleeps;
         for (fault, count) in &other.faults {
             *self.faults.entry(fault).or_default() += count;
+        }
+        for (event, count) in &other.events {
+            *self.events.entry(event).or_default() += count;
         }
     }
 }
@@ -98,6 +105,12 @@ impl Checks {
         self.seen
     }
 
+    /// Returns the checks of a fork that is requested now. It must begin with everything that has been seen.
+    pub(super) fn fork(&self) -> Checks {
+        let log = self.log.range(..=self.seen).map(|(index, command)| (*index, *command)).collect();
+        Checks { log, seen: self.seen, ..Checks::default() }
+    }
+
     /// A command was acknowledged at `index`; `seen` is what [`Checks::begin`] returned before it was proposed.
     pub(super) fn acknowledged(&mut self, command: u64, index: u64, seen: u64) {
         self.counts.acknowledged += 1;
@@ -123,20 +136,20 @@ impl Checks {
     }
 
     /// Election safety (Raft paper, 5.2): at most one leader per term.
-    pub(super) fn leads(&mut self, node: NodeId, term: u64) {
-        self.counts.terms += u64::from(!self.leaders.contains_key(&term));
-        let leader = *self.leaders.entry(term).or_insert(node);
+    pub(super) fn leads(&mut self, shard: ShardId, node: NodeId, term: u64) {
+        self.counts.terms += u64::from(!self.leaders.contains_key(&(shard, term)));
+        let leader = *self.leaders.entry((shard, term)).or_insert(node);
         check(leader == node, || format!("nodes {leader} and {node} both lead in term {term}"));
     }
 
     /// A node gives at most one vote per term, also across crashes.
-    pub(super) fn voted(&mut self, node: NodeId, term: u64, candidate: NodeId) {
-        let voted = *self.votes.entry((node, term)).or_insert(candidate);
+    pub(super) fn voted(&mut self, shard: ShardId, node: NodeId, term: u64, candidate: NodeId) {
+        let voted = *self.votes.entry((shard, node, term)).or_insert(candidate);
         check(voted == candidate, || format!("node {node} voted for {voted} and for {candidate} in term {term}"));
     }
 
     /// Drops the recorded votes of a node whose replica was removed.
     pub(super) fn forget_votes(&mut self, node: NodeId) {
-        self.votes.retain(|(voter, _), _| *voter != node);
+        self.votes.retain(|(_, voter, _), _| *voter != node);
     }
 }

@@ -10,6 +10,7 @@
 //! replaces the random numbers, timers and tasks of openraft.
 
 mod checks;
+mod cold;
 mod executor;
 mod lease_tests;
 mod machine;
@@ -30,7 +31,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use self::checks::Counts;
-use self::scenarios::{ANY_GROUP, FROM_IMAGE, LOST_DISK, LOST_DISKS, MANY_READS, POWER_CUTS, Plan};
+use self::scenarios::{ANY_GROUP, COLD_SHARDS, FROM_IMAGE, LOST_DISK, LOST_DISKS, MANY_READS, POWER_CUTS, Plan};
 use crate::flusher::FlushWorker;
 
 /// A deliberate defect that the checks must detect.
@@ -58,6 +59,16 @@ pub(crate) enum Mutant {
     SendsNoNotices,
     /// A founder begins at the position of an image without having its data.
     FoundsWithoutImage,
+    /// A shard accepts writes while it is being offloaded.
+    SkipsFence,
+    /// A read of a fenced shard does not confirm that the shard is still active.
+    TrustsFencedShard,
+    /// A fork uses the image from which its source woke, although the source may have changed since.
+    ForksFromOrigin,
+    /// Cleaning deletes old images that the `meta` state refers to.
+    CleansUsedImages,
+    /// Cleaning deletes images that the `meta` state may still accept.
+    CleansNewImages,
 }
 
 thread_local! {
@@ -326,6 +337,8 @@ fn check_detected(mutant: Mutant, texts: &[&str]) {
         Mutant::GoesOnAlone => &LOST_DISKS,
         Mutant::FoundsWithoutImage => &FROM_IMAGE,
         Mutant::IgnoresEndOfLease | Mutant::SendsNoNotices => &MANY_READS,
+        Mutant::SkipsFence | Mutant::TrustsFencedShard | Mutant::ForksFromOrigin => &COLD_SHARDS,
+        Mutant::CleansUsedImages | Mutant::CleansNewImages => &COLD_SHARDS,
         _ => &ANY_GROUP,
     };
     let is_detected = |seed| {

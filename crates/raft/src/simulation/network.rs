@@ -65,10 +65,10 @@ impl Transport for SimulatedTransport {
 }
 
 /// The message was lost.
-struct Lost;
+pub(super) struct Lost;
 
 /// Waits for as long as a message takes from one node to another.
-async fn transmit(world: &World, from: NodeId, to: NodeId) -> Result<(), Lost> {
+pub(super) async fn transmit(world: &World, from: NodeId, to: NodeId) -> Result<(), Lost> {
     let is_lost = || !world.passes(from, to);
     if is_lost() {
         return Err(Lost);
@@ -108,7 +108,7 @@ async fn deliver(world: Arc<World>, from: NodeId, to: NodeId, message: Message) 
 fn check_request(world: &World, from: NodeId, message: &Message) {
     if matches!(message.kind, MessageKind::Append | MessageKind::Heartbeat) {
         let append = wire::decode_append(message.body.clone()).unwrap();
-        world.checks.lock().leads(from, append.vote.leader_id.term);
+        world.checks.lock().leads(message.shard, from, append.vote.leader_id.term);
     }
 }
 
@@ -122,7 +122,7 @@ fn check_answer(world: &World, voter: NodeId, asked: &Message, answer: &[u8]) {
         let response: VoteResponse<Types> = wire::decode(answer).unwrap();
         if response.vote_granted {
             let candidate = request.vote.leader_id;
-            world.checks.lock().voted(voter, candidate.term, candidate.voted_for);
+            world.checks.lock().voted(asked.shard, voter, candidate.term, candidate.voted_for);
         }
     }
 }

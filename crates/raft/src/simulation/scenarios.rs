@@ -11,7 +11,7 @@ use super::checks::Counts;
 use super::executor::{ENVIRONMENT, current};
 use super::machine::NUMBER_BYTES;
 use super::world::{Crash, NodeId, World};
-use super::{Mutant, temp_folder};
+use super::{Mutant, cold, temp_folder};
 use crate::testing::settings;
 use crate::{Change, Group, ProposeError, Settings, runtime};
 
@@ -39,18 +39,28 @@ pub(super) struct Plan {
     has_readers: bool,
     /// Whether the group is founded from an image.
     has_origin: bool,
+    /// Whether the group is the `meta` group of [`cold`], which has its own clients.
+    has_cold_shards: bool,
 }
 
 /// Groups of all sizes, which move from node to node.
-pub(super) const ANY_GROUP: Plan =
-    Plan { founder_counts: &[1, 3, 3, 5], faults: &FAULTS, has_readers: false, has_origin: false };
+pub(super) const ANY_GROUP: Plan = Plan {
+    founder_counts: &[1, 3, 3, 5],
+    faults: &FAULTS,
+    has_readers: false,
+    has_origin: false,
+    has_cold_shards: false,
+};
 
 /// The same faults in a group whose founders begin with an image.
 pub(super) const FROM_IMAGE: Plan = Plan { has_origin: true, ..ANY_GROUP };
 
+/// A `meta` group on all nodes, with all faults but the last two, which change its members.
+pub(super) const COLD_SHARDS: Plan =
+    Plan { founder_counts: &[5], faults: FAULTS.split_at(FAULTS.len() - 2).0, has_cold_shards: true, ..ANY_GROUP };
+
 /// The same faults under a read-heavy load.
-pub(super) const MANY_READS: Plan =
-    Plan { founder_counts: &[2, 3, 3, 5], faults: &FAULTS, has_readers: true, has_origin: false };
+pub(super) const MANY_READS: Plan = Plan { founder_counts: &[2, 3, 3, 5], has_readers: true, ..ANY_GROUP };
 
 /// Groups of two and three voters, which lose one disk after the other.
 pub(super) const LOST_DISKS: Plan = Plan {
@@ -71,13 +81,11 @@ pub(super) const LOST_DISKS: Plan = Plan {
         "slow disk",
         "handed over",
     ],
-    has_readers: false,
-    has_origin: false,
+    ..ANY_GROUP
 };
 
 /// A single voter that loses power again and again, while it may be writing.
-pub(super) const POWER_CUTS: Plan =
-    Plan { founder_counts: &[1], faults: &["power cut"], has_readers: false, has_origin: false };
+pub(super) const POWER_CUTS: Plan = Plan { founder_counts: &[1], faults: &["power cut"], ..ANY_GROUP };
 
 pub(super) const LOST_DISK: &str = "disk lost";
 
@@ -100,16 +108,16 @@ pub(super) const FAULTS: [&str; 15] = [
     "replaced",
 ];
 
-fn up_to(max_ms: u64) -> Duration {
+pub(super) fn up_to(max_ms: u64) -> Duration {
     current().up_to(Duration::from_millis(max_ms))
 }
 
-fn choose<T: Copy>(of: &[T]) -> Option<T> {
+pub(super) fn choose<T: Copy>(of: &[T]) -> Option<T> {
     (!of.is_empty()).then(|| of[current().draw(|random| random.usize(..of.len()))])
 }
 
 /// `count` random elements, in random order.
-fn choose_several(of: &[NodeId], count: usize) -> Vec<NodeId> {
+pub(super) fn choose_several(of: &[NodeId], count: usize) -> Vec<NodeId> {
     current().draw(|random| random.choose_multiple(of.iter().copied(), count))
 }
 
@@ -154,9 +162,11 @@ pub(super) async fn random_faults(
         world.boot(*id);
     }
     let faults_end = current().now() + FAULTS_LAST;
-    let clients: Vec<_> = (0..CLIENTS)
-        .map(|client| current().spawn_on(ENVIRONMENT, work(Arc::clone(&world), client, mutant, faults_end)).1)
-        .collect();
+    let client = |client| current().spawn_on(ENVIRONMENT, work(Arc::clone(&world), client, mutant, faults_end)).1;
+    let clients = match plan.has_cold_shards {
+        true => vec![current().spawn_on(ENVIRONMENT, cold::work(Arc::clone(&world), faults_end)).1],
+        false => (0..CLIENTS).map(client).collect(),
+    };
     for id in ids.into_iter().filter(|_| plan.has_readers) {
         current().spawn_detached(ENVIRONMENT, keep_reading(Arc::clone(&world), id, faults_end));
     }

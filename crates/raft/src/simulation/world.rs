@@ -95,7 +95,7 @@ pub(super) enum Crash {
     PowerCut,
 }
 
-fn peer(id: NodeId) -> Peer {
+pub(super) fn peer(id: NodeId) -> Peer {
     Peer { id, address: String::new() }
 }
 
@@ -325,7 +325,7 @@ impl World {
         }
     }
 
-    fn parts(&self, id: NodeId) -> Option<(Arc<Node>, Arc<LogDb>, Disk)> {
+    pub(super) fn parts(&self, id: NodeId) -> Option<(Arc<Node>, Arc<LogDb>, Disk)> {
         let state = self.state.lock();
         let host = state.hosts.get(&id)?;
         let running = host.running.as_ref()?;
