@@ -1,4 +1,4 @@
-// How long the console takes from an input to the frame that shows the answer, and how fluid its map is: docs/develop.md#other-benchmarks.
+// How long the console takes from an input to the frame that shows the answer, and how fluid its map is: docs/develop.md#consoletests.
 //
 //     node console/measure.mjs URL COLLECTION
 //

@@ -8,7 +8,6 @@ import atexit
 import contextlib
 import ctypes
 import http.client
-import json
 import os
 import pathlib
 import random
@@ -169,13 +168,6 @@ class Server:
         elif (code := self.terminate()) != 0:
             raise ServerError(f"the server ended with {code} after SIGTERM:\n{self.log_tail()}")
         self.start()
-
-    def run_bench(self, step, *flags):
-        """Runs `quiver bench` on this server, and returns its record."""
-        record = self.scratch / "record.json"
-        command = [self.binary, "bench", step, "--url", f"http://127.0.0.1:{self.grpc_port}", "--json", record, *flags]
-        subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-        return json.loads(record.read_text())
 
     def log_tail(self, bytes_max=4000):
         """The end of everything the server has printed."""
