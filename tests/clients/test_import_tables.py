@@ -289,6 +289,13 @@ def test_a_header_may_be_wrapped_over_three_rows(importer):
     check_split(texts, ["Item | Percent | Median", "| of sales | monthly", "| | price"], map(" | ".join, PRICES[1:]))
 
 
+@pytest.mark.parametrize(("value", "depth"), [("3", 7), ("yes", 4)])
+def test_only_a_table_of_numbers_has_a_very_deep_header(importer, value, depth):
+    rows = [["Item", "a"], *(["", letter] for letter in "bcdefg"), *([row[0], value] for row in PRICES[1:])]
+    last = next(text for text in passages(importer, "a.xlsx", workbook(rows, ["A1:A7"])) if "number 89" in text)
+    assert [row for row in last.splitlines() if "number" not in row] == [*map(line, rows[:depth])]
+
+
 def test_a_sum_that_rounds_to_a_whole_number_has_no_fraction(importer):
     with zipfile.ZipFile(io.BytesIO(workbook([["Item", "Share"], ["Total", "x"]]))) as archive:
         parts = {name: archive.read(name) for name in archive.namelist()}

@@ -5,6 +5,8 @@ use super::{Cell, Row, is_number};
 pub(super) const ROWS_MAX: usize = 8;
 /// The row that names each column is looked for among this many.
 const SEARCHED_ROWS_MAX: usize = 6;
+/// The merged cells of a form look like a deep header, so a deeper one needs numbers below it.
+const ROWS_WITHOUT_NUMBERS_MAX: usize = 4;
 
 /// Counts the first rows that have only one text. The last of them is a header instead if it stands over the later columns.
 pub(super) fn title_count(rows: &[Row]) -> usize {
@@ -40,6 +42,8 @@ pub(super) fn row_count(rows: &[Row], may_guess: bool) -> usize {
     if let Some(at) = (count..end.min(SEARCHED_ROWS_MAX)).rfind(names_columns) {
         count = at + 1;
     }
+    let has_numbers = rows.iter().take(2 * ROWS_MAX).any(Row::has_numbers);
+    let end = if has_numbers { end } else { end.min(ROWS_WITHOUT_NUMBERS_MAX) };
     while count < end && continues_header(rows, count, marked == 0) {
         count += 1;
     }
