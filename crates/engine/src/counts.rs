@@ -10,11 +10,10 @@ use quiver_shard::{Interval, ReadError, Shard, ValueStats, as_float};
 use serde::{Deserialize, Serialize};
 
 use crate::explain::Outline;
-use crate::fan_out::{FanOutRead, FetchedPoints, ShardRead, and_unexpired};
+use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, and_unexpired};
 use crate::read::Count;
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
-use crate::several::Origins;
 use crate::{Engine, Error, ReadOptions, Scope, Tenant};
 
 /// What to count of the points that pass a filter.
@@ -170,10 +169,10 @@ impl FanOutRead for ValueStatsRead {
         vec![Arc::clone(read); count]
     }
 
-    fn merge(&self, parts: Vec<ValueStats>, _origins: &Origins) -> ValueStats {
+    fn merge(&self, parts: Vec<ValueStats>, _context: &MergeContext) -> Result<Merged<ValueStats>, Error> {
         let mut all = ValueStats::default();
         parts.into_iter().for_each(|part| all.merge(part));
-        all
+        Ok(Merged::new(all))
     }
 
     fn finish(&self, stats: ValueStats, _found: FetchedPoints, _stop: &Stop) -> Result<ValueStats, ReadError> {

@@ -5,17 +5,16 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::memory::{AnswerRefusal, RequestMemory};
+use quiver_core::memory::AnswerRefusal;
 use quiver_model::query::{FacetHit, FacetRequest, FacetValue};
 use quiver_model::{Filter, Path};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
 use crate::explain::Outline;
-use crate::fan_out::{FanOutRead, FetchedPoints, ShardRead, and_unexpired};
+use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, and_unexpired};
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
-use crate::several::Origins;
 use crate::{Engine, Error, ReadOptions, Scope, Tenant};
 
 impl Engine {
@@ -104,20 +103,17 @@ impl FanOutRead for Facets {
         vec![Arc::clone(&read.asked); count]
     }
 
-    /// Several shards return all values, of which there may be as many as points.
-    fn count_parts(&self, parts: &[Vec<FacetHit>], memory: &RequestMemory) -> Result<(), Error> {
+    fn merge(&self, parts: Vec<Vec<FacetHit>>, context: &MergeContext) -> Result<Merged<Self::Merged>, Error> {
+        // Several shards return all values, of which there may be as many as points.
         let text_bytes = |hit: &FacetHit| match &hit.value {
             FacetValue::Text(text) => text.len(),
             FacetValue::Bool(_) | FacetValue::Integer(_) => 0,
         };
         let bytes = parts.iter().flatten().map(|hit| size_of::<FacetHit>() + text_bytes(hit)).sum();
-        memory.add_answer(bytes).map_err(|refusal| match refusal {
+        context.memory.add_answer(bytes).map_err(|refusal| match refusal {
             AnswerRefusal::TooLarge { bytes_max } => Error::FacetTooLarge { bytes_max },
             AnswerRefusal::Others => refusal.into(),
-        })
-    }
-
-    fn merge(&self, parts: Vec<Vec<FacetHit>>, _origins: &Origins) -> Vec<FacetHit> {
+        })?;
         let mut counts: BTreeMap<FacetValue, u64> = BTreeMap::new();
         for hit in parts.into_iter().flatten() {
             *counts.entry(hit.value).or_default() += hit.count;
@@ -126,7 +122,7 @@ impl FanOutRead for Facets {
         // Stable: values with equal counts stay in their order.
         hits.sort_by_key(|hit| std::cmp::Reverse(hit.count));
         hits.truncate(self.limit);
-        hits
+        Ok(Merged::new(hits))
     }
 
     fn finish(&self, hits: Vec<FacetHit>, _found: FetchedPoints, _stop: &Stop) -> Result<Vec<FacetHit>, ReadError> {

@@ -10,7 +10,9 @@ use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
 use crate::explain::Outline;
-use crate::fan_out::{FanOutRead, Fetch, FetchOf, FetchRead, FetchedPoints, ShardRead, and_unexpired};
+use crate::fan_out::{
+    FanOutRead, Fetch, FetchOf, FetchRead, FetchedPoints, MergeContext, Merged, ShardRead, and_unexpired,
+};
 use crate::merge::first_ids;
 use crate::query::in_order;
 use crate::reach::Reach;
@@ -186,31 +188,9 @@ impl Scroll {
         let asked = Arc::new(ScrollRead { filter: filter.map(Arc::new), order_by, offset, limit });
         Scroll { asked, with_payload, with_vectors }
     }
-}
 
-impl FanOutRead for Scroll {
-    const WHAT: &'static str = "scroll";
-    type PerShard = ScrollRead;
-    type Merged = PageIds;
-    type Output = ScrollPage;
-
-    fn outline(&self) -> Outline {
-        let ScrollRead { filter, order_by, limit, .. } = &*self.asked;
-        let using = order_by.as_ref().map_or_else(String::new, |order| order.key.to_string());
-        Outline { using, ..Outline::of_filter(filter.as_deref(), Some(*limit)) }
-    }
-
-    fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
-        let filter = tenant.within(self.asked.filter.as_deref().cloned());
-        let asked = ScrollRead { filter: Some(Arc::new(filter)), ..ScrollRead::clone(&self.asked) };
-        Ok(Scroll { asked: Arc::new(asked), ..self })
-    }
-
-    fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<ScrollRead>> {
-        vec![Arc::clone(&read.asked); count]
-    }
-
-    fn merge(&self, parts: Vec<ScrollPart>, origins: &Origins) -> PageIds {
+    /// Merges the parts of the shards into one page.
+    fn page(&self, parts: Vec<ScrollPart>, origins: &Origins) -> PageIds {
         let (mut pages, mut ordered) = (Vec::new(), Vec::new());
         for (place, part) in parts.into_iter().enumerate() {
             match part {
@@ -237,18 +217,43 @@ impl FanOutRead for Scroll {
         hits.truncate(end);
         PageIds::ById(hits, next_offset)
     }
+}
 
-    fn fetch(&self, page: &PageIds) -> Option<Fetch> {
-        let hits = match page {
+impl FanOutRead for Scroll {
+    const WHAT: &'static str = "scroll";
+    type PerShard = ScrollRead;
+    type Merged = PageIds;
+    type Output = ScrollPage;
+
+    fn outline(&self) -> Outline {
+        let ScrollRead { filter, order_by, limit, .. } = &*self.asked;
+        let using = order_by.as_ref().map_or_else(String::new, |order| order.key.to_string());
+        Outline { using, ..Outline::of_filter(filter.as_deref(), Some(*limit)) }
+    }
+
+    fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
+        let filter = tenant.within(self.asked.filter.as_deref().cloned());
+        let asked = ScrollRead { filter: Some(Arc::new(filter)), ..ScrollRead::clone(&self.asked) };
+        Ok(Scroll { asked: Arc::new(asked), ..self })
+    }
+
+    fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<ScrollRead>> {
+        vec![Arc::clone(&read.asked); count]
+    }
+
+    fn merge(&self, parts: Vec<ScrollPart>, context: &MergeContext) -> Result<Merged<PageIds>, Error> {
+        let page = self.page(parts, context.origins);
+        let hits = match &page {
             PageIds::ById(hits, _) => hits.clone(),
             PageIds::Ordered(ordered) => ordered.iter().map(|(_, id, place)| (*place, id.clone())).collect(),
         };
-        Some(Fetch {
+        let fetch = Some(Fetch {
             of: FetchOf::Hits(hits),
             filter: self.asked.filter.clone(),
             with_payload: self.with_payload.clone(),
             with_vectors: self.with_vectors.clone(),
-        })
+        });
+        Ok(Merged { fetch, ..Merged::new(page) })
     }
 
     fn finish(&self, page: PageIds, mut found: FetchedPoints, _stop: &Stop) -> Result<ScrollPage, ReadError> {
@@ -305,8 +310,8 @@ impl FanOutRead for Count {
         vec![Arc::clone(read); count]
     }
 
-    fn merge(&self, parts: Vec<u64>, _origins: &Origins) -> u64 {
-        parts.into_iter().sum()
+    fn merge(&self, parts: Vec<u64>, _context: &MergeContext) -> Result<Merged<u64>, Error> {
+        Ok(Merged::new(parts.into_iter().sum()))
     }
 
     fn finish(&self, count: u64, _found: FetchedPoints, _stop: &Stop) -> Result<u64, ReadError> {

@@ -264,7 +264,7 @@ impl Engine {
         let jobs = reads.into_iter().zip(known).enumerate().map(|(number, (read, known))| {
             let (shard, is_told) = (Arc::clone(&shard), number < STAGES_MAX);
             move |stop: &Stop| {
-                let made = known.map_or_else(|| make_part(&*read, is_told, (&shard, now), stop), Ok);
+                let made = known.map_or_else(|| make_part(&*read, is_told, &shard, now, stop), Ok);
                 made.map_err(|error| from_read(error, A::WHAT))
             }
         });

@@ -11,9 +11,8 @@ use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
 use crate::explain::Outline;
-use crate::fan_out::{FanOutRead, Fetch, FetchOf, FetchedPoints, ShardRead};
+use crate::fan_out::{FanOutRead, Fetch, FetchOf, FetchedPoints, MergeContext, Merged, ShardRead};
 use crate::read::RecordsRead;
-use crate::several::Origins;
 use crate::{Error, Tenant};
 
 /// The versions of those of these points that a shard has.
@@ -56,14 +55,17 @@ impl FanOutRead for WithVersions {
         vec![asked; count]
     }
 
-    fn merge(&self, parts: Vec<Vec<(PointId, PointVersion)>>, _origins: &Origins) -> Self::Merged {
+    fn merge(
+        &self,
+        parts: Vec<Vec<(PointId, PointVersion)>>,
+        _context: &MergeContext,
+    ) -> Result<Merged<Self::Merged>, Error> {
         let parts = parts.into_iter().enumerate();
-        parts.flat_map(|(place, part)| part.into_iter().map(move |(id, version)| ((place, id), version))).collect()
-    }
-
-    fn fetch(&self, versions: &Self::Merged) -> Option<Fetch> {
+        let versions: Self::Merged =
+            parts.flat_map(|(place, part)| part.into_iter().map(move |(id, version)| ((place, id), version))).collect();
         let (with_payload, with_vectors) = (self.0.with_payload.clone(), self.0.with_vectors.clone());
-        Some(Fetch { of: FetchOf::Hits(versions.keys().cloned().collect()), filter: None, with_payload, with_vectors })
+        let of = FetchOf::Hits(versions.keys().cloned().collect());
+        Ok(Merged { fetch: Some(Fetch { of, filter: None, with_payload, with_vectors }), ..Merged::new(versions) })
     }
 
     fn finish(&self, versions: Self::Merged, mut found: FetchedPoints, _stop: &Stop) -> Result<Vec<Record>, ReadError> {

@@ -18,10 +18,25 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::traits::{ShardRead, and_unexpired};
 use crate::error_conversions::from_read;
 use crate::route::{CollectionRoute, ShardLabel};
-use crate::{Error, StoredPayloads, Tenant};
+use crate::{Error, Tenant};
 
 /// The shard in which a read has just found its points, and a moment before that.
-pub(super) type Searched = (Arc<Shard>, Moment);
+pub(super) struct Searched {
+    pub(super) shard: Arc<Shard>,
+    pub(super) moment: Moment,
+}
+
+/// The read for which points are fetched from local shards.
+#[derive(Clone, Copy)]
+pub(super) struct FetchContext<'a> {
+    /// Names the read in errors.
+    pub(super) what: &'static str,
+    pub(super) route: &'a CollectionRoute,
+    pub(super) searched: Option<&'a Searched>,
+    /// Points that have expired by this time are left out.
+    pub(super) now: Timestamp,
+    pub(super) stop: &'a Stop,
+}
 
 /// Points to be read.
 pub struct Fetch {
@@ -129,30 +144,22 @@ impl FetchedPoints {
         Ok(self.memory.add_answer(bytes)?)
     }
 
-    /// Fetches points from shards on this node. `what` names the read.
-    pub(super) fn fetch_here(
-        &mut self,
-        fetch: Fetch,
-        route: &CollectionRoute,
-        (searched, now): (Option<&Searched>, Timestamp),
-        what: &'static str,
-        stop: &Stop,
-    ) -> Result<(), Error> {
+    /// Fetches points from shards on this node.
+    pub(super) fn fetch_here(&mut self, fetch: Fetch, context: FetchContext<'_>) -> Result<(), Error> {
+        let FetchContext { what, route, searched, now, stop } = context;
         for (place, get) in fetch.per_shard(route, self)? {
             if let Some(running) = route.shards.get(place).and_then(ShardRoute::local) {
                 let shard = running.shard();
                 // The state of another replica, which may have replaced it meanwhile, has moments of its own.
-                let since = searched.filter(|(searched, _)| Arc::ptr_eq(searched, &shard)).map(|(_, moment)| *moment);
+                let since = searched.filter(|one| Arc::ptr_eq(&one.shard, &shard)).map(|one| one.moment);
                 let (mut get, since) = match shard.unexpired(now).and_then(|unexpired| get.without_expired(&unexpired))
                 {
                     Some(narrowed) => (narrowed, None),
                     None => (get, since),
                 };
-                if let Some(table) = &route.context.stored_payloads {
-                    self.fetch_as_stored((place, &shard), &mut get, since, table, (what, stop))?;
-                    if get.ids.is_empty() {
-                        continue;
-                    }
+                self.fetch_as_stored(place, &shard, &mut get, since, context)?;
+                if get.ids.is_empty() {
+                    continue;
                 }
                 let mut added = Ok(());
                 let fetched = get.read(&shard, since, stop, &mut |records| {
@@ -166,17 +173,18 @@ impl FetchedPoints {
         Ok(())
     }
 
-    /// Puts payloads into `table` without parsing them, for as long as that is possible. It removes their IDs from `get`.
+    /// Puts payloads into the request's table without parsing them, for as long as that is possible. It removes their IDs from `get`.
     fn fetch_as_stored(
         &mut self,
-        (place, shard): (usize, &Shard),
+        place: usize,
+        shard: &Shard,
         get: &mut Get,
         since: Option<Moment>,
-        table: &StoredPayloads,
-        (what, stop): (&'static str, &Stop),
+        FetchContext { what, route, stop, .. }: FetchContext<'_>,
     ) -> Result<(), Error> {
         /// The memory of this many payloads is counted at a time.
         const POINTS_MAX: usize = 64;
+        let Some(table) = &route.context.stored_payloads else { return Ok(()) };
         if get.with_payload != PayloadSelector::All || get.with_vectors != VectorSelector::None {
             return Ok(());
         }

@@ -11,36 +11,42 @@ use quiver_control::ShardRoute;
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
 
-use super::QUICK_PARTS_MAX;
-use super::fetch::{Fetch, FetchedPoints, Get};
+use super::batch::Batch;
+use super::fetch::{Fetch, FetchContext, FetchedPoints, Get};
 use super::local::{LocalOutcome, finish_locally, make_part};
-use super::traits::{FanOutRead, ShardRead};
+use super::schedule::QUICK_PARTS_MAX;
+use super::traits::{FanOutRead, ShardRead, Step};
 use crate::error_conversions::from_read;
 use crate::explain::{ShardAnswer, Stage};
 use crate::pool::{Admission, Results, SearchPool, Task};
 use crate::remote::EncodedReads;
 use crate::route::CollectionRoute;
-use crate::seen::{self, OpenStage, StageEnd};
+use crate::seen::{self, StageEnd};
 use crate::throttle::{SENT_BYTES_MAX, within};
 use crate::{Engine, Error, ReadOptions};
 
 /// Points that are fetched from other nodes at once, of all shards together: enough that most reads ask each shard once.
 const FETCH_TOGETHER_MAX: usize = 2_048;
 
+/// The reads of the shard at the position `place` of a route.
+struct ShardReads<A> {
+    place: usize,
+    reads: Vec<Arc<A>>,
+}
+
 impl Engine {
     /// Runs reads on several shards, or on those of other nodes.
     pub(super) async fn scatter_gather<R: FanOutRead>(
         &self,
-        route: &CollectionRoute,
-        reads: Vec<Arc<R>>,
-        stages: Vec<Option<OpenStage>>,
-        memory: &Arc<RequestMemory>,
+        batch: Batch<'_, R>,
         options: ReadOptions,
     ) -> Result<Vec<R::Output>, Error> {
+        let Batch { route, reads, stages, ref memory } = batch;
         let (count, told) = (route.shards.len(), stages.iter().flatten().count());
         let mut asked: Vec<_> = reads.iter().map(|read| R::per_shard(read, count).into_iter()).collect();
-        let everywhere =
-            (0..count).map(|place| (place, asked.iter_mut().filter_map(Iterator::next).collect::<Vec<_>>())).collect();
+        let everywhere = (0..count)
+            .map(|place| ShardReads { place, reads: asked.iter_mut().filter_map(Iterator::next).collect() })
+            .collect();
         let mut of_shards: Vec<_> =
             self.fan_out(route, everywhere, told, options).await?.into_iter().map(Vec::into_iter).collect();
         let now = self.control.read_time();
@@ -49,14 +55,17 @@ impl Engine {
             let (parts, shards): (Vec<_>, Vec<ShardAnswer>) = of_shards.iter_mut().filter_map(Iterator::next).unzip();
             move |stop: &Stop| {
                 let finishing = Instant::now();
-                let merged = finish_locally(&*read, parts, &route, &memory, (None, now), stop);
+                let context = FetchContext { what: R::WHAT, route: &route, searched: None, now, stop };
+                let merged = finish_locally(&*read, parts, &memory, context);
                 merged.map(|merged| (merged, finishing.elapsed(), shards))
             }
         });
         let jobs: Vec<_> = jobs.collect();
         let (pool, admission) = (&self.shared.pool, &route.context.admission);
         let merged = match reads.as_slice() {
-            [read] if read.is_quick_to_finish(count) => pool.run_here(R::WHAT, options.deadline, jobs.into_iter())?,
+            [read] if read.is_quick_step(Step::Finish { shard_count: count }) => {
+                pool.run_here(R::WHAT, options.deadline, jobs.into_iter())?
+            }
             _ => pool.run_all(admission, R::WHAT, options.deadline, jobs).await?,
         };
         let wholes = &Results::new(reads.len());
@@ -98,12 +107,14 @@ impl Engine {
         let stage = route.context.trace.begin_stage(|| Stage { what: Get::WHAT, counts_others, ..Stage::default() });
         let (mut told, mut shards) = (usize::from(stage.is_some()), Vec::new());
         loop {
-            let next = |(place, get): &mut (usize, Get)| Some((*place, vec![Arc::new(get.split_off(points_max)?)]));
-            let asked: Vec<(usize, Vec<Arc<Get>>)> = left.iter_mut().filter_map(next).collect();
+            let next = |(place, get): &mut (usize, Get)| {
+                Some(ShardReads { place: *place, reads: vec![Arc::new(get.split_off(points_max)?)] })
+            };
+            let asked: Vec<ShardReads<Get>> = left.iter_mut().filter_map(next).collect();
             if asked.is_empty() {
                 break;
             }
-            let places: Vec<usize> = asked.iter().map(|(place, _)| *place).collect();
+            let places: Vec<usize> = asked.iter().map(|one| one.place).collect();
             let parts = self.fan_out(route, asked, told, options).await?;
             for (place, parts) in places.into_iter().zip(parts) {
                 for (records, answer) in parts {
@@ -126,7 +137,8 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<A::Part>, Error> {
         let asked = Arc::new(asked);
-        let everywhere = (0..route.shards.len()).map(|place| (place, vec![Arc::clone(&asked)])).collect();
+        let everywhere =
+            (0..route.shards.len()).map(|place| ShardReads { place, reads: vec![Arc::clone(&asked)] }).collect();
         let parts = Box::pin(self.fan_out(route, everywhere, 0, options)).await?;
         route.local().try_for_each(|running| running.check_not_removed())?;
         Ok(parts.into_iter().flatten().map(|(part, _)| part).collect())
@@ -136,17 +148,17 @@ impl Engine {
     async fn fan_out<A: ShardRead>(
         &self,
         route: &CollectionRoute,
-        asked: Vec<(usize, Vec<Arc<A>>)>,
+        asked: Vec<ShardReads<A>>,
         told: usize,
         options: ReadOptions,
     ) -> Result<Vec<Vec<(A::Part, ShardAnswer)>>, Error> {
-        let parts = &Results::new(asked.iter().map(|(_, asked)| asked.len()).sum());
-        let (own, is_one) = (self.control.node_id, asked.iter().all(|(_, asked)| asked.len() < 2));
+        let parts = &Results::new(asked.iter().map(|one| one.reads.len()).sum());
+        let (own, is_one) = (self.control.node_id, asked.iter().all(|one| one.reads.len() < 2));
         let is_quick = is_one && route.local().count() <= QUICK_PARTS_MAX;
         let mut work =
             ShardWork { what: A::WHAT, is_long: A::IS_LONG, is_one, is_quick, local: Vec::new(), remote: Vec::new() };
         let (mut encoded, mut next, now) = (None, 0, self.control.read_time());
-        for (place, asked) in asked.iter().filter(|(_, asked)| !asked.is_empty()) {
+        for ShardReads { place, reads: asked } in asked.iter().filter(|one| !one.reads.is_empty()) {
             let first = next;
             next += asked.len();
             let shard_route = route.shards.get(*place);
@@ -163,8 +175,7 @@ impl Engine {
                             let (asked, replica) = (Arc::clone(asked), Arc::clone(&replica));
                             let leave = parts.leave(first + at);
                             Box::new(move |stop: &Stop| {
-                                let made =
-                                    known.map_or_else(|| make_part(&*asked, at < told, (&replica, now), stop), Ok);
+                                let made = known.map_or_else(|| make_part(&*asked, at < told, &replica, now, stop), Ok);
                                 let answered = Instant::now();
                                 let (part, how) = made.map_err(|error| from_read(error, A::WHAT))?;
                                 leave((part, ShardAnswer { shard, node: own, answered, how }));
@@ -197,7 +208,7 @@ impl Engine {
         work.run(&self.shared.pool, &route.context.admission, options.deadline).await?;
         route.context.trace.note_remote_indexes(route);
         let mut parts = parts.take(A::WHAT)?.into_iter();
-        Ok(asked.iter().map(|(_, asked)| parts.by_ref().take(asked.len()).collect()).collect())
+        Ok(asked.iter().map(|one| parts.by_ref().take(one.reads.len()).collect()).collect())
     }
 }
 

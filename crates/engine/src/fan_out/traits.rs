@@ -89,50 +89,54 @@ pub trait FanOutRead: Sized + Send + Sync + 'static {
     /// The reads of the `count` shards, in their order; none: [`FanOutRead::merge`] gets no parts.
     fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<Self::PerShard>>;
 
-    /// Whether the read of this shard [is quick](ShardRead::is_quick).
-    fn has_quick_part(&self, _shard: &Shard) -> bool {
+    /// Returns whether a step takes less time than handing it to the search pool.
+    fn is_quick_step(&self, _step: Step<'_, PartOf<Self>>) -> bool {
         false
     }
 
-    /// Whether it is as quick to merge the parts of so many shards and to build the result.
-    fn is_quick_to_finish(&self, _shard_count: usize) -> bool {
-        false
-    }
+    /// Merges the parts, which are in the order of the shards.
+    fn merge(&self, parts: Vec<PartOf<Self>>, context: &MergeContext) -> Result<Merged<Self::Merged>, Error>;
 
-    /// Whether it is as quick to finish a read of this shard alone, because it has cached all points that will be fetched.
-    fn is_quick_to_fetch(&self, _parts: &[<Self::PerShard as ShardRead>::Part], _shard: &Shard) -> bool {
-        false
-    }
-
-    /// Counts the memory of the shards' parts, if there may be far more in them than in the result.
-    fn count_parts(
-        &self,
-        _parts: &[<Self::PerShard as ShardRead>::Part],
-        _memory: &RequestMemory,
-    ) -> Result<(), Error> {
-        Ok(())
-    }
-
-    /// Takes the points that the only shard has sent along with its part. They stand in for those of [`FanOutRead::fetch`].
-    fn take_fetched(_parts: &mut [<Self::PerShard as ShardRead>::Part]) -> Option<Vec<Record>> {
-        None
-    }
-
-    /// Merges the shards' parts, which are in the order of the shards.
-    fn merge(&self, parts: Vec<<Self::PerShard as ShardRead>::Part>, origins: &Origins) -> Self::Merged;
-
-    /// Points whose payload or vectors are then needed.
-    fn fetch(&self, _merged: &Self::Merged) -> Option<Fetch> {
-        None
-    }
-
-    /// The memory of a result for which no points are fetched: these are counted by themselves.
-    fn result_bytes(&self, _merged: &Self::Merged) -> usize {
-        0
-    }
-
-    /// Builds the answer.
+    /// Builds the result.
     fn finish(&self, merged: Self::Merged, found: FetchedPoints, stop: &Stop) -> Result<Self::Output, ReadError>;
+}
+
+/// What one shard contributes to a read.
+pub type PartOf<R> = <<R as FanOutRead>::PerShard as ShardRead>::Part;
+
+/// A step of a read that may be quick enough to run on the thread of its request.
+pub enum Step<'a, Part> {
+    /// Computing the part of this shard.
+    Read(&'a Shard),
+    /// Merging the parts of this many shards and building the result, whatever the parts turn out to be.
+    Finish { shard_count: usize },
+    /// Fetching the points that a quick read of the only shard has found. The shard may have them in its cache.
+    Fetch { parts: &'a [Part], shard: &'a Shard },
+}
+
+/// What [`FanOutRead::merge`] needs to know about its request.
+pub struct MergeContext<'a> {
+    pub(crate) origins: &'a Origins,
+    /// A read charges its parts to this if they may be much larger than its result.
+    pub(crate) memory: &'a RequestMemory,
+}
+
+/// The merged parts of a read, and the points that it still needs.
+pub struct Merged<T> {
+    pub(crate) value: T,
+    /// The points whose payloads or vectors are needed.
+    pub(crate) fetch: Option<Fetch>,
+    /// Those points, if the only shard has already sent them with its part.
+    pub(crate) fetched: Option<Vec<Record>>,
+    /// The memory of the result. It counts only without `fetch`, because fetched points are counted as they arrive.
+    pub(crate) result_bytes: usize,
+}
+
+impl<T> Merged<T> {
+    /// Returns a small result that needs no points.
+    pub(crate) fn new(value: T) -> Merged<T> {
+        Merged { value, fetch: None, fetched: None, result_bytes: 0 }
+    }
 }
 
 /// A [`FanOutRead`] that only fetches points, which has the same items.
@@ -177,23 +181,16 @@ impl<R: FetchRead> FanOutRead for R {
         Vec::new()
     }
 
-    fn has_quick_part(&self, shard: &Shard) -> bool {
-        FetchRead::is_quick_to_fetch(self, shard)
+    fn is_quick_step(&self, step: Step<'_, ()>) -> bool {
+        match step {
+            Step::Read(shard) => self.is_quick_to_fetch(shard),
+            Step::Finish { .. } => false,
+            Step::Fetch { .. } => true,
+        }
     }
 
-    /// This is asked only after `has_quick_part` was true.
-    fn is_quick_to_fetch(&self, _parts: &[()], _shard: &Shard) -> bool {
-        true
-    }
-
-    fn merge(&self, _parts: Vec<()>, _origins: &Origins) {}
-
-    fn fetch(&self, (): &()) -> Option<Fetch> {
-        FetchRead::fetch(self)
-    }
-
-    fn result_bytes(&self, (): &()) -> usize {
-        FetchRead::result_bytes(self)
+    fn merge(&self, _parts: Vec<()>, _context: &MergeContext) -> Result<Merged<()>, Error> {
+        Ok(Merged { fetch: self.fetch(), result_bytes: self.result_bytes(), ..Merged::new(()) })
     }
 
     fn finish(&self, (): (), found: FetchedPoints, stop: &Stop) -> Result<Self::Output, ReadError> {

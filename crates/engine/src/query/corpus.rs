@@ -14,9 +14,8 @@ use quiver_shard::{ReadError, Scoring, Shard, TextStats};
 use serde::{Deserialize, Serialize};
 
 use super::resolve::{Core, Resolved};
-use crate::fan_out::{FanOutRead, FetchedPoints, ShardRead};
+use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, Step};
 use crate::route::CollectionRoute;
-use crate::several::Origins;
 use crate::{Engine, Error, Forbidden, ReadOptions, Tenant};
 
 /// Counting this many indices is quicker than a change of threads.
@@ -173,23 +172,19 @@ impl FanOutRead for CorpusCounts {
         vec![Arc::clone(read); count]
     }
 
-    /// Without a filter, a shard only looks up one number for each index.
-    fn has_quick_part(&self, _shard: &Shard) -> bool {
-        self.corpus.is_none() && self.indices.len() <= QUICK_INDICES_MAX
+    fn is_quick_step(&self, step: Step<'_, (u64, Vec<u64>)>) -> bool {
+        // Without a filter, a shard only looks up one number for each index.
+        self.indices.len() <= QUICK_INDICES_MAX && (self.corpus.is_none() || matches!(step, Step::Finish { .. }))
     }
 
-    fn is_quick_to_finish(&self, _shard_count: usize) -> bool {
-        self.indices.len() <= QUICK_INDICES_MAX
-    }
-
-    fn merge(&self, parts: Vec<(u64, Vec<u64>)>, _origins: &Origins) -> (u64, Vec<u64>) {
+    fn merge(&self, parts: Vec<(u64, Vec<u64>)>, _context: &MergeContext) -> Result<Merged<Self::Merged>, Error> {
         let mut point_count = 0;
         let mut frequencies = vec![0; self.indices.len()];
         for (points, of_shard) in parts {
             point_count += points;
             frequencies.iter_mut().zip(of_shard).for_each(|(sum, frequency)| *sum += frequency);
         }
-        (point_count, frequencies)
+        Ok(Merged::new((point_count, frequencies)))
     }
 
     fn finish(
@@ -234,10 +229,10 @@ impl FanOutRead for TextCounts {
         vec![Arc::clone(read); count]
     }
 
-    fn merge(&self, parts: Vec<TextStats>, _origins: &Origins) -> TextStats {
+    fn merge(&self, parts: Vec<TextStats>, _context: &MergeContext) -> Result<Merged<TextStats>, Error> {
         let mut whole = TextStats::default();
         parts.into_iter().for_each(|part| whole.add(part));
-        whole
+        Ok(Merged::new(whole))
     }
 
     fn finish(&self, stats: TextStats, _found: FetchedPoints, _stop: &Stop) -> Result<TextStats, ReadError> {

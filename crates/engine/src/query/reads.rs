@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::resolve::{Core, Resolved};
 use super::result_fields::ResultFields;
 use crate::explain::Outline;
-use crate::fan_out::{FanOutRead, Fetch, FetchedPoints, ShardRead, and_unexpired};
+use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, Step, and_unexpired};
 use crate::merge::{Page, ScoreCutoff, ScoredHit, first_ids, ranked};
 use crate::several::Origins;
 use crate::{Error, Tenant};
@@ -332,18 +332,15 @@ impl FanOutRead for LevelRead {
         vec![Arc::clone(read); count]
     }
 
-    fn is_quick_to_finish(&self, shard_count: usize) -> bool {
+    fn is_quick_step(&self, step: Step<'_, Part>) -> bool {
         /// Merging this many hits takes some tens of microseconds.
         const HITS_MAX: usize = 1_024;
-        self.wanted.saturating_mul(shard_count) <= HITS_MAX
+        matches!(step, Step::Finish { shard_count } if self.wanted.saturating_mul(shard_count) <= HITS_MAX)
     }
 
-    fn merge(&self, parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {
-        self.best_of(parts, self.whole(), origins)
-    }
-
-    fn result_bytes(&self, hits: &Vec<ScoredHit>) -> usize {
-        size_of_val(hits.as_slice())
+    fn merge(&self, parts: Vec<Part>, context: &MergeContext) -> Result<Merged<Self::Merged>, Error> {
+        let hits = self.best_of(parts, self.whole(), context.origins);
+        Ok(Merged { result_bytes: size_of_val(hits.as_slice()), ..Merged::new(hits) })
     }
 
     fn finish(&self, hits: Vec<ScoredHit>, _found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredHit>, ReadError> {
@@ -391,12 +388,10 @@ impl FanOutRead for AmongRead {
         read.of_shards.clone()
     }
 
-    fn merge(&self, parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {
-        self.of_shards.first().map_or_else(Vec::new, |read| read.best_of(parts, read.whole(), origins))
-    }
-
-    fn result_bytes(&self, hits: &Vec<ScoredHit>) -> usize {
-        size_of_val(hits.as_slice())
+    fn merge(&self, parts: Vec<Part>, context: &MergeContext) -> Result<Merged<Self::Merged>, Error> {
+        let hits =
+            self.of_shards.first().map_or_else(Vec::new, |read| read.best_of(parts, read.whole(), context.origins));
+        Ok(Merged { result_bytes: size_of_val(hits.as_slice()), ..Merged::new(hits) })
     }
 
     fn finish(&self, hits: Vec<ScoredHit>, _found: FetchedPoints, _stop: &Stop) -> Result<Vec<ScoredHit>, ReadError> {
@@ -431,36 +426,27 @@ impl FanOutRead for PlainRead {
         vec![Arc::clone(&read.level); count]
     }
 
-    fn has_quick_part(&self, shard: &Shard) -> bool {
-        self.level.is_quick(shard)
-    }
-
-    fn is_quick_to_finish(&self, shard_count: usize) -> bool {
-        let reads_no_points = self.fields.is_bare() || self.level.fields.is_some();
-        reads_no_points && self.level.is_quick_to_finish(shard_count)
-    }
-
-    fn is_quick_to_fetch(&self, parts: &[Part], shard: &Shard) -> bool {
-        matches!(parts, [Part::Hits(hits)] if self.fields.are_quick(hits.iter().map(|hit| &hit.id), shard))
-    }
-
-    fn take_fetched(parts: &mut [Part]) -> Option<Vec<Record>> {
-        if let [Part::Fetched(_, records)] = parts { Some(std::mem::take(records)) } else { None }
-    }
-
-    fn merge(&self, mut parts: Vec<Part>, origins: &Origins) -> Vec<ScoredHit> {
-        if self.has_ids_once {
-            keep_closest(&mut parts, origins);
+    fn is_quick_step(&self, step: Step<'_, Part>) -> bool {
+        match step {
+            Step::Read(shard) => self.level.is_quick(shard),
+            Step::Finish { .. } => {
+                let reads_no_points = self.fields.is_bare() || self.level.fields.is_some();
+                reads_no_points && self.level.is_quick_step(step)
+            }
+            Step::Fetch { parts, shard } => {
+                matches!(parts, [Part::Hits(hits)] if self.fields.are_quick(hits.iter().map(|hit| &hit.id), shard))
+            }
         }
-        self.level.best_of(parts, self.page, origins)
     }
 
-    fn fetch(&self, hits: &Vec<ScoredHit>) -> Option<Fetch> {
-        self.fields.fetch(hits, self.level.core.filter.as_ref())
-    }
-
-    fn result_bytes(&self, hits: &Vec<ScoredHit>) -> usize {
-        hits.len() * size_of::<ScoredPoint>()
+    fn merge(&self, mut parts: Vec<Part>, context: &MergeContext) -> Result<Merged<Self::Merged>, Error> {
+        let fetched = if let [Part::Fetched(_, records)] = &mut *parts { Some(std::mem::take(records)) } else { None };
+        if self.has_ids_once {
+            keep_closest(&mut parts, context.origins);
+        }
+        let hits = self.level.best_of(parts, self.page, context.origins);
+        let fetch = self.fields.fetch(&hits, self.level.core.filter.as_ref());
+        Ok(Merged { fetch, fetched, result_bytes: hits.len() * size_of::<ScoredPoint>(), value: hits })
     }
 
     fn finish(

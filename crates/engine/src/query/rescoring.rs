@@ -11,9 +11,8 @@ use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
 use super::formula::{Candidate, CompiledFormula, FormulaError, PrefetchScores, needs_payload};
-use crate::fan_out::{FanOutRead, FetchedPoints, ShardRead};
+use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, PartOf, ShardRead};
 use crate::merge::ScoredHit;
-use crate::several::Origins;
 use crate::{Error, Tenant};
 
 type Candidates = HashMap<PointId, PrefetchScores>;
@@ -104,19 +103,22 @@ impl FanOutRead for RescoringRead {
         read.candidates.iter().map(of_shard).collect()
     }
 
-    fn merge(&self, parts: Vec<Result<Vec<Rescored>, FormulaError>>, origins: &Origins) -> Self::Merged {
-        let parts: Vec<Vec<Rescored>> = parts.into_iter().collect::<Result<_, FormulaError>>()?;
+    fn merge(&self, parts: Vec<PartOf<Self>>, context: &MergeContext) -> Result<Merged<Self::Merged>, Error> {
+        let parts: Vec<Vec<Rescored>> = match parts.into_iter().collect::<Result<_, FormulaError>>() {
+            Ok(parts) => parts,
+            Err(error) => return Ok(Merged::new(Err(error))),
+        };
         let hit = |place: usize, Rescored { id, version, score }| ScoredHit {
             score,
             version,
-            ..ScoredHit::at(place, id, origins)
+            ..ScoredHit::at(place, id, context.origins)
         };
         let of_shard = |(place, hits): (usize, Vec<Rescored>)| hits.into_iter().map(move |one| hit(place, one));
         let mut hits: Vec<ScoredHit> = parts.into_iter().enumerate().flat_map(of_shard).collect();
         hits.sort_by(|a, b| b.score.total_cmp(&a.score).then(b.id.cmp(&a.id)));
         // As in `ranked`.
         hits.dedup_by(|a, b| (a.point(), a.score) == (b.point(), b.score));
-        Ok(hits)
+        Ok(Merged::new(Ok(hits)))
     }
 
     fn finish(&self, hits: Self::Merged, _found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {

@@ -17,9 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::corpus::CorpusCounts;
 use super::words::WordQuery;
-use crate::fan_out::{FanOutRead, FetchedPoints, ShardRead};
+use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead};
 use crate::route::CollectionRoute;
-use crate::several::Origins;
 use crate::{Engine, Error, ReadOptions, Tenant};
 
 /// A word that no more points have may be a typo in those points, too.
@@ -147,12 +146,12 @@ impl FanOutRead for SpellingsRead {
         vec![Arc::clone(read); count]
     }
 
-    fn merge(&self, parts: Vec<Vec<Spellings>>, _origins: &Origins) -> Vec<Spellings> {
+    fn merge(&self, parts: Vec<Vec<Spellings>>, _context: &MergeContext) -> Result<Merged<Self::Merged>, Error> {
         let mut merged = vec![Spellings::default(); self.words.len()];
         for part in parts {
             merged.iter_mut().zip(part).for_each(|(all, of_shard)| all.add(of_shard));
         }
-        merged
+        Ok(Merged::new(merged))
     }
 
     fn finish(&self, merged: Vec<Spellings>, _found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
-use quiver_engine::fan_out::{FanOutRead, Fetch, FetchedPoints, ShardRead};
+use quiver_engine::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, PartOf};
 use quiver_engine::merge::Page;
 use quiver_engine::query::groups::{GroupFieldsRead, KeysRead};
 use quiver_engine::query::reads::{LevelRead, PlainRead};
 use quiver_engine::query::result_fields::{ResultFields, ResultFieldsRead};
 use quiver_engine::read::Scroll;
-use quiver_engine::several::Origins;
 use quiver_model::query::{GroupId, ScrollRequest};
 use quiver_shard::ReadError;
 use tokio::runtime::Handle;
@@ -37,13 +36,9 @@ impl<R: FanOutRead> FanOutRead for Overtaken<R> {
         R::per_shard(&overtaken.read, count)
     }
 
-    fn merge(&self, parts: Vec<<R::PerShard as ShardRead>::Part>, origins: &Origins) -> R::Merged {
+    fn merge(&self, parts: Vec<PartOf<R>>, context: &MergeContext) -> Result<Merged<R::Merged>, Error> {
         (self.change)();
-        self.read.merge(parts, origins)
-    }
-
-    fn fetch(&self, merged: &R::Merged) -> Option<Fetch> {
-        self.read.fetch(merged)
+        self.read.merge(parts, context)
     }
 
     fn finish(&self, merged: R::Merged, found: FetchedPoints, stop: &Stop) -> Result<R::Output, ReadError> {
