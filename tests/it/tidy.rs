@@ -334,6 +334,25 @@ fn a_crate_depends_only_on_crates_before_it() {
 }
 
 /// Otherwise the benchmark could share code, and its cost, with the server that it measures.
+/// Private fields keep the layers apart, except for one released method and what it exposes.
+#[test]
+fn handlers_reach_the_data_only_through_the_service() {
+    let below = ["storage", "cluster", "raft", "peer", "control", "engine", "admin", "backup"];
+    let mut used = dependencies("crates/api/Cargo.toml");
+    used.retain(|name| name.strip_prefix("quiver_").is_some_and(|name| below.contains(&name)));
+    let mut complaints: Vec<String> = used.iter().map(|name| format!("api must not depend on {name}")).collect();
+    let forwarders = ["crates/control/src/released.rs", "crates/service/src/released/engine.rs"];
+    for source in shipped_sources().iter().filter(|source| !forwarders.contains(&source.path.as_str())) {
+        let lines = source.shipped.lines().enumerate().filter(|(_, line)| !line.starts_with("pub use "));
+        for (number, line) in lines {
+            if line.contains(".engine()") || has_word(line, "Service::engine") || has_word(line, "ReleasedFields") {
+                complaints.push(format!("{}:{}: this deprecated path bypasses authorization", source.path, number + 1));
+            }
+        }
+    }
+    assert_none(&complaints);
+}
+
 #[test]
 fn the_load_generator_uses_only_the_grpc_messages_of_the_server() {
     let mut own = dependencies("crates/bench/Cargo.toml");

@@ -7,10 +7,10 @@ use quiver_cluster::{Collection, MetaCommand, ReshardingCommand};
 use quiver_control::{self as control, own_time};
 use quiver_engine::read::{ANY_REPLICA, Count};
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+use quiver_engine::{SHARDS_PER_COLLECTION_MAX, with_deadline};
 use quiver_model::{CollectionConfig, CollectionName};
 
-use crate::Admin;
+use crate::{Admin, EngineError, Error};
 
 /// How often a call that waits for a copy looks whether its node is stopping.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -50,7 +50,6 @@ impl Admin {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         let begin = async {
-            let _call = self.engine.control.gate.enter()?;
             let source = self.awake(&from.collection, None).await?;
             let changes_count = config.shard_number != source.config.shard_number;
             let count = if changes_count {
@@ -60,16 +59,16 @@ impl Admin {
             };
             if count > SHARDS_PER_COLLECTION_MAX as usize {
                 let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one collection");
-                return Err(Error::Unimplemented { what });
+                return Err(EngineError::Unimplemented { what }.into());
             }
             self.begin_expiry(&mut config.expiry).await?;
             self.engine.warn_of_too_few_nodes(config.replication_factor);
             let copy = MetaCommand::CopyCollection { from: source.name.clone(), to, config, created_at: own_time() };
-            let (id, _) = self.engine.control.change_settings(copy, &|text| self.engine.warn(text)).await?;
-            self.engine.control.reconcile_all_nodes().await?;
+            let (id, _) = self.control.change_settings(copy, &|text| self.engine.warn(text)).await?;
+            self.control.reconcile_all_nodes().await?;
             Ok((source, id))
         };
-        let (source, id) = with_deadline(deadline, "starting a copy", begin).await?;
+        let (source, id) = self.run(deadline, "starting a copy", begin).await?;
         match from.wait {
             true => {
                 with_deadline(
@@ -85,43 +84,37 @@ impl Admin {
 
     /// Not counted as a call under way: a node that stops does not wait for the copy.
     async fn wait_for_copy(&self, source: &Collection, id: u64) -> Result<(), Error> {
-        let goes_on = || {
-            self.engine
-                .control
-                .meta
-                .state()
-                .resharded()
-                .any(|one| one.resharding.as_ref().is_some_and(|one| one.id == id))
-        };
-        let mut changes = self.engine.control.meta.changes();
+        let goes_on =
+            || self.control.state().resharded().any(|one| one.resharding.as_ref().is_some_and(|one| one.id == id));
+        let mut changes = self.control.state_changes();
         while goes_on() {
-            self.engine.control.gate.check()?;
+            self.control.check_serving()?;
             if let Ok(changed) = tokio::time::timeout(STOP_CHECK_INTERVAL, changes.changed()).await {
                 changed.map_err(|_| control::Error::stopping())?;
             }
         }
-        self.engine.control.reconcile_all_nodes().await?;
+        self.control.reconcile_all_nodes().await?;
         let has_new_shards = |now: Arc<Collection>| now.shards != source.shards || source.shards.is_empty();
-        let is_done = self.engine.control.collection_created_at(id).is_some()
-            || self.engine.control.collection_created_at(source.created_index).is_some_and(has_new_shards);
+        let is_done = self.control.collection_created_at(id).is_some()
+            || self.control.collection_created_at(source.created_index).is_some_and(has_new_shards);
         if is_done { Ok(()) } else { Err(Error::CopyAborted) }
     }
 
     /// Aborts the copy that is going to be a collection of this name. Returns whether there is one.
     pub(crate) async fn abort_copy_to(&self, name: &str) -> Result<bool, Error> {
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let Some(copy) = state.source_of_copy(name).and_then(|source| source.resharding.as_ref()) else {
             return Ok(false);
         };
         match self
-            .engine
             .control
             .change_meta(&MetaCommand::Reshard(ReshardingCommand::Abort { id: copy.id }))
             .await
             .map_err(Error::from)
         {
             Err(Error::NoResharding) => {
-                Err(Error::Unavailable { why: format!("the copy to {name} has just ended; retry the request") })
+                let why = format!("the copy to {name} has just ended; retry the request");
+                Err(EngineError::Unavailable { why }.into())
             }
             aborted => aborted.map(|_| true),
         }
@@ -131,7 +124,7 @@ impl Admin {
     pub(crate) async fn copy_report(&self, route: &CollectionRoute) -> Option<CopyReport> {
         let (source, copy) = (&route.collection, route.collection.copy()?);
         // Shards that do not run or answer yet have no points.
-        let shards = copy.collection.shards.iter().filter_map(|id| self.engine.control.shard_route(source, *id).ok());
+        let shards = copy.collection.shards.iter().filter_map(|id| self.control.shard_route(source, *id).ok());
         let children = CollectionRoute { shards: shards.collect(), ..route.clone() };
         let counts =
             self.engine.read_all_shards(&children, Count { filter: None }, ANY_REPLICA).await.unwrap_or_default();

@@ -4,7 +4,6 @@
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_engine::Error;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::{ANY_REPLICA, Count};
 use quiver_engine::route::CollectionRoute;
@@ -13,28 +12,27 @@ use quiver_model::datetime::Timestamp;
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
-use crate::Admin;
+use crate::{Admin, EngineError, Error};
 
 impl Admin {
     /// Lets the rules of a request, if it has any, count from now.
     pub(crate) async fn begin_expiry(&self, expiry: &mut Option<Expiry>) -> Result<(), Error> {
         // Until then no collection has rules that none could replace.
-        expiry.take_if(|rules| rules.is_empty() && !self.engine.control.has_data_format_2());
+        expiry.take_if(|rules| rules.is_empty() && !self.control.has_data_format_2());
         if let Some(expiry) = expiry {
             // Only nodes that know it tell their time.
-            self.engine.control.require_data_format_2("expiry").await?;
-            expiry.since = self.engine.control.write_time().await?.latest;
+            self.control.require_data_format_2("expiry").await?;
+            expiry.since = self.control.write_time().await?.latest;
         }
         Ok(())
     }
 
     /// Counts the points of a collection, or returns `None` if they do not expire.
-    pub(crate) async fn expiry_counts(&self, route: &CollectionRoute) -> Result<Option<ExpiryCounts>, Error> {
+    pub(crate) async fn expiry_counts(&self, route: &CollectionRoute) -> Result<Option<ExpiryCounts>, EngineError> {
         if route.collection.config.expiry.is_none() {
             return Ok(None);
         }
-        let expired =
-            self.engine.read_all_shards(route, ExpiredCount(self.engine.control.read_time()), ANY_REPLICA).await?;
+        let expired = self.engine.read_all_shards(route, ExpiredCount(self.control.read_time()), ANY_REPLICA).await?;
         let live = self.engine.read_all_shards(route, Count { filter: None }, ANY_REPLICA).await?;
         Ok(Some(ExpiryCounts { live: live.into_iter().sum(), expired: expired.into_iter().sum() }))
     }

@@ -12,14 +12,14 @@ use quiver_engine::read::ANY_REPLICA;
 use quiver_engine::remote::EncodedReads;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::TIMED_OUT;
-use quiver_engine::{Error, ReadOptions, WriteAck, WriteOptions, WriteStatus};
+use quiver_engine::{ReadOptions, WriteAck, WriteOptions, WriteStatus};
 use quiver_model::Path;
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
-use crate::Admin;
 use crate::index_work::acknowledge;
+use crate::{Admin, EngineError, Error};
 
 /// How often replicas on other nodes are asked, and how long one may take to answer.
 const REMOTE_WAIT_STEP: Duration = Duration::from_millis(100);
@@ -37,7 +37,7 @@ impl Admin {
         schema: FieldIndexSchema,
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let kind = schema.kind.clone();
         let mut replaced = None;
         let changed = self.change_schema(collection, options, |route| {
@@ -46,7 +46,7 @@ impl Admin {
             replaced = known.map(|known| known.kind.name()).filter(|known| *known != schema.kind.name());
             // Many callers make their indexes at each start, and one that is there needs nothing.
             if known.is_none_or(|known| known.kind != schema.kind) && self.engine.memory().is_short() {
-                return Err(Error::OutOfMemory);
+                return Err(EngineError::OutOfMemory.into());
             }
             Ok(MetaCommand::CreateFieldIndex { name: route.collection.name.clone(), path: path.clone(), schema })
         });
@@ -91,7 +91,7 @@ impl Admin {
         let why = format!(
             "no index of the field `{path}` was created: it would exceed the size limit of a shard. Use more shards"
         );
-        withdrawn.err().unwrap_or(Error::ShardFull { why })
+        withdrawn.err().unwrap_or(EngineError::ShardFull { why }.into())
     }
 
     /// Warns if the collection has points, and none of them has a value for its new index.
@@ -122,7 +122,7 @@ impl Admin {
         path: Path,
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let changed = self.change_schema(collection, options, |route| {
             Ok(MetaCommand::DeleteFieldIndex { name: route.collection.name.clone(), path })
         });
@@ -139,12 +139,13 @@ impl Admin {
         path: &Path,
         kind: &FieldIndexKind,
     ) -> Result<(), Error> {
-        self.wait_for_index_work(shard, || {
-            // A replaced shard: the new ones build the index, too.
-            let is_built = is_settled(&shard.shard(), path, kind) || shard.check_not_removed().is_err();
-            Ok(is_built || !self.is_field_wanted(route, path, kind)?)
-        })
-        .await
+        self.control
+            .wait_for_index_work(shard, || {
+                // A replaced shard: the new ones build the index, too.
+                let is_built = is_settled(&shard.shard(), path, kind) || shard.check_not_removed().is_err();
+                Ok(is_built || !self.is_field_wanted(route, path, kind)?)
+            })
+            .await
     }
 
     /// As `Admin::wait_for_field`, for all replicas on other nodes.
@@ -158,7 +159,7 @@ impl Admin {
         let replicas = route
             .shards
             .iter()
-            .flat_map(|shard_route| self.engine.control.remote_replicas(&route.collection, shard_route.id()));
+            .flat_map(|shard_route| self.control.remote_replicas(&route.collection, shard_route.id()));
         let waits = replicas.map(|replica| async move {
             loop {
                 let options = ReadOptions { deadline: Some(Instant::now() + REMOTE_ANSWER_MAX), ..ANY_REPLICA };
@@ -178,9 +179,9 @@ impl Admin {
     fn is_field_wanted(&self, route: &CollectionRoute, path: &Path, kind: &FieldIndexKind) -> Result<bool, Error> {
         let name = &route.collection.name;
         if self.engine.is_deleted(route) {
-            return Err(Error::CollectionNotFound { name: name.clone() });
+            return Err(EngineError::CollectionNotFound { name: name.clone() }.into());
         }
-        self.engine.control.gate.check()?;
+        self.control.check_serving()?;
         let wanted = self.engine.collection(name)?.config.field_indexes.get(path).map(|schema| schema.kind.clone());
         Ok(wanted.as_ref() == Some(kind))
     }

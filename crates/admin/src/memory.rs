@@ -9,13 +9,13 @@ use quiver_core::index::{IndexMemory, Stop, Usage};
 use quiver_core::memory;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::ANY_REPLICA;
-use quiver_engine::{Error, Reach, ReadOptions, with_deadline};
+use quiver_engine::{Reach, ReadOptions, with_deadline};
 use quiver_model::{Path, VectorName};
 use quiver_shard::{ReadError, Shard, ShardMemory};
 use quiver_storage::DbMemory;
 use serde::{Deserialize, Serialize};
 
-use crate::Admin;
+use crate::{Admin, EngineError, Error};
 
 /// A node's figures are used for so many times as long as they took to find, which grows with sparse vectors and field indexes.
 const KEPT_PER_MEASURED: u32 = 100;
@@ -48,13 +48,13 @@ pub(crate) struct LastNodeMemory(Mutex<Option<(NodeMemory, Instant)>>);
 impl Admin {
     /// The collection's use of memory.
     pub async fn memory_usage(&self, name: &str, deadline: Option<Instant>) -> Result<MemoryUsage, Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let route =
             with_deadline(deadline, "waiting for the collection", self.engine.route_to(name, Reach::Active)).await?;
         let options = ReadOptions { deadline, ..ANY_REPLICA };
         let of_shards = match self.engine.read_all_shards(&route, MemoryPartsRead, options).await {
             // Nodes of an earlier version do not know this read.
-            Err(Error::Unavailable { .. }) => self
+            Err(EngineError::Unavailable { .. }) => self
                 .engine
                 .read_all_shards(&route, MemoryRead, options)
                 .await?
@@ -75,15 +75,14 @@ impl Admin {
         if let Some((memory, _)) = last.filter(|(_, until)| began < *until) {
             return memory;
         }
-        let shards: Vec<_> =
-            self.engine.control.shards.table().running.values().map(|running| running.shard()).collect();
+        let shards: Vec<_> = self.control.replicas().all_running().iter().map(|running| running.shard()).collect();
         let mut all = ShardMemory::default();
         shards.into_iter().for_each(|shard| all.add(shard.memory()));
         let memory = NodeMemory {
             indexes: all.of_indexes(),
             ids: all.ids,
             fields: all.fields.values().copied().sum(),
-            databases: self.engine.control.points.memory() + self.engine.control.logs.memory(),
+            databases: self.control.storage().memory(),
             heap_bytes: memory::heap_bytes(),
         };
         *last = Some((memory, began + began.elapsed() * KEPT_PER_MEASURED));

@@ -3,14 +3,13 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use quiver_cluster::{ClusterNode, Collection, LayoutCommand, MetaCommand, NodeId, NodeState};
-use quiver_control::MembersReport;
-use quiver_engine::{Error, with_deadline};
+use quiver_cluster::{ClusterNode, Collection, LayoutCommand, MetaCommand, MetaState, NodeId, NodeState};
+use quiver_control::NodeStatus;
 use quiver_model::ShardId;
 use quiver_model::collection::ShardKey;
 use quiver_raft::NoRoom;
 
-use crate::{Admin, NodeStatus};
+use crate::{Admin, EngineError, Error};
 
 /// The cluster as one of its nodes knows it.
 #[derive(Clone, Debug)]
@@ -158,7 +157,7 @@ impl ShardLayout {
 impl Admin {
     /// Whether this node belongs to a cluster.
     pub fn is_of_cluster(&self) -> bool {
-        self.engine.control.is_of_cluster()
+        self.control.is_of_cluster()
     }
 
     /// The cluster, if this node belongs to one.
@@ -166,78 +165,37 @@ impl Admin {
         if !self.is_of_cluster() {
             return None;
         }
-        let NodeStatus { term, commit, pending, leader, is_voter, .. } = self.node_status();
+        let NodeStatus { term, commit, pending, leader, is_voter, .. } = self.control.node_status();
         Some(ClusterReport { nodes: self.node_reports(), term, commit, pending, leader, is_voter })
     }
 
     /// The nodes as this one knows them, by number.
     pub fn node_reports(&self) -> Vec<NodeReport> {
-        let state = self.engine.control.meta.state();
-        let layout = state.layout();
-        let held = |id: NodeId| layout.placement().keys().filter(|shard| layout.keeps(**shard, id)).count();
-        let led = |id: NodeId| layout.placement().values().filter(|replicas| replicas.first() == Some(&id)).count();
-        let up = layout.nodes().values().filter(|node| node.site.state == NodeState::Up).count();
-        let stuck = |id: NodeId, node: &ClusterNode| {
-            if !matches!(node.site.state, NodeState::Draining | NodeState::DrainingAway) {
-                return None;
-            }
-            let shards = state.collections().flat_map(|one| one.all_shards().map(move |shard| (one, shard)));
-            let held = shards.filter(|(_, shard)| layout.replicas(*shard).contains(&id));
-            let wanted = held.map(|(one, shard)| (one.replication_factor(shard), &one.name));
-            let stuck: Vec<(usize, &String)> = wanted.filter(|(factor, _)| *factor > up).collect();
-            let (wanted_node_count, collection) = stuck.iter().copied().max()?;
-            let collection = collection.clone();
-            Some(StuckReplicas { count: stuck.len(), node_count: up, wanted_node_count, collection })
-        };
-        let missed = |id: NodeId, node: &ClusterNode| {
-            let shards: Vec<ShardId> = match node.site.state.is_there() {
-                true => Vec::new(),
-                false => layout.only_replicas(id).collect(),
-            };
-            let first = shards.first()?;
-            Some(MissedShards { count: shards.len(), collection: state.collection_of(*first)?.name.clone() })
-        };
-        let nodes = layout.nodes().iter().map(|(id, node)| NodeReport {
-            id: *id,
-            address: node.address.clone(),
-            zone: node.site.zone.clone(),
-            state: node.site.state,
-            replica_count: held(*id),
-            led_count: led(*id),
-            stuck: stuck(*id, node),
-            missed: missed(*id, node),
-        });
-        nodes.collect()
+        node_reports(&self.control.state())
     }
 
     /// The placement of a collection's shards, in its order. For a shard without a replica here, a node that has one is asked
     /// for the members of its group. While the cluster has no leader, what this node knows has to do: that is when an operator
     /// needs it most.
     pub async fn shard_layouts(&self, collection: &str) -> Result<Vec<ShardLayout>, Error> {
-        let collection = match MembersReport::of(&self.engine.control.meta_group).leader {
-            Some(_) => self.engine.collection_now(collection).await?,
-            None => self.engine.collection(collection)?,
+        let collection = match self.control.has_meta_leader() {
+            true => self.engine.collection_now(collection).await?,
+            false => self.engine.collection(collection)?,
         };
         let layouts = collection.shards.iter().map(|shard| self.shard_layout(&collection, *shard));
         Ok(futures::future::join_all(layouts).await)
     }
 
     async fn shard_layout(&self, collection: &Collection, shard: ShardId) -> ShardLayout {
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let layout = state.layout();
         let (wanted, leaving) = (layout.replicas(shard), layout.leaving_replicas(shard));
-        let closed = self.engine.control.shards.closed.get(shard);
-        let running = self.engine.control.shards.table().running.get(&shard).cloned();
+        let local = self.control.replicas().get(shard);
         let holders: Vec<NodeId> = wanted.iter().copied().chain(leaving.iter().copied()).collect();
-        let others: Vec<NodeId> = holders.iter().copied().filter(|node| *node != self.engine.control.node_id).collect();
-        let members = match running.as_ref().filter(|running| running.group.is_active_voter()) {
-            Some(running) => Some(MembersReport::of(&running.group)),
-            None if closed.is_some() => Some(MembersReport::alone(self.engine.control.node_id)),
-            None => self.engine.control.members_of(shard, &others).await,
-        };
+        let members = self.control.group_members(shard, &holders).await;
         let leader = members.as_ref().filter(|members| !members.learners.is_empty()).and_then(|members| members.leader);
         let no_room = match leader {
-            Some(leader) => self.engine.control.no_room(shard, leader).await,
+            Some(leader) => self.control.no_room(shard, leader).await,
             None => BTreeMap::new(),
         };
         let is_dead = |node: &NodeId| !layout.nodes().get(node).is_some_and(|node| node.site.state.is_there());
@@ -251,7 +209,7 @@ impl Admin {
             };
             ReplicaReport { node, state, no_room: no_room.get(&node).copied() }
         };
-        let local = running.map(|running| running.shard().status()).or(closed.map(|summary| summary.status));
+        let local = local.map(|replica| replica.status());
         ShardLayout {
             shard,
             number: collection.shard_number(shard),
@@ -340,7 +298,8 @@ impl Admin {
         (from, to): (NodeId, NodeId),
     ) -> Result<(), Error> {
         let layouts = self.shard_layouts(collection).await?;
-        let layout = layouts.iter().find(|layout| layout.number == number).ok_or(Error::ShardNotFound { number })?;
+        let layout =
+            layouts.iter().find(|layout| layout.number == number).ok_or(EngineError::ShardNotFound { number })?;
         let state = |node: NodeId| layout.replicas.iter().find(|one| one.node == node).map(|one| one.state);
         let is_coming = matches!(state(to), Some(ReplicaState::Partial | ReplicaState::Initializing));
         let is_source = matches!(state(from), Some(ReplicaState::Active | ReplicaState::Leaving));
@@ -376,12 +335,11 @@ impl Admin {
         deadline: Option<Instant>,
         change: impl Fn(&[NodeId]) -> Result<Vec<NodeId>, Error>,
     ) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
-        with_deadline(deadline, "changing a shard's replicas", async {
-            self.engine.control.sync_meta().await?;
-            let shard =
-                self.engine.collection(collection)?.shard_numbered(number).ok_or(Error::ShardNotFound { number })?;
-            let from = self.engine.control.meta.state().layout().replicas(shard).to_vec();
+        self.run(deadline, "changing a shard's replicas", async {
+            self.control.sync_meta().await?;
+            let collection = self.engine.collection(collection)?;
+            let shard = collection.shard_numbered(number).ok_or(EngineError::ShardNotFound { number })?;
+            let from = self.control.state().layout().replicas(shard).to_vec();
             let to = change(&from)?;
             self.change_layout(LayoutCommand::Place { shard, from, to }).await
         })
@@ -389,21 +347,20 @@ impl Admin {
     }
 
     async fn change_layout(&self, command: LayoutCommand) -> Result<(), Error> {
-        self.engine.control.change_meta(&MetaCommand::Layout(command)).await?;
+        self.control.change_meta(&MetaCommand::Layout(command)).await?;
         Ok(())
     }
 
     fn node_state(&self, id: NodeId) -> Result<NodeState, Error> {
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         state.layout().nodes().get(&id).map(|node| node.site.state).ok_or(Error::NodeNotFound { id })
     }
 
     /// Drains a node of its replicas, or lets it hold replicas again.
     pub async fn drain_node(&self, id: NodeId, drains: bool, deadline: Option<Instant>) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
         let state = if drains { NodeState::Draining } else { NodeState::Up };
-        with_deadline(deadline, "draining a node", async {
-            self.engine.control.sync_meta().await?;
+        self.run(deadline, "draining a node", async {
+            self.control.sync_meta().await?;
             match self.node_state(id)? {
                 from if from == state => Ok(()),
                 // Its replicas have been replaced, or another node has taken its address.
@@ -418,12 +375,11 @@ impl Admin {
     /// replaced from the other replicas, and a shard without another replica is lost. So the other one of two nodes can be
     /// removed, too, when it is lost.
     pub async fn remove_node(&self, id: NodeId, is_forced: bool, deadline: Option<Instant>) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
-        with_deadline(deadline, "removing a node", async {
+        self.run(deadline, "removing a node", async {
             if is_forced {
-                self.engine.control.give_up(id).await;
+                self.control.give_up(id).await;
             }
-            self.engine.control.sync_meta().await?;
+            self.control.sync_meta().await?;
             let from = self.node_state(id)?;
             if is_forced {
                 self.change_layout(LayoutCommand::SetState { id, from, state: NodeState::Lost }).await?;
@@ -435,23 +391,59 @@ impl Admin {
 
     /// Spreads replicas evenly over the nodes, in the background.
     pub async fn rebalance(&self, deadline: Option<Instant>) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
-        with_deadline(deadline, "rebalancing", self.change_layout(LayoutCommand::RequestRebalance)).await
+        self.run(deadline, "rebalancing", self.change_layout(LayoutCommand::RequestRebalance)).await
     }
 
     /// Returns once this node's shards match the latest `meta` state.
     pub async fn wait_until_reconciled(&self, deadline: Option<Instant>) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
-        with_deadline(deadline, "catching up", async {
-            self.engine.control.sync_meta().await?;
-            Ok(self.engine.control.reconcile().await?)
+        self.run(deadline, "catching up", async {
+            self.control.sync_meta().await?;
+            Ok(self.control.reconcile().await?)
         })
         .await
     }
 
     /// Transfers this node's leaderships to other nodes until it starts again. Returns how many groups it still leads.
     pub async fn transfer_leadership(&self) -> Result<usize, Error> {
-        let _call = self.engine.control.gate.enter()?;
-        Ok(self.engine.control.transfer_leadership().await)
+        let _call = self.control.begin_request()?;
+        Ok(self.control.transfer_leadership().await)
     }
+}
+
+pub(crate) fn node_reports(state: &MetaState) -> Vec<NodeReport> {
+    let layout = state.layout();
+    let held = |id: NodeId| layout.placement().keys().filter(|shard| layout.keeps(**shard, id)).count();
+    let led = |id: NodeId| layout.placement().values().filter(|replicas| replicas.first() == Some(&id)).count();
+    let up = layout.nodes().values().filter(|node| node.site.state == NodeState::Up).count();
+    let stuck = |id: NodeId, node: &ClusterNode| {
+        if !matches!(node.site.state, NodeState::Draining | NodeState::DrainingAway) {
+            return None;
+        }
+        let shards = state.collections().flat_map(|one| one.all_shards().map(move |shard| (one, shard)));
+        let held = shards.filter(|(_, shard)| layout.replicas(*shard).contains(&id));
+        let wanted = held.map(|(one, shard)| (one.replication_factor(shard), &one.name));
+        let stuck: Vec<(usize, &String)> = wanted.filter(|(factor, _)| *factor > up).collect();
+        let (wanted_node_count, collection) = stuck.iter().copied().max()?;
+        let collection = collection.clone();
+        Some(StuckReplicas { count: stuck.len(), node_count: up, wanted_node_count, collection })
+    };
+    let missed = |id: NodeId, node: &ClusterNode| {
+        let shards: Vec<ShardId> = match node.site.state.is_there() {
+            true => Vec::new(),
+            false => layout.only_replicas(id).collect(),
+        };
+        let first = shards.first()?;
+        Some(MissedShards { count: shards.len(), collection: state.collection_of(*first)?.name.clone() })
+    };
+    let nodes = layout.nodes().iter().map(|(id, node)| NodeReport {
+        id: *id,
+        address: node.address.clone(),
+        zone: node.site.zone.clone(),
+        state: node.site.state,
+        replica_count: held(*id),
+        led_count: led(*id),
+        stuck: stuck(*id, node),
+        missed: missed(*id, node),
+    });
+    nodes.collect()
 }

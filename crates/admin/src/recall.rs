@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 
 use quiver_control::RecallSettings;
 use quiver_core::index::RecallStats;
-use quiver_engine::Error;
 use quiver_model::VectorName;
 use quiver_shard::RecallHistory;
 
-use crate::Admin;
+use crate::{Admin, Error};
 
 /// What is known of the recall of a collection's searches.
 #[derive(Clone, Debug)]
@@ -31,12 +30,11 @@ pub struct VectorRecall {
 impl Admin {
     /// The recall of the searches in the collection of this name or alias.
     pub async fn recall_report(&self, name: &str) -> Result<RecallReport, Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let collection = self.engine.collection_now(name).await?;
         let names = collection.config.vectors.by_name.keys();
         let mut vectors: BTreeMap<_, _> = names.map(|name| (name.clone(), VectorRecall::default())).collect();
-        let table = self.engine.control.shards.table();
-        for running in collection.shards.iter().filter_map(|shard| table.running.get(shard)) {
+        for running in collection.shards.iter().filter_map(|shard| self.control.replicas().running(*shard)) {
             let shard = running.shard();
             let mut history = shard.recall_history();
             for (name, counts) in shard.vector_counts() {
@@ -45,6 +43,6 @@ impl Admin {
                 vector.history += history.remove(&name).unwrap_or_default();
             }
         }
-        Ok(RecallReport { settings: self.engine.control.recall, vectors })
+        Ok(RecallReport { settings: self.control.recall_settings(), vectors })
     }
 }

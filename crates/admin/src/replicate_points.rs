@@ -16,14 +16,14 @@ use quiver_control::Overload;
 use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::plan_write;
-use quiver_engine::{Error, Reach, WriteOptions, with_deadline};
+use quiver_engine::{Reach, WriteOptions, with_deadline};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
 use quiver_model::write::UpsertMode;
 use quiver_model::{Filter, PayloadSelector, Point, PointId, PointOp, Record, VectorSelector};
 use quiver_runtime::task;
 
-use crate::Admin;
+use crate::{Admin, EngineError, Error};
 
 /// Points per page that is read and written.
 const PAGE_POINTS_MAX: usize = 256;
@@ -57,13 +57,13 @@ impl Admin {
     ) -> Result<(), Error> {
         let created_index = with_deadline(deadline, "replicating points", async {
             let known = self.engine.collection_now(collection).await?;
-            let state = self.engine.control.meta.state();
+            let state = self.control.state();
             let known = state.collection(&known.name).unwrap_or(&known);
             let missing = [&copy.from, &copy.to].into_iter().find(|key| !state.has_shard_key(known, key));
-            missing.map_or(Ok(known.created_index), |key| Err(Error::ShardKeyNotFound { key: key.clone() }))
+            missing.map_or(Ok(known.created_index), |key| Err(EngineError::ShardKeyNotFound { key: key.clone() }))
         })
         .await?;
-        let busy = |_| Error::Overloaded(Overload::Copies);
+        let busy = |_| EngineError::Overloaded(Overload::Copies);
         let permit = Arc::clone(&self.copy_permits).try_acquire_owned().map_err(busy)?;
         let (admin, name) = (self.clone(), collection.to_owned());
         let copying = task::spawn(async move {
@@ -79,7 +79,7 @@ impl Admin {
             outcome
         });
         with_deadline(deadline, "replicating points; it continues in the background", async {
-            copying.await.map_err(|stopped| Error::OutcomeUnknown { why: stopped.to_string() })?
+            copying.await.map_err(|stopped| EngineError::OutcomeUnknown { why: stopped.to_string() })?
         })
         .await
     }
@@ -109,10 +109,10 @@ impl Admin {
         copy: &PointCopy,
         offset: Option<PointId>,
     ) -> Result<(u64, Option<PointId>), Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let checked = |route: CollectionRoute| match route.collection.created_index == created_index {
             true => Ok(route),
-            false => Err(Error::CollectionNotFound { name: name.to_owned() }),
+            false => Err(EngineError::CollectionNotFound { name: name.to_owned() }),
         };
         let request = ScrollRequest {
             offset,

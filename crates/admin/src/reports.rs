@@ -9,7 +9,7 @@ use quiver_control::{ReadKind, ShardRoute, field_checksum, unquantized_reason};
 use quiver_core::index::{Stop, UNCODED_DIM_MAX};
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::{ANY_REPLICA, LINEARIZABLE};
-use quiver_engine::{Error, Reach, ReadOptions};
+use quiver_engine::{Reach, ReadOptions};
 use quiver_model::collection::{Datatype, HnswConfigDiff, ShardKey, WalConfigDiff, defaults};
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, TextParams};
@@ -18,7 +18,7 @@ use quiver_shard::{ReadError, Shard, ShardStatus, ShardSummary};
 use serde::{Deserialize, Serialize};
 
 use crate::expiry::ExpiryCounts;
-use crate::{Admin, CopyReport};
+use crate::{Admin, CopyReport, EngineError, Error};
 
 /// How long a report waits for earlier writes to be counted. A shard without a leader is reported as it stands.
 const EARLIER_WRITES_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -134,10 +134,12 @@ impl Admin {
         let (collection, figures, cold, expiry, copy) = match counted.await {
             Ok(counted) => counted,
             // An overload says nothing about the shards.
-            Err(error @ (Error::CollectionNotFound { .. } | Error::Overloaded(_))) => return Err(error),
+            Err(error @ (EngineError::CollectionNotFound { .. } | EngineError::Overloaded(_))) => {
+                return Err(error.into());
+            }
             Err(error) => {
                 // Nor does a shutdown.
-                self.engine.control.gate.check()?;
+                self.control.check_serving()?;
                 // A collection whose shard failed is reported, not hidden. One that is unknown here may be known to others.
                 (self.engine.collection(name).map_err(|_| error)?, None, None, None, None)
             }
@@ -154,11 +156,11 @@ impl Admin {
     /// The statistics of a collection whose shards are closed: so whoever looks at all collections opens none. `None`: it is open, or
     /// has to be opened to count the points of this caller.
     fn closed_figures(&self, name: &str) -> Option<(Arc<Collection>, StatsByShard)> {
-        let (collection, state) = (self.engine.collection(name).ok()?, self.engine.control.meta.state());
+        let (collection, state) = (self.engine.collection(name).ok()?, self.control.state());
         if self.engine.tenant(&state, name).ok()?.is_some() || state.cold_parts(&collection).is_some() {
             return None;
         }
-        let closed = collection.shards.iter().map(|shard| self.engine.control.shards.closed.get(*shard));
+        let closed = collection.shards.iter().map(|shard| self.control.replicas().closed(*shard));
         let stats = |summary: Arc<ShardSummary>| ShardStats { status: summary.status, fields: summary.fields.clone() };
         let figures: Option<Vec<ShardStats>> = closed.map(|summary| summary.map(stats)).collect();
         let figures = collection.shards.iter().copied().zip(figures.filter(|figures| !figures.is_empty())?).collect();
@@ -167,7 +169,7 @@ impl Admin {
 }
 
 /// `figures` are those of the active shards, or `None` if one of them failed.
-fn report(
+pub(crate) fn report(
     collection: &Collection,
     figures: Option<StatsByShard>,
     cold: Option<&ColdTotals>,
@@ -242,8 +244,8 @@ pub struct StatsRead;
 
 #[derive(Serialize, Deserialize)]
 pub struct ShardStats {
-    status: ShardStatus,
-    fields: Vec<(Path, FieldIndexKind, u64)>,
+    pub(crate) status: ShardStatus,
+    pub(crate) fields: Vec<(Path, FieldIndexKind, u64)>,
 }
 
 impl ShardRead for StatsRead {

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
-use quiver_cluster::{COLD_DATA_FORMAT, Collection, MetaCommand, ReshardingCommand};
+use quiver_cluster::{COLD_DATA_FORMAT, ChangeError, Collection, MetaCommand, ReshardingCommand};
 use quiver_control::{self as control, ACTIVE_SHARDS_MAX};
-use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+use quiver_engine::SHARDS_PER_COLLECTION_MAX;
 use quiver_model::ShardId;
 use quiver_model::collection::ShardKey;
 
-use crate::Admin;
+use crate::{Admin, EngineError, Error};
 
 /// The wanted number of shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,17 +51,16 @@ impl Admin {
         count: ShardCount,
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
-        with_deadline(deadline, "starting a resharding", async {
+        self.run(deadline, "starting a resharding", async {
             let known = self.engine.collection_now(collection).await?;
             let is_custom = known.is_custom_sharded();
             if key.is_some() != is_custom {
-                return Err(Error::ReshardingKey { is_custom });
+                return Err(ChangeError::ReshardingKey { is_custom }.into());
             }
             let known = self.awake(collection, key.as_ref()).await?;
             let shards = match &key {
                 None => known.shards.len(),
-                Some(key) => known.shard_keys.get(key).ok_or(Error::ShardKeyNotFound { key: key.clone() })?.len(),
+                Some(key) => known.shard_keys.get(key).ok_or(EngineError::ShardKeyNotFound { key: key.clone() })?.len(),
             };
             // Fewer than `SHARDS_PER_COLLECTION_MAX`.
             let now = shards as u32;
@@ -74,50 +73,46 @@ impl Admin {
                 return Err(Error::NoShardsLeft);
             }
             let others = known.shards.len().saturating_sub(shards);
-            let has_cold_format = self.engine.control.meta.state().data_format() >= COLD_DATA_FORMAT;
+            let has_cold_format = self.control.state().data_format() >= COLD_DATA_FORMAT;
             let limit = match has_cold_format && shard_count <= SHARDS_PER_COLLECTION_MAX {
                 true => ACTIVE_SHARDS_MAX,
                 false => SHARDS_PER_COLLECTION_MAX as usize,
             };
             if others.saturating_add(shard_count as usize) > limit {
-                return Err(Error::Unimplemented { what: format!("more than {limit} shards in one collection") });
+                let what = format!("more than {limit} shards in one collection");
+                return Err(EngineError::Unimplemented { what }.into());
             }
             let start = ReshardingCommand::Start { collection: known.name.clone(), key, shard_count };
-            self.engine.control.change_meta(&MetaCommand::Reshard(start)).await?;
-            Ok(self.engine.control.reconcile_all_nodes().await?)
+            self.control.change_meta(&MetaCommand::Reshard(start)).await?;
+            Ok(self.control.reconcile_all_nodes().await?)
         })
         .await
     }
 
     /// Aborts a resharding: the collection keeps its shards.
     pub async fn abort_resharding(&self, collection: &str, deadline: Option<Instant>) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
-        with_deadline(deadline, "aborting a resharding", async {
+        self.run(deadline, "aborting a resharding", async {
             let known = self.engine.collection_now(collection).await?;
             let id = known.resharding.as_ref().ok_or(Error::NoResharding)?.id;
-            self.engine.control.change_meta(&MetaCommand::Reshard(ReshardingCommand::Abort { id })).await?;
-            Ok(self.engine.control.reconcile_all_nodes().await?)
+            self.control.change_meta(&MetaCommand::Reshard(ReshardingCommand::Abort { id })).await?;
+            Ok(self.control.reconcile_all_nodes().await?)
         })
         .await
     }
 
     /// Waits for the end of the resharding in progress.
     pub async fn finish_resharding(&self, collection: &str, deadline: Option<Instant>) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
-        with_deadline(deadline, "waiting for a resharding", async {
+        self.run(deadline, "waiting for a resharding", async {
             let known = self.engine.collection_now(collection).await?;
             let resharding = known.resharding.as_ref().ok_or(Error::NoResharding)?;
-            let now = || {
-                let state = self.engine.control.meta.state();
-                state.collections().find(|one| one.created_index == known.created_index).cloned()
-            };
+            let now = || self.control.collection_created_at(known.created_index);
             let goes_on = |one: &Collection| one.resharding.as_ref().is_some_and(|other| other.id == resharding.id);
-            let mut changes = self.engine.control.meta.changes();
+            let mut changes = self.control.state_changes();
             while now().is_some_and(|one| goes_on(&one)) {
                 changes.changed().await.map_err(|_| control::Error::stopping())?;
             }
             let is_done = now().is_some_and(|one| resharding.children.iter().all(|child| one.shards.contains(child)));
-            self.engine.control.reconcile().await?;
+            self.control.reconcile().await?;
             if is_done { Ok(()) } else { Err(Error::NoResharding) }
         })
         .await
@@ -126,7 +121,7 @@ impl Admin {
     /// The collection's resharding in progress.
     pub fn resharding(&self, collection: &str) -> Result<Option<ReshardingReport>, Error> {
         let known = self.engine.collection(collection)?;
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let node =
             |shards: &[ShardId]| shards.first().and_then(|first| state.layout().replicas(*first).first()).copied();
         Ok(known.resharding.as_ref().map(|one| ReshardingReport {

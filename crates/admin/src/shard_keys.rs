@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use quiver_cluster::{ColdCommand, MetaCommand};
-use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX, with_deadline};
+use quiver_engine::{SHARDS_PER_COLLECTION_MAX, with_deadline};
 use quiver_model::collection::ShardKey;
 
-use crate::Admin;
+use crate::{Admin, EngineError, Error};
 
 /// The number of shard keys that a collection may have. Every node keeps a record of each one in memory.
 const SHARD_KEYS_MAX: usize = 100_000;
@@ -33,14 +33,14 @@ impl Admin {
         new: NewShardKey,
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let NewShardKey { key, shard_count, replication_factor, mut placement } = new;
         let mut seen = BTreeSet::new();
         placement.retain(|node| seen.insert(*node));
         let what = "creating a shard key";
         // First, as it brings the state up to date.
         let current = with_deadline(deadline, what, self.engine.collection_now(collection)).await?;
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let is_known = |node: &u64| state.layout().nodes().contains_key(node);
         let nodes: Vec<u64> = placement.iter().copied().filter(|node| !is_known(node)).collect();
         if !nodes.is_empty() {
@@ -49,26 +49,25 @@ impl Admin {
         let wanted = shard_count.unwrap_or(current.config.shard_number) as usize;
         if wanted > SHARDS_PER_COLLECTION_MAX as usize {
             let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one shard key");
-            return Err(Error::Unimplemented { what });
+            return Err(EngineError::Unimplemented { what }.into());
         }
         let cold = state.cold_parts(&current);
         if current.shard_keys.len() + cold.map_or(0, |cold| cold.iter().len()) >= SHARD_KEYS_MAX {
-            return Err(Error::Unimplemented {
-                what: format!("more than {SHARD_KEYS_MAX} shard keys in one collection"),
-            });
+            let what = format!("more than {SHARD_KEYS_MAX} shard keys in one collection");
+            return Err(EngineError::Unimplemented { what }.into());
         }
         // The keys of a large collection cost nothing until they are used.
         let count = current.shards.len() + cold.map_or(0, |cold| cold.totals().shards as usize);
         if count + wanted > SHARDS_PER_COLLECTION_MAX as usize {
             if !placement.is_empty() {
                 let what = format!("`placement` in a collection with more than {SHARDS_PER_COLLECTION_MAX} shards");
-                return Err(Error::Unimplemented { what });
+                return Err(EngineError::Unimplemented { what }.into());
             }
             let create =
                 ColdCommand::CreateKey { collection: current.name.clone(), key, shard_count, replication_factor };
             let created = async {
-                self.engine.control.change_cold(&create).await?;
-                self.engine.control.wait_for_other_nodes().await;
+                self.control.change_cold(&create).await?;
+                self.control.wait_for_other_nodes().await;
                 Ok(())
             };
             return with_deadline(deadline, what, created).await;
@@ -92,7 +91,7 @@ impl Admin {
         key: ShardKey,
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let command = MetaCommand::DeleteShardKey { collection: collection.to_owned(), key };
         self.change_shard_keys("deleting a shard key", command, deadline).await
     }
@@ -114,8 +113,8 @@ impl Admin {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         with_deadline(deadline, what, async {
-            self.engine.control.change_meta(&command).await?;
-            Ok(self.engine.control.reconcile_all_nodes().await?)
+            self.control.change_meta(&command).await?;
+            Ok(self.control.reconcile_all_nodes().await?)
         })
         .await
     }

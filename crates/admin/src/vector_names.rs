@@ -10,15 +10,15 @@ use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::ANY_REPLICA;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::TIMED_OUT;
-use quiver_engine::{Error, Reach, WriteAck, WriteOptions, WriteStatus};
+use quiver_engine::{Reach, WriteAck, WriteOptions, WriteStatus};
 use quiver_model::VectorName;
 use quiver_model::collection::NewVector;
 use quiver_model::vector::Incarnation;
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
-use crate::Admin;
 use crate::index_work::acknowledge;
+use crate::{Admin, EngineError, Error};
 
 /// How often other nodes are asked whether they have removed a vector's data.
 const WAIT_STEP: Duration = Duration::from_millis(200);
@@ -35,7 +35,7 @@ impl Admin {
         vector: NewVector,
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let changed = self.change_schema(collection, options, |route| {
             Ok(MetaCommand::CreateVector { collection: route.collection.name.clone(), name, vector })
         });
@@ -54,7 +54,7 @@ impl Admin {
         name: VectorName,
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let changed = self.change_schema(collection, options, |route| {
             Ok(MetaCommand::DropVector { collection: route.collection.name.clone(), name })
         });
@@ -79,7 +79,7 @@ impl Admin {
                 || self.engine.is_deleted(route)
                 || shard.check_not_removed().is_err())
         };
-        self.wait_for_index_work(shard, is_over).await
+        self.control.wait_for_index_work(shard, is_over).await
     }
 
     /// As [`Admin::wait_for_removal`], for the shards on other nodes.
@@ -98,7 +98,7 @@ impl Admin {
 
 fn not_removed() -> Error {
     let why = "the vector is dropped, but its data could not be deleted yet: see the server's log".to_owned();
-    Error::Unavailable { why }
+    EngineError::Unavailable { why }.into()
 }
 
 /// Asks what is left of dropped vectors in a shard.

@@ -6,6 +6,7 @@ pub mod backups;
 pub mod scrub;
 
 mod bucket_client;
+mod error;
 mod objects;
 mod place;
 
@@ -14,6 +15,7 @@ pub use backups::{
     ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings,
     BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OwnArchive, Restore,
 };
+pub use error::{Error, Gap};
 pub use scrub::ScrubSettings;
 pub use scrub::Scrubber;
 pub use snapshots::Snapshots;
@@ -21,3 +23,9 @@ pub use snapshots::{
     AllowedHost, AllowedHostError, OtherCopy, Receiving, S3Settings, ShardManifest, SnapshotBody, SnapshotCounts,
     SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
+
+// These are the types of the fields of `BegunTask`.
+pub use tokio::task::JoinHandle;
+pub use uuid::Uuid;
+
+use quiver_engine::Error as EngineError;

@@ -20,6 +20,8 @@ use crate::shards::{RunningShard, Shards};
 use crate::turns::Turn;
 use crate::{ControlPlane, Error, Overload, RecallSettings, own_time};
 
+/// How often a call that waits for index threads looks whether there is still something to wait for.
+const INDEX_WORK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Vectors that a thread links before it goes to the next shard. A removal of the shard waits for them.
 const WORK_BUDGET: usize = 64;
 /// The same while writes are paced. The thread then yields its core, for which a search may be waiting. A lower thread priority
@@ -148,6 +150,28 @@ impl ControlPlane {
         let turn = shard.turns.take(until).await?;
         self.wait_for_index(shard, Some(until)).await?;
         Ok(Some(turn))
+    }
+
+    /// Waits until the index threads have done their work in a shard, or it is no longer wanted.
+    pub async fn wait_for_index_work<E: From<Error>>(
+        &self,
+        shard: &RunningShard,
+        is_over: impl Fn() -> Result<bool, E>,
+    ) -> Result<(), E> {
+        loop {
+            let progressed = shard.progressed();
+            tokio::pin!(progressed);
+            // Registered before the question, so that no progress in between is missed.
+            progressed.as_mut().enable();
+            if is_over()? {
+                return Ok(());
+            }
+            self.gate.check()?;
+            shard.signal_index_work();
+            self.background.wake();
+            // With a timeout, so that a shutdown is noticed.
+            let _ = tokio::time::timeout(INDEX_WORK_CHECK_INTERVAL, progressed).await;
+        }
     }
 
     fn is_index_behind(&self, shard: &RunningShard) -> bool {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::Error;
+use crate::{ControlPlane, Error};
 
 #[derive(Default)]
 struct Count {
@@ -25,6 +25,23 @@ pub struct Gate {
 
 /// A call under way; it ends when this is dropped.
 pub struct CallGuard(Arc<Gate>);
+
+impl ControlPlane {
+    /// Counts a request until the guard is dropped, so that a shutdown waits for it. It fails if the node no longer serves requests.
+    pub fn begin_request(&self) -> Result<CallGuard, Error> {
+        self.gate.enter()
+    }
+
+    /// Fails if the node no longer serves requests. Long operations call this between their steps.
+    pub fn check_serving(&self) -> Result<(), Error> {
+        self.gate.check()
+    }
+
+    /// Returns whether the node still serves requests.
+    pub fn is_serving(&self) -> bool {
+        self.gate.is_open()
+    }
+}
 
 impl Gate {
     /// Enters, unless the gate is closed.

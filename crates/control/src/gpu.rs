@@ -9,6 +9,7 @@ use quiver_core::index::gpu::{Gpu, GpuCounts, GpuSettings, GpuUnavailable};
 use quiver_runtime::task;
 use tokio::runtime::Handle;
 
+use crate::ControlPlane;
 use crate::shards::ShardTable;
 
 /// Pause before a device that failed is opened again. It may fail again, and some searches wait for it until then.
@@ -32,6 +33,18 @@ pub struct GpuReport {
     pub is_ready: bool,
     /// Why there is none, or what went wrong last.
     pub error: Option<String>,
+}
+
+impl ControlPlane {
+    /// Returns this node's GPU, if it has opened one.
+    pub fn gpu_device(&self) -> Option<&Arc<Gpu>> {
+        self.gpu.as_ref()?.device()
+    }
+
+    /// Returns the state of this node's GPU, if the settings ask for one.
+    pub fn gpu_report(&self) -> Option<GpuReport> {
+        self.gpu.as_ref().map(|gpu| gpu.report())
+    }
 }
 
 impl NodeGpu {

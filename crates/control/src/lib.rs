@@ -10,7 +10,8 @@
 //! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `removed_shards`, `background` (builds their
 //!   indexes), `reclaim` and `disk_space` (give back memory and disk space);
 //! - cold shards: `offload`, `waking` and `founding`;
-//! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`.
+//! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`;
+//! - what other crates see of this node: `gate`, `local_replicas`, `node_storage` and `node_status`.
 //!
 //! Invariants:
 //! - One thread (`topology`) starts and removes this node's shards.
@@ -37,6 +38,7 @@ mod identity;
 mod known_nodes;
 mod leader_tasks;
 mod listener;
+mod local_replicas;
 mod lock;
 mod mean_time;
 mod membership;
@@ -44,11 +46,14 @@ mod meta;
 mod meta_lease;
 mod missing_room;
 mod moved_nodes;
+mod node_status;
+mod node_storage;
 mod offload;
 mod opening;
 mod peer_requests;
 mod pod;
 mod reclaim;
+mod released;
 mod removal;
 mod removed_shards;
 mod replacement;
@@ -70,14 +75,17 @@ pub use founding::ImageSource;
 pub use gpu::GpuReport;
 pub use identity::ClusterIdentity;
 pub use listener::PeerListener;
+pub use local_replicas::{HeldReplica, LedGroup, LocalReplicas};
 pub use mean_time::MeanTime;
-pub use missing_room::waiting_replicas;
+pub use node_status::NodeStatus;
+pub use node_storage::NodeStorage;
 pub use peer_requests::{MembersReport, PeerRequest, ReadKind, ask, decode, encode};
 pub use pod::Pod;
+pub use released::ReleasedFields;
 pub use route::{ALL_LOST, RemoteShard, ShardRoute, holders, slot_range};
 pub use settings::{ClusterSettings, NodeSettings, OpenError, RecallSettings};
 pub use shard_settings::{field_checksum, index_checksum, unquantized_reason, vector_settings};
-pub use shards::{NotRunning, RunningShard, ShardTable, Shards};
+pub use shards::{NotRunning, RunningShard};
 pub use turns::Turn;
 pub use waking::ACTIVE_SHARDS_MAX;
 pub use write_pacing::PacedWrite;
@@ -109,6 +117,7 @@ use membership::Membership;
 use meta_lease::MetaLease;
 use reclaim::Reclaim;
 use removed_shards::RemovedShards;
+use shards::Shards;
 use topology::{Pauses, Topology, TopologyHandle};
 
 /// Largest command of a caller: a single point, which is never split. Where several writes have made a point larger, the command
@@ -141,20 +150,20 @@ const ARCHIVE_LOG_BYTES: u64 = 2 << 30;
 /// This node's part of the control plane.
 pub struct ControlPlane {
     /// Counts the calls under way.
-    pub gate: Arc<Gate>,
-    pub meta: Arc<Meta>,
-    pub meta_group: Group,
+    gate: Arc<Gate>,
+    meta: Arc<Meta>,
+    meta_group: Group,
     /// Unique in the cluster and kept over restarts.
-    pub node_id: NodeId,
-    pub shards: Arc<Shards>,
-    pub background: Arc<Background>,
+    node_id: NodeId,
+    shards: Arc<Shards>,
+    background: Arc<Background>,
     /// If the settings ask for one.
-    pub gpu: Option<Arc<NodeGpu>>,
-    pub automatic_indexes: Arc<quiver_shard::AutomaticIndexLimits>,
-    pub node: Arc<Node>,
+    gpu: Option<Arc<NodeGpu>>,
+    automatic_indexes: Arc<quiver_shard::AutomaticIndexLimits>,
+    node: Arc<Node>,
     /// The databases. Who changes a shard goes through its replica.
-    pub logs: Arc<LogDb>,
-    pub points: PointDb,
+    logs: Arc<LogDb>,
+    points: PointDb,
     /// Last known leaders of shards on other nodes. Locked briefly.
     leader_hints: Mutex<BTreeMap<ShardId, LeaderHint>>,
     remote_pacing: write_pacing::RemotePacing,
@@ -168,9 +177,9 @@ pub struct ControlPlane {
     topology: TopologyHandle,
     membership: Arc<Membership>,
     meta_lease: Arc<MetaLease>,
-    pub memory: Arc<Memory>,
+    memory: Arc<Memory>,
     /// `None`: the recall of searches is not measured.
-    pub recall: Option<RecallSettings>,
+    recall: Option<RecallSettings>,
     tail_vectors_max: u64,
     disk_reserve_bytes: u64,
     /// This node's replicas have caught up once since the start.
@@ -361,6 +370,31 @@ impl ControlPlane {
     /// Writes every index's checkpoint, flushes and closes the shards. Idempotent.
     pub async fn shutdown(&self) -> Result<(), Error> {
         self.topology.shutdown().await
+    }
+
+    /// Returns the ID of this node.
+    pub fn node_id(&self) -> NodeId {
+        self.node_id
+    }
+
+    /// Returns the memory accounting of this process.
+    pub fn memory(&self) -> &Arc<Memory> {
+        &self.memory
+    }
+
+    /// Returns how the recall of searches is measured, if it is.
+    pub fn recall_settings(&self) -> Option<RecallSettings> {
+        self.recall
+    }
+
+    /// Lets shards with at least `points_min` points build payload indexes by themselves, up to `bytes_max` on this node.
+    pub fn allow_automatic_indexes(&self, bytes_max: u64, points_min: u64) {
+        self.automatic_indexes.set(bytes_max, points_min);
+    }
+
+    /// Lets replicas serve consistent reads under leases.
+    pub fn enable_read_leases(&self) {
+        self.node.enable_read_leases();
     }
 
     /// Whether this node was started with [`ClusterSettings`].

@@ -7,6 +7,7 @@ use quiver_cluster::{
 };
 use quiver_raft::{Group, ProposeError};
 use quiver_runtime::timing::{META_BARRIER_MAX, PLACEMENT_WAIT_MAX};
+use tokio::sync::watch;
 
 use crate::leader_tasks::place_new_shards;
 use crate::{ControlPlane, Error};
@@ -34,6 +35,26 @@ pub(crate) async fn answers(meta_group: &Group) -> bool {
 }
 
 impl ControlPlane {
+    /// Returns this node's copy of the `meta` state, which may lack the latest changes.
+    pub fn state(&self) -> Arc<MetaState> {
+        self.meta.state()
+    }
+
+    /// Returns that copy together with the index of the last log entry that it includes.
+    pub fn state_with_index(&self) -> Result<(Arc<MetaState>, u64), Error> {
+        Ok(self.meta.state_with_index()?)
+    }
+
+    /// Returns a receiver that is notified whenever that copy changes.
+    pub fn state_changes(&self) -> watch::Receiver<u64> {
+        self.meta.changes()
+    }
+
+    /// Returns the index that another node must [catch up to](ControlPlane::catch_up_to) before it handles a request of this one.
+    pub fn meta_index(&self) -> u64 {
+        self.meta_group.applied_index()
+    }
+
     /// Proposes `command`; returns its log index and its result.
     pub async fn change_meta(&self, command: &MetaCommand) -> Result<(u64, MetaChange), Error> {
         if let Some((format, what)) = command.needed_data_format() {

@@ -29,7 +29,7 @@ pub struct WaitingReplica {
 }
 
 /// The replicas that wait for room, of the groups that this node leads.
-pub fn waiting_replicas(shards: &Shards) -> Vec<WaitingReplica> {
+pub(crate) fn waiting_replicas(shards: &Shards) -> Vec<WaitingReplica> {
     let mut waiting = Vec::new();
     for (shard, running) in &shards.table().running {
         let no_room = running.group.no_room();

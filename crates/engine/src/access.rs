@@ -207,7 +207,7 @@ impl Engine {
 
     /// Fails if the caller may not do to the collection of this name or alias what its operation needs.
     pub async fn check_access(&self, name: &str) -> Result<(), Error> {
-        let is_allowed = || self.check_rights(&self.control.meta.state(), name);
+        let is_allowed = || self.check_rights(&self.control.state(), name);
         let known = is_allowed();
         match &known {
             Ok(()) => note_name(name),
@@ -228,7 +228,7 @@ impl Engine {
     /// several, which are in the order in which they count.
     pub fn rights(&self) -> Rights {
         let Rights::Collections(known) = &self.caller.rights else { return self.caller.rights.clone() };
-        let state = self.control.meta.state();
+        let state = self.control.state();
         let (mut by_name, mut by_alias) = (Vec::new(), Vec::new());
         for one in known.iter() {
             for name in state.own_names(&one.collection) {
@@ -241,7 +241,7 @@ impl Engine {
 
     /// Records which collection a refused call is about, by its name or alias. Other calls look it up, which records it.
     pub fn note_refused(&self, name: &str) {
-        note_name(own_name(&self.control.meta.state(), name));
+        note_name(own_name(&self.control.state(), name));
     }
 
     /// As [`Engine::check_access`], by this state. Of several collections the caller needs the right to each.

@@ -112,7 +112,7 @@ impl Engine {
             return Ok(());
         }
         Box::pin(self.control.sync_meta()).await?;
-        let state = self.control.meta.state();
+        let state = self.control.state();
         let is_current = |shard: &ShardId| state.collection_of(*shard).is_some_and(|one| one.shards.contains(shard));
         match fenced.iter().find(|shard| !is_current(shard)) {
             None => Ok(()),

@@ -21,7 +21,7 @@ pub struct Engine {
     pub(crate) caller: Caller,
     pub(crate) shared: Arc<Shared>,
     /// The control plane of this node. It is dropped last, because it holds the lock of the data directory.
-    pub control: Arc<ControlPlane>,
+    pub(crate) control: Arc<ControlPlane>,
 }
 
 quiver_runtime::prove_send_and_sync!(Engine { caller, shared, control });
@@ -46,7 +46,7 @@ impl Engine {
 
     /// The ID of this node, which is unique in the cluster and survives restarts.
     pub fn node_id(&self) -> u64 {
-        self.control.node_id
+        self.control.node_id()
     }
 
     /// The threads that run reads.
@@ -61,7 +61,7 @@ impl Engine {
 
     /// The memory accounting of this process.
     pub fn memory(&self) -> &Arc<Memory> {
-        &self.control.memory
+        self.control.memory()
     }
 
     /// Resets the rate limits of the collection that was created at this log index.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use quiver_cluster::ChangeError;
 use quiver_control::Overload;
-use quiver_model::collection::{ShardKey, VectorConflict};
-use quiver_model::datetime::Timestamp;
+use quiver_model::collection::ShardKey;
 use quiver_model::query::InvalidLevel;
 use quiver_model::{Path, PointId};
 use quiver_storage::StorageError;
@@ -22,8 +22,6 @@ pub enum Error {
     /// The collection in which a query looks up points.
     #[error("lookup collection {name} not found")]
     LookupNotFound { name: String },
-    #[error("collection {name} already exists")]
-    CollectionExists { name: String },
     /// A list of names, or an alias of several collections, where one is needed.
     #[error("{name} refers to several collections")]
     SeveralCollections { name: String },
@@ -33,18 +31,6 @@ pub enum Error {
     /// A query of several collections, two of which have different vectors of this name.
     #[error("vector {name} differs between collections {collections:?}")]
     VectorsDiffer { name: String, collections: (String, String) },
-    /// The points of a collection do not fit the settings of its copy.
-    #[error("{why}")]
-    CopyMisfit { why: String },
-    /// One copy at a time, and no change of settings meanwhile.
-    #[error("collection {name} is being copied")]
-    CopyUnderWay { name: String },
-    /// It was aborted, or its source was deleted.
-    #[error("the copy was aborted")]
-    CopyAborted,
-    /// There is an alias of this name.
-    #[error("{name} is the name of an alias")]
-    NameTaken { name: String },
     #[error("alias {alias} not found")]
     AliasNotFound { alias: String },
     /// No point with this id.
@@ -65,12 +51,6 @@ pub enum Error {
     /// The collection has no vector of this name.
     #[error("unknown vector name {name}")]
     VectorNameUnknown { name: String },
-    /// There is another vector of the name.
-    #[error("vector {name} already exists with another configuration")]
-    VectorExists { name: String, clash: VectorConflict },
-    /// The unnamed vector of a collection that was declared with one bare vector.
-    #[error("the only dense vector of a collection cannot be deleted")]
-    VectorIsOnlyOne,
     #[error("expected dimension {want}, got {got}")]
     WrongDim { want: usize, got: usize },
     /// One of several points of a write has this error.
@@ -129,110 +109,18 @@ pub enum Error {
     TextFieldNeeded,
     #[error(transparent)]
     Formula(FormulaError),
-    /// A snapshot could not be written or read; nothing was changed.
-    #[error("snapshot failed: {why}")]
-    SnapshotFailed { why: String },
-    /// The file is no snapshot, or incomplete.
-    #[error("snapshot damaged: {why}")]
-    SnapshotDamaged { why: String },
-    /// The file does not have the requested checksum.
-    #[error("the snapshot's checksum is {found}, expected {wanted}")]
-    ChecksumMismatch { found: String, wanted: String },
-    /// The snapshot is of another kind, or does not match the target.
-    #[error("snapshot does not fit: {why}")]
-    SnapshotMismatch { why: String },
-    /// The URL of a snapshot is malformed.
-    #[error("invalid snapshot URL: {why}")]
-    SnapshotUrl { why: String },
-    /// The server's settings do not allow this URL.
-    #[error("snapshot URL refused: {why}")]
-    UrlRefused { why: String },
-    /// The download of a snapshot failed.
-    #[error("cannot download the snapshot from {url}: {why}")]
-    SnapshotDownload { url: String, why: String },
-    /// The settings have no place for backups.
-    #[error("this node has no archive")]
-    NoArchive,
-    /// There is no such backup, or it lacks the collection.
-    #[error("{why}")]
-    BackupMissing { why: String },
-    /// There was no such collection at the wanted moment. `since`: there is one now. `until`: there was one.
-    #[error("there was no collection {name} then")]
-    NotThere { name: String, others: Vec<String>, since: Option<Timestamp>, until: Option<Timestamp> },
-    /// The name of a restored collection is taken.
-    #[error("collection {name} already exists")]
-    RestoredExists { name: String },
-    /// The archive lacks writes of the wanted time.
-    #[error("the archive has no log of that time")]
-    NotArchived(Gap),
-    /// The archive may lack what was written after `until`, and `why` nobody can tell.
-    #[error("{why}, and the archive may lack its last writes")]
-    ArchiveBehind { why: String, until: Timestamp },
-    /// The archive could not be read or written; nothing was changed.
-    #[error("backup failed: {why}")]
-    BackupFailed { why: String },
     /// The collection has no shard of this number.
     #[error("shard {number} not found")]
     ShardNotFound { number: u64 },
-    /// The cluster has no node of this number.
-    #[error("node {id} is not part of the cluster")]
-    NodeNotFound { id: u64 },
-    /// The node is away or being drained: a replica that is moved there would be moved off again.
-    #[error("node {id} cannot accept replicas")]
-    NodeTakesNoReplicas { id: u64, is_away: bool },
-    /// The shard has no replica on this node.
-    #[error("shard {number} has no replica on node {node}")]
-    ReplicaNotFound { number: u64, node: u64 },
-    /// The shard has a replica on this node already.
-    #[error("shard {number} already has a replica on node {node}")]
-    ReplicaExists { number: u64, node: u64 },
-    /// Its removal would delete the shard's points.
-    #[error("shard {number} has only one replica")]
-    LastReplica { number: u64 },
-    /// One at a time.
-    #[error("collection {name} is being resharded")]
-    ReshardingUnderWay { name: String },
-    /// None is in progress, or it was aborted.
-    #[error("no resharding is in progress")]
-    NoResharding,
-    /// A shard key without custom sharding, or none with it.
-    #[error("resharding requires a shard key with custom sharding, and does not accept one otherwise")]
-    ReshardingKey { is_custom: bool },
-    /// The collection or key has the wanted number of shards.
-    #[error("there are {count} shards already")]
-    ShardCountUnchanged { count: u32 },
-    /// At least one shard must remain.
-    #[error("at least one shard must remain")]
-    NoShardsLeft,
-    /// There is no such transfer.
-    #[error("shard {number} is not being transferred from node {from} to node {to}")]
-    TransferNotFound { number: u64, from: u64, to: u64 },
-    /// It must be drained first.
-    #[error("node {id} still holds replicas")]
-    NodeHoldsReplicas { id: u64 },
-    /// Outside the snapshots folder or bucket, `place`.
-    #[error("{location} is outside {place}")]
-    SnapshotOutside { location: String, place: String },
-    /// There is no such file or object in `place`.
-    #[error("no snapshot {location} in {place}")]
-    SnapshotMissing { location: String, place: String },
     /// The collection has no shards of this key.
     #[error("shard key {key} not found")]
     ShardKeyNotFound { key: ShardKey },
     /// A request is for a key or else its fallback, and there is neither.
     #[error("neither shard key {target} nor its fallback {fallback} exists")]
     ShardKeysNotFound { target: ShardKey, fallback: ShardKey },
-    #[error("shard key {key} already exists")]
-    ShardKeyExists { key: ShardKey },
     /// A write to a collection with custom sharding names no key.
     #[error("a write to a collection with custom sharding needs a shard key")]
     ShardKeyNeeded,
-    /// The collection has no custom sharding, so its keys can be neither created nor deleted.
-    #[error("shard key {key} needs a collection with custom sharding")]
-    NoShardKeys { key: ShardKey, is_delete: bool },
-    /// Shards of a new key cannot be placed on nodes that do not exist.
-    #[error("unknown nodes {nodes:?} for shard key {key}")]
-    UnknownNodes { key: ShardKey, nodes: Vec<u64> },
     /// The caller's key or token does not allow this.
     #[error(transparent)]
     Forbidden(Forbidden),
@@ -277,15 +165,9 @@ pub enum Error {
     OutcomeUnknown { why: String },
     #[error("storage failed: {source}")]
     Storage { source: Arc<StorageError> },
-}
-
-/// A period for which the backup archive has no data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gap {
-    /// After this, writes are missing.
-    pub from: Timestamp,
-    /// From here on there is everything again.
-    pub to: Timestamp,
+    /// The `meta` group rejected a change for a reason that has no variant above. Create it with `From`.
+    #[error(transparent)]
+    Refused(ChangeError),
 }
 
 impl Error {

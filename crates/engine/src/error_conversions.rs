@@ -84,29 +84,16 @@ pub fn from_read(error: ReadError, what: &'static str) -> Error {
 impl From<ChangeError> for Error {
     fn from(refusal: ChangeError) -> Error {
         match refusal {
-            ChangeError::CollectionExists { name } => Error::CollectionExists { name },
-            ChangeError::NameTaken { name } => Error::NameTaken { name },
             ChangeError::CollectionNotFound { name } => Error::CollectionNotFound { name },
             ChangeError::AliasNotFound { alias } => Error::AliasNotFound { alias },
             ChangeError::VectorNameUnknown { name } => Error::VectorNameUnknown { name },
-            ChangeError::VectorExists { name, clash } => Error::VectorExists { name, clash },
-            ChangeError::VectorIsOnlyOne => Error::VectorIsOnlyOne,
-            ChangeError::ShardKeyExists { key } => Error::ShardKeyExists { key },
             ChangeError::ShardKeyNotFound { key } => Error::ShardKeyNotFound { key },
-            ChangeError::NoShardKeys { key, is_delete } => Error::NoShardKeys { key, is_delete },
-            ChangeError::NodeUnknown { id } => Error::NodeNotFound { id },
-            ChangeError::NodeHoldsShard { id, .. } => Error::NodeHoldsReplicas { id },
-            ChangeError::ReshardingUnderWay { name } => Error::ReshardingUnderWay { name },
-            ChangeError::ReshardingKey { is_custom } => Error::ReshardingKey { is_custom },
-            ChangeError::ShardCountUnchanged { count } => Error::ShardCountUnchanged { count },
-            ChangeError::ReshardingChanged { .. } => Error::NoResharding,
-            ChangeError::CopyMisfit { why } => Error::CopyMisfit { why },
-            ChangeError::CopyUnderWay { name } => Error::CopyUnderWay { name },
             ChangeError::TooManyCollections => Error::TooManyCollections,
             ChangeError::NodeRemoved { .. }
             | ChangeError::NodeChanged { .. }
             | ChangeError::PlanOutdated { .. }
             | ChangeError::CollectionChanged { .. } => Error::Unavailable { why: refusal.to_string() },
+            other => Error::Refused(other),
         }
     }
 }

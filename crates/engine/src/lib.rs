@@ -63,7 +63,7 @@ pub use checks::SHARDS_PER_COLLECTION_MAX;
 pub use context::RequestContext;
 pub use counts::{Bucket, CountRequest, Counted, FieldStats, StatsRequest};
 pub use engine::Engine;
-pub use error::{Error, Gap};
+pub use error::Error;
 pub use explain::{CallPlan, Outline, PartPlan, ShardAnswer, Stage};
 pub use options::{Consistency, ReadOptions, ScrollPage, WriteAck, WriteOptions, WriteStatus, with_deadline};
 pub use query::{Candidate, CompiledFormula, FormulaError, HitsAndTotal, PrefetchScores, needs_payload};

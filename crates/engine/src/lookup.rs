@@ -18,7 +18,7 @@ impl Engine {
     }
 
     fn find_collection(&self, trace: &TraceRecorder, name: &str) -> Result<Arc<Collection>, Error> {
-        let state = self.control.meta.state();
+        let state = self.control.state();
         self.check_rights(&state, name)?;
         if state.names_several(name) {
             return Err(Error::SeveralCollections { name: name.to_owned() });
@@ -69,7 +69,7 @@ impl Engine {
                 Box::pin(self.control.prepare_read_time()).await;
             }
             // The active and the cold shards must come from one state, or a shard that has just woken would be in neither.
-            let state = self.control.meta.state();
+            let state = self.control.state();
             let is_outdated = |state: &MetaState| {
                 state.data_format() >= COLD_DATA_FORMAT
                     && !state.collection(&collection.name).is_some_and(|now| Arc::ptr_eq(now, &collection))
@@ -109,7 +109,7 @@ impl Engine {
                 Found::NotRunning(NotRunning::NotStarted)
                     if reconciled
                         .is_some_and(|next| next == state.next_shard() || state.data_format() < COLD_DATA_FORMAT)
-                        && !is_outdated(&self.control.meta.state()) =>
+                        && !is_outdated(&self.control.state()) =>
                 {
                     return Err(Error::Unavailable { why: format!("collection {name} is being created or deleted") });
                 }
@@ -139,7 +139,7 @@ impl Engine {
 
     /// Whether the collection of `route` has been deleted.
     pub fn is_deleted(&self, route: &CollectionRoute) -> bool {
-        let state = self.control.meta.state();
+        let state = self.control.state();
         let current = state.collection(&route.collection.name);
         current.is_none_or(|current| current.created_index != route.collection.created_index)
     }

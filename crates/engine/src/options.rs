@@ -66,13 +66,13 @@ pub struct ScrollPage {
 }
 
 /// The result of `call`, or [`Error::Timeout`] when `deadline` passes first.
-pub async fn with_deadline<T>(
+pub async fn with_deadline<T, E: From<Error>>(
     deadline: Option<Instant>,
     what: &'static str,
-    call: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Error> {
+    call: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
     match deadline {
         None => call.await,
-        Some(deadline) => tokio::time::timeout_at(deadline.into(), call).await.unwrap_or(Err(Error::Timeout { what })),
+        Some(deadline) => tokio::time::timeout_at(deadline.into(), call).await.map_err(|_| Error::Timeout { what })?,
     }
 }

@@ -162,7 +162,7 @@ impl Engine {
     ) -> Result<NodeId, Error> {
         // This is read first, because `at_least` is raised before the flag is cleared.
         let needs_barrier = shard.needs_barrier.load(Ordering::Acquire);
-        let (at_least, meta_index) = (shard.at_least.load(Ordering::Acquire), self.control.meta_group.applied_index());
+        let (at_least, meta_index) = (shard.at_least.load(Ordering::Acquire), self.control.meta_index());
         // Made for each replica that is asked, so that none is kept while one of them answers.
         let request = || {
             let body = body.to_vec();

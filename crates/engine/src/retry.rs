@@ -67,7 +67,7 @@ impl Engine {
         let mut context = RequestContext::new(Admission::once());
         let mut retry = RetryState::new(self);
         let result: Result<T, Error> = async {
-            let _call = self.control.gate.enter()?;
+            let _call = self.control.begin_request()?;
             loop {
                 let route = match self.route_for_read(&context, name, reach, options).await {
                     Err(Error::SeveralCollections { .. }) if accepts == Accepts::Several => {
@@ -115,7 +115,7 @@ struct RetryState {
 
 impl RetryState {
     fn new(engine: &Engine) -> RetryState {
-        let (began, meta) = (Instant::now(), engine.control.meta.state());
+        let (began, meta) = (Instant::now(), engine.control.state());
         RetryState {
             began,
             attempt_began: began,
@@ -136,7 +136,8 @@ impl RetryState {
     ) -> Result<(), Error> {
         match error {
             Error::FieldBuilding { .. } if self.began.elapsed() < FIELD_INDEX_WAIT_MAX => {
-                with_deadline(deadline, "building a field index", tokio::time::sleep(self.backoff).map(Ok)).await?;
+                let pause = tokio::time::sleep(self.backoff).map(Ok::<(), Error>);
+                with_deadline(deadline, "building a field index", pause).await?;
                 self.backoff = (2 * self.backoff).min(FIELD_INDEX_RETRY_MAX);
             }
             Error::Unavailable { .. } => {
@@ -151,7 +152,7 @@ impl RetryState {
                 if self.failed_at.get_or_insert_with(Instant::now).elapsed() >= MOVED_RETRY_MAX {
                     return Err(error);
                 }
-                let latest = Box::pin(async { Ok(engine.control.latest_state().await?) });
+                let latest = Box::pin(async { engine.control.latest_state().await.map_err(Error::from) });
                 let latest = with_deadline(deadline, "looking for the shards", latest).await?;
                 let Some(latest) = latest else { return Err(error) };
                 // The route may have been older than the state: the group of a shard that has left this node fails at
@@ -164,7 +165,7 @@ impl RetryState {
             }
             _ => return Err(error),
         }
-        (self.meta, self.attempt_began) = (engine.control.meta.state(), Instant::now());
+        (self.meta, self.attempt_began) = (engine.control.state(), Instant::now());
         Ok(())
     }
 }

@@ -34,7 +34,7 @@ impl Engine {
         reach: Reach<'_>,
         options: ReadOptions,
     ) -> Result<CollectionRoute, Error> {
-        let state = self.control.meta.state();
+        let state = self.control.state();
         let names = state.own_names(list);
         if names.len() > NAMES_MAX {
             return Err(Error::TooManyCollections);

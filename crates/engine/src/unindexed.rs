@@ -74,8 +74,8 @@ impl Engine {
 
     /// The recorded fields that still lack an index, by collection and field.
     pub fn unindexed_fields(&self) -> Result<Vec<UnindexedField>, Error> {
-        let _call = self.control.gate.enter()?;
-        let state = self.control.meta.state();
+        let _call = self.control.begin_request()?;
+        let state = self.control.state();
         let collections: BTreeMap<u64, _> =
             state.collections().map(|collection| (collection.created_index, collection)).collect();
         let mut notes = self.shared.unindexed.notes.lock();
@@ -102,7 +102,7 @@ impl Engine {
 
     /// Forgets all recorded fields.
     pub fn forget_unindexed_fields(&self) -> Result<(), Error> {
-        let _call = self.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         self.shared.unindexed.notes.lock().clear();
         Ok(())
     }

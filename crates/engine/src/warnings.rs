@@ -55,7 +55,7 @@ impl Engine {
 
     /// Warns if shards cannot have so many replicas. It is no error, as nodes may join later.
     pub fn warn_of_too_few_nodes(&self, replication_factor: u32) {
-        let state = self.control.meta.state();
+        let state = self.control.state();
         let count = state.layout().nodes().values().filter(|node| node.site.state != NodeState::Lost).count();
         if replication_factor as usize > count {
             self.warn(format!(
@@ -67,10 +67,10 @@ impl Engine {
 
     /// The counted warnings, and how many points of the open shards on this node have a text in the place of a datetime.
     pub fn warnings(&self) -> Result<Vec<Warning>, Error> {
-        let _call = self.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let mut warnings: Vec<Warning> = self.shared.warnings.0.lock().values().cloned().collect();
         let mut wrong: BTreeMap<(String, Path), u64> = BTreeMap::new();
-        for running in self.control.shards.table().running.values() {
+        for running in self.control.replicas().all_running() {
             for (path, count) in running.shard().wrong_datetimes() {
                 *wrong.entry((running.names().0, path)).or_default() += count;
             }
@@ -89,7 +89,7 @@ impl Engine {
 
     /// Forgets the counted warnings.
     pub fn forget_warnings(&self) -> Result<(), Error> {
-        let _call = self.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         self.shared.warnings.0.lock().clear();
         Ok(())
     }

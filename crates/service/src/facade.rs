@@ -26,13 +26,14 @@ use quiver_model::{
 use crate::*;
 
 /// Defines methods of [`Service`] that call the methods of the same names on one of its parts. `[scope]` stands for a first parameter
-/// of the type `impl Into<Scope>`.
+/// of the type `impl Into<Scope>`. The results of `try` and `async` methods are converted to the released types.
 ///
 /// Each future is boxed in a function that is not generic. Otherwise the crate that calls a method would compile all the async code
 /// behind it, and would prove that code to be `Send` once for every request handler.
 macro_rules! delegate {
     ($(#[$attribute:meta])? $part:ident = self.$get:ident();
      $(fn $sync_name:ident($($sync_arg:ident: $sync_type:ty),*) $(-> $sync_result:ty)?;)*
+     $(try fn $try_name:ident($($try_arg:ident: $try_type:ty),*) -> $try_result:ty;)*
      $(async fn $name:ident($([$scope:ident])? $($arg:ident: $type:ty),*) -> $result:ty;)*) => {
         $(#[$attribute])?
         impl Service {
@@ -43,11 +44,17 @@ macro_rules! delegate {
                 }
             )*
             $(
+                #[doc = concat!("See [`", stringify!($part), "::", stringify!($try_name), "`].")]
+                pub fn $try_name(&self, $($try_arg: $try_type),*) -> $try_result {
+                    Ok(self.$get().$try_name($($try_arg),*)?.into())
+                }
+            )*
+            $(
                 #[doc = concat!("See [`", stringify!($part), "::", stringify!($name), "`].")]
                 #[allow(clippy::needless_lifetimes)]
                 pub async fn $name<'a>(&'a self, $($scope: impl Into<Scope>,)? $($arg: $type),*) -> $result {
                     fn boxed<'a>(service: &'a Service, $($scope: Scope,)? $($arg: $type),*) -> BoxFuture<'a, $result> {
-                        Box::pin(async move { service.$get().$name($($scope,)? $($arg),*).await })
+                        Box::pin(async move { service.$get().$name($($scope,)? $($arg),*).await.map_err(Error::from) })
                     }
                     boxed(self, $($scope.into(),)? $($arg),*).await
                 }
@@ -80,7 +87,7 @@ impl Service {
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
         let scope = scope.into().with_errors_per_query(false);
         let results = self.engine.query(&scope, &requests, &[], options).await?;
-        results.into_iter().map(|result| result.map(|(hits, _)| hits)).collect()
+        results.into_iter().map(|result| Ok(result?.0)).collect()
     }
 
     /// As [`Service::query_batch`]. `with_totals` says for each request whether to count the points that pass its filter.
@@ -91,7 +98,8 @@ impl Service {
         with_totals: &[bool],
         options: ReadOptions,
     ) -> Result<Vec<HitsAndTotal>, Error> {
-        self.engine.query(&scope, &requests, with_totals, options).await?.into_iter().collect()
+        let results = self.engine.query(&scope, &requests, with_totals, options).await?;
+        results.into_iter().map(|result| result.map_err(Error::from)).collect()
     }
 
     /// As [`Service::query_with_totals`], but a request fails on its own [if the scope allows it](Scope::with_errors_per_query).
@@ -102,29 +110,42 @@ impl Service {
         with_totals: &[bool],
         options: ReadOptions,
     ) -> Result<Vec<Result<HitsAndTotal, Error>>, Error> {
-        self.engine.query(&scope, &requests, with_totals, options).await
+        let results = self.engine.query(&scope, &requests, with_totals, options).await?;
+        Ok(results.into_iter().map(|result| result.map_err(Error::from)).collect())
+    }
+}
+
+impl Service {
+    /// See [`Engine::models`].
+    #[allow(clippy::needless_lifetimes)]
+    pub async fn models<'a>(&'a self) -> Vec<Description> {
+        self.engine.models().await
+    }
+
+    /// See [`Backups::backup_task`].
+    pub fn backup_task(&self) -> Result<Option<BackupTask>, Error> {
+        Ok(self.backups().backup_task()?.map(BackupTask::from))
     }
 }
 
 delegate! {
-    Engine = self.engine();
+    Engine = self.points();
 
     fn rights() -> Rights;
     fn note_refused(name: &str);
     fn node_id() -> u64;
     fn search_thread_count() -> usize;
     fn memory() -> &Arc<Memory>;
-    fn unindexed_fields() -> Result<Vec<UnindexedField>, Error>;
-    fn forget_unindexed_fields() -> Result<(), Error>;
     fn warn(text: String);
-    fn warnings() -> Result<Vec<Warning>, Error>;
-    fn forget_warnings() -> Result<(), Error>;
+    try fn unindexed_fields() -> Result<Vec<UnindexedField>, Error>;
+    try fn forget_unindexed_fields() -> Result<(), Error>;
+    try fn warnings() -> Result<Vec<Warning>, Error>;
+    try fn forget_warnings() -> Result<(), Error>;
     async fn check_access(name: &'a str) -> Result<(), Error>;
     async fn count_values([scope] request: CountRequest, options: ReadOptions)
         -> Result<Counted, Error>;
     async fn facet([scope] request: FacetRequest, with_total: bool, options: ReadOptions)
         -> Result<(Vec<FacetHit>, Option<u64>), Error>;
-    async fn models() -> Vec<Description>;
     async fn count_tokens(model: String, texts: Vec<String>) -> Result<Vec<usize>, Error>;
     async fn query_groups([scope] request: GroupsRequest, options: ReadOptions)
         -> Result<Vec<Group>, Error>;
@@ -147,7 +168,7 @@ delegate! {
     fn node_memory() -> NodeMemory;
     fn is_of_cluster() -> bool;
     fn cluster_report() -> Option<ClusterReport>;
-    fn resharding(collection: &str) -> Result<Option<ReshardingReport>, Error>;
+    try fn resharding(collection: &str) -> Result<Option<ReshardingReport>, Error>;
     async fn create_collection(name: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
         -> Result<(), Error>;
     async fn update_collection(name: &'a str, diff: CollectionConfigDiff, deadline: Option<Instant>) -> Result<(), Error>;
@@ -195,9 +216,9 @@ delegate! {
 delegate! {
     Snapshots = self.snapshotter();
 
-    fn locate_copy(server_url: &str, api_key: Option<&str>, collection: &str, number: u64) -> Result<OtherCopy, Error>;
-    fn locate_snapshot(location: &str, api_key: Option<&str>) -> Result<SnapshotSource, Error>;
-    fn receive_snapshot() -> Result<Receiving, Error>;
+    try fn locate_copy(server_url: &str, api_key: Option<&str>, collection: &str, number: u64) -> Result<OtherCopy, Error>;
+    try fn locate_snapshot(location: &str, api_key: Option<&str>) -> Result<SnapshotSource, Error>;
+    try fn receive_snapshot() -> Result<Receiving, Error>;
     async fn create_snapshot(of: &'a SnapshotsOf) -> Result<SnapshotDescription, Error>;
     async fn stream_shard_snapshot(collection: &'a str, number: u64) -> Result<SnapshotBody, Error>;
     async fn recover_from_copy(collection: &'a str, number: u64, copy: OtherCopy) -> Result<bool, Error>;
@@ -221,11 +242,10 @@ delegate! {
 delegate! {
     Backups = self.backups();
 
-    fn create_backup() -> Result<BegunTask<Backup>, Error>;
-    fn backup_task() -> Result<Option<BackupTask>, Error>;
     fn has_archive() -> bool;
-    fn restore(restore: Restore) -> Result<BegunTask<()>, Error>;
-    fn verify_backup(cluster: Option<String>, at: Option<Timestamp>) -> Result<BegunTask<Backup>, Error>;
+    try fn create_backup() -> Result<BegunTask<Backup>, Error>;
+    try fn restore(restore: Restore) -> Result<BegunTask<()>, Error>;
+    try fn verify_backup(cluster: Option<String>, at: Option<Timestamp>) -> Result<BegunTask<Backup>, Error>;
     async fn archived_clusters() -> Result<Vec<ArchivedCluster>, Error>;
     async fn backup_schedule() -> Result<BackupSchedule, Error>;
     async fn set_backup_schedule(diff: BackupScheduleDiff) -> Result<BackupSchedule, Error>;
@@ -241,7 +261,7 @@ delegate! {
 delegate! {
     #[doc(hidden)]
     Backups = self.backups();
-    fn fork_backup(restore: Restore) -> Result<BegunTask<()>, Error>;
+    try fn fork_backup(restore: Restore) -> Result<BegunTask<()>, Error>;
     async fn fork_collection(from: &'a str, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
         -> Result<(), Error>;
     async fn offload(name: &'a str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), Error>;

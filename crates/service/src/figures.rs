@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use quiver_cluster::{Layout, NodeId};
-use quiver_control::ShardTable;
+use quiver_control::HeldReplica;
 use quiver_model::collection::CollectionName;
 use quiver_model::{ShardId, VectorName};
 use quiver_raft::Group;
@@ -67,31 +67,30 @@ impl LocalStats {
 impl Service {
     /// The ids of all collections, as in [`CollectionStats`].
     pub fn collection_ids(&self) -> HashSet<u64> {
-        self.engine.control.meta.state().collections().map(|collection| collection.created_index).collect()
+        self.parts.control.state().collections().map(|collection| collection.created_index).collect()
     }
 
     /// All collections, by name.
     pub fn collection_stats(&self) -> Vec<CollectionStats> {
-        // Read in this order: what is opened meanwhile is counted once at least.
-        let (closed, table) = (self.engine.control.shards.closed.all(), self.engine.control.shards.table());
-        let state = self.engine.control.meta.state();
+        let held = self.parts.control.replicas().all();
+        let state = self.parts.control.state();
         let snapshots = self.parts.snapshots.tally.counts(|name| state.collection(name).is_some());
         let collections = state.collections().filter(|one| !CollectionName::is_restoring(&one.name));
         let figures = collections.map(|collection| {
             let mut here = LocalStats::default();
             let mut is_here = false;
             for shard in &collection.shards {
-                match (table.running.get(shard), closed.get(shard)) {
-                    (Some(running), _) => here.add(&running.shard().summary(), Some(&running.group)),
-                    (None, Some(summary)) => here.add(summary, None),
-                    (None, None) => continue,
+                match held.get(shard) {
+                    Some(HeldReplica::Running(running)) => here.add(&running.shard().summary(), Some(&running.group)),
+                    Some(HeldReplica::Closed(summary)) => here.add(summary, None),
+                    None => continue,
                 }
                 is_here = true;
             }
             CollectionStats {
                 id: collection.created_index,
                 name: collection.name.clone(),
-                replicas: collection.shards.iter().map(|shard| replicas(state.layout(), &table, *shard)).collect(),
+                replicas: collection.shards.iter().map(|shard| replicas(state.layout(), &held, *shard)).collect(),
                 held: is_here.then(|| LocalStats {
                     snapshots: snapshots.get(&collection.name).copied().unwrap_or_default(),
                     ..here
@@ -103,9 +102,11 @@ impl Service {
 }
 
 /// Active and missing replicas of a shard. Without a replica on this node, those on nodes that are alive count as active.
-fn replicas(layout: &Layout, table: &ShardTable, shard: ShardId) -> (usize, usize) {
-    let running = table.running.get(&shard).filter(|running| running.group.is_active_voter());
-    let voters = running.map(|running| running.group.members().voters);
+fn replicas(layout: &Layout, held: &BTreeMap<ShardId, HeldReplica>, shard: ShardId) -> (usize, usize) {
+    let voters = match held.get(&shard) {
+        Some(HeldReplica::Running(running)) if running.group.is_active_voter() => Some(running.group.members().voters),
+        _ => None,
+    };
     let counts = |node: &&NodeId| {
         layout.nodes().get(node).is_some_and(|node| node.site.state.is_there())
             && voters.as_ref().is_none_or(|voters| voters.contains_key(node))

@@ -7,6 +7,7 @@ mod collection_defaults;
 mod facade;
 mod figures;
 mod peer_requests;
+mod released;
 mod service;
 mod settings;
 #[cfg(any(test, feature = "testing"))]
@@ -16,31 +17,31 @@ mod tests;
 
 pub use collection_defaults::CollectionDefaults;
 pub use figures::{CollectionStats, LocalStats};
+pub use released::{BackupTask, BegunTask, Error, Receiving};
 pub use service::{Service, StartOptions};
 pub use settings::ServiceSettings;
 
 pub use quiver_admin::{
     Alias, ClusterReport, ClusterTelemetry, CollectionReport, CollectionStatus, CollectionTelemetry, CopyReport,
-    FieldReport, InitFrom, LocalReplica, MemoryUsage, MissedShards, NewShardKey, NodeMemory, NodeReport, NodeStatus,
-    PointCopy, RecallReport, ReplicaReport, ReplicaState, ReshardingReport, ShardCount, ShardLayout, ShardReport,
-    StuckReplicas, TransferReport, VectorRecall,
+    FieldReport, InitFrom, LocalReplica, MemoryUsage, MissedShards, NewShardKey, NodeMemory, NodeReport, PointCopy,
+    RecallReport, ReplicaReport, ReplicaState, ReshardingReport, ShardCount, ShardLayout, ShardReport, StuckReplicas,
+    TransferReport, VectorRecall,
 };
 pub use quiver_backup::{
     AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,
-    BackupScheduleDiff, BackupSettings, BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OtherCopy,
-    OwnArchive, Receiving, Restore, S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts,
-    SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
+    BackupScheduleDiff, BackupSettings, Existing, Gap, ImageCheck, MissingImage, OtherCopy, OwnArchive, Restore,
+    S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace,
+    SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
 pub use quiver_cluster::{ColdTotals, NodeState, OFFLOAD_AFTER_SETTING, offload_after_s};
 pub use quiver_control::{
-    ClusterSettings, GpuReport, NodeSettings, OpenError, Overload, PeerListener, Pod, RecallSettings,
+    ClusterSettings, GpuReport, NodeSettings, NodeStatus, OpenError, Overload, PeerListener, Pod, RecallSettings,
 };
 pub use quiver_engine::{
-    Bucket, CallPlan, CallTrace, Caller, CollectionMode, CollectionRights, Consistency, CountRequest, Counted, Error,
-    FieldStats, Forbidden, FormulaError, Gap, HitsAndTotal, Identity, Need, Outline, PartPlan, RateExceeded,
-    ReadOptions, RequiredPoint, RetryLater, Rights, SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage, ShardAnswer, Stage,
-    StatsRequest, StoredPayloads, Tenant, UnindexedField, Violation, WOKEN_SHARDS, Warning, WriteAck, WriteOptions,
-    WriteStatus, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace,
-    with_trace_or,
+    Bucket, CallPlan, CallTrace, Caller, CollectionMode, CollectionRights, Consistency, CountRequest, Counted,
+    FieldStats, Forbidden, FormulaError, HitsAndTotal, Identity, Need, Outline, PartPlan, RateExceeded, ReadOptions,
+    RequiredPoint, RetryLater, Rights, SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage, ShardAnswer, Stage, StatsRequest,
+    StoredPayloads, Tenant, UnindexedField, Violation, WOKEN_SHARDS, Warning, WriteAck, WriteOptions, WriteStatus,
+    note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace, with_trace_or,
 };
 pub use quiver_raft::NoRoom;

@@ -12,7 +12,8 @@ use quiver_admin::vector_names::DroppedLeft;
 use quiver_backup::backups::VersionsRead;
 use quiver_backup::snapshots::ManifestRead;
 use quiver_cluster::DATA_FORMAT;
-use quiver_control::{MembersReport, PeerRequest, ReadKind, RunningShard, decode, encode, own_time, waiting_replicas};
+use quiver_control::{PeerRequest, ReadKind, RunningShard, decode, encode, own_time};
+use quiver_engine::Error;
 use quiver_engine::counts::ValueStatsRead;
 use quiver_engine::facet::Facet;
 use quiver_engine::fan_out::Get;
@@ -24,7 +25,6 @@ use quiver_engine::versions::PointVersions;
 use quiver_peer::{AnswerStream, RequestHandler};
 use quiver_shard::Shard;
 
-use crate::Error;
 use crate::service::Parts;
 
 /// Handles requests of other nodes once the service is open.
@@ -56,47 +56,43 @@ impl RequestHandler for PeerRequestHandler {
 
 impl Parts {
     async fn answer(&self, request: &[u8], within: Duration) -> Result<Vec<u8>, String> {
-        let _call = self.engine.control.gate.enter().map_err(|error| error.to_string())?;
+        let _call = self.control.begin_request().map_err(|error| error.to_string())?;
         let until = Instant::now() + within;
         match decode(request)? {
             PeerRequest::IsAfterFirstVersion => Ok(Vec::new()),
             PeerRequest::HasGraphs { shards } => Ok(encode(&self.snapshots.has_graphs(&shards))),
             PeerRequest::DataFormat => Ok(encode(&DATA_FORMAT)),
-            PeerRequest::Machine => Ok(encode(&self.engine.control.machine())),
+            PeerRequest::Machine => Ok(encode(&self.control.machine())),
             PeerRequest::Founding { shard, meta_index, waits } => {
-                let progress = self.engine.control.founding_progress(shard, meta_index, waits).await;
+                let progress = self.control.founding_progress(shard, meta_index, waits).await;
                 Ok(encode(&progress.map_err(|error| error.to_string())?))
             }
-            PeerRequest::IdleTime { shards } => Ok(encode(&self.engine.control.local_idle_time(&shards))),
+            PeerRequest::IdleTime { shards } => Ok(encode(&self.control.local_idle_time(&shards))),
             PeerRequest::Image { shard, meta_index, awaits_indexes } => {
                 let image = async {
-                    self.engine.control.catch_up_to(meta_index).await?;
+                    self.control.catch_up_to(meta_index).await?;
                     self.backups.image_of_replica(shard, awaits_indexes).await
                 };
                 Ok(encode(&image.await.map_err(|error| match error {
-                    Error::Unavailable { why } => why,
+                    quiver_backup::Error::Engine(Error::Unavailable { why }) => why,
                     error => error.to_string(),
                 })))
             }
             PeerRequest::Clock => Ok(encode(&own_time())),
             PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),
             PeerRequest::CatchUp { meta_index } => {
-                self.engine.control.catch_up_to(meta_index).await.map_err(|error| error.to_string())?;
+                self.control.catch_up_to(meta_index).await.map_err(|error| error.to_string())?;
                 Ok(Vec::new())
             }
             PeerRequest::Members { shard } => {
-                let running = self.engine.control.shards.table().running.get(&shard).cloned();
-                let running = running.filter(|running| running.group.is_active_voter());
-                Ok(encode(&MembersReport::of(&running.ok_or("this node has no voting replica")?.group)))
+                Ok(encode(&self.control.replicas().members(shard).ok_or("this node has no voting replica")?))
             }
-            PeerRequest::NoRoom { shard } => {
-                Ok(encode(&self.engine.control.no_room(shard, self.engine.control.node_id).await))
-            }
-            PeerRequest::WaitingReplicas => Ok(encode(&waiting_replicas(&self.engine.control.shards))),
-            PeerRequest::Status => Ok(encode(&self.admin.node_status())),
+            PeerRequest::NoRoom { shard } => Ok(encode(&self.control.no_room(shard, self.control.node_id()).await)),
+            PeerRequest::WaitingReplicas => Ok(encode(&self.control.replicas().waiting_learners())),
+            PeerRequest::Status => Ok(encode(&self.control.node_status())),
             PeerRequest::Read { shard, at_least, meta_index, kind, body } => {
                 let answer = async {
-                    self.engine.control.catch_up_to(meta_index).await?;
+                    self.control.catch_up_to(meta_index).await?;
                     let replica = self.engine.replica(shard, at_least).await?;
                     if at_least > 0 {
                         self.engine.check_not_replaced([&replica].into_iter()).await?;
@@ -108,7 +104,7 @@ impl Parts {
             }
             PeerRequest::ReadLatest { shard, meta_index, kind, body } => {
                 let answer = async {
-                    self.engine.control.catch_up_to(meta_index).await?;
+                    self.control.catch_up_to(meta_index).await?;
                     let replica = self.engine.latest_replica(shard).await?;
                     Ok::<_, Error>((
                         replica.group.applied_index(),
@@ -119,7 +115,7 @@ impl Parts {
                 Ok(encode(&answer))
             }
             PeerRequest::PaceWrite { shard, bytes } => {
-                Ok(encode(&self.engine.control.pace_for_peer(shard, bytes, until).await))
+                Ok(encode(&self.control.pace_for_peer(shard, bytes, until).await))
             }
             PeerRequest::Graph { shard, meta_index, part } => {
                 self.snapshots.receive_graph(shard, meta_index, part).await.map_err(|error| error.to_string())?;
@@ -132,9 +128,9 @@ impl Parts {
                 self.scrubber.note_difference(what);
                 Ok(Vec::new())
             }
-            PeerRequest::ShardsWithout { lost } => Ok(encode(&self.engine.control.shards_without(lost))),
+            PeerRequest::ShardsWithout { lost } => Ok(encode(&self.control.shards_without(lost))),
             PeerRequest::GoOnWithout { lost } => {
-                self.engine.control.go_on_without(lost).await;
+                self.control.go_on_without(lost).await;
                 Ok(Vec::new())
             }
         }

@@ -1,7 +1,7 @@
 //! Opens and shuts down the parts of a node.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
@@ -24,9 +24,11 @@ pub struct Service {
     pub(crate) parts: Arc<Parts>,
     /// The engine with the rights of the caller.
     pub(crate) engine: Engine,
+    /// What the deprecated [`Service::engine`] returns. It is created on first use.
+    pub(crate) released: OnceLock<Arc<crate::released::Engine>>,
 }
 
-quiver_runtime::prove_send_and_sync!(Service { parts, engine });
+quiver_runtime::prove_send_and_sync!(Service { parts, engine, released });
 
 /// The parts of a node, with full rights. Background tasks hold weak references to them, and so end when the service is dropped.
 pub(crate) struct Parts {
@@ -35,6 +37,7 @@ pub(crate) struct Parts {
     pub(crate) backups: Arc<Backups>,
     pub(crate) scrubber: Arc<Scrubber>,
     pub(crate) engine: Engine,
+    pub(crate) control: Arc<ControlPlane>,
     collection_defaults: CollectionDefaults,
 }
 
@@ -80,51 +83,53 @@ impl Service {
         let control =
             ControlPlane::open(settings.node, cluster, pod, Arc::clone(&peer_requests) as _, has_archive).await?;
         let (path, place, rules) = (settings.snapshots_path, settings.snapshots_place, settings.url_recovery);
-        let store = SnapshotStore::open(path.clone(), place, rules, disk_reserve_bytes, control.node_id);
+        let store = SnapshotStore::open(path.clone(), place, rules, disk_reserve_bytes, control.node_id());
         let (threads, queue_max) = (settings.search_threads, settings.search_queue_max);
         let pool = SearchPool::new(threads, queue_max, settings.search_wait_max).map_err(OpenError::Thread)?;
-        let engine = Engine::new(control, pool, settings.models);
-        let snapshots = Snapshots::new(engine.clone(), store.map_err(|source| OpenError::Folder { path, source })?);
+        let engine = Engine::new(Arc::clone(&control), pool, settings.models);
+        let store = store.map_err(|source| OpenError::Folder { path, source })?;
+        let snapshots = Snapshots::new(engine.clone(), Arc::clone(&control), store);
         let parts = Arc::new(Parts {
-            admin: Admin::new(engine.clone()),
+            admin: Admin::new(engine.clone(), Arc::clone(&control)),
             backups: Arc::new(Backups::open(&snapshots, settings.backups)?),
             scrubber: Arc::new(Scrubber::new(&snapshots)),
             snapshots,
             engine: engine.clone(),
+            control,
             collection_defaults,
         });
         peer_requests.open(&parts);
         parts.backups.provide_images();
-        engine.control.run().await?;
+        parts.control.run().await?;
         parts.backups.start_backups(offload_after);
         if let Err(error) = parts.snapshots.remove_unfinished_recoveries().await {
             tracing::warn!(%error, "cannot delete the leftovers of an interrupted snapshot recovery; the next start retries");
         }
-        Ok(Service { parts, engine })
+        Ok(Service { parts, engine, released: OnceLock::new() })
     }
 
     /// Waits until every stored shard runs or has failed to start.
     #[doc(hidden)]
     pub async fn wait_until_open(&self) {
-        self.engine.control.wait_until_open().await;
+        self.parts.control.wait_until_open().await;
     }
 
     /// Returns the number of shards that have been opened, and the number of those that are opening.
     #[doc(hidden)]
     pub fn opening_progress(&self) -> (usize, usize) {
-        let table = self.engine.control.shards.table();
-        (table.running.len() + table.failed.len(), table.opening.len())
+        self.parts.control.replicas().opening_progress()
     }
 
     /// Returns the service with the rights of this caller. Fails if the caller's token is no longer valid.
     pub async fn for_caller(&self, caller: Caller) -> Result<Service, Error> {
-        Ok(Service { engine: self.engine.for_caller(caller).await?, parts: Arc::clone(&self.parts) })
+        let engine = self.engine.for_caller(caller).await?;
+        Ok(Service { parts: Arc::clone(&self.parts), engine, released: OnceLock::new() })
     }
 
     /// Lets shards with at least `points_min` points build payload indexes by themselves, up to `bytes_max` on this node.
     #[doc(hidden)]
     pub fn allow_automatic_indexes(&self, bytes_max: u64, points_min: u64) {
-        self.engine.control.automatic_indexes.set(bytes_max, points_min);
+        self.parts.control.allow_automatic_indexes(bytes_max, points_min);
     }
 
     /// Returns the settings that a new collection gets if its request leaves them out.
@@ -136,11 +141,10 @@ impl Service {
     /// Returns the machines of the nodes that respond and know theirs.
     #[doc(hidden)]
     pub fn machines(&self) -> BoxFuture<'_, BTreeMap<NodeId, String>> {
-        Box::pin(self.engine.control.machines())
+        Box::pin(self.parts.control.machines())
     }
 
-    /// Reads and writes points with the rights of the caller.
-    pub fn engine(&self) -> &Engine {
+    pub(crate) fn points(&self) -> &Engine {
         &self.engine
     }
 
@@ -164,37 +168,37 @@ impl Service {
     /// Lets replicas serve consistent reads under leases, without asking other nodes. This assumes that the clocks of all nodes run at
     /// the same rate, within 10 %.
     pub fn enable_read_leases(&self) {
-        self.engine.control.node.enable_read_leases();
+        self.parts.control.enable_read_leases();
     }
 
     /// Why this node should get no requests; `None`: it is ready.
     pub fn not_ready_reason(&self) -> Option<&'static str> {
-        self.engine.control.not_ready_reason()
+        self.parts.control.not_ready_reason()
     }
 
     /// Sets the gauges of this node's health, and of replicas that are missing now.
     pub async fn publish_health(&self) {
-        self.engine.control.publish_health().await;
+        self.parts.control.publish_health().await;
     }
 
     /// This node's GPU; `None`: the settings do not ask for one.
     pub fn gpu_report(&self) -> Option<GpuReport> {
-        self.engine.control.gpu.as_ref().map(|gpu| gpu.report())
+        self.parts.control.gpu_report()
     }
 
     /// Resolves when the process should end, to be started again: its logs cannot be synced, a database takes no writes any more,
     /// or data are damaged that the next start can replace from other nodes.
     pub async fn wait_for_failure(&self) -> OpenError {
-        self.engine.control.wait_for_failure().await
+        self.parts.control.wait_for_failure().await
     }
 
     /// Refuses new calls, waits for those under way, flushes all data and writes the indexes' checkpoints.
     /// Every later call fails with [`Error::Unavailable`].
     pub async fn shutdown(&self) -> Result<(), Error> {
         let until = Instant::now() + DRAIN_MAX;
-        self.engine.control.drain().await;
+        self.parts.control.drain().await;
         self.parts.backups.stop_backups().await;
         self.engine.close(until).await;
-        Ok(self.engine.control.shutdown().await?)
+        Ok(self.parts.control.shutdown().await?)
     }
 }

@@ -49,7 +49,7 @@ impl Service {
     /// Keeps every shard of the collection from applying changes.
     pub fn stall_changes(&self, collection: &str) -> Stalled {
         let collection = self.engine.collection(collection).unwrap();
-        let Ok(shards) = self.engine.control.shard_routes(&collection) else { panic!("its shards do not run") };
+        let Ok(shards) = self.parts.control.shard_routes(&collection) else { panic!("its shards do not run") };
         Stalled {
             _release: shards
                 .iter()

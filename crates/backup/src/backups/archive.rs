@@ -26,7 +26,6 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use quiver_cluster::{Image, MetaState};
 use quiver_control::own_time;
-use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
 use quiver_storage::LogRecord;
@@ -34,6 +33,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::END_OF_TIME;
 use super::{BackupPlace, BackupSchedule, blocking, failed};
+use crate::Error;
 use crate::objects::{found, upload_file};
 use crate::place::Place;
 

@@ -1,19 +1,17 @@
 //! Copies the logs of the groups that this node leads to the archive, and their states where the log alone is not enough.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use quiver_cluster::{Image, META_GROUP, Meta};
-use quiver_control::{PeerRequest, RunningShard, ask, own_time};
-use quiver_engine::Error;
+use quiver_cluster::{Image, META_GROUP};
+use quiver_control::{LedGroup, PeerRequest, ask, own_time};
 use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
-use quiver_raft::{Group, Position, StateMachine};
+use quiver_raft::Group;
 use quiver_runtime::timing::LEADER_TIMEOUT;
 use quiver_storage::DUMP_FILE;
 use serde::{Deserialize, Serialize};
@@ -24,7 +22,7 @@ use super::archive::{Archive, Archived, Removed, SEGMENT_BYTES_MAX};
 use super::indexes::ArchivedIndexes;
 use super::plan::Until;
 use super::{Archiving, blocking, failed};
-use crate::Backups;
+use crate::{Backups, Error};
 
 /// How often it is looked at which groups are due, also after a failure.
 const TICK: Duration = Duration::from_secs(1);
@@ -156,35 +154,6 @@ pub struct ArchiveReport {
     failure: Option<String>,
 }
 
-/// A group that this node leads, and its state.
-enum Source {
-    Meta(Box<Group>, Arc<Meta>),
-    Shard(Arc<RunningShard>),
-}
-
-impl Source {
-    fn group(&self) -> &Group {
-        match self {
-            Source::Meta(group, _) => group,
-            Source::Shard(running) => &running.group,
-        }
-    }
-
-    /// Writes the state into `folder`. Returns the index of the last entry that it includes.
-    fn export(&self, folder: &Path) -> Result<u64, Error> {
-        let position = match self {
-            Source::Meta(_, meta) => Some(StateMachine::export(&**meta, folder)?),
-            Source::Shard(running) => {
-                let position = running.replica.export_points(folder)?;
-                // A shard that was removed meanwhile reads as empty.
-                running.check_not_removed()?;
-                position.map(Position)
-            }
-        };
-        position.and_then(|position| position.index()).ok_or_else(|| failed("a shard has no state yet"))
-    }
-}
-
 /// Archives logs until the service is dropped. `wake`: begins at once. A copy that hangs delays no other group, unless
 /// [`LOGS_AT_ONCE_MAX`] of them do.
 pub(super) async fn archive_logs(backups: Weak<Backups>, wake: Arc<Notify>) {
@@ -201,7 +170,7 @@ pub(super) async fn archive_logs(backups: Weak<Backups>, wake: Arc<Notify>) {
             () = wake.notified() => true,
             _ = ticks.tick() => false,
         };
-        let Some(backups) = backups.upgrade().filter(|backups| backups.engine.control.gate.is_open()) else { return };
+        let Some(backups) = backups.upgrade().filter(|backups| backups.control.is_serving()) else { return };
         for due in backups.due_logs(is_urgent).into_iter().filter(|due| busy.insert(due.group.shard())) {
             let (backups, turns, shard) = (Arc::clone(&backups), &turns, due.group.shard());
             copies.push(async move {
@@ -219,7 +188,7 @@ pub(super) async fn archive_states(backups: Weak<Backups>) {
     loop {
         tokio::time::sleep(pause).await;
         let Some(backups) = backups.upgrade() else { return };
-        if !backups.engine.control.gate.is_open() {
+        if !backups.control.is_serving() {
             return;
         }
         if checked_at.elapsed() >= CHECK_INTERVAL {
@@ -290,7 +259,8 @@ impl Backups {
     /// Returns the logs that are due, and reports how far the archive lags.
     fn due_logs(&self, is_urgent: bool) -> Vec<DueLog> {
         let Some(archiving) = &self.state else { return Vec::new() };
-        let groups: Vec<Group> = self.led_groups().iter().map(|source| source.group().clone()).collect();
+        let groups: Vec<Group> =
+            self.control.replicas().led_groups().iter().map(|source| source.group().clone()).collect();
         // Read after that: what this node leads and the cluster does not have was removed.
         let existing = self.all_groups();
         let shards: BTreeSet<ShardId> = groups.iter().map(Group::shard).collect();
@@ -328,7 +298,7 @@ impl Backups {
     async fn archive_due_states(&self) -> Duration {
         let Some(archiving) = &self.state else { return RETRY_AFTER };
         let mut jobs = Vec::new();
-        for source in self.led_groups() {
+        for source in self.control.replicas().led_groups() {
             let known = archiving.known(source.group().shard());
             if source.group().is_archived() && known.is_some_and(|led| led.needs_state()) {
                 jobs.push(self.archive_state(archiving, source));
@@ -343,8 +313,8 @@ impl Backups {
         let Some(archiving) = self.state.as_ref().filter(|archiving| archiving.failures.lock().is_empty()) else {
             return;
         };
-        for source in self.led_groups() {
-            if let Source::Shard(running) = source
+        for source in self.control.replicas().led_groups() {
+            if let LedGroup::Shard(running) = source
                 && running.group.is_archived()
                 && let Some(led) = archiving.known(running.group.shard())
                 && led.indexes.are_outdated(&running, led.log.bytes)
@@ -358,7 +328,8 @@ impl Backups {
     /// rule of the bucket all that are old. Then the group is archived as if this node had just begun to lead it.
     pub async fn check_archived_groups(&self) -> Result<(), Error> {
         let (archiving, cluster) = (self.archiving()?, self.archive_name());
-        let shards: Vec<ShardId> = self.led_groups().iter().map(|source| source.group().shard()).collect();
+        let shards: Vec<ShardId> =
+            self.control.replicas().led_groups().iter().map(|source| source.group().shard()).collect();
         for shard in shards {
             // Read before the archive, which may get more meanwhile.
             let Some(led) = archiving.known(shard).filter(|led| !led.lacks_state()) else { continue };
@@ -372,17 +343,9 @@ impl Backups {
         Ok(())
     }
 
-    fn led_groups(&self) -> Vec<Source> {
-        let table = self.engine.control.shards.table();
-        let shards = table.running.values().map(|running| Source::Shard(Arc::clone(running)));
-        let meta =
-            Source::Meta(Box::new(self.engine.control.meta_group.clone()), Arc::clone(&self.engine.control.meta));
-        shards.chain([meta]).filter(|source| source.group().status().is_leader).collect()
-    }
-
     /// The groups that the cluster should have.
     pub(super) fn all_groups(&self) -> BTreeSet<ShardId> {
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         state.collections().flat_map(|collection| collection.all_shards()).chain([META_GROUP]).collect()
     }
 
@@ -452,29 +415,28 @@ impl Backups {
 
     /// Returns the image from which a group was founded. The replica still knows it after the cluster has removed the shard.
     fn origin_of(&self, shard: ShardId) -> Option<Image> {
-        self.engine.control.shards.table().running.get(&shard)?.woken_from().cloned()
+        self.control.replicas().running(shard)?.woken_from().cloned()
     }
 
     fn has_lost_points(&self, shard: ShardId) -> bool {
-        let table = self.engine.control.shards.table();
-        table.running.get(&shard).is_some_and(|running| !running.shard().lost_points().is_empty())
+        self.control.replicas().running(shard).is_some_and(|running| !running.shard().lost_points().is_empty())
     }
 
-    async fn archive_state(&self, archiving: &Archiving, source: Source) -> Result<(), Error> {
+    async fn archive_state(&self, archiving: &Archiving, source: LedGroup) -> Result<(), Error> {
         let group = source.group().clone();
         let outcome = self.copy_state(archiving, source).await;
         of_led(&group, outcome)
     }
 
-    async fn copy_state(&self, archiving: &Archiving, source: Source) -> Result<(), Error> {
+    async fn copy_state(&self, archiving: &Archiving, source: LedGroup) -> Result<(), Error> {
         let shard = source.group().shard();
         let Some(Led { log, state: last, .. }) = archiving.known(shard) else { return Ok(()) };
         let folder = Arc::new(self.snapshots.store.new_folder(last.bytes)?);
-        let (into, call) = (Arc::clone(&folder), self.engine.control.gate.enter()?);
+        let (into, call) = (Arc::clone(&folder), self.control.begin_request()?);
         let index = blocking(move || {
             // A shutdown waits for this, for a while.
             let _call = call;
-            source.export(into.path())
+            source.export(into.path())?.ok_or_else(|| failed("a shard has no state yet"))
         })
         .await?;
         // Read after the export: all that is in the state was sent before.
@@ -491,22 +453,22 @@ impl Backups {
     pub fn archive_report(&self) -> Result<ArchiveReport, Error> {
         let archiving = self.archiving()?;
         archiving.wake.notify_one();
-        let ends = |source: &Source| {
+        let ends = |source: &LedGroup| {
             let group = source.group();
             let known = archiving.known(group.shard()).filter(|led| !led.lacks_state());
             (group.shard(), (known.map_or(0, |led| led.log.end), group.committed_end()))
         };
-        let groups = self.led_groups().iter().map(ends).collect();
+        let groups = self.control.replicas().led_groups().iter().map(ends).collect();
         Ok(ArchiveReport { groups, failure: archiving.failures.lock().values().next().cloned() })
     }
 
     /// The reports of all nodes, in one. Nodes that do not answer lead nothing for long.
     async fn archive_reports(&self) -> Result<ArchiveReport, Error> {
         let mut whole = self.archive_report()?;
-        let Some(clients) = self.engine.control.clients() else { return Ok(whole) };
-        let state = self.engine.control.meta.state();
+        let Some(clients) = self.control.clients() else { return Ok(whole) };
+        let state = self.control.state();
         let nodes = state.layout().nodes().iter();
-        let others = nodes.filter(|(id, node)| **id != self.engine.control.node_id && node.site.state.is_there());
+        let others = nodes.filter(|(id, node)| **id != self.control.node_id() && node.site.state.is_there());
         let request = PeerRequest::ArchiveReport;
         let asked = others.map(|(id, _)| ask::<Result<ArchiveReport, String>>(clients, *id, &request, REPORT_MAX));
         for report in join_all(asked).await.into_iter().flatten() {
@@ -530,7 +492,7 @@ impl Backups {
         loop {
             let (existing, report) = (self.all_groups(), self.archive_reports().await?);
             let leaderless = existing.intersection(groups).filter(|shard| !report.groups.contains_key(*shard));
-            let state = self.engine.control.meta.state();
+            let state = self.control.state();
             let name = |shard: ShardId| {
                 state.collection_of(shard).map_or_else(|| format!("shard {shard}"), |one| one.shard_name(shard))
             };
@@ -580,7 +542,7 @@ impl Backups {
 
     /// `begin`: of the wait.
     async fn pause(&self, begin: Instant) -> Result<(), Error> {
-        self.engine.control.gate.check()?;
+        self.control.check_serving()?;
         tokio::time::sleep((begin.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
         Ok(())
     }

@@ -10,7 +10,7 @@ use quiver_core::index::Stop;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::{Error, Gap, Reach, ReadOptions};
+use quiver_engine::{Reach, ReadOptions};
 use quiver_model::collection::CollectionName;
 use quiver_model::datetime::Timestamp;
 use quiver_model::{PointId, ShardId};
@@ -24,8 +24,8 @@ use super::archiver::Lacking;
 use super::plan::Until;
 use super::schedule::BackupSchedule;
 use super::{BegunTask, failed};
-use crate::Backups;
 use crate::snapshots::hex;
+use crate::{Backups, EngineError, Error, Gap};
 
 /// How long a replica may take to read the versions of all its points.
 const VERSIONS_MAX: Duration = Duration::from_secs(3_600);
@@ -156,8 +156,8 @@ impl Backups {
     }
 
     async fn make_backup(&self, needs_all: bool) -> Result<Backup, Error> {
-        self.engine.control.check_after_first_version("backups are made").await?;
-        self.engine.control.sync_meta().await?;
+        self.control.check_after_first_version("backups are made").await?;
+        self.control.sync_meta().await?;
         // A shard of which the archive had nothing, or not enough, gets a state first: the backup must be later.
         let (_, lacking) = self.archived_ends(self.all_groups()).await?;
         if let Some(why) = lacking.get(&META_GROUP) {
@@ -165,7 +165,7 @@ impl Backups {
         }
         // Before anything is read: the backup has all that was acknowledged by then.
         let at = own_time();
-        self.engine.control.sync_meta().await?;
+        self.control.sync_meta().await?;
         let read = self.read_collections(&lacking).await?;
         let logged = read.present().flat_map(|one| read.records(one)).filter(|(_, record)| !record.is_origin);
         let indexes: BTreeMap<ShardId, u64> =
@@ -218,10 +218,10 @@ impl Backups {
 
     /// Reads the active shards of all collections, until the cluster has no others. `lacking`: shards that are not even tried.
     async fn read_collections(&self, lacking: &Lacking) -> Result<Collections, Error> {
-        let meta = &self.engine.control.meta;
-        let (first_new, mut shards, mut missing) = (meta.state().next_shard(), BTreeMap::new(), BTreeMap::new());
+        let (first_new, mut shards, mut missing) =
+            (self.control.state().next_shard(), BTreeMap::new(), BTreeMap::new());
         loop {
-            let (state, meta_index) = meta.state_with_index()?;
+            let (state, meta_index) = self.control.state_with_index()?;
             missing.retain(|name: &String, _| state.collection(name).is_some());
             // A shard that has woken since the backup began counts as it was then. Otherwise the reading might never end.
             for shard in state.collections().flat_map(|one| &one.shards) {
@@ -241,8 +241,8 @@ impl Backups {
                     Some(why) => Err(why.clone()),
                     None => match self.records_of(&collection.name, &shards).await {
                         // Deleted meanwhile.
-                        Err(Error::CollectionNotFound { .. }) => continue,
-                        Err(error) if !self.engine.control.gate.is_open() => return Err(error),
+                        Err(Error::Engine(EngineError::CollectionNotFound { .. })) => continue,
+                        Err(error) if !self.control.is_serving() => return Err(error),
                         more => more.map_err(|error| error.to_string()),
                     },
                 };
@@ -262,7 +262,7 @@ impl Backups {
     ) -> Result<Vec<(ShardId, ShardRecord)>, Error> {
         let options = ReadOptions { deadline: Some(Instant::now() + VERSIONS_MAX), ..LINEARIZABLE };
         let read = |route: CollectionRoute| async move {
-            let state = self.engine.control.meta.state();
+            let state = self.control.state();
             let routed: BTreeSet<ShardId> = route.shards.iter().map(ShardRoute::id).collect();
             let unfounded = route.collection.shards.iter().filter(|shard| !routed.contains(shard));
             let mut records: Vec<_> = unfounded
@@ -279,7 +279,7 @@ impl Backups {
             }
             Ok(records)
         };
-        self.engine.read_part(collection, Reach::Active, options, read).await
+        Ok(self.engine.read_part(collection, Reach::Active, options, read).await?)
     }
 
     /// What there is to restore, of this cluster and of others that use the same place.
@@ -316,14 +316,14 @@ impl Backups {
 
     async fn archived_collections(&self) -> Result<Vec<ArchivedCollection>, Error> {
         let (archive, own) = (&self.archiving()?.archive, self.archive_name());
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let collections = state.collections().filter(|one| !CollectionName::is_restoring(&one.name));
         let collections: Vec<&Arc<Collection>> = collections.collect();
         let shards: Vec<ShardId> = collections.iter().flat_map(|one| one.shards.iter().copied()).collect();
         let (of_meta, of_shards) =
             (archive.of_group(&own, META_GROUP).await?, archive.of_groups(&own, &shards, Some(&state)).await?);
         // The log of a node that has always been alone says nothing of the time before there was an archive.
-        let begin = of_meta.begin().filter(|_| !self.engine.control.is_of_cluster());
+        let begin = of_meta.begin().filter(|_| !self.control.is_of_cluster());
         let reached = |collection: &&Arc<Collection>| {
             let groups = collection.shards.iter().filter_map(|shard| of_shards.get(shard)).chain([&of_meta]);
             reach(collection, begin, groups)

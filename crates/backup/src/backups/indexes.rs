@@ -10,14 +10,13 @@ use std::sync::Arc;
 
 use quiver_cluster::Collection;
 use quiver_control::{RunningShard, vector_settings};
-use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_shard::ImageGraphs;
 
 use super::archive::{Archived, Indexes};
 use super::replay::Replay;
 use super::{Archiving, blocking, failed};
-use crate::Backups;
+use crate::{Backups, Error};
 
 /// The names in the temporary directory.
 const TAR_FILE: &str = "indexes.tar";
@@ -79,7 +78,7 @@ impl Backups {
         let (cluster, shard) = (self.archive_name(), running.group.shard());
         let last_size = archiving.known(shard).map_or(0, |led| led.indexes.size);
         let folder = Arc::new(self.snapshots.store.new_folder(2 * last_size)?);
-        let (into, call) = (Arc::clone(&folder), self.engine.control.gate.enter()?);
+        let (into, call) = (Arc::clone(&folder), self.control.begin_request()?);
         let index = blocking(move || {
             let _call = call;
             pack(&running, into.path()).map_err(failed)

@@ -29,7 +29,6 @@ mod schedule;
 pub use archive::Backup;
 pub use cold::{ImageCheck, MissingImage};
 pub use create::{ArchivedCluster, ArchivedCollection, OwnArchive};
-use quiver_engine::Engine;
 pub use restore::{Existing, Restore};
 pub use schedule::{BackupSchedule, BackupScheduleDiff};
 
@@ -43,15 +42,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quiver_control::{OpenError, Overload};
-use quiver_engine::Error;
+use quiver_control::{ControlPlane, OpenError, Overload};
+use quiver_engine::Engine;
 use quiver_model::ShardId;
 use quiver_runtime::task;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use uuid::Uuid;
 
-use crate::{S3Settings, Snapshots};
+use crate::{EngineError, Error, S3Settings, Snapshots};
 use archive::Archive;
 use archiver::{Led, LogProgress};
 
@@ -170,24 +169,26 @@ pub struct Backups {
     state: Option<Arc<Archiving>>,
     snapshots: Snapshots,
     engine: Engine,
+    control: Arc<ControlPlane>,
 }
 
 impl Backups {
     /// Opens the archive that the settings name. Without one, all operations fail with [`Error::NoArchive`].
     pub fn open(snapshots: &Snapshots, settings: Option<BackupSettings>) -> Result<Backups, OpenError> {
         let state = settings.map(Archiving::open).transpose()?.map(Arc::new);
-        Ok(Backups { state, snapshots: snapshots.clone(), engine: snapshots.engine.clone() })
+        let (engine, control) = (snapshots.engine.clone(), Arc::clone(&snapshots.control));
+        Ok(Backups { state, snapshots: snapshots.clone(), engine, control })
     }
 
     /// Returns a handle that has the rights of this engine's caller.
     pub fn with_engine(&self, engine: &Engine) -> Backups {
-        Backups { state: self.state.clone(), snapshots: self.snapshots.with_engine(engine), engine: engine.clone() }
+        Backups { snapshots: self.snapshots.with_engine(engine), engine: engine.clone(), ..self.clone() }
     }
 
     /// Lets cold shards wake from the archive, if there is one. It must be called before the control plane runs.
     pub fn provide_images(self: &Arc<Self>) {
         if self.has_archive() {
-            self.engine.control.load_images_from(cold::image_source(Arc::downgrade(self)));
+            self.control.load_images_from(cold::image_source(Arc::downgrade(self)));
         }
     }
 
@@ -231,8 +232,8 @@ impl Backups {
 
     /// The folder of this cluster in the archive.
     pub fn archive_name(&self) -> String {
-        let state = self.engine.control.meta.state();
-        state.layout().cluster().map_or_else(|| format!("{:016x}", self.engine.control.node_id), str::to_owned)
+        let state = self.control.state();
+        state.layout().cluster().map_or_else(|| format!("{:016x}", self.control.node_id()), str::to_owned)
     }
 
     /// Does `work` in a task of its own. Refused while there is another one.
@@ -241,16 +242,16 @@ impl Backups {
         what: &'static str,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<BegunTask<T>, Error> {
-        let call = self.engine.control.gate.enter()?;
+        let call = self.control.begin_request()?;
         let mut task = self.archiving()?.task.lock();
         if task.as_ref().is_some_and(BackupTask::is_under_way) {
-            return Err(Error::Overloaded(Overload::Backups));
+            return Err(EngineError::Overloaded(Overload::Backups).into());
         }
         let id = Uuid::new_v4();
         *task = Some(BackupTask { id, what, done: 0, total: 0, put_back: None, outcome: None });
         let backups = self.clone();
         let outcome = task::spawn(async move {
-            backups.engine.control.wait_until_open().await;
+            backups.control.wait_until_open().await;
             let outcome = task::spawn(work).await.unwrap_or_else(|panic| Err(failed(panic)));
             if let Some(task) = &mut *backups.archiving()?.task.lock() {
                 task.outcome = Some(outcome.as_ref().map(|_| ()).map_err(Error::clone));

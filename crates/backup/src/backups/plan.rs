@@ -1,10 +1,10 @@
 //! What of an archive is needed for a moment, which moments there are, and what is no longer needed. Pure.
 
-use quiver_engine::Gap;
 use quiver_model::datetime::Timestamp;
 use quiver_raft::ArchivedEntry;
 
 use super::archive::{Archived, Indexes, Segment, State};
+use crate::Gap;
 
 /// Later than everything.
 pub(super) const END_OF_TIME: Timestamp = Timestamp(i64::MAX);

@@ -7,10 +7,10 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use quiver_cluster::Collection;
+use quiver_engine::Reach;
 use quiver_engine::checks::{by_shard, name_for_log};
 use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::{Error, Reach};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
 use quiver_model::write::UpsertMode;
@@ -19,8 +19,8 @@ use quiver_shard::{decode_plain_upsert, encode_command};
 
 use super::restore::Moment;
 use super::{blocking, failed};
-use crate::Backups;
 use crate::snapshots::{Item, blocks_of};
+use crate::{Backups, EngineError, Error};
 
 impl Backups {
     /// Writes the points that `then` had and `now` lacks.
@@ -58,7 +58,7 @@ impl Backups {
                 }
                 Ok(())
             })?;
-            let (present, names) = (backups.engine.control.meta.state(), then.config.stored_names());
+            let (present, names) = (backups.control.state(), then.config.stored_names());
             let cold = moment.state.iter().filter_map(|state| state.cold_parts(&then)).flat_map(|parts| parts.iter());
             // A part that still has the same images lacks nothing, and is not woken.
             for (key, part) in cold.filter(|(key, part)| present.cold_part(&now, key) != Some(part)) {
@@ -79,16 +79,16 @@ impl Backups {
         key: Option<ShardKey>,
         mut points: Vec<Point>,
     ) -> Result<u64, Error> {
-        self.engine.control.gate.check()?;
+        self.control.check_serving()?;
         let selector = &key.map(|key| ShardKeySelector::Keys(vec![key]));
         let same = |route: CollectionRoute| {
             // By now there may be another one of the name.
             if route.collection.created_index != collection.created_index {
-                return Err(Error::CollectionNotFound { name: collection.name.clone() });
+                return Err(EngineError::CollectionNotFound { name: collection.name.clone() });
             }
             if route.collection.config.dropped_vectors != collection.config.dropped_vectors {
                 let why = format!("a vector of {} was dropped in the meantime; retry the request", collection.name);
-                return Err(Error::Unavailable { why });
+                return Err(EngineError::Unavailable { why });
             }
             Ok(route)
         };

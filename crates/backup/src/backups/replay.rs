@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures::StreamExt;
 use quiver_cluster::{ColdCommand, Image, META_GROUP, Meta, MetaCommand, MetaState};
-use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
 use quiver_raft::{ArchivedEntry, StateMachine, apply_archived};
@@ -19,7 +18,7 @@ use tokio::runtime::Handle;
 use super::archive::{Archive, Segment, State};
 use super::failed;
 use super::plan::{Plan, Until};
-use crate::Backups;
+use crate::{Backups, Error};
 
 /// Segments that are read ahead; each is held in memory.
 const SEGMENTS_AHEAD_MAX: usize = 4;
@@ -92,7 +91,7 @@ impl Replay<'_> {
 
     fn load_image(&self, image: &Image, store: &ShardStore, folder: &Path) -> Result<(), Error> {
         let mut loader = ImageLoader::new(store.clone(), folder.join(INDEX_FOLDER))?;
-        let is_wanted = || self.backups.engine.control.gate.is_open();
+        let is_wanted = || self.backups.control.is_serving();
         self.archive.load_image(&self.runtime, self.cluster, image, &is_wanted, &mut loader).map_err(failed)?;
         Ok(loader.finish(&store.position()?.unwrap_or_default())?)
     }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quiver_cluster::{Collection, META_GROUP, MetaCommand, MetaState};
+use quiver_cluster::{ChangeError, Collection, META_GROUP, MetaCommand, MetaState};
 use quiver_control::own_time;
 use quiver_core::index::Stop;
 use quiver_engine::error_conversions::from_read;
-use quiver_engine::{Error, note_name};
+use quiver_engine::note_name;
 use quiver_model::ShardId;
 use quiver_model::collection::{AliasAction, CollectionName, NAME_SEPARATOR};
 use quiver_model::datetime::Timestamp;
@@ -20,8 +20,8 @@ use super::create::Versions;
 use super::plan::{END_OF_TIME, Plan, Until};
 use super::replay::{Replay, Replayed};
 use super::{BegunTask, blocking, failed};
-use crate::Backups;
 use crate::snapshots::{CollectionHeader, Item, SnapshotError, blocks_of};
+use crate::{Backups, EngineError, Error};
 
 /// What is to be restored.
 #[derive(Clone, Debug)]
@@ -105,7 +105,7 @@ impl Moment {
         };
         Err(match lacking.keys().map(complete_until).min().flatten() {
             Some(until) => Error::ArchiveBehind { why, until },
-            None => Error::Unavailable { why },
+            None => EngineError::Unavailable { why }.into(),
         })
     }
 
@@ -215,7 +215,9 @@ impl Backups {
         let backups = self.clone();
         self.begin_task("restoring a collection", async move {
             backups.restore_one(restore, is_fork).await.map_err(|error| match error {
-                Error::CollectionExists { name } => Error::RestoredExists { name },
+                Error::Engine(EngineError::Refused(ChangeError::CollectionExists { name })) => {
+                    Error::RestoredExists { name }
+                }
                 error => error,
             })
         })
@@ -223,7 +225,7 @@ impl Backups {
 
     async fn restore_one(&self, restore: Restore, is_fork: bool) -> Result<(), Error> {
         // Without a leader of the `meta` group there can be no further collection.
-        self.engine.control.sync_meta().await?;
+        self.control.sync_meta().await?;
         let ends = restore.cluster.is_none().then(BTreeMap::new);
         let moment = self.moment(restore.cluster, Some(restore.to.unwrap_or(END_OF_TIME))).await?;
         // A local time without its zone, most likely. What is there now would be taken for what was there then.
@@ -280,7 +282,7 @@ impl Backups {
     /// Makes the aliases that the collection had `then`, but for those whose names are taken. An alias of several collections that
     /// has lost this one gets it back.
     async fn restore_aliases(&self, then: &MetaState, collection: &str) -> Result<(), Error> {
-        let now = self.engine.control.meta.state();
+        let now = self.control.state();
         let restored = |(alias, _): (&str, &str)| {
             let (mut names, present) = (then.own_names(alias), now.own_names(alias));
             let is_part = !present.contains(&collection) && present.iter().all(|name| names.contains(name));
@@ -291,8 +293,8 @@ impl Backups {
         let actions: Vec<AliasAction> =
             then.aliases().filter(|(_, of)| *of == collection).filter_map(restored).collect();
         if !actions.is_empty() {
-            self.engine.control.change_meta(&MetaCommand::UpdateAliases { actions }).await?;
-            self.engine.control.wait_for_other_nodes().await;
+            self.control.change_meta(&MetaCommand::UpdateAliases { actions }).await?;
+            self.control.wait_for_other_nodes().await;
         }
         Ok(())
     }

@@ -5,14 +5,13 @@ use std::time::{Duration, Instant};
 
 use quiver_cluster::{Collection, META_GROUP};
 use quiver_control::own_time;
-use quiver_engine::Error;
 use quiver_model::collection::CollectionName;
 use quiver_model::datetime::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::archive::{Backup, Removed};
 use super::{BackupTask, MissingImage, failed};
-use crate::Backups;
+use crate::{Backups, Error};
 
 /// How often it is looked at whether a backup is due, and how often what is no longer needed is deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -59,9 +58,9 @@ pub(super) async fn run(backups: Weak<Backups>) {
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(backups) = backups.upgrade() else { return };
-        backups.engine.control.wait_until_open().await;
+        backups.control.wait_until_open().await;
         let is_due = backups.is_backup_due().await;
-        if !backups.engine.control.meta_group.status().is_leader {
+        if !backups.control.is_meta_leader() {
             (due_since, checked_at) = (None, None);
             // The leader reports them.
             metrics::gauge!("quiver_images_missing").set(0.0);
@@ -166,7 +165,7 @@ impl Backups {
         let is_restored =
             |one: &Arc<Collection>| CollectionName::is_restoring(&one.name) && one.created_at.0 > now.0 - DAY_MICROS;
         let is_busy = self.archiving()?.task.lock().as_ref().is_some_and(BackupTask::is_under_way);
-        if is_busy || self.engine.control.meta.state().collections().any(is_restored) {
+        if is_busy || self.control.state().collections().any(is_restored) {
             return Ok(());
         }
         let (schedule, cluster) = (self.backup_schedule().await?, self.archive_name());
@@ -194,7 +193,7 @@ impl Backups {
         let images = self.clean_images(now, since, &kept).await;
         let groups = archive.groups(&cluster).await?;
         // Read after that: a new group is there before the archive has anything of it.
-        self.engine.control.sync_meta().await?;
+        self.control.sync_meta().await?;
         let existing = self.all_groups();
         for group in groups {
             let ends: Vec<u64> = kept.iter().filter_map(|backup| Some(backup.groups.get(&group)?.index)).collect();

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::{join, join_all};
 use quiver_cluster::NodeId;
 use quiver_control::{PeerRequest, ask, encode};
-use quiver_engine::Error;
 use quiver_model::ids::named;
 use quiver_model::{PointId, ShardId};
 use quiver_raft::Peer;
@@ -18,7 +17,7 @@ use quiver_storage::count_damage;
 
 use super::Scrub;
 use super::pace::time_for;
-use crate::Scrubber;
+use crate::{Error, Scrubber};
 
 /// Bytes of the points that each replica reads at once.
 const RANGE_BYTES: u64 = 4 << 20;
@@ -85,10 +84,10 @@ fn difference(before: &Answers, now: &Answers) -> Option<Difference> {
 impl Scrub {
     /// Compares the replicas of a shard, if this node is the one that does: the first in its placement.
     pub(super) async fn compare_replicas(&self, id: ShardId) -> Result<(), Error> {
-        let control = &self.scrubber.engine.control;
+        let control = &self.scrubber.control;
         let is_ours = || {
-            let state = control.meta.state();
-            matches!(state.layout().replicas(id), [first, _, ..] if *first == control.node_id)
+            let state = control.state();
+            matches!(state.layout().replicas(id), [first, _, ..] if *first == control.node_id())
         };
         let mut from = None;
         while is_ours() {
@@ -102,7 +101,7 @@ impl Scrub {
                 }
                 next = [next, again.next].into_iter().flatten().min();
             }
-            let own = answers.digests.get(&control.node_id).into_iter().flat_map(BTreeMap::values);
+            let own = answers.digests.get(&control.node_id()).into_iter().flat_map(BTreeMap::values);
             let bytes = own.map(|digest| digest.bytes).sum();
             tokio::time::sleep(time_for(bytes, self.settings.bytes_per_s)).await;
             from = next;
@@ -115,11 +114,11 @@ impl Scrub {
 
     /// Asks all replicas for digests of the ids from `from` on. The range ends where the first of them has read enough.
     async fn ask_replicas(&self, id: ShardId, from: Option<PointId>) -> Result<Answers, Error> {
-        let (scrubber, own) = (&self.scrubber, self.scrubber.engine.control.node_id);
+        let (scrubber, own) = (&self.scrubber, self.scrubber.control.node_id());
         let group = scrubber.engine.replica(id, 0).await?.group.clone();
         let at_least = group.barrier_index().await?.unwrap_or_default();
         let request = &PeerRequest::Digests { shard: id, at_least, from: from.clone(), version: VERSION.to_owned() };
-        let (voters, clients) = (group.members().voters, scrubber.engine.control.clients());
+        let (voters, clients) = (group.members().voters, scrubber.control.clients());
         let others: Vec<NodeId> = voters.keys().copied().filter(|node| *node != own).collect();
         let asked = others.into_iter().map(|node| async move {
             let range: Range = ask(clients?, node, request, REMOTE_READ_TIMEOUT).await.ok()?;
@@ -146,9 +145,9 @@ impl Scrub {
         tracing::error!(collection, shard, points, nodes = ?odd, "replicas differ from a majority and are replaced");
         let what = format!("points of shard {shard} of {collection:?} differ from the majority of replicas: {points}");
         for node in odd {
-            if node == self.scrubber.engine.control.node_id {
+            if node == self.scrubber.control.node_id() {
                 self.scrubber.note_difference(what.clone());
-            } else if let Some(clients) = self.scrubber.engine.control.clients() {
+            } else if let Some(clients) = self.scrubber.control.clients() {
                 let request = encode(&PeerRequest::Differs { what: what.clone() });
                 let told = clients.call(&Peer { id: node, address: String::new() }, request, REMOTE_READ_TIMEOUT).await;
                 if let Err(error) = told {
@@ -182,7 +181,7 @@ impl Scrubber {
 
     /// Called if a majority of replicas contradicts one of this node's, which counts as damage.
     pub fn note_difference(&self, what: String) {
-        let damage = self.engine.control.points.damaged(what);
+        let damage = self.control.storage().report_corruption(what);
         tracing::error!(%damage, "a replica of this node differs from the others");
     }
 }

@@ -15,15 +15,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use metrics::gauge;
-use quiver_engine::{Engine, Error};
+use quiver_control::{ControlPlane, NodeStorage};
+use quiver_engine::Engine;
 use quiver_model::ids::named;
 use quiver_model::{PointId, ShardId};
 use quiver_runtime::task;
 use quiver_shard::Shard;
-use quiver_storage::{PointDb, StorageError, count_damage};
+use quiver_storage::{StorageError, count_damage};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshots::{SnapshotStore, Snapshots};
+use crate::{EngineError, Error};
 use pace::Pace;
 
 /// The longest sleep until the next pass: the clock may be set.
@@ -34,8 +36,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const POINTS_MAX: usize = 256;
 /// How long deleted files may be kept for being read: compactions write fast, and their room must not be missing.
 const DISK_VIEW_MAX: Duration = Duration::from_secs(60);
-/// Where [`Progress`] is stored.
-const PROGRESS_ENTRY: &str = "scrub";
 
 /// How often and how fast everything is read.
 #[derive(Clone, Copy, Debug)]
@@ -71,12 +71,14 @@ struct Scrub {
 pub struct Scrubber {
     snapshots: Arc<SnapshotStore>,
     engine: Engine,
+    control: Arc<ControlPlane>,
 }
 
 impl Scrubber {
     /// Creates the scrubber of the node that has these snapshots.
     pub fn new(snapshots: &Snapshots) -> Scrubber {
-        Scrubber { snapshots: Arc::clone(&snapshots.store), engine: snapshots.engine.clone() }
+        let Snapshots { store, engine, control, .. } = snapshots.clone();
+        Scrubber { snapshots: store, engine, control }
     }
 
     /// Runs a pass if one is due, and returns the time until the next one.
@@ -90,7 +92,7 @@ impl Scrubber {
         task::spawn(async move {
             while let Some(scrubber) = scrubber.upgrade() {
                 let outcome = scrubber.run_if_due(settings).await;
-                if !scrubber.engine.control.gate.is_open() {
+                if !scrubber.control.is_serving() {
                     return;
                 }
                 drop(scrubber);
@@ -108,12 +110,12 @@ impl Scrubber {
         &self,
         work: impl FnOnce() -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, Error> {
-        let call = self.engine.control.gate.enter()?;
+        let call = self.control.begin_request()?;
         let done = task::spawn_blocking(move || {
             let _call = call;
             work()
         });
-        Ok(done.await.map_err(|panic| Error::Unavailable { why: panic.to_string() })??)
+        Ok(done.await.map_err(|panic| EngineError::Unavailable { why: panic.to_string() })??)
     }
 }
 
@@ -121,8 +123,8 @@ impl Scrub {
     /// Checks everything, if it is time to. Returns how long to wait for the next time.
     async fn run_if_due(&self) -> Result<Duration, Error> {
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let logs = &self.scrubber.engine.control.logs;
-        let stored = logs.node_entry(PROGRESS_ENTRY)?.and_then(|bytes| Progress::from_stored(&bytes, now()));
+        let control = &self.scrubber.control;
+        let stored = control.storage().scrub_progress()?.and_then(|bytes| Progress::from_stored(&bytes, now()));
         let progress = stored.unwrap_or(Progress { since: now(), shard: None });
         if stored.is_none() {
             self.store(progress)?;
@@ -136,10 +138,8 @@ impl Scrub {
             self.check_databases().await?;
         }
         let after = progress.shard.map_or(Bound::Unbounded, Bound::Excluded);
-        let control = &self.scrubber.engine.control;
         control.wait_until_open().await;
-        let mut shards: BTreeSet<ShardId> = control.shards.closed.all().into_keys().collect();
-        shards.extend(control.shards.table().running.keys());
+        let shards: BTreeSet<ShardId> = control.replicas().all().into_keys().collect();
         for id in shards.range((after, Bound::Unbounded)).copied() {
             self.check_shard(id).await?;
             self.store(Progress { shard: Some(id), ..progress })?;
@@ -152,7 +152,7 @@ impl Scrub {
 
     fn store(&self, progress: Progress) -> Result<(), Error> {
         let bytes = postcard::to_stdvec(&progress).unwrap_or_default();
-        Ok(self.scrubber.engine.control.logs.put_node_entry(PROGRESS_ENTRY, &bytes)?)
+        Ok(self.scrubber.control.storage().set_scrub_progress(&bytes)?)
     }
 
     /// Runs `work` on a thread that may block, at the pace of the settings. Logs damage, and returns the default then.
@@ -160,9 +160,9 @@ impl Scrub {
         &self,
         work: impl FnOnce(&mut Pace) -> Result<T, StorageError> + Send + 'static,
     ) -> Result<T, Error> {
-        let mut pace = Pace::new(&self.scrubber.engine.control, self.settings.bytes_per_s);
+        let mut pace = Pace::new(&self.scrubber.control, self.settings.bytes_per_s);
         match self.scrubber.run_blocking(move || work(&mut pace)).await {
-            Err(Error::Storage { source }) if source.is_damage() => {
+            Err(Error::Engine(EngineError::Storage { source })) if source.is_damage() => {
                 tracing::error!(damage = %source, "stored data are damaged");
                 Ok(T::default())
             }
@@ -172,28 +172,28 @@ impl Scrub {
 
     /// Checks the logs, and of the points' database all but the points.
     async fn check_databases(&self) -> Result<(), Error> {
-        let logs = Arc::clone(&self.scrubber.engine.control.logs);
-        let damaged = self.check(move |pace| logs.check(&mut |bytes| pace.keep(bytes))).await?;
+        let storage = self.scrubber.control.storage();
+        let damaged = self.check(move |pace| storage.verify_logs(&mut |bytes| pace.keep(bytes))).await?;
         for file in &damaged {
             tracing::warn!(file = %file.display(), "a write-ahead log was damaged; it was rewritten from memory");
         }
         count_damage(damaged.len());
-        let points = self.scrubber.engine.control.points.clone();
+        let storage = self.scrubber.control.storage();
         let check = move |_: &mut Pace| {
-            let disk = points.on_disk()?;
+            let disk = storage.points_on_disk()?;
             disk.shards()?.into_iter().try_for_each(|id| disk.shard(id).entries().map(drop))
         };
         self.check(check).await
     }
 
     async fn check_shard(&self, id: ShardId) -> Result<(), Error> {
-        let control = &self.scrubber.engine.control;
+        let control = &self.scrubber.control;
         // Not the running shard, whose removal would wait.
         let opened = || async { control.opened(id).await.map(|running| running.shard()) };
         let (mut damaged, mut from) = (Vec::new(), None);
         while let Some(shard) = opened().await {
-            let points = control.points.clone();
-            let (found, next) = self.check(move |pace| check_points(&shard, &points, from, pace)).await?;
+            let storage = control.storage();
+            let (found, next) = self.check(move |pace| check_points(&shard, &storage, from, pace)).await?;
             damaged.extend(found);
             from = next;
             if from.is_none() {
@@ -243,7 +243,7 @@ impl Scrub {
 
     /// A shard's collection, and its number there.
     fn names_of(&self, id: ShardId) -> (String, u64) {
-        let state = self.scrubber.engine.control.meta.state();
+        let state = self.scrubber.control.state();
         state.collection_of(id).map(|one| (one.name.clone(), one.shard_number(id))).unwrap_or_default()
     }
 }
@@ -251,11 +251,11 @@ impl Scrub {
 /// Reads a shard's points from the disk, from `from` on, for some time. Returns those that are damaged, and where to go on.
 fn check_points(
     shard: &Shard,
-    points: &PointDb,
+    storage: &NodeStorage,
     mut from: Option<PointId>,
     pace: &mut Pace,
 ) -> Result<(Vec<PointId>, Option<PointId>), StorageError> {
-    let (disk, began, mut damaged) = (points.on_disk()?, Instant::now(), Vec::new());
+    let (disk, began, mut damaged) = (storage.points_on_disk()?, Instant::now(), Vec::new());
     loop {
         let mut ids = shard.ids_from(from, POINTS_MAX + 1);
         from = if ids.len() > POINTS_MAX { ids.pop() } else { None };

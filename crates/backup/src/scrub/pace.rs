@@ -32,12 +32,12 @@ impl Pace {
         let worked = self.rested.elapsed();
         if self.bytes >= STEP_BYTES || worked >= STEP {
             let due = time_for(self.bytes, self.bytes_per_s).max(worked * (1 + OTHERS_SHARE));
-            while self.control.gate.is_open() && self.rested.elapsed() < due {
+            while self.control.is_serving() && self.rested.elapsed() < due {
                 std::thread::park_timeout(due.saturating_sub(self.rested.elapsed()).min(REST_CHECK_INTERVAL));
             }
             (self.bytes, self.rested) = (0, Instant::now());
         }
-        self.control.gate.is_open()
+        self.control.is_serving()
     }
 }
 

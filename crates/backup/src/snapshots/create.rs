@@ -7,9 +7,9 @@ use std::sync::Arc;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use quiver_control::ShardRoute;
+use quiver_engine::SHARDS_PER_COLLECTION_MAX;
 use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX};
 use quiver_model::collection::{CollectionName, NAME_SEPARATOR};
 use quiver_runtime::task;
 use tokio::runtime::Handle;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use super::format::{CollectionHeader, Contents, Writer, Written};
 use super::store::{ChunkWriter, IDLE_MAX, Part};
 use super::{SnapshotBody, SnapshotDescription, SnapshotError, SnapshotsOf, joined};
-use crate::Snapshots;
+use crate::{EngineError, Error, Snapshots};
 
 /// The data of a snapshot to be written.
 pub(super) struct Source {
@@ -39,7 +39,7 @@ impl Source {
         let headers: Vec<_> = routes.iter().map(|(route, _)| CollectionHeader::new(&route.collection)).collect();
         let mut writer = match self.has_graphs {
             true => Writer::with_graphs(out, &self.contents)?,
-            false => Writer::new(out, &self.contents, &headers, self.snapshots.engine.control.has_data_format_2())?,
+            false => Writer::new(out, &self.contents, &headers, self.snapshots.control.has_data_format_2())?,
         };
         for ((route, places), header) in routes.into_iter().zip(&headers) {
             writer.collection(header)?;
@@ -85,7 +85,7 @@ impl Snapshots {
         let of = self.by_own_name(of).await?;
         let (snapshots, owner) = (self.clone(), self.owner(&of).await?);
         let create = async move {
-            let _call = snapshots.engine.control.gate.enter()?;
+            let _call = snapshots.control.begin_request()?;
             let _permit = snapshots.store.permit().await?;
             let source = snapshots.source(&of).await?;
             let names = source.routes.iter().map(|(route, _)| route.collection.name.clone()).collect();
@@ -103,7 +103,7 @@ impl Snapshots {
     pub async fn stream_shard_snapshot(&self, collection: &str, number: u64) -> Result<SnapshotBody, Error> {
         let of = self.by_own_name(&SnapshotsOf::Shard(collection.to_owned(), number)).await?;
         let name = self.owner(&of).await?.new_name();
-        let call = self.engine.control.gate.enter()?;
+        let call = self.control.begin_request()?;
         let downloads = Arc::clone(&self.store.downloads);
         let permit = downloads.permit().await?;
         let mut source = self.source(&of).await?;
@@ -139,12 +139,12 @@ impl Snapshots {
                 (Contents::Shard { number: *number }, vec![(route, vec![place])])
             }
             SnapshotsOf::Node => {
-                let state = self.engine.control.meta.state();
+                let state = self.control.state();
                 let mut routes = Vec::new();
                 for collection in state.collections().filter(|one| !CollectionName::is_restoring(&one.name)) {
                     match self.whole(&collection.name).await {
                         // Deleted meanwhile.
-                        Err(Error::CollectionNotFound { .. }) => {}
+                        Err(Error::Engine(EngineError::CollectionNotFound { .. })) => {}
                         whole => routes.push(whole?),
                     }
                 }
@@ -164,7 +164,7 @@ impl Snapshots {
                 let what = format!(
                     "a snapshot of a collection with more than {SHARDS_PER_COLLECTION_MAX} shards; use a backup or a fork"
                 );
-                return Err(Error::Unimplemented { what });
+                return Err(EngineError::Unimplemented { what }.into());
             }
             shards.extend(places.iter().filter_map(|place| route.shards.get(*place)));
         }
@@ -179,7 +179,7 @@ impl Snapshots {
             .read(collection, LINEARIZABLE, |route| async move {
                 let id = route.collection.shard_numbered(number);
                 let place = route.shards.iter().position(|shard_route| Some(shard_route.id()) == id);
-                let place = place.ok_or(Error::ShardNotFound { number })?;
+                let place = place.ok_or(EngineError::ShardNotFound { number })?;
                 let only = route.shards.iter().skip(place).take(1).cloned().collect();
                 let only = self.engine.barrier(CollectionRoute { shards: only, ..route.clone() }, LINEARIZABLE).await?;
                 let passed = |at: usize| only.shards.first().filter(|_| at == place);
@@ -187,6 +187,7 @@ impl Snapshots {
                 Ok((CollectionRoute { shards: all.collect(), ..route }, place))
             })
             .await
+            .map_err(Error::from)
     }
 
     /// The collection with all its shards, after a read barrier.
@@ -198,11 +199,12 @@ impl Snapshots {
                 Ok((route, places))
             })
             .await
+            .map_err(Error::from)
     }
 
     /// Fails if the collection was deleted or its shards were replaced.
     pub(super) fn check_unchanged(&self, route: &CollectionRoute) -> Result<(), SnapshotError> {
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let is_unchanged = state.collection(&route.collection.name).is_some_and(|current| {
             current.created_index == route.collection.created_index
                 && route.shards.iter().all(|shard_route| current.shards.contains(&shard_route.id()))

@@ -7,13 +7,12 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use quiver_control::{PeerRequest, ShardRoute, ask, holders};
-use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_runtime::task;
 use quiver_shard::GraphPart;
 
 use super::joined;
-use crate::Snapshots;
+use crate::{EngineError, Error, Snapshots};
 
 /// How long another node may take to say whether it has graphs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,25 +25,25 @@ impl Snapshots {
     /// is nothing to gain, or if any node of the cluster may run one of them.
     pub(super) async fn carries_graphs(&self, shards: &[&ShardRoute]) -> bool {
         let ids: Vec<ShardId> = shards.iter().map(|shard| shard.id()).collect();
-        let (control, has_own) = (&self.engine.control, self.has_graphs(&ids));
+        let (control, has_own) = (&self.control, self.has_graphs(&ids));
         let may_have = has_own || shards.iter().any(|shard| shard.local().is_none());
         let Some(clients) = control.clients().filter(|_| may_have) else { return has_own };
-        let (state, request) = (control.meta.state(), PeerRequest::HasGraphs { shards: ids });
+        let (state, request) = (control.state(), PeerRequest::HasGraphs { shards: ids });
         let others =
-            state.layout().nodes().keys().filter(|id| **id != control.node_id && !state.layout().is_lost(**id));
+            state.layout().nodes().keys().filter(|id| **id != control.node_id() && !state.layout().is_lost(**id));
         let responses = join_all(others.map(|id| ask::<bool>(clients, *id, &request, PROBE_TIMEOUT))).await;
         responses.iter().all(Result::is_ok) && (has_own || responses.contains(&Ok(true)))
     }
 
     /// Returns whether this node has a graph of any of these shards that a snapshot should carry.
     pub fn has_graphs(&self, shards: &[ShardId]) -> bool {
-        let table = self.engine.control.shards.table();
-        shards.iter().filter_map(|id| table.running.get(id)).any(|running| !running.shard().graph_names().is_empty())
+        let replicas = self.control.replicas();
+        shards.iter().filter_map(|id| replicas.running(*id)).any(|running| !running.shard().graph_names().is_empty())
     }
 
     /// Returns the nodes that have a replica of a shard, this one included.
     pub(super) fn replica_nodes(&self, shard: ShardId) -> Vec<u64> {
-        let (state, own) = (self.engine.control.meta.state(), self.engine.control.node_id);
+        let (state, own) = (self.control.state(), self.control.node_id());
         holders(&state, shard, own)
             .iter()
             .map(|peer| peer.id)
@@ -54,13 +53,13 @@ impl Snapshots {
 
     /// Passes a part to the replicas on `nodes`, and removes those that have failed from the list. These build their graphs by themselves.
     pub(super) async fn send_graph(&self, shard: ShardId, nodes: &mut Vec<u64>, part: GraphPart) {
-        let control = &self.engine.control;
-        let meta_index = control.meta_group.applied_index();
+        let control = &self.control;
+        let meta_index = control.meta_index();
         let timeout = if part == GraphPart::End { END_TIMEOUT } else { PART_TIMEOUT };
         let send = |node: u64| {
             let part = part.clone();
             async move {
-                let sent = match control.clients().filter(|_| node != control.node_id) {
+                let sent = match control.clients().filter(|_| node != control.node_id()) {
                     Some(clients) => ask(clients, node, &PeerRequest::Graph { shard, meta_index, part }, timeout).await,
                     None => self.receive_graph(shard, meta_index, part).await.map_err(|error| error.to_string()),
                 };
@@ -73,11 +72,11 @@ impl Snapshots {
 
     /// Passes a part to this node's replica, once that has all points that were acknowledged.
     pub async fn receive_graph(&self, shard: ShardId, meta_index: u64, part: GraphPart) -> Result<(), Error> {
-        let control = &self.engine.control;
+        let control = &self.control;
         control.catch_up_to(meta_index).await?;
         let replica = control.opened(shard).await;
-        let replica =
-            replica.ok_or_else(|| Error::Unavailable { why: format!("shard {shard} does not run on this node") })?;
+        let replica = replica
+            .ok_or_else(|| EngineError::Unavailable { why: format!("shard {shard} does not run on this node") })?;
         // The first part may arrive before the new group has a leader.
         if !matches!(part, GraphPart::Begin { .. }) {
             replica.group.read_barrier().await.map_err(quiver_control::Error::from)?;

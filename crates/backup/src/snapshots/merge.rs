@@ -11,7 +11,6 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
-use quiver_engine::Error;
 use quiver_engine::checks::name_for_log;
 use quiver_model::{Point, PointId, PointOp, PointSelector};
 use quiver_runtime::task;
@@ -24,7 +23,7 @@ use super::ranges::Ranges;
 use super::recover::{READ_BYTES, SnapshotSource, check_fits, checked, mismatch};
 use super::url::CheckedUrl;
 use super::{SnapshotError, joined};
-use crate::Snapshots;
+use crate::{Error, Snapshots};
 
 /// Ids per log entry that deletes points: others wait behind it.
 const DELETED_IDS_MAX: usize = 32_768;
@@ -54,7 +53,7 @@ impl Snapshots {
         // By its own name: while the call waits, an alias may be moved to another collection.
         let (snapshots, name) = (self.clone(), self.shard_place(collection, number).await?.0.name.clone());
         let recover = async move {
-            let _call = snapshots.engine.control.gate.enter()?;
+            let _call = snapshots.control.begin_request()?;
             let store = &snapshots.store;
             let manifest = snapshots.shard_manifest(&name, number).await?;
             let Some(file) = copy.0.post(&manifest, store).await? else { return Ok(false) };

@@ -50,13 +50,16 @@ use std::io;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use quiver_control::ControlPlane;
+use quiver_engine::Engine;
 use quiver_engine::error_conversions::from_read;
-use quiver_engine::{Engine, Error};
 use quiver_model::PointId;
 use quiver_shard::ReadError;
 use quiver_storage::StorageError;
 
 use store::SnapshotOwner;
+
+use crate::{EngineError, Error};
 
 /// A finished snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -108,13 +111,13 @@ impl From<SnapshotError> for Error {
     fn from(error: SnapshotError) -> Error {
         match error {
             SnapshotError::Shard(error) => error,
-            SnapshotError::Read(error) => from_read(error, "a snapshot"),
+            SnapshotError::Read(error) => from_read(error, "a snapshot").into(),
             SnapshotError::Io(error) => failed(error),
             SnapshotError::Bucket(_) => Error::SnapshotFailed { why: error.to_string() },
             SnapshotError::Damaged(_) | SnapshotError::Format { .. } | SnapshotError::Vectors { .. } => {
                 Error::SnapshotDamaged { why: error.to_string() }
             }
-            SnapshotError::Gone { .. } => Error::Unavailable { why: error.to_string() },
+            SnapshotError::Gone { .. } => EngineError::Unavailable { why: error.to_string() }.into(),
         }
     }
 }
@@ -130,7 +133,7 @@ fn failed(error: io::Error) -> Error {
 }
 
 fn out_of_disk(path: &std::path::Path) -> Error {
-    Error::OutOfDisk { source: Arc::new(StorageError::OutOfDisk { path: path.to_owned() }) }
+    StorageError::OutOfDisk { path: path.to_owned() }.into()
 }
 
 /// The result of a joined thread or task.
@@ -149,12 +152,13 @@ pub struct Snapshots {
     /// Counts snapshots and recoveries for the metrics.
     pub tally: Arc<Tally>,
     pub(crate) engine: Engine,
+    pub(crate) control: Arc<ControlPlane>,
 }
 
 impl Snapshots {
     /// Serves the snapshots in this store.
-    pub fn new(engine: Engine, store: SnapshotStore) -> Snapshots {
-        Snapshots { store: Arc::new(store), tally: Arc::default(), engine }
+    pub fn new(engine: Engine, control: Arc<ControlPlane>, store: SnapshotStore) -> Snapshots {
+        Snapshots { store: Arc::new(store), tally: Arc::default(), engine, control }
     }
 
     /// Returns a handle that has the rights of this engine's caller.
@@ -185,8 +189,8 @@ impl Snapshots {
     /// Asks the cluster only if this node does not know the collection or shard: snapshots are there without a majority, too.
     async fn owner(&self, of: &SnapshotsOf) -> Result<SnapshotOwner, Error> {
         match self.known_owner(of) {
-            Err(Error::CollectionNotFound { .. } | Error::ShardNotFound { .. }) => {
-                self.engine.control.sync_meta().await?;
+            Err(Error::Engine(EngineError::CollectionNotFound { .. } | EngineError::ShardNotFound { .. })) => {
+                self.control.sync_meta().await?;
                 self.known_owner(of)
             }
             known => known,
@@ -198,10 +202,10 @@ impl Snapshots {
             SnapshotsOf::Collection(name) => Ok(SnapshotOwner::collection(&self.engine.collection(name)?.name)),
             SnapshotsOf::Shard(name, number) => {
                 let collection = self.engine.collection(name)?;
-                let state = self.engine.control.meta.state();
+                let state = self.control.state();
                 let now = state.collection(&collection.name).unwrap_or(&collection);
                 if now.shard_numbered(*number).is_none() && state.cold_part_numbered(now, *number).is_none() {
-                    return Err(Error::ShardNotFound { number: *number });
+                    return Err(EngineError::ShardNotFound { number: *number }.into());
                 }
                 Ok(SnapshotOwner::shard(&collection.name, *number))
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use quiver_control::{RunningShard, ShardRoute};
 use quiver_core::index::Stop;
-use quiver_engine::Error;
 use quiver_engine::route::CollectionRoute;
 use quiver_model::{Point, ShardId};
 use quiver_shard::{PointsView, decode_plain_upsert};
@@ -14,7 +13,7 @@ use super::SnapshotError;
 use super::format::{plain_names, read_part};
 use super::ranges::{Digests, Ranges};
 use super::store::Part;
-use crate::Snapshots;
+use crate::{EngineError, Error, Snapshots};
 
 /// A shard of a collection.
 pub(super) struct OneShard {
@@ -40,7 +39,7 @@ impl Snapshots {
     /// Opens a shard with every write acknowledged before the call. Its points are fetched if it is on other nodes.
     pub(super) async fn open_shard(&self, collection: &str, number: u64) -> Result<OneShard, Error> {
         let (route, place) = self.one_shard(collection, number).await?;
-        let shard_route = route.shards.get(place).ok_or(Error::ShardNotFound { number })?;
+        let shard_route = route.shards.get(place).ok_or(EngineError::ShardNotFound { number })?;
         let points = match shard_route {
             ShardRoute::Local(running) => Points::Here(Arc::clone(running)),
             ShardRoute::Remote(shard) => Points::Fetched(self.fetch_part(&route, shard, false).await?),

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
+use quiver_engine::ReadOptions;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::{Error, ReadOptions};
 use quiver_model::VectorName;
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ use super::one_shard::OneShard;
 use super::ranges::{Digests, FIRST_ID, RANGES_MAX, Ranges, ShardManifest, start_text};
 use super::store::{ChunkWriter, SnapshotOwner};
 use super::{SnapshotBody, SnapshotError};
-use crate::Snapshots;
+use crate::{EngineError, Error, Snapshots};
 
 /// The fewest points of a range: with fewer, the manifest of a small shard would not be much smaller than its points.
 const RANGE_POINTS_MIN: u64 = 16;
@@ -63,7 +63,7 @@ impl ShardRead for ManifestRead {
 impl Snapshots {
     /// What a shard has, for [`Snapshots::stream_partial_snapshot`] of another copy of it. Reads all of the shard.
     pub async fn shard_manifest(&self, collection: &str, number: u64) -> Result<ShardManifest, Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         // Such reads run one after the other, those for backups among them: few of them may wait.
         let _permit = self.store.permit().await?;
         let (route, place) = self.one_shard(collection, number).await?;
@@ -72,7 +72,7 @@ impl Snapshots {
         let route = CollectionRoute { shards: only, ..route };
         let options = ReadOptions { deadline: Some(Instant::now() + MANIFEST_MAX), ..LINEARIZABLE };
         let manifests = self.engine.read_all_shards(&route, ManifestRead { names }, options).await?;
-        manifests.into_iter().next().ok_or(Error::ShardNotFound { number })
+        manifests.into_iter().next().ok_or(EngineError::ShardNotFound { number }.into())
     }
 
     /// A snapshot of a shard where it differs from the copy with this manifest. It is made while it is read, and not stored.
@@ -88,7 +88,7 @@ impl Snapshots {
         let ranges = Ranges::of(manifest)?;
         // While the call waits for its turn, an alias may be moved to another collection.
         let collection = self.engine.collection_now(collection).await?.name.clone();
-        let call = self.engine.control.gate.enter()?;
+        let call = self.control.begin_request()?;
         let downloads = Arc::clone(&self.store.downloads);
         let permit = downloads.permit().await?;
         let one = self.open_shard(&collection, number).await?;
@@ -120,7 +120,7 @@ impl Snapshots {
             let header = CollectionHeader::new(&one.route.collection);
             let contents = Contents::PartialShard { number, ranges: ranges.clone() };
             let mut writer =
-                Writer::new(out, &contents, std::slice::from_ref(&header), self.engine.control.has_data_format_2())?;
+                Writer::new(out, &contents, std::slice::from_ref(&header), self.control.has_data_format_2())?;
             writer.collection(&header)?;
             writer.shard(one.place)?;
             let mut upserts = Upserts::new(|command: Vec<u8>, point_count| writer.points(&command, point_count));

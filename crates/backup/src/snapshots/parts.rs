@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use quiver_control::{RemoteShard, decode, encode, holders};
-use quiver_engine::Error;
 use quiver_engine::route::CollectionRoute;
 use quiver_model::{ShardId, VectorName};
 use quiver_peer::{AnswerStream, PeerClients};
@@ -26,7 +25,7 @@ use super::create::streamed;
 use super::format::{Writer, read_part};
 use super::store::{ChunkWriter, Part};
 use super::{SnapshotError, joined};
-use crate::Snapshots;
+use crate::{EngineError, Error, Snapshots};
 
 /// Timeout between two chunks of a part: twice what a busy disk needs to read the next points.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
@@ -62,14 +61,15 @@ impl Snapshots {
         shard: &RemoteShard,
         has_graphs: bool,
     ) -> Result<Part, Error> {
-        let unavailable =
-            |why: String| Error::Unavailable { why: format!("shard {} on other nodes: {why}", shard.number) };
+        let unavailable = |why: String| {
+            Error::Engine(EngineError::Unavailable { why: format!("shard {} on other nodes: {why}", shard.number) })
+        };
         let clients =
-            self.engine.control.clients().ok_or_else(|| unavailable("this node belongs to no cluster".to_owned()))?;
+            self.control.clients().ok_or_else(|| unavailable("this node belongs to no cluster".to_owned()))?;
         let request = PartRequest {
             shard: shard.id,
             at_least: shard.at_least.load(std::sync::atomic::Ordering::Acquire),
-            meta_index: self.engine.control.meta_group.applied_index(),
+            meta_index: self.control.meta_index(),
             names: route.collection.config.stored_names(),
         };
         let request = encode(&(request, has_graphs));
@@ -79,7 +79,7 @@ impl Snapshots {
                 tokio::time::sleep(ROUND_INTERVAL).await;
             }
             // Looked up in each round, as replicas may have moved.
-            for replica in holders(&self.engine.control.meta.state(), shard.id, self.engine.control.node_id) {
+            for replica in holders(&self.control.state(), shard.id, self.control.node_id()) {
                 self.check_unchanged(route)?;
                 tracing::info!(shard = %shard.id, node = replica.id, "fetching a shard for a snapshot from another node");
                 match self.fetch_from(clients, &replica, request.clone()).await {
@@ -106,7 +106,7 @@ impl Snapshots {
         let mut pieces = clients.fetch(replica, request, SILENCE_MAX).await.map_err(|error| try_another(&error))?;
         let mut receiving = self.store.receive().map_err(PartFailure::Final)?;
         while let Some(piece) = pieces.next().await {
-            self.engine.control.gate.check().map_err(|error| PartFailure::Final(error.into()))?;
+            self.control.check_serving().map_err(|error| PartFailure::Final(error.into()))?;
             receiving.write(piece.map_err(|error| try_another(&error))?).await.map_err(PartFailure::Final)?;
         }
         let part = receiving.finish().await.map_err(PartFailure::Final)?;
@@ -122,8 +122,8 @@ impl Snapshots {
         let decoded = decode(request).or_else(|_| decode(request).map(|request| (request, false)));
         let (PartRequest { shard, at_least, meta_index, names }, has_graphs) = decoded?;
         let begin = async {
-            let _call = self.engine.control.gate.enter()?;
-            self.engine.control.catch_up_to(meta_index).await?;
+            let _call = self.control.begin_request()?;
+            self.control.catch_up_to(meta_index).await?;
             let replica = self.engine.replica(shard, at_least).await?;
             self.engine.check_not_replaced([&replica].into_iter()).await?;
             Ok::<_, Error>(replica)
@@ -144,8 +144,8 @@ impl Snapshots {
             drop(permit);
             written
         });
-        let control = Arc::downgrade(&self.engine.control);
-        let is_open = move || control.upgrade().is_some_and(|control| control.gate.is_open());
+        let control = Arc::downgrade(&self.control);
+        let is_open = move || control.upgrade().is_some_and(|control| control.is_serving());
         Ok(pieces
             .map(move |piece| match is_open() {
                 true => piece.map_err(|error| error.to_string()),

@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use quiver_engine::Error;
 use quiver_model::{Point, PointId, SparseVector, Vector};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::format::hex;
+use crate::Error;
 
 /// The first of all ids.
 pub(super) const FIRST_ID: PointId = PointId::Num(0);

@@ -10,9 +10,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
-use quiver_cluster::{Collection, MetaCommand, MetaState, NodeId, ShardPlace};
+use quiver_cluster::{ChangeError, Collection, MetaCommand, MetaState, NodeId, ShardPlace};
 use quiver_control::{COMMAND_BYTES_MAX, ShardRoute, own_time};
-use quiver_engine::Error;
 use quiver_engine::Reach;
 use quiver_engine::checks::name_for_log;
 use quiver_engine::route::CollectionRoute;
@@ -33,7 +32,7 @@ use super::format::{CollectionHeader, Contents, Item, KeyHeader, Reader, hex};
 use super::store::{Located, Part, Receiving};
 use super::url::CheckedUrl;
 use super::{SnapshotError, failed, joined};
-use crate::Snapshots;
+use crate::{EngineError, Error, Snapshots};
 
 /// Pause before a refused proposal is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -134,7 +133,7 @@ impl Snapshots {
     ) -> Result<(), Error> {
         // While the call waits for its turn, an alias may be moved to another collection.
         let target = match self.engine.collection_now(name.as_str()).await {
-            Err(Error::CollectionNotFound { .. }) => name.as_str().to_owned(),
+            Err(EngineError::CollectionNotFound { .. }) => name.as_str().to_owned(),
             found => found?.name.clone(),
         };
         let recover = move |snapshots: Snapshots, path: PathBuf| async move {
@@ -155,7 +154,7 @@ impl Snapshots {
     {
         let snapshots = self.clone();
         let task = async move {
-            let _call = snapshots.engine.control.gate.enter()?;
+            let _call = snapshots.control.begin_request()?;
             let _permit = snapshots.store.permit().await?;
             let file = snapshots.local(source).await?;
             recover(snapshots, file.path.clone()).await
@@ -204,7 +203,7 @@ impl Snapshots {
     async fn naming(&self, temporary: &CollectionName, to: String, replaces: bool) -> MetaCommand {
         let from = temporary.as_str().to_owned();
         // The first version can only replace. While a node runs it, the name may be taken after it was found free.
-        match replaces || self.engine.control.check_after_first_version("collections are renamed").await.is_err() {
+        match replaces || self.control.check_after_first_version("collections are renamed").await.is_err() {
             true => MetaCommand::ReplaceCollection { from, to },
             false => MetaCommand::RenameCollection { from, to },
         }
@@ -264,7 +263,7 @@ impl Snapshots {
     /// Recovers snapshots at start. Each file is recovered completely or not at all. Fails if a collection or alias exists,
     /// unless it is to be replaced.
     pub async fn recover_at_start(&self, recovery: &StartupRecovery) -> Result<(), Error> {
-        let _call = self.engine.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         if let Some(path) = &recovery.node {
             tracing::info!(path = %path.display(), "recovering all collections from a snapshot");
             self.recover_node(path, recovery.replaces).await?;
@@ -296,9 +295,9 @@ impl Snapshots {
             for name in aliases.keys() {
                 match self.engine.collection(name) {
                     Ok(collection) if collection.name == *name => {
-                        return Err(Error::CollectionExists { name: name.clone() });
+                        return Err(ChangeError::CollectionExists { name: name.clone() }.into());
                     }
-                    Ok(_) if !replaces => return Err(Error::NameTaken { name: name.clone() }),
+                    Ok(_) if !replaces => return Err(ChangeError::NameTaken { name: name.clone() }.into()),
                     _ => {}
                 }
             }
@@ -326,8 +325,8 @@ impl Snapshots {
     /// Fails if the name is taken, unless it is that of a collection to be replaced.
     pub(crate) fn check_name_free(&self, name: &str, replaces: bool) -> Result<String, Error> {
         match self.engine.collection(name) {
-            Ok(_) if !replaces => Err(Error::CollectionExists { name: name.to_owned() }),
-            Ok(collection) if collection.name != name => Err(Error::NameTaken { name: name.to_owned() }),
+            Ok(_) if !replaces => Err(ChangeError::CollectionExists { name: name.to_owned() }.into()),
+            Ok(collection) if collection.name != name => Err(ChangeError::NameTaken { name: name.to_owned() }.into()),
             _ => Ok(name.to_owned()),
         }
     }
@@ -339,12 +338,12 @@ impl Snapshots {
         number: u64,
     ) -> Result<(Arc<Collection>, ShardId, ShardPlace), Error> {
         let mut collection = self.engine.collection_now(name).await?;
-        if let Some(key) = self.engine.control.meta.state().cold_part_numbered(&collection, number).cloned() {
+        if let Some(key) = self.control.state().cold_part_numbered(&collection, number).cloned() {
             let selector = key.map(|key| ShardKeySelector::Keys(vec![key]));
             collection = self.engine.route_to(name, Reach::of_read(&selector)).await?.collection;
         }
-        let shard = collection.shard_numbered(number).ok_or(Error::ShardNotFound { number })?;
-        let place = collection.place(shard).ok_or(Error::ShardNotFound { number })?;
+        let shard = collection.shard_numbered(number).ok_or(EngineError::ShardNotFound { number })?;
+        let place = collection.place(shard).ok_or(EngineError::ShardNotFound { number })?;
         Ok((collection, shard, place))
     }
 
@@ -361,15 +360,14 @@ impl Snapshots {
 
     /// Creates an empty collection with these shard keys under a temporary name.
     async fn create_temporary(&self, config: CollectionConfig, keys: Vec<KeyHeader>) -> Result<CollectionName, Error> {
-        let token = format!("{}{}", temporary_prefix(self.engine.control.node_id), Uuid::new_v4().simple());
+        let token = format!("{}{}", temporary_prefix(self.control.node_id()), Uuid::new_v4().simple());
         let name = CollectionName::restoring(&token);
         let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };
-        self.engine.control.change_settings(command, &|text| self.engine.warn(text)).await?;
+        self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
         let created = async {
             for KeyHeader { key, shard_count, replication_factor } in keys {
                 let collection = name.as_str().to_owned();
-                self.engine
-                    .control
+                self.control
                     .change_meta(&MetaCommand::CreateShardKey {
                         collection,
                         key,
@@ -379,8 +377,8 @@ impl Snapshots {
                     })
                     .await?;
             }
-            self.engine.control.reconcile_all_nodes().await?;
-            self.engine.route(name.as_str()).await.map(|_| ())
+            self.control.reconcile_all_nodes().await?;
+            self.engine.route(name.as_str()).await.map(drop).map_err(Error::from)
         };
         let created = created.await;
         if created.is_err() {
@@ -399,16 +397,16 @@ impl Snapshots {
         let mut outcome = filled;
         for command in commands {
             if outcome.is_ok() {
-                outcome = self.engine.control.change_meta(&command).await.map(|_| ()).map_err(Error::from);
+                outcome = self.control.change_meta(&command).await.map(|_| ()).map_err(Error::from);
             }
         }
         if outcome.is_err() {
             for temporary in temporaries {
                 let name = temporary.as_str().to_owned();
-                self.engine.control.change_meta(&MetaCommand::DeleteCollection { name, created_index: None }).await?;
+                self.control.change_meta(&MetaCommand::DeleteCollection { name, created_index: None }).await?;
             }
         }
-        self.engine.control.reconcile_all_nodes().await?;
+        self.control.reconcile_all_nodes().await?;
         outcome
     }
 
@@ -474,30 +472,31 @@ impl Snapshots {
     ) -> Result<(), Error> {
         if command.len() > COMMAND_BYTES_MAX {
             // A group in which a node runs the first version could not commit it, nor anything after it.
-            self.engine.control.check_after_first_version("a point of more than 128 MiB is recovered").await?;
+            self.control.check_after_first_version("a point of more than 128 MiB is recovered").await?;
         }
-        if !self.engine.control.has_data_format_2() && command_has_text_ids(&command) {
-            self.engine.control.require_data_format_2("texts as ids").await?;
+        if !self.control.has_data_format_2() && command_has_text_ids(&command) {
+            self.control.require_data_format_2("texts as ids").await?;
         }
         let (begin, command) = (Instant::now(), Bytes::from(command));
         loop {
-            let gone = || Error::Unavailable { why: format!("shard {shard} of the recovered collection was removed") };
-            let shard_route = self.engine.control.shard_route(&route.collection, shard).map_err(|_| gone())?;
+            let gone =
+                || EngineError::Unavailable { why: format!("shard {shard} of the recovered collection was removed") };
+            let shard_route = self.control.shard_route(&route.collection, shard).map_err(|_| gone())?;
             let sent = async {
                 if let Some(running) = shard_route.local() {
-                    self.engine.control.wait_for_index(running, None).await?;
+                    self.control.wait_for_index(running, None).await?;
                 }
                 let part = ShardCommands::new(shard_route.clone(), vec![command.clone()]);
                 self.engine.send(&route.collection, vec![part]).await.map(|_| ())
             };
             let outcome = sent.await;
             let wait_max = match outcome {
-                Err(Error::Unavailable { .. }) => RECOVERY_LEADER_TIMEOUT,
-                Err(Error::Overloaded { .. }) => RECOVERY_INDEX_TIMEOUT,
-                _ => return outcome,
+                Err(EngineError::Unavailable { .. }) => RECOVERY_LEADER_TIMEOUT,
+                Err(EngineError::Overloaded { .. }) => RECOVERY_INDEX_TIMEOUT,
+                _ => return Ok(outcome?),
             };
-            if begin.elapsed() >= wait_max || self.engine.is_deleted(route) || !self.engine.control.gate.is_open() {
-                return outcome;
+            if begin.elapsed() >= wait_max || self.engine.is_deleted(route) || !self.control.is_serving() {
+                return Ok(outcome?);
             }
             tokio::time::sleep(RETRY_AFTER).await;
         }
@@ -505,24 +504,23 @@ impl Snapshots {
 
     /// Deletes what interrupted recoveries have left. To be called before this node begins others.
     pub async fn remove_unfinished_recoveries(&self) -> Result<(), Error> {
-        let left_in = |state: &MetaState| unfinished(state, self.engine.control.node_id);
+        let left_in = |state: &MetaState| unfinished(state, self.control.node_id());
         // After a crash this node's copy of the state may be older than what it had begun.
         let left = loop {
-            match self.engine.control.latest_state().await? {
+            match self.control.latest_state().await? {
                 Some(latest) => break left_in(&latest),
-                None if left_in(&self.engine.control.meta.state()).is_empty() => return Ok(()),
+                None if left_in(&self.control.state()).is_empty() => return Ok(()),
                 // Waits for a leader.
-                None => self.engine.control.sync_meta().await?,
+                None => self.control.sync_meta().await?,
             }
         };
         for name in &left {
-            self.engine
-                .control
+            self.control
                 .change_meta(&MetaCommand::DeleteCollection { name: name.clone(), created_index: None })
                 .await?;
         }
         if !left.is_empty() {
-            self.engine.control.reconcile_all_nodes().await?;
+            self.control.reconcile_all_nodes().await?;
         }
         Ok(())
     }

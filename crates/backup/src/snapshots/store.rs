@@ -14,7 +14,6 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 use object_store::ObjectStoreExt;
 use quiver_control::Overload;
-use quiver_engine::Error;
 use quiver_runtime::task;
 use quiver_storage::{StorageError, free_bytes};
 use sha2::{Digest, Sha256};
@@ -32,6 +31,7 @@ use super::url::UrlRules;
 use super::{SnapshotDescription, SnapshotError, joined};
 use crate::objects::{PartSize, upload};
 use crate::place::Place;
+use crate::{EngineError, Error};
 
 pub(super) const SUFFIX: &str = ".snapshot";
 pub(super) const CHECKSUM_SUFFIX: &str = ".checksum";
@@ -175,7 +175,7 @@ impl Turns {
 
     /// Waits for a permit, which is returned when dropped.
     pub(super) async fn permit(&self) -> Result<OwnedSemaphorePermit, Error> {
-        let busy = || Error::Overloaded(Overload::Snapshots);
+        let busy = || EngineError::Overloaded(Overload::Snapshots).into();
         let _waiting = Arc::clone(&self.waiting).try_acquire_owned().map_err(|_| busy())?;
         Arc::clone(&self.permits).acquire_owned().await.map_err(|_| busy())
     }

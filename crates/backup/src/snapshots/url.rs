@@ -14,13 +14,13 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use futures::StreamExt;
-use quiver_engine::Error;
 use quiver_tls::{http_client, root_cause};
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Response, StatusCode, Url};
 use serde::Serialize;
 
 use super::store::{Part, SnapshotStore};
+use crate::{EngineError, Error};
 
 /// Timeout of the connection.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -325,7 +325,7 @@ fn rules_of(store: &SnapshotStore) -> Result<&UrlRules, Error> {
 }
 
 async fn in_time<T>(rules: &UrlRules, download: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    let too_slow = Error::Timeout { what: "the snapshot did not arrive in time" };
+    let too_slow = EngineError::Timeout { what: "the snapshot did not arrive in time" }.into();
     tokio::time::timeout(rules.time_max, download).await.unwrap_or(Err(too_slow))
 }
 

@@ -153,7 +153,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Vec<(A::Part, ShardAnswer)>>, Error> {
         let parts = &Results::new(asked.iter().map(|one| one.reads.len()).sum());
-        let (own, is_one) = (self.control.node_id, asked.iter().all(|one| one.reads.len() < 2));
+        let (own, is_one) = (self.control.node_id(), asked.iter().all(|one| one.reads.len() < 2));
         let is_quick = is_one && route.local().count() <= QUICK_PARTS_MAX;
         let mut work =
             ShardWork { what: A::WHAT, is_long: A::IS_LONG, is_one, is_quick, local: Vec::new(), remote: Vec::new() };

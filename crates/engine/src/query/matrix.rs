@@ -89,7 +89,7 @@ impl Engine {
             }
             false => None,
         };
-        let gpu = self.control.gpu.as_ref().and_then(|gpu| gpu.device()).cloned();
+        let gpu = self.control.gpu_device().cloned();
         let job = move |stop: &Stop| {
             let near = near_each_other(gpu.as_deref(), &points, metric, limit, stop);
             near.and_then(|near| compared(&points, metric, (weights.as_ref(), &near), limit, stop))

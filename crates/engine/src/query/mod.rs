@@ -41,6 +41,7 @@ pub use formula::FormulaError;
 pub use formula::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
 pub use reads::{LevelRead, in_order};
 pub use rescoring::FormulaRead;
+pub use resolve::Level;
 pub use typos::SpellingsRead;
 
 use std::sync::Arc;
@@ -58,7 +59,6 @@ use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
 use batch::PARTS_AT_ONCE_MAX;
 use reads::PlainRead;
-use resolve::Level;
 use result_fields::ResultFields;
 use texts::pending_vectors;
 

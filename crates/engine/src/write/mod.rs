@@ -18,6 +18,8 @@
 mod retry;
 mod runs;
 
+pub use retry::Located;
+
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Instant;
@@ -34,7 +36,7 @@ use quiver_runtime::task;
 use quiver_runtime::timing::back_pressure_pause;
 use quiver_shard::{Guard, Outcome, Refused, has_text_ids, has_wide_bounds};
 
-use self::retry::{Located, may_pass};
+use self::retry::may_pass;
 use self::runs::Operation;
 use crate::checks::WritePlan;
 use crate::error_conversions::from_group;
@@ -85,7 +87,7 @@ impl Engine {
 
     /// Plans all changes before it applies the first one, so that an invalid batch has no effect.
     async fn run_batch(&self, scope: &Scope, ops: Vec<PointOp>, options: WriteOptions) -> Result<Vec<WriteAck>, Error> {
-        let _call = self.control.gate.enter()?;
+        let _call = self.control.begin_request()?;
         let route = match with_deadline(options.deadline, "admitting a write", self.admit(scope, &ops)).await {
             // Nothing was proposed, but the protocol has one answer for late writes.
             Err(Error::Timeout { .. }) => return Ok(vec![TIMED_OUT; ops.len()]),
@@ -230,7 +232,7 @@ impl Engine {
     ) -> Result<Applied, Error> {
         let (began, mut applied, mut count, mut refused_since) = (Instant::now(), Applied::default(), 0, None);
         while let Some(command) = commands.get(count) {
-            let known = self.control.meta.state();
+            let known = self.control.state();
             let proposed = shard.propose(command.clone()).await;
             let outcome = if proposed.is_ok() { "applied" } else { "failed" };
             metrics::counter!("quiver_proposals_total", "outcome" => outcome).increment(1);

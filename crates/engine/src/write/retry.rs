@@ -47,10 +47,10 @@ impl Engine {
         began: Instant,
     ) -> Result<Located, Error> {
         let (id, asked) = (shard.id(), Instant::now());
-        let mut changes = self.control.meta.changes();
+        let mut changes = self.control.state_changes();
         loop {
             // A write never waits for an upload. If the abort fails, it is tried again in the next round.
-            if let Some(attempt) = self.control.meta.state().offload_of(id)
+            if let Some(attempt) = self.control.state().offload_of(id)
                 && let Ok(true) = self.control.abort_offload(attempt, std::slice::from_ref(shard)).await
             {
                 return Ok(Located::There(shard.clone()));

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quiver_backup::backups::{
-    Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings, BegunTask, Existing, Restore,
+    Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings, Existing, Restore,
 };
 use quiver_backup::snapshots::CollectionHeader;
 use quiver_control::own_time;
@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 use super::cluster::{Member, cluster_settings, shut_down, until_replicated};
 use super::snapshots::local_graph;
 use super::{READ, WAIT, by_ids, config, copy, name_of, payload, point, scroll_all, upsert};
-use crate::{Error, NewShardKey, Scope, Service, ServiceSettings, ShardCount};
+use crate::{BegunTask, Error, NewShardKey, Scope, Service, ServiceSettings, ShardCount};
 
 /// Settings of a node in this folder, with an archive in another one.
 pub(super) fn archived_in(folder: &Path, archive: &Path) -> ServiceSettings {
@@ -35,8 +35,8 @@ pub(super) fn archived_in(folder: &Path, archive: &Path) -> ServiceSettings {
     ServiceSettings { backups, ..ServiceSettings::small(folder) }
 }
 
-pub(super) async fn done<T>(task: Result<BegunTask<T>, Error>) -> Result<T, Error> {
-    task?.outcome.await.unwrap()
+pub(super) async fn done<T>(task: Result<impl Into<BegunTask<T>>, impl Into<Error>>) -> Result<T, Error> {
+    task.map_err(Into::into)?.into().outcome.await.unwrap()
 }
 
 pub(super) fn to(at: Option<Timestamp>, name: &str) -> Restore {
@@ -272,8 +272,14 @@ async fn a_collection_that_was_created_during_the_restore_is_not_replaced_unaske
         };
         let restored = service
             .snapshotter()
-            .recover_items(&header, "d".to_owned(), replaces, Box::new(move |_| Ok(create()?)))
-            .await;
+            .recover_items(
+                &header,
+                "d".to_owned(),
+                replaces,
+                Box::new(move |_| create().map_err(|error| panic!("{error}"))),
+            )
+            .await
+            .map_err(Error::from);
         assert!(matches!(restored, Err(Error::CollectionExists { .. })) != replaces, "{restored:?}");
         assert_eq!(service.collections(), ["c", "d"]);
         assert_eq!(service.engine.collection("d").unwrap().shards.len(), if replaces { 2 } else { 1 });
@@ -343,7 +349,7 @@ async fn a_restore_takes_the_archived_graph_unless_that_is_corrupted() {
     service.write("c", scattered(&mut (0..1_000)), WAIT).await.unwrap();
     let graph = local_graph(&service, "c").await;
     let id = service.engine.collection_now("c").await.unwrap().shards[0];
-    service.engine.control.opened(id).await.unwrap().shard().checkpoint().unwrap();
+    service.parts.control.opened(id).await.unwrap().shard().checkpoint().unwrap();
     let backup = done(service.create_backup()).await.unwrap();
     let is_complete =
         |path: &PathBuf| path.to_str().is_some_and(|path| path.contains("/indexes-") && !path.contains('#'));
@@ -416,13 +422,13 @@ async fn a_leader_without_a_majority_does_not_archive_the_present() {
     let replicated = CollectionConfig { replication_factor: 3, ..config(1, &[("", 2, Metric::Dot)]) };
     members[0].service.create_collection(name_of("c"), replicated, None).await.unwrap();
     until_replicated(&members).await;
-    let state = members[0].service.engine.control.meta.state();
+    let state = members[0].service.parts.control.state();
     let shard = state.collection("c").unwrap().shards[0];
     let first = state.layout().replicas(shard)[0];
     let at = members.iter().position(|member| member.service.node_id() == first).unwrap();
     let leader = members.swap_remove(at);
     let service = &leader.service;
-    let group = service.engine.control.shards.table().running[&shard].group.clone();
+    let group = service.fields().shards.table().running[&shard].group.clone();
     while group.last_sure_lead().is_none() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
@@ -554,7 +560,7 @@ async fn a_damaged_backup_stops_no_restore_and_what_it_needs_is_kept() {
     done(service.restore(to(Some(at), "copy"))).await.unwrap();
     assert_eq!(contents(&service, "copy").await, wanted);
     assert_eq!(done(service.verify_backup(None, None)).await.unwrap(), second);
-    let refused = service.backups().clean_archive(own_time()).await;
+    let refused = service.backups().clean_archive(own_time()).await.map_err(Error::from);
     assert!(matches!(&refused, Err(Error::BackupFailed { why }) if why.contains("damaged")), "{refused:?}");
     std::fs::remove_file(damaged).unwrap();
     service.backups().clean_archive(own_time()).await.unwrap();
@@ -653,7 +659,7 @@ async fn old_backups_are_deleted_and_the_schedule_can_be_changed() {
     let schedule = service.set_backup_schedule(diff).await.unwrap();
     assert_eq!(schedule, BackupSchedule { every_hours: 0, keep: 1, history_days: 0 });
     let (later, kept) = (Timestamp(own_time().0 + 25 * 3_600_000_000), size(archive.path()));
-    let refused = service.backups().clean_archive(later).await;
+    let refused = service.backups().clean_archive(later).await.map_err(Error::from);
     assert!(matches!(&refused, Err(Error::BackupFailed { why }) if why.contains("clock")), "{refused:?}");
     assert_eq!(size(archive.path()), kept, "a clock that is ahead deletes nothing");
     service.backups().delete_unneeded(later).await.unwrap();

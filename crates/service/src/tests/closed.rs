@@ -10,7 +10,7 @@ use crate::{ReplicaState, ShardLayout};
 
 impl Fixture {
     fn open_count(&self) -> usize {
-        self.service.engine.control.shards.table().running.len()
+        self.service.fields().shards.table().running.len()
     }
 
     /// Closes all shards, once the index threads have finished with them.
@@ -18,7 +18,7 @@ impl Fixture {
         let until = Instant::now() + Duration::from_secs(30);
         while self.open_count() > 0 {
             assert!(Instant::now() < until, "{} shards are still open", self.open_count());
-            self.service.engine.control.close_all().await;
+            self.service.parts.control.close_all().await;
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
@@ -66,7 +66,7 @@ async fn a_collection_that_was_closed_is_not_opened_by_the_next_start() {
         if closes {
             fixture.close().await;
         }
-        fixture.service.engine.control.points.flush().unwrap();
+        fixture.service.fields().points.flush().unwrap();
         let crashed = fixture.crashed().await;
         assert_eq!(crashed.open_count(), if closes { 0 } else { 2 });
         assert_eq!(crashed.point_count("c").await, 10);
@@ -89,7 +89,7 @@ async fn new_settings_of_a_closed_collection_are_followed_also_after_a_crash() {
     fixture.service.update_collection("c", indexing_threshold(0), None).await.unwrap();
     fixture.upsert((0..10).map(|id| point(id, &[id as f32, 1.0])).collect()).await;
     fixture.close().await;
-    fixture.service.engine.control.points.flush().unwrap();
+    fixture.service.fields().points.flush().unwrap();
     fixture.service.update_collection("c", indexing_threshold(1_000), None).await.unwrap();
     for fixture in [&fixture.crashed().await, &fixture] {
         let until = Instant::now() + Duration::from_secs(30);
@@ -108,12 +108,12 @@ async fn what_is_used_or_large_stays_open() {
     fixture.service.write("large", super::upsert(points), WAIT).await.unwrap();
     let route = fixture.service.engine.route("c").await.unwrap();
     for _ in 0..200 {
-        assert_eq!(fixture.service.engine.control.close_all().await, 0);
+        assert_eq!(fixture.service.parts.control.close_all().await, 0);
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     drop(route);
     while fixture.open_count() > 1 {
-        fixture.service.engine.control.close_all().await;
+        fixture.service.parts.control.close_all().await;
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert_eq!(fixture.service.count("large", None, READ).await.unwrap(), 1_001);
@@ -125,7 +125,7 @@ async fn a_closed_collection_is_deleted_with_its_data() {
     let fixture = filled().await;
     fixture.close().await;
     assert!(fixture.service.delete_collection("c", None).await.unwrap());
-    let control = &fixture.service.engine.control;
+    let control = fixture.service.fields();
     assert!(control.shards.closed.all().is_empty());
     assert_eq!(control.logs.shards().len(), 1, "the log of the collections is left");
     fixture.create("c", config(1, &[("", 2, Metric::Dot)])).await;
@@ -140,7 +140,7 @@ async fn calls_that_come_while_a_collection_is_closed_are_answered() {
     let goes_on = move || Instant::now() < until || (closed.get() == 0 && until.elapsed() < Duration::from_secs(60));
     let closing = async {
         while goes_on() {
-            let count = fixture.service.engine.control.close_all().await;
+            let count = fixture.service.parts.control.close_all().await;
             closed.set(closed.get() + count);
         }
         closed.get()

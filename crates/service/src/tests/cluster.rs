@@ -104,11 +104,9 @@ pub(super) async fn shut_down(members: &[Member]) {
 /// Until every shard has as many voters as there are nodes.
 pub(super) async fn until_replicated(members: &[Member]) {
     for _ in 0..1_000 {
-        let table = members[0].service.engine.control.shards.table();
+        let table = members[0].service.fields().shards.table();
         let voters = |group: &Group| group.members().voters.len() == members.len();
-        if table.running.values().all(|shard| voters(&shard.group))
-            && voters(&members[0].service.engine.control.meta_group)
-        {
+        if table.running.values().all(|shard| voters(&shard.group)) && voters(&members[0].service.fields().meta_group) {
             return;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -150,8 +148,7 @@ async fn a_read_does_not_wait_for_a_lagging_replica() {
     members[0].service.create_collection(name_of("c"), replicated, None).await.unwrap();
     members[0].upsert(1).await;
     until_replicated(&members).await;
-    let replica =
-        |member: &Member| member.service.engine.control.shards.table().running.values().next().cloned().unwrap();
+    let replica = |member: &Member| member.service.fields().shards.table().running.values().next().cloned().unwrap();
     let is_follower = |member: &&Member| !replica(member).group.status().is_leader;
     let behind = members.iter().find(is_follower).unwrap();
     // Without consistency the asked node answers with its own state.
@@ -198,7 +195,7 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
     until_replicated(&members).await;
     let numbered = |id: u64| Point { payload: payload(json!({"n": id % 3})), ..point(id, &[1.0, 2.0]) };
     members[0].service.write("c", upsert((0..30).map(numbered).collect()), WAIT).await.unwrap();
-    let running = members[1].service.engine.control.shards.table().running.values().next().cloned().unwrap();
+    let running = members[1].service.fields().shards.table().running.values().next().cloned().unwrap();
     let stalled = crate::testing::stall_field_building(&running);
     let key: Path = "n".parse().unwrap();
     let kind = FieldIndexKind::Integer(IntegerParams::default());
@@ -209,7 +206,7 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
         while !member.service.engine.collection("c").unwrap().config.field_indexes.contains_key(&key) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        member.service.engine.control.reconcile().await.unwrap();
+        member.service.parts.control.reconcile().await.unwrap();
     }
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut made).await.is_err(), "one replica has not built it");
     let ask = |member: &Member, key: &Path| {
@@ -227,7 +224,7 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
     while !waiting.is_finished() {
         // An index thread that found the index locked is asleep.
         running.signal_index_work();
-        members[1].service.engine.control.background.wake();
+        members[1].service.fields().background.wake();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(counts(waiting.await.unwrap().unwrap()), [10, 10, 10]);
@@ -369,13 +366,13 @@ async fn a_shard_whose_raft_group_stopped_is_restarted() {
     members[0].service.create_collection(name_of("c"), replicated, None).await.unwrap();
     until_replicated(&members).await;
     members[0].upsert(1).await;
-    let shard = *members[1].service.engine.control.shards.table().running.keys().next().unwrap();
+    let shard = *members[1].service.fields().shards.table().running.keys().next().unwrap();
     let any = ReadOptions { consistency: Consistency::Any, ..READ };
-    members[1].service.engine.control.node.stop_group(shard).await;
+    members[1].service.fields().node.stop_group(shard).await;
     members[0].upsert(2).await;
     let until = Instant::now() + Duration::from_secs(30);
     let counts = || {
-        let table = members[1].service.engine.control.shards.table();
+        let table = members[1].service.fields().shards.table();
         table.running.get(&shard).is_some_and(|running| running.group.is_active_voter())
     };
     while !counts() || members[1].service.count("c", None, any).await.ok() != Some(2) {
@@ -584,7 +581,7 @@ async fn a_late_report_that_a_replica_has_left_deletes_no_data() {
     let at = members.iter().position(|member| member.service.node_id() == from).unwrap();
     let (holder, receiver) = (members.remove(at), members.remove(0));
     let (shard, to) =
-        (holder.service.engine.control.meta.state().collection("c").unwrap().shards[0], receiver.service.node_id());
+        (holder.service.parts.control.state().collection("c").unwrap().shards[0], receiver.service.node_id());
     let stop = async |Member { service, folder, address }: Member| {
         service.shutdown().await.unwrap();
         (folder, address)
@@ -594,7 +591,7 @@ async fn a_late_report_that_a_replica_has_left_deletes_no_data() {
         Member { service, folder, address }
     };
     let change = async |command: LayoutCommand| {
-        members[0].service.engine.control.change_meta(&MetaCommand::Layout(command)).await.unwrap();
+        members[0].service.parts.control.change_meta(&MetaCommand::Layout(command)).await.unwrap();
     };
     // The shard cannot leave its only replica, as the other node is down.
     let receiver = stop(receiver).await;
@@ -604,7 +601,7 @@ async fn a_late_report_that_a_replica_has_left_deletes_no_data() {
     let holder = start(holder).await;
     let until = Instant::now() + Duration::from_secs(60);
     let has_point = async |member: &Member| {
-        member.service.engine.control.reconcile().await.unwrap();
+        member.service.parts.control.reconcile().await.unwrap();
         let options = ReadOptions { deadline: Some(Instant::now() + Duration::from_secs(1)), ..READ };
         member.service.count("c", None, options).await.ok() == Some(1)
     };
@@ -614,7 +611,7 @@ async fn a_late_report_that_a_replica_has_left_deletes_no_data() {
     }
     // Once it can, it does.
     let receiver = start(receiver).await;
-    while !holder.service.engine.control.shards.table().running.is_empty() {
+    while !holder.service.fields().shards.table().running.is_empty() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     assert_eq!(receiver.count().await, 1);
@@ -624,7 +621,7 @@ async fn a_late_report_that_a_replica_has_left_deletes_no_data() {
 async fn a_transfer_tells_that_there_is_no_room_for_it_and_goes_where_there_is_some() {
     let first = Member::start(None).await;
     first.service.create_collection(name_of("c"), config(1, &[("", 2, Metric::Dot)]), None).await.unwrap();
-    let running = first.service.engine.control.shards.table().running.values().next().cloned().unwrap();
+    let running = first.service.fields().shards.table().running.values().next().cloned().unwrap();
     let large = payload(json!({"text": "x".repeat(1 << 20)}));
     // Until the log does not reach back to its beginning.
     for id in 0.. {
@@ -667,7 +664,7 @@ async fn a_shard_takes_writes_again_once_its_leader_has_left_a_full_disk() {
     // Each node should lead one of the shards.
     let replicated = CollectionConfig { replication_factor: 3, ..config(3, &[("", 2, Metric::Dot)]) };
     members[0].service.create_collection(name_of("c"), replicated, None).await.unwrap();
-    let placed = members[0].service.engine.control.meta.state();
+    let placed = members[0].service.parts.control.state();
     assert!(placed.layout().placement().values().any(|nodes| nodes[0] == full.node_id()));
     let points = || upsert((0..60).map(|id| point(id, &[1.0, 2.0])).collect());
     let until = Instant::now() + Duration::from_secs(60);
@@ -675,7 +672,7 @@ async fn a_shard_takes_writes_again_once_its_leader_has_left_a_full_disk() {
         assert!(Instant::now() < until, "{error}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    assert!(full.engine.control.shards.table().running.values().all(|shard| !shard.group.status().is_leader));
+    assert!(full.fields().shards.table().running.values().all(|shard| !shard.group.status().is_leader));
     shut_down(&members).await;
 }
 
@@ -686,7 +683,7 @@ async fn new_shards_go_to_no_node_that_has_just_stopped() {
     let stopped = members.pop().unwrap();
     stopped.service.shutdown().await.unwrap();
     members[0].service.create_collection(name_of("c"), config(6, &[("", 2, Metric::Dot)]), None).await.unwrap();
-    let state = members[0].service.engine.control.meta.state();
+    let state = members[0].service.parts.control.state();
     let placement = state.layout().placement();
     assert_eq!(placement.len(), 6);
     assert!(placement.values().all(|nodes| !nodes.contains(&stopped.service.node_id())), "{placement:?}");
@@ -712,7 +709,7 @@ async fn shard_keys_and_snapshots_are_made_where_a_new_collection_is_not_known_y
     // Unlike `create_collection`, this does not wait for the other nodes.
     let create = async |name: &str, config: CollectionConfig| {
         let command = MetaCommand::CreateCollection { name: name_of(name), config, created_at: Timestamp(1) };
-        members[0].service.engine.control.change_meta(&command).await.unwrap();
+        members[0].service.parts.control.change_meta(&command).await.unwrap();
     };
     let plain = config(1, &[("", 2, Metric::Dot)]);
     let custom = CollectionConfig { sharding_method: Some(ShardingMethod::Custom), ..plain.clone() };
@@ -756,9 +753,8 @@ async fn a_single_node_grows_into_a_cluster_under_writes() {
     assert_eq!(second.count().await, 300);
     second.upsert(300).await;
     assert!(first.has(300).await);
-    let ids = |member: &Member| {
-        member.service.engine.control.meta.state().layout().nodes().keys().copied().collect::<Vec<_>>()
-    };
+    let ids =
+        |member: &Member| member.service.parts.control.state().layout().nodes().keys().copied().collect::<Vec<_>>();
     assert_eq!((ids(&first).len(), ids(&first)), (2, ids(&second)));
     for member in [second, first] {
         member.service.shutdown().await.unwrap();
@@ -779,7 +775,7 @@ async fn nodes_that_name_themselves_first_found_one_cluster() {
         Member { service, folder, address }
     });
     let members = futures::future::join_all(opened).await;
-    let cluster = |member: &Member| member.service.engine.control.meta.state().layout().cluster().map(str::to_owned);
+    let cluster = |member: &Member| member.service.parts.control.state().layout().cluster().map(str::to_owned);
     assert_eq!(cluster(&members[0]), cluster(&members[1]));
     shut_down(&members).await;
 }
@@ -850,7 +846,7 @@ async fn a_copy_of_a_nodes_data_does_not_take_its_place() {
     let members = three().await;
     until_replicated(&members).await;
     let (original, folder) = (&members[2], tempfile::tempdir().unwrap());
-    original.service.engine.control.meta.flush().unwrap();
+    original.service.fields().meta.flush().unwrap();
     copy(original.folder.path(), folder.path());
     let elsewhere = cluster_settings(None, None).await;
     let refused = Service::open_in_cluster(ServiceSettings::small(folder.path()), elsewhere).await;
@@ -868,7 +864,7 @@ async fn nodes_that_all_have_new_addresses_find_each_other() {
     until_replicated(&members).await;
     members[0].upsert(1).await;
     let copied = tempfile::tempdir().unwrap();
-    members[2].service.engine.control.meta.flush().unwrap();
+    members[2].service.fields().meta.flush().unwrap();
     copy(members[2].folder.path(), copied.path());
     // Bound while the old ones still are, so that none is the same.
     let mut moved = Vec::new();
@@ -891,7 +887,7 @@ async fn nodes_that_all_have_new_addresses_find_each_other() {
         assert!(member.has(1).await);
         member.upsert(id).await;
     }
-    let meta = &members[0].service.engine.control.meta;
+    let meta = &members[0].service.fields().meta;
     let is_registered =
         |member: &Member| meta.state().layout().nodes()[&member.service.node_id()].address == member.address;
     let mut changes = meta.changes();
@@ -916,13 +912,13 @@ async fn what_interrupted_recoveries_have_left_is_deleted() {
     for name in names.clone() {
         let (config, created_at) = (config(1, &[("", 2, Metric::Dot)]), Timestamp(1));
         let begin = MetaCommand::CreateCollection { name, config, created_at };
-        service.engine.control.change_meta(&begin).await.unwrap();
+        service.parts.control.change_meta(&begin).await.unwrap();
     }
     service.shutdown().await.unwrap();
     drop(service);
     let (service, address) = open(&folder, Some(&address), None).await;
     members.push(Member { service, folder, address });
-    let state = members[2].service.engine.control.meta.state();
+    let state = members[2].service.parts.control.state();
     assert!(state.collections().map(|one| one.name.as_str()).eq([names[1].as_str()]));
     for member in &members {
         member.service.shutdown().await.unwrap();
@@ -935,7 +931,7 @@ async fn shards_created_just_before_all_nodes_were_killed_survive() {
     let members = three().await;
     until_replicated(&members).await;
     for member in &members {
-        member.service.engine.control.meta.flush().unwrap();
+        member.service.fields().meta.flush().unwrap();
     }
     let replicated = CollectionConfig { replication_factor: 3, ..config(2, &[("", 2, Metric::Dot)]) };
     members[0].service.create_collection(name_of("c"), replicated, None).await.unwrap();

@@ -288,7 +288,7 @@ async fn a_shard_is_fetched_from_another_replica_when_one_fails_midway() {
     });
     let sender = nodes.sender(asked).await;
     // It refuses further requests.
-    nodes.services[sender].engine.control.gate.close(Instant::now()).await;
+    nodes.services[sender].fields().gate.close(Instant::now()).await;
     let come: u64 = nodes.parts(asked).iter().filter_map(|part| Some(std::fs::metadata(part).ok()?.len())).sum();
     assert!(come < 40 << 20, "the part was already complete");
     let made = making.await.unwrap().unwrap();

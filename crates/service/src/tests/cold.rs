@@ -122,7 +122,7 @@ async fn a_cold_collection_leaves_the_node_and_wakes_with_its_points_graphs_and_
     node.service.write("c", upsert(points(5..1_200, 2.0)), WAIT).await.unwrap();
     let (want, old) = (contents(&node.service, "c").await, versioned(&node.service, 3).await);
     node.service.offload("c", None, None).await.unwrap();
-    let control = &node.service.engine.control;
+    let control = node.service.fields();
     until("the replicas are removed", || {
         control.logs.shards().len() == 1 && control.points.shards().unwrap().len() <= 1
     })
@@ -133,7 +133,7 @@ async fn a_cold_collection_leaves_the_node_and_wakes_with_its_points_graphs_and_
     assert_eq!((report.status, report.point_count, report.shard_count), (CollectionStatus::Green, 1_200, 2));
     assert_eq!((report.indexed_vector_count, cold_shards(&node.service, "c")), (1_200, 2));
     assert_eq!(node.service.query("c", near(&[0.0, 1.0]), READ).await.unwrap()[0].id, PointId::Num(1_199));
-    for running in node.service.engine.control.shards.table().running.values() {
+    for running in node.service.fields().shards.table().running.values() {
         assert!(running.shard().rebuild_reasons().is_empty() && running.shard().status().tail_vector_count == 0);
     }
     assert_eq!((contents(&node.service, "c").await, versioned(&node.service, 3).await), (want, old.clone()));
@@ -282,14 +282,14 @@ async fn a_missing_or_corrupted_image_is_named_and_never_an_empty_shard() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_aborts_an_offload_and_a_failed_upload_leaves_the_shards_active() {
     let Node { service, folder: _folder, archive } = Node::filled().await;
-    let control = &service.engine.control;
-    let begin = ColdCommand::BeginOffload { collection: "c".to_owned(), key: None, node: control.node_id };
+    let control = service.fields();
+    let begin = ColdCommand::BeginOffload { collection: "c".to_owned(), key: None, node: control.node_id() };
     let id = control.change_cold(&begin).await.unwrap();
     for shard in service.engine.route("c").await.unwrap().shards.iter() {
         shard.fence(id).await.unwrap();
     }
     service.write("c", upsert(points(5..20, 1.0)), WAIT).await.unwrap();
-    assert_eq!(control.meta.state().offloads().count(), 0);
+    assert_eq!(control.state().offloads().count(), 0);
 
     let moved = archive.path().with_extension("moved");
     std::fs::rename(archive.path(), &moved).unwrap();
@@ -355,7 +355,7 @@ async fn backups_and_points_in_time_are_restored_across_offloads_and_survive_cle
     for name in ["c", "then"] {
         service.delete_collection(name, None).await.unwrap();
     }
-    until("the logs are archived", || service.engine.control.shards.table().running.is_empty()).await;
+    until("the logs are archived", || service.fields().shards.table().running.is_empty()).await;
     node.clean_after(3).await;
     // Another cluster has nothing but the archive.
     let folder = tempfile::tempdir().unwrap();
@@ -372,7 +372,7 @@ async fn backups_and_points_in_time_are_restored_across_offloads_and_survive_cle
 async fn a_fork_of_a_backup_rebuilds_no_graph() {
     let Node { service, folder: _folder, archive } = Node::filled().await;
     service.write("c", upsert(points(5..4_600, 2.0)), WAIT).await.unwrap();
-    let (want, table) = (contents(&service, "c").await, service.engine.control.shards.table());
+    let (want, table) = (contents(&service, "c").await, service.fields().shards.table());
     until("the graphs are built", || table.running.values().all(|running| !running.may_have_index_work())).await;
     table.running.values().for_each(|running| running.checkpoint().unwrap());
     drop(table);

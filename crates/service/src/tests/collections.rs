@@ -75,10 +75,10 @@ async fn a_write_by_an_alias_fails_by_that_name_when_its_collection_is_deleted_u
     let (route, plan) = plan_write(targets, upsert(vec![point(1, &[1.0])]), None).unwrap().remove(0);
     lead_to(service, "d").await;
     service.delete_collection("c", None).await.unwrap();
-    let moved = service.engine.apply("x", &route, &plan, WAIT).await;
+    let moved = service.engine.apply("x", &route, &plan, WAIT).await.map_err(Error::from);
     assert!(matches!(moved, Err(Error::Unavailable { ref why }) if why.starts_with("x now refers to")), "{moved:?}");
     service.delete_collection("d", None).await.unwrap();
-    let missing = service.engine.apply("x", &route, &plan, WAIT).await;
+    let missing = service.engine.apply("x", &route, &plan, WAIT).await.map_err(Error::from);
     assert!(matches!(missing, Err(Error::CollectionNotFound { ref name }) if name == "x"), "{missing:?}");
 }
 

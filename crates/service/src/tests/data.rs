@@ -90,7 +90,7 @@ async fn waits(folder: &tempfile::TempDir, address: &str, bootstrap: &str) -> St
 async fn until_three_vote(member: &Member, lost: u64) {
     let until = Instant::now() + Duration::from_secs(30);
     loop {
-        let voters = member.service.engine.control.meta_group.members().voters;
+        let voters = member.service.fields().meta_group.members().voters;
         if voters.len() == 3 && !voters.contains_key(&lost) {
             return;
         }
@@ -103,7 +103,7 @@ async fn until_three_vote(member: &Member, lost: u64) {
 async fn until_each_can_go_on_alone(pair: &[Member]) {
     let until = Instant::now() + Duration::from_secs(30);
     for (one, other) in [(0, 1), (1, 0)] {
-        let groups = || pair[one].service.engine.control.shards_without(pair[other].service.node_id());
+        let groups = || pair[one].service.parts.control.shards_without(pair[other].service.node_id());
         while groups().len() < 3 {
             assert!(Instant::now() < until, "only with {:?}", groups());
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -113,7 +113,7 @@ async fn until_each_can_go_on_alone(pair: &[Member]) {
 
 /// Until each shard has two replicas that count, and no others.
 async fn until_in_pairs(member: &Member) {
-    member.service.engine.control.sync_meta().await.unwrap();
+    member.service.parts.control.sync_meta().await.unwrap();
     let until = Instant::now() + Duration::from_secs(60);
     let is_pair = |shard: &ShardLayout| {
         shard.replicas.len() == 2 && shard.replicas.iter().all(|replica| replica.state == ReplicaState::Active)
@@ -144,7 +144,7 @@ async fn rejoin(members: &mut Vec<Member>, (folder, address, number): (tempfile:
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(!back.folder.path().join("damaged").exists());
-    let state = members[0].service.engine.control.meta.state();
+    let state = members[0].service.parts.control.state();
     assert!(!state.layout().nodes().contains_key(&number), "the old node is removed");
 }
 
@@ -172,7 +172,7 @@ async fn a_damaged_node_of_two_is_replaced_by_the_other_one_alone() {
     until_each_can_go_on_alone(&members).await;
     // It is found while the node runs.
     let second = members.remove(1);
-    second.service.engine.control.points.damaged("a test".to_owned());
+    second.service.parts.control.storage().report_corruption("a test".to_owned());
     assert!(damage(&second).await.contains("a test"));
     let stopped = stop(second).await;
     rejoin(&mut members, stopped).await;
@@ -219,7 +219,7 @@ async fn pairs_of_replicas_go_on_without_a_lost_node() {
 async fn a_node_whose_disk_was_not_mounted_comes_back_with_its_data() {
     let mut members = filled(1, 1).await;
     until_three_vote(&members[0], 0).await;
-    let runs_shard = |member: &Member| !member.service.engine.control.shards.table().running.is_empty();
+    let runs_shard = |member: &Member| !member.service.fields().shards.table().running.is_empty();
     let (folder, address, number) = stop(members.remove(members.iter().position(runs_shard).unwrap())).await;
     let empty = tempfile::tempdir().unwrap();
     let (service, _) = open(&empty, Some(&address), Some(&members[0].address)).await;
@@ -265,7 +265,7 @@ async fn two_damaged_nodes_of_two_keep_their_data() {
     let (second, second_address, _) = stop(members.remove(1)).await;
     flip(second.path(), "raftdb", ".log");
     // One runs.
-    members[0].service.engine.control.points.damaged("a test".to_owned());
+    members[0].service.parts.control.storage().report_corruption("a test".to_owned());
     let said = waits(&second, &second_address, &members[0].address).await;
     assert!(said.contains("no leader"), "{said}");
     let (first, first_address, _) = stop(members.remove(0)).await;
@@ -282,7 +282,7 @@ async fn a_node_whose_log_cannot_be_synced_reports_a_fatal_error() {
     let broken = fixture.service.wait_for_failure();
     let mut broken = std::pin::pin!(broken);
     assert!(tokio::time::timeout(Duration::from_millis(1_500), &mut broken).await.is_err(), "all is well");
-    fixture.service.engine.control.node.fail_next_sync();
+    fixture.service.fields().node.fail_next_sync();
     let written = fixture.service.write("c", upsert(vec![point(1, &[1.0, 1.0])]), WAIT).await;
     assert!(matches!(written, Err(Error::OutcomeUnknown { .. })), "{written:?}");
     let reason = tokio::time::timeout(Duration::from_secs(10), broken).await.unwrap();
@@ -357,7 +357,7 @@ async fn scrubbing_finds_replicas_that_differ_and_damage_on_the_disk() {
     until_replicated(&members).await;
     let [damaged, odd, _] = &members[..] else { panic!("there are three") };
     assert_eq!(odd.count().await, 30);
-    let points = &odd.service.engine.control.points;
+    let points = &odd.service.fields().points;
     let mut stores = points.shards().unwrap().into_iter().map(|shard| points.shard(shard));
     let store = stores.find(|store| store.head(&PointId::Num(7)).unwrap().is_some()).unwrap();
     let mut batch = store.batch();
@@ -367,7 +367,7 @@ async fn scrubbing_finds_replicas_that_differ_and_damage_on_the_disk() {
     let found = damage(odd).await;
     assert!(found.contains("majority") && found.contains(": 7"), "{found}");
 
-    let points = &damaged.service.engine.control.points;
+    let points = &damaged.service.fields().points;
     assert!(points.faults().damage().is_none());
     points.flush().unwrap();
     for file in std::fs::read_dir(damaged.folder.path().join("kvdb/db")).unwrap() {
@@ -390,7 +390,7 @@ async fn a_damaged_node_goes_on_while_the_others_need_it() {
     let mut members = filled(1, 3).await;
     until_replicated(&members).await;
     let (folder, address, _) = stop(members.remove(2)).await;
-    members[0].service.engine.control.points.damaged("a test".to_owned());
+    members[0].service.parts.control.storage().report_corruption("a test".to_owned());
     let damaged = members[0].service.clone();
     let mut failure = std::pin::pin!(damaged.wait_for_failure());
     assert!(tokio::time::timeout(Duration::from_secs(9), &mut failure).await.is_err());
@@ -405,16 +405,14 @@ async fn a_damaged_node_goes_on_while_the_others_need_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn one_of_two_replicas_moves_before_its_damaged_node_ends() {
     let members = filled(1, 2).await;
-    let runs_shard = |member: &&Member| !member.service.engine.control.shards.table().running.is_empty();
+    let runs_shard = |member: &&Member| !member.service.fields().shards.table().running.is_empty();
     let damaged = members.iter().find(runs_shard).unwrap();
-    damaged.service.engine.control.points.damaged("a test".to_owned());
+    damaged.service.parts.control.storage().report_corruption("a test".to_owned());
     assert!(damage(damaged).await.contains("a test"));
     let id = damaged.service.node_id();
     for member in members.iter().filter(|member| member.service.node_id() != id) {
-        member.service.engine.control.sync_meta().await.unwrap();
-        assert!(
-            member.service.engine.control.meta.state().layout().placement().values().all(|nodes| !nodes.contains(&id))
-        );
+        member.service.parts.control.sync_meta().await.unwrap();
+        assert!(member.service.parts.control.state().layout().placement().values().all(|nodes| !nodes.contains(&id)));
         assert_eq!(member.count().await, 30);
     }
     shut_down(&members).await;
@@ -423,12 +421,12 @@ async fn one_of_two_replicas_moves_before_its_damaged_node_ends() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_damage_has_stopped_does_not_keep_the_other_one_of_two_from_writing() {
     let mut members = filled(1, 2).await;
-    let runs_shard = |member: &Member| !member.service.engine.control.shards.table().running.is_empty();
+    let runs_shard = |member: &Member| !member.service.fields().shards.table().running.is_empty();
     let damaged = members.remove(members.iter().position(runs_shard).unwrap());
-    let control = &damaged.service.engine.control;
+    let control = damaged.service.fields();
     let shard = *control.shards.table().running.keys().next().unwrap();
     // As if it had met the damage while it applied a write.
-    control.points.damaged("a test".to_owned());
+    control.storage().report_corruption("a test".to_owned());
     control.node.stop_group(shard).await;
     // There is a third node, but the replica cannot move there.
     assert!(damage(&damaged).await.contains("a test"));

@@ -166,7 +166,7 @@ async fn a_deletion_is_of_the_collection_that_there_was() {
     assert!(fixture.service.delete_collection("c", None).await.unwrap());
     let delete = MetaCommand::DeleteCollection { name: "c".to_owned(), created_index: Some(created_index) };
     let delete = Some(delete.encode().unwrap());
-    let records = fixture.service.engine.control.meta_group.committed_entries(0, 1 << 20).unwrap();
+    let records = fixture.service.fields().meta_group.committed_entries(0, 1 << 20).unwrap();
     assert!(records.into_iter().any(|record| ArchivedEntry::decode(record).unwrap().command == delete));
 }
 

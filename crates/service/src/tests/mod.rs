@@ -18,6 +18,7 @@ mod partial_snapshots;
 mod points;
 mod query;
 mod reads;
+mod released;
 mod remote_reads;
 mod replicate_points;
 mod resharding;
@@ -58,6 +59,14 @@ use crate::{
     Alias, CollectionStatus, Consistency, Error, OpenError, Overload, ReadOptions, Service, ServiceSettings, WriteAck,
     WriteOptions, WriteStatus, with_trace,
 };
+
+impl Service {
+    /// Returns the private fields of the control plane, for tests that inspect them or inject faults.
+    #[allow(deprecated)]
+    fn fields(&self) -> &quiver_control::ReleasedFields {
+        &self.engine().control
+    }
+}
 
 pub(crate) const WAIT: WriteOptions = WriteOptions { wait: true, deadline: None };
 pub(crate) const NO_WAIT: WriteOptions = WriteOptions { wait: false, deadline: None };

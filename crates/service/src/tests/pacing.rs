@@ -27,7 +27,7 @@ async fn a_bulk_write_is_delayed_for_a_limited_time_if_searches_scan_many_vector
     let shard = route.only_local().unwrap();
     // A start in the future keeps the delay from ending by itself.
     let later = Instant::now() + Duration::from_secs(600);
-    let pace = |bytes| Box::pin(fixture.service.engine.control.pace_write(shard, bytes, later, None));
+    let pace = |bytes| Box::pin(fixture.service.parts.control.pace_write(shard, bytes, later, None));
     assert!(futures::poll!(pace(64 << 10)).is_ready(), "nobody has searched");
 
     fixture.query(near(&[1.0; DIM])).await;
@@ -57,7 +57,7 @@ async fn a_second_load_is_paced_before_anybody_searches() {
     let points = |ids: std::ops::Range<u64>| ids.map(|id| point(id, &[id as f32; 32])).collect();
     let route = fixture.service.engine.route("c").await.unwrap();
     let (shard, later) = (route.only_local().unwrap(), Instant::now() + Duration::from_secs(600));
-    let pace = || Box::pin(fixture.service.engine.control.pace_write(shard, 64 << 10, later, None));
+    let pace = || Box::pin(fixture.service.parts.control.pace_write(shard, 64 << 10, later, None));
     fixture.upsert(points(0..10_000)).await;
     tokio::time::sleep(Duration::from_secs(2)).await;
     assert!(futures::poll!(pace()).is_ready(), "the first load is not indexed yet");
@@ -84,7 +84,7 @@ async fn a_bulk_write_also_waits_for_a_searched_replica_on_another_node() {
     let shard = writer.engine.route("c").await.unwrap().shards[0].id();
     let delay = async || {
         let began = Instant::now();
-        let mut paced = Box::pin(writer.engine.control.pace_remote_replicas(shard, 64 << 10, began, None));
+        let mut paced = Box::pin(writer.parts.control.pace_remote_replicas(shard, 64 << 10, began, None));
         if futures::poll!(&mut paced).is_ready() {
             return Duration::ZERO;
         }

@@ -20,7 +20,7 @@ async fn cluster(replication_factor: u32) -> Vec<Member> {
         (0..100).map(|id| Point { payload: payload(json!({"n": id, "t": id % 2})), ..point(id, &[id as f32, 0.0]) });
     members[0].service.write("c", upsert(points.collect()), WAIT).await.unwrap();
     let shard = members[0].service.engine.route("c").await.unwrap().shards[0].id();
-    let state = members[0].service.engine.control.meta.state();
+    let state = members[0].service.parts.control.state();
     members.sort_by_key(|member| state.layout().keeps(shard, member.service.node_id()));
     members
 }
@@ -50,16 +50,16 @@ async fn a_page_of_payloads_comes_with_the_hits() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_replica_with_fewer_reads_in_flight_is_asked_first() {
     let members = cluster(2).await;
-    let engine = &members[0].service.engine;
+    let (engine, control) = (&members[0].service.engine, &members[0].service.parts.control);
     let route = engine.route("c").await.unwrap();
     let (shard, busy) = (route.shards[0].id(), members[2].service.node_id());
-    let first_choices = || [(); 50].map(|()| engine.control.remote(&route.collection, shard).unwrap().replicas[0].id);
+    let first_choices = || [(); 50].map(|()| control.remote(&route.collection, shard).unwrap().replicas[0].id);
     assert!(first_choices().contains(&busy));
 
     // The node cannot answer before it has reached this state.
     let request = quiver_control::encode(&quiver_control::PeerRequest::CatchUp { meta_index: u64::MAX });
     let peer = quiver_raft::Peer { id: busy, address: String::new() };
-    let mut read = Box::pin(engine.control.clients().unwrap().read(&peer, request, Duration::from_secs(60)));
+    let mut read = Box::pin(control.clients().unwrap().read(&peer, request, Duration::from_secs(60)));
     assert!(futures::poll!(&mut read).is_pending());
     assert!(!first_choices().contains(&busy));
     drop(read);

@@ -125,7 +125,7 @@ async fn shards_are_split_and_merged_under_reads_and_writes() {
     assert_eq!((report.shard_count, report.config.shard_number), (3, 3));
     let fixture = fixture.reopen().await;
     assert_eq!(all_tags(&fixture.service).await, before);
-    let shards = fixture.service.engine.control.shards.table().running.len();
+    let shards = fixture.service.fields().shards.table().running.len();
     assert_eq!(shards, 3, "the replaced shards are removed");
 }
 
@@ -176,7 +176,7 @@ async fn a_parent_is_unfenced_while_a_child_does_not_answer() {
     let fixture = Fixture::with(1, 2, Metric::Dot).await;
     let points = 3_000;
     fixture.upsert((0..points).map(|id| tagged(id, 1)).collect()).await;
-    let (service, shards) = (&fixture.service, &fixture.service.engine.control.shards);
+    let (service, shards) = (&fixture.service, &fixture.service.fields().shards);
     let parent = Arc::clone(shards.table().running.values().next().unwrap());
     let starting = tokio::spawn({
         let service = service.clone();
@@ -212,7 +212,7 @@ async fn a_parent_is_copied_while_another_one_is_busy() {
     let fixture = Fixture::with(2, 2, Metric::Dot).await;
     fixture.upsert((0..100).map(|id| tagged(id, 1)).collect()).await;
     let service = &fixture.service;
-    let parents: Vec<_> = service.engine.control.shards.table().running.values().cloned().collect();
+    let parents: Vec<_> = service.fields().shards.table().running.values().cloned().collect();
     let stalled = stall_shard(&parents[1]);
     service.start_resharding("c", None, ShardCount::To(4), None).await.unwrap();
     let copied = async {
@@ -245,17 +245,17 @@ async fn a_write_that_failed_before_its_shard_was_replaced_is_sent_to_the_childr
     assert_eq!(service.count("c", None, READ).await.unwrap(), 100);
     // A shard that has not moved is not tried again.
     let route = service.engine.route("c").await.unwrap();
-    let known = (&service.engine.control.meta.state(), Instant::now());
-    let why = Error::Unavailable { why: "the shard is not reached".to_owned() };
+    let known = (&service.parts.control.state(), Instant::now());
+    let why = quiver_engine::Error::Unavailable { why: "the shard is not reached".to_owned() };
     let again = service.engine.locate_moved(&route.collection, &route.shards[0], known, why).await;
-    assert!(matches!(again, Err(Error::Unavailable { .. })));
+    assert!(matches!(again, Err(quiver_engine::Error::Unavailable { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_fenced_for_an_aborted_resharding_is_unfenced() {
     let fixture = Fixture::with(1, 2, Metric::Dot).await;
     fixture.upsert(vec![tagged(1, 1)]).await;
-    let table = fixture.service.engine.control.shards.table();
+    let table = fixture.service.fields().shards.table();
     let shard = table.running.values().next().unwrap();
     let fenced = quiver_shard::Fence { resharding: 1, round: 3 };
     let close = quiver_shard::encode_copy_command(&quiver_shard::CopyCommand::Fence(fenced));

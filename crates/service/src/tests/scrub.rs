@@ -14,7 +14,7 @@ async fn a_checkpoint_that_cannot_be_written_does_not_end_a_pass() {
     fixture.upsert((0..1_000).map(|id| point(id, &[1.0, id as f32])).collect()).await;
     let indexes = fixture.folder.path().join("index");
     std::fs::create_dir_all(&indexes).unwrap();
-    for shard in fixture.service.engine.control.shards.table().running.keys() {
+    for shard in fixture.service.fields().shards.table().running.keys() {
         let folder = indexes.join(shard.to_string());
         _ = std::fs::remove_dir_all(&folder);
         std::fs::write(folder, "").unwrap();

@@ -142,7 +142,7 @@ async fn a_recovered_collection_has_the_points_of_the_snapshot() {
 /// The neighbors of each point in this node's replica of a collection with one shard, once all of its vectors are linked.
 pub(super) async fn local_graph(service: &Service, collection: &str) -> Option<Vec<BTreeSet<u32>>> {
     let id = service.engine.collection_now(collection).await.unwrap().shards[0];
-    let shard = service.engine.control.opened(id).await?.shard();
+    let shard = service.parts.control.opened(id).await?.shard();
     while shard.status().indexed_vector_count < shard.point_count() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
@@ -762,7 +762,12 @@ async fn a_full_snapshot_has_all_collections_and_aliases() {
     let create =
         move || runtime.block_on(meanwhile.create_collection(name_of("k"), config(1, &[("", 2, Metric::Dot)]), None));
     let found = checked(&path, None).await.unwrap();
-    let outcome = other.service.snapshotter().recover_all(found, false, Box::new(move |_| Ok(create()?))).await;
+    let outcome = other
+        .service
+        .snapshotter()
+        .recover_all(found, false, Box::new(move |_| create().map_err(|error| panic!("{error}"))))
+        .await
+        .map_err(Error::from);
     assert!(matches!(outcome, Err(Error::CollectionExists { .. })), "{outcome:?}");
     assert_eq!(other.service.collections(), ["k"]);
     // No collection can be replaced by an alias.

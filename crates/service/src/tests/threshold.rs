@@ -157,7 +157,7 @@ async fn every_replica_stops_and_resumes_indexing() {
 
 /// Points and indexed vectors of the one shard that this node has.
 fn held(service: &Service) -> (u64, u64) {
-    let table = service.engine.control.shards.table();
+    let table = service.fields().shards.table();
     let status = table.running.values().next().unwrap().shard().status();
     (status.point_count, status.indexed_vector_count)
 }

@@ -222,11 +222,11 @@ async fn a_drop_interrupted_by_a_crash_is_completed_at_the_next_start() {
     fixture.add("v", dense(3)).await.unwrap();
     fixture.upsert((0..50).map(|id| point(id, &[("", ones(2)), ("v", ones(3))])).collect()).await;
     let command = MetaCommand::DropVector { collection: "c".to_owned(), name: "v".to_owned() };
-    fixture.service.engine.control.change_meta(&command).await.unwrap();
+    fixture.service.parts.control.change_meta(&command).await.unwrap();
     let create = MetaCommand::CreateVector { collection: "c".to_owned(), name: "v".to_owned(), vector: dense(3) };
     for is_added_again in [false, true] {
         if is_added_again {
-            fixture.service.engine.control.change_meta(&create).await.unwrap();
+            fixture.service.parts.control.change_meta(&create).await.unwrap();
         }
         let crashed = fixture.crashed().await;
         assert_eq!(crashed.having("v").await, 0);
@@ -249,7 +249,7 @@ async fn a_drop_interrupted_by_a_crash_is_completed_at_the_next_start() {
 async fn a_collection_with_one_unnamed_vector_shows_a_map_once_another_is_added() {
     let fixture = Fixture::with(1, 2, Metric::Dot).await;
     let command = quiver_cluster::MetaCommand::DeleteCollection { name: "c".to_owned(), created_index: None };
-    fixture.service.engine.control.change_meta(&command).await.unwrap();
+    fixture.service.parts.control.change_meta(&command).await.unwrap();
     let by_name = [(String::new(), VectorParams::new(2, Metric::Dot))].into();
     let vectors = quiver_model::VectorsConfig { is_single: true, by_name };
     let name = quiver_model::CollectionName::new("c").unwrap();

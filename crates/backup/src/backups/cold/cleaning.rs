@@ -7,16 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quiver_cluster::{COLD_DATA_FORMAT, ColdCommand, ImageName, META_GROUP, MetaState, PartKey};
-use quiver_engine::Error;
 use quiver_model::datetime::Timestamp;
 use tokio::runtime::Handle;
 
 use super::objects::{IMAGES, image_path};
-use crate::Backups;
 use crate::backups::archive::Backup;
 use crate::backups::blocking;
 use crate::backups::plan::Until;
 use crate::backups::replay::Replay;
+use crate::{Backups, Error};
 
 /// An image has this long, in microseconds, to get from the beginning of its upload into the `meta` state.
 const UPLOAD_MICROS_MAX: i64 = 24 * 3_600 * 1_000_000;
@@ -51,8 +50,8 @@ impl Backups {
     /// Checks that the archive has all images that the cluster needs. It lists them, and reads none.
     pub async fn check_images(&self) -> Result<ImageCheck, Error> {
         self.archiving()?;
-        self.engine.control.sync_meta().await?;
-        let check = self.check_images_of(&self.engine.control.meta.state()).await?;
+        self.control.sync_meta().await?;
+        let check = self.check_images_of(&self.control.state()).await?;
         metrics::gauge!("quiver_images_missing").set(check.missing.len() as f64);
         Ok(check)
     }
@@ -84,8 +83,8 @@ impl Backups {
         since: Timestamp,
         backups: &[Backup],
     ) -> Result<(), Error> {
-        let (control, archive, cluster) = (&self.engine.control, &self.archiving()?.archive, self.archive_name());
-        let state = control.meta.state();
+        let (control, archive, cluster) = (&self.control, &self.archiving()?.archive, self.archive_name());
+        let state = control.state();
         if state.data_format() < COLD_DATA_FORMAT {
             return Ok(());
         }

@@ -6,10 +6,10 @@ use std::time::Instant;
 use futures::StreamExt;
 use quiver_cluster::{COLD_DATA_FORMAT, ChangeError, ColdCommand, Image, fork_misfit};
 use quiver_control::{self as control, own_time};
-use quiver_engine::{Error, Reach, with_deadline};
+use quiver_engine::{Reach, with_deadline};
 use quiver_model::{CollectionConfig, CollectionName, ShardId};
 
-use crate::Backups;
+use crate::{Backups, Error};
 
 /// The number of images that a fork makes at once.
 const IMAGES_AT_ONCE_MAX: usize = 8;
@@ -26,17 +26,17 @@ impl Backups {
         config: CollectionConfig,
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
-        let control = &self.engine.control;
-        let _call = control.gate.enter()?;
+        let control = &self.control;
+        let _call = control.begin_request()?;
         self.archiving()?;
         let forked = async {
             control.sync_meta().await?;
-            let (source, state) = (self.engine.collection(from)?, control.meta.state());
+            let (source, state) = (self.engine.collection(from)?, control.state());
             if let Some(why) = fork_misfit(&config, &source.config) {
-                return Err(Error::CopyMisfit { why });
+                return Err(ChangeError::CopyMisfit { why }.into());
             }
             if state.has_name(to.as_str()) {
-                return Err(Error::CollectionExists { name: to.as_str().to_owned() });
+                return Err(ChangeError::CollectionExists { name: to.as_str().to_owned() }.into());
             }
             control.check_data_format(COLD_DATA_FORMAT, "forks").await?;
             self.engine.warn_of_too_few_nodes(config.replication_factor);
@@ -76,7 +76,7 @@ impl Backups {
         images: &mut BTreeMap<ShardId, Image>,
     ) -> Result<Option<Error>, Error> {
         let route = self.engine.route_to(name, Reach::Active).await?;
-        let (state, mut made, mut failure) = (self.engine.control.meta.state(), Vec::new(), None);
+        let (state, mut made, mut failure) = (self.control.state(), Vec::new(), None);
         let needed = route.collection.shards.iter().filter(|id| state.origin_since(**id, first_new).is_none());
         for id in needed.copied().filter(|id| !images.contains_key(id)).collect::<Vec<_>>() {
             match route.shards.iter().find(|shard| shard.id() == id) {

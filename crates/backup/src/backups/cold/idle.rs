@@ -10,13 +10,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use quiver_cluster::{COLD_DATA_FORMAT, Collection, PartKey, offload_after_s};
 use quiver_control::ACTIVE_SHARDS_MAX;
-use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_model::collection::CollectionName;
 use quiver_runtime::task;
 use tokio::sync::Semaphore;
 
-use crate::Backups;
+use crate::{Backups, EngineError, Error};
 
 const TICK: Duration = Duration::from_secs(1);
 
@@ -54,7 +53,7 @@ pub(in crate::backups) async fn offload_idle_shards(backups: Weak<Backups>, defa
         paused.lock().retain(|_, until| Instant::now() < *until);
         let candidates = backups.candidates(default, |first| paused.lock().contains_key(&first));
         // During a rolling upgrade, nothing is offloaded until the last node has been updated.
-        let control = &backups.engine.control;
+        let control = &backups.control;
         if candidates.is_empty() || control.check_data_format(COLD_DATA_FORMAT, "cold shards").await.is_err() {
             continue;
         }
@@ -63,9 +62,9 @@ pub(in crate::backups) async fn offload_idle_shards(backups: Weak<Backups>, defa
             let (backups, paused) = (Arc::clone(&backups), Arc::clone(&paused));
             task::spawn(async move {
                 let Candidate { collection, key, shards, needed, .. } = candidate;
-                if backups.engine.control.idle_time(&shards).await >= needed
+                if backups.control.idle_time(&shards).await >= needed
                     && let Err(error) = backups.offload_part(&collection, &key).await
-                    && !matches!(error, Error::CollectionNotFound { .. })
+                    && !matches!(error, Error::Engine(EngineError::CollectionNotFound { .. }))
                 {
                     tracing::warn!(collection, ?key, %error, "cannot offload idle shards; retrying later");
                     paused.lock().extend(shards.first().map(|first| (*first, Instant::now() + RETRY_AFTER)));
@@ -79,8 +78,8 @@ pub(in crate::backups) async fn offload_idle_shards(backups: Weak<Backups>, defa
 impl Backups {
     /// Returns the parts that this node should offload, the least recently used first.
     fn candidates(&self, default: Duration, is_paused: impl Fn(ShardId) -> bool) -> Vec<Candidate> {
-        let control = &self.engine.control;
-        let (state, table, is_short) = (control.meta.state(), control.shards.table(), self.is_short_of_room());
+        let control = &self.control;
+        let (state, replicas, is_short) = (control.state(), control.replicas(), control.is_short_of_room());
         let idle_time =
             |collection: &Collection| offload_after_s(&collection.config).map_or(default, Duration::from_secs);
         let eligible = state.collections().filter(|one| !idle_time(one).is_zero() && one.resharding.is_none());
@@ -96,7 +95,7 @@ impl Backups {
                 let is_due = idle >= idle_time(collection);
                 let needed =
                     if is_short || is_crowded { IDLE_MIN.min(idle_time(collection)) } else { idle_time(collection) };
-                let leads = || table.running.get(first).is_some_and(|running| running.group.status().is_leader);
+                let leads = || replicas.running(*first).is_some_and(|running| running.group.status().is_leader);
                 if idle >= needed && (is_short || leads()) && state.offload_of(*first).is_none() {
                     let (collection, shards) = (collection.name.clone(), shards.to_vec());
                     candidates.push(Candidate { collection, key, shards, idle, needed, is_early: !is_due });
@@ -112,19 +111,12 @@ impl Backups {
         candidates
     }
 
-    /// Returns whether writes are about to be refused for lack of memory or disk space.
-    fn is_short_of_room(&self) -> bool {
-        let control = &self.engine.control;
-        control.memory.used_bytes() > control.memory.short_bytes() / 10 * 9
-            || control.logs.spare_bytes() < control.logs.reserve_bytes()
-    }
-
     /// Aborts the attempts that nobody carries out any more, because their node has restarted or is gone.
     async fn abort_abandoned_offloads(&self) {
-        let (control, Ok(archiving)) = (&self.engine.control, self.archiving()) else { return };
-        let state = control.meta.state();
+        let (control, Ok(archiving)) = (&self.control, self.archiving()) else { return };
+        let state = control.state();
         for (id, offload) in state.offloads() {
-            let is_abandoned = match offload.node == control.node_id {
+            let is_abandoned = match offload.node == control.node_id() {
                 true => !offload.shards.iter().any(|shard| archiving.offloading.lock().contains(shard)),
                 false => !state.layout().nodes().get(&offload.node).is_some_and(|node| node.site.state.is_there()),
             };

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quiver_cluster::{Collection, Image};
 use quiver_control::{PeerRequest, RunningShard, ShardRoute, ask, index_checksum};
-use quiver_engine::Error;
 use quiver_engine::error_conversions::from_read;
 use quiver_engine::strict::cold_counts;
 use quiver_model::ShardId;
@@ -14,8 +13,8 @@ use quiver_runtime::task;
 use quiver_shard::is_fence;
 
 use super::{CHECK_INTERVAL, unavailable};
-use crate::Backups;
 use crate::backups::blocking;
+use crate::{Backups, Error};
 
 /// How long another node may take to make an image. Cleaning refuses images that have taken longer than a day.
 const IMAGE_MAX: Duration = Duration::from_secs(12 * 3_600);
@@ -23,11 +22,11 @@ const IMAGE_MAX: Duration = Duration::from_secs(12 * 3_600);
 impl Backups {
     /// Returns an image with all acknowledged writes of a shard. With `awaits_indexes`, its indexes are complete.
     pub(super) async fn image_of(&self, shard: &ShardRoute, awaits_indexes: bool) -> Result<Image, Error> {
-        let control = &self.engine.control;
+        let control = &self.control;
         let (ShardRoute::Remote(remote), Some(clients)) = (shard, control.clients()) else {
             return self.image_of_replica(shard.id(), awaits_indexes).await;
         };
-        let meta_index = control.meta_group.applied_index();
+        let meta_index = control.meta_index();
         let request = PeerRequest::Image { shard: remote.id, meta_index, awaits_indexes };
         let mut why = format!("no node has a replica of shard {}", remote.number);
         for peer in &remote.replicas {
@@ -43,7 +42,7 @@ impl Backups {
     pub async fn image_of_replica(&self, shard: ShardId, awaits_indexes: bool) -> Result<Image, Error> {
         let running = self.engine.replica(shard, 0).await?;
         running.group.read_barrier().await?;
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let collection =
             state.collection_of(shard).cloned().ok_or_else(|| unavailable("the shard has been removed"))?;
         if let Some(last) = state.images_of(shard).next()
@@ -67,7 +66,7 @@ impl Backups {
 
     async fn upload_image(&self, running: Arc<RunningShard>, collection: Arc<Collection>) -> Result<Image, Error> {
         let (archive, name) = (&self.archiving()?.archive, self.new_image_name());
-        let (folder, call) = (self.snapshots.store.new_folder_to_make_room()?, self.engine.control.gate.enter()?);
+        let (folder, call) = (self.snapshots.store.new_folder_to_make_room()?, self.control.begin_request()?);
         let (folder, image) = blocking(move || {
             // A shutdown waits for this, for a while.
             let _call = call;

@@ -25,12 +25,11 @@ use std::time::Duration;
 
 use quiver_cluster::{Image, ImageName};
 use quiver_control::{ImageSource, own_time};
-use quiver_engine::Error;
 use quiver_model::ShardId;
 use quiver_shard::ImageLoader;
 use tokio::runtime::Handle;
 
-use crate::Backups;
+use crate::{Backups, EngineError, Error};
 
 /// How often a long wait checks whether it is still needed.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -40,8 +39,8 @@ pub(super) fn image_source(backups: Weak<Backups>) -> ImageSource {
     let runtime = Handle::current();
     Box::new(move |shard: ShardId, image: &Image, loader: &mut ImageLoader| {
         let backups: Arc<Backups> = backups.upgrade().ok_or("the server is shutting down")?;
-        let control = &backups.engine.control;
-        let is_wanted = || control.gate.is_open() && control.meta.state().collection_of(shard).is_some();
+        let control = &backups.control;
+        let is_wanted = || control.is_serving() && control.state().collection_of(shard).is_some();
         let archive = &backups.archiving().map_err(|error| error.to_string())?.archive;
         let loaded = archive.load_image(&runtime, &backups.archive_name(), image, &is_wanted, loader);
         metrics::counter!("quiver_image_loads_total", "outcome" => outcome(&loaded)).increment(1);
@@ -54,13 +53,13 @@ fn outcome<T, E>(result: &Result<T, E>) -> &'static str {
 }
 
 fn unavailable(why: impl Into<String>) -> Error {
-    Error::Unavailable { why: why.into() }
+    EngineError::Unavailable { why: why.into() }.into()
 }
 
 impl Backups {
     /// Returns a name that the `meta` group accepts, even if this node's clock is behind.
     fn new_image_name(&self) -> ImageName {
-        let at = own_time().max(self.engine.control.meta.state().retired_before());
+        let at = own_time().max(self.control.state().retired_before());
         ImageName { at, nonce: uuid::Uuid::new_v4().as_u64_pair().1 }
     }
 
@@ -75,7 +74,7 @@ impl Backups {
             if let Ok(result) = tokio::time::timeout(CHECK_INTERVAL, &mut work).await {
                 return result;
             }
-            self.engine.control.gate.check()?;
+            self.control.check_serving()?;
             check()?;
         }
     }

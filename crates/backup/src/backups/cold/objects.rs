@@ -12,7 +12,6 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use object_store::ObjectStore;
 use object_store::path::Path;
 use quiver_cluster::{Image, ImageName};
-use quiver_engine::Error;
 use quiver_runtime::task;
 use quiver_shard::ImageLoader;
 use tempfile::TempDir;
@@ -20,6 +19,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::{CHECK_INTERVAL, unavailable};
+use crate::Error;
 use crate::backups::archive::Archive;
 use crate::backups::failed;
 use crate::objects::{CHUNK_BYTES, PartSize, found, upload};

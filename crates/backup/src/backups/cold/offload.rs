@@ -12,13 +12,13 @@ use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use quiver_cluster::{ChangeError, ColdCommand, Collection, PartKey};
 use quiver_control::{self as control, ShardRoute};
-use quiver_engine::{Error, Reach, with_deadline};
+use quiver_engine::{Reach, with_deadline};
 use quiver_model::ShardId;
 use quiver_model::collection::{CollectionName, ShardKey, ShardKeySelector};
 use quiver_runtime::task;
 
 use super::{CHECK_INTERVAL, outcome, unavailable};
-use crate::Backups;
+use crate::{Backups, EngineError, Error};
 
 /// The number of parts that a request offloads at once, and the number of shards of each part.
 const PARTS_AT_ONCE_MAX: usize = 8;
@@ -48,10 +48,10 @@ impl Backups {
         self.archiving()?;
         let offloaded = async {
             let known = self.engine.collection_now(name).await?;
-            let state = self.engine.control.meta.state();
+            let state = self.control.state();
             let collection = state.collection(&known.name).unwrap_or(&known);
             if let Some(key) = keys.iter().flatten().find(|key| !state.has_shard_key(collection, key)) {
-                return Err(Error::ShardKeyNotFound { key: key.clone() });
+                return Err(EngineError::ShardKeyNotFound { key: key.clone() }.into());
             }
             let parts: Vec<PartKey> = match keys {
                 Some(keys) => keys.into_iter().map(Some).collect(),
@@ -66,38 +66,38 @@ impl Backups {
 
     /// Returns once a part is cold. If another attempt is under way, it waits for the end of that one.
     async fn offload_on_request(&self, name: String, key: PartKey) -> Result<(), Error> {
-        let mut changes = self.engine.control.meta.changes();
+        let mut changes = self.control.state_changes();
         loop {
             let (backups, name, key) = (self.clone(), name.clone(), key.clone());
             let attempt = task::spawn(async move { backups.offload_part(&name, &key).await });
             if attempt.await.map_err(|panic| unavailable(panic.to_string()))?? {
                 return Ok(());
             }
-            self.engine.control.gate.check()?;
+            self.control.check_serving()?;
             let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;
         }
     }
 
     /// Makes one attempt, unless the part is cold already. It returns false if another attempt is under way.
     pub(super) async fn offload_part(&self, name: &str, key: &PartKey) -> Result<bool, Error> {
-        let (control, under_way) = (&self.engine.control, &self.archiving()?.offloading);
+        let (control, under_way) = (&self.control, &self.archiving()?.offloading);
         let known = self.engine.collection_now(name).await?;
         let Some(&[first, ..]) = known.part(key) else { return Ok(true) };
         if CollectionName::is_restoring(&known.name) {
             return Err(unavailable("the collection is being restored"));
         }
-        if control.meta.state().offload_of(first).is_some() || !under_way.lock().insert(first) {
+        if control.state().offload_of(first).is_some() || !under_way.lock().insert(first) {
             return Ok(false);
         }
         let _under_way = UnderWay(under_way, first);
         let begin =
-            ColdCommand::BeginOffload { collection: known.name.clone(), key: key.clone(), node: control.node_id };
+            ColdCommand::BeginOffload { collection: known.name.clone(), key: key.clone(), node: control.node_id() };
         let id = match control.change_cold(&begin).await {
             Err(control::Error::Refused(ChangeError::CollectionChanged { .. })) => return Ok(false),
             begun => begun?,
         };
         let is_alive =
-            || control.meta.state().offloads().any(|(other, _)| other == id).then_some(()).ok_or_else(interrupted);
+            || control.state().offloads().any(|(other, _)| other == id).then_some(()).ok_or_else(interrupted);
         let mut shards = Vec::new();
         let images = self.as_long_as(is_alive, async {
             shards = self.routes_of(&known, key, id).await?;
@@ -129,7 +129,7 @@ impl Backups {
 
     /// Returns the routes to the shards of an attempt.
     async fn routes_of(&self, collection: &Collection, key: &PartKey, id: u64) -> Result<Vec<ShardRoute>, Error> {
-        let state = self.engine.control.meta.state();
+        let state = self.control.state();
         let (_, offload) = state.offloads().find(|(other, _)| *other == id).ok_or_else(interrupted)?;
         let selector = key.clone().map(|key| ShardKeySelector::Keys(vec![key]));
         let route = self.engine.route_to(&collection.name, Reach::of_read(&selector)).await?;

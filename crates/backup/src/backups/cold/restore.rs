@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use futures::{StreamExt, TryStreamExt};
 use quiver_cluster::{COLD_DATA_FORMAT, ColdCommand, ColdPart, ColdShard, Collection, Image, MetaState, PartKey};
 use quiver_control::own_time;
+use quiver_engine::SHARDS_PER_COLLECTION_MAX;
 use quiver_engine::error_conversions::from_read;
 use quiver_engine::strict::cold_counts;
-use quiver_engine::{Error, SHARDS_PER_COLLECTION_MAX};
 use quiver_model::ShardId;
 use quiver_shard::distrust_image;
 use tempfile::TempDir;
 
-use crate::Backups;
 use crate::backups::restore::Moment;
 use crate::backups::{blocking, failed};
+use crate::{Backups, Error};
 
 /// The number of images that are copied or verified at once.
 const IMAGES_AT_ONCE_MAX: usize = 16;
@@ -38,13 +38,13 @@ impl Backups {
         name: String,
         replaces: bool,
     ) -> Result<(), Error> {
-        let (control, archiving, cluster) = (&self.engine.control, self.archiving()?, &self.archive_name());
+        let (control, archiving, cluster) = (&self.control, self.archiving()?, &self.archive_name());
         control.check_data_format(COLD_DATA_FORMAT, "cold shards").await?;
         let cold: Vec<_> = state.cold_parts(collection).into_iter().flat_map(|parts| parts.iter()).collect();
         let (done, total) = (&AtomicU64::new(0), (cold.len() + collection.parts().count()) as u64);
         let progress = || {
             archiving.note_progress(done.fetch_add(1, Ordering::Relaxed) + 1, total);
-            control.gate.check()
+            control.check_serving()
         };
         let copy = |(key, part): (&PartKey, &ColdPart)| {
             let (key, mut part) = (key.clone(), part.clone());
@@ -120,7 +120,7 @@ impl Backups {
         let parts = state.cold_parts(collection).into_iter().flat_map(|parts| parts.iter());
         let images: Vec<&Image> = parts.flat_map(|(_, part)| part.images()).collect();
         for some in images.chunks(IMAGES_AT_ONCE_MAX) {
-            self.engine.control.gate.check()?;
+            self.control.check_serving()?;
             futures::future::try_join_all(some.iter().map(|image| archive.verify_image(cluster, image))).await?;
         }
         Ok(())

@@ -1,0 +1,59 @@
+//! The types of `quiver-backup` that contain an error, with the released [`Error`] in its place.
+
+use quiver_backup::{self as backup, JoinHandle, Uuid};
+use quiver_runtime::task;
+
+use crate::{Error, SnapshotSource};
+
+/// See [`quiver_backup::BackupTask`].
+#[derive(Clone, Debug)]
+pub struct BackupTask {
+    pub id: Uuid,
+    pub what: &'static str,
+    pub done: u64,
+    pub total: u64,
+    pub put_back: Option<u64>,
+    pub outcome: Option<Result<(), Error>>,
+}
+
+impl From<backup::BackupTask> for BackupTask {
+    fn from(backup::BackupTask { id, what, done, total, put_back, outcome }: backup::BackupTask) -> BackupTask {
+        BackupTask { id, what, done, total, put_back, outcome: outcome.map(|outcome| outcome.map_err(Error::from)) }
+    }
+}
+
+/// See [`quiver_backup::BegunTask`].
+#[derive(Debug)]
+pub struct BegunTask<T> {
+    pub id: Uuid,
+    pub outcome: JoinHandle<Result<T, Error>>,
+}
+
+impl<T: Send + 'static> From<backup::BegunTask<T>> for BegunTask<T> {
+    fn from(backup::BegunTask { id, outcome }: backup::BegunTask<T>) -> BegunTask<T> {
+        let outcome = async { Ok(outcome.await.map_err(|error| Error::BackupFailed { why: error.to_string() })??) };
+        BegunTask { id, outcome: task::spawn(outcome) }
+    }
+}
+
+/// See [`quiver_backup::Receiving`].
+pub struct Receiving(backup::Receiving);
+
+impl Receiving {
+    /// Appends a chunk. It waits while the disk is slower than the sender.
+    pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), Error> {
+        Ok(self.0.write(chunk).await?)
+    }
+}
+
+impl From<backup::Receiving> for Receiving {
+    fn from(receiving: backup::Receiving) -> Receiving {
+        Receiving(receiving)
+    }
+}
+
+impl From<Receiving> for SnapshotSource {
+    fn from(received: Receiving) -> SnapshotSource {
+        received.0.into()
+    }
+}

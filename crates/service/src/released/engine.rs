@@ -1,0 +1,124 @@
+//! The deprecated [`Service::engine`]. The type that it returns has no path in `quiver`, but callers can use its members.
+
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Instant;
+
+use futures::future::{BoxFuture, TryFutureExt};
+use quiver_cluster::{Collection, MetaState};
+use quiver_control::{ReleasedFields, RunningShard, ShardRoute};
+use quiver_engine::pool::SearchPool;
+use quiver_engine::query::Level;
+use quiver_engine::route::CollectionRoute;
+use quiver_engine::write::{Applied, Located, ShardCommands};
+use quiver_model::query::QueryLevel;
+use quiver_model::{Path, QueryRequest, ScoredPoint, ShardId};
+
+use crate::{Caller, Error, HitsAndTotal, ReadOptions, Scope, Service, Tenant};
+
+/// The engine as version 0.2.0 exposed it. It dereferences to [`Service`] for the methods that both have.
+#[derive(Clone)]
+pub struct Engine {
+    service: Service,
+    /// The control plane, which checks no permissions.
+    pub control: Arc<ReleasedFields>,
+}
+
+impl Service {
+    /// Reads and writes points with the rights of the caller.
+    #[deprecated(note = "use the methods of `Service`")]
+    pub fn engine(&self) -> &Engine {
+        self.released.get_or_init(|| Arc::new(Engine::of(self.clone())))
+    }
+}
+
+impl Deref for Engine {
+    type Target = Service;
+
+    fn deref(&self) -> &Service {
+        &self.service
+    }
+}
+
+/// Defines methods that call those of the real engine. The ones with `try` or `async` return a `Result` with the released error.
+macro_rules! forward {
+    ($(fn $plain:ident($($a:ident: $a_type:ty),*) $(-> $plain_output:ty)?;)*
+     $(try fn $fallible:ident($($b:ident: $b_type:ty),*) -> $fallible_output:ty;)*
+     $(async fn $awaited:ident($($c:ident: $c_type:ty),*) -> $awaited_output:ty;)*) => {
+        $(pub fn $plain(&self, $($a: $a_type),*) $(-> $plain_output)? {
+            self.engine.$plain($($a),*)
+        })*
+        $(pub fn $fallible(&self, $($b: $b_type),*) -> Result<$fallible_output, Error> {
+            Ok(self.engine.$fallible($($b),*)?)
+        })*
+        $(pub async fn $awaited(&self, $($c: $c_type),*) -> Result<$awaited_output, Error> {
+            Ok(self.engine.$awaited($($c),*).await?)
+        })*
+    };
+}
+
+impl Engine {
+    fn of(service: Service) -> Engine {
+        Engine { control: Arc::new(ReleasedFields::of(&service.parts.control)), service }
+    }
+
+    forward! {
+        fn pool() -> &SearchPool;
+        fn forget_rate_limits(created_index: u64);
+        fn is_deleted(route: &CollectionRoute) -> bool;
+        fn warn_of_too_few_nodes(replication_factor: u32);
+        try fn tenant(state: &MetaState, name: &str) -> Option<Arc<Tenant>>;
+        try fn collection(name: &str) -> Arc<Collection>;
+        try fn admit_field_index(route: &CollectionRoute, key: &Path) -> ();
+        async fn collection_now(name: &str) -> Arc<Collection>;
+        async fn route(name: &str) -> CollectionRoute;
+        async fn barrier(route: CollectionRoute, options: ReadOptions) -> CollectionRoute;
+        async fn check_not_replaced(shards: impl Iterator<Item = &Arc<RunningShard>>) -> ();
+        async fn query_once(route: CollectionRoute, scope: &Scope, requests: Vec<QueryRequest>, options: ReadOptions)
+            -> Vec<Vec<ScoredPoint>>;
+        async fn resolved(route: &CollectionRoute, root: QueryLevel, options: ReadOptions) -> Level;
+        async fn replica(id: ShardId, at_least: u64) -> Arc<RunningShard>;
+        async fn latest_replica(id: ShardId) -> Arc<RunningShard>;
+        async fn send(collection: &Collection, parts: Vec<ShardCommands>) -> Applied;
+    }
+
+    pub async fn for_caller(&self, caller: Caller) -> Result<Engine, Error> {
+        self.service.for_caller(caller).await.map(Engine::of)
+    }
+
+    pub async fn close(&self, until: Instant) {
+        self.engine.close(until).await;
+    }
+
+    pub fn query<'a>(
+        &'a self,
+        scope: &'a Scope,
+        requests: &'a [QueryRequest],
+        with_totals: &'a [bool],
+        options: ReadOptions,
+    ) -> BoxFuture<'a, Result<Vec<Result<HitsAndTotal, Error>>, Error>> {
+        Box::pin(self.query_outcomes(scope.clone(), requests.to_vec(), with_totals, options))
+    }
+
+    pub async fn read<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        collection: &str,
+        options: ReadOptions,
+        attempt: impl Fn(CollectionRoute) -> F,
+    ) -> Result<T, Error> {
+        // An error that the engine does not know is never retried, so it passes through as a result.
+        let for_engine = |error: Error| error.to_engine().map_or(Ok(Err(error)), Err);
+        let attempt = |route| attempt(route).map_ok_or_else(for_engine, |output| Ok(Ok(output)));
+        self.engine.read(collection, options, attempt).await?
+    }
+
+    pub async fn locate_moved(
+        &self,
+        collection: &Collection,
+        shard: &ShardRoute,
+        known: (&Arc<MetaState>, Instant),
+        why: Error,
+    ) -> Result<Located, Error> {
+        Ok(self.engine.locate_moved(collection, shard, known, why.to_engine().ok_or(why)?).await?)
+    }
+}
