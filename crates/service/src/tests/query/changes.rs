@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quiver_core::index::Stop;
+use quiver_engine::Error;
 use quiver_engine::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, PartOf};
 use quiver_engine::merge::Page;
 use quiver_engine::query::groups::{GroupFieldsRead, KeysRead};
