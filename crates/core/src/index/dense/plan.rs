@@ -3,8 +3,8 @@
 
 use super::ivf::{Depth, LIST_COST, SCORED_PER_LIST};
 use super::vector_index::VectorIndex;
-use crate::index::search::{Reason, Ring, SearchParams, Strategy};
-use crate::index::vectors::Rows;
+use crate::index::search::{Cost, Reason, Ring, SearchParams, Strategy};
+use crate::index::vectors::{Norms, Rows};
 
 /// A walk without a filter scores this share of `ef * m` slots.
 const SCORED_SHARE: f64 = 0.75;
@@ -38,6 +38,29 @@ const SCANNED_PER_PROBED: f64 = 2.0;
 /// vectors, which are on disk.
 const PROBED_SPARE: f64 = 33.0;
 
+/// The strategy of a search, and why it was chosen.
+#[derive(Clone, Copy)]
+pub(super) struct Plan {
+    pub(super) strategy: Strategy,
+    reason: Reason,
+}
+
+impl Plan {
+    pub(super) fn scan(reason: Reason) -> Plan {
+        Plan { strategy: Strategy::Scan, reason }
+    }
+}
+
+/// How a plan is run.
+pub(super) enum Method {
+    /// All original vectors are compared.
+    FullScan,
+    /// Lower bounds from the quantized vectors rule out most vectors, and the rest is compared. The result is exact.
+    PrunedScan,
+    /// The graph, the IVF index or a scan of the quantized vectors finds candidates, which are rescored.
+    Approximate,
+}
+
 /// What a search knows when it chooses a strategy.
 pub(super) struct Planner<'a, R: Rows> {
     pub(super) index: &'a VectorIndex<R>,
@@ -53,22 +76,23 @@ pub(super) struct Planner<'a, R: Rows> {
 impl<R: Rows> Planner<'_, R> {
     /// The cheapest strategy. A scan reads slots in the order of memory; for a walk each is a cache miss. Walks that score only
     /// members have to look for them in rows of links, too.
-    pub(super) fn choose(&self, ring: Ring) -> (Strategy, Reason) {
+    pub(super) fn choose(&self, ring: Ring) -> Plan {
+        if self.is_exact() {
+            return Plan::scan(if self.params.exact { Reason::Exact } else { Reason::NoGraph });
+        }
         if self.is_scanned {
-            return (
-                Strategy::Scan,
-                if self.index.is_scanned(self.eligible) { Reason::Few } else { Reason::ShortWalk },
-            );
+            return Plan::scan(if self.index.is_scanned(self.eligible) { Reason::Few } else { Reason::ShortWalk });
         }
         let reason = if self.are_members_far { Reason::RareMembers } else { Reason::Cheapest };
         if self.index.inverted().is_some() {
             let probed =
                 self.lists(ring) as f64 * LIST_COST + self.expected(Strategy::Plain, ring) * SCANNED_PER_PROBED;
-            return (if self.eligible as f64 <= probed { Strategy::Scan } else { Strategy::Plain }, reason);
+            let strategy = if self.eligible as f64 <= probed { Strategy::Scan } else { Strategy::Plain };
+            return Plan { strategy, reason };
         }
         let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
         let (share, per_row) = (self.share(), self.index.rows.scanned_per_row_of_links());
-        let expected = |plan| self.expected(plan, ring);
+        let expected = |strategy| self.expected(strategy, ring);
         let scored = SCORED_SHARE * ef * m * R::SCANNED_PER_WALKED;
         let rows = ef * per_row / share;
         let (plain, is_plain) = match self.near(ring) {
@@ -87,14 +111,49 @@ impl<R: Rows> Planner<'_, R> {
             (Strategy::Members, expected(Strategy::Members) * R::SCANNED_PER_WALKED + rows)
         };
         let is_scan = expected(Strategy::Scan) <= walked.min(self.index.indexed_len() as f64);
-        (if is_scan { Strategy::Scan } else { walk }, reason)
+        Plan { strategy: if is_scan { Strategy::Scan } else { walk }, reason }
+    }
+
+    /// Returns the fastest way to run a plan.
+    pub(super) fn method(&self, plan: Plan) -> Method {
+        /// An exact search compares fewer bytes of vectors within about a millisecond.
+        const PRUNED_BYTES_MIN: u64 = 16 << 20;
+        /// Comparing this many bytes of vectors in memory costs less than quantizing the query and rescoring.
+        const SMALL_BYTES_MAX: usize = 256 << 10;
+        let Planner { index, params, eligible, .. } = *self;
+        if self.is_exact() {
+            let is_large = (eligible as u64).saturating_mul(index.rows.vector_bytes()) >= PRUNED_BYTES_MIN;
+            let prunes = is_large && !index.is_flat() && index.rows.dense().is_some() && self.has_codes();
+            return if prunes { Method::PrunedScan } else { Method::FullScan };
+        }
+        let is_small = eligible.saturating_mul(index.params.dim * size_of::<f32>()) <= SMALL_BYTES_MAX;
+        match plan.strategy {
+            Strategy::Scan if !self.has_codes() => Method::FullScan,
+            Strategy::Scan if params.codes.rescores && is_small && !index.rows.has_files() => Method::FullScan,
+            Strategy::Scan if params.codes.rescores && self.is_scanned => Method::PrunedScan,
+            _ => Method::Approximate,
+        }
+    }
+
+    fn is_exact(&self) -> bool {
+        self.params.exact || self.index.is_flat()
+    }
+
+    /// Adds a plan to the steps that the search reports.
+    pub(super) fn record(&self, plan: Plan, ring: Ring, cost: &mut Cost) {
+        cost.steps.add(plan.strategy, plan.reason);
+        self.record_estimate(plan.strategy, ring, cost);
+    }
+
+    pub(super) fn record_estimate(&self, strategy: Strategy, ring: Ring, cost: &mut Cost) {
+        cost.steps.estimate(Some(self.expected(strategy, ring).round() as u32));
     }
 
     /// How many slots a strategy scores up to the end of a ring. A walk scores a share of `ef * m`, and more of them the fewer are
     /// eligible. A walk among members scores as many, or all neighbors of `ef` slots if members are few.
-    pub(super) fn expected(&self, plan: Strategy, ring: Ring) -> f64 {
+    fn expected(&self, strategy: Strategy, ring: Ring) -> f64 {
         let (ef, m) = (self.ef(ring) as f64, self.index.params.m as f64);
-        match plan {
+        match strategy {
             Strategy::Scan => self.eligible as f64,
             _ if self.index.inverted().is_some() => self.lists(ring) as f64 * SCORED_PER_LIST * self.share(),
             Strategy::Members => 2.0 * ef * m,
@@ -131,11 +190,11 @@ impl<R: Rows> Planner<'_, R> {
     }
 
     /// Eligible candidates that the pool keeps for a ring.
-    pub(super) fn kept(&self, plan: Strategy, ring: Ring) -> usize {
+    pub(super) fn kept(&self, strategy: Strategy, ring: Ring) -> usize {
         /// Additional candidates of a scan, to compensate for errors of codes.
         const MORE: usize = 32;
         let (end, ef) = (ring.end(), self.ef(ring));
-        match plan {
+        match strategy {
             // Only as many are rescored as the errors of the codes demand.
             _ if self.index.inverted().is_some() => {
                 let hits = end.saturating_add((PROBED_SPARE * ring.growth()) as usize);
@@ -185,5 +244,38 @@ impl<R: Rows> Planner<'_, R> {
     /// The share of eligible slots.
     pub(super) fn share(&self) -> f64 {
         (self.eligible as f64 / self.index.live.count().max(1) as f64).clamp(f64::MIN_POSITIVE, 1.0)
+    }
+}
+
+impl<R: Rows> VectorIndex<R> {
+    /// Whether a search takes at most some tens of microseconds, less than handing it to another thread.
+    pub fn is_quick(&self, params: &SearchParams<'_>) -> bool {
+        const DISTANCES_MAX: usize = 2_048;
+        const BYTES_MAX: usize = 512 << 10;
+        if self.rows.dense().is_some_and(|rows| rows.deferred_len() > 0) {
+            return false;
+        }
+        if let Some(filter) = params.filter {
+            // Any filtered search may end with a scan of the members.
+            let members = if filter.bound() <= BYTES_MAX { filter.count() } else { return false };
+            let compared = params.candidates().saturating_add(self.tail_len()).min(members);
+            let bytes = members * self.rows.walked_bytes() + compared * self.params.dim * 4;
+            let is_short = members <= DISTANCES_MAX && bytes <= BYTES_MAX;
+            return is_short && !params.exact && !params.codes.is_ignored && !self.rows.has_files();
+        }
+        let ef = params.candidates();
+        let is_scanned = !params.exact && self.is_scanned(self.live_len());
+        // See `may_miss_short_vectors`.
+        let may_scan = self.norms().is_some_and(Norms::has_short_vectors);
+        let scored = match self.graph() {
+            Some(_) if !params.exact && !is_scanned && !may_scan => {
+                ef.saturating_mul(self.params.m).min(self.indexed_len())
+            }
+            _ => self.live_len(),
+        };
+        let distances_max = if is_scanned { DISTANCES_MAX * R::SCANNED_PER_WALKED as usize } else { DISTANCES_MAX };
+        let distances = scored + self.tail_len();
+        let bytes = scored.saturating_mul(self.rows.walked_bytes()) + self.tail_len() * self.params.dim * 4;
+        distances <= distances_max && bytes <= BYTES_MAX
     }
 }

@@ -1,0 +1,312 @@
+//! Finds candidates by their quantized vectors, rescores them, and ranks them one [`Ring`] at a time.
+
+use quiver_model::{Metric, Slot};
+
+use super::{Outcome, Search};
+use crate::index::dense::hnsw::{Ended, Members, Walk};
+use crate::index::dense::ivf::Probe;
+use crate::index::dense::plan::{Plan, Planner};
+use crate::index::dense::vector_index::Structure;
+use crate::index::quantization::{CodeBuffer, CodesMislead, Errors, length};
+use crate::index::search::{Candidate, Cost, Reason, Ring, Scratch, Stopped, Strategy};
+use crate::index::vectors::{Rows, SHORTER_BY};
+
+impl<R: Rows> Search<'_, R> {
+    /// Ranks the hits from `ring` on. If the graph or the IVF index finds too few, or becomes too costly, a scan takes over.
+    pub(super) fn approximate(
+        &self,
+        strategy: Strategy,
+        ring: Ring,
+        scratch: &mut Scratch,
+        buffer: &mut CodeBuffer,
+        cost: &mut Cost,
+    ) -> Result<Outcome, Stopped> {
+        let (planner, &Search { index, pin, stop, .. }) = (self.planner(), self);
+        let query = index.rows.code_query(self.query, planner.has_codes(), buffer);
+        let source = match &index.structure {
+            Structure::Graph(graph) => Source::Graph(Walk { index, graph, pin, query, linked: None, stop }),
+            Structure::Inverted(ivf) => Source::Ivf(Probe::new((index, ivf), pin, (self.numbers, query), stop)),
+            Structure::Flat => return self.full_scan(scratch, cost),
+        };
+        let (matches, rescored, has_left_crowd) = Default::default();
+        let mut rings =
+            RingSearch { search: self, planner, query, source, strategy, ring, matches, rescored, has_left_crowd };
+        let mut next = rings.start(scratch, cost)?;
+        loop {
+            next = match next {
+                Next::Ring => rings.search_ring(scratch, cost)?,
+                Next::QuantizedScan(reason) => rings.switch_to_scan(reason, scratch, cost)?,
+                Next::FullScan => return self.full_scan(scratch, cost),
+                Next::End(outcome) => return Ok(outcome),
+            };
+        }
+    }
+
+    /// Under Dot, links and lists lead to long vectors. If even a hit has a negative product with the query, much shorter vectors are
+    /// better than it, wherever they are.
+    fn may_miss_short_vectors(&self, hit: Candidate) -> bool {
+        let Some(norms) = self.index.norms().filter(|_| hit.distance() > 0.0 && !self.is_scanned) else { return false };
+        length(R::numbers(&self.index.rows.vector(self.pin, hit.slot()))) > norms.shortest() * SHORTER_BY
+    }
+
+    #[inline]
+    fn is_eligible(&self, slot: Slot) -> bool {
+        // The filter first: it is smaller, and excludes more slots.
+        self.params.filter.is_none_or(|filter| filter.contains(slot)) && self.index.live.contains(slot)
+    }
+}
+
+/// What an approximate search does next.
+enum Next {
+    Ring,
+    QuantizedScan(Reason),
+    FullScan,
+    End(Outcome),
+}
+
+/// The progress of an approximate search.
+struct RingSearch<'s, 'a, R: Rows> {
+    search: &'s Search<'a, R>,
+    planner: Planner<'s, R>,
+    /// The query in the form that finds candidates. It is quantized if the search compares quantized vectors.
+    query: R::Query<'s>,
+    source: Source<'s, R>,
+    strategy: Strategy,
+    /// The ring that is ranked next.
+    ring: Ring,
+    matches: Option<Members<'s>>,
+    rescored: Rescored,
+    has_left_crowd: bool,
+}
+
+/// What finds candidates, unless all are scanned.
+enum Source<'a, R: Rows> {
+    Graph(Walk<'a, R>),
+    Ivf(Probe<'a, R>),
+}
+
+/// The candidates that have been rescored so far.
+#[derive(Default)]
+struct Rescored {
+    count: usize,
+    errors: Errors,
+}
+
+impl<R: Rows> RingSearch<'_, '_, R> {
+    /// Scans the unindexed vectors, and fills the pool with the first candidates.
+    fn start(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Next, Stopped> {
+        let search = self.search;
+        // Unindexed vectors come first, so that one that is indexed meanwhile is in the graph, and quantized, before that is
+        // searched. They are marked as visited, so they are not found twice.
+        scratch.visited.clear();
+        scratch.ranking.restart();
+        scratch.nearest.start(search.last_ring.end() + 1);
+        search.scan_unindexed(scratch, cost)?;
+        scratch.nearest.finish().iter().for_each(|candidate| scratch.ranking.offer(*candidate));
+        if self.strategy == Strategy::Scan {
+            if !self.planner.has_codes() {
+                return Ok(Next::FullScan);
+            }
+            search.scan_quantized(self.query, scratch, self.planner.kept(Strategy::Scan, search.last_ring), cost)?;
+        } else if !self.enter_index(scratch, cost) {
+            self.planner.record(Plan::scan(Reason::Unlinked), self.ring, cost);
+            if search.index.indexed_len() > 0 {
+                return Ok(Next::FullScan);
+            }
+            scratch.ranking.add_rest(scratch.nearest.finish());
+            return Ok(Next::End(Outcome::Found));
+        }
+        let distance_max = cost.distances.saturating_add(search.eligible as u64);
+        self.matches = search.params.filter.map(|filter| Members { filter, share: self.planner.share(), distance_max });
+        if let (Strategy::Members, Source::Graph(walk), Some(matches)) = (self.strategy, &self.source, self.matches)
+            && !search.are_members_far
+            && walk.are_members_rare(scratch, matches)
+        {
+            return Ok(Next::End(Outcome::MatchesAreFar));
+        }
+        Ok(Next::Ring)
+    }
+
+    /// Starts again with a scan. The rings that are already ranked stay as they are.
+    fn switch_to_scan(&mut self, reason: Reason, scratch: &mut Scratch, cost: &mut Cost) -> Result<Next, Stopped> {
+        self.planner.record(Plan::scan(reason), self.ring, cost);
+        (self.strategy, self.rescored) = (Strategy::Scan, Rescored::default());
+        self.start(scratch, cost)
+    }
+
+    /// Finds, rescores and ranks the candidates of the current ring.
+    fn search_ring(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Next, Stopped> {
+        scratch.pool.reach(self.planner.kept(self.strategy, self.ring));
+        let mut ended = self.traverse(scratch, cost)?;
+        if ended == Ended::Nearest && self.look_beyond_crowd(scratch, cost)? {
+            ended = self.traverse(scratch, cost)?;
+        }
+        match ended {
+            Ended::Nearest => scratch.ranking.start_ring(self.ring, &mut scratch.nearest),
+            Ended::TooSparse => return Ok(Next::End(Outcome::MatchesAreFar)),
+            Ended::OverLimit => return Ok(Next::QuantizedScan(Reason::ShortWalk)),
+        }
+        Ok(match self.rescore(scratch, cost) {
+            Ok(()) => self.rank_ring(scratch, cost),
+            Err(CodesMislead) if self.strategy != Strategy::Scan => Next::End(Outcome::NeedsOriginalVectors),
+            Err(CodesMislead) => {
+                self.planner.record(Plan::scan(Reason::CodesMislead), self.ring, cost);
+                Next::FullScan
+            }
+        })
+    }
+
+    /// Adds the rescored candidates to the ranking, and moves on to the next ring if hits are still missing.
+    fn rank_ring(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Next {
+        let (search, found) = (self.search, scratch.nearest.finish());
+        if found.last().is_some_and(|last| search.may_miss_short_vectors(*last)) {
+            return Next::End(Outcome::ShortVectorsAreBest);
+        }
+        let count = scratch.ranking.ranked().len() + found.len();
+        if count >= search.eligible || (self.strategy == Strategy::Scan && count <= self.ring.end()) {
+            scratch.ranking.add_rest(found);
+            return Next::End(Outcome::Found);
+        }
+        scratch.ranking.add_ring(found);
+        if scratch.ranking.ranked().len() >= search.params.k.min(search.eligible) {
+            return Next::End(Outcome::Found);
+        }
+        if count <= self.ring.end() {
+            return Next::QuantizedScan(Reason::ShortWalk);
+        }
+        if self.ring == search.last_ring {
+            return Next::End(Outcome::NeedsMoreRings);
+        }
+        self.ring = self.ring.next();
+        if self.strategy != Strategy::Scan && self.planner.choose(self.ring).strategy == Strategy::Scan {
+            return Next::QuantizedScan(Reason::Cheapest);
+        }
+        self.planner.record_estimate(self.strategy, self.ring, cost);
+        Next::Ring
+    }
+
+    /// Fills the pool with the slots at which the traversal begins. Returns false if the graph or the IVF index is empty.
+    fn enter_index(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> bool {
+        let search = self.search;
+        scratch.pool.start(self.planner.kept(self.strategy, search.last_ring));
+        let walk = match &mut self.source {
+            Source::Graph(walk) => walk,
+            Source::Ivf(probe) => return probe.start(),
+        };
+        let Some(start) = walk.descend(scratch, 0, cost) else { return false };
+        // An unindexed start has been compared already; here it is only expanded.
+        let is_eligible = scratch.visited.insert(start.slot()) && search.is_eligible(start.slot());
+        scratch.pool.offer(Candidate::new(start.distance(), start.slot(), is_eligible));
+        if let (Strategy::Members, Some(filter)) = (self.strategy, search.params.filter) {
+            walk.seed(scratch, filter, search.eligible.div_ceil(self.planner.seeds(self.ring)).max(1), cost);
+        }
+        true
+    }
+
+    /// Goes on until nothing nearer can be reached from the candidates of the current ring.
+    fn traverse(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Ended, Stopped> {
+        let RingSearch { search, ref planner, strategy, ring, matches, .. } = *self;
+        let ended = |()| Ended::Nearest;
+        let walk = match &mut self.source {
+            // The scan has already filled the pool.
+            _ if strategy == Strategy::Scan => return Ok(Ended::Nearest),
+            Source::Ivf(probe) => {
+                return probe.go_on(scratch, planner.depth(ring), (matches, search.are_members_far), cost);
+            }
+            Source::Graph(walk) => walk,
+        };
+        match (strategy, matches) {
+            (Strategy::Members, Some(matches)) => walk.walk_members(scratch, matches, planner.ef(ring), cost),
+            (_, Some(matches)) => {
+                let near = planner.near(ring).map_or(usize::MAX, |near| near as usize);
+                walk.walk_filtered(scratch, matches, near, cost)
+            }
+            // A corrupted link in a file may lead to any slot.
+            (_, None) if search.index.repair_len() == 0 && !walk.graph.has_files() => {
+                walk.walk_level(scratch, 0, |_| true, cost).map(ended)
+            }
+            (_, None) => walk.walk_level(scratch, 0, |slot| search.index.live.contains(slot), cost).map(ended),
+        }
+    }
+
+    /// If the last hits of the ring are a crowd (see `hnsw::crowds`), offers the leaders of other crowds to the pool, and returns
+    /// true. A graph search does this at most once.
+    fn look_beyond_crowd(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<bool, Stopped> {
+        let (search, is_due) = (self.search, !self.has_left_crowd && self.strategy != Strategy::Scan);
+        let (Source::Graph(walk), true) = (&self.source, is_due) else { return Ok(false) };
+        let scale = if search.index.params.metric == Metric::Dot { length(search.numbers) } else { 1.0 };
+        let ef = self.planner.kept(self.strategy, self.ring);
+        if walk.is_crowded(scratch, (self.ring.end(), ef), scale, cost) {
+            let leaders = walk.leaders(scratch, ef, scale, cost)?;
+            scratch.offer_leaders(&leaders, |slot| search.is_eligible(slot));
+            self.has_left_crowd = true;
+        }
+        Ok(self.has_left_crowd)
+    }
+
+    /// Compares the candidates of a ring by their vectors, nearest first, until the remaining ones could be among its hits only
+    /// if their estimates were off by more than twice the largest error so far.
+    fn rescore(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<(), CodesMislead> {
+        const BATCH: usize = 16;
+        /// With 1, codes of 4 bits lose 0.0006 of recall on fashion-mnist, with 2 nothing.
+        const ERROR_FACTOR: f32 = 2.0;
+        /// Walks that keep as many candidates per result seldom have to rescore all.
+        const PER_HIT: usize = 4;
+        let Scratch { pool, nearest, fresh, distances, ranking, intact, .. } = scratch;
+        let RingSearch { search, ref planner, ring, ref mut rescored, .. } = *self;
+        let by_codes = planner.has_codes() && !search.params.codes.rescores;
+        let by_vectors = planner.has_codes() && search.params.codes.rescores;
+        let fine = search.index.rows.fine_query(self.query).filter(|_| by_codes);
+        // How many are compared again at least.
+        let count_min = match fine {
+            Some(_) => usize::MAX,
+            None if by_vectors => planner.rescored_min(ring),
+            None => 0,
+        };
+        while let Some(next) = pool.first() {
+            let is_beyond = |worst: f32| next.distance() - ERROR_FACTOR * rescored.errors.max > worst;
+            if rescored.count >= count_min && nearest.worst().is_some_and(is_beyond) {
+                return Ok(());
+            }
+            let mut estimates = [0.0; BATCH];
+            fresh.clear();
+            while fresh.len() < BATCH
+                && let Some(candidate) = pool.take()
+            {
+                if !ranking.has(candidate.slot()) {
+                    estimates[fresh.len()] = candidate.distance();
+                    fresh.push(candidate.slot());
+                    // The caller looks up the IDs of the hits next.
+                    search.index.slots.prefetch(candidate.slot());
+                }
+            }
+            match fine {
+                Some(fine) => search.index.score(search.pin, fine, fresh, distances),
+                None if by_vectors => {
+                    distances.resize(fresh.len(), 0.0);
+                    search.index.rows.rescore(search.pin, search.query, fresh, distances, intact);
+                }
+                None => {
+                    distances.clear();
+                    distances.extend(estimates);
+                }
+            }
+            for ((slot, distance), estimate) in fresh.iter().zip(&*distances).zip(estimates) {
+                let candidate = Candidate::new(*distance, *slot, true);
+                nearest.offer(candidate);
+                ranking.offer(candidate);
+                if by_vectors {
+                    rescored.errors.add(estimate, *distance);
+                }
+            }
+            rescored.count += fresh.len();
+            cost.distances += if by_vectors || fine.is_some() { fresh.len() as u64 } else { 0 };
+            cost.rescored += if by_vectors { fresh.len() as u64 } else { 0 };
+        }
+        if !by_vectors {
+            return Ok(());
+        }
+        // All were rescored, so slots that were not kept may be as near. If few were kept per result, that is expected.
+        rescored.errors.check(if rescored.count >= PER_HIT * ring.end() { 0.5 } else { 2.0 })
+    }
+}
