@@ -6,16 +6,17 @@ use std::path::Path;
 
 use quiver_core::index::{IndexParams, QuantizationParams, Stop, VectorStorage};
 use quiver_model::ids::ShardId;
-use quiver_model::vector::{Incarnation, stored_name};
+use quiver_model::vector::{Incarnation, split_stored_name, stored_name};
 use quiver_model::write::{PointVectors, UpsertMode};
 use quiver_model::{
-    Condition, Filter, Metric, Payload, PayloadSelector, Point, PointOp, PointSelector, Vector, VectorSelector,
+    Condition, Filter, Metric, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp, PointSelector, Vector,
+    VectorName, VectorSelector,
 };
 use quiver_storage::{PointDb, PointHead};
 use serde_json::json;
 
 use super::*;
-use crate::command::encode_dropped;
+use crate::encode_dropped;
 use crate::tests::{DB, Rng};
 
 const IDS: u64 = 20;
@@ -236,10 +237,10 @@ impl Replica {
 
     /// Points with their versions, and the vectors of incarnations from `newest` on.
     fn stored(&self, newest: Incarnation) -> Vec<(PointId, quiver_model::PointVersion, NamedVectors)> {
-        let view = self.shard().store.view();
+        let view = self.shard().state.store.view();
         let heads: Vec<(PointId, PointHead)> = view.iter_heads(None).collect::<Result<_, _>>().unwrap();
         let with_vectors = |(id, head): (PointId, PointHead)| {
-            let mut vectors = self.shard().store.vectors(&id).unwrap();
+            let mut vectors = self.shard().state.store.vectors(&id).unwrap();
             vectors.retain(|stored, _| stored == "w" || split_stored_name(stored).1 >= newest);
             (id, head.version, vectors)
         };
@@ -290,7 +291,7 @@ impl Replica {
 
     /// All stored names, including those of dropped vectors.
     fn names(&self) -> BTreeSet<VectorName> {
-        self.shard().store.view().iter_vectors(None).map(|item| item.unwrap().1).collect()
+        self.shard().state.store.view().iter_vectors(None).map(|item| item.unwrap().1).collect()
     }
 }
 

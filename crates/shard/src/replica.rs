@@ -14,12 +14,11 @@ use quiver_core::memory::Memory;
 use quiver_model::ShardId;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
-use crate::automatic::{AutomaticIndexLimits, Automation};
-use crate::checkpoint::{distrust_checkpoints, storage_error};
-use crate::image::import_checkpoint;
-use crate::lost::LostPoints;
+use crate::maintenance::{distrust_checkpoints, import_checkpoint, open_lazily, storage_error};
+use crate::state::automatic::Automation;
+use crate::state::lost::LostPoints;
 use crate::state_entry::StateEntry;
-use crate::{Entry, Outcome, Shard, ShardSettings};
+use crate::{AutomaticIndexLimits, Entry, Outcome, Shard, ShardSettings};
 
 /// Extension of the folder with the checkpoints of a shard's second copy.
 const SECOND: &str = "second";
@@ -99,7 +98,7 @@ impl Replica {
 
     /// Whether there is memory for so many more points. Deleted ones leave theirs to the next, also while memory is short.
     pub fn has_memory_for(&self, point_count: impl FnOnce() -> usize) -> bool {
-        !self.memory.is_short() || point_count() <= self.shard().slots.free_count()
+        !self.memory.is_short() || point_count() <= self.shard().state.slots.free_count()
     }
 
     /// Whether there is memory for the state of another replica.
@@ -133,13 +132,13 @@ impl Replica {
     #[doc(hidden)]
     pub fn use_automatic_indexes(&self, limits: &Arc<AutomaticIndexLimits>) {
         let wake_index_threads = Some(Arc::clone(&self.on_change));
-        self.shard().set_automation(&Automation { limits: Arc::clone(limits), wake_index_threads });
+        self.shard().state.set_automation(&Automation { limits: Arc::clone(limits), wake_index_threads });
     }
 
     /// Lets writes by filter build the payload indexes that they need, until [`Replica::use_automatic_indexes`] is called.
     #[doc(hidden)]
     pub fn prepare_replay(&self, limits: &Arc<AutomaticIndexLimits>) {
-        self.shard().set_automation(&Automation { limits: Arc::clone(limits), wake_index_threads: None });
+        self.shard().state.set_automation(&Automation { limits: Arc::clone(limits), wake_index_threads: None });
     }
 
     /// Tells the owner that there may be index work.
@@ -163,7 +162,7 @@ impl Replica {
     /// reserve: replicas move off a full node by this.
     pub fn export(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
         let shard = self.shard();
-        let position = shard.whole_view().dump_beside_reserve(folder, true, || shard.check_kept())?;
+        let position = shard.applier.whole_view().dump_beside_reserve(folder, true, || shard.state.check_kept())?;
         // If this fails, the receiver rebuilds them.
         let _ = shard.export_checkpoint(folder);
         Ok(position)
@@ -171,7 +170,7 @@ impl Replica {
 
     /// As [`Replica::export`], without the indexes. Fails rather than use up the reserve of the device.
     pub fn export_points(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
-        self.shard().whole_view().dump_beside_reserve(folder, false, || Ok(()))
+        self.shard().applier.whole_view().dump_beside_reserve(folder, false, || Ok(()))
     }
 
     /// Replaces the state by the one that [`Replica::export`] wrote into `folder` at `position`: completely or, after
@@ -181,9 +180,9 @@ impl Replica {
         let replaced = self.replaced.lock().upgrade();
         if let Some(replaced) = replaced {
             // Somebody may still read it, and slowly.
-            replaced.displaced.raise();
+            replaced.state.displaced.raise();
         }
-        let store = old.store.other_copy()?;
+        let store = old.state.store.other_copy()?;
         store.load(folder, Some(position))?;
         let old_settings = self.settings.lock().clone();
         let index_dir = index_dir(&store, &old_settings);
@@ -192,13 +191,12 @@ impl Replica {
         // If this fails, the indexes are rebuilt.
         let _ = import_checkpoint(folder, &index_dir);
         let new = open(self.join, store.clone(), &old_settings)?;
-        new.settings.update(|settings| settings.automation.clone_from(&old.settings.load().automation));
-        new.set_shard_count(old.settings.load().shard_count);
-        old.settings.load().cache.iter().for_each(|cache| new.use_cache(&cache.shared));
+        new.state.settings.update(|settings| settings.automation.clone_from(&old.state.settings.load().automation));
+        new.reader.copy_settings(&old.reader);
         // Opening takes a while: settings may have changed since.
         let settings = self.settings.lock();
         apply_settings(&new, &old_settings, &settings)?;
-        old.store.switch_to(&store)?;
+        old.state.store.switch_to(&store)?;
         self.current.store(Arc::new(new));
         *self.replaced.lock() = Arc::downgrade(&old);
         remove_checkpoints(&settings.index_dir, !store.is_second_copy());
@@ -208,7 +206,7 @@ impl Replica {
 
     /// Ends a long [`Replica::apply`] or [`Replica::export`] soon, with an error: the replica is about to be removed.
     pub fn give_up(&self) {
-        self.shard().removal.raise();
+        self.shard().state.removal.raise();
     }
 
     /// Empties a shard that cannot be opened, and whose log has everything: that is applied again.
@@ -253,7 +251,7 @@ fn open(join: Option<Join>, store: ShardStore, settings: &ShardSettings) -> Resu
     let index_dir = index_dir(&store, settings);
     let settings = ShardSettings { index_dir, ..settings.clone() };
     match join {
-        Some(join) => Shard::open_lazily(store, settings, join),
+        Some(join) => open_lazily(store, settings, join),
         None => Shard::open(store, settings),
     }
 }

@@ -5,13 +5,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use quiver_core::index::Stop;
 use quiver_model::ids::ShardId;
 use quiver_model::write::UpsertMode;
-use quiver_model::{Payload, Point, PointOp, PointSelector};
-use quiver_storage::PointDb;
+use quiver_model::{NamedVectors, Payload, Point, PointId, PointOp, PointSelector};
+use quiver_storage::{PointDb, StorageError};
 
 use super::*;
-use crate::command::PART_POINTS_MAX;
+use crate::PART_POINTS_MAX;
 use crate::tests::{DB, Reference, Rng, check_equal, reopen, settings};
 
 const SHARD: ShardId = ShardId(3);

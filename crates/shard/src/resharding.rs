@@ -7,16 +7,14 @@
 //! copier. Entries with other tokens have no effect, however late they arrive: they are from copiers that were given up
 //! or whose result was unknown. A source is *sealed* once it has been copied completely.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use quiver_model::ids::SlotRange;
 use quiver_model::{Point, PointId, PointOp, ShardId};
-use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
-use crate::command::TextIndexes;
 use crate::state_entry::StateEntry;
-use crate::{Outcome, Shard};
+use crate::{Outcome, TextIndexes};
 
 /// Identifies a fence: by resharding, and by round within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -166,81 +164,4 @@ impl ReshardingState {
 
 pub(crate) fn refused(why: Refused) -> Outcome {
     Outcome { refused: Some(why), ..Outcome::default() }
-}
-
-/// Tracks changed points while they are copied.
-#[derive(Default)]
-pub(crate) struct TrackedChanges {
-    /// The number of the latest watcher.
-    watcher: u64,
-    changed: Option<BTreeSet<PointId>>,
-}
-
-impl TrackedChanges {
-    pub(crate) fn is_active(&self) -> bool {
-        self.changed.is_some()
-    }
-
-    pub(crate) fn record(&mut self, ids: Vec<PointId>) {
-        if let Some(changed) = &mut self.changed {
-            changed.extend(ids);
-        }
-    }
-}
-
-impl Shard {
-    /// The fence that refuses changes of points, if there is one.
-    pub fn fenced(&self) -> Option<Fence> {
-        self.metadata.load().resharding.fenced
-    }
-
-    /// Starts tracking changes. Replaces an earlier watcher.
-    pub fn watch(&self) -> u64 {
-        let _writer = self.writer.lock();
-        let mut tracked = self.tracked.lock();
-        tracked.watcher += 1;
-        tracked.changed = Some(BTreeSet::new());
-        tracked.watcher
-    }
-
-    /// The points that have changed since the watch started or since the last call. `None`: another watcher has
-    /// replaced this one.
-    pub fn take_changed(&self, watcher: u64) -> Option<Vec<PointId>> {
-        let mut tracked = self.tracked.lock();
-        let is_meant = tracked.watcher == watcher;
-        let changed = tracked.changed.as_mut().filter(|_| is_meant)?;
-        Some(std::mem::take(changed).into_iter().collect())
-    }
-
-    /// Stops tracking changes, unless another watcher has replaced this one.
-    pub fn unwatch(&self, watcher: u64) {
-        let mut tracked = self.tracked.lock();
-        if tracked.watcher == watcher {
-            tracked.changed = None;
-        }
-    }
-
-    /// All ids, ascending.
-    pub fn all_ids(&self) -> Vec<PointId> {
-        let mut ids = self.ids.read().ids();
-        ids.sort_unstable();
-        ids
-    }
-
-    /// The existing points of `ids`, with stored names of vectors, and the missing ids.
-    pub fn read_points(&self, ids: &[PointId]) -> Result<(Vec<Point>, Vec<PointId>), StorageError> {
-        let dropped = self.metadata.load().dropped.clone();
-        let view = self.store.view();
-        let (mut points, mut missing) = (Vec::with_capacity(ids.len()), Vec::new());
-        for id in ids {
-            match view.point(id)? {
-                Some((payload, mut vectors)) => {
-                    vectors.retain(|stored, _| dropped.is_live(stored));
-                    points.push(Point { id: id.clone(), vectors, payload });
-                }
-                None => missing.push(id.clone()),
-            }
-        }
-        Ok((points, missing))
-    }
 }

@@ -1,7 +1,7 @@
 //! Copies points from some shards to others while they change, and compares the result with a model without shards.
 
 use quiver_model::ids::{ShardId, SlotRange};
-use quiver_model::{Point, PointOp, PointSelector};
+use quiver_model::{Point, PointId, PointOp, PointSelector};
 use quiver_storage::PointDb;
 
 use super::*;

@@ -1,21 +1,24 @@
 //! Compares a shard with a model: both get the same seeded commands, through restarts, checkpoints and index work.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
-use quiver_core::index::{IndexParams, QuantizationParams, SparseCounts, Stop, VectorStorage};
+use quiver_core::index::{Column, IndexParams, QuantizationParams, SparseCounts, Stop, VectorStorage};
 use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams};
 use quiver_model::ids::ShardId;
 use quiver_model::vector::normalize_rows;
 use quiver_model::write::{PointVectors, UpsertMode};
 use quiver_model::{
-    Condition, Filter, Metric, MultiVector, NamedVectors, Payload, PayloadSelector, Point, PointOp, PointSelector,
-    Record, SparseVector, Vector, VectorSelector,
+    Condition, Filter, Metric, MultiVector, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp,
+    PointSelector, Record, SparseVector, Vector, VectorSelector,
 };
 use quiver_storage::{DbSettings, PointDb, PointHead};
 use serde_json::json;
 
 use super::*;
-use crate::command::{PART_BYTES_MAX, PART_POINTS_MAX};
+use crate::PART_POINTS_MAX;
+use crate::command::PART_BYTES_MAX;
 
 pub(crate) const DB: DbSettings = DbSettings { block_cache_bytes: 1 << 20, memtable_bytes: 1 << 20, reserve_bytes: 0 };
 const DIM: usize = 4;
@@ -109,7 +112,7 @@ impl Rng {
     }
 }
 
-fn payload(value: serde_json::Value) -> Payload {
+pub(crate) fn payload(value: serde_json::Value) -> Payload {
     match value {
         serde_json::Value::Object(map) => Payload(map),
         other => panic!("not an object: {other}"),
@@ -431,7 +434,7 @@ fn a_checkpoint_is_used_for_all_unchanged_points() {
     db = reopen(db, dir.path());
     let shard = open(&db);
     shard.validate().unwrap();
-    assert_eq!((shard.status().tail_vector_count, shard.checkpoints.field_changes.load(Ordering::Acquire)), (0, 0));
+    assert_eq!((shard.status().tail_vector_count, shard.state.field_changes.load(Ordering::Acquire)), (0, 0));
     assert_eq!(shard.index_work(1_000), 0, "there is no index work");
     // Ten payloads, twenty points with their vectors, thirty deleted.
     let ids = |ids: std::ops::Range<u64>| PointSelector::Ids(ids.map(PointId::Num).collect());
@@ -443,8 +446,8 @@ fn a_checkpoint_is_used_for_all_unchanged_points() {
     db = reopen(db, dir.path());
     let shard = open(&db);
     shard.validate().unwrap();
-    assert_eq!(shard.checkpoints.field_changes.load(Ordering::Acquire), 30, "payloads read");
-    let tails: Vec<usize> = shard.all_columns().iter().map(Column::tail_len).collect();
+    assert_eq!(shard.state.field_changes.load(Ordering::Acquire), 30, "payloads read");
+    let tails: Vec<usize> = shard.state.all_columns().iter().map(Column::tail_len).collect();
     assert!(tails.iter().all(|tail| *tail <= 20), "{tails:?} vectors wait");
     let count = shard.count(Some(&color_is("red")), &Stop::new()).unwrap();
     while shard.index_work(1_000) > 0 {}
@@ -524,9 +527,9 @@ fn many_stored_points_are_changed_in_parts() {
         let entries: Vec<Entry<'_>> =
             (last + 1..).zip(&commands).map(|(index, command)| Entry { index, command: Some(command) }).collect();
         last += ops.len() as u64;
-        let before = shard.change_clock.load(Ordering::Acquire);
+        let before = shard.state.change_clock.load(Ordering::Acquire);
         let outcomes = shard.apply(&entries, &last.to_be_bytes()).unwrap();
-        ((shard.change_clock.load(Ordering::Acquire) - before) / 2, outcomes.last().unwrap().changed)
+        ((shard.state.change_clock.load(Ordering::Acquire) - before) / 2, outcomes.last().unwrap().changed)
     };
     let point = |n| {
         let vectors = [("other".to_owned(), Vector::Dense(vec![1.0; DIM]))].into();
@@ -578,8 +581,8 @@ fn settings_can_change_between_the_parts_of_a_command() {
         let changing = scope.spawn(|| (2..100).take_while(|_| is_open()).for_each(|index| apply(index, &clear)));
         while is_open() && !changing.is_finished() {
             // As a change of the settings takes it.
-            let _writer = shard.writer.lock();
-            let [first, last] = [0, POINTS - 1].map(|n| shard.location_of(&PointId::Num(n)).unwrap().version);
+            let _writer = shard.applier.hold_changes();
+            let [first, last] = [0, POINTS - 1].map(|n| shard.state.location_of(&PointId::Num(n)).unwrap().version);
             was_between.store(first > last, Ordering::Release);
         }
     });
@@ -601,52 +604,18 @@ fn settings_can_change_while_the_points_of_a_command_are_chosen() {
     let delete = PointOp::Delete { select: PointSelector::Filter(by_id) };
     std::thread::scope(|scope| {
         // The filter needs them, and holds the lock of the field indexes meanwhile.
-        let ids = shard.ids.write();
+        let ids = shard.state.ids.write();
         let changing = scope.spawn(|| apply(2, &delete));
-        while !shard.fields.is_locked() {
+        while !shard.state.fields.is_locked() {
             std::thread::yield_now();
         }
         // As a change of the settings takes it.
-        let is_free = shard.writer.try_lock().is_some();
+        let is_free = shard.applier.try_hold_changes().is_some();
         drop(ids);
         changing.join().unwrap();
         assert!(is_free);
     });
     assert_eq!(shard.point_count(), 0);
-}
-
-/// It would take ten minutes to prepare the list again for each point.
-#[test]
-fn a_long_list_is_prepared_once_for_many_points() {
-    use quiver_model::filter::{FieldCondition, Match, Predicate};
-    const POINTS: u64 = 10_000;
-    let dir = tempfile::tempdir().unwrap();
-    let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
-    let shard = Shard::open(db.shard(ShardId(3)), settings(dir.path(), false)).unwrap();
-    let point = |n: u64| Point {
-        id: PointId::Num(n),
-        vectors: NamedVectors::new(),
-        payload: payload(json!({"color": n.to_string()})),
-    };
-    let (points, mode) = ((0..POINTS).map(point).collect(), UpsertMode::Upsert);
-    let command = encode_command(&PointOp::Upsert { points, mode, update_filter: None });
-    shard.apply(&[Entry { index: 1, command: Some(&command) }], &[1]).unwrap();
-
-    let even = (0..300_000).map(|n| (2 * n).to_string()).collect();
-    let predicates = vec![Predicate::Match(Match::AnyKeyword(even))];
-    let is_even = Condition::Field(FieldCondition { key: "color".parse().unwrap(), predicates });
-    let ids: Vec<PointId> = (0..POINTS).map(PointId::Num).collect();
-    let filter = Filter { must: vec![is_even.clone()], ..Filter::default() };
-    assert_eq!(shard.passing(Some(&filter), ids.clone()).unwrap().len() as u64, POINTS / 2);
-    let (is_late, mut late) = (Condition::HasId([PointId::Num(7), PointId::Num(8)].into()), Vec::new());
-    let inspected = shard.inspect(&ids, (&[&is_even, &is_late], true), &Stop::new(), &mut |point| {
-        if (point.holds)(&is_even) && (point.holds)(&is_late) {
-            late.push(point.id.clone());
-        }
-        true
-    });
-    inspected.unwrap();
-    assert_eq!(late, [PointId::Num(8)]);
 }
 
 /// A crash between two parts leaves some points changed, at the position before the change.
@@ -703,7 +672,7 @@ fn slots_are_used_again_after_their_indexes_are_gone() {
     shard.reconfigure(&settings.vectors).unwrap();
     apply(2, &PointOp::Delete { select: PointSelector::Ids((0..200).map(PointId::Num).collect()) });
     while shard.index_work(1_000) > 0 {}
-    assert_eq!((shard.slots.free_count(), shard.slots.bound()), (200, 200));
+    assert_eq!((shard.state.slots.free_count(), shard.state.slots.bound()), (200, 200));
 }
 
 /// Else its other vectors would have to be linked again.
@@ -731,7 +700,7 @@ fn a_point_keeps_its_slot_when_some_of_its_vectors_are_removed() {
     let check = |shard: &Shard| {
         let counts = shard.vector_counts();
         assert_eq!((counts[""].indexed, counts["other"].all, counts["sparse"].all), (200, 0, 0));
-        assert_eq!(shard.slots.bound(), 200);
+        assert_eq!(shard.state.slots.bound(), 200);
         shard.validate().unwrap();
     };
     check(&shard);
@@ -831,7 +800,7 @@ fn points_that_do_not_pass_are_left_out_also_while_others_change() {
             assert_eq!(found(None, with_payload), ids);
         }
         // As if a batch was being written: then the store alone is read.
-        shard.change_clock.fetch_add(1, Ordering::AcqRel);
+        shard.state.change_clock.fetch_add(1, Ordering::AcqRel);
     }
 
     let before = shard.moment();

@@ -1,44 +1,41 @@
-//! Applies changes: consecutive commands are written as one storage batch, then the memory is updated (`update`).
+//! Applying: everything that changes a shard's points, their slots or its settings.
 //!
-//! An [`Edit`] holds the changes of these commands on top of the stored points, so that later commands see those of
-//! earlier ones. Readers see nothing before the batch is written.
-//!
-//! An upsert passes [`Shard::apply`], [`Edit::apply_command`], [`Edit::upsert`], [`Edit::write`] and [`Edit::put_point`].
-//!
-//! What a command changes of stored points is written in parts if they are many or large, so that it takes no more memory than one
-//! of them. The position comes with the last part: after a crash before that, the command is applied again, which completes it. A
-//! point that was changed stays as it is then, since each is selected and changed by itself, and no change adds up. Earlier
-//! commands could not be repeated after this one, so only the first of a batch is written in parts.
+//! `edit` turns log entries into a batch for the store, `update` then changes the memory, and `settings` applies new settings.
 
-mod guarded;
-mod resharded;
+mod edit;
+mod settings;
+mod update;
 
-use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
-use parking_lot::MutexGuard;
-use quiver_core::filter::{CompiledFilter, PointView, TextFields, for_log, has_text_conditions, needs_vectors};
-use quiver_core::index::Pin;
-use quiver_core::index::payload::{FieldSpec, Signature};
-use quiver_model::field_index::FieldIndexKind;
-use quiver_model::ids::SlotRange;
-use quiver_model::point::{payload_bytes, vectors_bytes};
-use quiver_model::write::{PointVectors, UpsertMode};
-use quiver_model::{Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, VectorName};
-use quiver_storage::{PointHead, ShardBatch, StorageError};
+use arc_swap::ArcSwapOption;
+use parking_lot::{Mutex, MutexGuard};
+use quiver_model::{Path, PointId};
+use quiver_storage::{Position, ReadView, ShardStore, StorageError};
 
-use crate::command::{Command, LazyPoint, PART_BYTES_MAX, PART_POINTS_MAX, TextIndexes, Upsert, decode, split_guard};
-use crate::coverage::note_part;
-use crate::dropped::Dropped;
-use crate::guard::Guard;
-use crate::lazy_payload::LazyPayload;
-use crate::resharding::{Refused, ReshardingState, refused};
-use crate::state_entry::StateEntry;
-use crate::update::{Changing, MemoryUpdate, NewPayload};
-use crate::{Outcome, PointLocation, ReadError, Shard};
+use crate::command::may_add_data;
+use crate::read::Reader;
+use crate::state::State;
+use crate::state::capacity::Capacity;
+use crate::{Fence, Full};
+
+pub use settings::ShardSettings;
+
+pub(crate) struct Applier {
+    state: Arc<State>,
+    /// It evaluates the filters of commands.
+    reader: Arc<Reader>,
+    /// Held while entries are applied.
+    applying: Mutex<()>,
+    /// Serialises changes. Held for long, so never taken by a search.
+    writer: Mutex<()>,
+    /// Locked only briefly. Changed under `writer`, except by its watcher.
+    tracked: Mutex<TrackedChanges>,
+    capacity: Capacity,
+    /// A field whose index is full. `fields` publishes it here, because a proposal must not wait for that lock.
+    full_field: Arc<ArcSwapOption<Path>>,
+}
 
 /// One committed entry of the shard's log.
 pub struct Entry<'a> {
@@ -48,680 +45,82 @@ pub struct Entry<'a> {
     pub command: Option<&'a [u8]>,
 }
 
-/// A point after the commands so far.
-enum Pending<'a> {
-    Deleted,
-    Live(PendingPoint<'a>),
+/// Tracks changed points while they are copied.
+#[derive(Default)]
+struct TrackedChanges {
+    /// The number of the latest watcher.
+    watcher: u64,
+    changed: Option<BTreeSet<PointId>>,
 }
 
-/// Fields that are `None` have not changed.
-struct PendingPoint<'a> {
-    version: PointVersion,
-    vectors: Option<NamedVectors>,
-    payload: Option<LazyPayload<'a>>,
-}
+impl Applier {
+    pub(crate) fn new(state: &Arc<State>, reader: &Arc<Reader>, capacity: Capacity) -> Applier {
+        let (state, reader, full_field) = (Arc::clone(state), Arc::clone(reader), state.fields.read().full());
+        let (applying, writer, tracked) = Default::default();
+        Applier { state, reader, applying, writer, tracked, capacity, full_field }
+    }
 
-impl Shard {
-    /// Applies `entries` in order and stores `position` with their effects in one atomic batch. Only of the first command, if it
-    /// changes stored points, some may be written before.
-    ///
-    /// Returns one outcome per entry with a command. A command that cannot be decoded is damage, not bad input.
-    pub fn apply(&self, entries: &[Entry<'_>], position: &[u8]) -> Result<Vec<Outcome>, StorageError> {
+    /// Blocks all changes until the guard is dropped.
+    pub(crate) fn hold_changes(&self) -> MutexGuard<'_, ()> {
+        self.writer.lock()
+    }
+
+    pub(crate) fn try_hold_changes(&self) -> Option<MutexGuard<'_, ()>> {
+        self.writer.try_lock()
+    }
+
+    /// The store as of one log index. Waits while entries are applied, as some are written in parts.
+    pub(crate) fn whole_view(&self) -> ReadView<'_> {
         let _applying = self.applying.lock();
-        let writer = self.writer.lock();
-        let mut edit = Edit {
-            shard: self,
-            writer: Some(writer),
-            texts: TextFields::default(),
-            pending: BTreeMap::new(),
-            changed_bytes: 0,
-            dropped: self.metadata.load().dropped.clone(),
-            has_drops: false,
-            resharding: self.metadata.load().resharding.clone(),
-            within: Vec::new(),
-            columns_match_store: self.columns_match_store(),
-            is_first: true,
-            guard: Guard::default(),
-            expired: BTreeSet::new(),
+        self.state.store.view()
+    }
+
+    pub(crate) fn check_capacity(&self, command: &[u8]) -> Result<(), Full> {
+        let full = if self.state.slots.live_count() >= self.capacity.points {
+            Some(Full::Points)
+        } else if self.capacity.is_full(self.state.slots.text_fill()) {
+            Some(Full::TextIds)
+        } else {
+            self.full_field.load().as_deref().cloned().map(Full::Field)
         };
-        let mut outcomes = Vec::with_capacity(entries.len());
-        for entry in entries {
-            if let Some(command) = entry.command {
-                edit.is_first = outcomes.is_empty();
-                outcomes.push(edit.apply_command(command, entry.index)?);
-            }
+        full.filter(|_| may_add_data(command)).map_or(Ok(()), Err)
+    }
+
+    pub(crate) fn fenced(&self) -> Option<Fence> {
+        self.state.metadata.load().resharding.fenced
+    }
+
+    pub(crate) fn watch(&self) -> u64 {
+        let _writer = self.writer.lock();
+        let mut tracked = self.tracked.lock();
+        tracked.watcher += 1;
+        tracked.changed = Some(BTreeSet::new());
+        tracked.watcher
+    }
+
+    pub(crate) fn take_changed(&self, watcher: u64) -> Option<Vec<PointId>> {
+        let mut tracked = self.tracked.lock();
+        let is_meant = tracked.watcher == watcher;
+        let changed = tracked.changed.as_mut().filter(|_| is_meant)?;
+        Some(std::mem::take(changed).into_iter().collect())
+    }
+
+    pub(crate) fn unwatch(&self, watcher: u64) {
+        let mut tracked = self.tracked.lock();
+        if tracked.watcher == watcher {
+            tracked.changed = None;
         }
-        edit.write(Some(position))?;
-        if let Some(last) = entries.last() {
-            self.applied_index.store(last.index, Ordering::Release);
-        }
-        Ok(outcomes)
     }
 }
 
-/// The text indexes of an entry, for filters.
-fn text_fields_of(texts: TextIndexes) -> TextFields {
-    let spec = |(path, params)| Arc::new(FieldSpec::of_log(path, params));
-    TextFields::new(texts.into_iter().map(spec))
-}
+/// This entry of the store has the position that preceded the last log entry that was applied in parts. It is written
+/// with each part, because the position does not change then.
+const BEFORE_PARTS: &[u8] = b"position_before_parts";
 
-/// Returns the top-level keys that these field indexes read, or `None` if they may read any.
-fn indexed_keys<'a>(specs: impl Iterator<Item = &'a Arc<FieldSpec>>) -> Option<BTreeSet<&'a str>> {
-    specs.map(|spec| (!matches!(spec.kind, FieldIndexKind::Expiry(_))).then_some(spec.path.first.as_str())).collect()
-}
-
-struct Edit<'a> {
-    shard: &'a Shard,
-    /// `None` only while points are chosen.
-    writer: Option<MutexGuard<'a, ()>>,
-    /// The text indexes of the current entry, which its full-text conditions use. Those of the shard do not depend on
-    /// its log: they may differ between replicas, or when the entry is applied again.
-    texts: TextFields,
-    /// Ordered, so that equal logs write equal batches.
-    pending: BTreeMap<PointId, Pending<'a>>,
-    /// About how much memory the payloads and vectors of changed points take there. Those that an upsert brings are not counted.
-    changed_bytes: usize,
-    /// As of the entries applied so far.
-    dropped: Dropped,
-    /// Whether these entries have changed `dropped`.
-    has_drops: bool,
-    /// As of the entries applied so far.
-    resharding: ReshardingState,
-    /// A filter selects only points that are in all these ranges.
-    within: Vec<SlotRange>,
-    /// As [`Shard::columns_match_store`]. Otherwise vectors are read from the store, so that the result depends only on
-    /// the log.
-    columns_match_store: bool,
-    /// Whether the current command is the first one.
-    is_first: bool,
-    /// That of the current command.
-    guard: Guard,
-    /// Points that the current command names and that have expired. They count as absent.
-    expired: BTreeSet<PointId>,
-}
-
-impl<'a> Edit<'a> {
-    /// Decodes the command of the entry at `index` and adds its changes to the pending ones.
-    fn apply_command(&mut self, command: &'a [u8], index: u64) -> Result<Outcome, StorageError> {
-        let shard = self.shard;
-        let damaged = |what: String| shard.damaged_entry(index, &what);
-        let (guard, command) = split_guard(command).map_err(damaged)?;
-        self.guard = guard.unwrap_or_default();
-        if let Some(upsert) = Upsert::decode(command).map_err(damaged)? {
-            self.texts = TextFields::default();
-            return self.unless_refused(|edit| edit.upsert(upsert, index));
-        }
-        match decode(command).map_err(damaged)? {
-            Command::Points(op, texts) => {
-                self.texts = text_fields_of(texts);
-                self.unless_refused(|edit| edit.apply(op, index))
-            }
-            Command::Resharding(command) => self.apply_resharding(command, index),
-            Command::CopyBatch(source, token, copy_batch) => self.copy_batch(source, token, copy_batch, index),
-            Command::Dropped(counts) => {
-                for (name, count) in counts {
-                    let is_new = self.dropped.raise(&name, count);
-                    self.record_drops(is_new);
-                }
-                Ok(Outcome::default())
-            }
-        }
-    }
-
-    /// To be called after every entry that may have changed `dropped`.
-    fn record_drops(&mut self, is_new: bool) {
-        self.has_drops |= is_new;
-        self.columns_match_store &= !is_new;
-    }
-
-    /// Removes vectors that were dropped before this entry.
-    fn remove_dropped(&mut self, vectors: &mut NamedVectors) {
-        for stored in vectors.keys() {
-            let is_new = self.dropped.observe(stored);
-            self.record_drops(is_new);
-        }
-        self.keep_live(vectors);
-    }
-
-    fn keep_live(&self, vectors: &mut NamedVectors) {
-        vectors.retain(|stored, _| self.dropped.is_live(stored));
-    }
-
-    /// Runs `change`, unless the shard is fenced or the precondition of the current command does not hold.
-    fn unless_refused(
-        &mut self,
-        change: impl FnOnce(&mut Self) -> Result<Outcome, StorageError>,
-    ) -> Result<Outcome, StorageError> {
-        if self.resharding.fenced.is_some() {
-            return Ok(refused(Refused::Fenced));
-        }
-        if let Some(only_if) = &self.guard.only_if
-            && !self.holds(only_if)?
-        {
-            return Ok(refused(Refused::Precondition));
-        }
-        let outcome = change(self);
-        self.expired.clear();
-        outcome
-    }
-
-    /// Gives an existing point these vectors.
-    fn put_vectors(&mut self, id: PointId, vectors: NamedVectors, version: PointVersion) -> Result<(), StorageError> {
-        let payload =
-            self.guard.written_at().map(|_| self.payload(&id)).transpose()?.map(|payload| self.timed(payload));
-        self.changed_bytes += vectors_bytes(&vectors) + payload.as_ref().map_or(0, payload_bytes);
-        let point = self.change(id, version);
-        point.vectors = Some(vectors);
-        point.payload = payload.map(LazyPayload::Parsed).or(point.payload.take());
-        Ok(())
-    }
-
-    /// The version after the commands so far.
-    fn version(&self, id: &PointId) -> Option<PointVersion> {
-        match self.pending.get(id) {
-            Some(Pending::Live(point)) => Some(point.version),
-            Some(Pending::Deleted) => None,
-            None => self.shard.location_of(id).map(|location| location.version),
-        }
-    }
-
-    /// All ids, unordered.
-    fn all_ids(&self) -> impl Iterator<Item = PointId> + use<> {
-        let mut stored = self.shard.ids.read().ids();
-        stored.retain(|id| !self.pending.contains_key(id));
-        let pending = self.pending.iter().filter(|(_, pending)| matches!(pending, Pending::Live(_)));
-        let pending: Vec<PointId> = pending.map(|(id, _)| id.clone()).collect();
-        stored.into_iter().chain(pending)
-    }
-
-    fn apply(&mut self, mut op: PointOp, version: PointVersion) -> Result<Outcome, StorageError> {
-        // A delete also removes expired points, and an upsert looks for them itself.
-        if !matches!(op, PointOp::Delete { .. } | PointOp::Upsert { .. }) {
-            self.leave_out_expired(&mut op)?;
-        }
-        match op {
-            PointOp::Upsert { points, mode, update_filter } => {
-                self.upsert(Upsert::from_points(points, mode, update_filter), version)
-            }
-            PointOp::Delete { select } => {
-                let Selected { present, missing } = self.select(&select)?;
-                let changed = present.len() as u64;
-                for id in present.into_iter().chain(self.shard.lost_among(&missing)) {
-                    self.write_full_part()?;
-                    self.pending.insert(id, Pending::Deleted);
-                }
-                Ok(Outcome { changed, ..Outcome::default() })
-            }
-            PointOp::UpdateVectors { points, update_filter } => {
-                self.update_vectors(points, update_filter.as_ref(), version)
-            }
-            PointOp::DeleteVectors { select, names } => self.delete_vectors(&select, &names, version),
-            PointOp::SetPayload { select, payload, key } => self.edit_payload(&select, version, |old| match &key {
-                None => old.merge(&payload),
-                Some(path) => old.merge_at(path, &payload),
-            }),
-            PointOp::OverwritePayload { select, payload, key: None } => {
-                self.put_payload(&select, version, |_, _| Ok(payload.clone()))
-            }
-            PointOp::OverwritePayload { select, payload, key: Some(path) } => {
-                self.edit_payload(&select, version, |old| old.replace_at(&path, &payload))
-            }
-            PointOp::DeletePayload { select, mut keys } => {
-                keys.sort_unstable();
-                self.edit_payload(&select, version, |old| old.remove_at(&keys))
-            }
-            PointOp::ClearPayload { select } => self.put_payload(&select, version, |_, _| Ok(Payload::default())),
-        }
-    }
-
-    fn upsert(&mut self, upsert: Upsert<'a>, version: PointVersion) -> Result<Outcome, StorageError> {
-        let Upsert { points, mode, update_filter } = upsert;
-        // An unconditional upsert has the same result whether or not the old point has expired.
-        if mode != UpsertMode::Upsert || update_filter.is_some() {
-            self.note_expired(points.iter().map(|point| &point.id))?;
-        }
-        let texts = self.texts.clone();
-        let condition = update_filter.as_ref().map(|filter| CompiledFilter::with_texts(filter, &texts));
-        let mut outcome = Outcome::default();
-        for point in points {
-            let may_write = match (self.exists(&point.id), mode) {
-                (true, UpsertMode::InsertOnly) | (false, UpsertMode::UpdateOnly) => false,
-                (true, _) => match &condition {
-                    Some(condition) => self.matches(condition, &point.id)?,
-                    None => true,
-                },
-                (false, _) => true,
-            };
-            if may_write {
-                let LazyPoint { id, mut vectors, mut payload } = point;
-                if self.guard.written_at().is_some() {
-                    payload = LazyPayload::Parsed(self.timed(payload.into_parsed()));
-                }
-                self.remove_dropped(&mut vectors);
-                let pending = PendingPoint { version, vectors: Some(vectors), payload: Some(payload) };
-                self.pending.insert(id, Pending::Live(pending));
-                outcome.changed += 1;
-            }
-        }
-        Ok(outcome)
-    }
-
-    fn update_vectors(
-        &mut self,
-        points: Vec<PointVectors>,
-        update_filter: Option<&Filter>,
-        version: PointVersion,
-    ) -> Result<Outcome, StorageError> {
-        let texts = self.texts.clone();
-        let condition = update_filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
-        let mut outcome = Outcome::default();
-        for PointVectors { id, mut vectors } in points {
-            self.write_full_part()?;
-            if !self.exists(&id) {
-                outcome.missing.push(id);
-                continue;
-            }
-            if let Some(condition) = &condition
-                && !self.matches(condition, &id)?
-            {
-                continue;
-            }
-            self.remove_dropped(&mut vectors);
-            let mut merged = self.vectors(&id)?;
-            merged.extend(vectors);
-            self.put_vectors(id, merged, version)?;
-            outcome.changed += 1;
-        }
-        Ok(outcome)
-    }
-
-    fn delete_vectors(
-        &mut self,
-        select: &PointSelector,
-        names: &[VectorName],
-        version: PointVersion,
-    ) -> Result<Outcome, StorageError> {
-        let selected = self.select(select)?;
-        let mut changed = 0;
-        for id in selected.present {
-            self.write_full_part()?;
-            let mut vectors = self.vectors(&id)?;
-            let before = vectors.len();
-            vectors.retain(|name, _| !names.contains(name));
-            if vectors.len() != before {
-                self.put_vectors(id, vectors, version)?;
-                changed += 1;
-            }
-        }
-        Ok(Outcome { missing: selected.missing, changed, refused: None })
-    }
-
-    fn edit_payload(
-        &mut self,
-        select: &PointSelector,
-        version: PointVersion,
-        edit: impl Fn(&mut Payload),
-    ) -> Result<Outcome, StorageError> {
-        self.put_payload(select, version, |this, id| {
-            let mut payload = this.payload(id)?;
-            edit(&mut payload);
-            Ok(payload)
-        })
-    }
-
-    /// Gives each selected point the payload that `new` returns. The old one may be damaged, so only `new` reads it.
-    fn put_payload(
-        &mut self,
-        select: &PointSelector,
-        version: PointVersion,
-        new: impl Fn(&Self, &PointId) -> Result<Payload, StorageError>,
-    ) -> Result<Outcome, StorageError> {
-        let selected = self.select(select)?;
-        let changed = selected.present.len() as u64;
-        for id in selected.present {
-            self.write_full_part()?;
-            let payload = self.timed(new(self, &id)?);
-            self.changed_bytes += payload_bytes(&payload);
-            self.change(id, version).payload = Some(LazyPayload::Parsed(payload));
-        }
-        Ok(Outcome { missing: selected.missing, changed, refused: None })
-    }
-
-    /// The pending state of an existing point, for a change at `version`.
-    fn change(&mut self, id: PointId, version: PointVersion) -> &mut PendingPoint<'a> {
-        let fresh = || Pending::Live(PendingPoint { version, vectors: None, payload: None });
-        let pending = self.pending.entry(id).or_insert_with(fresh);
-        if matches!(pending, Pending::Deleted) {
-            *pending = fresh();
-        }
-        match pending {
-            Pending::Live(point) => {
-                point.version = version;
-                point
-            }
-            Pending::Deleted => unreachable!("replaced by a live one above"),
-        }
-    }
-
-    fn exists(&self, id: &PointId) -> bool {
-        !self.expired.contains(id) && self.version(id).is_some()
-    }
-
-    /// The payload after the commands so far. The point exists.
-    fn payload(&self, id: &PointId) -> Result<Payload, StorageError> {
-        match self.pending.get(id) {
-            Some(Pending::Live(PendingPoint { payload: Some(payload), .. })) => Ok(payload.clone().into_parsed()),
-            _ => Ok(self.shard.store.payload(id)?.unwrap_or_default()),
-        }
-    }
-
-    /// The vectors after the commands so far. The point exists.
-    fn vectors(&self, id: &PointId) -> Result<NamedVectors, StorageError> {
-        let mut vectors = match self.pending.get(id) {
-            Some(Pending::Live(PendingPoint { vectors: Some(vectors), .. })) => vectors.clone(),
-            _ => self.shard.store.vectors(id)?,
-        };
-        self.keep_live(&mut vectors);
-        Ok(vectors)
-    }
-
-    /// Whether the point, which exists, has a vector with this name, as clients know it.
-    fn has_vector(&self, id: &PointId, name: &str) -> Result<bool, StorageError> {
-        let stored = self.dropped.stored_name(name);
-        Ok(match self.pending.get(id) {
-            Some(Pending::Live(PendingPoint { vectors: Some(vectors), .. })) => vectors.contains_key(&stored),
-            _ if self.columns_match_store => self.shard.has_vector(id, name),
-            _ => self.shard.store.vector(id, &stored)?.is_some(),
-        })
-    }
-
-    fn matches(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, StorageError> {
-        let payload = if condition.needs_payload() { self.payload(id)? } else { Payload::default() };
-        let failed = Cell::new(None);
-        let has_vector = |name: &str| {
-            self.has_vector(id, name).unwrap_or_else(|error| {
-                failed.set(Some(error));
-                false
-            })
-        };
-        let matches = condition.matches(&PointView { id, payload: &payload, has_vector: &has_vector });
-        match failed.into_inner() {
-            Some(error) => Err(error),
-            None => Ok(matches),
-        }
-    }
-
-    fn select(&mut self, select: &PointSelector) -> Result<Selected, StorageError> {
-        match select {
-            PointSelector::Ids(ids) => {
-                // Duplicate ids count once.
-                let mut seen = BTreeSet::new();
-                let (present, missing) =
-                    ids.iter().filter(|id| seen.insert(*id)).cloned().partition(|id| self.exists(id));
-                Ok(Selected { present, missing })
-            }
-            PointSelector::Filter(filter) => {
-                let mut present = self.choose(filter)?;
-                present.retain(|id| self.within.iter().all(|range| range.owns(id)));
-                Ok(Selected { present, missing: Vec::new() })
-            }
-        }
-    }
-
-    /// As [`Edit::matching`]. Without an index this takes minutes in a large shard, so who changes the settings need not wait: only
-    /// other entries change ids and payloads. But which vectors a point seems to have may depend on the settings.
-    fn choose(&mut self, filter: &Filter) -> Result<Vec<PointId>, StorageError> {
-        if needs_vectors(filter) {
-            return self.matching(filter);
-        }
-        self.writer = None;
-        self.shard.build_automatic_index_for_replay();
-        let matching = self.matching(filter);
-        self.writer = Some(self.shard.writer.lock());
-        self.columns_match_store &= self.shard.columns_match_store();
-        matching
-    }
-
-    /// Matching ids, in id order: the effects of the log must not depend on the order of a hash map.
-    fn matching(&self, filter: &Filter) -> Result<Vec<PointId>, StorageError> {
-        let condition = CompiledFilter::with_texts(filter, &self.texts);
-        if !self.columns_match_store && needs_vectors(filter) {
-            return self.matching_one_by_one(&condition);
-        }
-        if !has_text_conditions(filter) {
-            return self.matching_by_indexes(filter, &condition);
-        }
-        // The shard's own text indexes can be used if they are equivalent to those of the entry, give the filter the meaning that
-        // it has in the log, and are not replaced meanwhile.
-        let texts = self.shard.text_fields();
-        if texts.is_equivalent(&self.texts) && for_log(filter, &texts).is_none() {
-            let matching = self.matching_by_indexes(filter, &condition)?;
-            if Arc::ptr_eq(&texts, &self.shard.text_fields()) {
-                return Ok(matching);
-            }
-        }
-        self.matching_one_by_one(&condition)
-    }
-
-    /// As [`Edit::matching`], with the help of the shard's field indexes.
-    fn matching_by_indexes(
-        &self,
-        filter: &Filter,
-        condition: &CompiledFilter<'_>,
-    ) -> Result<Vec<PointId>, StorageError> {
-        let pin = self.shard.slots.pin();
-        let (stop, slots) = (&self.shard.removal, &self.shard.slots);
-        let failed = |error: ReadError| match error {
-            ReadError::Storage(error) => error,
-            ReadError::Stopped => self.shard.removal_error(),
-            other => unreachable!("a filter needs no field index, but failed: {other}"),
-        };
-        let bounds = self.shard.bounds(&pin, filter, stop).map_err(failed)?;
-        // Points that these commands have changed are checked separately, below.
-        let stored = self.shard.resolve(bounds, &pin, filter, stop).map_err(failed)?;
-        let stored = stored.iter().filter_map(|slot| slots.get(Slot(slot))).map(|(id, _)| id);
-        let mut matching: BTreeSet<PointId> = stored.filter(|id| !self.pending.contains_key(id)).collect();
-        for id in self.pending.keys() {
-            if self.exists(id) && self.matches(condition, id)? {
-                matching.insert(id.clone());
-            }
-        }
-        Ok(matching.into_iter().collect())
-    }
-
-    /// As [`Edit::matching`], without columns and indexes.
-    fn matching_one_by_one(&self, condition: &CompiledFilter<'_>) -> Result<Vec<PointId>, StorageError> {
-        let stored = self.shard.ids.read().ids();
-        let ids: BTreeSet<PointId> = stored.into_iter().chain(self.pending.keys().cloned()).collect();
-        let mut matching = Vec::new();
-        for id in ids {
-            self.shard.check_kept()?;
-            if self.exists(&id) && self.matches(condition, &id)? {
-                matching.push(id);
-            }
-        }
-        Ok(matching)
-    }
-
-    /// Whether the point at `location` has all of `vectors` bit for bit, and the stored names of those that it has beside them,
-    /// dropped ones included. Equal numbers do not suffice: what is stored would depend on which entries are applied together.
-    fn compare(
-        &self,
-        pin: &Pin<'_>,
-        id: &PointId,
-        location: PointLocation,
-        vectors: &NamedVectors,
-    ) -> Result<(bool, Vec<VectorName>), StorageError> {
-        if self.columns_match_store {
-            return Ok(self.shard.compare(pin, location.slot, vectors));
-        }
-        let stored = self.shard.store.vectors(id)?;
-        let has_all =
-            vectors.iter().all(|(name, vector)| stored.get(name).is_some_and(|stored| stored.is_same(vector)));
-        Ok((has_all, stored.into_keys().filter(|name| !vectors.contains_key(name)).collect()))
-    }
-
-    /// To be called before each change of a stored point.
-    fn write_full_part(&mut self) -> Result<(), StorageError> {
-        let is_full = self.pending.len() >= PART_POINTS_MAX || self.changed_bytes >= PART_BYTES_MAX;
-        if self.is_first && is_full {
-            self.write(None)?;
-            self.shard.check_kept()?;
-            // Who changes the settings need not wait for all parts.
-            self.writer.iter_mut().for_each(MutexGuard::bump);
-            self.columns_match_store = self.shard.columns_match_store();
-        }
-        Ok(())
-    }
-
-    /// Writes the changes so far in one batch, then updates the memory. `None`: the command is not complete.
-    fn write(&mut self, position: Option<&[u8]>) -> Result<(), StorageError> {
-        let (shard, pending) = (self.shard, std::mem::take(&mut self.pending));
-        self.changed_bytes = 0;
-        shard.check_slots(pending.values().filter(|point| matches!(point, Pending::Live(_))).count())?;
-        let pin = shard.slots.pin();
-        let changed = if shard.tracked.lock().is_active() { pending.keys().cloned().collect() } else { Vec::new() };
-        let lost = shard.metadata.load().lost.without(pending.keys());
-        // No index can be added before the memory is updated, because that needs `writer`.
-        let (ready, building) = shard.fields.read().specs();
-        let keys = indexed_keys(ready.iter().chain(&building));
-        shard.load_vectors_of(pending.keys().filter_map(|id| Some(shard.location_of(id)?.slot)));
-        let mut batch = shard.store.batch();
-        let mut updates = Vec::with_capacity(pending.len());
-        for (id, pending) in pending {
-            let location = shard.location_of(&id);
-            match pending {
-                Pending::Live(point) => {
-                    updates.push(self.put_point(&mut batch, &pin, (id, location), point, keys.as_ref())?)
-                }
-                Pending::Deleted => {
-                    if let Some(location) = location {
-                        match self.all_vectors_in_memory(&pin, location.slot) {
-                            Some(vectors) => batch.delete_known_point(&id, &vectors),
-                            None => batch.delete_point(&id)?,
-                        }
-                        updates.push(MemoryUpdate::Remove { id, slot: location.slot });
-                    }
-                }
-            }
-        }
-        if self.has_drops {
-            self.dropped.put(&mut batch);
-        }
-        let resharding_changed = shard.metadata.load().resharding != self.resharding;
-        if resharding_changed {
-            self.resharding.put(&mut batch);
-        }
-        if let Some(lost) = &lost {
-            lost.put(&mut batch);
-        }
-        match position {
-            Some(position) => batch.set_position(position),
-            None => note_part(&shard.store, &mut batch)?,
-        }
-        let changing = (!updates.is_empty()).then(|| Changing::begin(&shard.change_clock));
-        shard.store.commit(batch)?;
-        shard.update_memory(updates)?;
-        drop(changing);
-        if self.has_drops {
-            shard.update_dropped(&self.dropped);
-        }
-        shard.tracked.lock().record(changed);
-        if resharding_changed {
-            shard.metadata.update(|metadata| metadata.resharding.clone_from(&self.resharding));
-        }
-        if let Some(lost) = lost {
-            shard.metadata.update(|metadata| metadata.lost.clone_from(&lost));
-        }
-        Ok(())
-    }
-
-    /// Returns the vectors of a slot, unless the store may have others for its point.
-    fn all_vectors_in_memory(&self, pin: &Pin<'_>, slot: Slot) -> Option<NamedVectors> {
-        // Dropped vectors have no column, but stay in the store until they are swept.
-        if !self.columns_match_store || self.dropped != Dropped::default() || self.shard.store.has_damage() {
-            return None;
-        }
-        let columns = self.shard.columns.read();
-        Some(columns.iter().filter_map(|(stored, column)| Some((stored.clone(), column.vector(pin, slot)?))).collect())
-    }
-
-    /// Adds a changed point to `batch`. `location`: where it was before. Returns what changes in memory.
-    fn put_point(
-        &self,
-        batch: &mut ShardBatch,
-        pin: &Pin<'_>,
-        (id, location): (PointId, Option<PointLocation>),
-        point: PendingPoint<'_>,
-        indexed_keys: Option<&BTreeSet<&str>>,
-    ) -> Result<MemoryUpdate, StorageError> {
-        let PendingPoint { version, mut vectors, payload } = point;
-        let payload = payload.map(|payload| {
-            let json = payload.to_json();
-            batch.put_payload_json(&id, &json);
-            let is_indexed = indexed_keys.is_none_or(|keys| !keys.is_empty());
-            NewPayload {
-                signature: Signature::of(&json),
-                parsed: is_indexed.then(|| payload.into_parsed_keys(indexed_keys)),
-            }
-        });
-        // A later entry may have dropped some of them.
-        vectors.iter_mut().for_each(|vectors| self.keep_live(vectors));
-        let (is_unchanged, removed) = match (location, &vectors) {
-            (Some(location), Some(new)) => self.compare(pin, &id, location, new)?,
-            _ => (false, Vec::new()),
-        };
-        removed.iter().for_each(|stored| batch.delete_vector(&id, stored));
-        Ok(match (vectors, location) {
-            // They keep their slot and their links in the graph, also if others are removed.
-            (vectors, Some(location)) if is_unchanged || vectors.is_none() => {
-                if let Some(vectors) = vectors.filter(|_| self.shard.store.has_damage()) {
-                    // They are equal to those in memory. The disk may have damaged them.
-                    batch.put_vectors(&id, &vectors);
-                }
-                let vectors_version = self.shard.vectors_version(location.slot);
-                batch.put_head(&id, &PointHead { version, vectors_version });
-                MemoryUpdate::KeepVectors { id, location: PointLocation { version, ..location }, removed, payload }
-            }
-            (vectors, location) => {
-                let (vectors, old) = (vectors.unwrap_or_default(), location.map(|at| at.slot));
-                batch.put_head(&id, &PointHead { version, vectors_version: version });
-                batch.put_vectors(&id, &vectors);
-                MemoryUpdate::Put { id, version, vectors_version: version, vectors, payload, old }
-            }
-        })
-    }
-}
-
-/// The ids of an operation, by whether the shard has them.
-struct Selected {
-    present: Vec<PointId>,
-    missing: Vec<PointId>,
-}
-
-impl Shard {
-    fn damaged_entry(&self, index: u64, what: &str) -> StorageError {
-        StorageError::Damaged {
-            path: PathBuf::from("raftdb"),
-            what: format!("entry {index} of the log of shard {} cannot be decoded: {what}", self.store.shard()),
-            advice: "Start a version that is at least as new as the one that wrote it",
-        }
-    }
-
-    /// Whether `slot` has all of `vectors` bit for bit, and the stored names of those that it has beside them.
-    fn compare(&self, pin: &Pin<'_>, slot: Slot, vectors: &NamedVectors) -> (bool, Vec<VectorName>) {
-        let columns = self.columns.read();
-        let has_all = vectors
-            .iter()
-            .all(|(stored, vector)| columns.get(stored).is_some_and(|column| column.holds(pin, slot, vector)));
-        let others = columns.iter().filter(|(stored, column)| column.has(slot) && !vectors.contains_key(*stored));
-        (has_all, others.map(|(stored, _)| stored.clone()).collect())
-    }
-
-    pub(crate) fn has_vector(&self, id: &PointId, name: &str) -> bool {
-        match (self.location_of(id), self.column(name)) {
-            (Some(location), Some(column)) => column.has(location.slot),
-            _ => false,
-        }
-    }
+/// Returns the log index of the store, unless it also has a part of the next entry.
+pub(crate) fn settled_index(store: &ShardStore) -> Result<Option<u64>, StorageError> {
+    let (position, before_parts) = (store.position()?, store.entry(BEFORE_PARTS)?);
+    Ok(position
+        .filter(|position| Some(position) != before_parts.as_ref())
+        .and_then(|position| Position(position).index()))
 }

@@ -1,0 +1,151 @@
+//! Shards with inverted files: how these replace graphs, and what a start reads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use quiver_core::index::{Spill, VECTORS_SUFFIX, VectorStorage};
+use quiver_model::{PointId, PointOp, PointSelector, ShardId, Slot, Vector};
+
+use super::compact_tests::{Fixture, nearest, wide};
+use crate::*;
+
+fn inverted() -> VectorSettings {
+    wide(VectorStorage { vectors_on_disk: true, links_on_disk: true, is_inverted: true, ..VectorStorage::default() })
+}
+
+/// With these vectors only.
+fn with_inverted(names: &[&str]) -> Fixture {
+    let mut fixture = Fixture::new(None);
+    fixture.settings.vectors = names.iter().map(|name| ((*name).to_owned(), inverted())).collect();
+    fixture.shard = Arc::new(open(&fixture));
+    fixture
+}
+
+fn open(fixture: &Fixture) -> Shard {
+    Shard::open(fixture.db.shard(ShardId(1)), fixture.settings.clone()).unwrap()
+}
+
+fn is_inverted(shard: &Shard) -> bool {
+    shard.state.column("wide").unwrap().dense().unwrap().is_inverted()
+}
+
+fn select(ids: impl Iterator<Item = u64>) -> PointSelector {
+    PointSelector::Ids(ids.map(PointId::Num).collect())
+}
+
+fn check(fixture: &mut Fixture) {
+    fixture.shard.validate().unwrap();
+    fixture.shard.state.column("wide").unwrap().dense().unwrap().validate().unwrap();
+    let recall = fixture.recall();
+    assert!(recall >= 0.98, "{recall}");
+}
+
+#[test]
+fn the_settings_replace_a_graph_while_points_change_and_are_found() {
+    let mut fixture = Fixture::new(None);
+    fixture.add(0..12_000, |_| {});
+    let graph = fixture.settings.vectors.insert("wide".to_owned(), inverted()).unwrap();
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    fixture.shard.index_work(64);
+    fixture.reopen();
+    let mut step = 0;
+    while !is_inverted(&fixture.shard) {
+        assert!(fixture.shard.status().tail_vector_count < 100, "the graph goes on");
+        // Before and after what was copied.
+        fixture.apply(&PointOp::Delete { select: select([step, 11_999 - step].into_iter()) });
+        fixture
+            .apply(&PointOp::DeleteVectors { select: select(100 + step..101 + step), names: vec!["wide".to_owned()] });
+        fixture.upsert(200 + step..201 + step, |_| {});
+        let changed = &fixture.reference.0[&PointId::Num(200 + step)];
+        assert_eq!(nearest(&fixture.shard, &changed.vectors["wide"], false)[0], changed.id);
+        fixture.shard.index_work(64);
+        step += 1;
+    }
+    assert!(step > 10 && fixture.shard.take_converted() == ["wide"], "{step}");
+    fixture.settle();
+    check(&mut fixture);
+    let memory = fixture.shard.vector_memory()["wide"];
+    assert!(memory.links.memory_bytes + memory.links.file_bytes == 0 && memory.lists.memory_bytes > 0, "{memory:?}");
+
+    fixture.shard.checkpoint().unwrap();
+    fixture.settings.vectors.insert("wide".to_owned(), graph);
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    assert!(!is_inverted(&fixture.shard));
+    assert!(!is_inverted(&open(&fixture)));
+}
+
+#[test]
+fn a_graph_that_does_not_fit_the_memory_is_replaced_for_good() {
+    let room = Arc::new(AtomicI64::new(i64::MAX));
+    let measured = Arc::clone(&room);
+    let mut fixture = Fixture::new(Some(Spill::new(Box::new(move || measured.load(Ordering::Relaxed)), 0)));
+    fixture.add(0..33_000, |_| {});
+    assert!(!is_inverted(&fixture.shard));
+    room.store(-1, Ordering::Relaxed);
+    fixture.settings.spill.as_ref().unwrap().make_room();
+    room.store(i64::MAX, Ordering::Relaxed);
+    fixture.settle();
+    for _ in 0..2 {
+        fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+        assert!(is_inverted(&fixture.shard) && fixture.shard.status().tail_vector_count == 0);
+        check(&mut fixture);
+        fixture.reopen();
+    }
+}
+
+#[test]
+fn a_start_reads_only_the_vectors_of_points_that_have_changed_since_the_checkpoint() {
+    let mut fixture = with_inverted(&["wide", "second"]);
+    fixture.add(0..5_000, |point| _ = point.vectors.insert("second".to_owned(), point.vectors["wide"].clone()));
+    fixture.apply(&PointOp::ClearPayload { select: select(0..5_000) });
+    fixture.shard.checkpoint().unwrap();
+    let remove = |ids| PointOp::DeleteVectors { select: select(ids), names: vec!["second".to_owned()] };
+    fixture.apply(&remove(3_000..3_002));
+    fixture.apply(&remove(3_010..3_011));
+    fixture.upsert(4_000..4_010, |point| _ = point.vectors.insert("unknown".to_owned(), Vector::Dense(vec![1.0])));
+    let shard = open(&fixture);
+    shard.validate().unwrap();
+    assert!(!shard.state.columns_match_store() && shard.vector_counts()["second"].all == 4_987);
+
+    // Behind the shard's back: what is not read makes no difference.
+    let (id, store) = (PointId::Num(2_000), fixture.db.shard(ShardId(1)));
+    let mut batch = store.batch();
+    batch.delete_vector(&id, "wide");
+    store.commit(batch).unwrap();
+    assert_eq!(open(&fixture).vector_counts()["wide"].all, 5_000);
+    let checkpoint = std::fs::read_dir(&fixture.settings.index_dir).unwrap().next().unwrap().unwrap().path();
+    std::fs::write(checkpoint.join("applied"), [0xFF; 12]).unwrap();
+    assert_eq!(open(&fixture).vector_counts()["wide"].all, 4_999);
+}
+
+/// Points that move keep their versions, so the checkpoint has them in their old slots, and new points must not take these.
+#[test]
+fn points_that_have_moved_since_the_checkpoint_have_their_vectors_after_a_crash() {
+    let mut fixture = with_inverted(&["wide"]);
+    fixture.add(0..6_000, |_| {});
+    fixture.delete_every_other();
+    fixture.shard.checkpoint().unwrap();
+    assert!(fixture.shard.compact());
+    fixture.settle();
+    assert_eq!(fixture.shard.state.slots.live().iter().last(), Some(Slot(2_999)));
+    fixture.add(6_000..12_000, |_| {});
+    let shard = open(&fixture);
+    assert!(shard.rebuild_reasons().is_empty());
+    shard.validate().unwrap();
+}
+
+#[test]
+fn another_replica_gets_the_lists_and_codes_but_not_the_file_of_vectors() {
+    let mut fixture = with_inverted(&["wide"]);
+    fixture.add(0..3_000, |_| {});
+    fixture.shard.checkpoint().unwrap();
+    let (sent, index_dir) = (tempfile::tempdir().unwrap(), fixture.folder.path().join("other"));
+    fixture.shard.export_checkpoint(sent.path()).unwrap();
+    let names = std::fs::read_dir(sent.path()).unwrap().map(|entry| entry.unwrap().file_name());
+    assert!(names.map(|name| name.into_string().unwrap()).all(|name| !name.ends_with(VECTORS_SUFFIX)));
+    super::import_checkpoint(sent.path(), &index_dir).unwrap();
+    let settings = ShardSettings { index_dir, ..fixture.settings.clone() };
+    fixture.shard = Arc::new(Shard::open(fixture.db.shard(ShardId(1)), settings).unwrap());
+    assert_eq!(fixture.shard.status().indexed_vector_count, 3_000);
+    check(&mut fixture);
+}

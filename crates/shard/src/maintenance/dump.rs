@@ -1,0 +1,94 @@
+//! Scans points of a shard as of one moment, for snapshots and backups.
+
+use std::collections::BTreeSet;
+
+use quiver_core::index::Stop;
+use quiver_model::{NamedVectors, Point, PointId, PointVersion, VectorName};
+use quiver_storage::ReadView;
+
+use super::Maintenance;
+use crate::ReadError;
+use crate::state::State;
+
+/// Points between two checks of the stop flag.
+const POINTS_PER_STOP_CHECK: usize = 256;
+
+/// The points of a shard as of one moment, however often they are read.
+///
+/// Heads, payloads and vectors come from one view of the store, and no entry was being applied when that was made, so the
+/// points are as of one log index.
+pub struct PointsView<'a> {
+    pub(super) state: &'a State,
+    pub(super) view: ReadView<'a>,
+    /// Stored names of the vectors to be read.
+    names: BTreeSet<VectorName>,
+}
+
+impl PointsView<'_> {
+    /// Passes the points with ids from `from` on and below `until` to `show`, ascending by id.
+    pub fn read<E: From<ReadError>>(
+        &self,
+        (from, until): (Option<PointId>, Option<PointId>),
+        stop: &Stop,
+        show: &mut dyn FnMut(Point) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let failed = |error| E::from(ReadError::Storage(error));
+        let mut payloads = self.view.iter_payloads(from.clone()).peekable();
+        let mut vectors = self.view.iter_vectors(from.clone()).peekable();
+        for (seen, head) in self.view.iter_heads(from).enumerate() {
+            if seen.is_multiple_of(POINTS_PER_STOP_CHECK) && stop.is_raised() {
+                return Err(ReadError::Stopped.into());
+            }
+            if self.state.displaced.is_raised() {
+                return Err(ReadError::Replaced.into());
+            }
+            let (id, _) = head.map_err(failed)?;
+            if until.as_ref().is_some_and(|until| id >= *until) {
+                break;
+            }
+            let mut point = Point { id: id.clone(), vectors: NamedVectors::new(), payload: Default::default() };
+            // All three iterators are in id order. Errors are returned when they are reached.
+            while let Some(next) = payloads.next_if(|next| !matches!(next, Ok((of, _)) if *of > id)) {
+                let (of, payload) = next.map_err(failed)?;
+                if of == id {
+                    point.payload = payload;
+                }
+            }
+            while let Some(next) = vectors.next_if(|next| !matches!(next, Ok((of, _, _)) if *of > id)) {
+                let (of, name, vector) = next.map_err(failed)?;
+                // Dropped vectors are not part of the point.
+                if of == id && self.names.contains(&name) {
+                    point.vectors.insert(name, vector);
+                }
+            }
+            show(point)?;
+        }
+        Ok(())
+    }
+}
+
+impl Maintenance {
+    pub(crate) fn points_view(&self, names: &BTreeSet<VectorName>) -> PointsView<'_> {
+        let view = self.applier.whole_view();
+        // A vector that is dropped meanwhile is either complete or missing: the log has the drop before its data are removed.
+        let dropped = self.state.metadata.load().dropped.clone();
+        let names = names.iter().filter(|stored| dropped.is_live(stored)).cloned().collect();
+        PointsView { state: &self.state, view, names }
+    }
+
+    pub(crate) fn versions(
+        &self,
+        stop: &Stop,
+        show: &mut dyn FnMut(PointId, PointVersion),
+    ) -> Result<Option<Vec<u8>>, ReadError> {
+        let view = self.applier.whole_view();
+        for (seen, head) in view.iter_heads(None).enumerate() {
+            if seen.is_multiple_of(POINTS_PER_STOP_CHECK) && stop.is_raised() {
+                return Err(ReadError::Stopped);
+            }
+            let (id, head) = head.map_err(ReadError::Storage)?;
+            show(id, head.version);
+        }
+        view.position().map_err(ReadError::Storage)
+    }
+}

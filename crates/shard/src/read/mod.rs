@@ -1,0 +1,94 @@
+//! Reading: searches, filters, lookups and statistics. A [`Reader`] cannot reach the locks that writes hold for a long time.
+//!
+//! - `plan` evaluates filters, with `bounds`, `required_values` and `expiry`, and `cache` keeps the results.
+//! - `search` finds the nearest points, with `candidates` and `batches`, and `recall` measures how well it does.
+//! - `score` ranks points by examples, with `shortlist` and `examples`.
+//! - `points`, `visit` and `sample` return points by their IDs, in order, and at random.
+//! - `fields`, `value_stats` and `spellings` read the payload indexes.
+
+mod batches;
+mod bounds;
+mod cache;
+mod candidates;
+mod examples;
+mod expiry;
+mod explain;
+mod fields;
+mod plan;
+mod points;
+mod recall;
+mod recall_history;
+mod required_values;
+mod sample;
+mod score;
+mod search;
+mod shortlist;
+mod spellings;
+mod statistics;
+mod value_stats;
+mod visit;
+#[cfg(any(test, feature = "testing"))]
+pub mod fuzzing;
+#[cfg(test)]
+mod cache_tests;
+#[cfg(test)]
+mod cost_tests;
+#[cfg(test)]
+mod field_tests;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use arc_swap::ArcSwapOption;
+
+use crate::state::State;
+use batches::Batches;
+use cache::ShardCache;
+use recall::Sampling;
+
+pub use cache::ReadCache;
+pub use explain::{ConditionPlan, DecidedBy, FilterPlan, ReadPlan, explained};
+pub use fields::TextSearch;
+pub use points::FoundBy;
+pub use recall_history::{RecallHistory, RecallMinute};
+pub use sample::RandomSample;
+pub use score::{Among, Inspected, Rank, Scoring, similarity};
+pub use search::{Found, Hit, Nearest, hit_order};
+pub use spellings::Spellings;
+pub(crate) use statistics::FieldStatus;
+pub use statistics::{ShardSummary, VectorCounts};
+pub use value_stats::{BUCKETS_MAX, Interval, ValueStats, as_float};
+
+pub(crate) struct Reader {
+    state: Arc<State>,
+    cache: ArcSwapOption<ShardCache>,
+    /// See [`crate::Shard::set_shard_count`].
+    shard_count: AtomicUsize,
+    /// Searches for a GPU.
+    batches: Batches,
+    /// Searches whose recall is to be measured.
+    sampling: Sampling,
+    /// See [`crate::Shard::take_searched`].
+    is_searched: AtomicBool,
+}
+
+impl Reader {
+    pub(crate) fn new(state: &Arc<State>) -> Reader {
+        let (cache, batches, sampling, is_searched) = Default::default();
+        Reader { state: Arc::clone(state), cache, shard_count: AtomicUsize::new(1), batches, sampling, is_searched }
+    }
+
+    /// Takes over the settings of the shard that this one replaces.
+    pub(crate) fn copy_settings(&self, old: &Reader) {
+        self.set_shard_count(old.shard_count.load(Ordering::Relaxed));
+        old.cache.load().iter().for_each(|cache| self.use_cache(&cache.shared));
+    }
+
+    pub(crate) fn set_shard_count(&self, count: usize) {
+        self.shard_count.store(count.max(1), Ordering::Relaxed);
+    }
+
+    pub(crate) fn take_searched(&self) -> bool {
+        self.is_searched.swap(false, Ordering::Relaxed)
+    }
+}

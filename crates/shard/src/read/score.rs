@@ -1,0 +1,441 @@
+//! Scores that combine several similarities (docs/protocol.md, "Queries by examples"), and the nearest points among
+//! given ids.
+//!
+//! Scores are always exact. Among many points, only those are scored that the index (`shortlist`) or a GPU (`examples`) does not
+//! rule out.
+
+use std::cmp::Ordering;
+use std::collections::{HashMap, HashSet};
+use std::ptr;
+
+use quiver_core::distance::{Distances, distance, max_sim_distance, sparse_dot};
+use quiver_core::filter::CompiledFilter;
+use quiver_core::index::{Bitmap, Column, Cost, Pin, PointLocation, Reason, Stop, Strategy};
+use quiver_model::query::SearchOptions;
+use quiver_model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
+use serde::{Deserialize, Serialize};
+
+use super::Reader;
+use super::examples::{Likely, likely};
+use super::explain::note_search;
+use super::search::{Found, Hit, keep_best, sort_hits};
+use super::shortlist::{SCORED_PER_FOUND, Shortlister};
+use crate::ReadError;
+use crate::state::replaced::Mark;
+
+/// How a point is scored by its vector. Similarities are those of docs/protocol.md, "Similarity".
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Scoring {
+    /// The similarity itself.
+    Nearest(Vector),
+    /// The best similarity to any example, negative if that is a negative example.
+    BestScore { positive: Vec<Vector>, negative: Vec<Vector> },
+    /// The sum of the similarities to positive examples minus that to negative ones.
+    SumScores { positive: Vec<Vector>, negative: Vec<Vector> },
+    /// The number of pairs whose positive side is closer, minus those whose negative side is, then the similarity to
+    /// the target.
+    Discover { target: Vector, pairs: Vec<(Vector, Vector)> },
+    /// The loss of the pairs whose negative side is closer; at best 0.
+    Context { pairs: Vec<(Vector, Vector)> },
+    /// `a` times the similarity to the target, and for each pair of examples its weight times the difference of their
+    /// similarities. Pairs are indexes in `examples`.
+    Feedback { target: Vector, examples: Vec<Vector>, a: f32, pairs: Vec<(usize, usize, f32)> },
+}
+
+/// The points that are compared.
+#[derive(Clone, Copy, Debug)]
+pub enum Among<'a> {
+    /// The points that match.
+    Filter(Option<&'a Filter>),
+    /// These points, without duplicates. Missing ones are ignored.
+    Ids(&'a [PointId]),
+}
+
+/// The best points by a score.
+#[derive(Clone, Copy, Debug)]
+pub struct Rank<'a> {
+    /// Name of the vector that is compared. Points without it are ignored.
+    pub using: &'a str,
+    pub scoring: &'a Scoring,
+    pub among: Among<'a>,
+    /// May be huge: no memory is allocated for it.
+    pub k: usize,
+    /// Determines the order of equal scores (docs/protocol.md, "Ties"): the vector's metric for [`Scoring::Nearest`].
+    pub order: Metric,
+}
+
+/// The scores of points, by their ids.
+type Scores = HashMap<PointId, (PointVersion, f32)>;
+
+impl Rank<'_> {
+    /// The best of these points, best first.
+    fn best(&self, scores: Scores) -> Vec<Hit> {
+        let hits = scores.into_iter().map(|(id, (version, score))| Hit { id, version, distance: 0.0 - score });
+        let mut hits: Vec<Hit> = hits.collect();
+        keep_best(&mut hits, self.k, self.order);
+        hits
+    }
+}
+
+/// Slots scored between two checks of the stop flag.
+const SLOTS_PER_STOP_CHECK: usize = 256;
+
+/// x / (1 + |x|): between -1 and 1.
+fn fast_sigmoid(x: f32) -> f32 {
+    if x.is_infinite() { x } else { x / (1.0 + x.abs()) }
+}
+
+/// Between 0 and 1.
+pub(super) fn scaled_sigmoid(x: f32) -> f32 {
+    if x.is_infinite() { x } else { 0.5 * (fast_sigmoid(x) + 1.0) }
+}
+
+impl Scoring {
+    /// The score of a point; larger is better. `similarity` compares its vector with an example; `None`: it has none. A NaN
+    /// (from infinities that cancel) becomes the smallest score, as it becomes the largest distance.
+    pub fn score(&self, similarity: impl Fn(&Vector) -> Option<f32>) -> Option<f32> {
+        let score = self.unordered_score(similarity)?;
+        Some(if score.is_nan() { f32::NEG_INFINITY } else { score })
+    }
+
+    fn unordered_score(&self, similarity: impl Fn(&Vector) -> Option<f32>) -> Option<f32> {
+        let best = |examples: &[Vector]| -> Option<f32> {
+            examples.iter().try_fold(f32::NEG_INFINITY, |best, example| Some(best.max(similarity(example)?)))
+        };
+        let sum = |examples: &[Vector]| -> Option<f32> {
+            examples.iter().try_fold(0.0, |sum, example| Some(sum + similarity(example)?))
+        };
+        match self {
+            Scoring::Nearest(query) => similarity(query),
+            Scoring::BestScore { positive, negative } => {
+                let (positive, negative) = (best(positive)?, best(negative)?);
+                Some(if positive > negative { scaled_sigmoid(positive) } else { -scaled_sigmoid(negative) })
+            }
+            Scoring::SumScores { positive, negative } => Some(sum(positive)? - sum(negative)?),
+            Scoring::Discover { target, pairs } => {
+                let mut rank = 0.0;
+                for (positive, negative) in pairs {
+                    rank += match similarity(positive)?.partial_cmp(&similarity(negative)?) {
+                        Some(Ordering::Greater) => 1.0,
+                        Some(Ordering::Less) => -1.0,
+                        _ => 0.0,
+                    };
+                }
+                Some(rank + scaled_sigmoid(similarity(target)?))
+            }
+            Scoring::Context { pairs } => {
+                let mut loss = 0.0;
+                for (positive, negative) in pairs {
+                    let difference = similarity(positive)? - similarity(negative)? - f32::EPSILON;
+                    loss += fast_sigmoid(difference.min(0.0));
+                }
+                Some(loss)
+            }
+            Scoring::Feedback { target, examples, a, pairs } => {
+                let of_examples: Option<Vec<f32>> = examples.iter().map(&similarity).collect();
+                let of_examples = of_examples?;
+                let gain = |(i, j, weight): &(usize, usize, f32)| {
+                    let of = |index: &usize| of_examples.get(*index).copied().unwrap_or(0.0);
+                    weight * (of(i) - of(j))
+                };
+                Some(a * similarity(target)? + pairs.iter().map(gain).sum::<f32>())
+            }
+        }
+    }
+}
+
+impl Reader {
+    pub(crate) fn rank_with(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
+        let Some(column) = self.state.column(rank.using) else { return Ok(Found::default()) };
+        let pin = self.state.slots.pin();
+        let mut cost = Cost::default();
+        let mut hits = match rank.among {
+            Among::Ids(ids) => {
+                cost.steps.add(Strategy::Scan, Reason::Prefetched);
+                let mut scores = Scores::new();
+                for (seen, id) in ids.iter().enumerate() {
+                    check(stop, seen)?;
+                    scores.extend(self.score_of(rank, (&column, &pin), id.clone()));
+                }
+                cost.distances += scores.len() as u64;
+                rank.best(scores)
+            }
+            Among::Filter(filter) => {
+                let mark = self.state.replaced.mark();
+                let matching = match filter.filter(|filter| !filter.is_empty()) {
+                    Some(filter) => self.matching_slots(&pin, filter, stop)?,
+                    None => self.state.slots.live(),
+                };
+                let points =
+                    Shortlister { state: &self.state, rank, column: &column, pin: &pin, matching: &matching, stop };
+                self.best_matching(&points, (filter, mark), options, &mut cost)?
+            }
+        };
+        note_search(&cost, None);
+        let distance = |stored: &Vector| {
+            let score = rank.scoring.score(|example| similarity(column.metric(), example, stored));
+            score.map(|score| 0.0 - score)
+        };
+        // An approximate ranking keeps its order, in which a point that was found late follows worse ones.
+        let is_sorted = hits.is_sorted_by_key(|hit| hit.distance);
+        self.correct((rank.using, &column), (&pin, &[]), &mut hits, distance)?;
+        if is_sorted {
+            sort_hits(&mut hits, rank.order);
+        }
+        let locations = self.state.ids.read();
+        for hit in &mut hits {
+            // A point that was deleted meanwhile existed when the read started.
+            hit.version = locations.get(&hit.id).map_or(hit.version, |location| location.version);
+        }
+        Ok(Found { hits, cost })
+    }
+
+    /// Tries the shortlists from the cheapest one on, until one of them proves to contain the best points.
+    fn best_matching(
+        &self,
+        points: &Shortlister<'_>,
+        (filter, mark): (Option<&Filter>, Mark),
+        options: &SearchOptions,
+        cost: &mut Cost,
+    ) -> Result<Vec<Hit>, ReadError> {
+        /// Fewer points are ranked within about a millisecond.
+        const SHORTLISTED_MIN: usize = 2_048;
+        /// The first round finds the usual ten points, and one more that bounds the others.
+        const FIRST_ROUND: usize = 11;
+        let Shortlister { rank, column, pin, matching, stop, .. } = *points;
+        let compare = |slots: &Bitmap, cost: &mut Cost| -> Result<Vec<Hit>, ReadError> {
+            cost.distances += slots.count() as u64;
+            Ok(rank.best(self.scores(rank, (column, pin), (slots, filter, mark), stop)?))
+        };
+        let confirm = |likely: Option<Likely>, cost: &mut Cost| -> Result<Option<Vec<Hit>>, ReadError> {
+            let Some(likely) = likely else { return Ok(None) };
+            Ok(Some(compare(&likely.slots, cost)?).filter(|hits| likely.has_best(hits, rank.k)))
+        };
+        if let Some(hits) = confirm(likely(rank, (column, pin), matching, stop)?, cost)? {
+            cost.steps.add(Strategy::Scan, Reason::Gpu);
+            return Ok(hits);
+        }
+        let point_count = matching.count();
+        if point_count < SHORTLISTED_MIN {
+            cost.steps.add(Strategy::Scan, Reason::Only);
+            return compare(matching, cost);
+        }
+        let probes = if options.exact { Vec::new() } else { rank.scoring.probes(column) };
+        // Each round only appends to the ranking, and the rounds do not depend on `k`. So a longer result begins with a shorter one.
+        let (mut ranking, mut count) = (Vec::new(), FIRST_ROUND);
+        while !probes.is_empty() && count <= point_count / SCORED_PER_FOUND / probes.len() {
+            let likely = points.near(&probes, count, options, cost)?;
+            let mut hits = compare(&likely.slots, cost)?;
+            hits.retain(|hit| likely.others_max.is_none_or(|max| 0.0 - hit.distance > max));
+            append_new(&mut ranking, hits, rank.k);
+            if ranking.len() == rank.k || likely.others_max.is_none() {
+                return Ok(ranking);
+            }
+            count *= 6;
+        }
+        cost.steps.add(Strategy::Scan, if options.exact { Reason::Exact } else { Reason::Only });
+        if let Some(hits) = confirm(points.satisfying_context(cost)?, cost)? {
+            return Ok(hits);
+        }
+        // This shortlist fails only if some of its points have changed in the meantime.
+        let best = confirm(Some(points.best_of_all(cost)?), cost)?.map_or_else(|| compare(matching, cost), Ok)?;
+        append_new(&mut ranking, best, rank.k);
+        Ok(ranking)
+    }
+
+    /// The scores of the points in `slots`, and of all that match `filter` and were replaced since `mark`.
+    fn scores(
+        &self,
+        rank: &Rank<'_>,
+        (column, pin): (&Column, &Pin<'_>),
+        (slots, filter, mark): (&Bitmap, Option<&Filter>, Mark),
+        stop: &Stop,
+    ) -> Result<Scores, ReadError> {
+        let mut scores = Scores::new();
+        for (seen, slot) in slots.iter().enumerate() {
+            check(stop, seen)?;
+            if let (Some((id, version)), Some(score)) =
+                (self.state.slots.get(slot), score(column, pin, rank.scoring, slot))
+            {
+                // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
+                let newest = scores.entry(id).or_insert((version, score));
+                if newest.0 < version {
+                    *newest = (version, score);
+                }
+            }
+        }
+        // A point that was replaced meanwhile may have been found at its old slot, or not at all. One that changed in its
+        // slot may no longer match.
+        let replaced = self.state.replaced.since(mark, |id| filter.is_some() && scores.contains_key(id));
+        for id in &replaced {
+            scores.remove(id);
+        }
+        for id in self.passing(filter, replaced)? {
+            scores.extend(self.score_of(rank, (column, pin), id));
+        }
+        Ok(scores)
+    }
+
+    /// The score of a point; none if it has no vector.
+    fn score_of(
+        &self,
+        rank: &Rank<'_>,
+        (column, pin): (&Column, &Pin<'_>),
+        id: PointId,
+    ) -> Option<(PointId, (PointVersion, f32))> {
+        self.at_location(&id, |PointLocation { slot, version }| {
+            Some((id.clone(), (version, score(column, pin, rank.scoring, slot)?)))
+        })
+    }
+
+    pub(crate) fn inspect(
+        &self,
+        ids: &[PointId],
+        (conditions, needs_payload): (&[&Condition], bool),
+        stop: &Stop,
+        show: &mut dyn FnMut(&Inspected<'_>) -> bool,
+    ) -> Result<(), ReadError> {
+        let texts = self.state.text_fields();
+        let filter = |condition: &&Condition| Filter { must: vec![(*condition).clone()], ..Filter::default() };
+        let filters: Vec<Filter> = conditions.iter().map(filter).collect();
+        let prepared = filters.iter().map(|filter| CompiledFilter::with_texts(filter, &texts));
+        // By address, which is theirs alone while they are borrowed.
+        let prepared: HashMap<*const Condition, CompiledFilter<'_>> =
+            conditions.iter().map(|condition| ptr::from_ref(*condition)).zip(prepared).collect();
+        for (seen, id) in ids.iter().enumerate() {
+            check(stop, seen)?;
+            let Some(PointLocation { version, .. }) = self.state.location_of(id) else { continue };
+            let stored = if needs_payload { self.state.store.payload(id)? } else { None };
+            let payload = stored.unwrap_or_default();
+            let holds = |condition: &Condition| {
+                let condition = prepared.get(&ptr::from_ref(condition));
+                condition.is_some_and(|condition| self.holds_for(condition, id, &payload))
+            };
+            if !show(&Inspected { id: id.clone(), version, payload: &payload, holds: &holds }) {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Appends the hits that the ranking lacks, until it has `k`.
+fn append_new(ranking: &mut Vec<Hit>, hits: Vec<Hit>, k: usize) {
+    let ranked: HashSet<PointId> = ranking.iter().map(|hit| hit.id.clone()).collect();
+    ranking.extend(hits.into_iter().filter(|hit| !ranked.contains(&hit.id)));
+    ranking.truncate(k);
+}
+
+/// The similarity of two vectors that are not in an index (docs/protocol.md, "Similarity"); of multivectors, `a` is the
+/// query. `None` if they are of different kinds or sizes.
+pub fn similarity(metric: Metric, a: &Vector, b: &Vector) -> Option<f32> {
+    match (a, b) {
+        (Vector::Dense(a), Vector::Dense(b)) if a.len() == b.len() => Some(0.0 - distance(metric, a, b)),
+        (Vector::Sparse(a), Vector::Sparse(b)) => Some(sparse_dot(a, b).unwrap_or(0.0)),
+        (Vector::Multi(a), Vector::Multi(b)) if a.dim() == b.dim() => {
+            Some(0.0 - max_sim_distance(&Distances::new(metric), a, b))
+        }
+        _ => None,
+    }
+}
+
+/// A point as [`crate::Shard::inspect`] shows it.
+pub struct Inspected<'a> {
+    pub id: PointId,
+    pub version: PointVersion,
+    /// Empty unless it was requested.
+    pub payload: &'a Payload,
+    /// Whether the point satisfies one of the conditions that were given.
+    pub holds: &'a dyn Fn(&Condition) -> bool,
+}
+
+pub(super) fn score(column: &Column, pin: &Pin<'_>, scoring: &Scoring, slot: Slot) -> Option<f32> {
+    match scoring {
+        // As in a search, sparse vectors without a common index are no hit (docs/protocol.md, "Sparse vectors"). In all
+        // other scores they count as 0.
+        Scoring::Nearest(query) => column.distance(pin, query, slot).map(|distance| 0.0 - distance),
+        scoring => scoring.score(|example| column.similarity(pin, example, slot)),
+    }
+}
+
+fn check(stop: &Stop, seen: usize) -> Result<(), ReadError> {
+    if seen.is_multiple_of(SLOTS_PER_STOP_CHECK) && stop.is_raised() { Err(ReadError::Stopped) } else { Ok(()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One number per vector; its similarity to an example is their product.
+    fn scored(scoring: &Scoring, point: f32) -> f32 {
+        scoring.score(|example| example.as_dense().map(|values| values[0] * point)).unwrap()
+    }
+
+    fn v(value: f32) -> Vector {
+        Vector::Dense(vec![value])
+    }
+
+    fn close(got: f32, want: f32) {
+        assert!((got - want).abs() < 1e-6, "{got} instead of {want}");
+    }
+
+    #[test]
+    fn best_score_uses_the_best_example() {
+        let scoring = Scoring::BestScore { positive: vec![v(1.0), v(2.0)], negative: vec![v(-3.0)] };
+        // At 1: positives 1 and 2, negative -3. ssig(2) = (2/3 + 1) / 2.
+        close(scored(&scoring, 1.0), 0.833_333_3);
+        // At -1: positives -1 and -2, negative 3. -ssig(3) = -(3/4 + 1) / 2.
+        close(scored(&scoring, -1.0), -0.875);
+        let lone = Scoring::BestScore { positive: vec![], negative: vec![v(1.0)] };
+        close(scored(&lone, 1.0), -0.75);
+    }
+
+    #[test]
+    fn sum_scores_is_a_difference_of_sums() {
+        let scoring = Scoring::SumScores { positive: vec![v(1.0), v(2.0)], negative: vec![v(4.0)] };
+        close(scored(&scoring, 2.0), 6.0 - 8.0);
+    }
+
+    #[test]
+    fn discover_counts_pairs_then_compares_with_the_target() {
+        let pairs = vec![(v(2.0), v(1.0)), (v(1.0), v(2.0)), (v(3.0), v(0.0)), (v(1.0), v(1.0))];
+        let scoring = Scoring::Discover { target: v(1.0), pairs };
+        // +1 -1 +1 +0, and ssig(1) = 0.75.
+        close(scored(&scoring, 1.0), 1.75);
+        close(scored(&scoring, -1.0), -1.0 + 0.25);
+        close(scored(&Scoring::Discover { target: v(1.0), pairs: vec![] }, 1.0), 0.75);
+    }
+
+    #[test]
+    fn context_is_zero_if_all_positive_sides_are_closer() {
+        let scoring = Scoring::Context { pairs: vec![(v(2.0), v(1.0)), (v(4.0), v(1.0))] };
+        close(scored(&scoring, 1.0), 0.0);
+        // Differences of -1 and -3: -1/2 - 3/4.
+        close(scored(&scoring, -1.0), -1.25);
+    }
+
+    #[test]
+    fn feedback_weights_pairs() {
+        let scoring =
+            Scoring::Feedback { target: v(3.0), examples: vec![v(1.0), v(-1.0)], a: 0.5, pairs: vec![(0, 1, 2.0)] };
+        // 0.5 * 6 + 2 * (2 - -2).
+        close(scored(&scoring, 2.0), 11.0);
+    }
+
+    /// As of a vector so far from all examples that its distances are infinite.
+    #[test]
+    fn infinite_similarities_that_cancel_are_the_smallest_score() {
+        let sum = Scoring::SumScores { positive: vec![v(1.0)], negative: vec![v(1.0)] };
+        let feedback =
+            Scoring::Feedback { target: v(1.0), examples: vec![v(1.0); 2], a: 1.0, pairs: vec![(0, 1, 1.0)] };
+        for scoring in [sum, feedback] {
+            assert_eq!(scored(&scoring, f32::NEG_INFINITY), f32::NEG_INFINITY, "{scoring:?}");
+        }
+    }
+
+    #[test]
+    fn a_point_without_the_vector_has_no_score() {
+        assert_eq!(Scoring::Nearest(v(1.0)).score(|_| None), None);
+        assert_eq!(Scoring::SumScores { positive: vec![v(1.0)], negative: vec![] }.score(|_| None), None);
+    }
+}

@@ -1,0 +1,498 @@
+//! Finds the nearest points under a filter.
+//!
+//! A filter is first evaluated to the exact set of matching slots (`plan`). The vector index chooses its own plan by
+//! their number. A broad filter that would take long to evaluate is tested on the nearest points instead (`candidates`).
+
+use std::cmp;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use quiver_core::index::{
+    Bitmap, Column, Cost, Pin, PointLocation, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop,
+};
+use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Slot, Vector, VectorSelector};
+use quiver_storage::StorageError;
+use serde::{Deserialize, Serialize};
+
+use super::Reader;
+use super::batches::can_batch_on_gpu;
+use super::candidates::{CandidateSearch, LazyFilter};
+use super::explain::note_search;
+use super::recall::Sample;
+use super::score::similarity;
+use crate::state::replaced::Mark;
+use crate::state::with_scratch;
+use crate::{Moment, ReadError};
+
+/// The nearest points to a vector.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct Nearest<'a> {
+    /// Name of the vector that is compared.
+    pub using: &'a str,
+    /// Must have the kind and size of the vectors it is compared with, else nothing is found. Normalised for cosine,
+    /// weighted for IDF.
+    pub vector: &'a Vector,
+    pub filter: Option<&'a Filter>,
+    /// May be huge: no memory is allocated for it.
+    pub k: usize,
+    /// Beam width; by default that of the build, or more if the recall that is aimed at needs it.
+    pub ef: Option<usize>,
+    pub exact: bool,
+    /// Skips vectors that are not in the graph yet.
+    pub indexed_only: bool,
+    /// How quantized vectors are used.
+    pub codes: QuantizationParams,
+}
+
+impl Nearest<'_> {
+    /// The search of one of `count` shards. Its graph is smaller, and only its best few hits will be in the result. So fewer
+    /// candidates give the merged result the recall that `ef` gives a single shard.
+    fn for_one_of(self, count: usize, column: &Column) -> Self {
+        /// With fewer candidates, a walk often misses the right region altogether.
+        const EF_MIN: usize = 16;
+        if count <= 1 {
+            return self;
+        }
+        let ef = self.ef.unwrap_or(column.default_ef());
+        let reduced = (ef as f64 / (count as f64).cbrt()).ceil() as usize;
+        Nearest { ef: Some(reduced.max(ef / 3).max(ef.min(EF_MIN))), ..self }
+    }
+
+    /// As the column's index takes it.
+    fn params<'a>(&self, column: &Column, k: usize, filter: Option<&'a Bitmap>) -> SearchParams<'a> {
+        SearchParams {
+            k,
+            ef: self.ef.unwrap_or(column.default_ef()),
+            exact: self.exact,
+            indexed_only: self.indexed_only,
+            filter,
+            codes: self.codes,
+        }
+    }
+}
+
+/// One point found.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Hit {
+    pub id: PointId,
+    pub version: PointVersion,
+    /// Smaller is closer.
+    pub distance: f32,
+}
+
+/// The result of a search, and its cost.
+#[derive(Clone, Debug, Default)]
+pub struct Found {
+    /// At most `k`, without duplicate ids, in an order that more of them go on with. Closest first, but for those that a search
+    /// for fewer misses; ties as in docs/protocol.md, "Ties".
+    pub hits: Vec<Hit>,
+    pub cost: Cost,
+}
+
+/// An index orders equal distances by slot, the protocol by id. So up to this many more hits are fetched, as long as
+/// they have the same distance as the last one. If there are even more, slots decide which ones are found. The same is done if
+/// hits have moved away meanwhile or no longer pass, so that others take their places.
+const EXTRA_HITS_MAX: usize = 1024;
+
+/// More excluded ids than this become part of the filter's bitmap instead of increasing `k`.
+pub(super) const EXCLUDED_IDS_MAX: usize = 256;
+
+impl Reader {
+    /// Corrects the distances of hits whose vectors a faulty device has changed. `distance` computes that of the stored
+    /// vector, scaled as in the column. Slots that are known to be `intact`, which ascend, are not checked.
+    pub(super) fn correct<'h>(
+        &self,
+        (using, column): (&str, &Column),
+        (pin, intact): (&Pin<'_>, &[Slot]),
+        hits: impl IntoIterator<Item = &'h mut Hit>,
+        distance: impl Fn(&Vector) -> Option<f32>,
+    ) -> Result<(), StorageError> {
+        if !column.is_on_disk() && !column.dense().is_some_and(|index| index.has_unreadable_vectors()) {
+            return Ok(());
+        }
+        for hit in hits {
+            let is_intact = |slot: Slot| intact.binary_search(&slot).is_ok() || column.is_intact(pin, slot);
+            if self.state.location_of(&hit.id).is_none_or(|location| is_intact(location.slot)) {
+                continue;
+            }
+            let select = VectorSelector::Names(vec![using.to_owned()]);
+            let stored = self.get_stored(std::slice::from_ref(&hit.id), None, &PayloadSelector::None, &select)?;
+            let vector = stored.first().and_then(|record| record.vectors.as_ref()?.get(using));
+            hit.distance = vector.and_then(|vector| distance(&column.scaled(vector))).unwrap_or(hit.distance);
+        }
+        Ok(())
+    }
+
+    /// The number of shards that share the `ef` of an unfiltered search. The `ef` of a recall target is measured for this shard alone.
+    fn sharing_shards(&self, query: &Nearest<'_>, column: &Column) -> usize {
+        let is_tuned = query.ef.is_none() && self.sampling.has_target();
+        let is_shared = !is_tuned && column.dense().is_some_and(|index| index.has_graph());
+        if is_shared { self.shard_count.load(Ordering::Relaxed) } else { 1 }
+    }
+
+    pub(crate) fn is_quick(&self, query: &Nearest<'_>) -> bool {
+        let Some(column) = self.state.column(query.using) else { return true };
+        let (query, matching) = match query.filter.filter(|filter| !filter.is_empty()) {
+            // A search takes these conditions out of the filter, so it would look for another entry of the cache.
+            Some(filter) if filter.must_not.iter().any(|condition| matches!(condition, Condition::HasId(_))) => {
+                return false;
+            }
+            Some(filter) => {
+                let Some(matching) = self.known_matching_slots(filter) else { return false };
+                (*query, Some(matching))
+            }
+            None => (query.for_one_of(self.sharing_shards(query, &column), &column), None),
+        };
+        !self.has_expiry()
+            && column.is_quick(&query.params(&column, query.k, matching.as_deref()))
+            && self.state.ids.try_read().is_some()
+    }
+
+    pub(crate) fn search(&self, query: &Nearest<'_>, stop: &Stop) -> Result<Found, ReadError> {
+        let Some(column) = self.state.column(query.using) else { return Ok(Found::default()) };
+        // The flag is read first, so that searches do not contend for its cache line.
+        if !self.is_searched.load(Ordering::Relaxed) && !query.exact && !query.indexed_only && column.dense().is_some()
+        {
+            self.is_searched.store(true, Ordering::Relaxed);
+        }
+        let pin = self.state.slots.pin();
+        let mut plan = self.plan_lazily((&column, &pin), query, stop)?;
+        let k = query.k.saturating_add(plan.excluded.len());
+        let (mut extra_hits, names_ef) = (1, query.ef.is_some());
+        let sharing = if plan.rest.is_none() { self.sharing_shards(query, &column) } else { 1 };
+        let query = &query.for_one_of(sharing, &column);
+        let found = loop {
+            let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_deref());
+            let found = match (&plan.lazy, &plan.rest) {
+                (Some(lazy), Some(filter)) => {
+                    let search = CandidateSearch { reader: self, column: &column, pin: &pin, filter, stop };
+                    search.run(lazy, query.vector, &params)?
+                }
+                _ if can_batch_on_gpu(&column, query.vector, &params) => {
+                    Some(self.search_batched(&column, &pin, query.vector, &params, stop)?)
+                }
+                _ => Some(with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?),
+            };
+            let Some(found) = found else {
+                plan = self.plan(&pin, query.filter, stop)?;
+                continue;
+            };
+            note_search(&found.cost, Some(params.candidates()));
+            let (found, is_complete) = self.finish_search(query, (&column, &pin), &plan, (found, params.k))?;
+            if is_complete || extra_hits >= EXTRA_HITS_MAX {
+                break found;
+            }
+            extra_hits = (extra_hits * 8).min(EXTRA_HITS_MAX);
+        };
+        // A scan has no recall to measure, and distances of codes cannot be compared with exact ones.
+        let is_comparable = found.cost.visited > 0 && query.codes.rescores;
+        if is_comparable && self.sampling.is_due() {
+            self.sampling.put(Sample {
+                using: query.using.to_owned(),
+                vector: query.vector.clone(),
+                // Only the hits that are likely to survive the merge count.
+                params: query.params(&column, k.min((k / sharing).saturating_add(1)), None),
+                matching: plan.matching,
+                names_ef,
+            });
+        }
+        Ok(found)
+    }
+
+    pub(crate) fn is_for_gpu(&self, query: &Nearest<'_>, count: usize) -> bool {
+        let Some(column) = self.state.column(query.using) else { return false };
+        column.dense().is_some_and(|index| index.is_for_gpu(&query.params(&column, query.k, None), count))
+    }
+
+    pub(crate) fn search_on_gpu(&self, queries: &[Nearest<'_>], stop: &Stop) -> Result<Vec<Option<Found>>, ReadError> {
+        let nothing = || Ok(vec![None; queries.len()]);
+        let Some(first) = queries.first() else { return nothing() };
+        let Some(column) = self.state.column(first.using) else { return nothing() };
+        let fitting = queries.iter().filter(|query| column.fits(query.vector));
+        let vectors: Vec<&[f32]> = fitting.filter_map(|query| query.vector.as_dense()).collect();
+        let Some(index) = column.dense().filter(|_| vectors.len() == queries.len()) else { return nothing() };
+        let pin = self.state.slots.pin();
+        let plan = self.plan(&pin, first.filter, stop)?;
+        let k = first.k.saturating_add(plan.excluded.len());
+        let params = first.params(&column, k.saturating_add(1), plan.matching.as_deref());
+        let found = with_scratch(|scratch| index.search_on_gpu(&pin, scratch, &vectors, &params, stop))?;
+        found.iter().flatten().for_each(|found| note_search(&found.cost, None));
+        let answers = queries.iter().zip(found).map(|(query, found)| {
+            let Some(found) = found else { return Ok(None) };
+            let (found, is_complete) = self.finish_search(query, (&column, &pin), &plan, (found, params.k))?;
+            Ok(is_complete.then_some(found))
+        });
+        answers.collect()
+    }
+
+    /// The points whose vectors were found in slots, of which there were `wanted`, and whether no others may be as near as the
+    /// last one.
+    fn finish_search(
+        &self,
+        query: &Nearest<'_>,
+        (column, pin): (&Column, &Pin<'_>),
+        plan: &SearchPlan,
+        (found, wanted): (SlotHits, usize),
+    ) -> Result<(Found, bool), ReadError> {
+        let is_cut = found.hits.len() >= wanted;
+        let mut runs = Runs::default();
+        let ids = self.state.ids.read();
+        let is_unchanged = plan.since.is_some() && self.state.moment() == plan.since;
+        // Each hit is paired with its run, if the index found it.
+        let mut hits: Vec<(Hit, Option<usize>)> = Vec::with_capacity(found.hits.len());
+        for (slot, distance) in found.hits {
+            let run = runs.add(distance);
+            let Some((id, version)) = self.state.slots.get(slot) else { continue };
+            let version = if is_unchanged { ids.version_at(slot, version) } else { version };
+            hits.push((Hit { id, version, distance }, Some(run)));
+        }
+        drop(ids);
+        if !is_unchanged {
+            self.recheck_hits(&mut hits, query.vector, (column, pin), plan)?;
+        }
+        hits.retain(|(hit, _)| !plan.excluded.contains(&hit.id));
+        let distance = |stored: &Vector| similarity(column.metric(), query.vector, stored).map(|score| 0.0 - score);
+        self.correct((query.using, column), (pin, &found.intact), hits.iter_mut().map(|(hit, _)| hit), distance)?;
+        for (hit, run) in &mut hits {
+            *run = Some(runs.place(*run, hit.distance));
+        }
+        hits.sort_unstable_by(|(hit, run), (other, other_run)| {
+            run.cmp(other_run).then_with(|| hit_order(column.metric(), hit, other))
+        });
+        hits.truncate(query.k);
+        let ends_before_last_run = hits.last().and_then(|(_, run)| *run).is_none_or(|run| run + 1 < runs.0.len());
+        let is_complete = !is_cut || (hits.len() == query.k && ends_before_last_run);
+        let hits = hits.into_iter().map(|(hit, _)| hit).collect();
+        Ok((Found { hits, cost: found.cost }, is_complete))
+    }
+
+    /// Accounts for the changes during a search. The hits come with the versions of their vectors, and get those of their points.
+    fn recheck_hits(
+        &self,
+        hits: &mut Vec<(Hit, Option<usize>)>,
+        query: &Vector,
+        (column, pin): (&Column, &Pin<'_>),
+        plan: &SearchPlan,
+    ) -> Result<(), ReadError> {
+        // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
+        hits.sort_by(|(a, _), (b, _)| a.id.cmp(&b.id).then(b.version.cmp(&a.version)));
+        hits.dedup_by(|(a, _), (b, _)| a.id == b.id);
+        let is_hit = |id: &PointId| hits.binary_search_by(|(hit, _)| hit.id.cmp(id)).is_ok();
+        let replaced = self.state.replaced.since(plan.mark, |id| plan.rest.is_some() && is_hit(id));
+        hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
+        for id in self.passing(plan.rest.as_ref(), replaced)? {
+            let current = self.at_location(&id, |PointLocation { slot, .. }| {
+                Some((self.state.vectors_version(slot), column.distance(pin, query, slot)?))
+            });
+            hits.extend(current.map(|(version, distance)| (Hit { id, version, distance }, None)));
+        }
+        let ids = self.state.ids.read();
+        for (hit, _) in hits {
+            // A point that was deleted during the search existed when it started.
+            hit.version = ids.get(&hit.id).map_or(hit.version, |location| location.version);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn sparse_counts(
+        &self,
+        using: &str,
+        indices: &[u32],
+        corpus: Option<&Filter>,
+        stop: &Stop,
+    ) -> Result<SparseCounts, ReadError> {
+        let none = SparseCounts { vectors: 0, having: vec![0; indices.len()] };
+        let Some(Column::Sparse(index)) = self.state.column(using) else { return Ok(none) };
+        let pin = self.state.slots.pin();
+        let matching = match corpus.filter(|corpus| !corpus.is_empty()) {
+            Some(corpus) => Some(self.cached_matching_slots(&pin, corpus, stop)?),
+            None => None,
+        };
+        Ok(index.counts(&pin, indices, matching.as_deref(), stop)?)
+    }
+
+    /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.
+    fn plan(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
+        let mut plan = self.unevaluated_plan(filter);
+        plan.matching = plan.rest.as_ref().map(|rest| self.cached_matching_slots(pin, rest, stop)).transpose()?;
+        Ok(plan)
+    }
+
+    /// Like [`Reader::plan`], but leaves a broad filter to be tested on the nearest points where that is faster.
+    fn plan_lazily(
+        &self,
+        (column, pin): (&Column, &Pin<'_>),
+        query: &Nearest<'_>,
+        stop: &Stop,
+    ) -> Result<SearchPlan, ReadError> {
+        let mut plan = self.unevaluated_plan(query.filter);
+        let Some(filter) = &plan.rest else { return Ok(plan) };
+        plan.lazy = CandidateSearch { reader: self, column, pin, filter, stop }.plan(query.exact)?;
+        plan.matching = match &plan.lazy {
+            Some(lazy) => lazy.possible(),
+            None => Some(self.cached_matching_slots(pin, filter, stop)?),
+        };
+        Ok(plan)
+    }
+
+    fn unevaluated_plan(&self, filter: Option<&Filter>) -> SearchPlan {
+        let mut plan =
+            SearchPlan { mark: self.state.replaced.mark(), since: self.state.moment(), ..SearchPlan::default() };
+        let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return plan };
+        let mut rest = filter.clone();
+        rest.must_not.retain(|condition| match condition {
+            Condition::HasId(ids) if plan.excluded.len() + ids.len() <= EXCLUDED_IDS_MAX => {
+                plan.excluded.extend(ids.iter().cloned());
+                false
+            }
+            _ => true,
+        });
+        plan.rest = Some(rest).filter(|rest| !rest.is_empty());
+        plan
+    }
+}
+
+/// The distances of hits in their order; those of equally near ones, which are ordered by id, once.
+#[derive(Default)]
+struct Runs(Vec<f32>);
+
+impl Runs {
+    /// The run of the next hit.
+    fn add(&mut self, distance: f32) -> usize {
+        if self.0.last() != Some(&distance) {
+            self.0.push(distance);
+        }
+        self.0.len() - 1
+    }
+
+    /// The run of a hit that was found in `run`, if in any, and is at this distance by now.
+    fn place(&self, run: Option<usize>, distance: f32) -> usize {
+        let is_there = |run: &usize| self.0.get(*run) == Some(&distance);
+        let first_behind = || self.0.iter().position(|other| *other >= distance).unwrap_or(self.0.len());
+        run.filter(is_there).unwrap_or_else(first_behind)
+    }
+}
+
+/// How a search is filtered.
+#[derive(Default)]
+struct SearchPlan {
+    /// Points that have changed since are looked at again.
+    mark: Mark,
+    /// When the search began.
+    since: Option<Moment>,
+    /// Excluded from the hits; few.
+    excluded: BTreeSet<PointId>,
+    /// The rest of the filter.
+    rest: Option<Filter>,
+    /// The slots that pass `rest`. With a `lazy` filter, they are those that may pass it.
+    matching: Option<Arc<Bitmap>>,
+    lazy: Option<LazyFilter>,
+}
+
+/// Sorts in the order of [`hit_order`].
+pub(super) fn sort_hits(hits: &mut [Hit], metric: Metric) {
+    hits.sort_unstable_by(|a, b| hit_order(metric, a, b));
+}
+
+/// Keeps the best `k` of `hits`, in the order of [`hit_order`].
+pub(super) fn keep_best(hits: &mut Vec<Hit>, k: usize, metric: Metric) {
+    if k < hits.len() {
+        hits.select_nth_unstable_by(k, |a, b| hit_order(metric, a, b));
+        hits.truncate(k);
+    }
+    sort_hits(hits, metric);
+}
+
+/// By distance. Equal ones are ordered by id as in docs/protocol.md, "Ties": the larger id first where larger scores are
+/// better, else the smaller one.
+pub fn hit_order(metric: Metric, a: &Hit, b: &Hit) -> cmp::Ordering {
+    let by_id = if metric.is_larger_better() { b.id.cmp(&a.id) } else { a.id.cmp(&b.id) };
+    a.distance.total_cmp(&b.distance).then(by_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use quiver_model::ids::ShardId;
+    use quiver_model::write::UpsertMode;
+    use quiver_model::{Payload, Point, PointOp, PointSelector};
+    use quiver_storage::PointDb;
+
+    use super::*;
+    use crate::tests::{DB, settings};
+    use crate::{Entry, Shard, encode_command};
+
+    /// Puts points with equal numbers in their vectors.
+    fn put(shard: &Shard, index: u64, points: &[(u64, f32)]) {
+        let point = |(id, x): &(u64, f32)| {
+            let vectors = [(String::new(), Vector::Dense(vec![*x; 4]))].into();
+            Point { id: PointId::Num(*id), vectors, payload: Payload::default() }
+        };
+        let points = points.iter().map(point).collect();
+        let upsert = encode_command(&PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None });
+        shard.apply(&[Entry { index, command: Some(&upsert) }], &index.to_be_bytes()).unwrap();
+    }
+
+    #[test]
+    fn a_point_that_moves_while_it_is_read_is_read_at_its_new_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+        let shard = Shard::open(db.shard(ShardId(3)), settings(dir.path(), false)).unwrap();
+        put(&shard, 1, &[(7, 1.0)]);
+        let (column, pin, origin) =
+            (shard.state.column("").unwrap(), shard.state.slots.pin(), Vector::Dense(vec![0.0; 4]));
+        let has_moved = Cell::new(false);
+        let distance = shard.reader.at_location(&PointId::Num(7), |location| {
+            if !has_moved.replace(true) {
+                put(&shard, 2, &[(7, 3.0)]);
+            }
+            column.distance(&pin, &origin, location.slot)
+        });
+        assert_eq!(distance, Some(36.0));
+        assert_eq!(shard.reader.at_location(&PointId::Num(8), |_| Some(())), None);
+        assert_eq!(shard.reader.at_location(&PointId::Num(7), |_| None::<()>), None);
+    }
+
+    #[test]
+    fn others_take_the_places_of_hits_that_have_moved_away_or_no_longer_pass() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+        let shard = Shard::open(db.shard(ShardId(3)), settings(dir.path(), false)).unwrap();
+        put(&shard, 1, &[(0, 0.0), (1, 1.0), (2, 2.0), (3, 3.0), (4, 4.0)]);
+        let (vector, stop, codes) = (Vector::Dense(vec![0.0; 4]), Stop::new(), QuantizationParams::default());
+        let query = Nearest {
+            using: "",
+            vector: &vector,
+            filter: None,
+            k: 2,
+            ef: None,
+            exact: true,
+            indexed_only: false,
+            codes,
+        };
+        let (column, pin) = (shard.state.column("").unwrap(), shard.state.slots.pin());
+        let shown = Filter { must: vec![Condition::IsEmpty("hidden".parse().unwrap())], ..Filter::default() };
+        let plan = shard.reader.plan(&pin, Some(&shown), &stop).unwrap();
+        let find = |k| {
+            let params = query.params(&column, k, plan.matching.as_deref());
+            with_scratch(|scratch| column.search(&pin, scratch, &vector, &params, &stop)).unwrap()
+        };
+        let finish = |found, wanted| {
+            let (found, is_complete) =
+                shard.reader.finish_search(&query, (&column, &pin), &plan, (found, wanted)).unwrap();
+            (found.hits.into_iter().map(|hit| hit.id).collect::<Vec<_>>(), is_complete)
+        };
+        let found = find(3);
+        assert_eq!(finish(found.clone(), 3), ([0, 1].map(PointId::Num).to_vec(), true));
+        put(&shard, 2, &[(0, 50.0), (1, 60.0)]);
+        assert!(!finish(found, 3).1, "3 is nearer than what has moved");
+        assert_eq!(finish(find(4), 4), ([2, 3].map(PointId::Num).to_vec(), true));
+        assert_eq!(finish(find(9), 9), ([2, 3].map(PointId::Num).to_vec(), true));
+        let payload = Payload([("hidden".to_owned(), serde_json::Value::Bool(true))].into_iter().collect());
+        let hide = PointOp::SetPayload { select: PointSelector::Ids(vec![PointId::Num(2)]), payload, key: None };
+        shard.apply(&[Entry { index: 3, command: Some(&encode_command(&hide)) }], b"3").unwrap();
+        assert_eq!(finish(find(4), 4), ([3, 4].map(PointId::Num).to_vec(), true));
+    }
+}

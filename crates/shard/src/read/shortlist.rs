@@ -1,0 +1,166 @@
+//! Finds the few points that can be the best for a query by examples, so that not every point has to be scored.
+//!
+//! Most scores are bounded by the similarity to some *probe* vectors. The index finds the points nearest to the probes. If enough of
+//! these score higher than any farther point could, they are the result; otherwise the searches are repeated for more points. This
+//! works with every kind of dense index and filter, and is as accurate as those searches.
+
+use quiver_core::index::{Bitmap, Column, Cost, Pin, QuantizationParams, SearchParams, Stop};
+use quiver_model::query::{Direction, SearchOptions};
+use quiver_model::{Metric, Slot, Vector};
+
+use super::examples::Likely;
+use super::plan::check;
+use super::score::{Rank, Scoring, score};
+use crate::ReadError;
+use crate::state::{State, with_scratch};
+
+/// Finding a point with the index costs about as much as scoring this many in a scan.
+pub(super) const SCORED_PER_FOUND: usize = 16;
+
+/// A vector to search for. A similarity to it, multiplied by `scale`, is the argument of [`Scoring::max_beyond`].
+pub(super) struct Probe {
+    vector: Vector,
+    scale: f32,
+}
+
+pub(super) struct Shortlister<'a> {
+    pub(super) state: &'a State,
+    pub(super) rank: &'a Rank<'a>,
+    pub(super) column: &'a Column,
+    pub(super) pin: &'a Pin<'a>,
+    pub(super) matching: &'a Bitmap,
+    pub(super) stop: &'a Stop,
+}
+
+impl Shortlister<'_> {
+    /// Returns the `count` nearest points of each probe.
+    pub(super) fn near(
+        &self,
+        probes: &[Probe],
+        count: usize,
+        options: &SearchOptions,
+        cost: &mut Cost,
+    ) -> Result<Likely, ReadError> {
+        let Shortlister { rank, column, pin, matching, stop, .. } = *self;
+        // A sum of examples may lie far from all points, where a search needs more candidates for the same recall.
+        let widening = if matches!(rank.scoring, Scoring::SumScores { .. } | Scoring::Feedback { .. }) { 3 } else { 1 };
+        let params = SearchParams {
+            k: count,
+            ef: options.ef.unwrap_or(column.default_ef().saturating_mul(widening)),
+            exact: false,
+            indexed_only: false,
+            filter: Some(matching),
+            codes: QuantizationParams { is_ignored: options.ignores_quantization, ..QuantizationParams::default() },
+        };
+        let (mut slots, mut beyond) = (Bitmap::new(matching.bound()), Some(f32::INFINITY));
+        for probe in probes {
+            let found = with_scratch(|scratch| column.search(pin, scratch, &probe.vector, &params, stop))?;
+            cost.count(&found.cost);
+            cost.steps = found.cost.steps;
+            found.hits.iter().for_each(|(slot, _)| _ = slots.set(*slot));
+            // A search that returns fewer hits has found every point.
+            beyond = beyond.zip(found.hits.get(count - 1)).map(|(least, (_, last))| least.min(last * probe.scale));
+        }
+        Ok(Likely { slots, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) })
+    }
+
+    /// A context query gives its best score, 0, to every point that satisfies all pairs, and ties go to the largest IDs. This
+    /// returns the first such points from the largest ID down, unless they are rare.
+    pub(super) fn satisfying_context(&self, cost: &mut Cost) -> Result<Option<Likely>, ReadError> {
+        let Shortlister { state, rank, column, pin, matching, stop } = *self;
+        if !matches!(rank.scoring, Scoring::Context { .. }) || !rank.order.is_larger_better() {
+            return Ok(None);
+        }
+        let (view, seen_max) = (state.store.view(), matching.count() / 4);
+        let (mut slots, mut count) = (Bitmap::new(matching.bound()), 0);
+        for (seen, id) in view.iter_ids(None, Direction::Desc, seen_max as u64).take(seen_max).enumerate() {
+            check(stop, seen)?;
+            let location = id?.and_then(|id| state.location_of(&id));
+            let Some(slot) = location.map(|location| location.slot).filter(|slot| matching.contains(*slot)) else {
+                continue;
+            };
+            cost.distances += 1;
+            if score(column, pin, rank.scoring, slot) == Some(0.0) {
+                slots.set(slot);
+                count += 1;
+            }
+            if count == rank.k {
+                // Other points with a score of 0 lose the tie.
+                return Ok(Some(Likely { slots, others_max: Some(0.0_f32.next_down()) }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Scores all points, and returns the best ones. It is faster than ranking all of them, because it does not look up their IDs.
+    pub(super) fn best_of_all(&self, cost: &mut Cost) -> Result<Likely, ReadError> {
+        let Shortlister { rank, column, pin, matching, stop, .. } = *self;
+        let mut scores: Vec<(f32, Slot)> = Vec::new();
+        for (seen, slot) in matching.iter().enumerate() {
+            check(stop, seen)?;
+            scores.extend(score(column, pin, rank.scoring, slot).map(|score| (score, slot)));
+        }
+        cost.distances += scores.len() as u64;
+        let least =
+            (rank.k < scores.len()).then(|| scores.select_nth_unstable_by(rank.k, |a, b| b.0.total_cmp(&a.0)).1.0);
+        let mut slots = Bitmap::new(matching.bound());
+        scores.iter().filter(|(score, _)| Some(*score) >= least).for_each(|(_, slot)| _ = slots.set(*slot));
+        Ok(Likely { slots, others_max: least.map(f32::next_down) })
+    }
+}
+
+impl Scoring {
+    /// Returns the vectors near which the best points are, or nothing if the score has no such bound.
+    pub(super) fn probes(&self, column: &Column) -> Vec<Probe> {
+        let Some(dimensions) = column.dense().map(|index| index.params().dim) else { return Vec::new() };
+        let is_product = matches!(column.metric(), Metric::Dot | Metric::Cosine);
+        let unchanged = |vector: &Vector| Probe { vector: vector.clone(), scale: 1.0 };
+        // A weighted sum of dot products is the dot product with the weighted sum.
+        let sum = match self {
+            Scoring::BestScore { positive, .. } => return positive.iter().map(unchanged).collect(),
+            Scoring::Discover { target, .. } if !is_product => return vec![unchanged(target)],
+            Scoring::Discover { target, pairs } => moved_into_context(target, pairs, dimensions),
+            Scoring::SumScores { positive, negative } if is_product => {
+                let terms = positive.iter().map(|example| (1.0, example));
+                weighted_sum(terms.chain(negative.iter().map(|example| (-1.0, example))), dimensions)
+            }
+            Scoring::Feedback { target, examples, a, pairs } if is_product => {
+                let terms = pairs.iter().flat_map(|(better, worse, weight)| [(*weight, *better), (-weight, *worse)]);
+                let terms = terms.filter_map(|(weight, index)| Some((weight, examples.get(index)?)));
+                weighted_sum(terms.chain([(*a, target)]), dimensions)
+            }
+            _ => return Vec::new(),
+        };
+        let scale = dot(&sum, &sum).sqrt();
+        let unit = || Probe { vector: Vector::Dense(sum.iter().map(|x| x / scale).collect()), scale };
+        scale.is_normal().then(unit).into_iter().collect()
+    }
+}
+
+/// Moves the target towards the positive side of each pair that it violates, because few points near the target itself would satisfy
+/// that pair. For a point that satisfies all pairs, every such move raises the dot product, so the bound still holds.
+fn moved_into_context(target: &Vector, pairs: &[(Vector, Vector)], dimensions: usize) -> Vec<f32> {
+    let mut moved = weighted_sum([(1.0, target)], dimensions);
+    for (positive, negative) in pairs {
+        let direction = weighted_sum([(1.0, positive), (-1.0, negative)], dimensions);
+        let step = -dot(&moved, &direction) / dot(&direction, &direction);
+        if step > 0.0 {
+            add(&mut moved, step, &direction);
+        }
+    }
+    moved
+}
+
+fn weighted_sum<'a>(terms: impl IntoIterator<Item = (f32, &'a Vector)>, dimensions: usize) -> Vec<f32> {
+    let mut sum = vec![0.0; dimensions];
+    terms.into_iter().for_each(|(weight, vector)| add(&mut sum, weight, vector.as_dense().unwrap_or_default()));
+    sum
+}
+
+fn add(sum: &mut [f32], weight: f32, vector: &[f32]) {
+    sum.iter_mut().zip(vector).for_each(|(sum, x)| *sum += weight * x);
+}
+
+fn dot(a: &[f32], b: &[f32]) -> f32 {
+    a.iter().zip(b).map(|(a, b)| a * b).sum()
+}
