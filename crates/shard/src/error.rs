@@ -7,7 +7,7 @@ use quiver_storage::StorageError;
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Its [`Stop`] was raised: the deadline passed or the caller left.
+    /// Its [`Stop`](quiver_core::index::Stop) was raised: the deadline passed or the caller left.
     #[error("the read was stopped")]
     Stopped,
     #[error("the field {key} has no index with ranges")]
