@@ -703,7 +703,7 @@ fn wait_for_readers(shard: &Arc<RunningShard>, until: Instant) {
     }
 }
 
-/// Proposes the collection's dropped vectors to the shard's log, unless it has them (see `shard::dropped`). A failure is
+/// Proposes the collection's dropped vectors to the shard's log, unless it has them (see `shard::state::dropped`). A failure is
 /// retried by the next run; reads do not show the vectors in any case. Returns whether the log has them.
 async fn propose_drops(running: &RunningShard, collection: &Collection) -> bool {
     let dropped = &collection.config.dropped_vectors;
