@@ -1,12 +1,16 @@
-//! Writer for Prometheus' text exposition format.
+//! Appends the metrics that are computed for each scrape to the recorded ones, with the exporter's writer.
+//!
+//! They bypass the recorder, which would keep the series of deleted collections and cannot take finished histograms.
 
-use std::fmt::Write;
+use metrics::{Key, Label};
+use metrics_exporter_prometheus::LabelSet;
+use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
 
 /// The text written so far.
 pub(super) struct Exposition(String);
 
-/// The labels of a sample, already formatted.
-pub(super) struct Labels(String);
+/// The labels of a sample.
+pub(super) struct Labels(Vec<Label>);
 
 /// A metric family. Its header is written with its first sample.
 pub(super) struct Family<'a> {
@@ -45,29 +49,21 @@ impl Exposition {
 }
 
 impl Labels {
-    pub(super) const NONE: Labels = Labels(String::new());
+    pub(super) const NONE: Labels = Labels(Vec::new());
 
     pub(super) fn new(pairs: &[(&str, &str)]) -> Labels {
-        let mut text = String::new();
-        for (name, value) in pairs {
-            let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let comma = if text.is_empty() { "" } else { "," };
-            // Writing to a string cannot fail.
-            let _ = write!(text, "{comma}{name}=\"{value}\"");
-        }
-        Labels(text)
+        // The exporter takes a backslash to be the start of an escape sequence, unless it is doubled.
+        Labels(pairs.iter().map(|&(name, value)| Label::new(name.to_owned(), value.replace('\\', "\\\\"))).collect())
     }
 
-    /// These labels and the upper bound of a bucket.
-    fn within(&self, bound: &str) -> Labels {
-        let comma = if self.0.is_empty() { "" } else { "," };
-        Labels(format!("{}{comma}le=\"{bound}\"", self.0))
+    fn to_set(&self) -> LabelSet {
+        LabelSet::from_key_and_global(&Key::from_parts("", self.0.clone()), &Default::default())
     }
 }
 
 impl Family<'_> {
     pub(super) fn sample(&mut self, labels: &Labels, value: f64) {
-        self.line("", labels, value);
+        self.line(None, &labels.to_set(), None, value);
     }
 
     /// A histogram. `within` has the cumulative buckets: each bound with the number of values up to it.
@@ -78,23 +74,21 @@ impl Family<'_> {
         count: u64,
         sum: f64,
     ) {
+        let labels = labels.to_set();
         for (bound, count) in within {
-            self.line("_bucket", &labels.within(&bound.to_string()), count as f64);
+            self.line(Some("bucket"), &labels, Some(&bound.to_string()), count as f64);
         }
-        self.line("_bucket", &labels.within("+Inf"), count as f64);
-        self.line("_sum", labels, sum);
-        self.line("_count", labels, count as f64);
+        self.line(Some("bucket"), &labels, Some("+Inf"), count as f64);
+        self.line(Some("sum"), &labels, None, sum);
+        self.line(Some("count"), &labels, None, count as f64);
     }
 
-    fn line(&mut self, suffix: &str, Labels(labels): &Labels, value: f64) {
-        let Family { text, name, kind, help, .. } = self;
+    fn line(&mut self, suffix: Option<&'static str>, labels: &LabelSet, bound: Option<&str>, value: f64) {
         if !std::mem::replace(&mut self.is_begun, true) {
-            let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+            write_help_line(self.text, self.name, None, None, self.help);
+            write_type_line(self.text, self.name, None, None, self.kind);
         }
-        let _ = match labels.is_empty() {
-            true => writeln!(text, "{name}{suffix} {value}"),
-            false => writeln!(text, "{name}{suffix}{{{labels}}} {value}"),
-        };
+        write_metric_line(self.text, self.name, suffix, labels, bound.map(|bound| ("le", bound)), value, None);
     }
 }
 
