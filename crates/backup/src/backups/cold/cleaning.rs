@@ -42,10 +42,6 @@ pub struct MissingImage {
     pub key: PartKey,
 }
 
-fn image_names(state: &MetaState) -> BTreeSet<ImageName> {
-    state.collections().flat_map(|collection| state.images_in(collection)).map(|(_, image)| image.name).collect()
-}
-
 impl Backups {
     /// Checks that the archive has all images that the cluster needs. It lists them, and reads none.
     pub async fn check_images(&self) -> Result<ImageCheck, Error> {
@@ -106,11 +102,11 @@ impl Backups {
             oldest => oldest?,
         };
         let mut unneeded: BTreeSet<ImageName> = archive.image_sizes(&cluster).await?.into_keys().collect();
-        unneeded = &unneeded - &image_names(&oldest);
+        unneeded = &unneeded - &oldest.image_names();
         unneeded.retain(|name| name.at < oldest.retired_before());
         for meta in backups.iter().filter_map(|backup| backup.groups.get(&META_GROUP)) {
             if !unneeded.is_empty() {
-                unneeded = &unneeded - &image_names(&*self.archived_state(Until::Index(meta.index)).await?);
+                unneeded = &unneeded - &self.archived_state(Until::Index(meta.index)).await?.image_names();
             }
         }
         archive.delete_images(&cluster, unneeded.into_iter().collect()).await
