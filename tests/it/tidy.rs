@@ -333,7 +333,6 @@ fn a_crate_depends_only_on_crates_before_it() {
     assert_none(&complaints);
 }
 
-/// Otherwise the benchmark could share code, and its cost, with the server that it measures.
 /// Private fields keep the layers apart, except for one released method and what it exposes.
 #[test]
 fn handlers_reach_the_data_only_through_the_service() {
@@ -353,6 +352,7 @@ fn handlers_reach_the_data_only_through_the_service() {
     assert_none(&complaints);
 }
 
+/// Otherwise the benchmark could share code, and its cost, with the server that it measures.
 #[test]
 fn the_load_generator_uses_only_the_grpc_messages_of_the_server() {
     let mut own = dependencies("crates/bench/Cargo.toml");

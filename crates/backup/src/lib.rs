@@ -24,8 +24,7 @@ pub use snapshots::{
     SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
 
-// These are the types of the fields of `BegunTask`.
-pub use tokio::task::JoinHandle;
+// This is the type of `BegunTask::id`.
 pub use uuid::Uuid;
 
 use quiver_engine::Error as EngineError;

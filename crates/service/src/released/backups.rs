@@ -1,7 +1,8 @@
 //! The types of `quiver-backup` that contain an error, with the released [`Error`] in its place.
 
-use quiver_backup::{self as backup, JoinHandle, Uuid};
+use quiver_backup::{self as backup, Uuid};
 use quiver_runtime::task;
+use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::{Error, SnapshotSource};
 
@@ -31,8 +32,21 @@ pub struct BegunTask<T> {
 
 impl<T: Send + 'static> From<backup::BegunTask<T>> for BegunTask<T> {
     fn from(backup::BegunTask { id, outcome }: backup::BegunTask<T>) -> BegunTask<T> {
-        let outcome = async { Ok(outcome.await.map_err(|error| Error::BackupFailed { why: error.to_string() })??) };
-        BegunTask { id, outcome: task::spawn(outcome) }
+        let guard = AbortOnDrop(outcome.abort_handle());
+        let outcome = task::spawn(async {
+            let _guard = guard;
+            Ok(outcome.await.map_err(|error| Error::BackupFailed { why: error.to_string() })??)
+        });
+        BegunTask { id, outcome }
+    }
+}
+
+/// Passes an abort on to the task that does the work.
+struct AbortOnDrop(AbortHandle);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
     }
 }
 

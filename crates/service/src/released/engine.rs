@@ -7,19 +7,21 @@ use std::time::Instant;
 use futures::future::{BoxFuture, TryFutureExt};
 use quiver_cluster::{Collection, MetaState};
 use quiver_control::{ReleasedFields, RunningShard, ShardRoute};
-use quiver_engine::pool::SearchPool;
+use quiver_engine::checks::WritePlan;
 use quiver_engine::query::Level;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::{Applied, Located, ShardCommands};
 use quiver_model::query::QueryLevel;
+use quiver_model::stop::Stop;
 use quiver_model::{Path, QueryRequest, ScoredPoint, ShardId};
 
-use crate::{Caller, Error, HitsAndTotal, ReadOptions, Scope, Service, Tenant};
+use crate::{Caller, Error, HitsAndTotal, ReadOptions, Scope, Service, Tenant, WriteAck, WriteOptions};
 
 /// The engine as version 0.2.0 exposed it. It dereferences to [`Service`] for the methods that both have.
 #[derive(Clone)]
 pub struct Engine {
     service: Service,
+    pool: SearchPool,
     /// The control plane, which checks no permissions.
     pub control: Arc<ReleasedFields>,
 }
@@ -59,11 +61,15 @@ macro_rules! forward {
 
 impl Engine {
     fn of(service: Service) -> Engine {
-        Engine { control: Arc::new(ReleasedFields::of(&service.parts.control)), service }
+        let pool = SearchPool(service.clone());
+        Engine { control: Arc::new(ReleasedFields::of(&service.parts.control)), pool, service }
+    }
+
+    pub fn pool(&self) -> &SearchPool {
+        &self.pool
     }
 
     forward! {
-        fn pool() -> &SearchPool;
         fn forget_rate_limits(created_index: u64);
         fn is_deleted(route: &CollectionRoute) -> bool;
         fn warn_of_too_few_nodes(replication_factor: u32);
@@ -79,6 +85,7 @@ impl Engine {
         async fn resolved(route: &CollectionRoute, root: QueryLevel, options: ReadOptions) -> Level;
         async fn replica(id: ShardId, at_least: u64) -> Arc<RunningShard>;
         async fn latest_replica(id: ShardId) -> Arc<RunningShard>;
+        async fn apply(name: &str, route: &CollectionRoute, plan: &WritePlan, options: WriteOptions) -> WriteAck;
         async fn send(collection: &Collection, parts: Vec<ShardCommands>) -> Applied;
     }
 
@@ -120,5 +127,23 @@ impl Engine {
         why: Error,
     ) -> Result<Located, Error> {
         Ok(self.engine.locate_moved(collection, shard, known, why.to_engine().ok_or(why)?).await?)
+    }
+}
+
+/// The engine's search pool, for jobs that return the released error.
+#[derive(Clone)]
+pub struct SearchPool(Service);
+
+impl SearchPool {
+    pub async fn run<T, F>(&self, what: &'static str, deadline: Option<Instant>, job: F) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Stop) -> Result<T, Error> + Send + 'static,
+    {
+        self.0.engine.pool().run(what, deadline, |stop| Ok(job(stop))).await?
+    }
+
+    pub fn is_busy(&self) -> bool {
+        self.0.engine.pool().is_busy()
     }
 }

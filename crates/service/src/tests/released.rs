@@ -29,3 +29,20 @@ async fn the_deprecated_engine_retries_reads_and_returns_released_errors() {
     let attempt = |_| std::future::ready(Err::<(), _>(first.take().unwrap_or(Error::NoArchive)));
     assert!(matches!(engine.read("c", READ, attempt).await, Err(Error::NoArchive)));
 }
+
+#[tokio::test]
+async fn a_task_stops_when_it_is_aborted_but_not_when_its_handle_is_dropped() {
+    for aborts in [false, true] {
+        let (done, has_ended) = tokio::sync::oneshot::channel();
+        let outcome = quiver_runtime::task::spawn(async move {
+            tokio::time::sleep(std::time::Duration::from_millis(200)).await;
+            Ok(done.send(()))
+        });
+        let task = crate::BegunTask::from(quiver_backup::BegunTask { id: Default::default(), outcome });
+        if aborts {
+            task.outcome.abort();
+        }
+        drop(task);
+        assert_eq!(has_ended.await.is_err(), aborts);
+    }
+}
