@@ -105,7 +105,7 @@ def test_cargo_finds_every_target():
     folders = {"lib": "src", "bin": "src/bin", "test": "tests", "bench": "benches", "example": "examples"}
     targets = [("lib", manifest["lib"])]
     targets += [(kind, one) for kind in ("bin", "test", "bench", "example") for one in manifest.get(kind, [])]
-    assert len(targets) > 5
+    assert {kind for kind, _ in targets} >= {"lib", "bin", "test", "bench"}
     for kind, target in targets:
         path = target.get("path", f"{folders[kind]}/{target['name']}.rs")
         assert (ROOT / path).is_file() and is_copied(path), f"{kind} {target['name']}: {path} is not in the image"
