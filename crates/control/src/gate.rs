@@ -28,6 +28,7 @@ pub struct CallGuard(Arc<Gate>);
 
 impl ControlPlane {
     /// Counts a request until the guard is dropped, so that a shutdown waits for it. It fails if the node no longer serves requests.
+    #[inline]
     pub fn begin_request(&self) -> Result<CallGuard, Error> {
         self.gate.enter()
     }

@@ -36,6 +36,7 @@ pub(crate) async fn answers(meta_group: &Group) -> bool {
 
 impl ControlPlane {
     /// Returns this node's copy of the `meta` state, which may lack the latest changes.
+    #[inline]
     pub fn state(&self) -> Arc<MetaState> {
         self.meta.state()
     }
@@ -51,6 +52,7 @@ impl ControlPlane {
     }
 
     /// Returns the index that another node must [catch up to](ControlPlane::catch_up_to) before it handles a request of this one.
+    #[inline]
     pub fn meta_index(&self) -> u64 {
         self.meta_group.applied_index()
     }

@@ -51,23 +51,25 @@ impl Drop for AbortOnDrop {
 }
 
 /// See [`quiver_backup::Receiving`].
-pub struct Receiving(backup::Receiving);
+pub struct Receiving {
+    inner: backup::Receiving,
+}
 
 impl Receiving {
     /// Appends a chunk. It waits while the disk is slower than the sender.
     pub async fn write(&mut self, chunk: Vec<u8>) -> Result<(), Error> {
-        Ok(self.0.write(chunk).await?)
+        Ok(self.inner.write(chunk).await?)
     }
 }
 
 impl From<backup::Receiving> for Receiving {
-    fn from(receiving: backup::Receiving) -> Receiving {
-        Receiving(receiving)
+    fn from(inner: backup::Receiving) -> Receiving {
+        Receiving { inner }
     }
 }
 
 impl From<Receiving> for SnapshotSource {
     fn from(received: Receiving) -> SnapshotSource {
-        received.0.into()
+        received.inner.into()
     }
 }

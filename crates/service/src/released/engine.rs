@@ -9,12 +9,12 @@ use quiver_cluster::{Collection, MetaState};
 use quiver_control::{ReleasedFields, RunningShard, ShardRoute};
 use quiver_engine::checks::WritePlan;
 use quiver_engine::query::Level;
-use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::{Applied, Located, ShardCommands};
 use quiver_model::query::QueryLevel;
 use quiver_model::stop::Stop;
 use quiver_model::{Path, QueryRequest, ScoredPoint, ShardId};
 
+use super::route::Route;
 use crate::{Caller, Error, HitsAndTotal, ReadOptions, Scope, Service, Tenant, WriteAck, WriteOptions};
 
 /// The engine as version 0.2.0 exposed it. It dereferences to [`Service`] for the methods that both have.
@@ -27,7 +27,7 @@ pub struct Engine {
 }
 
 impl Service {
-    /// Reads and writes points with the rights of the caller.
+    /// Reads and writes points with the rights of the caller. A clone of the engine keeps the whole service running.
     #[deprecated(note = "use the methods of `Service`")]
     pub fn engine(&self) -> &Engine {
         self.released.get_or_init(|| Arc::new(Engine::of(self.clone())))
@@ -71,22 +71,54 @@ impl Engine {
 
     forward! {
         fn forget_rate_limits(created_index: u64);
-        fn is_deleted(route: &CollectionRoute) -> bool;
         fn warn_of_too_few_nodes(replication_factor: u32);
         try fn tenant(state: &MetaState, name: &str) -> Option<Arc<Tenant>>;
         try fn collection(name: &str) -> Arc<Collection>;
-        try fn admit_field_index(route: &CollectionRoute, key: &Path) -> ();
         async fn collection_now(name: &str) -> Arc<Collection>;
-        async fn route(name: &str) -> CollectionRoute;
-        async fn barrier(route: CollectionRoute, options: ReadOptions) -> CollectionRoute;
         async fn check_not_replaced(shards: impl Iterator<Item = &Arc<RunningShard>>) -> ();
-        async fn query_once(route: CollectionRoute, scope: &Scope, requests: Vec<QueryRequest>, options: ReadOptions)
-            -> Vec<Vec<ScoredPoint>>;
-        async fn resolved(route: &CollectionRoute, root: QueryLevel, options: ReadOptions) -> Level;
         async fn replica(id: ShardId, at_least: u64) -> Arc<RunningShard>;
         async fn latest_replica(id: ShardId) -> Arc<RunningShard>;
-        async fn apply(name: &str, route: &CollectionRoute, plan: &WritePlan, options: WriteOptions) -> WriteAck;
         async fn send(collection: &Collection, parts: Vec<ShardCommands>) -> Applied;
+    }
+
+    pub async fn route(&self, name: &str) -> Result<Route, Error> {
+        Ok(self.engine.route(name).await?.into())
+    }
+
+    pub async fn barrier(&self, route: Route, options: ReadOptions) -> Result<Route, Error> {
+        Ok(self.engine.barrier(route.inner(), options).await?.into())
+    }
+
+    pub fn is_deleted(&self, route: &Route) -> bool {
+        self.engine.is_deleted(&route.inner())
+    }
+
+    pub fn admit_field_index(&self, route: &Route, key: &Path) -> Result<(), Error> {
+        Ok(self.engine.admit_field_index(&route.inner(), key)?)
+    }
+
+    pub async fn query_once(
+        &self,
+        route: Route,
+        scope: &Scope,
+        requests: Vec<QueryRequest>,
+        options: ReadOptions,
+    ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
+        Ok(self.engine.query_once(route.inner(), scope, requests, options).await?)
+    }
+
+    pub async fn resolved(&self, route: &Route, root: QueryLevel, options: ReadOptions) -> Result<Level, Error> {
+        Ok(self.engine.resolved(&route.inner(), root, options).await?)
+    }
+
+    pub async fn apply(
+        &self,
+        name: &str,
+        route: &Route,
+        plan: &WritePlan,
+        options: WriteOptions,
+    ) -> Result<WriteAck, Error> {
+        Ok(self.engine.apply(name, &route.inner(), plan, options).await?)
     }
 
     pub async fn for_caller(&self, caller: Caller) -> Result<Engine, Error> {
@@ -104,18 +136,19 @@ impl Engine {
         with_totals: &'a [bool],
         options: ReadOptions,
     ) -> BoxFuture<'a, Result<Vec<Result<HitsAndTotal, Error>>, Error>> {
-        Box::pin(self.query_outcomes(scope.clone(), requests.to_vec(), with_totals, options))
+        let results = self.engine.query(scope, requests, with_totals, options);
+        Box::pin(async { Ok(results.await?.into_iter().map(|result| Ok(result?)).collect()) })
     }
 
     pub async fn read<T, F: Future<Output = Result<T, Error>>>(
         &self,
         collection: &str,
         options: ReadOptions,
-        attempt: impl Fn(CollectionRoute) -> F,
+        attempt: impl Fn(Route) -> F,
     ) -> Result<T, Error> {
         // An error that the engine does not know is never retried, so it passes through as a result.
         let for_engine = |error: Error| error.to_engine().map_or(Ok(Err(error)), Err);
-        let attempt = |route| attempt(route).map_ok_or_else(for_engine, |output| Ok(Ok(output)));
+        let attempt = |route| attempt(Route::from(route)).map_ok_or_else(for_engine, |output| Ok(Ok(output)));
         self.engine.read(collection, options, attempt).await?
     }
 

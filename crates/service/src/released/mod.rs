@@ -3,6 +3,7 @@
 mod backups;
 mod engine;
 mod error;
+mod route;
 
 pub use backups::{BackupTask, BegunTask, Receiving};
 pub(crate) use engine::Engine;

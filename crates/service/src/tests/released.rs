@@ -28,6 +28,12 @@ async fn the_deprecated_engine_retries_reads_and_returns_released_errors() {
     let first = Cell::new(Some(Error::FieldBuilding { key: "n".parse().unwrap() }));
     let attempt = |_| std::future::ready(Err::<(), _>(first.take().unwrap_or(Error::NoArchive)));
     assert!(matches!(engine.read("c", READ, attempt).await, Err(Error::NoArchive)));
+    let route = engine.read("c", READ, |route| async move { route.read_by(None) }).await.unwrap();
+    assert!(route.only_local().is_some());
+    assert!(matches!(
+        engine.pool().run("a job", None, |_| Err::<(), _>(Error::NoArchive)).await,
+        Err(Error::NoArchive)
+    ));
 }
 
 #[tokio::test]

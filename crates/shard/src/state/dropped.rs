@@ -3,7 +3,7 @@
 //! The `meta` group decides which vectors a collection has, and the shard's own log from which entry on a vector is
 //! dropped:
 //! - Entries use stored names, which include the incarnation of the vector that the writer has checked.
-//! - After the `meta` group has dropped incarnation `n` of a name, [`encode_dropped`] is proposed to every shard: from
+//! - After the `meta` group has dropped incarnation `n` of a name, [`encode_dropped`](crate::encode_dropped) is proposed to every shard: from
 //!   that entry on, `n + 1` vectors of the name are dropped. A write with a later incarnation has the same effect.
 //! - Later entries ignore vectors of dropped incarnations; the rest of them is applied.
 //!
