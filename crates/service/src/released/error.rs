@@ -129,8 +129,12 @@ released_error! {
         CopyMisfit { why: String },
         CopyUnderWay { name: String },
     } else {
-        // The engine or `admin` has a variant for each of the others.
-        other => AdminError::from(other).into(),
+        // The engine or `admin` has its own variant for each of these. Any other refusal would come back here.
+        refusal @ (ChangeError::CollectionNotFound { .. } | ChangeError::CollectionChanged { .. } | ChangeError::TooManyCollections
+            | ChangeError::AliasNotFound { .. } | ChangeError::VectorNameUnknown { .. } | ChangeError::ShardKeyNotFound { .. }
+            | ChangeError::NodeUnknown { .. } | ChangeError::NodeRemoved { .. } | ChangeError::NodeHoldsShard { .. }
+            | ChangeError::NodeChanged { .. } | ChangeError::PlanOutdated { .. } | ChangeError::ReshardingChanged { .. }
+        ) => AdminError::from(refusal).into(),
     }
     AdminError {
         CopyAborted,
