@@ -4,6 +4,8 @@ use std::error::Error;
 use std::io;
 use std::path::PathBuf;
 
+use quiver_commands::with_causes;
+
 use crate::files::FileError;
 use crate::wire::filter::FilterError;
 
@@ -142,10 +144,10 @@ pub enum CallError {
         message: String,
     },
     /// No gRPC connection.
-    #[error("{}", chain(.0))]
+    #[error("{}", with_causes(.0))]
     Connection(tonic::transport::Error),
     /// No connection or no answer over REST.
-    #[error("{}", chain(.0))]
+    #[error("{}", with_causes(.0))]
     Http(reqwest::Error),
     /// `--ca-cert` cannot be read.
     #[error("cannot read {}: {source}", .path.display())]
@@ -173,23 +175,9 @@ impl CallError {
     }
 }
 
-/// An error and its causes in one line: the root cause is usually the most useful part.
-fn chain(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let words = error.to_string();
-        if !text.ends_with(&words) {
-            text = format!("{text}: {words}");
-        }
-        cause = error.source();
-    }
-    text
-}
-
 impl From<tonic::Status> for CallError {
     fn from(status: tonic::Status) -> CallError {
-        let mut message = status.source().map_or_else(|| status.message().to_owned(), chain);
+        let mut message = status.source().map_or_else(|| status.message().to_owned(), with_causes);
         if message.starts_with("grpc-status header missing") {
             message.push_str(": `--url` must be the gRPC address, by default port 6334; or use `--transport rest`");
         }

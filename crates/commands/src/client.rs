@@ -177,7 +177,7 @@ fn from_file<T>(path: &Path, parse: fn(&[u8]) -> reqwest::Result<T>) -> Result<T
 }
 
 /// The error and its causes in one line. A cause whose words stand there already is left out.
-pub(crate) fn with_causes(error: &dyn Error) -> String {
+pub fn with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

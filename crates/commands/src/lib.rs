@@ -16,4 +16,5 @@ pub mod search;
 pub mod migrate;
 pub mod eval;
 
+pub use client::with_causes;
 pub use failure::Failure;
