@@ -180,7 +180,7 @@ def test_a_folder_says_how_tokens_are_pooled_and_how_many_count(tmp_path, poolin
         ({"config.json": b'{"model_type": "bert", "hidden_size": 3, "hidden_act": "gelu", "num_attention_heads": 1}'}, "does not fit"),
         ({"modules.json": b'[{"type": "sentence_transformers.models.Dense"}]'}, "module `Dense`"),
         ({"modules.json": b'[{"type": "custom.Transformer"}]'}, "module `custom.Transformer`"),
-        ({"modules.json": b'[{"type": "sentence_transformers.models.Pooling", "path": "../other"}]'}, "leaves the model's folder"),
+        ({"modules.json": b'[{"type": "sentence_transformers.models.Pooling", "path": "../other"}]'}, "leaves the model's directory"),
         ({"1_Pooling/config.json": b'{"pooling_mode": ["mean", "median"]}'}, "`pooling_mode`.*median"),
         ({"sentence_bert_config.json": b'{"query_length": 2}'}, "`query_length` to 2"),
         ({"tokenizer_config.json": b'{"truncation_side": "left"}'}, "`truncation_side`"),

@@ -246,7 +246,7 @@ async fn a_copy_of_a_shard_gets_what_it_lacks() {
     assert_eq!(contents(&copy).await, contents(&source).await);
 
     for (what, answer, want, why) in [
-        ("of another shard", copy.send(upload(&of("recover"), &file.bytes)).await, 400, "another key or range of ids"),
+        ("of another shard", copy.send(upload(&of("recover"), &file.bytes)).await, 400, "shard key or ID range"),
         ("a whole shard", copy.send(upload(&of("recover"), &shard(&source).await.bytes)).await, 400, "not a partial"),
         ("no ids", copy.post(&of("create"), json!({"a": "b"})).await, 400, "`a` is neither"),
         ("of segments", copy.post(&of("create"), json!({"0": {"segment_id": "0"}})).await, 400, "Format error"),

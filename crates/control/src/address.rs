@@ -19,7 +19,7 @@ pub(crate) async fn check_new(address: &str, credentials: Credentials) -> Result
         Ok(Ok(None)) => Ok(()),
         Ok(Ok(Some(_))) => Err(taken(address)),
         Ok(Err(error)) => Err(unreached(error.why())),
-        Err(_) => Err(unreached("it does not answer")),
+        Err(_) => Err(unreached("it does not respond")),
     }
 }
 

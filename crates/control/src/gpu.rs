@@ -145,7 +145,7 @@ mod tests {
         assert_eq!((device, is_ready), (None, false));
         let error = error.unwrap();
         // Depends on the machine.
-        let reasons = ["no device is called", "no Vulkan driver", "not its Vulkan driver", "without support"];
+        let reasons = ["no device is called", "no Vulkan driver", "without support"];
         assert!(reasons.iter().any(|reason| error.contains(reason)), "{error}");
         assert!(!gpu.keep(&ShardTable::default()));
     }

@@ -241,7 +241,7 @@ impl Membership {
     /// As [`Membership::register`], for a node that finds no leader, as it has no vote any more: while it was away, a new node was
     /// at its address.
     async fn register_through_others(&self) -> Result<(), Error> {
-        let mut outcome = Err(Error::Unavailable { why: "no other node of the cluster answers".to_owned() });
+        let mut outcome = Err(Error::Unavailable { why: "no other node of the cluster responds".to_owned() });
         let Some((others, credentials)) = self.others() else { return outcome };
         for other in others {
             match peer::cluster_of(&other, credentials.clone()).await {
@@ -305,7 +305,7 @@ impl Membership {
         match tokio::time::timeout(HAND_OVER_MAX, propose_meta(&self.meta_group, &rest)).await {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!(%error, "cannot announce that this node stops"),
-            Err(_) => tracing::warn!("cannot announce that this node stops: the `meta` group did not answer in time"),
+            Err(_) => tracing::warn!("cannot announce that this node stops: the `meta` group did not respond in time"),
         }
         let hand_over = async |group: &Group| {
             let (seen, state) = (group_view(group, self.id), self.meta.state());

@@ -312,7 +312,7 @@ impl Topology {
         let why = match tokio::time::timeout(LEAVE_MAX, group.change(Change::RemoveLearner(own))).await {
             Ok(Ok(())) => return true,
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "its group does not answer".to_owned(),
+            Err(_) => "its group does not respond".to_owned(),
         };
         self.leave_pauses.begin(id, began);
         tracing::info!(shard = id.0, why, "keeping a replica that its group may still need; checking again later");

@@ -97,7 +97,7 @@ impl<'a> Repository<'a> {
         let route = format!("api/models/{}/revision/{}", self.name, revision.replace('/', "%2F"));
         let listed: Revision = self.downloader.json(&route).await?;
         if !stays_inside(&listed.sha) {
-            return Err(format!("the hub names the commit `{}`", listed.sha));
+            return Err(format!("the hub returned the invalid commit `{}`", listed.sha));
         }
         let snapshot = self.snapshot(&listed.sha);
         for file in DESCRIPTIONS {

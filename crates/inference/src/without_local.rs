@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::item::{Item, Output};
 use crate::{Error, Kind, Purpose};
 
-const REFUSAL: &str = "this program was built without the feature `models`, and calls endpoints only";
+const REFUSAL: &str = "this program was built without the feature `models`, and can only call endpoints";
 
 pub(crate) fn module_configs(_folder: &Path) -> Result<Vec<String>, String> {
     Err(REFUSAL.to_owned())

@@ -188,7 +188,7 @@ async fn no_leader(group: &impl GroupHandle) -> ProposeError {
         return ProposeError::NoLeader { shard };
     }
     let why =
-        format!("it has no leader, as too few of its nodes answer; start those that do not: {}", silent.join(", "));
+        format!("it has no leader, as too few of its nodes respond; start those that do not: {}", silent.join(", "));
     ProposeError::Unavailable { shard, why: why.into() }
 }
 
@@ -288,7 +288,7 @@ mod tests {
             Err(ProposeError::Behind { .. }) => "behind".to_owned(),
             Err(ProposeError::OutOfMemory { .. }) => "memory".to_owned(),
             Err(ProposeError::Full { why, .. }) => why,
-            Err(ProposeError::Unknown { why, .. }) => why.trim_start_matches("node 9 did not answer: ").to_owned(),
+            Err(ProposeError::Unknown { why, .. }) => why.trim_start_matches("node 9 did not respond: ").to_owned(),
             Err(other) => panic!("{other}"),
         }
     }

@@ -92,7 +92,7 @@ pub enum TransportError {
         why: String,
     },
     /// The request may have been delivered and executed.
-    #[error("node {node} did not answer: {why}")]
+    #[error("node {node} did not respond: {why}")]
     NoAnswer {
         /// Its id.
         node: u64,

@@ -83,7 +83,7 @@ impl Model {
                     false => Err("is not a Hugging Face model name, such as `owner/name`; use `path` for a directory"),
                 }
             }
-            _ if revision.is_some() => Err("has a `revision`, which is for models on Hugging Face"),
+            _ if revision.is_some() => Err("has a `revision`, which only Hugging Face models support"),
             (Some(_), None) if model.is_some() => Err("must have either a `path` or a `model`, not both"),
             (Some(path), None) => Ok(Source::Folder(path)),
             (None, Some(url)) if !is_http(&url) => Err("has a `url` that begins with neither http:// nor https://"),

@@ -94,7 +94,7 @@ pub enum SnapshotError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Bucket(#[from] object_store::Error),
-    #[error("the file is no snapshot, or damaged: {0}")]
+    #[error("the file is not a snapshot, or is damaged: {0}")]
     Damaged(&'static str),
     #[error("the snapshot has format {found}; this version reads formats 2 to 6")]
     Format { found: u8 },

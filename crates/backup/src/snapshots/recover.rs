@@ -175,7 +175,7 @@ impl Snapshots {
             return Err(mismatch("it does not have exactly one collection"));
         };
         if found.contents != Contents::Collection {
-            return Err(mismatch("it is of a shard or a node, not of a collection"));
+            return Err(mismatch("it is a shard or node snapshot, not a collection snapshot"));
         }
         self.recover_items(header, target, replaces, items_of(path)).await
     }
@@ -239,7 +239,7 @@ impl Snapshots {
         let (target, shard, place) = self.shard_place(name, number).await?;
         let _under_way = self.tally.recover(target.name.clone());
         if !matches!(found.contents, Contents::Shard { .. }) {
-            return Err(mismatch("it is not of a whole shard"));
+            return Err(mismatch("it is not a snapshot of a whole shard"));
         }
         check_fits(&found, &target, shard)?;
         // With all ranges, so that one of the new shards has the old one's key and range.
@@ -285,7 +285,7 @@ impl Snapshots {
     pub async fn recover_all(&self, found: SnapshotContents, replaces: bool, read: ReadItems) -> Result<(), Error> {
         let Contents::Node { aliases } = found.contents else {
             return Err(mismatch(
-                "it is of a collection or a shard, not of a node; a collection's is recovered by --snapshot FILE:NAME",
+                "it is not a node snapshot; to recover a collection snapshot, use --snapshot FILE:NAME",
             ));
         };
         let check_names_free = || {
@@ -565,7 +565,7 @@ pub(super) fn check_fits(found: &SnapshotContents, target: &Collection, shard: S
     }
     match places.first().and_then(|at| header.places().nth(*at)) == target.place(shard) {
         true => Ok(()),
-        false => Err(mismatch("it is of a shard with another key or range of ids")),
+        false => Err(mismatch("its shard has a different shard key or ID range")),
     }
 }
 
@@ -598,7 +598,7 @@ fn check(path: &Path, checksum: Option<&str>) -> Result<SnapshotContents, Error>
     })?;
     let mut names = BTreeMap::new();
     if collections.iter().any(|(header, _)| names.insert(header.name.clone(), ()).is_some()) {
-        return Err(SnapshotError::Damaged("it holds two collections of one name").into());
+        return Err(SnapshotError::Damaged("it has two collections with the same name").into());
     }
     Ok(SnapshotContents { contents, collections })
 }

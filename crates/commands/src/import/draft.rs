@@ -172,7 +172,9 @@ impl<'a> Drafter<'a> {
             (Some(id), _, _) => Some(point_id(&id)?),
             (None, None, _) => None,
             (None, Some("row"), Place::Row(number)) => Some(PointId::Number(number)),
-            (None, Some(name), _) => return Err(Rejection::Faulty(format!("no column `{name}`, which `--id` names"))),
+            (None, Some(name), _) => {
+                return Err(Rejection::Faulty(format!("the `--id` column `{name}` does not exist")));
+            }
         };
         row.retain(|_, value| !value.is_null());
         if let Some(unused) = row.remove("text") {

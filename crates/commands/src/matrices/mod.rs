@@ -40,13 +40,13 @@ pub enum FileError {
     #[error("numbers of type {0} cannot be read")]
     ElementType(String),
     /// Column-major order is not supported.
-    #[error("its numbers are in Fortran order; save it in C order")]
+    #[error("the array is in Fortran order; save it in C order")]
     FortranOrder,
     /// It has neither one nor two dimensions.
     #[error("it has {0} dimensions; expected 1 or 2")]
     Rank(usize),
     /// It has no rows, or rows without numbers.
-    #[error("it holds no numbers")]
+    #[error("the array is empty")]
     Empty,
     /// The header does not match the file's size.
     #[error("its {rows} rows of {width} numbers do not match its data size of {got} bytes")]
@@ -59,7 +59,7 @@ pub enum FileError {
         got: usize,
     },
     /// A row with a different length.
-    #[error("row {row} claims {got} numbers, row 0 has {want}")]
+    #[error("row {row} has {got} dimensions, but row 0 has {want}")]
     Row {
         /// Counted from 0.
         row: usize,
@@ -69,7 +69,7 @@ pub enum FileError {
         want: i32,
     },
     /// Neighbors must be integers.
-    #[error("neighbors are integers, these are of type {0}")]
+    #[error("neighbors must be integers, but these have the type {0}")]
     NotIntegers(&'static str),
     /// An id above the maximum of a signed integer.
     #[error("the id {0} is too large")]

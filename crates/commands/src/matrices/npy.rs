@@ -159,10 +159,10 @@ mod tests {
         check_refused(written(1, &dict(">f4", "(1, 1)"), &[0; 4]), "numbers of type >f4 cannot be read");
         check_refused(written(1, &dict("<f4", "(1, 1, 1)"), &[0; 4]), "it has 3 dimensions; expected 1 or 2");
         check_refused(written(1, &dict("<f4", "()"), &[0; 4]), "it has 0 dimensions; expected 1 or 2");
-        check_refused(written(1, &dict("<f4", "(0, 4)"), &[]), "it holds no numbers");
+        check_refused(written(1, &dict("<f4", "(0, 4)"), &[]), "the array is empty");
         check_refused(
             written(1, "{'descr': '<f4', 'fortran_order': True, 'shape': (1, 1), }", &[0; 4]),
-            "its numbers are in Fortran order; save it in C order",
+            "the array is in Fortran order; save it in C order",
         );
         check_refused(
             written(1, "{'descr': [('a', '<f4')], 'fortran_order': False, 'shape': (1,), }", &[0; 4]),

@@ -54,9 +54,9 @@ mod tests {
         check_refused(&[1, 0], "it ends within its header");
         check_refused(&row(2, &[1.0]), "its 1 rows of 2 numbers do not match its data size of 8 bytes");
         check_refused(&row(i32::MAX, &[1.0]), "its 1 rows of 2147483647 numbers do not match its data size of 8 bytes");
-        check_refused(&row(0, &[]), "it holds no numbers");
-        check_refused(&row(-1, &[1.0]), "it holds no numbers");
+        check_refused(&row(0, &[]), "the array is empty");
+        check_refused(&row(-1, &[1.0]), "the array is empty");
         let bytes = [row(1, &[1.0]), row(2, &[1.0])].concat();
-        check_refused(&bytes, "row 1 claims 2 numbers, row 0 has 1");
+        check_refused(&bytes, "row 1 has 2 dimensions, but row 0 has 1");
     }
 }

@@ -198,7 +198,7 @@ impl HandOff {
     pub(super) fn child_timed_out(&self, shard: ShardId) -> ProposeError {
         let mut child_timeout = self.child_timeout.lock();
         *child_timeout = child_timeout.saturating_mul(2).min(CHILD_TIMEOUT_MAX);
-        ProposeError::Unknown { shard, why: "it did not answer in time".to_owned() }
+        ProposeError::Unknown { shard, why: "it did not respond in time".to_owned() }
     }
 
     /// Enforces the time limit of the fence until the hand-off ends. Runs beside [`HandOff::run`], which may be waiting for a

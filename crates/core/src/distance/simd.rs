@@ -27,7 +27,7 @@ pub enum Simd {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PinError {
     /// The processor lacks them.
-    #[error("this processor has no `{0}`; it has {all}", all = names())]
+    #[error("this CPU does not support `{0}`; it supports {all}", all = names())]
     Unsupported(Simd),
     /// Kernels of others have been chosen.
     #[error("`{0}` is in use already")]
@@ -104,7 +104,10 @@ mod tests {
     fn only_what_the_processor_has_is_pinned_and_only_once() {
         let foreign = if cfg!(target_arch = "x86_64") { Simd::Neon } else { Simd::Avx512Vnni };
         let refusal = foreign.pin().unwrap_err().to_string();
-        assert!(refusal.starts_with(&format!("this processor has no `{foreign}`; it has `scalar`")), "{refusal}");
+        assert!(
+            refusal.starts_with(&format!("this CPU does not support `{foreign}`; it supports `scalar`")),
+            "{refusal}"
+        );
         let best = Simd::in_use();
         for simd in Simd::supported() {
             assert_eq!(simd.pin(), if simd == best { Ok(()) } else { Err(PinError::InUse(best)) });

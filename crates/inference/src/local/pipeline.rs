@@ -64,7 +64,7 @@ pub(crate) fn module_configs(folder: &Path) -> Result<Vec<String>, String> {
 fn modules(folder: &Path) -> Result<Vec<Module>, String> {
     let modules: Vec<Module> = optional(folder, files::MODULES)?.unwrap_or_default();
     match modules.iter().find(|module| !module.path.is_empty() && !files::stays_inside(&module.path)) {
-        Some(module) => Err(format!("the path `{}` in {} leaves the model's folder", module.path, files::MODULES)),
+        Some(module) => Err(format!("the path `{}` in {} leaves the model's directory", module.path, files::MODULES)),
         None => Ok(modules),
     }
 }

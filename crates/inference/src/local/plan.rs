@@ -9,7 +9,7 @@ use super::pooling::Step;
 use crate::files::{CONFIG, ONNX, SAFETENSORS, TOKENIZER};
 
 const SAVE_ADVICE: &str =
-    "Run `SentenceTransformer(NAME).save(FOLDER)` in Python, and set the model's `path` to that folder";
+    "Run `SentenceTransformer(NAME).save(FOLDER)` in Python, and set the model's `path` to that directory";
 const ENDPOINT_ADVICE: &str = "serve it with an OpenAI-compatible server and set the model's `url`";
 
 pub(super) struct Plan {
@@ -64,7 +64,7 @@ fn encoder_weights(config: &Config, has: &dyn Fn(&str) -> bool, is_quantized: bo
             let class = if config.is_reranker() { "CrossEncoder" } else { "SentenceTransformer" };
             Err(format!(
                 "{why}, and it has no ONNX export. To make one, install `sentence-transformers[onnx]`, run \
-                 `{class}(NAME, backend='onnx').save(FOLDER)` in Python, and set the model's `path` to that folder"
+                 `{class}(NAME, backend='onnx').save(FOLDER)` in Python, and set the model's `path` to that directory"
             ))
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         if has_records(value) {
             jsonl::read_values(input, value, line, sink)?;
         } else if is_wrapper && !value.contains(' ') {
-            sink(Place::Line(line), Item::Note(format!("the field `{key}` beside the records is left out")))?;
+            sink(Place::Line(line), Item::Note(format!("the field `{key}` outside the records is left out")))?;
         } else {
             let mut texts = Vec::new();
             flatten(key, &serde_json::from_str(value).map_err(Stop::file)?, &mut texts);

@@ -95,7 +95,7 @@ impl Device {
         };
         let opened = match ready(adapter.request_device(&descriptor)) {
             Some(opened) => opened.map_err(|error| GpuError::Refused(error.to_string())),
-            None => Err(GpuError::Refused("it did not answer".to_owned())),
+            None => Err(GpuError::Refused("it did not respond".to_owned())),
         };
         let compiled = opened.and_then(|opened| Device::compile(opened, (name.clone(), buffer_max), settings));
         compiled.map_err(|error| GpuUnavailable::Refused { name, error })
@@ -435,7 +435,7 @@ mod tests {
         assert_eq!(choose(&all, &numbered("nvidia", 0), false), Ok(3));
         assert_eq!(
             choose(&all, &numbered("nvidia", 1), false).unwrap_err().to_string(),
-            "there is no device of number [1] among NVIDIA L4"
+            "no device has the index [1]; found NVIDIA L4"
         );
         assert_eq!(
             choose(&all, &named("h200"), false).unwrap_err().to_string(),

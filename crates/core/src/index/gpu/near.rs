@@ -66,7 +66,7 @@ impl Gpu {
         let multiplied = (count as u64).saturating_mul(count as u64).saturating_mul(dim as u64);
         let length = k.saturating_add(1).saturating_mul(4).max(64);
         if multiplied < self.settings.scan_min.max(1) || length > LENGTH_MAX || metric == Metric::Manhattan {
-            return Err(GpuError::Unsuited("too little work, too many results, or distances that are no products"));
+            return Err(GpuError::Unsuited("the search is too small, its limit too large, or its metric unsupported"));
         }
         let sample: Vec<Vec<f32>> =
             vectors.iter().step_by(count.div_ceil(SAMPLE_MAX)).map(|vector| vector.to_vec()).collect();
@@ -79,7 +79,7 @@ impl Gpu {
             stop.poll()?;
             encoder.encode_row(vector, &mut buffer, &mut rows);
             if !encoder.encode_query(vector, &mut buffer, &mut queries) {
-                return Err(GpuError::Unsuited("a vector is too long for bounds"));
+                return Err(GpuError::Unsuited("a vector's norm is too large for the GPU"));
             }
         }
         let device = self.device()?;

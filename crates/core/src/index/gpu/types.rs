@@ -61,7 +61,7 @@ pub enum GpuUnavailable {
     NoDriver,
     /// There is an NVIDIA card, but not the part of its driver that has Vulkan.
     #[error(
-        "there is an NVIDIA card, but not its Vulkan driver: a container needs the capability \"graphics\" \
+        "the NVIDIA GPU has no Vulkan driver: a container needs the capability \"graphics\" \
          (NVIDIA_DRIVER_CAPABILITIES=compute,utility,graphics), and the packages libvulkan1, libxext6 and libegl1"
     )]
     NoGraphicsCapability,
@@ -74,7 +74,7 @@ pub enum GpuUnavailable {
         found: String,
     },
     /// No device has the position that was asked for.
-    #[error("there is no device of number {numbers:?} among {found}")]
+    #[error("no device has the index {numbers:?}; found {found}")]
     NoNumber {
         /// As in [`GpuSettings`].
         numbers: Vec<usize>,
@@ -115,7 +115,7 @@ pub enum GpuError {
     #[error("the driver refused: {0}")]
     Refused(String),
     /// The device took longer than [`GpuSettings::wait_max`].
-    #[error("the device did not answer within {0:?}")]
+    #[error("the device did not respond within {0:?}")]
     TimedOut(Duration),
     /// The device has no memory left.
     #[error("the device is out of memory")]

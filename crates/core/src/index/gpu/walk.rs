@@ -23,10 +23,10 @@ impl Resident {
         stop: &Stop,
     ) -> Result<Vec<Vec<u64>>, GpuError> {
         let (Some(links), [part]) = (&self.links, self.parts.as_slice()) else {
-            return Err(GpuError::Unsuited("a walk needs links, and all codes in one buffer"));
+            return Err(GpuError::Unsuited("a graph search needs the graph, and all quantized vectors in one buffer"));
         };
         if links.degree > DEGREE_MAX || self.encoder.width() > WIDTH_MAX || length > POOL_MAX {
-            return Err(GpuError::Unsuited("the rows, the vectors or the pool are too long for a walk"));
+            return Err(GpuError::Unsuited("`m`, `hnsw_ef` or the dimensions are too large for a GPU graph search"));
         }
         let query_count = query_codes.len() / self.encoder.code_len();
         let parameters = [self.encoder.width() as u32, links.degree, length as u32, links.seed_count];

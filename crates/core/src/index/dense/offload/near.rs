@@ -39,7 +39,7 @@ impl DenseIndex {
         let resident = self.resident(attached, pin, stop)?;
         let (mut buffer, mut codes) = (EncoderBuffer::default(), Vec::new());
         if !anchors.iter().all(|anchor| resident.encoder.encode_anchor(anchor, &mut buffer, &mut codes)) {
-            return Err(GpuError::Unsuited("an example is too long for bounds"));
+            return Err(GpuError::Unsuited("an example's norm is too large for the GPU"));
         }
         let near = resident.near(&codes, &members, LENGTH_MAX, stop)?;
         attached.gpu.counts.scanned.fetch_add(1, Ordering::Relaxed);

@@ -87,7 +87,7 @@ impl DenseIndex {
         resident.links = None;
         let bytes = (bound.max(1) * degree * size_of::<u32>()) as u64;
         if bytes > resident.device.buffer_max {
-            return Err(GpuError::Unsuited("links do not fit one buffer"));
+            return Err(GpuError::Unsuited("the graph does not fit in one buffer"));
         }
         attached.gpu.budget.claim(&attached.place, resident.bytes() + bytes)?;
         let linked = |i| self.live.word(i) & self.encoded.word(i) & !self.tail.word(i);

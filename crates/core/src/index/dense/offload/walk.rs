@@ -25,7 +25,7 @@ impl DenseIndex {
         let Batch { pin, queries, params, members, stop } = batch;
         // Before links are asked for, which would take memory for nothing.
         if resident.parts.len() > 1 {
-            return Err(GpuError::Unsuited("a walk needs all codes in one buffer"));
+            return Err(GpuError::Unsuited("the quantized vectors do not fit in one buffer"));
         }
         let unlinked: Vec<u64> = (0..).zip(members).map(|(i, word)| word & !self.gpu.walked.word(i)).collect();
         if self.repair_len() > self.live_len() / 8 {
@@ -38,14 +38,14 @@ impl DenseIndex {
             if resident.links.is_none() || is_older {
                 attached.place.wants_links.store(true, Ordering::Relaxed);
             }
-            return Err(GpuError::Unsuited("the links on the device are too old"));
+            return Err(GpuError::Unsuited("the graph on the GPU is outdated"));
         }
         // Compared in any case.
         let others: Vec<u64> = slots(&unlinked).map(|slot| Candidate::new(f32::MIN, slot, true).bits()).collect();
         let wanted = (params.k as f64 * params.codes.oversampling).ceil() as usize;
         let (mut buffer, mut codes) = (EncoderBuffer::default(), Vec::new());
         if !queries.iter().all(|query| resident.encoder.encode_query(query, &mut buffer, &mut codes)) {
-            return Err(GpuError::Unsuited("a query is too long for bounds"));
+            return Err(GpuError::Unsuited("a query's norm is too large for the GPU"));
         }
         let pools = resident.walk(&codes, params.candidates().max(wanted), stop)?;
         let found = params.k.min(count(members));
