@@ -225,6 +225,8 @@ def main() -> None:
     parser.add_argument("--points", type=int, default=100_000)
     parser.add_argument("--only", nargs="+", choices=DATABASES, default=list(DATABASES))
     arguments = parser.parse_args()
+    # scripts/bench sets this limit, which would slow down the databases that compute with OpenBLAS.
+    os.environ.pop("OPENBLAS_NUM_THREADS", None)
     print("| Database | Install | Import | First result | Load | Latency | Recall | Memory | Candidates | Queries |")
     for name in arguments.only:
         environment = arguments.folder.resolve() / name
