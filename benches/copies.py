@@ -35,6 +35,7 @@ def main() -> None:
         node.bench("load", "--base", data.path("base"), "--metric", "dot")
         with repeating(write, PAUSE_S) as writes:
             for phase in ["before", "during", "after"]:
+                began = time.monotonic()
                 with repeating(search, PAUSE_S) as searches:
                     if phase == "during":
                         vectors = {"size": data.dimensions, "distance": "Cosine"}
@@ -42,7 +43,7 @@ def main() -> None:
                         wait_until(lambda: "copy" not in node.call("GET", BENCH), 0.2)
                     else:
                         time.sleep(CALM_S)
-                print(f"{len(searches)} searches {phase} the copy: {latencies(searches)}")
+                print(f"{len(searches)} searches in the {time.monotonic() - began:.1f} s {phase} the copy: {latencies(searches)}")
         wrong = 0
         for point in node.scroll(BENCH):
             vector = expected.pop(point["id"], None)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts the instructions and allocations of the server per search, with Valgrind's Callgrind.
 
-    benches/instructions.py "$(scripts/build)" "$(scripts/released-binary)"
+    scripts/bench instructions "$(scripts/build)" "$(scripts/released-binary)"
 
 Each build has one column. The counts hardly depend on the load of the machine, so they show changes that timings would hide. They
 include neither the kernel nor waiting for memory. The data is generated from a fixed seed, and one request is in flight.
@@ -102,6 +102,8 @@ def main() -> None:
     arguments = parser.parse_args()
     if not shutil.which("valgrind"):
         raise SystemExit("Valgrind is not installed")
+    if arguments.keep:
+        arguments.keep.mkdir(parents=True, exist_ok=True)
     first, *others = arguments.binaries or [cli.default_binary()]
     show(measure(first, first, arguments.keep), *(measure(binary, first, None) for binary in others))
 

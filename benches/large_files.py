@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Measures the CPU time and peak memory with which `quiver import` reads documents of a usual size and of ten times that.
 
-    benches/large_files.py "$(scripts/build)"
+    scripts/bench large_files
 
-It needs pandoc and LibreOffice. The imports are dry runs, so they include neither the server's work nor embedding.
+It needs pandoc, LibreOffice and GNU time. The imports are dry runs, so they include neither the server's work nor embedding.
 """
 
 import gzip

@@ -9,6 +9,7 @@ import pathlib
 import re
 import shlex
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -69,6 +70,12 @@ class Node(Server):
     def pid(self) -> int:
         assert self.process
         return int(self.process.pid)
+
+    def close(self) -> None:
+        """Deletes the node's files. If an error is ending the benchmark, its traceback gets the end of the log."""
+        if isinstance(error := sys.exception(), RequestError | TimeoutError):
+            error.add_note(f"The log of {self.url} ends with:\n{self.log_tail()}")
+        super().close()
 
     def wrap(self, prefix: str) -> None:
         """From the next start on, runs the server behind this piece of shell code, such as `exec valgrind`."""
