@@ -1,7 +1,7 @@
 """Measures cold shards and forks on a cluster whose archive is SeaweedFS behind a proxy that delays and throttles requests.
 
-    scripts/bench-cold                                       # all parts
-    scripts/bench-cold wake --points 1000 10000 --nodes 1
+    scripts/bench cold                                       # all parts
+    scripts/bench cold wake --points 1000 10000 --nodes 1
 
 wake       the first search of a cold shard, its speed and recall afterwards, the size of its image, and forks
 tenants    what cold shard keys cost in memory, disk space, idle CPU time and start time

@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Counts the instructions and allocations of the server per search, with Valgrind's Callgrind.
 
-    scripts/bench instructions "$(scripts/build)" "$(scripts/released-binary)"
+    scripts/bench instructions "$(scripts/build)" OLD_BINARY
 
-Each build has one column. The counts hardly depend on the load of the machine, so they show changes that timings would hide. They
-include neither the kernel nor waiting for memory. The data is generated from a fixed seed, and one request is in flight.
+Both must be release builds, and each has one column. The counts hardly depend on the load of the machine, so they show changes
+that timings would hide. They include neither the kernel nor waiting for memory.
+The data is generated from a fixed seed, and one request is in flight.
 """
 
 import functools
