@@ -7,6 +7,7 @@ pub(crate) enum Item {
     /// A text that begins with its prefix.
     Text {
         text: String,
+        #[cfg_attr(not(feature = "local"), expect(dead_code, reason = "only local models read it"))]
         prefix_bytes: usize,
     },
     /// A query and a passage.
