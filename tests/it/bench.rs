@@ -238,7 +238,7 @@ fn errors_are_reported_in_one_line() {
             2,
             "--limit 21 is more than the 20 true neighbors",
         );
-        check("search --query query.npy --truth query.npy", 1, "query.npy: neighbors are integers");
+        check("search --query query.npy --truth query.npy", 1, "query.npy: neighbors must be integers");
     }
     let filter = r#"search --query query.npy --filter {"must":[{"has_id":[1]}]}"#;
     check_refused(bench.run("grpc", filter), 2, "--filter: `has_id` cannot be sent over gRPC");

@@ -220,7 +220,7 @@ fn only_instructions_of_this_processor_are_pinned() {
     let load = |simd: &str| load_from(&format!("storage: {{performance: {{simd: {simd}}}}}"), "", Flags::default());
     assert_eq!(load("scalar").unwrap().storage.performance.simd, Some(quiver_core::distance::Simd::Scalar));
     let foreign = load(if cfg!(target_arch = "x86_64") { "neon" } else { "avx2" }).unwrap_err();
-    assert!(foreign.contains("storage.performance.simd") && foreign.contains("it has `scalar`"), "{foreign}");
+    assert!(foreign.contains("storage.performance.simd") && foreign.contains("it supports `scalar`"), "{foreign}");
     assert!(load("sse").unwrap_err().contains("storage.performance.simd"));
 }
 
