@@ -101,6 +101,30 @@ def test_reports_wake_nothing_and_searches_and_writes_do(cold_server, cold_clien
     assert cold_client.count(name).count == POINTS - 1
 
 
+def test_a_fork_during_a_resharding_is_not_a_bad_request(cold_server, name):
+    def reshard():
+        for shards in range(3, 7):
+            call(cold_server, "POST", f"/collections/{name}/cluster", {"start_resharding": {"shard_number": shards}})
+            while call(cold_server, "GET", f"/collections/{name}/cluster").get("resharding_operations"):
+                time.sleep(0.02)
+
+    def fork(path):
+        while not resharding.done():
+            try:
+                call(cold_server, "PUT", path, {"init_from": {"collection": name, "fork": True}})
+            except Refused as refusal:
+                assert str(refusal).startswith("503"), refusal
+            else:
+                assert call(cold_server, "GET", path)["points_count"] == POINTS
+                call(cold_server, "DELETE", path)
+
+    fill(cold_server, name)
+    with concurrent.futures.ThreadPoolExecutor(5) as pool:
+        resharding = pool.submit(reshard)
+        list(pool.map(fork, [f"/collections/{name}-{number}" for number in range(4)]))
+        resharding.result()
+
+
 def test_the_official_client_forks(cold_server, cold_client, name):
     fill(cold_server, name)
     fork = f"{name}-fork"

@@ -12,6 +12,7 @@ pub mod auth;
 mod batches;
 pub mod checks;
 pub mod connections;
+mod copies;
 mod counts;
 mod expiry;
 mod headers;

@@ -16,6 +16,7 @@ use super::shard_key::{key_from_wire, wire_from_key};
 use super::status::{checked, failed, grpc_status};
 use super::{config, pb, shards};
 use crate::checks::{self, At};
+use crate::copies::Source;
 use crate::headers;
 use crate::status::ApiError;
 
@@ -70,7 +71,8 @@ impl Collections for CollectionsRpc {
         let from = in_body.or_else(|| headers::init_from(metadata.as_ref()));
         let is_fork = headers::is_fork(None, metadata.as_ref(), from.as_ref()).map_err(grpc_status)?;
         let offload_after = headers::offload_after(None, metadata.as_ref(), &service).map_err(grpc_status)?;
-        let mut create = match &from {
+        let source = Source::read(&service, from, is_fork).await.map_err(failed)?;
+        let mut create = match &source {
             None => {
                 let defaults = service.collection_defaults();
                 wire.shard_number = wire.shard_number.or(defaults.shard_number);
@@ -80,17 +82,13 @@ impl Collections for CollectionsRpc {
                 create.config = defaults.complete(create.config);
                 create
             }
-            Some(from) => {
-                let source = service.collection_config(&from.collection).await.map_err(failed)?;
-                checked(|errors| config::create_for(errors, wire, call.times, Some(&source)))?
-            }
+            Some(source) => checked(|errors| config::create_for(errors, wire, call.times, Some(&source.config)))?,
         };
         create.config.other.extend(offload_after);
         let (name, config, deadline) = (create.name, create.config, create.deadline);
-        let made = match from {
+        let made = match source {
             None => service.create_collection(name, config, deadline).await,
-            Some(from) if is_fork => service.fork_collection(&from.collection, name, config, deadline).await,
-            Some(from) => service.copy_collection(from, name, config, deadline).await,
+            Some(source) => source.copy_to(&service, name, config, deadline).await,
         };
         made.map_err(failed)?;
         Ok(operation_response(true, &call))

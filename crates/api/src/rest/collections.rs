@@ -13,6 +13,7 @@ use super::envelope::{Envelope, answer};
 use super::reads::from_body;
 use super::records::UpdateOut;
 use crate::checks::{self, At, Checked, ValidationErrors};
+use crate::copies::Source;
 use crate::headers;
 
 #[derive(Serialize, JsonSchema)]
@@ -61,18 +62,15 @@ pub(super) async fn create(BodyCall { call, mut body }: BodyCall<String, CreateC
     let from = in_body.or_else(|| headers::init_from(&call.headers));
     let is_fork = headers::is_fork(fork, &call.headers, from.as_ref())?;
     let offload_after = headers::offload_after(body.offload_after_s, &call.headers, &call.service)?;
-    let mut config = match &from {
+    let source = Source::read(&call.service, from, is_fork).await?;
+    let mut config = match &source {
         None => from_body(|errors| body.convert_with_defaults(errors, call.service.collection_defaults()))?,
-        Some(from) => {
-            let source = call.service.collection_config(&from.collection).await?;
-            from_body(|errors| body.convert_for(errors, Some(&source)))?
-        }
+        Some(source) => from_body(|errors| body.convert_for(errors, Some(&source.config)))?,
     };
     config.other.extend(offload_after);
-    match from {
+    match source {
         None => call.service.create_collection(name, config, deadline).await?,
-        Some(from) if is_fork => call.service.fork_collection(&from.collection, name, config, deadline).await?,
-        Some(from) => call.service.copy_collection(from, name, config, deadline).await?,
+        Some(source) => source.copy_to(&call.service, name, config, deadline).await?,
     }
     answer(call.started, true)
 }
