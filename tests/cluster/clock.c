@@ -2,12 +2,14 @@
  * QUIVER_TEST_CLOCK names has two sets of shifts; its writer fills the one that is not current, then makes it current. (Time
  * namespaces cannot shift the wall clock, nor any clock of a running process.)
  *
- * The kernel's own clock is not shifted. So a wait until a time of the monotonic clock, as std's Condvar makes, takes longer
- * by the shift. */
+ * The kernel's own clock is not shifted. The deadlines of waits are therefore converted back to it, or each
+ * wait would take longer by the shift. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <fcntl.h>
+#include <linux/futex.h>
 #include <pthread.h>
+#include <stdarg.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <stdlib.h>
@@ -90,4 +92,21 @@ int pthread_cond_timedwait(pthread_cond_t *restrict cond, pthread_mutex_t *restr
                            const struct timespec *restrict until) {
     struct timespec kernels = from_ns(in_ns(*until) - ahead_ns(CLOCK_REALTIME));
     return timedwait(cond, mutex, &kernels);
+}
+
+/* Rust's standard library makes its timed waits through this function, with a deadline on the monotonic clock. */
+long syscall(long number, ...) {
+    static long (*_Atomic next)(long, ...);
+    if (!next) next = dlsym(RTLD_NEXT, "syscall");
+    long args[6];
+    va_list list;
+    va_start(list, number);
+    for (int i = 0; i < 6; i++) args[i] = va_arg(list, long);
+    va_end(list);
+    struct timespec deadline;
+    if (number == SYS_futex && ((int)args[1] & ~FUTEX_PRIVATE_FLAG) == FUTEX_WAIT_BITSET && args[3]) {
+        deadline = from_ns(in_ns(*(const struct timespec *)args[3]) - ahead_ns(CLOCK_MONOTONIC));
+        args[3] = (long)&deadline;
+    }
+    return next(number, args[0], args[1], args[2], args[3], args[4], args[5]);
 }

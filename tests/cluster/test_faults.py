@@ -135,5 +135,18 @@ class MachineFaults(unittest.TestCase):
         print(file=child.stdin, flush=True)
 
 
+class ShiftedWaits(unittest.TestCase):
+    def test_a_timed_wait_of_rust_does_not_grow_with_the_shift(self):
+        folder = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+        program = b"fn main() { std::thread::park_timeout(std::time::Duration::from_millis(200)) }"
+        subprocess.run(["rustc", "-o", folder / "wait", "-"], input=program, check=True)
+        clock = Clock(folder / "clock")
+        clock.set(monotonic_jump_s=3600)
+        environment = {"LD_PRELOAD": str(Clock.build(folder)), "QUIVER_TEST_CLOCK": str(clock.path)}
+        began = time.monotonic()
+        subprocess.run([folder / "wait"], env=environment, check=True, timeout=10)
+        self.assertGreaterEqual(time.monotonic() - began, 0.2)
+
+
 if __name__ == "__main__":
     unittest.main()
