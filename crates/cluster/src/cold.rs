@@ -13,7 +13,7 @@ use quiver_model::collection::{CollectionConfig, CollectionName, Expiry, ShardKe
 use quiver_model::datetime::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::{Collection, NodeId};
+use crate::{ARCHIVE_DATA_FORMAT, COLD_DATA_FORMAT, Collection, NodeId};
 
 /// Names a part of a collection. It is `None` if the collection has no shard keys.
 pub type PartKey = Option<ShardKey>;
@@ -234,7 +234,20 @@ pub(crate) struct Cold {
     pub(crate) retired_before: i64,
 }
 
-/// A change of the `meta` state that needs data format 4, and switches to it. Collections are given by their own names.
+/// A directory of the archive in which the cluster has continued its history.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchiveDirectory {
+    /// The name of the directory.
+    pub name: String,
+    /// The timeline that the cluster was on when it began the directory.
+    pub timeline: String,
+    /// The name of the directory that has the earlier history.
+    pub parent: String,
+    /// When the directory was begun.
+    pub since: Timestamp,
+}
+
+/// A change of the `meta` state that needs data format 4 or 5, and switches to it. Collections are given by their own names.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "the variants describe their fields")]
 pub enum ColdCommand {
@@ -268,6 +281,25 @@ pub enum ColdCommand {
     },
     /// Refuses new references to images from before this time, and drops these references of active shards.
     Retire { before: Timestamp, released: Vec<(ShardId, ImageName)> },
+    /// Continues the archive in a new directory. It changes nothing if the newest directory is not the parent.
+    BeginDirectory(ArchiveDirectory),
+}
+
+impl ColdCommand {
+    /// Returns the data format that the command needs, and the feature to name in messages about it.
+    pub fn needed_data_format(&self) -> (u8, &'static str) {
+        match self {
+            ColdCommand::CreateKey { .. }
+            | ColdCommand::BeginOffload { .. }
+            | ColdCommand::FinishOffload { .. }
+            | ColdCommand::AbortOffload { .. }
+            | ColdCommand::Wake { .. }
+            | ColdCommand::Fork { .. }
+            | ColdCommand::Restore { .. }
+            | ColdCommand::Retire { .. } => (COLD_DATA_FORMAT, "cold shards, forks or more than 256 shards"),
+            ColdCommand::BeginDirectory(_) => (ARCHIVE_DATA_FORMAT, "a new directory in the archive"),
+        }
+    }
 }
 
 /// The name of a collection's idle time among the `other` settings of its [`CollectionConfig`].

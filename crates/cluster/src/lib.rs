@@ -24,8 +24,8 @@ mod routing;
 mod state;
 
 pub use cold::{
-    ColdCommand, ColdPart, ColdParts, ColdShard, ColdTotals, Counts, Image, ImageName, OFFLOAD_AFTER_SETTING, Offload,
-    Origin, PartKey, Woken, fork_misfit, offload_after_s,
+    ArchiveDirectory, ColdCommand, ColdPart, ColdParts, ColdShard, ColdTotals, Counts, Image, ImageName,
+    OFFLOAD_AFTER_SETTING, Offload, Origin, PartKey, Woken, fork_misfit, offload_after_s,
 };
 pub use collection::{Collection, ShardPlace};
 pub use command::{ChangeError, MetaChange, MetaCommand, MetaOutcome};
@@ -35,7 +35,7 @@ pub use placement::{Move, NodeId, NodeState, Placement, Planner, Site};
 pub use reconcile::{GroupView, Step, next_step};
 pub use resharding::{CopyTarget, Resharding, ReshardingCommand};
 pub use routing::{shard_of, shard_of_slot};
-pub use state::{COLD_DATA_FORMAT, DATA_FORMAT, MetaState};
+pub use state::{ARCHIVE_DATA_FORMAT, COLD_DATA_FORMAT, DATA_FORMAT, MetaState};
 
 use quiver_model::ShardId;
 

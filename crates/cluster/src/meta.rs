@@ -4,7 +4,7 @@
 //! their settings, and in format 2 from then on. So nodes of the first version can be beside newer ones, and an operator can
 //! go back to it, until a setting is used that it lacks.
 //!
-//! Formats 3 to 5 mark the [data formats](MetaState::data_format) 2 to 4. Earlier versions refuse them as too new, and so open
+//! Formats 3 to 6 mark the [data formats](MetaState::data_format) 2 to 5. Earlier versions refuse them as too new, and so open
 //! none of the data.
 //!
 //! The state is stored as a whole, which takes longer the more collections there are. So it is not stored with each change, but
@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use crate::cold::ColdCommand;
 use crate::command::{MetaCommand, MetaOutcome};
-use crate::state::MetaState;
+use crate::state::{COLD_DATA_FORMAT, MetaState};
 
 /// `postcard`, with settings as the first version has them ([`crate::format1`]).
 const FORMAT_1: u8 = 1;
@@ -34,12 +34,16 @@ const FORMAT_3: u8 = 3;
 const FORMAT_4: u8 = 4;
 /// The same JSON, of a state that has a [`COLD_ENTRY`]. A command in this format is a [`ColdCommand`].
 const FORMAT_5: u8 = 5;
+/// The same as format 5, but the state also has a [`DIRECTORIES_ENTRY`], and there are more kinds of commands.
+const FORMAT_6: u8 = 6;
 /// Shard-level entry that holds the collections and aliases.
 const STATE_ENTRY: &[u8] = b"meta_state";
 /// Shard-level entry that holds the nodes and the placement of replicas.
 const LAYOUT_ENTRY: &[u8] = b"meta_layout";
 /// The shard-level entry with the records of cold shards. It is `postcard`, because there may be very many.
 const COLD_ENTRY: &[u8] = b"meta_cold";
+/// The shard-level entry with the cluster's directories in the archive, as JSON.
+const DIRECTORIES_ENTRY: &[u8] = b"meta_directories";
 
 /// This node's copy of the cluster's metadata.
 pub struct Meta {
@@ -93,9 +97,14 @@ impl Meta {
             1 => encode(&*state),
             2 => as_json(FORMAT_3, &*state),
             3 => as_json(FORMAT_4, &*state),
-            _ => {
+            4 => {
                 batch.put_entry(COLD_ENTRY, &encode(&state.cold)?);
                 as_json(FORMAT_5, &*state)
+            }
+            _ => {
+                batch.put_entry(COLD_ENTRY, &encode(&state.cold)?);
+                batch.put_entry(DIRECTORIES_ENTRY, &as_json(FORMAT_6, &state.directories)?);
+                as_json(FORMAT_6, &*state)
             }
         };
         batch.put_entry(STATE_ENTRY, &encoded?);
@@ -114,11 +123,16 @@ fn stored_state(store: &ShardStore) -> Result<MetaState, StorageError> {
         match bytes.first() {
             Some(&FORMAT_3) => state.raise_data_format(2),
             Some(&FORMAT_4) => state.raise_data_format(3),
-            Some(&FORMAT_5) => {
-                state.raise_data_format(4);
-                state.cold = decode(&store.entry(COLD_ENTRY)?.unwrap_or_default(), "the list of cold shards")?;
+            Some(&FORMAT_5) => state.raise_data_format(4),
+            Some(&FORMAT_6) => {
+                state.raise_data_format(5);
+                let directories = store.entry(DIRECTORIES_ENTRY)?.unwrap_or_default();
+                state.directories = decode(&directories, "the list of archive directories")?;
             }
             _ => {}
+        }
+        if state.data_format() >= COLD_DATA_FORMAT {
+            state.cold = decode(&store.entry(COLD_ENTRY)?.unwrap_or_default(), "the list of cold shards")?;
         }
     }
     if let Some(bytes) = store.entry(LAYOUT_ENTRY)? {
@@ -151,12 +165,12 @@ impl MetaCommand {
 impl ColdCommand {
     /// Returns the bytes to propose.
     pub fn encode(&self) -> Result<Vec<u8>, StorageError> {
-        as_json(FORMAT_5, self)
+        as_json(if self.needed_data_format().0 == COLD_DATA_FORMAT { FORMAT_5 } else { FORMAT_6 }, self)
     }
 
     /// Returns whether a proposed command is one of these rather than a [`MetaCommand`].
     pub fn is_in(bytes: &[u8]) -> bool {
-        bytes.first() == Some(&FORMAT_5)
+        matches!(bytes.first(), Some(&(FORMAT_5 | FORMAT_6)))
     }
 }
 
@@ -242,14 +256,14 @@ fn as_json(format: u8, value: &impl Serialize) -> Result<Vec<u8>, StorageError> 
 fn decode<T: DeserializeOwned>(bytes: &[u8], what: &'static str) -> Result<T, StorageError> {
     let decoded = match bytes.split_first() {
         Some((&FORMAT_1, rest)) => postcard::from_bytes(rest).map_err(|error| error.to_string()),
-        Some((&(FORMAT_2..=FORMAT_5), rest)) => {
+        Some((&(FORMAT_2..=FORMAT_6), rest)) => {
             let mut json = serde_json::Deserializer::from_slice(rest);
             // Metadata may nest as deeply as any JSON, and here it is nested itself.
             json.disable_recursion_limit();
             T::deserialize(&mut json).map_err(|error| error.to_string())
         }
-        Some((&found, _)) if found > FORMAT_5 => {
-            return Err(StorageError::FormatVersion { path: PathBuf::from("kvdb"), found, supported: FORMAT_5 });
+        Some((&found, _)) if found > FORMAT_6 => {
+            return Err(StorageError::FormatVersion { path: PathBuf::from("kvdb"), found, supported: FORMAT_6 });
         }
         _ => Err("it has no valid format version".to_owned()),
     };

@@ -13,7 +13,7 @@ use quiver_model::field_index::FieldIndexSchema;
 use quiver_model::{Path, ShardId, VectorName};
 use serde::{Deserialize, Serialize};
 
-use crate::cold::Cold;
+use crate::cold::{ArchiveDirectory, Cold};
 use crate::collection::Collection;
 use crate::collections::Collections;
 use crate::command::{ChangeError, MetaChange, MetaCommand, MetaOutcome};
@@ -22,10 +22,13 @@ use crate::placement::NodeId;
 use crate::resharding::{Resharding, ReshardingCommand};
 
 /// The newest data format.
-pub const DATA_FORMAT: u8 = 4;
+pub const DATA_FORMAT: u8 = 5;
 
 /// The data format that cold shards need.
 pub const COLD_DATA_FORMAT: u8 = 4;
+
+/// The data format that new directories in the archive and the recovery of single shard keys need.
+pub const ARCHIVE_DATA_FORMAT: u8 = 5;
 
 /// The metadata of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,6 +44,9 @@ pub struct MetaState {
     /// This is stored separately too.
     #[serde(skip)]
     pub(crate) cold: Cold,
+    /// These have an entry of their own as well.
+    #[serde(skip)]
+    pub(crate) directories: Vec<ArchiveDirectory>,
     /// Stored as the number of the state's own format.
     #[serde(skip, default = "first_data_format")]
     data_format: u8,
@@ -58,6 +64,7 @@ impl Default for MetaState {
             next_shard_id: crate::META_GROUP.0 + 1,
             layout: Arc::default(),
             cold: Cold::default(),
+            directories: Vec::new(),
             data_format: first_data_format(),
         }
     }

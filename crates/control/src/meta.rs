@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use quiver_cluster::{
-    COLD_DATA_FORMAT, ColdCommand, Collection, MetaChange, MetaCommand, MetaState, NodeId, outcome_from_reply,
-};
+use quiver_cluster::{ColdCommand, Collection, MetaChange, MetaCommand, MetaState, NodeId, outcome_from_reply};
 use quiver_raft::{Group, ProposeError};
 use quiver_runtime::timing::{META_BARRIER_MAX, PLACEMENT_WAIT_MAX};
 use tokio::sync::watch;
@@ -72,14 +70,15 @@ impl ControlPlane {
         propose_meta(&self.meta_group, command).await
     }
 
-    /// Proposes a command about cold shards, and returns its log index. The first one switches to data format 4.
+    /// Proposes a command about cold shards, and returns its log index. It switches to the data format that it needs.
     pub async fn change_cold(&self, command: &ColdCommand) -> Result<u64, Error> {
-        if self.meta.state().data_format() < COLD_DATA_FORMAT {
+        let (format, what) = command.needed_data_format();
+        if self.meta.state().data_format() < format {
             // There is no way back, which a command that is going to be refused must not cause.
             self.sync_meta().await?;
             MetaState::clone(&self.meta.state()).apply_cold(self.meta_group.applied_index() + 1, command.clone())?;
-            self.check_data_format(COLD_DATA_FORMAT, "cold shards, forks or more than 256 shards").await?;
-            tracing::info!("switching to data format {COLD_DATA_FORMAT}: earlier versions cannot open this data");
+            self.check_data_format(format, what).await?;
+            tracing::info!("switching to data format {format}: earlier versions cannot open this data");
         }
         Ok(propose_encoded(&self.meta_group, command.encode()?).await?.0)
     }

@@ -11,11 +11,12 @@ use quiver_model::datetime::Timestamp;
 
 use super::MetaState;
 use crate::cold::{
-    ColdCommand, ColdPart, ColdParts, ColdShard, Image, ImageName, Offload, Origin, PartKey, Woken, fork_misfit,
+    ArchiveDirectory, ColdCommand, ColdPart, ColdParts, ColdShard, Image, ImageName, Offload, Origin, PartKey, Woken,
+    fork_misfit,
 };
 use crate::command::{ChangeError, MetaChange, MetaOutcome};
 use crate::layout::LayoutCommand;
-use crate::{COLD_DATA_FORMAT, Collection, NodeId, Placement};
+use crate::{Collection, NodeId, Placement};
 
 fn changed(collection: &Collection) -> ChangeError {
     ChangeError::CollectionChanged { name: collection.name.clone() }
@@ -103,9 +104,14 @@ impl MetaState {
         ShardId(self.next_shard_id)
     }
 
+    /// Returns the directories that the cluster has begun in the archive, the oldest first.
+    pub fn archive_directories(&self) -> &[ArchiveDirectory] {
+        &self.directories
+    }
+
     /// Applies the command of log entry `index`.
     pub fn apply_cold(&mut self, index: u64, command: ColdCommand) -> MetaOutcome {
-        self.raise_data_format(COLD_DATA_FORMAT);
+        self.raise_data_format(command.needed_data_format().0);
         // A refused command must leave nothing behind.
         let mut next = self.clone();
         match command {
@@ -126,6 +132,12 @@ impl MetaState {
             }
             ColdCommand::Retire { before, released } => {
                 next.retire(before, &released);
+                Ok(())
+            }
+            ColdCommand::BeginDirectory(directory) => {
+                if next.directories.last().is_none_or(|last| last.name == directory.parent) {
+                    next.directories.push(directory);
+                }
                 Ok(())
             }
         }?;
