@@ -225,7 +225,7 @@ impl Engine {
         let running = self.control.opened(id).await;
         let running =
             running.filter(|running| running.group.is_active_voter()).ok_or_else(|| unavailable("is not here"))?;
-        if running.group.applied_index() < at_least {
+        if at_least > 0 && !running.group.has_applied(at_least) {
             // The caller asks another replica, too, if this takes long.
             running.group.wait_applied(at_least).await?;
         }

@@ -20,6 +20,7 @@ use tokio::sync::{Notify, mpsc};
 use crate::batch::BatchSize;
 use crate::encoding::{self, Command, Entry, LogId, NodeId, Reply, Snapshot, SnapshotMeta, StoredMembers, Types};
 use crate::group::NoRoom;
+use crate::history::History;
 use crate::lease::Leases;
 use crate::log_store::io_error;
 use crate::operations::Operations;
@@ -60,6 +61,11 @@ pub(crate) struct Progress {
     pub(crate) leases: Leases,
     /// One past the last entry of the last large append to the log.
     pub(crate) large_end: AtomicU64,
+    /// The terms of the entries that this replica has ever applied. It is locked briefly.
+    pub(crate) history: Mutex<History>,
+    pub(crate) history_grown: Notify,
+    pub(crate) has_met_other_history: AtomicBool,
+    has_matched: AtomicBool,
 }
 
 /// There is no archive.
@@ -103,6 +109,10 @@ impl Progress {
             operations: Arc::default(),
             leases: Leases::default(),
             large_end: AtomicU64::new(0),
+            history: Mutex::default(),
+            history_grown: Notify::new(),
+            has_met_other_history: AtomicBool::new(false),
+            has_matched: AtomicBool::new(false),
         }
     }
 
@@ -124,6 +134,22 @@ impl Progress {
     /// One past the last entry that the archive is known to have. `None`: there is no archive.
     pub(crate) fn archived_end(&self) -> Option<u64> {
         Some(self.archived_end.load(Ordering::Acquire)).filter(|end| *end != NO_ARCHIVE)
+    }
+
+    /// Returns whether the state has been found to match a leader's log since the start. Until then, it may belong to another history.
+    pub(crate) fn has_matched(&self) -> bool {
+        self.has_matched.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn note_match(&self) {
+        self.has_matched.store(true, Ordering::Release);
+    }
+
+    /// Notes committed entries that the state has received from a leader.
+    pub(crate) fn note_committed(&self, ids: impl IntoIterator<Item = LogId>) {
+        self.history.lock().extend(ids);
+        self.history_grown.notify_one();
+        self.note_match();
     }
 
     /// Sets the position after a start or an installed snapshot.
@@ -262,6 +288,10 @@ impl Applier {
             None => (None, StoredMembers::default()),
         };
         progress.reset(applied);
+        progress.history.lock().extend(applied);
+        if applied.is_none() {
+            progress.note_match();
+        }
         Ok(Applier { machine, progress, applied, members, in_use })
     }
 
@@ -286,6 +316,7 @@ impl Applier {
         let position = Arc::new(encoding::encode_position(Some(&applied), &members)?);
         let (entry_count, byte_count) = (batch.entries.len() as u64, batch.bytes as u64);
         let entries = Arc::new(batch.entries);
+        self.progress.note_committed(entries.iter().map(|entry| entry.log_id));
 
         let attempt = || {
             let (machine, entries, position) = (self.machine.clone(), entries.clone(), position.clone());
@@ -401,6 +432,7 @@ impl RaftStateMachine<Types> for Applier {
         self.applied = meta.last_log_id;
         self.members = meta.last_membership.clone();
         self.progress.reset(self.applied);
+        self.progress.note_committed(self.applied);
         self.progress.note_flushed(meta.clone());
         Ok(())
     }

@@ -88,6 +88,12 @@ impl Group {
         true
     }
 
+    /// Returns whether a committed entry belongs to another history than this replica.
+    #[doc(hidden)]
+    pub fn is_of_other_history(&self, record: LogRecord) -> bool {
+        encoding::decode_entry(record).is_ok_and(|entry| self.contradicts([entry.log_id]))
+    }
+
     /// The archive has all entries before `end`, so they need not be kept for it.
     pub fn set_archived(&self, end: u64) {
         self.progress.set_archived(end);

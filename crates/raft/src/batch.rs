@@ -44,6 +44,7 @@ mod tests {
     use super::*;
     use crate::applier::{Applier, Progress};
     use crate::encoding::{Command, Entry, log_id};
+    use crate::term::Term;
     use crate::{ArchivedEntry, Position, apply_archived};
 
     /// Records what it gets together: how many bytes each entry takes, which is what a command consists of.
@@ -84,7 +85,7 @@ mod tests {
         let mut applier = Applier::new(machine.clone(), Arc::new(Progress::new(1_000, 1_000)), in_use).unwrap();
         let entries = (0..).zip(log.to_vec()).map(|(index, command)| {
             let command = command.map(|bytes| EntryPayload::Normal(Command { id: None, bytes: bytes.into() }));
-            Ok((Entry { log_id: log_id(1, index), payload: command.unwrap_or(EntryPayload::Blank) }, None))
+            Ok((Entry { log_id: log_id(Term(1), index), payload: command.unwrap_or(EntryPayload::Blank) }, None))
         });
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         runtime.block_on(applier.apply(futures::stream::iter(entries))).unwrap();

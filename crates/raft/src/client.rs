@@ -236,6 +236,7 @@ mod tests {
 
     use super::*;
     use crate::encoding::{Entry, Vote, log_id};
+    use crate::term::Term;
     use crate::testing::{MessagesOnly, SHARD, TestMachine, open_logs, settings};
     use crate::{LeaderHint, Node, PendingAnswer, RemoteGroup, simulation};
 
@@ -298,8 +299,8 @@ mod tests {
         let group = node.join_group(SHARD, Arc::new(TestMachine::default())).await.unwrap();
         let nodes = BTreeMap::from([(LEADER, BasicNode::default())]);
         let members = Membership::new(vec![BTreeSet::from([LEADER])], nodes).unwrap();
-        let entries = vec![Entry { log_id: log_id(1, 0), payload: EntryPayload::Membership(members) }];
-        let vote = Vote::new_committed(1, LEADER);
+        let entries = vec![Entry { log_id: log_id(Term(1), 0), payload: EntryPayload::Membership(members) }];
+        let vote = Vote::new_committed(Term(1), LEADER);
         let append = wire::Append { vote, prev_log_id: None, entries, leader_commit: None };
         let body = wire::encode_append(&append).unwrap();
         node.answer(Message { shard: SHARD, kind: MessageKind::Append, body }).await.unwrap();

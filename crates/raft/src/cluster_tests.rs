@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft::raft::VoteRequest;
+use openraft::vote::RaftTerm;
 use parking_lot::Mutex;
 use quiver_runtime::timing::ELECTION_TIMEOUT_MAX;
 use quiver_storage::LogDb;
@@ -214,7 +215,7 @@ fn assert_each_once(commands: Vec<Vec<u8>>, wanted: impl IntoIterator<Item = u32
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_lost_acknowledged_entries_does_not_harm_the_group() {
+async fn a_follower_that_lost_acknowledged_entries_is_refilled() {
     let network = Arc::new(TestNetwork::default());
     let mut members = start_members(&network, settings(), 3).await;
     for number in 0..10 {
@@ -234,15 +235,62 @@ async fn a_follower_that_lost_acknowledged_entries_does_not_harm_the_group() {
     for number in 20..30 {
         members[0].group.propose(command(number)).await.unwrap();
     }
-    assert_each_once(wait_until_equal(&members).await, 0..30);
-    assert!(faulty.machine.commands().len() <= 10, "the entries were not lost");
-    // An operator removes it; it would come back as a new node.
-    members[0].group.change(Change::SetVoters(members.iter().map(|member| member.id).collect())).await.unwrap();
-    members[0].group.change(Change::RemoveLearner(faulty.id)).await.unwrap();
-    members[1].group.propose(command(30)).await.unwrap();
-    assert_each_once(wait_until_equal(&members).await, 0..31);
     members.push(faulty);
+    assert_each_once(wait_until_equal(&members).await, 0..30);
     shut_down(members).await;
+}
+
+/// Commits 0 on all of three members, and 1 on the first and the last. It returns them with the last one's disk from in between, and
+/// leaves the second one isolated.
+async fn with_an_old_disk(
+    network: &Arc<TestNetwork>,
+    settings: Settings,
+) -> ([Member; 3], (TempDir, Arc<TestMachine>)) {
+    let members = start_members(network, settings, 3).await;
+    members[0].group.propose(command(0)).await.unwrap();
+    wait_until_equal(&members).await;
+    let disk = (crash_image(members[2].folder.path()), members[2].machine.after_crash());
+    network.isolate(members[1].id);
+    members[0].group.propose(command(1)).await.unwrap();
+    (members.try_into().ok().unwrap(), disk)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_went_back_elects_nobody_who_lacks_what_a_reachable_voter_has() {
+    let network = Arc::new(TestNetwork::default());
+    let ([whole, behind, restored], (folder, machine)) = with_an_old_disk(&network, settings()).await;
+    restored.node.shutdown().await.unwrap();
+    whole.node.stop_group(SHARD).await;
+    let whole = whole.crash(&network, settings()).await;
+    whole.group.raft.runtime_config().elect(false);
+    let members = [whole, behind, Member::open(&network, settings(), false, folder, machine).await];
+    tokio::time::sleep(4 * ELECTION_TIMEOUT_MAX).await;
+    members[0].group.raft.runtime_config().elect(true);
+    members[1].group.propose(command(2)).await.unwrap();
+    assert_each_once(wait_until_equal(&members).await, 0..3);
+    shut_down(members.into()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_of_another_history_is_overwritten_neither_by_the_log_nor_by_a_snapshot() {
+    for settings in [settings(), Settings { snapshot_entries: 20, ..settings() }] {
+        let network = Arc::new(TestNetwork::default());
+        let ([whole, behind, restored], (folder, machine)) = with_an_old_disk(&network, settings).await;
+        restored.node.shutdown().await.unwrap();
+        whole.node.shutdown().await.unwrap();
+        network.heal();
+        let majority = [behind, Member::open(&network, settings, false, folder, machine).await];
+        for number in 2..100 {
+            majority[0].group.propose(command(number)).await.unwrap();
+        }
+        let whole = whole.crash(&network, settings).await;
+        wait_until("it has diverged", || whole.node.diverged_shard() == Some(SHARD)).await;
+        assert_each_once(whole.machine.commands(), 0..2);
+        assert!(!whole.group.has_applied(0));
+        assert_each_once(wait_until_equal(&majority).await, (0..100).filter(|number| *number != 1));
+        assert!(majority.iter().all(|member| member.node.diverged_shard().is_none()));
+        shut_down(majority.into_iter().chain([whole]).collect()).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -583,12 +631,12 @@ async fn a_voter_does_not_go_on_alone_in_a_term_that_another_one_may_lead() {
     let network = Arc::new(TestNetwork::default());
     let [lost, left] = two_voters(&network).await;
     network.isolate(lost.id);
-    let term = left.group.status().term + 1;
+    let term = left.group.term().next();
     let (vote, last_log_id) = (Vote::new(term, lost.id), Some(log_id(term, 0)));
     let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer: true };
     assert!(left.group.raft.vote(request).await.unwrap().vote_granted);
     assert!(left.group.vote_for_nobody(term).await.is_err());
-    wait_until("the term is shown", || left.group.status().term >= term).await;
+    wait_until("the term is shown", || left.group.term() >= term).await;
     left.group.go_on_without(lost.id).await.unwrap();
     left.group.propose(command(10)).await.unwrap();
     shut_down(vec![lost, left]).await;

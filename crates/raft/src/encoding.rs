@@ -21,6 +21,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::Position;
 use crate::runtime::Runtime;
+use crate::term::Term;
 
 /// A node's id: random, chosen at its first start and stored with its logs.
 pub(crate) type NodeId = u64;
@@ -80,12 +81,12 @@ openraft::declare_raft_types!(
         R = Reply,
         NodeId = NodeId,
         Node = BasicNode,
-        Term = u64,
-        LeaderId = leader_id_std::LeaderId<u64, NodeId>,
+        Term = Term,
+        LeaderId = leader_id_std::LeaderId<Term, NodeId>,
         AsyncRuntime = Runtime,
 );
 
-pub(crate) type LeaderId = leader_id_std::LeaderId<u64, NodeId>;
+pub(crate) type LeaderId = leader_id_std::LeaderId<Term, NodeId>;
 pub(crate) type CommittedLeaderId = <LeaderId as RaftLeaderId>::Committed;
 pub(crate) type LogId = openraft::LogId<CommittedLeaderId>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
@@ -108,12 +109,12 @@ fn split_u64(bytes: &[u8]) -> io::Result<(u64, &[u8])> {
     Ok((u64::from_le_bytes(*number), rest))
 }
 
-pub(crate) fn log_id(term: u64, index: u64) -> LogId {
+pub(crate) fn log_id(term: Term, index: u64) -> LogId {
     LogId { leader_id: CommittedLeaderId::new(term), index }
 }
 
 pub(crate) fn encode_log_id(log_id: &LogId) -> Vec<u8> {
-    let mut out = log_id.leader_id.term.to_le_bytes().to_vec();
+    let mut out = log_id.leader_id.term.0.to_le_bytes().to_vec();
     out.extend_from_slice(&log_id.index.to_le_bytes());
     out
 }
@@ -126,7 +127,7 @@ pub(crate) fn decode_log_id(bytes: &[u8]) -> io::Result<LogId> {
 fn split_log_id(bytes: &[u8]) -> io::Result<(LogId, &[u8])> {
     let (term, rest) = split_u64(bytes)?;
     let (index, rest) = split_u64(rest)?;
-    Ok((log_id(term, index), rest))
+    Ok((log_id(Term(term), index), rest))
 }
 
 /// Encoded size of a command's id.
@@ -144,7 +145,7 @@ pub(crate) fn split_operation_id(bytes: &[u8]) -> io::Result<(OperationId, &[u8]
 }
 
 pub(crate) fn encode_vote(vote: &Vote) -> Vec<u8> {
-    let mut out = vote.leader_id.term.to_le_bytes().to_vec();
+    let mut out = vote.leader_id.term.0.to_le_bytes().to_vec();
     out.extend_from_slice(&vote.leader_id.voted_for.to_le_bytes());
     out.push(u8::from(vote.committed));
     out
@@ -154,7 +155,7 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> io::Result<Vote> {
     let (term, rest) = split_u64(bytes)?;
     let (voted_for, rest) = split_u64(rest)?;
     let [committed @ (0 | 1)] = rest else { return Err(malformed("a vote does not end in 0 or 1")) };
-    Ok(Vote { leader_id: LeaderId { term, voted_for }, committed: *committed == 1 })
+    Ok(Vote { leader_id: LeaderId { term: Term(term), voted_for }, committed: *committed == 1 })
 }
 
 /// An entry in its stored format. It is kept in two parts, so that it can share the bytes of its command.
@@ -176,7 +177,7 @@ impl EncodedEntry {
         };
         let mut header = Vec::with_capacity(1 + 8 + OPERATION_ID_BYTES);
         header.push(kind);
-        header.extend_from_slice(&entry.log_id.leader_id.term.to_le_bytes());
+        header.extend_from_slice(&entry.log_id.leader_id.term.0.to_le_bytes());
         if let Some(id) = id {
             header.extend_from_slice(&encode_operation_id(id));
         }
@@ -221,7 +222,7 @@ pub(crate) fn decode_shared_entry(index: u64, bytes: &Bytes) -> io::Result<Entry
         }
         _ => return Err(malformed("a log entry has an unknown kind")),
     };
-    Ok(Entry::new(log_id(term, index), payload))
+    Ok(Entry::new(log_id(Term(term), index), payload))
 }
 
 pub(crate) fn encode_position(applied: Option<&LogId>, members: &StoredMembers) -> io::Result<Position> {
@@ -234,14 +235,19 @@ pub(crate) fn encode_position(applied: Option<&LogId>, members: &StoredMembers) 
 }
 
 pub(crate) fn decode_position(position: &Position) -> io::Result<(Option<LogId>, StoredMembers)> {
-    let (applied, rest) = match position.0.as_slice() {
+    split_position(&position.0).map(|(applied, members, _)| (applied, members))
+}
+
+/// Decodes the position at the beginning of `bytes`, and returns the rest too.
+pub(crate) fn split_position(bytes: &[u8]) -> io::Result<(Option<LogId>, StoredMembers, &[u8])> {
+    let (applied, rest) = match bytes {
         [Position::VERSION, 0, rest @ ..] => (None, rest),
         [Position::VERSION, 1, rest @ ..] => split_log_id(rest).map(|(applied, rest)| (Some(applied), rest))?,
         _ => return Err(malformed("a stored position has an unknown format")),
     };
-    let members =
-        postcard::from_bytes(rest).map_err(|_| malformed("the membership in a position cannot be decoded"))?;
-    Ok((applied, members))
+    let (members, rest) =
+        postcard::take_from_bytes(rest).map_err(|_| malformed("the membership in a position cannot be decoded"))?;
+    Ok((applied, members, rest))
 }
 
 #[cfg(test)]
@@ -263,9 +269,9 @@ mod tests {
 
     #[test]
     fn stored_format_is_unchanged() {
-        let at = log_id(3, 258);
+        let at = log_id(Term(3), 258);
         assert_eq!(hex(&encode_log_id(&at)), "03000000000000000201000000000000");
-        let vote = Vote { leader_id: LeaderId { term: 3, voted_for: 5 }, committed: true };
+        let vote = Vote { leader_id: LeaderId { term: Term(3), voted_for: 5 }, committed: true };
         assert_eq!(hex(&encode_vote(&vote)), "0300000000000000050000000000000001");
         let bytes = |payload| hex(&encode_entry(&Entry::new(at, payload)).unwrap().bytes);
         assert_eq!(bytes(EntryPayload::Blank), "000300000000000000");
@@ -274,7 +280,7 @@ mod tests {
         let id = OperationId { process: 5, number: 258 };
         assert_eq!(bytes(command(Some(id))), "030300000000000000050000000000000002010000000000006869");
         assert_eq!(bytes(EntryPayload::Membership(membership())), "0203000000000000000101050205000603613a31");
-        let members = StoredMembers::new(Some(log_id(1, 0)), membership());
+        let members = StoredMembers::new(Some(log_id(Term(1), 0)), membership());
         let position = encode_position(Some(&at), &members).unwrap();
         let want = "01010300000000000000020100000000000001010001010502050006 03613a31".replace(' ', "");
         assert_eq!(hex(&position.0), want);
@@ -285,7 +291,7 @@ mod tests {
     fn a_command_is_not_copied_when_its_entry_is_encoded_or_decoded() {
         for id in [None, Some(OperationId { process: 5, number: 258 })] {
             let bytes = Bytes::from(vec![7; 100]);
-            let entry = Entry::new(log_id(3, 1), EntryPayload::Normal(Command { id, bytes: bytes.clone() }));
+            let entry = Entry::new(log_id(Term(3), 1), EntryPayload::Normal(Command { id, bytes: bytes.clone() }));
             assert_eq!(EncodedEntry::new(&entry).unwrap().body.as_ptr(), bytes.as_ptr());
             let record = encode_entry(&entry).unwrap();
             let end = record.bytes.as_ptr_range().end;
@@ -297,6 +303,7 @@ mod tests {
     proptest! {
         #[test]
         fn entries_round_trip(term: u64, index: u64, bytes: Vec<u8>, kind in 0..4u8) {
+            let term = Term(term);
             let bytes = Bytes::from(bytes);
             let payload = match kind {
                 0 => EntryPayload::Blank,
@@ -310,6 +317,7 @@ mod tests {
 
         #[test]
         fn votes_and_log_ids_round_trip(term: u64, voted_for: u64, committed: bool) {
+            let term = Term(term);
             let vote = Vote { leader_id: LeaderId { term, voted_for }, committed };
             prop_assert_eq!(decode_vote(&encode_vote(&vote)).unwrap(), vote);
             let at = log_id(term, voted_for);

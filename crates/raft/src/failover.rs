@@ -19,6 +19,7 @@ use quiver_runtime::timing::{CANDIDACY_INTERVAL, ELECTION_TIMEOUT_MAX, LEADER_SI
 use crate::encoding::{NodeId, Types, Vote};
 use crate::group::Group;
 use crate::quiescence::State;
+use crate::term::Term;
 use crate::{client, runtime};
 
 /// Runs until it is aborted.
@@ -44,7 +45,7 @@ pub(crate) async fn replace_ended_leaders(group: &Group) {
 }
 
 /// Gives up the lease of the leader of `term`, and stands for election after the candidates before this node, unless there is news.
-pub(crate) async fn stand_for_election(group: &Group, leader: NodeId, term: u64) {
+pub(crate) async fn stand_for_election(group: &Group, leader: NodeId, term: Term) {
     // openraft gives up a lease when the leader hands over. The request does not name this node as the next leader: then it would
     // stand at once and without a pre-vote.
     let hand_over = TransferLeaderRequest::<Types>::new(Vote::new_committed(term, leader), leader, None);

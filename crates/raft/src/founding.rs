@@ -13,6 +13,7 @@ use quiver_model::ShardId;
 
 use crate::encoding::{self, LeaderId, NodeId, StoredMembers, Vote};
 use crate::node::run_blocking;
+use crate::term::Term;
 use crate::{Group, Node, Position, StartError, StateMachine};
 
 /// What all founders of a group agree on.
@@ -33,7 +34,7 @@ impl Founding {
         let voters: BTreeSet<NodeId> = self.founders.iter().copied().collect();
         let nodes: BTreeMap<NodeId, BasicNode> = voters.iter().map(|id| (*id, BasicNode::default())).collect();
         let membership = Membership::new(vec![voters], nodes).map_err(|error| failed(error.to_string()))?;
-        let last = encoding::log_id(0, self.index);
+        let last = encoding::log_id(Term::ZERO, self.index);
         encoding::encode_position(Some(&last), &StoredMembers::new(Some(last), membership))
             .map_err(|error| failed(error.to_string()))
     }
@@ -46,8 +47,8 @@ impl Node {
     pub async fn found_group(&self, founding: &Founding, machine: Arc<dyn StateMachine>) -> Result<Group, StartError> {
         let (logs, shard, index) = (Arc::clone(&self.logs), founding.shard, founding.index);
         let begin = move || {
-            let vote = Vote { leader_id: LeaderId { term: 0, voted_for: 0 }, committed: false };
-            let mark = encoding::encode_log_id(&encoding::log_id(0, index));
+            let vote = Vote { leader_id: LeaderId { term: Term::ZERO, voted_for: 0 }, committed: false };
+            let mark = encoding::encode_log_id(&encoding::log_id(Term::ZERO, index));
             logs.begin_after(shard, index, &mark, &encoding::encode_vote(&vote))?;
             logs.sync()
         };

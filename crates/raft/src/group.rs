@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, OwnedSemaphorePermit, RwLock, Semaphore, mpsc};
 
 use crate::applier::{Applier, Progress};
+use crate::ballots::Ballots;
 use crate::client::{self, GroupHandle};
 use crate::contacts::Contacts;
 use crate::encoding::{Command, CommittedLeaderId, NodeId, Snapshot, Types, Vote};
@@ -32,6 +33,7 @@ use crate::quiescence::Sleep;
 use crate::runtime::{self, Instant};
 #[cfg(test)]
 use crate::simulation::{self, Mutant};
+use crate::term::Term;
 use crate::transport::{MessageKind, Peer, Transport};
 use crate::wire::{self, Change};
 use crate::{ProposeError, Proposed, StateMachine};
@@ -67,6 +69,7 @@ pub struct Group {
     pub(crate) sleep: Arc<Sleep>,
     pub(crate) pacing: Arc<Pacing>,
     pub(crate) heartbeats: Arc<Heartbeats>,
+    pub(crate) ballots: Arc<Ballots>,
     pub(crate) contacts: Weak<Contacts>,
     /// The leader has not confirmed yet that this node has a vote: the membership in its own log may be outdated.
     pub(crate) is_joining: Arc<AtomicBool>,
@@ -232,10 +235,10 @@ impl Group {
     }
 
     /// Waits for the [`settled_term`].
-    pub(crate) async fn leader_term(&self) -> Result<u64, ProposeError> {
+    pub(crate) async fn leader_term(&self) -> Result<Term, ProposeError> {
         #[cfg(test)]
         if simulation::has(Mutant::ProposesEarly) {
-            return Ok(self.status().term);
+            return Ok(self.term());
         }
         // Whoever asks needs a leader, and does not wait for this group's turn.
         self.wake_unless_asleep();
@@ -251,7 +254,7 @@ impl Group {
 
     /// As [`Group::propose`] on the leader, [`ProposeError::NoLeader`] elsewhere. `claim`: the only term in which the
     /// command may be appended, and the guard that keeps it from being proposed twice.
-    async fn propose_here(&self, command: Command, claim: Option<(u64, InFlight)>) -> Result<Proposed, ProposeError> {
+    async fn propose_here(&self, command: Command, claim: Option<(Term, InFlight)>) -> Result<Proposed, ProposeError> {
         let permits = self.admit(&command.bytes).await?;
         let (raft, stopped) = (self.raft.clone(), Arc::clone(&self.stopped));
         // In its own task: if the caller goes away, the proposal continues and keeps its queue permits.
@@ -297,6 +300,16 @@ impl Group {
 
     /// After this returns, a local read sees the effect of the entry at `index`.
     pub async fn wait_applied(&self, index: u64) -> Result<(), ProposeError> {
+        if !self.progress.has_matched() {
+            let matched = async {
+                while !self.progress.has_matched() && !self.is_stopped() {
+                    runtime::sleep(LEADER_POLL_INTERVAL).await;
+                }
+            };
+            if Box::pin(runtime::timeout(CATCH_UP_TIMEOUT, matched)).await.is_err() || !self.progress.has_matched() {
+                return Err(self.unavailable("this replica has not been confirmed by its leader"));
+            }
+        }
         let applied = self.raft.wait(Some(CATCH_UP_TIMEOUT)).applied_index_at_least(Some(index), "a read").await;
         applied.map(|_| ()).map_err(|error| match error {
             WaitError::Timeout(..) => self.unavailable("this replica is behind its leader"),
@@ -372,7 +385,7 @@ impl Group {
         let metrics = metrics.borrow_watched();
         GroupStatus {
             shard: self.shard,
-            term: metrics.current_term,
+            term: metrics.current_term.number(),
             last_log_index: metrics.last_log_index,
             committed: metrics.cluster_committed.map(|log_id| log_id.index),
             applied: metrics.last_applied.map(|log_id| log_id.index),
@@ -381,6 +394,10 @@ impl Group {
             is_leader: metrics.running_state.is_ok() && metrics.state.is_leader(),
             log_bytes: self.logs.bounds(self.shard).bytes,
         }
+    }
+
+    pub(crate) fn term(&self) -> Term {
+        self.raft.metrics().borrow_watched().current_term
     }
 
     /// The members of the group.
@@ -455,7 +472,7 @@ impl Group {
     }
 
     /// The leader that this replica follows as a voter, and its term.
-    pub(crate) fn followed_leader(&self) -> Option<(Peer, u64)> {
+    pub(crate) fn followed_leader(&self) -> Option<(Peer, Term)> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let is_voter = metrics.membership_config.membership().voter_ids().any(|id| id == self.node_id);
@@ -472,6 +489,12 @@ impl Group {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().voter_ids().any(|id| id == self.node_id)
+    }
+
+    /// Returns whether [`Group::wait_applied`] would return at once.
+    #[doc(hidden)]
+    pub fn has_applied(&self, index: u64) -> bool {
+        self.progress.has_matched() && self.applied_index() >= index
     }
 
     /// The index of the last entry applied here; 0 if there is none.
@@ -644,7 +667,7 @@ async fn append<'a>(
     raft: &Raft<Types, Applier>,
     stopped: &'a Semaphore,
     command: Command,
-    term: Option<u64>,
+    term: Option<Term>,
 ) -> impl Future<Output = Result<Proposed, RaftError<Types, ClientWriteError<Types>>>> + use<'a> {
     let (responder, written) = ProgressResponder::complete_only();
     let mut write = raft.write(command).responder(responder);
@@ -671,7 +694,7 @@ async fn answer<T>(stopped: &Semaphore, request: impl Future<Output = T>) -> Opt
 }
 
 /// The term in which this node leads, once it has applied an entry of that term, and so all committed earlier entries.
-pub(crate) fn settled_term(metrics: &RaftMetrics<Types>) -> Option<u64> {
+pub(crate) fn settled_term(metrics: &RaftMetrics<Types>) -> Option<Term> {
     let applied_term = metrics.last_applied.map(|applied| applied.leader_id.term);
     metrics.state.is_leader().then_some(metrics.current_term).filter(|term| Some(*term) == applied_term)
 }

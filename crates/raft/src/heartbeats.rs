@@ -15,6 +15,7 @@ use quiver_runtime::timing::{ELECTION_TIMEOUT_MAX, QUORUM_LOSS_PROBE_INTERVAL};
 use crate::encoding::Types;
 use crate::group::majority_silence;
 use crate::runtime::Instant;
+use crate::term::Term;
 
 /// The heartbeats of one replica.
 #[derive(Default)]
@@ -22,7 +23,7 @@ pub(crate) struct Heartbeats {
     /// Those of the group, once it runs.
     metrics: OnceLock<WatchReceiverOf<Types, RaftMetrics<Types>>>,
     /// The last term in which it sent any, and since when. Held briefly.
-    began: Mutex<Option<(u64, Instant)>>,
+    began: Mutex<Option<(Term, Instant)>>,
 }
 
 impl Heartbeats {

@@ -19,6 +19,7 @@ use crate::group::{Group, settled_term};
 use crate::node::run_blocking;
 use crate::removed_replica::RemovedReplicaVote;
 use crate::runtime;
+use crate::term::Term;
 
 /// How often to check whether the log has reached the end of a removed replica's.
 const LOG_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ pub(crate) fn begin(logs: &LogDb, shard: ShardId) -> Result<(), StorageError> {
 ///
 /// The membership is current once the log reaches `committed`, the commit index that the leader of `term` sent. It only
 /// counts if it is an entry of that term: before that, the leader may not know what others have committed.
-pub(crate) async fn end(group: &Group, term: u64, committed: Option<LogId>) {
+pub(crate) async fn end(group: &Group, term: Term, committed: Option<LogId>) {
     let Some(committed) = committed.filter(|committed| committed.leader_id.term == term) else { return };
     if group.status().last_log_index >= Some(committed.index) && group.has_vote() {
         save_joined(group).await;

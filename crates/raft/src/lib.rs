@@ -15,6 +15,8 @@
 //!   group; the reserve lets requests in flight finish.
 //! - Every replica accepts proposals and reads, and sends them to the leader (`client`). If an attempt may have had an
 //!   effect, only a command is sent again: its id keeps it from taking effect twice (`operations`).
+//! - A term and an index name one entry, also among restored and copied disks (`term`). A replica refuses whatever contradicts its
+//!   committed entries (`history`, `divergence`), and one that has lost entries is refilled (`ballots`).
 //! - A received snapshot replaces the state atomically.
 //! - No read and no write relies on openraft's leader lease, as followers may give it up (`failover`). Read leases rest on
 //!   promises that are always kept (`lease`).
@@ -23,9 +25,11 @@
 
 mod applier;
 mod archive;
+mod ballots;
 mod batch;
 mod client;
 mod contacts;
+mod divergence;
 mod remote;
 mod encoding;
 mod failover;
@@ -35,6 +39,7 @@ mod founding;
 pub mod fuzzing;
 mod group;
 mod heartbeats;
+mod history;
 mod joining;
 mod lease;
 mod removed_replica;
@@ -47,8 +52,10 @@ mod peers;
 mod purge;
 mod quiescence;
 mod requests;
+mod restore;
 mod runtime;
 mod saved_operations;
+mod term;
 mod transport;
 mod wire;
 
@@ -59,6 +66,7 @@ pub use node::{Node, Settings, StartError, node_id};
 pub use quiver_storage::{APPLY_BYTES_MAX, Committed, Position, StateMachine};
 pub use remote::{LeaderHint, MemberList, RemoteGroup};
 pub use requests::AnswerError;
+pub use restore::{LogEnds, restore_groups};
 pub use transport::{Message, MessageKind, Peer, PendingAnswer, SnapshotFiles, Transport, TransportError};
 pub use wire::Change;
 

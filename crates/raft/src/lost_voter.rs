@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::BasicNode;
 use openraft::raft::{AppendEntriesResponse, VoteRequest};
+use openraft::vote::RaftTerm;
 use openraft::{EntryPayload, Membership, RaftState};
 
 use crate::ProposeError;
@@ -28,6 +29,7 @@ use crate::encoding::{Entry, NodeId, Types, Vote, log_id};
 use crate::group::Group;
 #[cfg(test)]
 use crate::simulation::{self, Mutant};
+use crate::term::Term;
 use crate::wire::Append;
 
 /// No node has this number.
@@ -78,7 +80,7 @@ impl Group {
         if !self.can_go_on_without(lost) {
             return Err(impossible());
         }
-        let term = self.status().term + 1;
+        let term = self.term().next();
         self.vote_for_nobody(term).await?;
         // This replica has no leader now, and needs its timers to elect itself. If it was a sleeping leader, nothing else wakes it:
         // the other voter sends no messages, and calls assume that a sleeping replica has a leader.
@@ -105,7 +107,7 @@ impl Group {
     }
 
     /// Uses up this node's vote in a term. Fails if it has voted for another node then, which may lead.
-    pub(crate) async fn vote_for_nobody(&self, term: u64) -> Result<(), ProposeError> {
+    pub(crate) async fn vote_for_nobody(&self, term: Term) -> Result<(), ProposeError> {
         // As if there were a candidate with a longer log, whom the last leader has asked to lead: nothing but another vote counts.
         let (vote, last_log_id) = (Vote::new(term, NOBODY), Some(log_id(term, 0)));
         let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer: true };

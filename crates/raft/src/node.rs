@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use openraft::impls::BasicNode;
@@ -16,12 +16,14 @@ use quiver_storage::{LogDb, StorageError};
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::applier::{Applier, Progress};
+use crate::ballots::Ballots;
 use crate::contacts::Contacts;
 use crate::encoding::{LogId, NodeId, Types, decode_vote};
 use crate::failover::replace_ended_leaders;
 use crate::flusher::Flusher;
 use crate::group::Group;
 use crate::heartbeats::Heartbeats;
+use crate::history::{self, History};
 use crate::lease::{WAITING_READS_MAX, WaitingRead, serve_waiting_reads};
 use crate::log_store::{LogStore, io_error, last_log_id};
 use crate::operations::OperationIds;
@@ -33,6 +35,7 @@ use crate::remote::{LeaderHint, MemberList, RemoteGroup};
 use crate::removed_replica::RemovedReplicaVote;
 use crate::requests::AnswerError;
 use crate::runtime::{self, JoinHandle};
+use crate::term::Term;
 use crate::transport::{NoPeers, Peer, Transport};
 use crate::{StateMachine, joining, saved_operations};
 
@@ -130,6 +133,8 @@ pub struct Node {
     pub(crate) contacts: Arc<Contacts>,
     pacing: Arc<Pacing>,
     has_read_leases: Arc<AtomicBool>,
+    /// See [`Node::diverged_shard`].
+    pub(crate) diverged: OnceLock<ShardId>,
     state: Mutex<State>,
 }
 
@@ -196,8 +201,8 @@ impl Node {
         let exports = Arc::new(Semaphore::new(EXPORTS_MAX));
         let contacts = Contacts::new(Arc::clone(&transport));
         let pacing = Arc::new(Pacing::new(&settings));
-        let (has_read_leases, state) = Default::default();
-        Node { logs, settings, transport, scratch, exports, ids, contacts, pacing, has_read_leases, state }
+        let (has_read_leases, diverged, state) = Default::default();
+        Node { logs, settings, transport, scratch, exports, ids, contacts, pacing, has_read_leases, diverged, state }
     }
 
     /// Lets the groups of this node hold, grant and support read leases. These assume that the clocks of all nodes run at about the
@@ -261,6 +266,7 @@ impl Node {
         if self.settings.archive_log_bytes > 0 {
             progress.set_archived(0);
         }
+        *progress.history.lock() = History::read(&self.logs, shard).map_err(StartError::Storage)?;
         let applier = Applier::new(machine.clone(), progress.clone(), in_use.clone())
             .map_err(|error| failed(error.to_string()))?;
         self.logs.check_begins(shard, applier.applied().map(|applied| applied.index)).map_err(StartError::Storage)?;
@@ -269,7 +275,7 @@ impl Node {
         let vote = self.logs.vote(shard).map_err(StartError::Storage)?;
         // openraft reports a vote that cannot be decoded. Term 0 has no leader to whom a promise could have been made.
         if let Some(Ok(vote)) = vote.as_deref().map(decode_vote)
-            && vote.leader_id.term > 0
+            && vote.leader_id.term > Term::ZERO
         {
             progress.leases.restore(vote.leader_id.term);
         }
@@ -286,8 +292,12 @@ impl Node {
             self.drop_conflicting_tail(shard, applied).map_err(|error| failed(error.to_string()))?;
         }
         let (heartbeats, sleep) = (Arc::new(Heartbeats::default()), Arc::new(Sleep::default()));
+        let ballots =
+            Ballots::new((shard, node_id), self.transport.clone(), Arc::downgrade(&self.logs), progress.clone());
+        let ballots = Arc::new(ballots);
         let peers = Peers {
             shard,
+            ballots: Arc::clone(&ballots),
             heartbeats: Arc::clone(&heartbeats),
             sleep: Arc::clone(&sleep),
             transport: self.transport.clone(),
@@ -310,6 +320,7 @@ impl Node {
         let raft =
             Raft::new(node_id, config, peers, log_store, applier).await.map_err(|error| failed(error.to_string()))?;
         heartbeats.set_metrics(raft.metrics());
+        ballots.metrics.get_or_init(|| raft.metrics());
         let is_alone = Arc::new(AtomicBool::new(false));
         let (waiting_reads, read_queue) = mpsc::channel(WAITING_READS_MAX);
         let group = Group {
@@ -326,6 +337,7 @@ impl Node {
             sleep,
             pacing: Arc::clone(&self.pacing),
             heartbeats,
+            ballots,
             contacts: Arc::downgrade(&self.contacts),
             is_joining: Arc::new(AtomicBool::new(is_joining)),
             last_leader_contact: Arc::default(),
@@ -345,6 +357,7 @@ impl Node {
         let mut tasks = vec![
             runtime::spawn(trigger_snapshots(group.clone(), self.settings)),
             runtime::spawn(supervise(group.clone(), read_queue)),
+            runtime::spawn(history::keep_saved(group.clone())),
         ];
         if is_joining {
             let removed = removed.and_then(|removed| removed.last);
@@ -429,7 +442,7 @@ impl Node {
         let remove = move || {
             RemovedReplicaVote::save(&logs, shard)?;
             logs.remove(shard)?;
-            logs.remove_node_entry(&joining::mark(shard))?;
+            logs.remove_node_entries([joining::mark(shard), history::entry(shard)])?;
             saved_operations::remove(&logs, shard)?;
             // Durable before the state is removed: a leftover log would be mistaken for the continuation of a state.
             logs.sync()
@@ -509,6 +522,8 @@ impl Node {
             // The stored state may be older than what was served before a crash. A new term commits the whole log before
             // anything is served.
             enable_leader_restore: Some(false),
+            // A follower whose disk has gone back in time is sent the entries again.
+            allow_log_reversion: Some(true),
             snapshot_policy: SnapshotPolicy::Never,
             // `purgeable` decides how much of the log to keep.
             max_in_snapshot_log_to_keep: u64::MAX,
@@ -537,6 +552,7 @@ impl Running {
             tracing::error!(shard = %self.group.shard, %error, "the Raft group's task failed during shutdown");
         }
         while self.released.recv().await.is_some() {}
+        history::save(&self.group);
         self.group.stopped.close();
     }
 }

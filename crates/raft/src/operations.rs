@@ -207,6 +207,7 @@ pub(crate) enum CommandResponse {
 mod tests {
     use super::*;
     use crate::encoding::log_id;
+    use crate::term::Term;
 
     fn id(number: u64) -> OperationId {
         OperationId { process: 9, number }
@@ -247,7 +248,7 @@ mod tests {
     #[test]
     fn a_command_is_proposed_once() {
         let operations = Arc::new(Operations::default());
-        operations.reset(Some(log_id(1, 4)));
+        operations.reset(Some(log_id(Term(1), 4)));
         assert_eq!(look_up(&operations, 1, 4), "forgotten");
         let Lookup::New(in_flight) = operations.look_up(&request(1, 5)) else { panic!("it is new") };
         assert_eq!(look_up(&operations, 1, 5), "in flight");
@@ -256,7 +257,7 @@ mod tests {
         drop(in_flight);
         assert_eq!(look_up(&operations, 1, 5), "5");
         // After an installed snapshot, earlier commands are unknown.
-        operations.reset(Some(log_id(1, 7)));
+        operations.reset(Some(log_id(Term(1), 7)));
         assert_eq!(look_up(&operations, 1, 5), "forgotten");
         assert_eq!(look_up(&operations, 2, 8), "new");
         assert_eq!(look_up(&operations, 2, 8), "new", "a command that was not proposed in the end is still new");

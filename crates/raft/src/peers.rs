@@ -21,7 +21,8 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc};
 
 use crate::applier::{Progress, SnapshotData};
-use crate::encoding::{self, EncodedEntry, LogId, NodeId, Snapshot, SnapshotMeta, Types, Vote};
+use crate::ballots::Ballots;
+use crate::encoding::{self, EncodedEntry, NodeId, Snapshot, SnapshotMeta, Types, Vote};
 use crate::group::NoRoom;
 use crate::heartbeats::Heartbeats;
 use crate::lease::{Horizon, notify_holders};
@@ -46,6 +47,7 @@ const RETRY_ASLEEP: Duration = Duration::from_secs(60);
 pub(crate) struct Peers {
     pub(crate) shard: ShardId,
     pub(crate) heartbeats: Arc<Heartbeats>,
+    pub(crate) ballots: Arc<Ballots>,
     pub(crate) sleep: Arc<Sleep>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) machine: Arc<dyn StateMachine>,
@@ -64,12 +66,11 @@ pub(crate) struct Peers {
 pub(crate) struct Link {
     shard: ShardId,
     heartbeats: Arc<Heartbeats>,
+    ballots: Arc<Ballots>,
     sleep: Arc<Sleep>,
     to: Peer,
     /// Carries heartbeats only.
     is_heartbeat: bool,
-    /// The last entry that the other replica has acknowledged.
-    acknowledged: Option<LogId>,
     /// The log says that the other replica has lost entries.
     has_reported_loss: bool,
     /// How many times longer than usual entries may be on their way. Doubled when that was too short, as they are sent again as a
@@ -95,10 +96,11 @@ impl Peers {
         Link {
             shard: self.shard,
             heartbeats: Arc::clone(&self.heartbeats),
+            ballots: Arc::clone(&self.ballots),
             sleep: Arc::clone(&self.sleep),
             to: Peer { id: target, address: node.addr.clone() },
             is_heartbeat,
-            acknowledged: None,
+
             has_reported_loss: false,
             slowness: 1,
             has_failed: false,
@@ -192,33 +194,6 @@ impl Link {
         answer
     }
 
-    /// Returns an error if a follower lacks entries that it has acknowledged. openraft does not expect that, and would
-    /// resend them in a busy loop; after an error it backs off.
-    fn check_kept(
-        &mut self,
-        asked: &AppendEntriesRequest<Types>,
-        answer: &AppendEntriesResponse<Types>,
-    ) -> Result<(), RPCError<Types>> {
-        let acknowledged = match answer {
-            AppendEntriesResponse::Success => asked.entries.last().map(|entry| entry.log_id).or(asked.prev_log_id),
-            AppendEntriesResponse::PartialSuccess(last) => *last,
-            // A heartbeat refers to the last acknowledged entry, perhaps of the other connection.
-            AppendEntriesResponse::Conflict
-                if self.is_heartbeat || self.acknowledged.is_some() && asked.prev_log_id <= self.acknowledged =>
-            {
-                let why = "lacks log entries that it had acknowledged: its disk has lost data; remove the node";
-                // openraft logs errors of its network as warnings, which are off by default. Each heartbeat finds this one.
-                if self.is_heartbeat && !std::mem::replace(&mut self.has_reported_loss, true) {
-                    tracing::error!(shard = %self.shard, "node {} {why}", self.to.id);
-                }
-                return Err(unreachable(format!("node {} {why}", self.to.id)).into());
-            }
-            AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
-        };
-        self.acknowledged = self.acknowledged.max(acknowledged);
-        Ok(())
-    }
-
     /// As [`Link::ask`], but retries while the request cannot be delivered: the group may be about to start there, and
     /// openraft requests each vote once per election.
     async fn ask_for_vote<T: DeserializeOwned>(
@@ -227,7 +202,11 @@ impl Link {
         request: &VoteRequest<Types>,
         within: Duration,
     ) -> Result<T, RPCError<Types>> {
-        let body = wire::encode(request).map_err(unreachable)?;
+        let candidacy = self.ballots.candidacy(request.last_log_id).map_err(unreachable)?;
+        if self.ballots.newer_log(request.last_log_id, &candidacy.voters).await.is_some() {
+            return Err(unreachable("another voter has a newer log").into());
+        }
+        let body = wire::encode(&(request, candidacy)).map_err(unreachable)?;
         let until = Instant::now() + within;
         loop {
             let message = Message { shard: self.shard, kind, body: body.clone() };
@@ -316,7 +295,7 @@ impl Link {
             // Another node leads by now, and its entries are in the state already. This node will learn of it soon.
             return Err(StreamingError::Closed(ReplicationClosed::new("another leader's entries are applied")));
         }
-        let head = wire::encode_snapshot_head(&vote, &position);
+        let head = wire::encode_snapshot_head(&vote, &position, &self.progress.history.lock()).map_err(unreachable)?;
         let files = SnapshotFiles { folder, _permit: permit };
         let answer = self.transport.send_snapshot(&self.to, self.shard, head, files).await.map_err(unreachable)?;
         Ok(SnapshotResponse::new(wire::decode(&answer).map_err(unreachable)?))
@@ -331,6 +310,8 @@ impl RaftNetworkV2<Types> for Link {
         rpc: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        // Only a leader sends this, and it has all committed entries.
+        self.ballots.note_caught_up();
         let answer = if self.is_heartbeat {
             if self.sleep.is_asleep() {
                 // It was due before, and would wake the other replica.
@@ -345,7 +326,11 @@ impl RaftNetworkV2<Types> for Link {
             let notices = notify_holders(&progress.leases, (&*transport, self.shard), self.to.id, Horizon::of(&rpc));
             futures::future::join(notices, self.send_entries(&rpc)).await.1
         };
-        let answer = answer.and_then(|answer| self.check_kept(&rpc, &answer).map(|()| answer));
+        // A heartbeat refers to the last entry that the replica has acknowledged.
+        let has_lost_entries = self.is_heartbeat && matches!(answer, Ok(AppendEntriesResponse::Conflict));
+        if has_lost_entries && !std::mem::replace(&mut self.has_reported_loss, true) {
+            tracing::warn!(shard = %self.shard, node = self.to.id, "a replica has gone back in time, and is being refilled");
+        }
         self.has_failed = answer.is_err();
         answer
     }
@@ -399,6 +384,7 @@ mod tests {
 
     use super::*;
     use crate::encoding::{Command, Entry, log_id};
+    use crate::term::Term;
     use crate::testing::{MessagesOnly, SHARD, TestMachine, open_logs, settings};
     use crate::{Change, Node, PendingAnswer, simulation};
 
@@ -471,13 +457,15 @@ mod tests {
 
     fn peers(transport: Arc<dyn Transport>) -> Peers {
         let (in_use, _) = mpsc::channel(1);
+        let progress = Arc::new(Progress::new(1, 1));
         Peers {
             shard: SHARD,
             heartbeats: Arc::default(),
+            ballots: Arc::new(Ballots::new((SHARD, 1), transport.clone(), Weak::new(), progress.clone())),
             sleep: Arc::default(),
             transport,
             machine: Arc::new(TestMachine::default()),
-            progress: Arc::new(Progress::new(1, 1)),
+            progress,
             in_use: in_use.downgrade(),
             scratch: PathBuf::new(),
             reserve_bytes: 0,
@@ -495,8 +483,9 @@ mod tests {
         let network = Arc::new(Scripted::default());
         let mut link = link(network.clone());
         let command = Command { id: None, bytes: vec![7; 100_000].into() };
-        let entries = vec![Entry { log_id: log_id(1, 0), payload: EntryPayload::Normal(command) }];
-        let append = wire::Append { vote: Vote::new_committed(1, 1), prev_log_id: None, entries, leader_commit: None };
+        let entries = vec![Entry { log_id: log_id(Term(1), 0), payload: EntryPayload::Normal(command) }];
+        let append =
+            wire::Append { vote: Vote::new_committed(Term(1), 1), prev_log_id: None, entries, leader_commit: None };
         let option = RPCOption::new(Duration::from_millis(150));
         for _ in 0..50 {
             assert!(link.append_entries(append.clone(), option.clone()).await.is_err());
@@ -515,16 +504,17 @@ mod tests {
         let _logging = tracing::subscriber::set_default(subscriber);
         let network = Arc::new(Scripted::default());
         let mut link = Link { is_heartbeat: true, ..link(network.clone()) };
-        let vote = Vote::new_committed(1, 1);
+        let vote = Vote::new_committed(Term(1), 1);
         let heartbeat =
-            wire::Append { vote, prev_log_id: Some(log_id(1, 5)), entries: Vec::new(), leader_commit: None };
+            wire::Append { vote, prev_log_id: Some(log_id(Term(1), 5)), entries: Vec::new(), leader_commit: None };
         for answer in [None, Some(AppendEntriesResponse::Conflict), Some(AppendEntriesResponse::Conflict)] {
+            let is_conflict = answer.is_some();
             *network.answer.lock() = answer;
             let option = RPCOption::new(Duration::from_millis(150));
-            assert!(link.append_entries(heartbeat.clone(), option).await.is_err());
+            assert_eq!(link.append_entries(heartbeat.clone(), option).await.is_ok(), is_conflict);
         }
         let text = std::fs::read_to_string(log.path()).unwrap();
-        assert_eq!(text.matches("its disk has lost data").count(), 1, "{text}");
+        assert_eq!(text.matches("has gone back in time").count(), 1, "{text}");
     }
 
     /// A node whose disk has no room for any snapshot.
@@ -549,7 +539,7 @@ mod tests {
     async fn try_to_send(cannot_export: bool, reserve_bytes: u64) -> (usize, Option<NoRoom>) {
         let (machine, folder) = (Arc::new(TestMachine::default()), tempfile::tempdir().unwrap());
         machine.cannot_export.store(cannot_export, Ordering::SeqCst);
-        let applied = Some(log_id(1, 5));
+        let applied = Some(log_id(Term(1), 5));
         let position = encoding::encode_position(applied.as_ref(), &Default::default()).unwrap();
         machine.apply(&[], &position).unwrap();
         let (running, _released) = mpsc::channel(1);
@@ -558,7 +548,7 @@ mod tests {
         for _ in 0..3 {
             let meta = SnapshotMeta { last_log_id: applied, last_membership: Default::default() };
             let snapshot = Snapshot { meta, snapshot: SnapshotData::Live(machine.clone()) };
-            let (vote, option) = (Vote::new_committed(1, 1), RPCOption::new(Duration::from_secs(1)));
+            let (vote, option) = (Vote::new_committed(Term(1), 1), RPCOption::new(Duration::from_secs(1)));
             assert!(link.full_snapshot(vote, snapshot, std::future::pending(), option).await.is_err());
         }
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0, "files are left");

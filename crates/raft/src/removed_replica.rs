@@ -12,7 +12,7 @@ use quiver_storage::{LogDb, StorageError};
 use serde::{Deserialize, Serialize};
 
 use crate::encoding::{LogId, Vote, decode_vote, encode_vote};
-use crate::log_store::last_log_id;
+use crate::log_store::{io_error, last_log_id};
 use crate::wire;
 
 /// The beginning of the entries' names in `raftdb`.
@@ -60,6 +60,12 @@ impl RemovedReplicaVote {
         };
         let removed = removed().map_err(|error| damaged(logs, shard, &error))?;
         logs.put_node_entry(&RemovedReplicaVote::entry(shard), &removed)
+    }
+
+    /// Makes this node vote as if it had had a replica whose log ended at `last`. It is durable after a sync.
+    pub(crate) fn wait_for(logs: &LogDb, shard: ShardId, last: LogId) -> io::Result<()> {
+        let removed = RemovedReplicaVote { vote: Vote::new(last.leader_id.term, 0), last: Some(last) };
+        logs.put_node_entry(&RemovedReplicaVote::entry(shard), &wire::encode(&removed)?).map_err(io_error)
     }
 
     /// Gives the old vote to the group's new replica. Durable after a sync.

@@ -10,12 +10,14 @@ use quiver_storage::StorageError;
 use tempfile::TempDir;
 
 use crate::applier::SnapshotData;
-use crate::encoding::{Snapshot, SnapshotMeta, Types, Vote, decode_position};
+use crate::ballots::Candidacy;
+use crate::encoding::{Snapshot, Types, Vote};
 use crate::group::Group;
 use crate::lease::Horizon;
 use crate::node::Node;
 use crate::quiescence::State;
 use crate::removed_replica::RemovedReplicaVote;
+use crate::term::Term;
 use crate::transport::{Message, MessageKind};
 use crate::wire::{self, Answer, Change};
 use crate::{ProposeError, joining};
@@ -69,41 +71,27 @@ impl Node {
                 let append = wire::decode_append(body)?;
                 group.progress.leases.extend_horizon(Horizon::of(&append));
                 let (term, committed) = (append.vote.leader_id.term, append.leader_commit);
+                let sent = append.prev_log_id.into_iter().chain(append.entries.iter().map(|entry| entry.log_id));
+                let last = sent.clone().next_back();
+                if group.contradicts(sent.chain(committed)) {
+                    Box::pin(self.refuse_leader(group, append.vote)).await?;
+                }
                 let response = running(shard, group.wake_after(raft.append_entries(append)).await)?;
                 if matches!(response, AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) {
                     group.note_leader_contact();
+                    if last.map(|last| last.index) >= group.progress.applied_index() {
+                        group.progress.note_match();
+                    }
+                    if last >= committed && committed.is_some_and(|committed| committed.leader_id.term == term) {
+                        group.ballots.note_caught_up();
+                    }
                     if group.is_joining.load(Ordering::Acquire) {
                         joining::end(group, term, committed).await;
                     }
                 }
                 wire::encode(&response)
             }
-            MessageKind::Vote | MessageKind::PreVote => {
-                let request: VoteRequest<Types> = wire::decode(&body)?;
-                let removed =
-                    RemovedReplicaVote::read(&self.logs, shard).map_err(|_| AnswerError::Stopped { shard })?;
-                let newer = removed.and_then(|removed| removed.last).filter(|last| Some(*last) > request.last_log_id);
-                let refusal = match kind {
-                    MessageKind::PreVote => group.refuse_asleep(request.vote.leader_id.voted_for),
-                    _ => None,
-                };
-                // Its own pre-vote would get in the way of a candidate that it agrees to.
-                let may_wait = kind == MessageKind::PreVote && group.sleep.state() == State::Queued;
-                if refusal.is_none() && !may_wait {
-                    group.wake();
-                }
-                let response = match newer {
-                    // As the removed replica would have answered.
-                    Some(last) => VoteResponse::new(Vote::new(0, group.node_id), Some(last), false),
-                    None if let Some(refusal) = refusal => refusal,
-                    None if kind == MessageKind::Vote => running(shard, raft.vote(request).await)?,
-                    None => running(shard, raft.pre_vote(request).await)?,
-                };
-                if may_wait && !response.vote_granted {
-                    group.wake();
-                }
-                wire::encode(&response)
-            }
+            MessageKind::Vote | MessageKind::PreVote => wire::encode(&Box::pin(self.vote(group, kind, &body)).await?),
             MessageKind::TransferLeader => {
                 group.wake();
                 let request = wire::decode::<wire::TransferLeader>(&body)?.into_request();
@@ -142,6 +130,46 @@ impl Node {
         Ok(answer?)
     }
 
+    /// Handles a request for a vote or a pre-vote.
+    async fn vote(&self, group: &Group, kind: MessageKind, body: &[u8]) -> Result<VoteResponse<Types>, AnswerError> {
+        let (request, candidacy): (VoteRequest<Types>, Candidacy) = wire::decode_extended(body)?;
+        let (shard, candidate, last) = (group.shard, request.vote.leader_id.voted_for, request.last_log_id);
+        let refusal = match kind {
+            MessageKind::PreVote => group.refuse_asleep(candidate),
+            _ => None,
+        };
+        // The other node only wants to know where the log ends, and has sent only its committed entries (`ballots`).
+        let is_survey = request.vote.leader_id.term == Term::ZERO;
+        let lacks_committed = group.contradicts(candidacy.log.bounds());
+        if is_survey && lacks_committed {
+            return Err(group.refuse_history_of(candidate));
+        }
+        // Its own pre-vote would get in the way of a candidate that it agrees to.
+        let may_wait = kind == MessageKind::PreVote && group.sleep.state() == State::Queued;
+        if refusal.is_none() && !may_wait {
+            group.wake();
+        }
+        // A replica that was removed from this node would have refused.
+        let removed = RemovedReplicaVote::read(&self.logs, shard).map_err(|_| AnswerError::Stopped { shard })?;
+        let newer = match removed.and_then(|removed| removed.last).filter(|removed| Some(*removed) > last) {
+            None => group.ballots.newer_log(last, &candidacy.voters).await,
+            newer => newer,
+        };
+        let response = match refusal {
+            _ if newer.is_some() || lacks_committed => {
+                VoteResponse::new(Vote::new(Term::ZERO, group.node_id), newer, false)
+            }
+            Some(refusal) => refusal,
+            None if kind == MessageKind::Vote => running(shard, group.raft.vote(request).await)?,
+            None => running(shard, group.raft.pre_vote(request).await)?,
+        };
+        let agrees = if is_survey { response.last_log_id <= last } else { response.vote_granted };
+        if may_wait && !agrees {
+            group.wake();
+        }
+        Ok(response)
+    }
+
     /// Fails if the disk has no room for a snapshot with so many bytes: for its files, and for the state that is loaded from them.
     fn check_room(&self, bytes: u64) -> Result<(), StorageError> {
         self.logs.check_free_space()?;
@@ -172,17 +200,26 @@ impl Node {
 
     /// Replaces the state of the group here with the snapshot in `files`, which its leader sent with `head`.
     pub async fn install_snapshot(&self, shard: ShardId, head: &[u8], files: TempDir) -> Result<Vec<u8>, AnswerError> {
-        let (vote, position) = wire::decode_snapshot_head(head)?;
-        let (last_log_id, last_membership) = decode_position(&position)?;
+        let (vote, meta, history) = wire::decode_snapshot_head(head)?;
+        let last_log_id = meta.last_log_id;
         if last_log_id.is_some_and(|last| last.leader_id.term > vote.leader_id.term) {
             let what = "a snapshot has a newer term than its sender";
             return Err(AnswerError::Malformed(io::Error::new(io::ErrorKind::InvalidData, what)));
         }
-        let meta = SnapshotMeta { last_log_id, last_membership };
+
         let snapshot = Snapshot { meta, snapshot: SnapshotData::Files(files) };
         let group = self.group(shard)?;
-        let installed = group.unless_stopped(group.install(vote, snapshot)).await.and_then(Result::ok);
-        Ok(wire::encode(&installed.ok_or(AnswerError::Stopped { shard })?)?)
+        let install = async {
+            if group.contradicts(history.bounds().chain(last_log_id)) {
+                self.refuse_leader(&group, vote).await?;
+            }
+            let own = group.install(vote, snapshot).await.map_err(|_| AnswerError::Stopped { shard })?;
+            if own == vote {
+                group.progress.note_committed(history.bounds().filter(|id| Some(*id) <= last_log_id));
+            }
+            Ok(wire::encode(&own)?)
+        };
+        group.unless_stopped(install).await.ok_or(AnswerError::Stopped { shard })?
     }
 }
 

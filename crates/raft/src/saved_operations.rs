@@ -61,6 +61,7 @@ mod tests {
     use super::*;
     use crate::encoding::{OperationId, log_id};
     use crate::operations::{CommandRequest, Lookup};
+    use crate::term::Term;
     use crate::testing::{SHARD, open_logs};
     use crate::{Proposed, runtime, simulation};
 
@@ -69,9 +70,9 @@ mod tests {
     /// Has applied a command at index 5, and another entry.
     fn operations() -> Operations {
         let operations = Operations::default();
-        operations.reset(Some(log_id(1, 3)));
+        operations.reset(Some(log_id(Term(1), 3)));
         operations.remember(ID, Proposed { index: 5, reply: vec![7] });
-        operations.note_applied(log_id(2, 6));
+        operations.note_applied(log_id(Term(2), 6));
         operations
     }
 
@@ -91,17 +92,17 @@ mod tests {
     fn what_is_saved_counts_at_its_entry_only() {
         let folder = tempfile::tempdir().unwrap();
         let logs = open_logs(folder.path());
-        assert_eq!(known(&logs, Some(log_id(2, 6))), "forgotten");
+        assert_eq!(known(&logs, Some(log_id(Term(2), 6))), "forgotten");
         save(&logs, SHARD, &operations()).unwrap();
         for _ in 0..2 {
             // The state may be older after a crash, and newer after a time with an older version.
-            for applied in [log_id(2, 5), log_id(2, 7), log_id(3, 6)] {
+            for applied in [log_id(Term(2), 5), log_id(Term(2), 7), log_id(Term(3), 6)] {
                 assert_eq!(known(&logs, Some(applied)), "forgotten");
             }
-            assert_eq!(known(&logs, Some(log_id(2, 6))), "applied");
+            assert_eq!(known(&logs, Some(log_id(Term(2), 6))), "applied");
         }
         logs.put_node_entry(&entry(SHARD), b"another format").unwrap();
-        assert_eq!(known(&logs, Some(log_id(2, 6))), "forgotten");
+        assert_eq!(known(&logs, Some(log_id(Term(2), 6))), "forgotten");
     }
 
     #[test]

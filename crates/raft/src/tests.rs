@@ -19,6 +19,7 @@ use crate::cluster_tests::wait_until;
 use crate::encoding::{Command, Entry, LogId, Types, Vote, encode_position, log_id};
 use crate::flusher::Flusher;
 use crate::log_store::LogStore;
+use crate::term::Term;
 
 async fn propose_all(group: &Group, commands: impl IntoIterator<Item = u32>) -> Vec<Proposed> {
     let proposals = commands.into_iter().map(|command| group.propose(command.to_be_bytes().to_vec()));
@@ -614,7 +615,8 @@ async fn a_newer_snapshot_may_arrive_while_another_is_being_installed() {
     let machine = Arc::new(TestMachine::default());
     let group = node.join_group(SHARD, machine.clone()).await.unwrap();
     let append = |term, prev_log_id, entries| {
-        let append = wire::Append { vote: Vote::new_committed(term, 9), prev_log_id, entries, leader_commit: None };
+        let append =
+            wire::Append { vote: Vote::new_committed(Term(term), 9), prev_log_id, entries, leader_commit: None };
         node.answer(Message { shard: SHARD, kind: MessageKind::Heartbeat, body: wire::encode_append(&append).unwrap() })
     };
     let install = |upto: LogId| {
@@ -622,21 +624,22 @@ async fn a_newer_snapshot_may_arrive_while_another_is_being_installed() {
         let position = encode_position(Some(&upto), &Default::default()).unwrap();
         let state = postcard::to_stdvec(&(&position.0, Vec::<(u64, Vec<u8>)>::new())).unwrap();
         std::fs::write(files.path().join("state"), state).unwrap();
-        let head = wire::encode_snapshot_head(&Vote::new_committed(2, 9), &position);
+        let head =
+            wire::encode_snapshot_head(&Vote::new_committed(Term(2), 9), &position, &Default::default()).unwrap();
         async move { node.install_snapshot(SHARD, &head, files).await }
     };
-    let entry = |index| Entry { log_id: log_id(1, index), payload: EntryPayload::Blank };
+    let entry = |index| Entry { log_id: log_id(Term(1), index), payload: EntryPayload::Blank };
     append(1, None, (0..100).map(entry).collect()).await.unwrap();
 
     // The first snapshot waits for disk space; the next leader probes the log after it, and sends a newer snapshot.
     machine.is_full.store(true, Ordering::SeqCst);
-    let first = tokio::spawn(install(log_id(1, 50)));
+    let first = tokio::spawn(install(log_id(Term(1), 50)));
     while !group.progress.is_out_of_disk() {
         tokio::task::yield_now().await;
     }
-    let mut probes = Box::pin(join_all([60, 70].map(|index| append(2, Some(log_id(1, index)), Vec::new()))));
+    let mut probes = Box::pin(join_all([60, 70].map(|index| append(2, Some(log_id(Term(1), index)), Vec::new()))));
     assert!(futures::poll!(&mut probes).is_pending());
-    let mut second = Box::pin(install(log_id(2, 500)));
+    let mut second = Box::pin(install(log_id(Term(2), 500)));
     assert!(futures::poll!(&mut second).is_pending());
     machine.is_full.store(false, Ordering::SeqCst);
     let (first, probes, second) = futures::join!(first, probes, second);

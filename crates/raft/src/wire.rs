@@ -14,7 +14,8 @@ use quiver_storage::StorageError;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::encoding::{self, EncodedEntry, Entry, LogId, NodeId, Types, Vote};
+use crate::encoding::{self, EncodedEntry, Entry, LogId, NodeId, SnapshotMeta, Types, Vote};
+use crate::history::History;
 use crate::operations::{CommandRequest, CommandResponse};
 use crate::{Peer, Position, ProposeError};
 
@@ -134,6 +135,20 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(body(bytes)?).map_err(|_| malformed("a peer's message cannot be decoded"))
 }
 
+/// Decodes a small message that later versions follow with an extension.
+pub(crate) fn decode_extended<T: DeserializeOwned, E: DeserializeOwned + Default>(bytes: &[u8]) -> io::Result<(T, E)> {
+    let (value, rest) =
+        postcard::take_from_bytes(body(bytes)?).map_err(|_| malformed("a peer's message cannot be decoded"))?;
+    Ok((value, extension(rest)?))
+}
+
+fn extension<E: DeserializeOwned + Default>(rest: &[u8]) -> io::Result<E> {
+    match rest.is_empty() {
+        true => Ok(E::default()),
+        false => postcard::from_bytes(rest).map_err(|_| malformed("the end of a peer's message cannot be decoded")),
+    }
+}
+
 fn body(bytes: &[u8]) -> io::Result<&[u8]> {
     match bytes.split_first() {
         Some((&FORMAT, body)) => Ok(body),
@@ -203,15 +218,17 @@ fn take_log_id(rest: &mut &[u8]) -> io::Result<Option<LogId>> {
     }
 }
 
-/// The header of a snapshot: the leader's vote, and the position of the files.
-pub(crate) fn encode_snapshot_head(vote: &Vote, position: &Position) -> Vec<u8> {
-    [&[FORMAT], encoding::encode_vote(vote).as_slice(), &position.0].concat()
+/// The header of a snapshot: the leader's vote, the position of the files, and the leader's history, which earlier versions ignore.
+pub(crate) fn encode_snapshot_head(vote: &Vote, position: &Position, history: &History) -> io::Result<Vec<u8>> {
+    postcard::to_extend(history, [&[FORMAT], encoding::encode_vote(vote).as_slice(), &position.0].concat())
+        .map_err(io::Error::other)
 }
 
-pub(crate) fn decode_snapshot_head(bytes: &[u8]) -> io::Result<(Vote, Position)> {
+pub(crate) fn decode_snapshot_head(bytes: &[u8]) -> io::Result<(Vote, SnapshotMeta, History)> {
     let mut rest = body(bytes)?;
     let vote = encoding::decode_vote(take(&mut rest, VOTE_BYTES)?)?;
-    Ok((vote, Position(rest.to_vec())))
+    let (last_log_id, last_membership, rest) = encoding::split_position(rest)?;
+    Ok((vote, SnapshotMeta { last_log_id, last_membership }, extension(rest)?))
 }
 
 /// A command that is sent to the leader: its id, `min_index` (u64), its bytes.

@@ -17,6 +17,7 @@ use crate::group::Group;
 use crate::runtime::{self, lease_clock};
 #[cfg(test)]
 use crate::simulation::{self, Mutant};
+use crate::term::Term;
 use crate::transport::{Message, MessageKind, Peer, Transport};
 use crate::{ProposeError, client, wire};
 
@@ -37,7 +38,7 @@ impl Group {
     }
 
     /// Like [`Group::read_index`], but a lease replaces the round of heartbeats. `term` comes from [`Group::leader_term`].
-    pub(super) async fn leased_read_index(&self, term: u64) -> Result<u64, ProposeError> {
+    pub(super) async fn leased_read_index(&self, term: Term) -> Result<u64, ProposeError> {
         if self.uses_leases()
             && self.renew_lease(term).await
             && let Some(Ok(index)) = self.unless_stopped(self.raft.with_raft_state(commit_index)).await
@@ -48,7 +49,7 @@ impl Group {
     }
 
     /// Renews the leader's lease unless most of it is left. Returns whether the leader holds one.
-    async fn renew_lease(&self, term: u64) -> bool {
+    async fn renew_lease(&self, term: Term) -> bool {
         let leases = self.leases();
         let _renewing = leases.renewing.lock().await;
         let began = lease_clock();
@@ -65,7 +66,7 @@ impl Group {
     /// Asks the other voters for their promises. Returns the commit index if they and this node are a quorum.
     ///
     /// This also finds the followers that are near: those that respond about as soon as the quorum, which a write needs anyway.
-    async fn collect_promises(&self, term: u64) -> Option<u64> {
+    async fn collect_promises(&self, term: Term) -> Option<u64> {
         // openraft's metrics may not show a change of members yet.
         let view = self.raft.with_raft_state(|state| Some((settled_voters(state)?, commit_index(state))));
         let (voters, index) = self.unless_stopped(view).await?.ok()??;

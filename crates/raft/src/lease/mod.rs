@@ -40,12 +40,13 @@ use serde::{Deserialize, Serialize};
 use crate::encoding::NodeId;
 use crate::group::Group;
 use crate::runtime;
+use crate::term::Term;
 use crate::wire::{self, Answer, RemoteError};
 
 /// The last entry that the leader of a term may commit. The horizon of a later term replaces that of an earlier one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Horizon {
-    term: u64,
+    term: Term,
     index: u64,
 }
 
@@ -61,7 +62,7 @@ impl Horizon {
 #[derive(Serialize, Deserialize)]
 enum Request {
     /// The leader asks a voter for its promise. The response is a `bool`.
-    Promise { term: u64 },
+    Promise { term: Term },
     /// A follower asks the leader for the read index and a lease. The response has the index and an optional [`Grant`].
     Lease { holder: NodeId, applied: u64 },
     /// The leader moves the horizon of a holder.

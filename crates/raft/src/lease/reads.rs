@@ -57,7 +57,7 @@ impl Group {
         if leader.id == self.node_id {
             return self.leased_read_index(self.leader_term().await.ok()?).await.ok();
         }
-        if self.uses_leases() && self.leases().may_request() {
+        if self.uses_leases() && self.progress.has_matched() && self.leases().may_request() {
             let body = wire::encode(&Request::Lease { holder: self.node_id, applied: self.applied_index() }).ok()?;
             let began = lease_clock();
             match client::ask::<(u64, Option<Grant>)>(self, &leader, MessageKind::Lease, body, SHARED_BARRIER_MAX).await

@@ -13,6 +13,7 @@ use crate::encoding::NodeId;
 use crate::runtime::{self, lease_clock};
 #[cfg(test)]
 use crate::simulation::{self, Mutant};
+use crate::term::Term;
 use crate::transport::Peer;
 
 /// The leases of one replica.
@@ -27,7 +28,7 @@ pub(crate) struct Leases {
 #[derive(Default)]
 struct State {
     /// The term of the saved vote. It is `None` while a vote in a later term is being saved.
-    voted_term: Option<u64>,
+    voted_term: Option<Term>,
     promised_until: Duration,
     horizon: Horizon,
     held: Option<Held>,
@@ -43,7 +44,7 @@ struct State {
 }
 
 struct Held {
-    term: u64,
+    term: Term,
     until: Duration,
     is_renewal_requested: bool,
 }
@@ -91,7 +92,7 @@ pub(super) async fn sleep_until(time: Duration) {
 /// The replica as a voter.
 impl Leases {
     /// Continues with the vote of an earlier run, which may have made a promise just before it ended.
-    pub(crate) fn restore(&self, voted_term: u64) {
+    pub(crate) fn restore(&self, voted_term: Term) {
         self.note_saved_vote(voted_term);
         self.promise(voted_term);
     }
@@ -102,12 +103,12 @@ impl Leases {
     }
 
     /// Promises the leader of `term` not to vote in a later term. Returns false if this replica is in another term.
-    pub(super) fn promise(&self, term: u64) -> bool {
+    pub(super) fn promise(&self, term: Term) -> bool {
         self.state.lock().promise(term)
     }
 
     /// Waits until a vote in `term` may be saved.
-    pub(crate) async fn wait_to_vote(&self, term: u64) {
+    pub(crate) async fn wait_to_vote(&self, term: Term) {
         let promised_until = {
             let mut state = self.state.lock();
             if state.voted_term == Some(term) {
@@ -119,7 +120,7 @@ impl Leases {
         sleep_until(promised_until).await;
     }
 
-    pub(crate) fn note_saved_vote(&self, term: u64) {
+    pub(crate) fn note_saved_vote(&self, term: Term) {
         self.state.lock().voted_term = Some(term);
     }
 }
@@ -181,14 +182,14 @@ impl Leases {
 /// The replica as the leader.
 impl Leases {
     /// Returns how long its lease of `term` still lasts.
-    pub(super) fn time_left(&self, term: u64) -> Duration {
+    pub(super) fn time_left(&self, term: Term) -> Duration {
         let state = self.state.lock();
         let held = state.held.as_ref().filter(|held| held.term == term);
         held.map_or(Duration::ZERO, |held| held.until.saturating_sub(lease_clock()))
     }
 
     /// Makes the leader's own promise. Returns false if it must not acquire a lease now.
-    pub(super) fn begin_renewal(&self, term: u64) -> bool {
+    pub(super) fn begin_renewal(&self, term: Term) -> bool {
         let mut state = self.state.lock();
         state.may_request() && state.promise(term)
     }
@@ -200,7 +201,7 @@ impl Leases {
     }
 
     /// Grants a follower the rest of the leader's lease, unless it would delay writes.
-    pub(super) fn grant(&self, term: u64, peer: Peer) -> Option<Grant> {
+    pub(super) fn grant(&self, term: Term, peer: Peer) -> Option<Grant> {
         let mut state = self.state.lock();
         let (now, horizon) = (lease_clock(), state.horizon);
         let until = state.held.as_ref().filter(|held| held.term == term && held.until > now)?.until;
@@ -250,7 +251,7 @@ impl Leases {
 }
 
 impl State {
-    fn promise(&mut self, term: u64) -> bool {
+    fn promise(&mut self, term: Term) -> bool {
         let is_possible = self.voted_term == Some(term) && !self.is_stopped;
         if is_possible {
             self.promised_until = lease_clock() + LEASE_PROMISE;

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use quiver_model::ShardId;
 
 use super::executor;
+use crate::term::Term;
 
 type NodeId = u64;
 
@@ -23,9 +24,9 @@ pub(super) struct Checks {
     /// The highest log index that a completed call has seen.
     seen: u64,
     /// The leader of each term.
-    leaders: BTreeMap<(ShardId, u64), NodeId>,
+    leaders: BTreeMap<(ShardId, Term), NodeId>,
     /// The candidate that a node voted for in a term.
-    votes: BTreeMap<(ShardId, NodeId, u64), NodeId>,
+    votes: BTreeMap<(ShardId, NodeId, Term), NodeId>,
     pub(super) counts: Counts,
 }
 
@@ -136,14 +137,14 @@ impl Checks {
     }
 
     /// Election safety (Raft paper, 5.2): at most one leader per term.
-    pub(super) fn leads(&mut self, shard: ShardId, node: NodeId, term: u64) {
+    pub(super) fn leads(&mut self, shard: ShardId, node: NodeId, term: Term) {
         self.counts.terms += u64::from(!self.leaders.contains_key(&(shard, term)));
         let leader = *self.leaders.entry((shard, term)).or_insert(node);
         check(leader == node, || format!("nodes {leader} and {node} both lead in term {term}"));
     }
 
     /// A node gives at most one vote per term, also across crashes.
-    pub(super) fn voted(&mut self, shard: ShardId, node: NodeId, term: u64, candidate: NodeId) {
+    pub(super) fn voted(&mut self, shard: ShardId, node: NodeId, term: Term, candidate: NodeId) {
         let voted = *self.votes.entry((shard, node, term)).or_insert(candidate);
         check(voted == candidate, || format!("node {node} voted for {voted} and for {candidate} in term {term}"));
     }

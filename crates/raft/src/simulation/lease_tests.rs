@@ -78,7 +78,9 @@ fn a_voter_keeps_its_promise_also_after_a_restart() {
                 world.boot(1);
                 wait_until(|| world.group(1).is_some()).await;
             }
-            let vote = world.on(1, |group, _| async move { group.vote_for_nobody(group.status().term + 1).await });
+            let vote = world.on(1, |group, _| async move {
+                group.vote_for_nobody(openraft::vote::RaftTerm::next(&group.term())).await
+            });
             vote.await.unwrap().unwrap();
             assert!(current().now() - began > LEASE_PROMISE * 9 / 10, "restarts: {restarts}");
         });

@@ -471,7 +471,7 @@ impl World {
 fn forget_vote(logs: &LogDb) {
     if let Some(vote) = logs.vote(SHARD).unwrap() {
         let mut vote = decode_vote(&vote).unwrap();
-        vote.leader_id.term = vote.leader_id.term.saturating_sub(1);
+        vote.leader_id.term.0 = vote.leader_id.term.0.saturating_sub(1);
         logs.put_vote(SHARD, &encode_vote(&vote)).unwrap();
     }
 }
