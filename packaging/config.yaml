@@ -134,6 +134,9 @@ storage:
   # Idle time in seconds after which a shard moves to the archive of `backups`, until a request needs it. 0 means never.
   # A collection's own offload_after_s overrides this. Use the same value on all nodes. See docs/cold.md.
   offload_after_s: 0
+  # A new name makes restored or copied data continue as a separate cluster, which cannot affect the original. A name that
+  # the data has had before does nothing. See docs/volumes.md.
+  #timeline: staging-1
   # Defaults for collections that are created through this node. A request overrides them, and existing collections and
   # copies are not affected. Use the same values on all nodes. The settings mean what they do in a request.
   collection:
@@ -213,6 +216,18 @@ backups:
     #access_key: change-me
     #secret_key: change-me
     #endpoint_url: https://minio.example.com:9000
+  # Key prefix in the bucket, or an existing subdirectory of path.
+  prefix: ""
+  # The place from which the archive is moved, with the same three settings. See docs/backups.md.
+  previous:
+    #path: /mnt/old-backups/quiver
+    #s3_config:
+      #bucket: my-old-backups
+      #region: eu-central-1
+      #access_key: change-me
+      #secret_key: change-me
+      #endpoint_url: https://minio.example.com:9000
+    prefix: ""
   # Maximum delay before a write is copied to the archive, in seconds.
   archive_interval_s: 60
   # Hours between scheduled backups. With 0, backups are created only on request. This setting, keep and history_days

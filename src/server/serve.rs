@@ -30,7 +30,7 @@ use super::encryption::Encryption;
 use super::listen::{Listener, listen, serve_rest};
 use super::metrics::Exporter;
 use super::pod::{self, JoinAdvice};
-use super::settings::{scrub_settings, service_settings};
+use super::settings::{archive_options, scrub_settings, service_settings};
 use super::traces::TraceExport;
 use super::warnings::{warn_of_ignored, warn_of_keys, warn_of_other_data, warn_of_risks};
 use super::{Failure, disk, issuer_keys, logs, memory, models, node_id, open_files};
@@ -126,7 +126,9 @@ async fn serve(
             storage.auto_index_mb.map_or(settings.node.block_cache_bytes as u64, |mib| u64::from(mib) << 20);
         let (collection_defaults, offload_after) =
             (storage.collection_defaults(), Duration::from_secs(storage.offload_after_s));
-        let options = StartOptions { cluster, pod, collection_defaults, offload_after };
+        let (timeline, archive) =
+            (storage.timeline.clone().filter(|name| !name.is_empty()), archive_options(&config, extensions));
+        let options = StartOptions { cluster, pod, collection_defaults, offload_after, timeline, archive };
         let service = Service::start(settings, options).await?;
         service.allow_automatic_indexes(index_bytes, storage.auto_index_min_points);
         Ok::<_, Failure>(service)

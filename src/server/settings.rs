@@ -8,11 +8,11 @@ use quiver_core::index::gpu::GpuSettings;
 use quiver_core::memory::Memory;
 use quiver_inference::Models;
 use quiver_service::{
-    AllowedHost, BackupPlace, BackupSchedule, BackupSettings, NodeSettings, RecallSettings, S3Settings, ScrubSettings,
-    ServiceSettings, SnapshotPlace, UrlRules,
+    AllowedHost, ArchiveOptions, BackupPlace, BackupSchedule, BackupSettings, NodeSettings, RecallSettings, S3Settings,
+    ScrubSettings, ServiceSettings, SnapshotPlace, UrlRules,
 };
 
-use super::config::{Backups, Config, Gpu, Performance, S3, SnapshotsStorage, Storage, Tls};
+use super::config::{Backups, Config, Extensions, Gpu, Performance, S3, SnapshotsStorage, Storage, Tls};
 
 /// Longest wait for a driver that computes on the processor.
 const EMULATED_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -108,6 +108,13 @@ fn backup_settings(config: &Config) -> Option<BackupSettings> {
     let Backups { archive_interval_s, every_hours, keep, history_days, .. } = *backups;
     let schedule = BackupSchedule { every_hours, keep, history_days };
     Some(BackupSettings { place, interval: Duration::from_secs(archive_interval_s), schedule })
+}
+
+pub(super) fn archive_options(config: &Config, extensions: &Extensions) -> ArchiveOptions {
+    let (prefix, previous) = (extensions.backups.prefix.clone(), &extensions.backups.previous);
+    let bucket = s3_settings(&previous.s3_config, &config.tls).map(BackupPlace::S3);
+    let place = bucket.or_else(|| previous.path.clone().map(BackupPlace::Folder));
+    ArchiveOptions { prefix, previous: place.map(|place| (place, previous.prefix.clone())) }
 }
 
 fn url_recovery(config: &Config) -> Option<UrlRules> {

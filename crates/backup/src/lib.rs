@@ -6,6 +6,7 @@ pub mod backups;
 pub mod scrub;
 
 mod bucket_client;
+mod download;
 mod error;
 mod objects;
 mod place;

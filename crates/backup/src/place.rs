@@ -6,19 +6,20 @@ use std::path::{Path as FilePath, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::prefix::PrefixStore;
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
+use parking_lot::Mutex;
 use quiver_runtime::task;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
 use crate::S3Settings;
 use crate::bucket_client::open_bucket;
-use crate::objects::{CHUNK_BYTES, found, in_parts};
+use crate::download::{Chunks, Digest};
+use crate::objects::{CHUNK_BYTES, PartSize, found, in_parts, upload};
 
 /// A directory or a bucket, or a part of one.
 #[derive(Clone)]
@@ -99,7 +100,7 @@ impl Place {
     }
 
     /// Returns the data of an object of this size. An open file can be read to its end even if it is deleted.
-    pub(crate) async fn read(&self, key: Path, size: u64) -> io::Result<BoxStream<'static, io::Result<Vec<u8>>>> {
+    pub(crate) async fn read(&self, key: Path, size: u64) -> io::Result<Chunks> {
         Ok(match self {
             Place::Bucket(store) => in_parts(Arc::clone(store), key, size).map_err(io::Error::other).boxed(),
             Place::Directory(path) => {
@@ -109,6 +110,47 @@ impl Place {
                 ReaderStream::with_capacity(file, CHUNK_BYTES).map_ok(Vec::from).boxed()
             }
         })
+    }
+
+    /// Copies an object of this size to the key `to`, and reads the copy back. With a `checksum`, it copies only an intact object.
+    pub(crate) async fn copy_from(
+        &self,
+        (source, from): (&Place, &Path),
+        size: u64,
+        checksum: Option<u32>,
+        to: &Path,
+    ) -> io::Result<()> {
+        let copy = async {
+            let store = self.store().await?;
+            if size == 0 {
+                return store.put(to, PutPayload::default()).await.map(drop).map_err(io::Error::other);
+            }
+            let (digest, failure) = (Mutex::new(Digest::default()), Mutex::new(None));
+            // The stream ends at the first error, and the verdict then aborts the upload.
+            let chunks = source
+                .read(from.clone(), size)
+                .await?
+                .scan((), |(), chunk| {
+                    let chunk =
+                        chunk.inspect(|chunk| digest.lock().add(chunk)).map_err(|error| *failure.lock() = Some(error));
+                    std::future::ready(chunk.ok())
+                })
+                .boxed();
+            let verdict = async {
+                let digest = digest.lock();
+                let checksum = checksum.unwrap_or(digest.checksum());
+                failure.lock().take().map_or_else(|| digest.check(size, checksum), Err).map(|()| checksum)
+            };
+            let checksum =
+                upload(&*store, to, PartSize::of_file(size), chunks, verdict).await.map_err(io::Error::other)??;
+            let verified = async { Digest::of(self.read(to.clone(), size).await?).await?.check(size, checksum) }.await;
+            if verified.is_err() {
+                // The next attempt would otherwise take it for a finished copy.
+                let _ = store.delete(to).await;
+            }
+            verified
+        };
+        copy.await.map_err(|error| io::Error::other(format!("cannot copy {from}: {error}")))
     }
 
     /// Copies an object of this size into a file.

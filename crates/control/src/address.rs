@@ -38,25 +38,11 @@ pub(crate) async fn check_free(meta: &Meta, clients: &PeerClients, id: NodeId, a
     if asked.is_ok() { Err(taken(address)) } else { Ok(()) }
 }
 
-/// Fails if node `id`, whose data this process has opened, runs at the address that the cluster knows. Must be called while this
-/// process refuses what other nodes ask: the known address may be another name of its own.
-pub(crate) async fn check_single(meta: &Meta, clients: &PeerClients, id: NodeId, address: &str) -> Result<(), String> {
-    let known = meta.state().layout().nodes().get(&id).map(|node| node.address.clone()).unwrap_or_default();
-    if known.is_empty() || known == address {
-        return Ok(());
-    }
-    let peer = Peer { id, address: known.clone() };
-    match clients.call(&peer, encode(&PeerRequest::CatchUp { meta_index: 0 }), ANSWER_MAX).await {
-        Ok(_) => Err(copied(id, &known)),
-        Err(_) => Ok(()),
-    }
-}
-
 /// Why a node does not start whose data another process has, too, which runs at `address`.
 pub(crate) fn copied(id: NodeId, address: &str) -> String {
     format!(
-        "node {id} runs at {address}, and this one has a copy of its data; stop the other one, or start this one with an empty \
-         storage path"
+        "node {id} runs at {address}, and this one has a copy of its data; stop the other one, start this one with an empty \
+         storage path, or make it an isolated copy with --timeline"
     )
 }
 

@@ -24,9 +24,10 @@ use quiver_raft::StartError;
 use quiver_runtime::task;
 use quiver_storage::{DbSettings, Faults, LogDb, PointDb, StorageError, count_damage, free_bytes};
 
+use crate::health::has_quorum;
 use crate::lock::FolderLock;
 use crate::topology::INDEX_FOLDER;
-use crate::{ClusterSettings, ControlPlane, NodeSettings, OpenError, known_nodes};
+use crate::{ClusterSettings, ControlPlane, NodeSettings, OpenError, divergence, known_nodes, relocation};
 
 const LOGS_FOLDER: &str = "raftdb";
 const POINTS_FOLDER: &str = "kvdb";
@@ -179,7 +180,7 @@ fn set_aside(folder: &Path, number: NodeId) -> io::Result<()> {
     let seconds = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
     let aside = folder.join(format!("{SET_ASIDE_PREFIX}{number}-{seconds}"));
     fs::create_dir_all(&aside)?;
-    for name in [POINTS_FOLDER, INDEX_FOLDER, LOGS_FOLDER, MARKER] {
+    for name in [POINTS_FOLDER, INDEX_FOLDER, LOGS_FOLDER, divergence::MARKER, MARKER] {
         File::open(folder)?.sync_all()?;
         match fs::rename(folder.join(name), aside.join(name)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -290,11 +291,20 @@ impl ControlPlane {
     ///   nothing that others can lead, and calls that read damaged data fail.
     /// - The `meta` group has stopped, and not because of damage. Groups of shards are restarted without that.
     /// - This pod has the volume of a removed node (`removal`).
+    /// - The nodes of `cluster.bootstrap` have begun a timeline without this one (`relocation`).
     pub async fn wait_for_failure(&self) -> OpenError {
         let damage = &self.damage;
         let mut reported_at: Option<Instant> = None;
         loop {
             tokio::time::sleep(DAMAGE_CHECK_INTERVAL).await;
+            if self.has_diverged() {
+                continue;
+            }
+            if let Some(successor) = self.membership.successor.get().filter(|_| !has_quorum(&self.meta_group)) {
+                let why = "the other nodes have moved or were restored; start this node again to join them".to_owned();
+                return relocation::follow(&self.logs, successor)
+                    .map_or_else(OpenError::Storage, |()| OpenError::NotAdmitted { why });
+            }
             if self.should_restart_as_new_node() {
                 let why = "it was drained and removed, and joins as a new node at its next start".to_owned();
                 return OpenError::NotAdmitted { why };

@@ -12,7 +12,7 @@ use quiver_runtime::task;
 use quiver_storage::free_bytes;
 
 use crate::leader_tasks::incoming_replicas;
-use crate::{ControlPlane, removal};
+use crate::{ControlPlane, divergence, removal};
 
 /// How often a starting node checks whether its replicas have caught up, and after how long without progress it becomes ready
 /// without those that have no quorum.
@@ -25,6 +25,9 @@ impl ControlPlane {
     /// Why this node is not ready, if it is not. It is ready once its replicas have caught up, while it has contact to a quorum
     /// of the `meta` group, and until a shutdown begins.
     pub fn not_ready_reason(&self) -> Option<&'static str> {
+        if self.has_diverged() {
+            return Some(divergence::REASON);
+        }
         if self.is_removed.load(Ordering::Acquire) {
             return Some(removal::NOT_READY);
         }
@@ -111,6 +114,7 @@ impl ControlPlane {
         let short = wanted.filter(|(id, count)| layout.replicas(*id).iter().filter(is_there).count() < *count);
         let leaderless = table.running.values().filter(|shard| !has_quorum(&shard.group));
         gauge!("quiver_ready").set(f64::from(u8::from(self.not_ready_reason().is_none())));
+        gauge!("quiver_diverged").set(f64::from(u8::from(self.has_diverged())));
         let unloaded: usize = table.running.values().map(|running| running.shard().unloaded_vector_count()).sum();
         gauge!("quiver_vectors_not_loaded").set(unloaded as f64);
         gauge!("quiver_replicas_opening").set(table.opening.len() as f64);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use quiver_cluster::{DATA_FORMAT, META_GROUP, NodeId};
 use quiver_peer::{self as peer, AddressBook, Credentials, JoinRequest, JoinResponse, PeerClients, PeerSettings};
 use quiver_runtime::timing::SNAPSHOT_SILENCE_MAX;
@@ -10,10 +11,13 @@ use quiver_storage::{LogDb, StorageError};
 use tokio::sync::oneshot;
 use uuid::Uuid;
 
+use crate::timeline::{VOLUME_KEY, timelines_in};
 use crate::{ClusterSettings, OpenError};
 
 /// Entry of `raftdb` with the cluster's name.
 const CLUSTER_NAME_KEY: &str = "cluster";
+/// The entry of `raftdb` with the name of a server that has begun a timeline before it belonged to a cluster.
+const OWN_NAME_KEY: &str = "own name";
 /// Entry of `raftdb` that is there if this node joined a cluster, rather than founding one.
 const JOINED_KEY: &str = "let_in";
 /// How long a node asks to join, and how often.
@@ -29,6 +33,8 @@ pub struct ClusterIdentity {
     pub(crate) credentials: Credentials,
     pub(crate) address_book: Arc<AddressBook>,
     pub(crate) clients: Arc<PeerClients>,
+    /// What this node tells those that are still beginning its timeline.
+    pub(crate) volume: Vec<u8>,
     /// It waits for the cluster's groups to admit it, and founds none.
     pub is_joining: bool,
 }
@@ -47,7 +53,7 @@ impl ClusterIdentity {
                 if kept.is_none() && !is_founder(&settings.address, &settings.bootstrap) {
                     return Err(OpenError::OwnData);
                 }
-                (kept.unwrap_or_else(new_name), false)
+                (cluster_name(logs)?, false)
             }
             // It joined and lost its log. Groups that it founded now would not be those it is a member of.
             Some(name) if settings.bootstrap.iter().all(|one| *one == settings.address) => (name, true),
@@ -61,7 +67,7 @@ impl ClusterIdentity {
                     tracing::info!(
                         "this node creates a new cluster; other nodes can join it with --bootstrap http://{address}"
                     );
-                    (new_name(), false)
+                    (format!("{}{}", Uuid::new_v4(), timelines_in(&cluster_name(logs)?)), false)
                 }
             },
         };
@@ -74,7 +80,8 @@ impl ClusterIdentity {
             snapshot_silence_max: SNAPSHOT_SILENCE_MAX,
         };
         let clients = Arc::new(PeerClients::new(settings, Arc::clone(&address_book)));
-        Ok(ClusterIdentity { credentials, address_book, clients, is_joining })
+        let volume = logs.node_entry(VOLUME_KEY)?.unwrap_or_default();
+        Ok(ClusterIdentity { credentials, address_book, clients, volume, is_joining })
     }
 }
 
@@ -87,8 +94,22 @@ fn keep(logs: &LogDb, name: &str, is_joining: bool) -> Result<(), StorageError> 
     logs.put_node_entry(CLUSTER_NAME_KEY, name.as_bytes())
 }
 
-fn new_name() -> String {
-    Uuid::new_v4().to_string()
+/// Returns the name of this node's cluster. A standalone server is named after its node, and keeps that name when it becomes a cluster,
+/// because it is also the name of its directory in the archive.
+pub(crate) fn cluster_name(logs: &LogDb) -> Result<String, StorageError> {
+    match logs.node_entry(name_key(logs)?)? {
+        Some(name) => Ok(String::from_utf8_lossy(&name).into_owned()),
+        None => Ok(format!("{:016x}", quiver_raft::node_id(logs)?)),
+    }
+}
+
+pub(crate) fn rename_cluster(logs: &LogDb, name: &str) -> Result<(), StorageError> {
+    logs.put_node_entry(name_key(logs)?, name.as_bytes())?;
+    logs.sync()
+}
+
+fn name_key(logs: &LogDb) -> Result<&'static str, StorageError> {
+    Ok(if logs.node_entry(CLUSTER_NAME_KEY)?.is_some() { CLUSTER_NAME_KEY } else { OWN_NAME_KEY })
 }
 
 /// Whether the node at `own` is the one of its list that founds the cluster.
@@ -117,22 +138,31 @@ async fn join_cluster(
     if others.is_empty() {
         return Ok(None);
     }
-    let (entered, stop) = oneshot::channel::<()>();
-    let stop = async { _ = stop.await };
+
     let connections = settings.listener.connections(settings.tls.clone());
     let may_found = may_found && is_founder(&settings.address, &settings.bootstrap);
     let (own, bootstrap) = (settings.address.clone(), settings.bootstrap.clone());
     let goes_before = move |other: &str| may_found && founds_before(&own, &bootstrap, other);
-    let waiting = peer::serve_waiting(connections, settings.credentials(String::new()), goes_before, stop);
-    let mut waiting = std::pin::pin!(waiting);
+    let waiting = |stop| peer::serve_waiting(connections, settings.credentials(String::new()), goes_before, stop);
+    let response = serve_during(waiting, join_or_found(id, &others, settings, may_found)).await;
+    settings.waits_for.send_replace("joining the cluster as a new node".to_owned());
+    response
+}
+
+/// Runs `work` while a temporary server responds to the other nodes. `serve` gets the signal to stop.
+pub(crate) async fn serve_during<T, S: Future<Output = Result<(), peer::PeerServeError>>>(
+    serve: impl FnOnce(BoxFuture<'static, ()>) -> S,
+    work: impl Future<Output = Result<T, OpenError>>,
+) -> Result<T, OpenError> {
+    let (entered, stop) = oneshot::channel::<()>();
+    let mut waiting = Box::pin(serve(Box::pin(async { _ = stop.await })));
     let response = tokio::select! {
-        response = join_or_found(id, &others, settings, may_found) => response,
+        response = work => response,
         ended = &mut waiting => {
             let why = ended.err().map_or_else(|| "it ended".to_owned(), |error| error.to_string());
-            Err(OpenError::Thread(std::io::Error::other(format!("the listener for other nodes: {why}"))))
+            return Err(OpenError::Thread(std::io::Error::other(format!("the listener for other nodes: {why}"))));
         }
     };
-    settings.waits_for.send_replace("joining the cluster as a new node".to_owned());
     drop(entered);
     // A peer that keeps its connection learns it from the first answer.
     let _ = tokio::time::timeout(WAITING_CLOSE_MAX, waiting).await;

@@ -5,6 +5,7 @@
 //! - how a node starts: `settings`, `data` (the databases, and what happens if they are damaged), `replacement` (what others do
 //!   then), `known_nodes`, `identity`, `address`, `membership` (how it joins) and `moved_nodes` (how it finds the others),
 //!   `pod` (on Kubernetes), `removal` (how it leaves);
+//! - restored and copied volumes: `timeline`, `relocation`, `divergence` and `archive_tokens`;
 //! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
 //! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `removed_shards`, `background` (builds their
@@ -22,12 +23,14 @@
 //! Not here: what the points of a shard are asked for; that is `quiver-engine`.
 
 mod address;
+mod archive_tokens;
 mod background;
 mod clock;
 mod closed_shards;
 mod data;
 mod data_format;
 mod disk_space;
+mod divergence;
 mod error;
 mod expiry;
 mod founding;
@@ -46,6 +49,7 @@ mod meta;
 mod meta_lease;
 mod missing_room;
 mod moved_nodes;
+mod node_entries;
 mod node_status;
 mod node_storage;
 mod offload;
@@ -54,6 +58,7 @@ mod peer_requests;
 mod pod;
 mod reclaim;
 mod released;
+mod relocation;
 mod removal;
 mod removed_shards;
 mod replacement;
@@ -62,11 +67,13 @@ mod route;
 mod settings;
 mod shard_settings;
 mod shards;
+mod timeline;
 mod topology;
 mod turns;
 mod waking;
 mod write_pacing;
 
+pub use archive_tokens::{ArchiveTokens, Recognition, TOKEN_INTERVAL};
 pub use clock::own_time;
 pub use data::open as open_databases;
 pub use error::Error;
@@ -79,13 +86,14 @@ pub use local_replicas::{HeldReplica, LedGroup, LocalReplicas};
 pub use mean_time::MeanTime;
 pub use node_status::NodeStatus;
 pub use node_storage::NodeStorage;
-pub use peer_requests::{MembersReport, PeerRequest, ReadKind, ask, decode, encode};
+pub use peer_requests::{ArchiveRequest, MembersReport, PeerRequest, ReadKind, ask, decode, encode};
 pub use pod::Pod;
 pub use released::ReleasedFields;
 pub use route::{ALL_LOST, RemoteShard, ShardRoute, holders, slot_range};
 pub use settings::{ClusterSettings, NodeSettings, OpenError, RecallSettings};
 pub use shard_settings::{field_checksum, index_checksum, unquantized_reason, vector_settings};
 pub use shards::{NotRunning, RunningShard};
+pub use timeline::timelines_in;
 pub use turns::Turn;
 pub use waking::ACTIVE_SHARDS_MAX;
 pub use write_pacing::PacedWrite;
@@ -155,6 +163,9 @@ pub struct ControlPlane {
     meta_group: Group,
     /// Unique in the cluster and kept over restarts.
     node_id: NodeId,
+    /// The name of the cluster, including its timelines.
+    name: String,
+    archive_tokens: ArchiveTokens,
     shards: Arc<Shards>,
     background: Arc<Background>,
     /// If the settings ask for one.
@@ -201,7 +212,9 @@ impl ControlPlane {
         pod: Option<Pod>,
         requests: Arc<dyn RequestHandler>,
         has_archive: bool,
+        timeline: Option<String>,
     ) -> Result<Arc<ControlPlane>, OpenError> {
+        let bootstrap = cluster.as_ref().map(|cluster| cluster.bootstrap.clone()).unwrap_or_default();
         let cluster = cluster.map(|cluster| known_nodes::complete(cluster, &settings.storage_path));
         let in_pod = pod.as_ref().zip(cluster.as_ref());
         if let Some((pod, cluster)) = in_pod {
@@ -216,6 +229,23 @@ impl ControlPlane {
         }
         let (_, logs, points) = &databases;
         let damage = Arc::new(Damage::watch(&settings.storage_path, (logs, points), cluster.as_ref()));
+        let placed = async {
+            let folder = settings.storage_path.as_path();
+            if let Some(timeline) = &timeline {
+                timeline::begin(
+                    timeline,
+                    (folder, logs, points),
+                    cluster.as_ref().map(|cluster| (cluster, &*bootstrap)),
+                )
+                .await?;
+            }
+            divergence::check_marker(folder, cluster.as_ref()).await?;
+            match &cluster {
+                Some(cluster) => relocation::find_cluster((logs, points), cluster, &bootstrap).await,
+                None => Ok(()),
+            }
+        };
+        Box::pin(placed).await.map_err(|error| damage.cause_of(error, points))?;
         let points = points.clone();
         let archive_log_bytes = if has_archive { ARCHIVE_LOG_BYTES } else { 0 };
         let queue_bytes_max = settings.memory.part(QUEUE_MEMORY_PARTS, COMMAND_BYTES_MAX);
@@ -247,10 +277,7 @@ impl ControlPlane {
             }
         });
         let meta = Arc::new(Meta::open(points.shard(META_GROUP))?);
-        if let Some((settings, identity)) = &cluster {
-            let single = address::check_single(&meta, &identity.clients, node_id, &settings.address).await;
-            single.map_err(|why| OpenError::NotAdmitted { why })?;
-        }
+
         let meta_group = match cluster.as_ref().is_some_and(|(_, identity)| identity.is_joining) {
             true => node.join_group(META_GROUP, Arc::clone(&meta) as _).await?,
             false => node.start_group(META_GROUP, Arc::clone(&meta) as _).await?,
@@ -303,6 +330,8 @@ impl ControlPlane {
         });
         Ok(Arc::new(ControlPlane {
             gate: Arc::default(),
+            name: identity::cluster_name(&logs)?,
+            archive_tokens: ArchiveTokens::open(&logs)?,
             meta,
             meta_group,
             node_id,
@@ -343,11 +372,13 @@ impl ControlPlane {
         self.membership.follow(&self.shards, &self.topology);
         self.spawn_resharding_tasks();
         self.spawn_expiry();
+        self.spawn_removal_of_missing_nodes()?;
         if self.is_of_cluster() {
             self.membership.spawn(Arc::clone(&self.meta_lease).keep(self.meta_group.clone()));
             self.spawn_readiness_check();
             self.spawn_lost_voter_check();
             self.spawn_removal_check();
+            self.spawn_divergence_check();
             self.spawn_set_aside_cleanup();
         } else {
             self.spawn_closing();
@@ -355,11 +386,18 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Refuses new calls, waits for those under way, hands over what this node leads, and lets its read leases end.
-    pub async fn drain(&self) {
+    /// Refuses new calls, and waits for those under way.
+    pub async fn close_gate(&self) {
         let calls = self.gate.close(Instant::now() + DRAIN_MAX).await;
         if calls > 0 {
             tracing::warn!(calls, "shutting down with requests still in progress: they will fail");
+        }
+    }
+
+    /// Closes the gate, hands over what this node leads, and lets its read leases end.
+    pub async fn drain(&self) {
+        if self.gate.is_open() {
+            self.close_gate().await;
         }
         self.transfer_leadership().await;
         let table = self.shards.table();
@@ -375,6 +413,10 @@ impl ControlPlane {
     /// Returns the ID of this node.
     pub fn node_id(&self) -> NodeId {
         self.node_id
+    }
+
+    pub fn archive_tokens(&self) -> &ArchiveTokens {
+        &self.archive_tokens
     }
 
     /// Returns the memory accounting of this process.

@@ -47,6 +47,9 @@ pub(crate) struct Membership {
     identity: Option<ClusterIdentity>,
     /// Set once the node runs.
     control: Arc<OnceLock<Weak<ControlPlane>>>,
+    /// See [`MovedNodes::successor`].
+    pub(crate) successor: Arc<OnceLock<String>>,
+    /// The first one serves the other nodes, if there is a cluster.
     tasks: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -83,13 +86,22 @@ impl Membership {
             meta_group: meta_group.clone(),
             identity,
             control: Arc::default(),
+            successor: Arc::default(),
             tasks: Mutex::default(),
         });
         if let (Some(connections), Some(identity)) = (connections, &membership.identity) {
             let (credentials, clients) = (identity.credentials.clone(), Arc::clone(&identity.clients));
             let (meta, meta_group) = (Arc::clone(meta), meta_group.clone());
             let (own, control) = ((id, membership.address.clone()), Arc::clone(&membership.control));
-            let join_handler = Arc::new(MetaJoinHandler { own, credentials, clients, meta, meta_group, control });
+            let join_handler = Arc::new(MetaJoinHandler {
+                own,
+                credentials,
+                volume: identity.volume.clone(),
+                clients,
+                meta,
+                meta_group,
+                control,
+            });
             let stop = std::future::pending();
             let serving = peer::serve(
                 connections,
@@ -105,7 +117,8 @@ impl Membership {
             });
             membership.spawn(update_address_book(Arc::clone(&membership.meta), Arc::clone(&identity.address_book)));
             let (credentials, address_book) = (identity.credentials.clone(), Arc::clone(&identity.address_book));
-            let moved = MovedNodes { asked: others, credentials, address_book };
+            let moved =
+                MovedNodes { asked: others, credentials, address_book, successor: Arc::clone(&membership.successor) };
             // Of two copies that start at once, both answer by now, so at least one finds the other.
             if let Some(elsewhere) = moved.look().await.get(&id).filter(|there| **there != membership.address) {
                 return Err(OpenError::NotAdmitted { why: copied(id, elsewhere) });
@@ -165,6 +178,11 @@ impl Membership {
             recent_nodes: Mutex::default(),
         });
         self.spawn(leading.run());
+    }
+
+    /// Ends all tasks but the listener for other nodes, by which orchestrators see that the process is alive.
+    pub(crate) fn stop_taking_part(&self) {
+        self.tasks.lock().iter().skip(1).for_each(JoinHandle::abort);
     }
 
     /// Ends the tasks, which hold handles of the databases.
@@ -334,6 +352,7 @@ struct MetaJoinHandler {
     /// This node, and its address.
     own: (NodeId, String),
     credentials: Credentials,
+    volume: Vec<u8>,
     clients: Arc<PeerClients>,
     meta: Arc<Meta>,
     meta_group: Group,
@@ -362,14 +381,12 @@ impl JoinHandler for MetaJoinHandler {
             let is_known = meta.state().layout().nodes().contains_key(&id);
             match is_known {
                 true => check_free(&meta, &clients, id, &address).await?,
-                false => check_new(&address, credentials).await?,
+                false => check_new(&address, credentials.clone()).await?,
             }
             let join = MetaCommand::Layout(LayoutCommand::Join { id, address, zone });
             propose_meta(&group, &join).await.map_err(|error| error.to_string())?;
-            let state = meta.state();
-            let layout = state.layout();
-            let cluster = layout.cluster().ok_or("this node belongs to no cluster")?.to_owned();
-            Ok(JoinResponse { cluster, nodes: addresses(&meta) })
+            meta.state().layout().cluster().ok_or("this node belongs to no cluster")?;
+            Ok(JoinResponse { cluster: credentials.cluster, nodes: addresses(&meta) })
         })
     }
 
@@ -391,6 +408,10 @@ impl JoinHandler for MetaJoinHandler {
 
     fn own(&self) -> Option<(u64, String)> {
         Some(self.own.clone())
+    }
+
+    fn volume(&self) -> Vec<u8> {
+        self.volume.clone()
     }
 
     fn has_removed(&self, node: NodeId) -> bool {

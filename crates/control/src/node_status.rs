@@ -58,6 +58,17 @@ impl ControlPlane {
         MembersReport::of(&self.meta_group).leader.is_some()
     }
 
+    /// Returns whether this node's `meta` state has been up to date at any time since the start.
+    pub fn has_followed_meta(&self) -> bool {
+        self.meta_group.is_alone() || self.meta_lease.has_asked()
+    }
+
+    /// Returns whether these nodes are a majority of the voters of the `meta` group.
+    pub fn is_meta_quorum(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
+        let voters = self.meta_group.members().voters;
+        2 * nodes.filter(|node| voters.contains_key(node)).count() > voters.len()
+    }
+
     pub fn is_meta_leader(&self) -> bool {
         self.meta_group.status().is_leader
     }

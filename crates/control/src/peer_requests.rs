@@ -85,6 +85,23 @@ pub enum PeerRequest {
     IdleTime { shards: Vec<ShardId> },
     /// Answered with an image in the archive that has all acknowledged writes of a shard.
     Image { shard: ShardId, meta_index: u64, awaits_indexes: bool },
+    /// Earlier versions refuse this.
+    Archive(ArchiveRequest),
+}
+
+/// A request about the cluster's directory in the archive.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum ArchiveRequest {
+    /// The response is the [`Recognition`](crate::Recognition) of this token.
+    Recognize(u64),
+    /// The node remembers these tokens.
+    Remember(Vec<u64>),
+    /// The response says whether the node is configured to move the archive.
+    CanMove,
+    /// The node checks again where the directory is, and what it has of these shards.
+    Recheck(Vec<ShardId>),
+    /// Like [`PeerRequest::ArchiveReport`], for one shard.
+    Report(ShardId),
 }
 
 /// Copies a `Vec<u8>` at once. By default, serde handles each byte separately.

@@ -20,6 +20,7 @@ use quiver_runtime::timing::{REMOVED_NODE_LEARNS_FOR, REMOVED_NODE_SERVES_FOR};
 
 use crate::data::Databases;
 use crate::health::has_quorum;
+use crate::identity::cluster_name;
 use crate::{ClusterSettings, ControlPlane};
 
 /// Why such a node is not ready, and why it rejects requests.
@@ -60,7 +61,7 @@ impl RecentNodes {
 pub(crate) async fn drained_and_removed((_, logs, points): &Databases, cluster: &ClusterSettings) -> Option<NodeId> {
     let id = quiver_raft::node_id(logs).ok().filter(|_| logs.shards().contains(&META_GROUP))?;
     let state = Meta::open(points.shard(META_GROUP)).ok()?.state();
-    let asked = others_have_removed(id, cluster.others(), cluster.credentials(String::new()));
+    let asked = others_have_removed(id, cluster.others(), cluster.credentials(cluster_name(logs).ok()?));
     (is_drained(state.layout(), id) && (is_removed(state.layout(), id) || asked.await)).then_some(id)
 }
 

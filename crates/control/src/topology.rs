@@ -37,7 +37,7 @@ use crate::opening::{IN_THREADS, Opened, Opener};
 use crate::removed_shards::RemovedShards;
 use crate::shard_settings::{field_settings, tuning, vector_settings};
 use crate::shards::{RunningShard, ShardTable, Shards};
-use crate::{Error, closed_shards, holders};
+use crate::{Error, closed_shards, holders, timeline};
 
 /// Folder of the indexes' checkpoints, one folder per shard.
 pub(crate) const INDEX_FOLDER: &str = "index";
@@ -336,6 +336,13 @@ impl Topology {
             }
         }
         orphans.retain(|id| *id != META_GROUP && !kept.contains(id));
+        // The cluster cannot have deleted a shard that it has never created.
+        if let Some(unknown) = orphans.range(self.meta.state().next_shard()..).next().filter(|_| !self.is_standalone) {
+            self.node.note_divergence(*unknown);
+        }
+        if self.node.diverged_shard().is_some() {
+            return false;
+        }
         if orphans.is_empty() && present.failed.is_empty() {
             return is_done;
         }
@@ -610,6 +617,7 @@ impl Topology {
             return Ok(self.node.start_group(id, replica).await?);
         }
         known.clone()?;
+        timeline::check_restored(&self.logs, id)?;
         let founders = self.meta.state().layout().founders(id, self.node_id);
         let peers = founders.into_iter().map(|id| Peer { id, address: String::new() }).collect::<Vec<_>>();
         let group = match peers.is_empty() || self.began_with_image(id) {

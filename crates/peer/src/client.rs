@@ -358,11 +358,40 @@ pub async fn member_at(address: &str, credentials: Credentials) -> Option<(u64, 
 /// Returns whether the node at `address` says that `node` was removed from its cluster.
 pub async fn has_removed(address: &str, credentials: Credentials, node: u64) -> bool {
     let Ok(mut gate) = gate(address, &credentials) else { return false };
-    gate.who(pb::WhoRequest { address: None, node: Some(node) }).await.is_ok_and(|reply| reply.get_ref().is_removed)
+    let reply =
+        gate.who(pb::WhoRequest { node: Some(node), ..Default::default() }).await.map(tonic::Response::into_inner);
+    // A copy of the cluster has the same node IDs.
+    reply.is_ok_and(|reply| reply.is_removed && reply.cluster == Some(credentials.cluster))
+}
+
+/// What a node says about itself.
+#[derive(Debug)]
+pub struct Introduction {
+    /// The cluster that it belongs to, or is about to. A node without data has none.
+    pub cluster: Option<String>,
+    /// Its ID and its address, once it takes part in that cluster.
+    pub member: Option<(u64, String)>,
+    /// An opaque description of its volume, which may be empty.
+    pub volume: Vec<u8>,
+}
+
+/// Asks the node at `address` who it is.
+pub async fn introduction(
+    address: &str,
+    credentials: Credentials,
+    with_volume: bool,
+    within: Duration,
+) -> Result<Introduction, String> {
+    let asked = async {
+        let reply = gate(address, &credentials)?.who(pb::WhoRequest { with_volume, ..Default::default() }).await;
+        from_gate(address, &credentials, reply).await
+    };
+    let reply = timeout(within, asked).await.map_err(|_| "the request timed out")?.map_err(|error| error.why)?;
+    Ok(Introduction { cluster: reply.cluster, member: reply.own.zip(reply.own_address), volume: reply.volume })
 }
 
 async fn who(address: &str, credentials: Credentials, own: Option<String>) -> Result<pb::WhoReply, JoinError> {
-    let reply = gate(address, &credentials)?.who(pb::WhoRequest { address: own, node: None }).await;
+    let reply = gate(address, &credentials)?.who(pb::WhoRequest { address: own, ..Default::default() }).await;
     from_gate(address, &credentials, reply).await
 }
 

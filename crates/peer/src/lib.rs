@@ -25,13 +25,14 @@ mod tests;
 mod transfer;
 
 pub use client::{
-    AddressBook, JoinError, NotReplaceableError, PeerClients, PeerSettings, check_replaceable, cluster_before_founding,
-    cluster_of, has_removed, join, member_at,
+    AddressBook, Introduction, JoinError, NotReplaceableError, PeerClients, PeerSettings, check_replaceable,
+    cluster_before_founding, cluster_of, has_removed, introduction, join, member_at,
 };
 pub use connect::{PeerTls, accept};
 pub use locations::announce;
 pub use server::{
-    AnswerStream, JoinHandler, JoinRequest, JoinResponse, PeerServeError, RequestHandler, refuse, serve, serve_waiting,
+    AnswerStream, JoinHandler, JoinRequest, JoinResponse, PeerServeError, RequestHandler, refuse, serve,
+    serve_introduction, serve_waiting,
 };
 
 use quiver_proto::peer as pb;

@@ -76,14 +76,24 @@ pub trait JoinHandler: Send + Sync + 'static {
         false
     }
 
+    /// Returns what the node tells others about its volume.
+    #[doc(hidden)]
+    fn volume(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
     /// Whether this node is about to found a cluster, and goes before the one at `address`, which is, too.
     fn founds_before(&self, _address: &str) -> bool {
         false
     }
 }
 
-/// The handler of a node that is waiting to join a cluster itself. It has [`JoinHandler::founds_before`].
-struct NotJoined<F>(F);
+/// The handler of a node that is waiting to join a cluster itself.
+struct NotJoined<F> {
+    founds_before: F,
+    cluster: Option<String>,
+    volume: Vec<u8>,
+}
 
 impl<F: Fn(&str) -> bool + Send + Sync + 'static> JoinHandler for NotJoined<F> {
     fn admit(&self, _request: JoinRequest) -> BoxFuture<'static, Result<JoinResponse, String>> {
@@ -99,11 +109,15 @@ impl<F: Fn(&str) -> bool + Send + Sync + 'static> JoinHandler for NotJoined<F> {
     }
 
     fn cluster(&self) -> Option<String> {
-        None
+        self.cluster.clone()
+    }
+
+    fn volume(&self) -> Vec<u8> {
+        self.volume.clone()
     }
 
     fn founds_before(&self, address: &str) -> bool {
-        (self.0)(address)
+        (self.founds_before)(address)
     }
 }
 
@@ -118,8 +132,35 @@ pub async fn serve_waiting<C>(
 where
     C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
 {
+    serve_gate(connections, Arc::new(NotJoined { founds_before, cluster: None, volume: Vec::new() }), credentials, stop)
+        .await
+}
+
+/// Like [`serve_waiting`], for a node that has data and is about to belong to the cluster of `credentials`.
+pub async fn serve_introduction<C>(
+    connections: impl Stream<Item = io::Result<C>>,
+    credentials: Credentials,
+    volume: Vec<u8>,
+    stop: impl Future<Output = ()>,
+) -> Result<(), PeerServeError>
+where
+    C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
+    let handler = NotJoined { founds_before: |_: &str| false, cluster: Some(credentials.cluster.clone()), volume };
+    serve_gate(connections, Arc::new(handler), credentials, stop).await
+}
+
+async fn serve_gate<C>(
+    connections: impl Stream<Item = io::Result<C>>,
+    handler: Arc<dyn JoinHandler>,
+    credentials: Credentials,
+    stop: impl Future<Output = ()>,
+) -> Result<(), PeerServeError>
+where
+    C: AsyncRead + AsyncWrite + Connected + Unpin + Send + 'static,
+{
     let mut server = Server::builder().http2_max_pending_accept_reset_streams(Some(CANCELLED_MAX));
-    let waiting = server.add_service(gate(Arc::new(NotJoined(founds_before)), credentials));
+    let waiting = server.add_service(gate(handler, credentials));
     waiting.serve_with_incoming_shutdown(connections, stop).await?;
     Ok(())
 }
@@ -271,12 +312,21 @@ impl Gate for GateRpc {
     }
 
     async fn who(&self, request: Request<pb::WhoRequest>) -> Result<Response<pb::WhoReply>, Status> {
-        let (handler, pb::WhoRequest { address, node }) = (&self.join_handler, request.into_inner());
+        let (handler, pb::WhoRequest { address, node, with_volume }) = (&self.join_handler, request.into_inner());
         let is_removed = node.is_some_and(|node| handler.has_removed(node));
         let node = address.as_deref().and_then(|address| handler.node_at(address));
         let founds = address.as_deref().is_some_and(|address| handler.founds_before(address));
         let (own, own_address) = handler.own().unzip();
-        Ok(Response::new(pb::WhoReply { cluster: handler.cluster(), node, founds, own, own_address, is_removed }))
+        let volume = if with_volume { handler.volume() } else { Vec::new() };
+        Ok(Response::new(pb::WhoReply {
+            cluster: handler.cluster(),
+            node,
+            founds,
+            own,
+            own_address,
+            is_removed,
+            volume,
+        }))
     }
 
     async fn locate(&self, request: Request<pb::Locations>) -> Result<Response<pb::Locations>, Status> {

@@ -17,6 +17,7 @@ mod tests;
 
 pub use collection_defaults::CollectionDefaults;
 pub use figures::{CollectionStats, LocalStats};
+pub use quiver_backup::backups::ArchiveOptions;
 pub use released::{BackupTask, BegunTask, Error, Receiving};
 pub use service::{Service, StartOptions};
 pub use settings::ServiceSettings;

@@ -78,6 +78,9 @@ impl Parts {
                     error => error.to_string(),
                 })))
             }
+            PeerRequest::Archive(request) => {
+                self.backups.respond_about_archive(request).await.map_err(|error| error.to_string())
+            }
             PeerRequest::Clock => Ok(encode(&own_time())),
             PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),
             PeerRequest::CatchUp { meta_index } => {

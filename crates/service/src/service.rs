@@ -15,7 +15,8 @@ use quiver_engine::pool::SearchPool;
 
 use crate::peer_requests::PeerRequestHandler;
 use crate::{
-    Caller, ClusterSettings, CollectionDefaults, Error, GpuReport, OpenError, Pod, ScrubSettings, ServiceSettings,
+    ArchiveOptions, Caller, ClusterSettings, CollectionDefaults, Error, GpuReport, OpenError, Pod, ScrubSettings,
+    ServiceSettings,
 };
 
 /// The database, as one caller may use it. It is cheap to clone.
@@ -52,6 +53,10 @@ pub struct StartOptions {
     pub collection_defaults: CollectionDefaults,
     /// The idle time after which shards become cold, unless their collection sets its own. Zero means never.
     pub offload_after: Duration,
+    /// The timeline that restored or copied data begins, unless it has done so before.
+    pub timeline: Option<String>,
+    /// More settings of the archive.
+    pub archive: ArchiveOptions,
 }
 
 impl Service {
@@ -76,12 +81,13 @@ impl Service {
     /// those that it needs.
     #[doc(hidden)]
     pub async fn start(settings: ServiceSettings, options: StartOptions) -> Result<Service, OpenError> {
-        let StartOptions { cluster, pod, collection_defaults, offload_after } = options;
+        let StartOptions { cluster, pod, collection_defaults, offload_after, timeline, archive } = options;
         let disk_reserve_bytes = settings.node.disk_reserve_bytes;
         let peer_requests: Arc<PeerRequestHandler> = Arc::default();
         let has_archive = settings.backups.is_some();
         let control =
-            ControlPlane::open(settings.node, cluster, pod, Arc::clone(&peer_requests) as _, has_archive).await?;
+            ControlPlane::open(settings.node, cluster, pod, Arc::clone(&peer_requests) as _, has_archive, timeline)
+                .await?;
         let (path, place, rules) = (settings.snapshots_path, settings.snapshots_place, settings.url_recovery);
         let store = SnapshotStore::open(path.clone(), place, rules, disk_reserve_bytes, control.node_id());
         let (threads, queue_max) = (settings.search_threads, settings.search_queue_max);
@@ -91,7 +97,7 @@ impl Service {
         let snapshots = Snapshots::new(engine.clone(), Arc::clone(&control), store);
         let parts = Arc::new(Parts {
             admin: Admin::new(engine.clone(), Arc::clone(&control)),
-            backups: Arc::new(Backups::open(&snapshots, settings.backups)?),
+            backups: Arc::new(Backups::open(&snapshots, settings.backups, &archive)?),
             scrubber: Arc::new(Scrubber::new(&snapshots)),
             snapshots,
             engine: engine.clone(),
@@ -196,8 +202,10 @@ impl Service {
     /// Every later call fails with [`Error::Unavailable`].
     pub async fn shutdown(&self) -> Result<(), Error> {
         let until = Instant::now() + DRAIN_MAX;
-        self.parts.control.drain().await;
+        // The archive gets the logs while this node still leads them.
+        self.parts.control.close_gate().await;
         self.parts.backups.stop_backups().await;
+        self.parts.control.drain().await;
         self.engine.close(until).await;
         Ok(self.parts.control.shutdown().await?)
     }

@@ -44,7 +44,7 @@ use scan::Scan;
 use shard_store::ShardCopy;
 
 pub use batch::ShardBatch;
-pub use dump::DUMP_FILE;
+pub use dump::{DUMP_FILE, verify_dump};
 pub use shard_store::ShardStore;
 pub use view::ReadView;
 

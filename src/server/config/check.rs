@@ -5,7 +5,7 @@ use quiver_service::AllowedHost;
 use quiver_tls::is_http;
 use tracing_subscriber::EnvFilter;
 
-use super::{Backups, Config, Listen, S3, SnapshotsStorage, peer_address};
+use super::{Backups, Config, Extensions, Listen, S3, SnapshotsStorage, peer_address};
 use crate::server::issuer_keys::{self, KeySource};
 
 /// Checks everything that the types do not. The error has the key and the reason.
@@ -235,6 +235,39 @@ fn check_backups(backups: &Backups) -> Result<(), (&'static str, String)> {
         return Err(("backups.path", "backups are in the bucket of backups.s3_config".to_owned()));
     }
     check_s3(&backups.s3_config, ["backups.s3_config.access_key", "backups.s3_config.endpoint_url"])
+}
+
+/// Checks the settings that `Config` does not have.
+pub(super) fn check_extensions(config: &Config, extensions: &Extensions) -> Result<(), (&'static str, String)> {
+    let timeline = extensions.storage.timeline.as_deref().unwrap_or_default();
+    if timeline.len() > 40 || !timeline.chars().all(|one| one.is_ascii_alphanumeric() || "-_".contains(one)) {
+        return Err(("storage.timeline", "it may have up to 40 letters, digits, hyphens and underscores".into()));
+    }
+    let (backups, prefix, previous) = (&config.backups, &extensions.backups.prefix, &extensions.backups.previous);
+    for (key, prefix) in [("backups.prefix", prefix), ("backups.previous.prefix", &previous.prefix)] {
+        if prefix.split('/').any(|name| name == "." || name == "..") {
+            return Err((key, "it must not contain `.` or `..` as a directory".into()));
+        }
+    }
+    let place = |path: &Option<_>, s3: &S3| {
+        (path.clone(), s3.bucket().map(|bucket| (bucket.to_owned(), s3.endpoint_url.clone())))
+    };
+    let (old, new) = (place(&previous.path, &previous.s3_config), place(&backups.path, &backups.s3_config));
+    let why = match old {
+        (None, None) if previous.prefix.is_empty() => None,
+        (None, None) | (Some(_), Some(_)) => Some("it needs either `path` or `s3_config.bucket`"),
+        _ if new == (None, None) => Some("the new place is missing: set backups.path or backups.s3_config"),
+        _ if old == new && prefix.trim_matches('/') == previous.prefix.trim_matches('/') => {
+            Some("it is the same as the new place")
+        }
+        _ => None,
+    };
+    why.map_or(Ok(()), |why| Err(("backups.previous", why.to_owned())))?;
+    check_s3(
+        &previous.s3_config,
+        ["backups.previous.s3_config.access_key", "backups.previous.s3_config.endpoint_url"],
+    )?;
+    extensions.storage.check_collection_defaults()
 }
 
 /// `keys`: the names of `access_key` and `endpoint_url`.

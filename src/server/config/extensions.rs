@@ -2,8 +2,11 @@
 //!
 //! These types mirror the sections of `Config`, so operators see one tree of settings.
 
+use std::path::PathBuf;
+
 use serde::{Deserialize, Serialize};
 
+use super::S3;
 use super::collection_defaults::{Collection, HnswIndex, Optimizers};
 
 /// The settings that complete a [`Config`](super::Config).
@@ -13,6 +16,24 @@ use super::collection_defaults::{Collection, HnswIndex, Optimizers};
 pub struct Extensions {
     /// More settings of the section `storage`.
     pub storage: StorageExtensions,
+    pub(crate) backups: BackupExtensions,
+}
+
+/// More settings of the section `backups`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct BackupExtensions {
+    pub(crate) prefix: String,
+    pub(crate) previous: PreviousArchive,
+}
+
+/// `backups.previous`, from which the archive is moved.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(crate) struct PreviousArchive {
+    pub(crate) path: Option<PathBuf>,
+    pub(crate) s3_config: S3,
+    pub(crate) prefix: String,
 }
 
 /// More settings of the section `storage`.
@@ -26,6 +47,8 @@ pub struct StorageExtensions {
     pub auto_index_min_points: u64,
     /// The idle time in seconds after which shards move to the archive of `backups`. 0 means never.
     pub offload_after_s: u64,
+    /// The name of the timeline that restored or copied data begins.
+    pub timeline: Option<String>,
     pub(super) collection: Collection,
     pub(super) hnsw_index: HnswIndex,
     pub(super) optimizers: Optimizers,
@@ -37,6 +60,7 @@ impl Default for StorageExtensions {
             auto_index_mb: None,
             auto_index_min_points: 2_000,
             offload_after_s: 0,
+            timeline: None,
             collection: Collection::default(),
             hnsw_index: HnswIndex::default(),
             optimizers: Optimizers::default(),

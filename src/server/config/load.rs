@@ -11,7 +11,7 @@ use figment::{Figment, Metadata, Profile, Provider};
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::check::check;
+use super::check::{check, check_extensions};
 use super::flags::{Flags, flag_values};
 use super::names::{nearest, variable};
 use super::{Config, Extensions};
@@ -58,7 +58,7 @@ pub fn load_extended(
         .merge(Settings { from: ENVIRONMENT.to_owned(), values: nested(environment) })
         .merge(Settings { from: "the command line".to_owned(), values: nested(flag_values(flags)) });
     let (config, extensions) = extract(&figment).map_err(|error| config_error(*error, &figment))?;
-    check(&config).and_then(|()| extensions.storage.check_collection_defaults()).map_err(|(key, why)| {
+    check(&config).and_then(|()| check_extensions(&config, &extensions)).map_err(|(key, why)| {
         let from = origin(&figment, key);
         ConfigError::Invalid { key: key.into(), from, why }
     })?;

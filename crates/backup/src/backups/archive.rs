@@ -9,6 +9,8 @@
 //! | `CLUSTER/images/TIME-NONCE` | the image of a cold shard, see `cold::objects` |
 //! | `CLUSTER/backups/TIME` | a [`Backup`], as JSON; `TIME-incomplete` if it lacks a collection |
 //! | `CLUSTER/schedule` | a [`BackupSchedule`], as JSON, if one was set |
+//! | `CLUSTER/owner` | a decimal number, see [`super::ownership`] |
+//! | `CLUSTER/moving` | nothing, see [`super::moving`] |
 //! | `CLUSTER/clock` | nothing: when it was modified is what [`Archive::check_clock`] reads |
 //!
 //! The numbers have 20 digits; times are microseconds since 1970. A log object is `QVRLOGS` and a format version (8 bytes), the
@@ -18,6 +20,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path as FilePath;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -32,7 +35,7 @@ use quiver_storage::LogRecord;
 use serde::{Deserialize, Serialize};
 
 use super::plan::END_OF_TIME;
-use super::{BackupPlace, BackupSchedule, blocking, failed};
+use super::{ArchiveOptions, BackupPlace, BackupSchedule, blocking, failed};
 use crate::Error;
 use crate::objects::{found, upload_file};
 use crate::place::Place;
@@ -40,13 +43,15 @@ use crate::place::Place;
 const MAGIC: &[u8; 8] = b"QVRLOGS\x01";
 /// Where the entries begin: after the checksum.
 const CONTENT_AT: usize = 12;
+/// The size of an entry without a command in a segment: its index, its length, its kind and its term.
+const EMPTY_ENTRY_BYTES: u64 = 21;
 const LOG: &str = "log";
 const STATE: &str = "state";
 const INDEXES: &str = "indexes";
 const REMOVED: &str = "removed";
 const BACKUPS: &str = "backups";
 const INCOMPLETE: &str = "-incomplete";
-const SCHEDULE: &str = "schedule";
+pub(super) const SCHEDULE: &str = "schedule";
 const CLOCK: &str = "clock";
 
 /// Groups whose objects are listed at once.
@@ -141,26 +146,60 @@ pub struct BackedUpGroup {
 }
 
 /// A place for archives of clusters.
-pub struct Archive(pub(super) Place);
+#[derive(Clone)]
+pub struct Archive {
+    pub(super) configured: Place,
+    /// The place from which the archive is [being moved](super::moving).
+    pub(super) previous: Option<Place>,
+    is_in_previous: Arc<AtomicBool>,
+}
 
 impl Archive {
     /// Neither looks for the folder nor contacts the bucket.
-    pub(super) fn open(place: &BackupPlace) -> io::Result<Archive> {
-        Ok(Archive(match place {
-            BackupPlace::Folder(path) => Place::Directory(path.clone()),
-            BackupPlace::S3(settings) => Place::bucket(settings)?,
-        }))
+    pub(super) fn open(place: &BackupPlace, options: &ArchiveOptions) -> io::Result<Archive> {
+        let open = |place: &BackupPlace, prefix: &str| {
+            let names: Vec<String> = prefix.split('/').filter(|name| !name.is_empty()).map(str::to_owned).collect();
+            let place = match place {
+                BackupPlace::Folder(path) => Place::Directory(path.clone()),
+                BackupPlace::S3(settings) => Place::bucket(settings)?,
+            };
+            io::Result::Ok(if names.is_empty() { place } else { place.within(&names) })
+        };
+        let previous = options.previous.as_ref().map(|(place, prefix)| open(place, prefix)).transpose()?;
+        Ok(Archive { configured: open(place, &options.prefix)?, previous, is_in_previous: Arc::default() })
+    }
+
+    /// Returns the place that has the cluster's directory.
+    pub(super) fn place(&self) -> &Place {
+        self.previous.as_ref().filter(|_| self.is_in_previous()).unwrap_or(&self.configured)
+    }
+
+    pub(super) fn is_in_previous(&self) -> bool {
+        self.is_in_previous.load(Ordering::Acquire)
+    }
+
+    /// Returns whether that changes the place.
+    pub(super) fn use_previous(&self, is_in_previous: bool) -> bool {
+        self.is_in_previous.swap(is_in_previous, Ordering::AcqRel) != is_in_previous
+    }
+
+    /// Returns the directories of both places, as far as they can be listed.
+    pub(super) async fn all_directories(&self) -> Vec<(&Place, String)> {
+        let mut all = Vec::new();
+        for place in std::iter::once(&self.configured).chain(&self.previous) {
+            all.extend(directories(place).await.into_iter().flatten().map(|directory| (place, directory)));
+        }
+        all
     }
 
     /// Fails while the folder is missing. It is looked for at each use, as it can be mounted and unmounted at any time.
     pub(super) async fn store(&self) -> Result<Arc<dyn ObjectStore>, Error> {
-        self.0.store().await.map_err(failed)
+        self.place().store().await.map_err(failed)
     }
 
     /// The clusters that have an archive here.
     pub(super) async fn clusters(&self) -> Result<Vec<String>, Error> {
-        let listed = self.store().await?.list_with_delimiter(None).await.map_err(failed)?;
-        Ok(listed.common_prefixes.iter().filter_map(|folder| folder.filename().map(str::to_owned)).collect())
+        directories(self.place()).await
     }
 
     /// What there is of a group.
@@ -272,7 +311,7 @@ impl Archive {
         state: State,
         file: &FilePath,
     ) -> Result<(), Error> {
-        self.0.download(state.path(cluster, group), state.size, file).await.map_err(failed)
+        self.place().download(state.path(cluster, group), state.size, file).await.map_err(failed)
     }
 
     /// Downloads indexes into `file`.
@@ -283,7 +322,7 @@ impl Archive {
         indexes: Indexes,
         file: &FilePath,
     ) -> Result<(), Error> {
-        self.0.download(indexes.path(cluster, group), indexes.size, file).await.map_err(failed)
+        self.place().download(indexes.path(cluster, group), indexes.size, file).await.map_err(failed)
     }
 
     /// Stores a backup, which exists from then on.
@@ -345,7 +384,7 @@ impl Archive {
     /// Deletes what uploads into a folder have left whose process ended, and then the folder if it is empty. No listing has these
     /// files. A bucket has rules for that, and no folders.
     pub(super) async fn delete_unfinished(&self, cluster: &str, group: &str) -> Result<(), Error> {
-        let Place::Directory(path) = &self.0 else { return Ok(()) };
+        let Place::Directory(path) = self.place() else { return Ok(()) };
         let folder = path.join(cluster).join(group);
         blocking(move || {
             for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
@@ -399,7 +438,17 @@ impl Archive {
     }
 }
 
+async fn directories(place: &Place) -> Result<Vec<String>, Error> {
+    let listed = place.store().await.map_err(failed)?.list_with_delimiter(None).await.map_err(failed)?;
+    Ok(listed.common_prefixes.iter().filter_map(|folder| folder.filename().map(str::to_owned)).collect())
+}
+
 impl Segment {
+    /// Returns false if it has only the empty entries with which leaders begin their terms.
+    pub(super) fn may_have_commands(&self) -> bool {
+        self.size > CONTENT_AT as u64 + (self.last + 1).saturating_sub(self.first) * EMPTY_ENTRY_BYTES
+    }
+
     /// With the segments before it, this one has all writes that were acknowledged by then. `None`: it is full, so the log may have
     /// had more, which is in later segments.
     pub(super) fn complete_until(&self) -> Option<Timestamp> {
@@ -418,7 +467,7 @@ impl State {
         self.named_at == Timestamp(0)
     }
 
-    fn path(&self, cluster: &str, group: ShardId) -> Path {
+    pub(super) fn path(&self, cluster: &str, group: ShardId) -> Path {
         State::name(cluster, group, self.index, self.named_at)
     }
 

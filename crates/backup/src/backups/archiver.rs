@@ -1,6 +1,7 @@
 //! Copies the logs of the groups that this node leads to the archive, and their states where the log alone is not enough.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use quiver_cluster::{Image, META_GROUP};
-use quiver_control::{LedGroup, PeerRequest, ask, own_time};
+use quiver_control::{ArchiveRequest, LedGroup, PeerRequest, ask, holders, own_time};
 use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
 use quiver_raft::Group;
@@ -22,7 +23,7 @@ use super::archive::{Archive, Archived, Removed, SEGMENT_BYTES_MAX};
 use super::indexes::ArchivedIndexes;
 use super::plan::Until;
 use super::{Archiving, blocking, failed};
-use crate::{Backups, Error};
+use crate::{Backups, EngineError, Error};
 
 /// How often it is looked at which groups are due, also after a failure.
 const TICK: Duration = Duration::from_secs(1);
@@ -49,6 +50,8 @@ const FAILING_MAX: Duration = Duration::from_secs(10);
 /// What this node knows of the archive of a group that it leads.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Led {
+    /// The epoch of the [claim](super::ownership::Claim) in which the archive was listed.
+    epoch: u64,
     log: ArchivedLog,
     state: ArchivedState,
     pub(super) indexes: ArchivedIndexes,
@@ -72,16 +75,19 @@ struct ArchivedState {
     /// One past the last entry that it includes. 0: there is none.
     end: u64,
     bytes: u64,
+    /// It may have points that were deleted before the history begins.
+    is_outdated: bool,
     /// Those of [`ArchivedLog`] when it was made.
     log_bytes: u64,
     segment_count: u64,
 }
 
 impl Led {
-    fn new(archived: &Archived) -> Led {
+    fn new(archived: &Archived, epoch: u64) -> Led {
         let last = archived.states.last();
         let state_end = last.map_or(0, |state| state.index + 1);
-        let (mut end, mut gap_end) = (0, 0);
+        // Cleaning deletes the segments before a state, and they must not come back.
+        let (mut end, mut gap_end) = (if archived.segments.is_empty() { state_end } else { 0 }, 0);
         for segment in &archived.segments {
             if segment.first > end {
                 gap_end = segment.first;
@@ -91,10 +97,12 @@ impl Led {
         let since = || archived.segments.iter().filter(|segment| segment.last >= state_end);
         let (bytes, segment_count) = (since().map(|segment| segment.size).sum(), since().count() as u64);
         Led {
+            epoch,
             log: ArchivedLog { end, gap_end, bytes, segment_count, last_at: Instant::now() },
             state: ArchivedState {
                 end: state_end,
                 bytes: last.map_or(0, |state| state.size),
+                is_outdated: false,
                 log_bytes: 0,
                 segment_count: 0,
             },
@@ -122,7 +130,10 @@ impl Led {
         let Led { log, state, .. } = self;
         // Less than at the state, if this node has begun to lead the group anew meanwhile.
         let is_long = log.bytes.saturating_sub(state.log_bytes) > LOG_BYTES_MIN.max(LOG_PER_STATE * state.bytes);
-        self.lacks_state() || is_long || log.segment_count.saturating_sub(state.segment_count) > SEGMENTS_MAX
+        self.lacks_state()
+            || is_long
+            || state.is_outdated
+            || log.segment_count.saturating_sub(state.segment_count) > SEGMENTS_MAX
     }
 }
 
@@ -133,6 +144,8 @@ pub(super) struct LogProgress {
     complete_at: Instant,
     /// Why the last copy has failed, and when.
     failure: Option<(Error, Instant)>,
+    /// Somebody waits for the log, so it is due at once.
+    is_awaited: bool,
 }
 
 /// A log that is to be copied.
@@ -162,16 +175,16 @@ pub(super) async fn archive_logs(backups: Weak<Backups>, wake: Arc<Notify>) {
         (FuturesUnordered::new(), tokio::time::interval_at(tokio::time::Instant::now(), TICK));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let is_urgent = tokio::select! {
+        tokio::select! {
             Some(shard) = copies.next() => {
                 busy.remove(&shard);
                 continue;
             }
-            () = wake.notified() => true,
-            _ = ticks.tick() => false,
-        };
+            () = wake.notified() => {}
+            _ = ticks.tick() => {}
+        }
         let Some(backups) = backups.upgrade().filter(|backups| backups.control.is_serving()) else { return };
-        for due in backups.due_logs(is_urgent).into_iter().filter(|due| busy.insert(due.group.shard())) {
+        for due in backups.due_logs(false).into_iter().filter(|due| busy.insert(due.group.shard())) {
             let (backups, turns, shard) = (Arc::clone(&backups), &turns, due.group.shard());
             copies.push(async move {
                 let _turn = turns.acquire().await;
@@ -210,7 +223,8 @@ fn of_led(group: &Group, outcome: Result<(), Error>) -> Result<(), Error> {
 impl Archiving {
     /// `None`: this node does not lead the group, or has not found yet that its log continues that in the archive.
     pub(super) fn known(&self, shard: ShardId) -> Option<Led> {
-        self.led.lock().get(&shard).copied()
+        let epoch = self.claim.lock().epoch;
+        self.led.lock().get(&shard).copied().filter(|led| led.epoch == epoch)
     }
 
     /// The state may be archived meanwhile.
@@ -224,6 +238,18 @@ impl Archiving {
     fn note_logs(&self, progress: &BTreeMap<ShardId, LogProgress>) {
         let failure = progress.values().find_map(|progress| progress.failure.as_ref());
         self.note_round("log", failure.map(|(error, _)| Err(error.clone())).into_iter().collect());
+    }
+
+    /// Notes whether the archive lacks images that the cluster needs.
+    pub(super) fn note_images(&self, lacks_images: bool) {
+        if self.lacks_images.swap(lacks_images, Ordering::Relaxed) != lacks_images {
+            self.report_readiness();
+        }
+    }
+
+    fn report_readiness(&self) {
+        let is_ready = self.failures.lock().is_empty() && !self.lacks_images.load(Ordering::Relaxed);
+        metrics::gauge!("quiver_archive_ready").set(f64::from(u8::from(is_ready)));
     }
 
     /// Notes how a round has ended. Returns when the next one begins. `what`: a log or a state.
@@ -242,7 +268,8 @@ impl Archiving {
             }
             failures.insert(what, error.clone());
         }
-        metrics::gauge!("quiver_archive_ready").set(f64::from(u8::from(failures.is_empty())));
+        drop(failures);
+        self.report_readiness();
         if failure.is_some() { RETRY_AFTER } else { TICK }
     }
 }
@@ -259,6 +286,7 @@ impl Backups {
     /// Returns the logs that are due, and reports how far the archive lags.
     fn due_logs(&self, is_urgent: bool) -> Vec<DueLog> {
         let Some(archiving) = &self.state else { return Vec::new() };
+        self.follow_directory(archiving);
         let groups: Vec<Group> =
             self.control.replicas().led_groups().iter().map(|source| source.group().clone()).collect();
         // Read after that: what this node leads and the cluster does not have was removed.
@@ -270,7 +298,12 @@ impl Backups {
         for group in groups {
             let (now, lacking, is_removed) =
                 (Instant::now(), group.unarchived_bytes(), !existing.contains(&group.shard()));
-            let progress = progress.entry(group.shard()).or_insert(LogProgress { complete_at: now, failure: None });
+            let progress = progress.entry(group.shard()).or_insert(LogProgress {
+                complete_at: now,
+                failure: None,
+                is_awaited: false,
+            });
+            let is_urgent = std::mem::take(&mut progress.is_awaited) || is_urgent;
             if lacking == 0 {
                 progress.complete_at = now;
             }
@@ -325,9 +358,11 @@ impl Backups {
     }
 
     /// Looks whether the groups that this node leads can still be restored as they are. Others may have deleted objects, such as a
-    /// rule of the bucket all that are old. Then the group is archived as if this node had just begun to lead it.
+    /// rule of the bucket all that are old. Then the group is archived as if this node had just begun to lead it. It also
+    /// finds the states that have to be replaced, so that deleted points leave the archive.
     pub async fn check_archived_groups(&self) -> Result<(), Error> {
         let (archiving, cluster) = (self.archiving()?, self.archive_name());
+        let history_begin = self.backup_schedule().await?.history_begin(own_time());
         let shards: Vec<ShardId> =
             self.control.replicas().led_groups().iter().map(|source| source.group().shard()).collect();
         for shard in shards {
@@ -335,7 +370,13 @@ impl Backups {
             let Some(led) = archiving.known(shard).filter(|led| !led.lacks_state()) else { continue };
             let Some(last) = led.log.end.max(led.state.end).checked_sub(1) else { continue };
             let archived = archiving.archive.of_group(&cluster, shard).await?;
-            if archived.with_origin(self.origin_of(shard).as_ref()).plan(Until::Index(last), 0).is_err() {
+            if archived.has_state_outdated_at(history_begin)
+                && let Some(led) = archiving.led.lock().get_mut(&shard)
+            {
+                led.state.is_outdated = true;
+            }
+            if archived.with_origin(self.origin_of(&cluster, shard).await.as_ref()).plan(Until::Index(last), 0).is_err()
+            {
                 tracing::warn!(%shard, "part of a shard's archive was deleted; archiving the shard again");
                 archiving.led.lock().remove(&shard);
             }
@@ -367,14 +408,17 @@ impl Backups {
     }
 
     async fn copy_log(&self, archiving: &Archiving, group: &Group, is_removed: bool) -> Result<(), Error> {
-        let (cluster, shard, committed_end) = (self.archive_name(), group.shard(), group.committed_end());
+        let (cluster, shard, committed_end) = (self.own_directory().await?, group.shard(), group.committed_end());
+        let epoch = archiving.claim.lock().epoch;
         let mut log = match archiving.known(shard) {
             Some(led) => led.log,
             None => {
                 let archived = archiving.archive.of_group(&cluster, shard).await?;
-                let origin = self.origin_of(shard);
-                check_history(&archiving.archive, &cluster, group, &archived).await?;
-                let mut led = Led::new(&archived.with_origin(origin.as_ref()));
+                let origin = self.origin_of(&cluster, shard).await;
+                if has_other_history(&archiving.archive, &cluster, group, &archived).await? {
+                    return self.leave_directory(&cluster, &format!("shard {shard} has gone back in time")).await;
+                }
+                let mut led = Led::new(&archived.with_origin(origin.as_ref()), epoch);
                 if self.has_lost_points(shard) {
                     led.forget_states();
                 }
@@ -396,6 +440,7 @@ impl Backups {
             }
             log.end = first;
             if !entries.is_empty() {
+                self.check_owns(&cluster).await?;
                 let segment = archiving.archive.put_segment(&cluster, shard, at, &entries).await?;
                 log.end = segment.last + 1;
                 log.bytes += segment.size;
@@ -413,9 +458,11 @@ impl Backups {
         Ok(())
     }
 
-    /// Returns the image from which a group was founded. The replica still knows it after the cluster has removed the shard.
-    fn origin_of(&self, shard: ShardId) -> Option<Image> {
-        self.control.replicas().running(shard)?.woken_from().cloned()
+    /// Returns the image from which a group was founded, if the archive has it. The replica still knows it after the cluster has
+    /// removed the shard.
+    async fn origin_of(&self, cluster: &str, shard: ShardId) -> Option<Image> {
+        let image = self.control.replicas().running(shard)?.woken_from().cloned()?;
+        self.state.as_ref()?.archive.find_image(cluster, &image).await.map(|_| image)
     }
 
     fn has_lost_points(&self, shard: ShardId) -> bool {
@@ -430,35 +477,62 @@ impl Backups {
 
     async fn copy_state(&self, archiving: &Archiving, source: LedGroup) -> Result<(), Error> {
         let shard = source.group().shard();
-        let Some(Led { log, state: last, .. }) = archiving.known(shard) else { return Ok(()) };
+        let Some(Led { epoch, log, state: last, .. }) = archiving.known(shard) else { return Ok(()) };
         let folder = Arc::new(self.snapshots.store.new_folder(last.bytes)?);
         let (into, call) = (Arc::clone(&folder), self.control.begin_request()?);
         let index = blocking(move || {
             // A shutdown waits for this, for a while.
             let _call = call;
-            source.export(into.path())?.ok_or_else(|| failed("a shard has no state yet"))
+            let index = source.export(into.path())?.ok_or_else(|| failed("a shard has no state yet"))?;
+            // Cleaning deletes the indexes from before a state, so new ones follow it. They only save time.
+            if let LedGroup::Shard(running) = &source
+                && !running.shard().graph_names().is_empty()
+            {
+                let _ = running.checkpoint();
+            }
+            Ok(index)
         })
         .await?;
         // Read after the export: all that is in the state was sent before.
         let (at, file) = (own_time(), folder.path().join(DUMP_FILE));
-        let state = archiving.archive.put_state(&self.archive_name(), shard, (at, index), &file).await?;
-        if let Some(led) = archiving.led.lock().get_mut(&shard) {
+        let state = archiving.archive.put_state(&self.own_directory().await?, shard, (at, index), &file).await?;
+        if let Some(led) = archiving.led.lock().get_mut(&shard).filter(|led| led.epoch == epoch) {
+            led.indexes = ArchivedIndexes::default();
             let (log_bytes, segment_count) = (log.bytes, log.segment_count);
-            led.state = ArchivedState { end: index + 1, bytes: state.size, log_bytes, segment_count };
+            led.state =
+                ArchivedState { end: index + 1, bytes: state.size, is_outdated: false, log_bytes, segment_count };
         }
         Ok(())
     }
 
     /// How far the groups that this node leads are archived. Begins to archive the rest at once.
     pub fn archive_report(&self) -> Result<ArchiveReport, Error> {
+        self.report_on(self.control.replicas().led_groups())
+    }
+
+    /// Like [`Backups::archive_report`], but it leaves the logs of other shards alone.
+    pub(super) fn report_on_shard(&self, shard: ShardId) -> Result<ArchiveReport, Error> {
+        let led = self.control.replicas().running(shard).filter(|running| running.group.status().is_leader);
+        self.report_on(led.map(LedGroup::Shard).into_iter().collect())
+    }
+
+    fn report_on(&self, led: Vec<LedGroup>) -> Result<ArchiveReport, Error> {
         let archiving = self.archiving()?;
+        self.follow_directory(archiving);
+        for source in &led {
+            archiving
+                .log_progress
+                .lock()
+                .entry(source.group().shard())
+                .and_modify(|progress| progress.is_awaited = true);
+        }
         archiving.wake.notify_one();
         let ends = |source: &LedGroup| {
             let group = source.group();
             let known = archiving.known(group.shard()).filter(|led| !led.lacks_state());
             (group.shard(), (known.map_or(0, |led| led.log.end), group.committed_end()))
         };
-        let groups = self.control.replicas().led_groups().iter().map(ends).collect();
+        let groups = led.iter().map(ends).collect();
         Ok(ArchiveReport { groups, failure: archiving.failures.lock().values().next().cloned() })
     }
 
@@ -526,6 +600,51 @@ impl Backups {
         }
     }
 
+    /// Waits until a shard can be restored with the entries before `end`. Only its leader has to respond.
+    pub(super) async fn wait_for_log(&self, shard: ShardId, end: u64) -> Result<(), Error> {
+        let begin = Instant::now();
+        loop {
+            let why = match self.report_of_leader(shard).await {
+                Some(report) if report.groups.get(&shard).is_some_and(|(archived, _)| *archived >= end) => {
+                    return Ok(());
+                }
+                Some(report) => report.failure,
+                None => Some("it has no leader that archives it".to_owned()),
+            };
+            if let Some(why) = why.filter(|_| begin.elapsed() >= FAILING_MAX) {
+                return Err(EngineError::Unavailable {
+                    why: format!("the log of shard {shard} is not archived: {why}"),
+                }
+                .into());
+            }
+            self.pause(begin).await?;
+        }
+    }
+
+    async fn report_of_leader(&self, shard: ShardId) -> Option<ArchiveReport> {
+        let of_leader = |report: &ArchiveReport| report.groups.contains_key(&shard);
+        if let Some(own) = self.report_on_shard(shard).ok().filter(of_leader) {
+            return Some(own);
+        }
+        let (clients, request) = (self.control.clients()?, &PeerRequest::Archive(ArchiveRequest::Report(shard)));
+        let asked = holders(&self.control.state(), shard, self.control.node_id()).into_iter().map(|peer| async move {
+            match ask(clients, peer.id, request, REPORT_MAX).await {
+                Ok(report) => Ok(report),
+                // The node may run an earlier version.
+                Err(_) => {
+                    ask::<Result<ArchiveReport, String>>(clients, peer.id, &PeerRequest::ArchiveReport, REPORT_MAX)
+                        .await?
+                }
+            }
+        });
+        let mut reports: FuturesUnordered<_> = asked.collect();
+        loop {
+            if let Some(report) = reports.next().await?.ok().filter(of_leader) {
+                return Some(report);
+            }
+        }
+    }
+
     /// One past the last committed entry of each of these groups that is there, once the archive has all of them. Also returns the
     /// groups of which it does not get all.
     pub(super) async fn archived_ends(
@@ -548,33 +667,29 @@ impl Backups {
     }
 }
 
-/// Fails if the archive has another log than the group: then its data were replaced by older ones.
-async fn check_history(archive: &Archive, cluster: &str, group: &Group, archived: &Archived) -> Result<(), Error> {
-    let last_state = archived.states.last().map(|state| state.index);
+/// Returns whether the archive has entries that the group does not have.
+async fn has_other_history(
+    archive: &Archive,
+    cluster: &str,
+    group: &Group,
+    archived: &Archived,
+) -> Result<bool, Error> {
     let last_segment = archived.segments.iter().max_by_key(|segment| segment.last).copied();
-    let is_longer = last_state.max(last_segment.map(|segment| segment.last)) > group.status().last_log_index;
-    let has_other = match last_segment {
-        Some(segment) if !is_longer => {
-            let reading = group.clone();
-            let own = blocking(move || Ok(reading.committed_entries(segment.last, 1)?)).await?;
-            // It may have been purged. A segment that cannot be read is none of the archiver's business.
-            match own.first().filter(|own| own.index == segment.last) {
-                Some(own) => {
-                    let entries = archive.segment(cluster, group.shard(), segment).await;
-                    entries.is_ok_and(|entries| entries.last() != Some(own))
-                }
-                None => false,
-            }
-        }
-        _ => false,
-    };
-    match is_longer || has_other {
-        true => {
-            let what = "the archive has a different log, so the data was replaced by an older copy";
-            Err(failed(format_args!("shard {}: {what}: set `backups` to another location", group.shard())))
-        }
-        false => Ok(()),
+    let last = archived.states.last().map(|state| state.index).max(last_segment.map(|segment| segment.last));
+    let is_longer = || last >= Some(group.committed_end());
+    if is_longer() {
+        // This node may have just become the leader, or may have been replaced.
+        group.read_barrier().await?;
     }
+    let Some(segment) = last_segment.filter(|_| !is_longer()) else { return Ok(is_longer()) };
+    // A segment that cannot be read is none of the archiver's business.
+    let Some(entry) = archive.segment(cluster, group.shard(), segment).await.ok().and_then(|mut entries| entries.pop())
+    else {
+        return Ok(false);
+    };
+    let reading = group.clone();
+    let own = blocking(move || Ok(reading.committed_entries(segment.last, 1)?)).await?;
+    Ok(own.first().is_some_and(|own| own.index == entry.index && *own != entry) || group.is_of_other_history(entry))
 }
 
 #[cfg(test)]

@@ -158,6 +158,8 @@ impl Backups {
     async fn make_backup(&self, needs_all: bool) -> Result<Backup, Error> {
         self.control.check_after_first_version("backups are made").await?;
         self.control.sync_meta().await?;
+        // This comes first, because it repairs what it can.
+        let has_all_images = self.check_images().await?.missing.is_empty();
         // A shard of which the archive had nothing, or not enough, gets a state first: the backup must be later.
         let (_, lacking) = self.archived_ends(self.all_groups()).await?;
         if let Some(why) = lacking.get(&META_GROUP) {
@@ -173,7 +175,7 @@ impl Backups {
         let ends = indexes.iter().map(|(group, index)| (*group, index + 1)).collect();
         let lacking = self.wait_until_archived(ends).await?;
 
-        let (archive, own) = (&self.archiving()?.archive, self.archive_name());
+        let (archive, own) = (&self.archiving()?.archive, self.own_directory().await?);
         let groups: Vec<ShardId> = indexes.keys().copied().collect();
         let archived = archive.of_groups(&own, &groups, Some(&read.state)).await?;
         // Only what can be restored is in the backup.
@@ -185,16 +187,22 @@ impl Backups {
         check(META_GROUP, read.meta_index).map_err(failed)?;
         let groups = [(META_GROUP, BackedUpGroup { index: read.meta_index, digest: None })].into();
         let mut backup = Backup { at, collections: BTreeMap::new(), missing: read.missing.clone(), groups };
-        let missing_images = self.check_images_of(&read.state).await?.missing;
+        let missing_images = if has_all_images { Vec::new() } else { self.check_images().await?.missing };
         for collection in read.present() {
             let mut logged = read.records(collection).filter(|(_, record)| !record.is_origin);
-            let checked = match missing_images.iter().find(|missing| missing.collection == collection.name) {
-                Some(missing) => Err(format!("the image {} is missing from the archive", missing.object)),
-                None => logged.try_for_each(|(shard, record)| check(shard, record.group.index)),
-            };
-            if let Err(why) = checked {
+            if let Err(why) = logged.try_for_each(|(shard, record)| check(shard, record.group.index)) {
                 backup.missing.insert(collection.name.clone(), why);
                 continue;
+            }
+            if let Some(missing) = missing_images.iter().find(|missing| missing.collection == collection.name) {
+                let rest = if missing.key.is_some() { "; the other shard keys can be restored" } else { "" };
+                backup.missing.insert(
+                    collection.name.clone(),
+                    format!("the image {} is missing from the archive or unreadable{rest}", missing.object),
+                );
+                if missing.key.is_none() {
+                    continue;
+                }
             }
             let cold = read.state.cold_parts(collection).map_or(0, |parts| parts.totals().counts.points);
             let active: u64 = read.records(collection).map(|(_, record)| record.point_count).sum();

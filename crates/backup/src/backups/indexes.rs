@@ -75,7 +75,7 @@ impl Backups {
 
     /// Returns what the archive has afterwards.
     async fn copy_indexes(&self, archiving: &Archiving, running: Arc<RunningShard>) -> Result<Archived, Error> {
-        let (cluster, shard) = (self.archive_name(), running.group.shard());
+        let (cluster, shard) = (self.own_directory().await?, running.group.shard());
         let last_size = archiving.known(shard).map_or(0, |led| led.indexes.size);
         let folder = Arc::new(self.snapshots.store.new_folder(2 * last_size)?);
         let (into, call) = (Arc::clone(&folder), self.control.begin_request()?);

@@ -2,8 +2,8 @@
 //! docs/backups.md.
 //!
 //! Reading order: `archive` (the objects in a folder or bucket), `archiver` (what brings them there), `plan` (which of them give
-//! a moment), `replay` (makes a group's state of them), `indexes`, `create`, `restore`, `put_back`, `schedule`. `cold` uses the archive for
-//! cold shards and forks.
+//! a moment), `replay` (makes a group's state of them), `indexes`, `create`, `restore`, `put_back`, `schedule`, `cleaning`,
+//! `ownership` (whose directory it is) and `moving`. `cold` uses the archive for cold shards and forks.
 //!
 //! Invariants:
 //! - An archive is fed as a follower is: with committed entries of each Raft group, and with the whole state where the log does
@@ -13,13 +13,17 @@
 //!   so a moment has the collections and shards that there were.
 //! - The archive says where the log of a removed group ends, so that one that lacks the end is not taken for a whole one.
 //! - A collection that does not answer keeps no other one from being backed up. Backups name it.
+//! - Only one history of a cluster writes to a directory, or deletes from it.
 //! - Nothing of a damaged archive is restored.
 
 mod archive;
 mod archiver;
+mod cleaning;
 mod cold;
 pub mod create;
 mod indexes;
+mod moving;
+mod ownership;
 mod plan;
 mod put_back;
 mod replay;
@@ -39,9 +43,11 @@ use std::fmt::Display;
 use std::future::Future;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quiver_cluster::ImageName;
 use quiver_control::{ControlPlane, OpenError, Overload};
 use quiver_engine::Engine;
 use quiver_model::ShardId;
@@ -54,6 +60,9 @@ use crate::{EngineError, Error, S3Settings, Snapshots};
 use archive::Archive;
 use archiver::{Led, LogProgress};
 
+/// How long a shutdown waits for the archive.
+const LAST_ROUND_MAX: Duration = Duration::from_secs(5);
+
 /// Settings of backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSettings {
@@ -63,6 +72,15 @@ pub struct BackupSettings {
     pub interval: Duration,
     /// Unless another one was set over the API.
     pub schedule: BackupSchedule,
+}
+
+/// The settings of the archive that the released [`BackupSettings`] cannot have.
+#[derive(Clone, Debug, Default)]
+pub struct ArchiveOptions {
+    /// The path of the archive within its place.
+    pub prefix: String,
+    /// The place and the prefix from which the archive is moved.
+    pub previous: Option<(BackupPlace, String)>,
 }
 
 /// Where backups are kept.
@@ -122,6 +140,12 @@ pub struct Archiving {
     /// Why logs or states could not be archived in the last round.
     pub failures: Mutex<BTreeMap<&'static str, String>>,
     task: Mutex<Option<BackupTask>>,
+    claim: Mutex<ownership::Claim>,
+    /// The images that the last check could not read, and whether a shard needs one of them.
+    bad_images: Mutex<BTreeSet<ImageName>>,
+    lacks_images: AtomicBool,
+    /// It is held while images are copied into the cluster's directory.
+    adoption: tokio::sync::Mutex<()>,
     /// The first shard of each part that this node is offloading.
     offloading: Mutex<BTreeSet<ShardId>>,
     /// The archiver, and what follows the schedule.
@@ -129,13 +153,13 @@ pub struct Archiving {
 }
 
 impl Archiving {
-    pub(crate) fn open(settings: BackupSettings) -> Result<Archiving, OpenError> {
+    pub(crate) fn open(settings: BackupSettings, options: &ArchiveOptions) -> Result<Archiving, OpenError> {
         let path = match &settings.place {
             BackupPlace::Folder(path) => path.clone(),
             BackupPlace::S3(bucket) => PathBuf::from(format!("s3://{}", bucket.bucket)),
         };
         Ok(Archiving {
-            archive: Archive::open(&settings.place).map_err(|source| OpenError::Folder { path, source })?,
+            archive: Archive::open(&settings.place, options).map_err(|source| OpenError::Folder { path, source })?,
             interval: settings.interval,
             schedule: settings.schedule,
             schedule_change: tokio::sync::Mutex::default(),
@@ -144,6 +168,10 @@ impl Archiving {
             log_progress: Mutex::default(),
             failures: Mutex::default(),
             task: Mutex::default(),
+            claim: Mutex::default(),
+            bad_images: Mutex::default(),
+            lacks_images: AtomicBool::default(),
+            adoption: tokio::sync::Mutex::default(),
             offloading: Mutex::default(),
             background: Mutex::default(),
         })
@@ -174,8 +202,12 @@ pub struct Backups {
 
 impl Backups {
     /// Opens the archive that the settings name. Without one, all operations fail with [`Error::NoArchive`].
-    pub fn open(snapshots: &Snapshots, settings: Option<BackupSettings>) -> Result<Backups, OpenError> {
-        let state = settings.map(Archiving::open).transpose()?.map(Arc::new);
+    pub fn open(
+        snapshots: &Snapshots,
+        settings: Option<BackupSettings>,
+        options: &ArchiveOptions,
+    ) -> Result<Backups, OpenError> {
+        let state = settings.map(|settings| Archiving::open(settings, options)).transpose()?.map(Arc::new);
         let (engine, control) = (snapshots.engine.clone(), Arc::clone(&snapshots.control));
         Ok(Backups { state, snapshots: snapshots.clone(), engine, control })
     }
@@ -194,25 +226,35 @@ impl Backups {
 
     /// Starts what is done for the archive, if there is one. `offload_after` is the idle time of collections that set none; zero means never.
     pub fn start_backups(self: &Arc<Self>, offload_after: Duration) {
-        if let Some(archiving) = &self.state {
-            // Until the archive has been read.
-            schedule::report(archiving.schedule, 0);
-            archiving.background.lock().extend([
-                task::spawn(archiver::archive_logs(Arc::downgrade(self), Arc::clone(&archiving.wake))),
-                task::spawn(archiver::archive_states(Arc::downgrade(self))),
-                task::spawn(schedule::run(Arc::downgrade(self))),
-                task::spawn(cold::offload_idle_shards(Arc::downgrade(self), offload_after)),
-            ]);
-        }
+        let Some(archiving) = &self.state else {
+            return drop(task::spawn(cold::watch_without_archive(Arc::downgrade(self))));
+        };
+        // Until the archive has been read.
+        schedule::report(archiving.schedule, 0);
+        archiving.background.lock().extend([
+            task::spawn(archiver::archive_logs(Arc::downgrade(self), Arc::clone(&archiving.wake))),
+            task::spawn(archiver::archive_states(Arc::downgrade(self))),
+            task::spawn(schedule::run(Arc::downgrade(self))),
+            task::spawn(cold::offload_idle_shards(Arc::downgrade(self), offload_after)),
+            task::spawn(cold::watch_images(Arc::downgrade(self))),
+            task::spawn(ownership::keep_claim(Arc::downgrade(self))),
+        ]);
+        let is_moving = archiving.archive.previous.is_some();
+        metrics::gauge!("quiver_archive_moving").set(f64::from(u8::from(is_moving)));
+        metrics::gauge!("quiver_archive_cleaning_blocked").set(0.0);
+        archiving.background.lock().extend(is_moving.then(|| task::spawn(moving::move_archive(Arc::downgrade(self)))));
     }
 
-    /// Ends that. What is not archived yet is so by the next leaders, or after the next start.
+    /// Ends that, and archives the rest of the logs that this node leads. Those of removed shards would otherwise be lost.
     pub async fn stop_backups(&self) {
         let Some(archiving) = &self.state else { return };
         let tasks = std::mem::take(&mut *archiving.background.lock());
         for task in tasks {
             task.abort();
             let _ = task.await;
+        }
+        if tokio::time::timeout(LAST_ROUND_MAX, self.archive_due_logs(true)).await.is_err() {
+            tracing::warn!("stopping although the archive lacks the last writes");
         }
     }
 
@@ -228,12 +270,6 @@ impl Backups {
 
     pub fn archiving(&self) -> Result<&Archiving, Error> {
         self.state.as_deref().ok_or(Error::NoArchive)
-    }
-
-    /// The folder of this cluster in the archive.
-    pub fn archive_name(&self) -> String {
-        let state = self.control.state();
-        state.layout().cluster().map_or_else(|| format!("{:016x}", self.control.node_id()), str::to_owned)
     }
 
     /// Does `work` in a task of its own. Refused while there is another one.
@@ -252,6 +288,10 @@ impl Backups {
         let backups = self.clone();
         let outcome = task::spawn(async move {
             backups.control.wait_until_open().await;
+            // A task must not begin in a directory that the cluster is about to leave. If the archive fails, the task says so.
+            if backups.control.sync_meta().await.is_ok() {
+                let _ = backups.own_directory().await;
+            }
             let outcome = task::spawn(work).await.unwrap_or_else(|panic| Err(failed(panic)));
             if let Some(task) = &mut *backups.archiving()?.task.lock() {
                 task.outcome = Some(outcome.as_ref().map(|_| ()).map_err(Error::clone));

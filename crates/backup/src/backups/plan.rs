@@ -134,7 +134,8 @@ impl Archived {
     /// What is needed neither for a moment since `since`, nor for the group after one of these entries.
     pub(super) fn unneeded(&self, since: Timestamp, entries: &[u64]) -> Archived {
         let has_history = self.removed.is_none_or(|removed| removed.at >= since);
-        let first = self.states.iter().rfind(|state| state.at <= since).map_or(0, |state| state.index);
+        let base = self.state_at(since).map(|state| state.index);
+        let first = base.unwrap_or(0);
         let plans: Vec<Plan> = entries.iter().filter_map(|entry| self.plan(Until::Index(*entry), 0).ok()).collect();
         // A group that was founded from an image needs its whole log until it has a state of its own.
         let stateless =
@@ -144,17 +145,41 @@ impl Archived {
             .states
             .iter()
             .filter(|state| !is_needed(state.index) && plans.iter().all(|plan| plan.state.as_ref() != Some(*state)));
-        let segments =
-            self.segments.iter().filter(|segment| stateless.is_none_or(|entry| segment.first > *entry)).filter(
-                |segment| !is_needed(segment.last) && plans.iter().all(|plan| !plan.segments.contains(segment)),
-            );
+        let segments = self
+            .segments
+            .iter()
+            .filter(|segment| stateless.is_none_or(|entry| segment.first > *entry))
+            .filter(|segment| {
+                !(has_history && Some(segment.last) > base) && plans.iter().all(|plan| !plan.segments.contains(segment))
+            });
         let (states, segments): (Vec<_>, Vec<_>) = (states.copied().collect(), segments.copied().collect());
         let is_all = states.len() == self.states.len() && segments.len() == self.segments.len();
         // A restore to any other time uses those that are closest.
         let ends = entries.iter().copied().chain(has_history.then_some(u64::MAX));
-        let used: Vec<Indexes> = ends.filter_map(|end| self.indexes_near(end)).collect();
+        // Those from before the history may have points that were deleted long ago.
+        let usable = |end: u64| self.indexes_near(end).filter(|indexes| end < first || indexes.index >= first);
+        let used: Vec<Indexes> = ends.filter_map(usable).collect();
         let indexes = self.indexes.iter().filter(|indexes| !used.contains(indexes)).copied().collect();
         Archived { states, segments, indexes, removed: self.removed.filter(|_| is_all) }
+    }
+
+    /// Returns the state from which a restore to this time begins.
+    pub(super) fn state_at(&self, time: Timestamp) -> Option<State> {
+        self.states.iter().rfind(|state| state.at <= time).copied()
+    }
+
+    /// Returns whether the log is incomplete between a state and one of these entries.
+    pub(super) fn lacks_any(&self, entries: &[u64]) -> bool {
+        let has_state = |entry: &&u64| self.states.first().is_some_and(|state| state.index <= **entry);
+        entries.iter().filter(has_state).any(|entry| self.plan(Until::Index(*entry), 0).is_err())
+    }
+
+    /// Returns whether the last state lacks a change from before this time, which may have deleted a point.
+    pub(super) fn has_state_outdated_at(&self, time: Timestamp) -> bool {
+        let last = self.states.last().map(|state| state.index);
+        self.segments
+            .iter()
+            .any(|segment| Some(segment.last) > last && segment.at <= time && segment.may_have_commands())
     }
 
     /// Returns the indexes that are closest to the shard after this log entry.

@@ -1,28 +1,26 @@
 //! Makes backups by a schedule, and deletes what is no longer needed. The leader of the `meta` group does both.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 use std::time::{Duration, Instant};
 
-use quiver_cluster::{Collection, META_GROUP};
 use quiver_control::own_time;
-use quiver_model::collection::CollectionName;
 use quiver_model::datetime::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::archive::{Backup, Removed};
-use super::{BackupTask, MissingImage, failed};
+use super::failed;
 use crate::{Backups, Error};
 
 /// How often it is looked at whether a backup is due, and how often what is no longer needed is deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 const CLEAN_INTERVAL: Duration = Duration::from_secs(3_600);
+const CLEAN_RETRY: Duration = Duration::from_secs(600);
 /// How long a backup that is due waits for collections that do not answer, as while nodes are started again. Then it is made
 /// without them.
 const COMPLETE_WAIT_MAX: Duration = Duration::from_secs(3_600);
 
 const SECOND_MICROS: i64 = 1_000_000;
 const HOUR_MICROS: i64 = 3_600 * SECOND_MICROS;
-const DAY_MICROS: i64 = 24 * HOUR_MICROS;
+pub(super) const DAY_MICROS: i64 = 24 * HOUR_MICROS;
 
 /// When backups are made, and what they are kept for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +31,14 @@ pub struct BackupSchedule {
     pub keep: u32,
     /// Days for which any moment can be restored.
     pub history_days: u32,
+}
+
+impl BackupSchedule {
+    /// Returns the earliest time that can be restored without a backup.
+    pub(super) fn history_begin(self, now: Timestamp) -> Timestamp {
+        // At least a day: a backup that is being made is not listed yet. Some set more days than time has, to keep everything.
+        Timestamp(now.0 - i64::from(self.history_days).max(1).saturating_mul(DAY_MICROS))
+    }
 }
 
 /// Changes of a schedule.
@@ -54,16 +60,15 @@ pub(super) fn report(schedule: BackupSchedule, last: i64) {
 pub(super) async fn run(backups: Weak<Backups>) {
     // Nothing is deleted at first: after the start of its machine, a node's clock may not be set yet.
     let (mut due_since, mut cleaned_at): (Option<Instant>, Instant) = (None, Instant::now());
-    let mut checked_at: Option<Instant> = None;
+    let mut pause = CLEAN_INTERVAL;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let Some(backups) = backups.upgrade() else { return };
         backups.control.wait_until_open().await;
         let is_due = backups.is_backup_due().await;
         if !backups.control.is_meta_leader() {
-            (due_since, checked_at) = (None, None);
-            // The leader reports them.
-            metrics::gauge!("quiver_images_missing").set(0.0);
+            due_since = None;
+            metrics::gauge!("quiver_archive_cleaning_blocked").set(0.0);
             continue;
         }
         let outcome = match is_due {
@@ -80,25 +85,12 @@ pub(super) async fn run(backups: Weak<Backups>) {
         if let Err(error) = outcome {
             tracing::warn!(%error, "cannot create a scheduled backup; retrying");
         }
-        if checked_at.is_none_or(|at| at.elapsed() >= CLEAN_INTERVAL)
-            && let Ok(check) = backups.check_images().await
-        {
-            if let Some(MissingImage { object, collection, .. }) = check.missing.first() {
-                let count = check.missing.len();
-                tracing::error!(
-                    count,
-                    object,
-                    collection,
-                    "images are missing from the archive; run `quiver cold check`"
-                );
-            }
-            // Missing ones are looked for again soon, so that the alert ends when they are back.
-            checked_at = check.missing.is_empty().then(Instant::now);
-        }
-        if cleaned_at.elapsed() >= CLEAN_INTERVAL {
-            match backups.clean_archive(own_time()).await {
-                Ok(()) => cleaned_at = Instant::now(),
-                Err(error) => tracing::warn!(%error, "cannot delete old backups; retrying"),
+        if cleaned_at.elapsed() >= pause {
+            let cleaned = backups.clean_archive(own_time()).await;
+            metrics::gauge!("quiver_archive_cleaning_blocked").set(f64::from(u8::from(cleaned.is_err())));
+            (cleaned_at, pause) = (Instant::now(), if cleaned.is_ok() { CLEAN_INTERVAL } else { CLEAN_RETRY });
+            if let Err(error) = cleaned {
+                tracing::warn!(%error, "cannot delete old backups; retrying");
             }
         }
     }
@@ -122,7 +114,7 @@ impl Backups {
         };
         // Who only looks must not make the settings void.
         if diff != BackupScheduleDiff::default() {
-            self.archiving()?.archive.put_schedule(&self.archive_name(), new).await?;
+            self.archiving()?.archive.put_schedule(&self.own_directory().await?, new).await?;
         }
         Ok(new)
     }
@@ -145,70 +137,5 @@ impl Backups {
     async fn make_due_backup(&self, needs_all: bool) -> Result<(), Error> {
         let made = self.begin_backup(needs_all)?.outcome.await;
         made.unwrap_or_else(|panic| Err(failed(panic))).map(|_| ())
-    }
-
-    /// Deletes the backups beyond those to be kept, and what neither the others nor the history need. Nothing during a restore, nor
-    /// while this node reads the archive for something else.
-    pub async fn clean_archive(&self, now: Timestamp) -> Result<(), Error> {
-        // Older data than those in the archive, or a copy, would take groups for removed that they have never had.
-        if self.archiving()?.known(META_GROUP).is_none() {
-            return Err(failed("the archive does not have the `meta` log of this node"));
-        }
-        // To a clock that is ahead, all of the history would be too old.
-        self.archiving()?.archive.check_clock(&self.archive_name(), now).await?;
-        self.delete_unneeded(now).await
-    }
-
-    /// As [`Backups::clean_archive`], whatever the clocks say.
-    pub async fn delete_unneeded(&self, now: Timestamp) -> Result<(), Error> {
-        // What is being restored may be about to be deleted. If its node has ended, its collection may stay: so it counts for a day.
-        let is_restored =
-            |one: &Arc<Collection>| CollectionName::is_restoring(&one.name) && one.created_at.0 > now.0 - DAY_MICROS;
-        let is_busy = self.archiving()?.task.lock().as_ref().is_some_and(BackupTask::is_under_way);
-        if is_busy || self.control.state().collections().any(is_restored) {
-            return Ok(());
-        }
-        let (schedule, cluster) = (self.backup_schedule().await?, self.archive_name());
-        let archive = &self.archiving()?.archive;
-        let listed = archive.backup_times(&cluster).await?.len();
-        let mut old = archive.backups(&cluster).await?;
-        if old.len() < listed {
-            return Err(failed(
-                "a backup is damaged, so the files that it needs are unknown: the log names its object",
-            ));
-        }
-        let mut kept = old.split_off(old.len().saturating_sub(schedule.keep as usize));
-        // Backups that lack something do not replace the last one that lacks nothing.
-        if !kept.iter().any(Backup::is_complete)
-            && let Some(last) = old.iter().rposition(Backup::is_complete)
-        {
-            kept.push(old.remove(last));
-        }
-        for backup in &old {
-            archive.delete_backup(&cluster, backup).await?;
-        }
-        // At least a day: a backup that is being made is not listed yet. Some set more days than time has, to keep everything.
-        let since = Timestamp(now.0 - i64::from(schedule.history_days).max(1).saturating_mul(DAY_MICROS));
-        // A failure here must not keep the logs from being cleaned.
-        let images = self.clean_images(now, since, &kept).await;
-        let groups = archive.groups(&cluster).await?;
-        // Read after that: a new group is there before the archive has anything of it.
-        self.control.sync_meta().await?;
-        let existing = self.all_groups();
-        for group in groups {
-            let ends: Vec<u64> = kept.iter().filter_map(|backup| Some(backup.groups.get(&group)?.index)).collect();
-            let mut archived = archive.of_group(&cluster, group).await?;
-            if existing.contains(&group) {
-                archived.removed = None;
-            } else if archived.removed.is_none() && archived.begin().is_some() {
-                // Its leader did not get to say so. From now on its history is over.
-                let removed = Removed::new(u64::MAX, now);
-                archive.put_removed(&cluster, group, removed).await?;
-                archived.removed = Some(removed);
-            }
-            archive.delete(&cluster, group, &archived.unneeded(since, &ends)).await?;
-            archive.delete_unfinished(&cluster, &group.to_string()).await?;
-        }
-        images
     }
 }

@@ -716,23 +716,23 @@ async fn older_data_do_not_continue_an_archive() {
     drop(service);
     copy(folder.path(), older.path());
     let service = Service::open(archived_in(folder.path(), archive.path())).await.unwrap();
+    let original = archive.path().join(service.backups().archive_name());
     service.write("c", upsert(points(5..9, 1.0)), WAIT).await.unwrap();
     service.create_collection(name_of("d"), config(1, &[("", 2, Metric::Dot)]), None).await.unwrap();
     done(service.create_backup()).await.unwrap();
     service.shutdown().await.unwrap();
     drop(service);
+    let before: BTreeSet<_> = files(&original).into_iter().collect();
     let service = Service::open(archived_in(older.path(), archive.path())).await.unwrap();
     // Until its log is longer than that in the archive.
     for id in 0..20 {
         service.write("c", upsert(points(id..id + 1, 2.0)), WAIT).await.unwrap();
     }
-    service.backups().archive_due_logs(true).await;
-    let failures = service.parts.backups.archiving().unwrap().failures.lock().clone();
-    assert!(failures["log"].contains("replaced by an older copy"), "{failures:?}");
-    let objects = || files(archive.path()).into_iter().collect::<BTreeSet<_>>();
-    let before = objects();
-    service.backups().clean_archive(own_time()).await.unwrap_err();
-    assert_eq!(objects(), before, "`d` is not taken for deleted");
+    done(service.create_backup()).await.unwrap();
+    done(service.restore(to(None, "copy"))).await.unwrap();
+    assert_eq!(contents(&service, "copy").await, contents(&service, "c").await);
+    service.backups().clean_archive(own_time()).await.unwrap();
+    assert_eq!(files(&original).into_iter().collect::<BTreeSet<_>>(), before, "`d` is not taken for deleted");
     service.shutdown().await.unwrap();
 }
 

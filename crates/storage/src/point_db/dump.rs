@@ -151,6 +151,13 @@ impl ShardStore {
     }
 }
 
+/// Reads a dump of `len` bytes, and fails unless all of its checksums are right.
+pub fn verify_dump(input: &mut dyn Read, len: u64) -> Result<(), StorageError> {
+    let mut blocks = BlockReader::new(DUMP_FILE.into(), input, len)?;
+    while blocks.next()?.is_some() {}
+    Ok(())
+}
+
 fn split_record<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8], &'a [u8])> {
     let (family_number, after) = rest.split_first()?;
     let (key_len, after) = after.split_first_chunk()?;

@@ -12,6 +12,7 @@ use quiver_raft::Position;
 use quiver_runtime::task;
 use quiver_shard::is_fence;
 
+use super::objects::{image_path, is_readable};
 use super::{CHECK_INTERVAL, unavailable};
 use crate::backups::blocking;
 use crate::{Backups, Error};
@@ -20,7 +21,8 @@ use crate::{Backups, Error};
 const IMAGE_MAX: Duration = Duration::from_secs(12 * 3_600);
 
 impl Backups {
-    /// Returns an image with all acknowledged writes of a shard. With `awaits_indexes`, its indexes are complete.
+    /// Returns an image with all acknowledged writes of a shard. With `awaits_indexes`, which offloads use, its indexes are
+    /// complete and it has just been read back.
     pub(super) async fn image_of(&self, shard: &ShardRoute, awaits_indexes: bool) -> Result<Image, Error> {
         let control = &self.control;
         let (ShardRoute::Remote(remote), Some(clients)) = (shard, control.clients()) else {
@@ -50,7 +52,9 @@ impl Backups {
             && (last.is_indexed || !awaits_indexes)
         {
             let (group, from) = (running.group.clone(), last.index + 1);
-            if blocking(move || Ok(group.has_only(from, is_fence))).await? {
+            if blocking(move || Ok(group.has_only(from, is_fence))).await?
+                && self.can_reuse(last, awaits_indexes).await?
+            {
                 return Ok(last.clone());
             }
         }
@@ -62,6 +66,15 @@ impl Backups {
         let uploaded =
             task::spawn(async move { backups.as_long_as(|| Ok(()), backups.upload_image(running, collection)).await });
         uploaded.await.map_err(|panic| unavailable(panic.to_string()))?
+    }
+
+    /// Returns whether the archive still has an image. One that is about to be the only copy is read in full.
+    async fn can_reuse(&self, image: &Image, is_only_copy: bool) -> Result<bool, Error> {
+        let (archive, directory) = (&self.archiving()?.archive, self.own_directory().await?);
+        Ok(match is_only_copy {
+            true => archive.verify_image(&directory, image).await.is_ok(),
+            false => is_readable(archive.place(), &image_path(&directory, image.name), image.size).await,
+        })
     }
 
     async fn upload_image(&self, running: Arc<RunningShard>, collection: Arc<Collection>) -> Result<Image, Error> {
@@ -85,6 +98,11 @@ impl Backups {
             ))
         })
         .await?;
-        archive.put_image(&self.archive_name(), folder, image).await
+        let (directory, was_in_previous) = (self.own_directory().await?, archive.is_in_previous());
+        let image = archive.put_image(&directory, folder, image).await?;
+        self.check_owns(&directory).await?;
+        (archive.is_in_previous() == was_in_previous)
+            .then_some(image)
+            .ok_or_else(|| unavailable("the archive has moved during the upload"))
     }
 }

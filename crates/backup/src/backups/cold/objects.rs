@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, BufWriter, Cursor, Read, Write};
+use std::io::{self, BufWriter, Write};
 use std::path::Path as FilePath;
 
 use futures::{Stream, StreamExt, TryStreamExt};
-use object_store::ObjectStore;
 use object_store::path::Path;
+use object_store::{GetOptions, ObjectStore};
 use quiver_cluster::{Image, ImageName};
 use quiver_runtime::task;
 use quiver_shard::ImageLoader;
@@ -18,16 +18,15 @@ use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::{CHECK_INTERVAL, unavailable};
+use super::unavailable;
 use crate::Error;
 use crate::backups::archive::Archive;
 use crate::backups::failed;
+use crate::download::{CHUNKS_AHEAD, Chunks, Digest, Download};
 use crate::objects::{CHUNK_BYTES, PartSize, found, upload};
+use crate::place::Place;
 
 pub(super) const IMAGES: &str = "images";
-
-/// The number of chunks that are buffered between the network and the disk.
-const CHUNKS_AHEAD: usize = 4;
 
 /// Returns the key of an image's object.
 pub(super) fn image_path(cluster: &str, name: ImageName) -> Path {
@@ -38,25 +37,23 @@ fn unreadable(cluster: &str, image: &Image, why: impl std::fmt::Display) -> Stri
     format!("cannot read the image {} in the archive: {why}", image_path(cluster, image.name))
 }
 
-/// The size and the checksum of the bytes seen so far.
-#[derive(Clone, Default)]
-struct Digest {
-    size: u64,
-    crc: crc32fast::Hasher,
+/// Returns whether an object has this size and can be read. A listing also shows objects that a policy or their storage class makes unreadable.
+pub(super) async fn is_readable(place: &Place, path: &Path, size: u64) -> bool {
+    let (Ok(store), options) = (place.store().await, GetOptions::new().with_range(Some(0..1))) else { return false };
+    match store.get_opts(path, options).await {
+        Ok(object) => object.meta.size == size && object.bytes().await.is_ok(),
+        Err(_) => false,
+    }
 }
 
-impl Digest {
-    fn add(&mut self, bytes: &[u8]) {
-        self.size += bytes.len() as u64;
-        self.crc.update(bytes);
-    }
-
-    fn check(self, image: &Image) -> io::Result<()> {
-        match (self.size, self.crc.finalize()) == (image.size, image.checksum) {
-            true => Ok(()),
-            false => Err(io::Error::other("it is corrupted, as its size or its checksum has changed")),
-        }
-    }
+/// Returns the size of each image in a directory.
+pub(super) async fn image_sizes(place: &Place, directory: &str) -> Result<BTreeMap<ImageName, u64>, Error> {
+    let listed = place.store().await.map_err(failed)?.list(Some(&Path::from(format!("{directory}/{IMAGES}"))));
+    let named = listed.try_filter_map(|object| {
+        let name = object.location.filename().and_then(|name| name.parse().ok());
+        std::future::ready(Ok(name.map(|name| (name, object.size))))
+    });
+    named.try_collect().await.map_err(failed)
 }
 
 /// Passes what is written on to an upload.
@@ -71,34 +68,6 @@ impl Write for Sender {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// Reads a download, and gives up once it is not wanted any more.
-struct Download<'a> {
-    chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
-    current: Cursor<Vec<u8>>,
-    digest: Digest,
-    runtime: &'a Handle,
-    is_wanted: &'a dyn Fn() -> bool,
-}
-
-impl Read for Download<'_> {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        while self.current.position() == self.current.get_ref().len() as u64 {
-            if !(self.is_wanted)() {
-                return Err(io::Error::other("it is not needed any more"));
-            }
-            match self.runtime.block_on(async { tokio::time::timeout(CHECK_INTERVAL, self.chunks.recv()).await }) {
-                Ok(Some(chunk)) => {
-                    self.current = Cursor::new(chunk?);
-                    self.digest.add(self.current.get_ref());
-                }
-                Ok(None) => break,
-                Err(_) => {}
-            }
-        }
-        self.current.read(into)
     }
 }
 
@@ -133,12 +102,22 @@ impl Archive {
     /// Uploads the files in `folder` as `image`, and reads them back. It returns the image with its size and its checksum.
     pub(super) async fn put_image(&self, cluster: &str, folder: TempDir, image: Image) -> Result<Image, Error> {
         let files = fs::read_dir(folder.path()).map_err(failed)?.flatten();
-        let bytes = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+        let bytes: u64 = files.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
         let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
         let packing = task::spawn_blocking(move || pack(folder.path(), sender));
         let packed = async { packing.await.map_err(io::Error::other)? };
-        let Digest { size, crc } = self.put_chunks(cluster, image.name, bytes, chunks, packed).await?;
-        let image = Image { size, checksum: crc.finalize(), ..image };
+        let path = image_path(cluster, image.name);
+        let sent = async {
+            // The margin is for the headers of the tar file.
+            let part_size = PartSize::of_file(bytes + bytes / 16);
+            upload(&*self.place().store().await?, &path, part_size, received(chunks), packed)
+                .await
+                .map_err(io::Error::other)?
+        };
+        let digest =
+            sent.await.map_err(|why| unavailable(format!("cannot write the image {path} to the archive: {why}")))?;
+        metrics::counter!("quiver_archived_bytes_total").increment(bytes);
+        let image = Image { size: digest.size, checksum: digest.checksum(), ..image };
         self.verify_image(cluster, &image).await.map(|()| image)
     }
 
@@ -149,57 +128,50 @@ impl Archive {
         cluster: &str,
         name: ImageName,
     ) -> Result<Image, Error> {
-        let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
-        let reading = async move {
-            let (mut source, mut digest) =
-                (self.0.read(image_path(from, image.name), image.size).await?, Digest::default());
-            while let Some(chunk) = source.try_next().await? {
-                digest.add(&chunk);
-                // If the upload has failed, it reports why.
-                if sender.send(chunk).await.is_err() {
-                    return Ok(());
-                }
-            }
-            digest.check(image)
-        };
-        let (read, sent) =
-            futures::join!(reading, self.put_chunks(cluster, name, image.size, chunks, async { Ok(()) }));
-        read.map_err(|why: io::Error| unavailable(unreadable(from, image, why))).and(sent)?;
-        let copy = Image { name, ..image.clone() };
-        self.verify_image(cluster, &copy).await.map(|()| copy)
+        let (place, path) = self.find_image(from, image).await.unwrap_or((self.place(), image_path(from, image.name)));
+        let copied =
+            self.place().copy_from((place, &path), image.size, Some(image.checksum), &image_path(cluster, name)).await;
+        copied.map_err(|why| unavailable(unreadable(from, image, why)))?;
+        metrics::counter!("quiver_archived_bytes_total").increment(image.size);
+        Ok(Image { name, ..image.clone() })
     }
 
-    async fn put_chunks<T>(
-        &self,
-        cluster: &str,
-        name: ImageName,
-        about_bytes: u64,
-        chunks: mpsc::Receiver<Vec<u8>>,
-        verdict: impl Future<Output = io::Result<T>>,
-    ) -> Result<T, Error> {
-        let path = image_path(cluster, name);
-        let sent = async {
-            // The margin is for the headers of the tar file.
-            let part_size = PartSize::of_file(about_bytes + about_bytes / 16);
-            upload(&*self.0.store().await?, &path, part_size, received(chunks), verdict)
-                .await
-                .map_err(io::Error::other)?
+    /// Returns where an image can be read. Its name is unique, so it may be in any directory, such as the one that `cluster` has left.
+    pub(in crate::backups) async fn find_image(&self, cluster: &str, image: &Image) -> Option<(&Place, Path)> {
+        let own = image_path(cluster, image.name);
+        if is_readable(self.place(), &own, image.size).await {
+            return Some((self.place(), own));
+        }
+        for (place, directory) in self.all_directories().await {
+            let path = image_path(&directory, image.name);
+            if is_readable(place, &path, image.size).await {
+                return Some((place, path));
+            }
+        }
+        None
+    }
+
+    /// Returns the data of an image. It is looked for elsewhere only if `cluster` lacks it.
+    async fn read_image(self, cluster: String, image: Image) -> io::Result<Chunks> {
+        let begun = async {
+            let mut chunks = self.place().read(image_path(&cluster, image.name), image.size).await?;
+            let first = chunks.try_next().await?;
+            Ok::<_, io::Error>(futures::stream::iter(first.map(Ok)).chain(chunks).boxed())
         };
-        let done =
-            sent.await.map_err(|why| unavailable(format!("cannot write the image {path} to the archive: {why}")))?;
-        metrics::counter!("quiver_archived_bytes_total").increment(about_bytes);
-        Ok(done)
+        match begun.await {
+            Ok(chunks) => Ok(chunks),
+            Err(error) => {
+                let (place, path) = self.find_image(&cluster, &image).await.ok_or(error)?;
+                place.read(path, image.size).await
+            }
+        }
     }
 
     /// Reads an image, and fails unless it has the right size and checksum.
     pub(super) async fn verify_image(&self, cluster: &str, image: &Image) -> Result<(), Error> {
         let verified = async {
-            let (mut chunks, mut digest) =
-                (self.0.read(image_path(cluster, image.name), image.size).await?, Digest::default());
-            while let Some(chunk) = chunks.try_next().await? {
-                digest.add(&chunk);
-            }
-            digest.check(image)
+            let chunks = self.place().read(image_path(cluster, image.name), image.size).await?;
+            Digest::of(chunks).await?.check(image.size, image.checksum)
         };
         verified.await.map_err(|why| unavailable(unreadable(cluster, image, why)))
     }
@@ -213,30 +185,17 @@ impl Archive {
         is_wanted: &dyn Fn() -> bool,
         loader: &mut ImageLoader,
     ) -> Result<(), String> {
-        let ((sender, chunks), place) = (mpsc::channel(CHUNKS_AHEAD), self.0.clone());
-        let (path, size) = (image_path(cluster, image.name), image.size);
-        let fetch = async move {
-            let mut source = futures::stream::once(place.read(path, size)).try_flatten().boxed();
-            while let Some(chunk) = source.next().await
-                && sender.send(chunk).await.is_ok()
-            {}
-        };
-        let fetching = task::spawn_on(fetch, runtime);
         let mut download =
-            Download { chunks, current: Cursor::default(), digest: Digest::default(), runtime, is_wanted };
+            Download::start(self.clone().read_image(cluster.to_owned(), image.clone()), runtime, is_wanted);
         let unpacked = unpack(&mut download, loader);
-        fetching.abort();
-        unpacked.and_then(|()| download.digest.check(image)).map_err(|why| unreadable(cluster, image, why))
+        unpacked
+            .and_then(|()| download.digest.check(image.size, image.checksum))
+            .map_err(|why| unreadable(cluster, image, why))
     }
 
     /// Returns the size of each image of a cluster.
     pub(in crate::backups) async fn image_sizes(&self, cluster: &str) -> Result<BTreeMap<ImageName, u64>, Error> {
-        let listed = self.store().await?.list(Some(&Path::from(format!("{cluster}/{IMAGES}"))));
-        let named = listed.try_filter_map(|object| {
-            let name = object.location.filename().and_then(|name| name.parse().ok());
-            std::future::ready(Ok(name.map(|name| (name, object.size))))
-        });
-        named.try_collect().await.map_err(failed)
+        image_sizes(self.place(), cluster).await
     }
 
     pub(super) async fn delete_images(&self, cluster: &str, names: Vec<ImageName>) -> Result<(), Error> {

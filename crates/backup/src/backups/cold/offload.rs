@@ -3,21 +3,23 @@
 //! 1. The `meta` group registers an attempt.
 //! 2. Each shard is fenced. It still serves reads, and a write aborts the attempt.
 //! 3. Each shard's image is uploaded and verified, unless the last one is still current.
-//! 4. The `meta` group replaces the shards by their images, unless the attempt was aborted. The nodes then remove their replicas.
+//! 4. Each shard's log is archived, so that the history has no gap however the nodes stop.
+//! 5. The `meta` group replaces the shards by their images, unless the attempt was aborted. The nodes then remove their replicas.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
 
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use quiver_cluster::{ChangeError, ColdCommand, Collection, PartKey};
-use quiver_control::{self as control, ShardRoute};
+use quiver_cluster::{ChangeError, ColdCommand, Collection, Image, PartKey};
+use quiver_control::{self as control, ShardRoute, own_time};
 use quiver_engine::{Reach, with_deadline};
 use quiver_model::ShardId;
 use quiver_model::collection::{CollectionName, ShardKey, ShardKeySelector};
 use quiver_runtime::task;
 
 use super::{CHECK_INTERVAL, outcome, unavailable};
+use crate::backups::archive::Removed;
 use crate::{Backups, EngineError, Error};
 
 /// The number of parts that a request offloads at once, and the number of shards of each part.
@@ -103,18 +105,14 @@ impl Backups {
             shards = self.routes_of(&known, key, id).await?;
             let image = |shard| async move {
                 ShardRoute::fence(shard, id).await?;
-                self.image_of(shard, true).await
+                let image = self.image_of(shard, true).await?;
+                self.wait_for_log(shard.id(), image.index + 1).await.map(|()| image)
             };
             let images: Vec<_> = shards.iter().map(image).collect();
             futures::stream::iter(images).buffered(SHARDS_AT_ONCE_MAX).try_collect().await
         });
         let result = match images.await {
-            Ok(images) => {
-                control.change_cold(&ColdCommand::FinishOffload { id, images }).await.map_err(|error| match error {
-                    control::Error::Refused(_) => interrupted(),
-                    error => error.into(),
-                })
-            }
+            Ok(images) => self.finish_offload(id, &shards, images).await,
             Err(error) => Err(error),
         };
         let was_used = result.is_err() && is_alive().is_err();
@@ -125,6 +123,21 @@ impl Backups {
         let outcome = if was_used { "interrupted" } else { outcome(&result) };
         metrics::counter!("quiver_offloads_total", "outcome" => outcome).increment(1);
         result.map(|_| true)
+    }
+
+    /// Replaces the shards of an attempt by their images.
+    async fn finish_offload(&self, id: u64, shards: &[ShardRoute], images: Vec<Image>) -> Result<(), Error> {
+        let (archive, directory) = (&self.archiving()?.archive, self.own_directory().await?);
+        let ends: Vec<u64> = images.iter().map(|image| image.index + 1).collect();
+        self.control.change_cold(&ColdCommand::FinishOffload { id, images }).await.map_err(|error| match error {
+            control::Error::Refused(_) => interrupted(),
+            error => error.into(),
+        })?;
+        for (shard, end) in shards.iter().zip(ends) {
+            // The shard's leader marks the end of the log too, unless it is killed first.
+            let _ = archive.put_removed(&directory, shard.id(), Removed::new(end, own_time())).await;
+        }
+        Ok(())
     }
 
     /// Returns the routes to the shards of an attempt.
