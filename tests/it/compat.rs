@@ -222,6 +222,32 @@ fn snapshots_of_release_4_are_recovered() {
 }
 
 #[test]
+fn data_of_release_5_give_the_same_answers_and_its_backup_is_intact() {
+    let (server, _folder) = check_data("release-5", 80);
+    assert_eq!(ask(&server, "POST", "/backups/verify", &json!({})).0, 200);
+}
+
+#[test]
+fn snapshots_of_release_5_are_recovered() {
+    check_snapshots("release-5", &[("current", "plain"), ("both", "graph|lists")]);
+}
+
+/// Scrubbing compares digests between nodes of the same version, and operators tell releases apart by it.
+#[test]
+fn the_version_is_not_that_of_a_recorded_release() {
+    let releases = fs::read_to_string(fixture("releases.txt")).unwrap();
+    let same = releases.lines().find(|line| line.split(' ').next() == Some(env!("CARGO_PKG_VERSION")));
+    assert_eq!(same, None, "raise the version, as CONTRIBUTING.md describes");
+    // The first release has `format-1.tar.zst`.
+    let archives = files(&fixture(""), "zst").into_iter().filter(|path| path.to_string_lossy().contains("/release-"));
+    assert_eq!(
+        archives.count() + 1,
+        releases.lines().count(),
+        "each release has an archive and a line in releases.txt"
+    );
+}
+
+#[test]
 fn data_and_snapshots_of_format_2_give_the_same_answers() {
     let folder = unpacked("format-2");
     let snapshots = folder.path().join("snapshots");
