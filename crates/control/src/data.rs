@@ -387,8 +387,8 @@ impl ControlPlane {
         })
     }
 
-    /// Starts the task that deletes data which were set aside, once their old node is a member of no group and this node's
-    /// replicas have caught up.
+    /// Starts the task that deletes data which were set aside, once their old node is a member of no group, no shard has lost all of its
+    /// replicas, and all replicas of this node run and have caught up.
     pub(crate) fn spawn_set_aside_cleanup(self: &Arc<ControlPlane>) {
         let weak = Arc::downgrade(self);
         task::spawn(async move {
@@ -397,9 +397,19 @@ impl ControlPlane {
                 if left.is_empty() || !control.gate.is_open() {
                     return;
                 }
+                // A stale state may not even know the old node yet.
+                let is_current = crate::meta::answers(&control.meta_group).await;
                 let state = control.meta.state();
                 left.retain(|(number, _)| !state.layout().may_hold_replicas(*number));
-                if !left.is_empty() && control.lagging_replicas(&mut BTreeSet::new()).await.is_empty() {
+                let has_lost_shard = (state.collections().flat_map(|one| one.all_shards()))
+                    .any(|shard| state.layout().replicas(shard).is_empty());
+                // Failed and waking replicas do not count as lagging.
+                let all_run = || {
+                    let table = control.shards.table();
+                    table.failed.is_empty() && table.waking.is_empty()
+                };
+                let may_delete = is_current && !left.is_empty() && !has_lost_shard && all_run();
+                if may_delete && control.lagging_replicas(&mut BTreeSet::new()).await.is_empty() && all_run() {
                     let remove_all = move || left.iter().for_each(|(_, aside)| remove(aside));
                     let _ = task::spawn_blocking(remove_all).await;
                 }

@@ -55,6 +55,7 @@ impl DiskSpace {
     /// Takes every step, also after an error: one may make the room that another lacks.
     fn reclaim(&mut self, is_at_rest: bool, stop: &Stop) -> Result<(), StorageError> {
         let erased = self.logs.erase_removed(stop).and(self.points.erase_removed(stop));
+        let erased = erased.and(self.points.erase_deleted(stop));
         if !is_at_rest && self.reclaimed_at.elapsed() < BUSY_INTERVAL {
             return erased;
         }

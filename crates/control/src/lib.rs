@@ -9,7 +9,7 @@
 //! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
 //! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `removed_shards`, `background` (builds their
-//!   indexes), `reclaim` and `disk_space` (give back memory and disk space);
+//!   indexes), `reclaim` and `disk_space` (give back memory and disk space), `erasure` (of deleted points);
 //! - cold shards: `offload`, `waking` and `founding`;
 //! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`;
 //! - what other crates see of this node: `gate`, `local_replicas`, `node_storage` and `node_status`.
@@ -31,6 +31,7 @@ mod data;
 mod data_format;
 mod disk_space;
 mod divergence;
+mod erasure;
 mod error;
 mod expiry;
 mod founding;
@@ -373,6 +374,7 @@ impl ControlPlane {
         self.spawn_resharding_tasks();
         self.spawn_expiry();
         self.spawn_removal_of_missing_nodes()?;
+        self.spawn_erasure();
         if self.is_of_cluster() {
             self.membership.spawn(Arc::clone(&self.meta_lease).keep(self.meta_group.clone()));
             self.spawn_readiness_check();

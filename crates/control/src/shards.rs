@@ -242,7 +242,8 @@ impl RunningShard {
         let Some(_files) = lock_unless_removed(&self.removed) else { return Ok(()) };
         let unsaved = self.unsaved.load(Ordering::Acquire);
         self.shard().checkpoint()?;
-        self.unsaved.fetch_sub(unsaved, Ordering::AcqRel);
+        // A concurrent checkpoint may have subtracted the same work.
+        let _ = self.unsaved.fetch_update(Ordering::AcqRel, Ordering::Acquire, |now| Some(now.saturating_sub(unsaved)));
         Ok(())
     }
 

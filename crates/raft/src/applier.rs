@@ -46,6 +46,8 @@ pub(crate) struct Progress {
     pub(crate) snapshot_due: Notify,
     /// Set if the next purge is to keep no more than so many bytes of the log for other members. Held briefly.
     pub(crate) shortened_log_bytes: Mutex<Option<u64>>,
+    /// Entries up to this index are too old to be kept for other members.
+    pub(crate) expired_index: AtomicU64,
     /// The disk is full; proposals are refused until a retry succeeds.
     is_out_of_disk: AtomicBool,
     is_stopping: AtomicBool,
@@ -100,6 +102,7 @@ impl Progress {
             applied_end: AtomicU64::new(0),
             snapshot_due: Notify::new(),
             shortened_log_bytes: Mutex::new(None),
+            expired_index: AtomicU64::new(0),
             is_out_of_disk: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             flushed: Mutex::new(None),

@@ -1,5 +1,6 @@
 //! When a group's state is flushed, and how much of its log is purged then.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::metrics::WaitError;
@@ -16,6 +17,14 @@ impl Group {
     pub fn shorten_log(&self, kept_bytes: u64) {
         *self.progress.shortened_log_bytes.lock() = Some(kept_bytes);
         self.progress.snapshot_due.notify_one();
+    }
+
+    /// Flushes the state and soon purges the log up to the applied entry `upto`, even if other members lack it. A leader still keeps what a
+    /// snapshot in transfer or the archive needs. A follower does not, so the entry should be old enough to have been archived.
+    #[doc(hidden)]
+    pub fn expire_log(&self, upto: u64) {
+        self.progress.expired_index.store(upto, Ordering::Release);
+        self.shorten_log(u64::MAX);
     }
 }
 
@@ -74,7 +83,8 @@ fn purgeable(group: &Group, flushed: Option<u64>, settings: &Settings) -> Option
             let usual_count = affordable(settings.log_kept_bytes).max(1);
             let kept_count = shortened_bytes.map_or(usual_count, |bytes| affordable(bytes).min(usual_count));
             let expensive = kept.indexes.end.saturating_sub(kept_count);
-            let upto = flushed.min(expensive.max(slowest));
+            let expired = group.progress.expired_index.load(Ordering::Acquire);
+            let upto = flushed.min(expensive.max(slowest).max(expired));
             let unaffordable = kept.indexes.end.saturating_sub(affordable(group.logs.spare_bytes()));
             let in_transfer = group.progress.oldest_snapshot_in_transfer();
             in_transfer.map_or(upto, |from| upto.min(from.max(unaffordable)))

@@ -11,7 +11,7 @@
 //!
 //! The points of one shard are in `shard_store`, changes of them in `batch`, consistent scans in `view`, files with a whole
 //! shard in `dump`, what is left of a damaged one in `salvage`, and a database without damaged tables in `renewal`.
-//! `reclaim` frees the disk space of what was deleted.
+//! `reclaim` frees the disk space of what was deleted, and `erase_deleted` erases all of it on request.
 //!
 //! What it deliberately does not do: know collections, validate points, or synchronise writers (only one thread
 //! applies).
@@ -19,6 +19,7 @@
 mod batch;
 mod blob_files;
 mod dump;
+mod erase_deleted;
 mod reclaim;
 mod renewal;
 mod salvage;

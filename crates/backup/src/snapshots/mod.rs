@@ -32,6 +32,7 @@ mod s3_settings;
 mod store;
 mod tally;
 pub mod url;
+mod work_directory;
 
 pub use merge::OtherCopy;
 pub use ranges::ShardManifest;

@@ -2,7 +2,7 @@
 //!
 //! The layout is the same for files and for keys of a bucket: snapshots of a collection are in `<collection>/`, of a shard in
 //! `<collection>/shards/<number>/`, and of the node at the top, each with a `.checksum` beside it. Unfinished files are in
-//! `tmp/<node id>/`, which is emptied at start; it has the node's id, as several servers may share the folder.
+//! a [`WorkDirectory`] below `tmp/`.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -28,6 +28,7 @@ use super::create::Source;
 use super::format::{Written, hex};
 use super::s3_settings::S3Settings;
 use super::url::UrlRules;
+use super::work_directory::WorkDirectory;
 use super::{SnapshotDescription, SnapshotError, joined};
 use crate::objects::{PartSize, upload};
 use crate::place::Place;
@@ -138,7 +139,7 @@ pub(super) fn is_name(name: &str) -> bool {
 /// Finished and unfinished snapshots, and the limits of concurrent work on them.
 pub struct SnapshotStore {
     root: PathBuf,
-    work: PathBuf,
+    work: WorkDirectory,
     place: Place,
     /// This is set if the place is a bucket.
     bucket: Option<Bucket>,
@@ -186,7 +187,7 @@ impl Turns {
 }
 
 impl SnapshotStore {
-    /// Opens the store and deletes this node's unfinished files.
+    /// Opens the store and deletes the unfinished files that ended processes of this node have left.
     pub fn open(
         root: PathBuf,
         place: SnapshotPlace,
@@ -194,11 +195,7 @@ impl SnapshotStore {
         reserve_bytes: u64,
         node_id: u64,
     ) -> io::Result<SnapshotStore> {
-        let work = root.join(WORK_FOLDER).join(node_id.to_string());
-        match fs::remove_dir_all(&work) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        let work = WorkDirectory::open(root.join(WORK_FOLDER), node_id)?;
         // The HTTP clients need a TLS provider to be installed. A second installation fails and changes nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (place, bucket) = match place {
@@ -340,21 +337,20 @@ impl SnapshotStore {
 
     /// A new folder for unfinished files of about this size; deleted when it is dropped.
     pub(crate) fn new_folder(&self, bytes: u64) -> Result<TempDir, Error> {
-        fs::create_dir_all(&self.work).map_err(super::failed)?;
-        if free_bytes(&self.work).map_err(super::failed)? < self.reserve_bytes.saturating_add(bytes) {
-            return Err(super::out_of_disk(&self.work));
+        let work = self.work.create().map_err(super::failed)?;
+        if free_bytes(work).map_err(super::failed)? < self.reserve_bytes.saturating_add(bytes) {
+            return Err(super::out_of_disk(work));
         }
         self.new_folder_to_make_room()
     }
 
     /// Like [`SnapshotStore::new_folder`], for files that may use a part of the disk's reserve. Their writer must check the free space.
     pub(crate) fn new_folder_to_make_room(&self) -> Result<TempDir, Error> {
-        fs::create_dir_all(&self.work).and_then(|()| tempfile::tempdir_in(&self.work)).map_err(super::failed)
+        self.work.create().and_then(tempfile::tempdir_in).map_err(super::failed)
     }
 
     fn new_part(&self) -> io::Result<Part> {
-        fs::create_dir_all(&self.work)?;
-        let path = self.work.join(format!("{}{PART_SUFFIX}", Uuid::new_v4()));
+        let path = self.work.create()?.join(format!("{}{PART_SUFFIX}", Uuid::new_v4()));
         let mut part = Part { file: File::create(&path)?, path, reserve_bytes: self.reserve_bytes, unchecked_bytes: 0 };
         part.check_free_space()?;
         Ok(part)

@@ -91,6 +91,7 @@ pub(super) fn files_below(folder: &Path) -> Vec<PathBuf> {
     }
     let mut found = Vec::new();
     below(folder, &mut found);
+    found.retain(|path| path.extension().is_none_or(|extension| extension != "lock"));
     found
 }
 
@@ -914,6 +915,7 @@ async fn unfinished_files_are_removed() {
     assert_eq!(fixture.parts(), Vec::<PathBuf>::new());
     // After a crash: unfinished files are deleted, except those of other nodes.
     let work = fixture.folder.path().join(format!("snapshots/tmp/{}", fixture.service.node_id()));
+    std::fs::create_dir_all(&work).unwrap();
     std::fs::write(work.join("left.part"), "x").unwrap();
     let theirs = fixture.folder.path().join("snapshots/tmp/1");
     std::fs::create_dir_all(&theirs).unwrap();
@@ -1005,7 +1007,7 @@ async fn snapshots_are_fetched_from_allowed_hosts_only() {
     // What was downloaded in part is deleted by another thread, after the answer.
     let parts = || {
         let nodes = std::fs::read_dir(folder.path().join("snapshots/tmp")).unwrap();
-        nodes.map(|node| std::fs::read_dir(node.unwrap().path()).unwrap().count()).sum::<usize>()
+        nodes.map(|node| std::fs::read_dir(node.unwrap().path()).map_or(0, Iterator::count)).sum::<usize>()
     };
     let deleted = async {
         while parts() > 0 {

@@ -1,5 +1,6 @@
 //! Frees the disk space of purged entries, and erases the logs of removed shards from the files.
 
+use quiver_model::ShardId;
 use quiver_model::stop::Stop;
 
 use super::{LOG, LogDb};
@@ -12,6 +13,12 @@ const ENTRY_OVERHEAD_BYTES: u64 = 80;
 const GARBAGE_BYTES_MIN: u64 = 256 << 10;
 
 impl LogDb {
+    /// Asks [`LogDb::erase_removed`] to also erase the purged entries of these shards.
+    #[doc(hidden)]
+    pub fn request_erasure(&self, shards: &[ShardId]) -> Result<(), StorageError> {
+        shards.iter().try_for_each(|shard| self.put_node_entry(&erasure::new_note(&self.rocks, *shard), &[]))
+    }
+
     /// Erases the logs of removed shards from the files, if there are any. Blocks for as long as that takes, or until `stop` is raised.
     /// After an error the next call goes on.
     pub fn erase_removed(&self, stop: &Stop) -> Result<(), StorageError> {

@@ -18,7 +18,7 @@ use super::{BLOB_GC_AGE_CUTOFF, IDS, PAYLOADS, PointDb, Store, VECTORS};
 use crate::compaction::{KeyRange, Rewrite};
 use crate::{StorageError, erasure, keys};
 
-const POINT_FAMILIES: [&str; 3] = [IDS, PAYLOADS, VECTORS];
+pub(super) const POINT_FAMILIES: [&str; 3] = [IDS, PAYLOADS, VECTORS];
 
 /// Memtables are flushed if they concern one in so many of the stored entries, or of the bytes.
 const FLUSHED_ONE_IN: u64 = 16;
@@ -36,7 +36,7 @@ const BYTES_MIN: u64 = 256 << 10;
 const ERASURE_BYTES_MAX: u64 = 1 << 30;
 /// Vectors that are written anew before their old files are deleted, unless the tables of the vectors are large: these are compacted
 /// each time.
-const ROUND_BYTES: u64 = 1 << 30;
+pub(super) const ROUND_BYTES: u64 = 1 << 30;
 /// Vectors that are written anew at once. Other writers wait meanwhile.
 const BATCH_BYTES: usize = 256 << 10;
 
@@ -98,7 +98,7 @@ impl PointDb {
 
 impl Store {
     /// Whether a view is open that does not see all writes up to this one. Compactions keep what it sees.
-    fn has_views_before(&self, write_count: u64) -> bool {
+    pub(super) fn has_views_before(&self, write_count: u64) -> bool {
         let oldest = self.rocks.db.property_int_value("rocksdb.oldest-snapshot-sequence").ok().flatten();
         oldest.is_some_and(|oldest| (1..write_count).contains(&oldest))
     }
@@ -118,7 +118,7 @@ impl Store {
 
     /// As `Rocks::compact`. It moves no vectors out of the oldest blob files, as RocksDB's own compactions do: nobody has checked that
     /// this is worth it, or that the disk has room for them.
-    fn compact(
+    pub(super) fn compact(
         &self,
         family: &'static str,
         ranges: &[KeyRange],
@@ -161,7 +161,7 @@ impl Store {
 
     /// Writes the live vectors of these files anew, so that RocksDB deletes the files. It does so in rounds that the disk has room for,
     /// beginning with the files that need the least.
-    fn rewrite(&self, mut files: Vec<BlobFile>, stop: &Stop) -> Result<(), StorageError> {
+    pub(super) fn rewrite(&self, mut files: Vec<BlobFile>, stop: &Stop) -> Result<(), StorageError> {
         let rocks = &self.rocks;
         files.sort_by_key(BlobFile::live_bytes);
         let mut files = files.into_iter().peekable();

@@ -13,7 +13,7 @@ use super::column::Column;
 use super::dictionary::set_of;
 use super::pairs::{Pair, Pairs};
 use super::zones::Zones;
-use crate::index::checkpoint::stored_fields;
+use crate::index::checkpoint::{CheckpointError, PartReader, PartWriter, Stored};
 use crate::index::pager::{Fill, Placement, Usage};
 
 /// A value as an integer of the same order.
@@ -156,7 +156,31 @@ pub(super) struct Ordered {
     zones: Zones,
 }
 
-stored_fields!(Ordered: pairs, column, zones);
+impl Stored for Ordered {
+    fn save(&self, out: &mut PartWriter) {
+        self.pairs.save(out);
+        self.column.save(out);
+        // An end of a zone may be the value of a deleted point. Only such zones are computed again, because writers wait meanwhile.
+        self.zones.save(out, |first, (smallest, largest)| {
+            let slots = first..=first + (Zones::SLOTS - 1);
+            let exists = |key: Key| {
+                let next = self.pairs.get(self.pairs.seek(|other| other < Pair { key, number: first }));
+                next.is_some_and(|pair| pair <= Pair { key, number: *slots.end() })
+            };
+            if exists(smallest) && exists(largest) {
+                return (smallest, largest);
+            }
+            let keys = slots.flat_map(|slot| self.column.get(slot));
+            keys.fold((Key::MAX, Key::MIN), |(smallest, largest), key| (smallest.min(*key), largest.max(*key)))
+        });
+    }
+
+    fn load(&mut self, input: &mut PartReader<'_>) -> Result<(), CheckpointError> {
+        self.pairs.load(input)?;
+        self.column.load(input)?;
+        self.zones.load(input)
+    }
+}
 
 impl Ordered {
     pub(super) fn new(placement: &Placement) -> Ordered {

@@ -4,7 +4,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::index::checkpoint::{CheckpointError, PartReader, PartWriter, Stored};
+use crate::index::checkpoint::{CheckpointError, PartReader, PartWriter};
 use crate::index::pager::Usage;
 
 /// A block of slots, and the range of its keys.
@@ -52,14 +52,14 @@ impl Zones {
     pub(super) fn usage(&self) -> Usage {
         Usage::in_heap(size_of_val(&*self.0))
     }
-}
 
-impl Stored for Zones {
-    fn save(&self, out: &mut PartWriter) {
-        out.part(|bytes| bytes.extend(self.0.iter().flat_map(|zone| [zone.0, zone.1]).flat_map(u64::to_le_bytes)));
+    /// Saves the ranges that `narrow` returns for the first slot and the range of each block.
+    pub(super) fn save(&self, out: &mut PartWriter, narrow: impl Fn(u32, (u64, u64)) -> (u64, u64)) {
+        let zones = self.0.iter().zip(0..).map(|(zone, block)| narrow(block * Self::SLOTS, *zone));
+        out.part(|bytes| bytes.extend(zones.flat_map(<[u64; 2]>::from).flat_map(u64::to_le_bytes)));
     }
 
-    fn load(&mut self, input: &mut PartReader<'_>) -> Result<(), CheckpointError> {
+    pub(super) fn load(&mut self, input: &mut PartReader<'_>) -> Result<(), CheckpointError> {
         self.0 = input.read::<Vec<u64>>()?.as_chunks::<2>().0.iter().map(|zone| (*zone).into()).collect();
         Ok(())
     }

@@ -9,7 +9,7 @@
 //!
 //! The header identifies the vector by the length and the CRC-32 of its name, and states the layout of the lists. A sized
 //! section with the name follows, and then one for each window. It has a bit for each slot that is in the lists, and the lists
-//! themselves. They may also have entries of other slots, which are ignored.
+//! themselves. Older files may also have entries of other slots, which are ignored.
 //!
 //! Layout 1 is that of [`Postings`]. Of a file with layout 0, only the sets of slots are used, and the lists are built
 //! again from the vectors.
@@ -55,9 +55,9 @@ impl SparseIndex {
             let listed = self.members(window, None, &mut Vec::new());
             let lists = self.window(window).unwrap_or_default();
             // Slots that were removed since then are missing from the lists if these were rebuilt in the meantime.
-            let words = (window * WINDOW_WORDS..).zip(listed).map(|(i, word)| word & self.live.word(i));
-            let mut bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
-            lists.postings.encode(&mut bytes);
+            let listed: Offsets = std::array::from_fn(|i| listed[i] & self.live.word(window * WINDOW_WORDS + i));
+            let mut bytes: Vec<u8> = listed.into_iter().flat_map(u64::to_le_bytes).collect();
+            lists.postings.encode(&listed, &mut bytes);
             out.sized_section(&bytes)?;
         }
         out.finish()

@@ -243,6 +243,19 @@ impl<'a> List<'a> {
         }
     }
 
+    /// Appends the list in its present form, but only with the slots in `set`. It appends nothing if it has none of them.
+    pub(super) fn encode(&self, set: &Offsets, out: &mut Vec<u8>) {
+        match self.form() {
+            Form::Short(postings) => {
+                for run in postings.split(|posting| !contains(set, offset_of(*posting))) {
+                    out.extend_from_slice(run.as_flattened());
+                }
+            }
+            Form::Full(_) if self.count_in(set) == 0 => {}
+            Form::Full(codes) => out.extend((0..WINDOW_SLOTS).map(|at| codes[at] * u8::from(contains(set, at)))),
+        }
+    }
+
     /// Counts the slots of the list that are in `set`.
     pub(super) fn count_in(&self, set: &Offsets) -> usize {
         match self.form() {

@@ -5,7 +5,7 @@
 use bytemuck::{Pod, Zeroable};
 
 use super::IndexMap;
-use super::list::{List, ListSummary, WeightRange};
+use super::list::{List, ListSummary, Offsets, WeightRange};
 use super::row::Row;
 use crate::index::pager::prefetch;
 
@@ -105,11 +105,19 @@ impl Postings {
         Postings { buckets: buckets.collect(), heads, shift, bytes }
     }
 
-    /// Appends the bytes for a file.
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&(self.heads.len() as u32).to_le_bytes());
-        out.extend_from_slice(bytemuck::cast_slice(&self.heads));
-        out.extend_from_slice(&self.bytes);
+    /// Appends the bytes for a file. It has only the slots in `set`, so that it does not reveal deleted vectors.
+    pub(super) fn encode(&self, set: &Offsets, out: &mut Vec<u8>) {
+        let (mut heads, mut bytes) = (Vec::with_capacity(self.heads.len()), Vec::with_capacity(self.bytes.len()));
+        for (at, head) in self.heads.iter().enumerate() {
+            let start = bytes.len();
+            self.list_at(at).encode(set, &mut bytes);
+            if bytes.len() > start {
+                heads.push(Head { end: ((bytes.len() / 2) as u32).to_le_bytes(), ..*head });
+            }
+        }
+        out.extend_from_slice(&(heads.len() as u32).to_le_bytes());
+        out.extend_from_slice(bytemuck::cast_slice(&heads));
+        out.extend_from_slice(&bytes);
     }
 
     /// Decodes what [`Postings::encode`] wrote. Returns `None` if it is corrupted.
@@ -183,7 +191,7 @@ mod tests {
 
     fn encoded(postings: &Postings) -> Vec<u8> {
         let mut bytes = Vec::new();
-        postings.encode(&mut bytes);
+        postings.encode(&[u64::MAX; WINDOW_WORDS], &mut bytes);
         bytes
     }
 
