@@ -14,7 +14,7 @@ mod place;
 pub use backups::Backups;
 pub use backups::{
     ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings,
-    BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OwnArchive, Restore,
+    BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OwnArchive, Restore, RestoredKeys,
 };
 pub use error::{Error, Gap};
 pub use scrub::ScrubSettings;

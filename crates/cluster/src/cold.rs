@@ -283,6 +283,16 @@ pub enum ColdCommand {
     Retire { before: Timestamp, released: Vec<(ShardId, ImageName)> },
     /// Continues the archive in a new directory. It changes nothing if the newest directory is not the parent.
     BeginDirectory(ArchiveDirectory),
+    /// Adds cold shard keys to a collection, from new images that were made with the settings `config`.
+    RestoreKeys {
+        name: String,
+        created_index: u64,
+        config: CollectionConfig,
+        parts: Vec<(PartKey, ColdPart)>,
+        replaces: bool,
+    },
+    /// Replaces the lost group of a woken shard by a new one, which these nodes found from the image.
+    Refound { shard: ShardId, image: Option<Image>, nodes: Vec<NodeId> },
 }
 
 impl ColdCommand {
@@ -298,6 +308,8 @@ impl ColdCommand {
             | ColdCommand::Restore { .. }
             | ColdCommand::Retire { .. } => (COLD_DATA_FORMAT, "cold shards, forks or more than 256 shards"),
             ColdCommand::BeginDirectory(_) => (ARCHIVE_DATA_FORMAT, "a new directory in the archive"),
+            ColdCommand::RestoreKeys { .. } => (ARCHIVE_DATA_FORMAT, "a restore of single shard keys"),
+            ColdCommand::Refound { .. } => (ARCHIVE_DATA_FORMAT, "the recovery of a lost shard"),
         }
     }
 }

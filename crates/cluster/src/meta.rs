@@ -174,6 +174,17 @@ impl ColdCommand {
     }
 }
 
+impl MetaState {
+    /// Applies a proposed command of either kind.
+    #[doc(hidden)]
+    pub fn apply_encoded(&mut self, index: u64, bytes: &[u8]) -> Result<MetaOutcome, StorageError> {
+        Ok(match ColdCommand::is_in(bytes) {
+            true => self.apply_cold(index, decode(bytes, "a change of cold shards")?),
+            false => self.apply(index, MetaCommand::decode(bytes)?),
+        })
+    }
+}
+
 /// Decodes a reply of [`Meta`]; `None` if it is invalid.
 pub fn outcome_from_reply(reply: &[u8]) -> Option<MetaOutcome> {
     postcard::from_bytes(reply).ok()
@@ -185,10 +196,7 @@ impl StateMachine for Meta {
         let mut replies = Vec::with_capacity(entries.len());
         for entry in entries {
             if let Some(bytes) = entry.command {
-                let outcome = match ColdCommand::is_in(bytes) {
-                    true => state.apply_cold(entry.index, decode(bytes, "a change of cold shards")?),
-                    false => state.apply(entry.index, MetaCommand::decode(bytes)?),
-                };
+                let outcome = state.apply_encoded(entry.index, bytes)?;
                 // Cannot fail: a vector grows as needed, and every value of these types is serialisable.
                 replies.push(postcard::to_stdvec(&outcome).unwrap_or_default());
             }

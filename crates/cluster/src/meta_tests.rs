@@ -141,8 +141,8 @@ fn a_command_that_the_first_version_lacks_is_not_in_its_format() {
 
 #[test]
 fn a_format_of_a_later_version_is_refused() {
-    let refused = decode::<MetaState>(&[6, 0], "a test").unwrap_err();
-    assert!(matches!(refused, StorageError::FormatVersion { found: 6, supported: 5, .. }), "{refused}");
+    let refused = decode::<MetaState>(&[7, 0], "a test").unwrap_err();
+    assert!(matches!(refused, StorageError::FormatVersion { found: 7, supported: 6, .. }), "{refused}");
     assert!(matches!(decode::<MetaState>(&[0, 0], "a test"), Err(StorageError::Damaged { .. })));
 }
 

@@ -3,6 +3,7 @@
 mod aliases;
 mod cold;
 mod copies;
+mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

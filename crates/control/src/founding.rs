@@ -12,6 +12,7 @@ use quiver_raft::Founding;
 use quiver_runtime::task;
 use quiver_shard::{ImageLoader, Replica};
 
+use crate::room::Loading;
 use crate::topology::Topology;
 use crate::{ControlPlane, Error};
 
@@ -82,7 +83,7 @@ impl Topology {
             tokio::time::sleep(SPARE_DELAY_MIN).await;
             self.meta_group.read_barrier().await?;
         }
-        let (founding, images) = (self.founding(shard), Arc::clone(&self.images));
+        let (founding, images, logs) = (self.founding(shard), Arc::clone(&self.images), Arc::clone(&self.logs));
         let (points, index_dir, has_leftovers) = (self.points.clone(), self.index_folder(shard), self.has_data(shard));
         let load = move || {
             if has_leftovers {
@@ -91,7 +92,7 @@ impl Topology {
             let Some((founding, image)) = founding else { return Ok(None) };
             let no_archive = || format!("the image {} is in an archive, but `backups` is not set", image.name);
             let source = images.get().ok_or_else(|| Error::Unavailable { why: no_archive() })?;
-            points.check_free_space()?;
+            let _loading = Loading::begin(&logs, image.size)?;
             let mut loader = ImageLoader::new(points.shard(shard), index_dir)?;
             source(shard, &image, &mut loader).map_err(|why| Error::Unavailable { why })?;
             loader.finish(&founding.position()?.0)?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quiver_cluster::{ColdCommand, Collection, MetaChange, MetaCommand, MetaState, NodeId, outcome_from_reply};
 use quiver_raft::{Group, ProposeError};
 use quiver_runtime::timing::{META_BARRIER_MAX, PLACEMENT_WAIT_MAX};
+use quiver_storage::LogRecord;
 use tokio::sync::watch;
 
 use crate::leader_tasks::place_new_shards;
@@ -42,6 +43,11 @@ impl ControlPlane {
     /// Returns that copy together with the index of the last log entry that it includes.
     pub fn state_with_index(&self) -> Result<(Arc<MetaState>, u64), Error> {
         Ok(self.meta.state_with_index()?)
+    }
+
+    /// Reads committed entries of this node's `meta` log. It blocks. See [`Group::committed_entries`].
+    pub fn meta_entries(&self, from: u64, bytes_max: u64) -> Result<Vec<LogRecord>, Error> {
+        Ok(self.meta_group.committed_entries(from, bytes_max)?)
     }
 
     /// Returns a receiver that is notified whenever that copy changes.

@@ -85,8 +85,12 @@ pub enum PeerRequest {
     IdleTime { shards: Vec<ShardId> },
     /// Answered with an image in the archive that has all acknowledged writes of a shard.
     Image { shard: ShardId, meta_index: u64, awaits_indexes: bool },
-    /// Earlier versions refuse this.
+    /// Earlier versions refuse this and the next two.
     Archive(ArchiveRequest),
+    /// The room that the node has for images.
+    Room,
+    /// What the node has of a group that has lost other nodes.
+    Remains { shard: ShardId },
 }
 
 /// A request about the cluster's directory in the archive.

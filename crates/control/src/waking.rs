@@ -1,15 +1,14 @@
 //! Wakes cold shards for a request, and waits until their groups have been founded.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use quiver_cluster::{ColdCommand, Collection, MetaState, NodeId, NodeState, PartKey};
+use quiver_cluster::{ColdCommand, Collection, MetaState, NodeId, PartKey};
 use quiver_model::ShardId;
 use serde::{Deserialize, Serialize};
 
-use crate::peer_requests::{MEMBERS_MAX, that_answer};
+use crate::peer_requests::MEMBERS_MAX;
 use crate::{ControlPlane, Error, PeerRequest, ask};
 
 /// The number of shards that a collection may have active. Each wake-up and each offload takes time in proportion to it.
@@ -36,44 +35,25 @@ pub enum FoundingProgress {
 impl ControlPlane {
     /// Gives cold parts of a collection new groups. It returns before their images are loaded.
     pub async fn wake(&self, state: &MetaState, collection: &Collection, keys: Vec<PartKey>) -> Result<(), Error> {
-        let factors = |key: &PartKey| {
+        let groups = |key: &PartKey| {
             let part = state.cold_part(collection, key)?;
             let factor = part.replication_factor.unwrap_or(collection.config.replication_factor);
-            Some(vec![factor as usize; part.shards.len()])
+            let sizes = part.shards.iter().map(|shard| shard.image.as_ref().map_or(0, |image| image.size));
+            Some(sizes.map(|bytes| (factor as usize, bytes)).collect())
         };
-        let factors: Vec<Vec<usize>> = keys.iter().map(|key| factors(key).unwrap_or_default()).collect();
-        if collection.shards.len() + factors.iter().flatten().count() > ACTIVE_SHARDS_MAX {
+        let groups: Vec<Vec<(usize, u64)>> = keys.iter().map(|key| groups(key).unwrap_or_default()).collect();
+        if collection.shards.len() + groups.iter().flatten().count() > ACTIVE_SHARDS_MAX {
             let why = format!(
                 "collection {} cannot have more than {ACTIVE_SHARDS_MAX} active shards; offload some of its shard keys",
                 collection.name
             );
             return Err(Error::ShardFull { why });
         }
-        let mut places = self.plan_founders(state, factors.concat()).await.into_iter();
+        let mut places = self.plan_founders(state, &groups.concat()).await?.into_iter();
         let parts =
-            keys.into_iter().zip(factors).map(|(key, shards)| (key, places.by_ref().take(shards.len()).collect()));
+            keys.into_iter().zip(groups).map(|(key, shards)| (key, places.by_ref().take(shards.len()).collect()));
         self.change_cold(&ColdCommand::Wake { collection: collection.name.clone(), parts: parts.collect() }).await?;
         Ok(())
-    }
-
-    /// Chooses the nodes of new groups with these replication factors. Nodes that do not respond are used only if there are too few
-    /// others. They are still needed then, because a group that begins with one voter would acknowledge writes that have only one copy.
-    async fn plan_founders(&self, state: &MetaState, factors: Vec<usize>) -> Vec<Vec<NodeId>> {
-        let layout = state.layout();
-        let up = layout.nodes().iter().filter(|(_, node)| node.site.state == NodeState::Up);
-        let up: Vec<NodeId> = up.map(|(id, _)| *id).collect();
-        let responding = match self.clients().filter(|_| factors.iter().any(|factor| *factor < up.len())) {
-            Some(clients) => that_answer(clients, up.iter().copied().filter(|id| *id != self.node_id).collect()).await,
-            None => up.iter().copied().collect::<BTreeSet<NodeId>>(),
-        };
-        let ids = || (state.next_shard().0..).map(ShardId).zip(factors.iter().copied());
-        let places = layout.plan(ids(), &|id| id == self.node_id || responding.contains(&id));
-        let filled = |(id, factor): (ShardId, usize)| {
-            let planned = places.get(&id).cloned().unwrap_or_default();
-            let others = up.iter().filter(|node| !planned.contains(node));
-            planned.iter().chain(others).copied().take(factor).collect()
-        };
-        ids().map(filled).collect()
     }
 
     /// Returns whether a majority of a shard's founders may still be loading its image.

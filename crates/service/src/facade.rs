@@ -126,6 +126,18 @@ impl Service {
     pub fn backup_task(&self) -> Result<Option<BackupTask>, Error> {
         Ok(self.backups().backup_task()?.map(BackupTask::from))
     }
+
+    /// Like [`Service::backup_task`], but also returns the deleted shard keys that the task has skipped.
+    #[doc(hidden)]
+    pub fn backup_task_with_skipped_keys(&self) -> Result<Option<(Vec<ShardKey>, BackupTask)>, Error> {
+        Ok(self.backups().backup_task()?.map(|mut task| (std::mem::take(&mut task.skipped_keys), task.into())))
+    }
+
+    /// See [`Backups::has_unchecked_history`].
+    #[doc(hidden)]
+    pub fn has_unchecked_history(&self) -> bool {
+        self.backups().has_unchecked_history()
+    }
 }
 
 delegate! {
@@ -261,6 +273,7 @@ delegate! {
 delegate! {
     #[doc(hidden)]
     Backups = self.backups();
+    try fn restore_keys(restore: Restore, keys: crate::RestoredKeys, is_fork: bool) -> Result<BegunTask<()>, Error>;
     try fn fork_backup(restore: Restore) -> Result<BegunTask<()>, Error>;
     async fn fork_collection(from: &'a str, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
         -> Result<(), Error>;

@@ -31,8 +31,8 @@ pub use quiver_admin::{
 pub use quiver_backup::{
     AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,
     BackupScheduleDiff, BackupSettings, Existing, Gap, ImageCheck, MissingImage, OtherCopy, OwnArchive, Restore,
-    S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace,
-    SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
+    RestoredKeys, S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription,
+    SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
 pub use quiver_cluster::{ColdTotals, NodeState, OFFLOAD_AFTER_SETTING, offload_after_s};
 pub use quiver_control::{

@@ -67,6 +67,8 @@ impl Parts {
                 let progress = self.control.founding_progress(shard, meta_index, waits).await;
                 Ok(encode(&progress.map_err(|error| error.to_string())?))
             }
+            PeerRequest::Room => Ok(encode(&self.control.room())),
+            PeerRequest::Remains { shard } => Ok(encode(&self.control.remains_of(shard))),
             PeerRequest::IdleTime { shards } => Ok(encode(&self.control.local_idle_time(&shards))),
             PeerRequest::Image { shard, meta_index, awaits_indexes } => {
                 let image = async {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quiver_model::collection::ShardKey;
 use quiver_service::{
     ArchivedCluster, ArchivedCollection, Backup, BackupSchedule, BackupScheduleDiff, BackupTask, BegunTask, Existing,
-    Gap, Restore,
+    Gap, Restore, RestoredKeys,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::call::{BodyCall, Call};
 use super::envelope::{Answer, Envelope, accepted_as, answer, success};
 use super::reads::from_body;
+use super::shapes::{Key, KeyOut};
 use crate::checks::{self, At};
 use crate::status::ApiError;
 use crate::times::with_zone;
@@ -26,6 +28,9 @@ pub(super) struct ArchiveOut {
     schedule: Option<Schedule>,
     #[serde(skip_serializing_if = "Option::is_none")]
     collections: Option<Vec<ReachOut>>,
+    /// Present if there may be more gaps, because the node has not finished checking the history of former shards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gaps_incomplete: Option<bool>,
 }
 
 /// The hours between backups (0 disables them), the number of backups to keep, and the number of days covered by
@@ -78,6 +83,9 @@ pub(super) struct TaskOut {
     is_over: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     put_back: Option<u64>,
+    /// The shard keys that a restore with `missing` has skipped, because they have been deleted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped_shard_keys: Option<Vec<KeyOut>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
@@ -89,6 +97,7 @@ impl From<ArchivedCluster> for ArchiveOut {
             cluster: archived.name,
             backups: archived.backups.into_iter().map(BackupOut::from).collect(),
             schedule,
+            gaps_incomplete: None,
             collections: archived.own.map(|own| own.collections.into_iter().map(ReachOut::from).collect()),
         }
     }
@@ -115,12 +124,13 @@ impl From<ArchivedCollection> for ReachOut {
     }
 }
 
-impl From<BackupTask> for TaskOut {
-    fn from(task: BackupTask) -> TaskOut {
+impl From<(Vec<ShardKey>, BackupTask)> for TaskOut {
+    fn from((skipped, task): (Vec<ShardKey>, BackupTask)) -> TaskOut {
         let BackupTask { id, what, done, total, put_back, outcome } = task;
         let is_over = outcome.is_some();
         let error = outcome.and_then(Result::err).map(|error| ApiError::from(error).text);
-        TaskOut { id: id.to_string(), what, done, total, is_over, put_back, error }
+        let skipped_shard_keys = (!skipped.is_empty()).then(|| skipped.into_iter().map(KeyOut).collect());
+        TaskOut { id: id.to_string(), what, done, total, is_over, put_back, skipped_shard_keys, error }
     }
 }
 
@@ -130,11 +140,15 @@ fn shown(at: quiver_model::datetime::Timestamp) -> String {
 
 pub(super) async fn list(call: Call<()>) -> Envelope<Vec<ArchiveOut>> {
     let clusters = call.service.archived_clusters().await?;
-    answer(call.started, clusters.into_iter().map(ArchiveOut::from).collect())
+    let described = |cluster: ArchivedCluster| {
+        let is_incomplete = cluster.own.is_some() && call.service.has_unchecked_history();
+        ArchiveOut { gaps_incomplete: is_incomplete.then_some(true), ..cluster.into() }
+    };
+    answer(call.started, clusters.into_iter().map(described).collect())
 }
 
 pub(super) async fn task(call: Call<()>) -> Envelope<Option<TaskOut>> {
-    answer(call.started, call.service.backup_task()?.map(TaskOut::from))
+    answer(call.started, call.service.backup_task_with_skipped_keys()?.map(TaskOut::from))
 }
 
 pub(super) async fn schedule(BodyCall { call, body }: BodyCall<(), Schedule>) -> Envelope<Schedule> {
@@ -182,6 +196,8 @@ pub(super) async fn verify(BodyCall { call, body }: BodyCall<(), Verify>) -> Ans
 #[derive(Deserialize, JsonSchema)]
 #[schemars(rename = "BackupRestore")]
 pub(super) struct RestoreBody {
+    // The CLI uses the alias with shard keys. An earlier server then rejects the request, instead of restoring all keys.
+    #[serde(alias = "shard_keys_of")]
     collection: String,
     to: Option<String>,
     name: Option<String>,
@@ -192,11 +208,25 @@ pub(super) struct RestoreBody {
     /// Whether the collection begins cold, with the archived indexes. A collection that had cold shards always does.
     #[serde(default)]
     fork: bool,
+    /// Restores only these shard keys. An existing collection keeps its other keys, also with `replace`.
+    // If the singular were ignored as unknown, all keys would be restored.
+    #[serde(alias = "shard_key")]
+    shard_keys: Option<Vec<Key>>,
+    /// Like `shard_keys`, but selects all other keys that the collection had.
+    #[serde(alias = "except_shard_key")]
+    except_shard_keys: Option<Vec<Key>>,
     cluster: Option<String>,
 }
 
 pub(super) async fn restore(BodyCall { call, body }: BodyCall<(), RestoreBody>) -> Answer {
     let is_fork = body.fork;
+    let set = |keys: Vec<Key>| keys.into_iter().map(|key| key.0).collect();
+    let keys = from_body(|errors| match (body.shard_keys, body.except_shard_keys) {
+        (Some(_), Some(_)) => errors.invalid(At::Root.field("except_shard_keys"), "must be omitted with `shard_keys`"),
+        (Some(keys), None) if keys.is_empty() => errors.invalid(At::Root.field("shard_keys"), "must not be empty"),
+        (Some(keys), None) => Ok(Some(RestoredKeys::Only(set(keys)))),
+        (None, except) => Ok(except.map(set).map(RestoredKeys::Except)),
+    })?;
     let restore = from_body(|errors| {
         if body.fork && body.missing {
             return errors.invalid(At::Root.field("missing"), "must be false with `fork`");
@@ -214,6 +244,10 @@ pub(super) async fn restore(BodyCall { call, body }: BodyCall<(), RestoreBody>) 
             cluster: body.cluster,
         })
     })?;
-    let task = if is_fork { call.service.fork_backup(restore) } else { call.service.restore(restore) };
+    let task = match keys {
+        Some(keys) => call.service.restore_keys(restore, keys, is_fork),
+        None if is_fork => call.service.fork_backup(restore),
+        None => call.service.restore(restore),
+    };
     finished(&call, task?, |()| true).await
 }

@@ -21,7 +21,9 @@ mod archiver;
 mod cleaning;
 mod cold;
 pub mod create;
+mod former_shards;
 mod indexes;
+mod listing;
 mod moving;
 mod ownership;
 mod plan;
@@ -29,12 +31,14 @@ mod put_back;
 mod replay;
 pub mod restore;
 mod schedule;
+mod tenants;
 
 pub use archive::Backup;
 pub use cold::{ImageCheck, MissingImage};
-pub use create::{ArchivedCluster, ArchivedCollection, OwnArchive};
+pub use listing::{ArchivedCluster, ArchivedCollection, OwnArchive};
 pub use restore::{Existing, Restore};
 pub use schedule::{BackupSchedule, BackupScheduleDiff};
+pub use tenants::RestoredKeys;
 
 pub use create::VersionsRead;
 
@@ -51,6 +55,7 @@ use quiver_cluster::ImageName;
 use quiver_control::{ControlPlane, OpenError, Overload};
 use quiver_engine::Engine;
 use quiver_model::ShardId;
+use quiver_model::collection::ShardKey;
 use quiver_runtime::task;
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
@@ -105,6 +110,8 @@ pub struct BackupTask {
     pub total: u64,
     /// Points that it has put back into a collection. `None`: that is not what it does.
     pub put_back: Option<u64>,
+    /// The shard keys that got no points back, because they have been deleted.
+    pub skipped_keys: Vec<ShardKey>,
     /// `None`: it is being done.
     pub outcome: Option<Result<(), Error>>,
 }
@@ -146,6 +153,7 @@ pub struct Archiving {
     lacks_images: AtomicBool,
     /// It is held while images are copied into the cluster's directory.
     adoption: tokio::sync::Mutex<()>,
+    former: former_shards::FormerShards,
     /// The first shard of each part that this node is offloading.
     offloading: Mutex<BTreeSet<ShardId>>,
     /// The archiver, and what follows the schedule.
@@ -172,6 +180,7 @@ impl Archiving {
             bad_images: Mutex::default(),
             lacks_images: AtomicBool::default(),
             adoption: tokio::sync::Mutex::default(),
+            former: Default::default(),
             offloading: Mutex::default(),
             background: Mutex::default(),
         })
@@ -180,6 +189,12 @@ impl Archiving {
     fn note_progress(&self, done: u64, total: u64) {
         if let Some(task) = &mut *self.task.lock() {
             (task.done, task.total) = (done, total);
+        }
+    }
+
+    fn note_skipped(&self, key: ShardKey) {
+        if let Some(task) = &mut *self.task.lock() {
+            task.skipped_keys.push(key);
         }
     }
 
@@ -236,6 +251,7 @@ impl Backups {
             task::spawn(archiver::archive_states(Arc::downgrade(self))),
             task::spawn(schedule::run(Arc::downgrade(self))),
             task::spawn(cold::offload_idle_shards(Arc::downgrade(self), offload_after)),
+            task::spawn(cold::refound_lost_shards(Arc::downgrade(self))),
             task::spawn(cold::watch_images(Arc::downgrade(self))),
             task::spawn(ownership::keep_claim(Arc::downgrade(self))),
         ]);
@@ -284,7 +300,8 @@ impl Backups {
             return Err(EngineError::Overloaded(Overload::Backups).into());
         }
         let id = Uuid::new_v4();
-        *task = Some(BackupTask { id, what, done: 0, total: 0, put_back: None, outcome: None });
+        *task =
+            Some(BackupTask { id, what, done: 0, total: 0, put_back: None, skipped_keys: Vec::new(), outcome: None });
         let backups = self.clone();
         let outcome = task::spawn(async move {
             backups.control.wait_until_open().await;

@@ -188,7 +188,7 @@ impl Archived {
     }
 
     /// Segments without a gap from entry `next` on, and as few as possible.
-    fn follow(&self, mut next: u64) -> Vec<Segment> {
+    pub(super) fn follow(&self, mut next: u64) -> Vec<Segment> {
         let mut chain = Vec::new();
         let mut rest = self.segments.iter().peekable();
         loop {

@@ -3,10 +3,10 @@
 //! Nothing is kept between two blocks of points. So it can be interrupted and repeated: what is there again is left alone, also if
 //! somebody else wrote it.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use quiver_cluster::Collection;
+use quiver_cluster::{ColdPart, Collection, MetaState, PartKey};
 use quiver_engine::Reach;
 use quiver_engine::checks::{by_shard, name_for_log};
 use quiver_engine::read::{LINEARIZABLE, Scroll};
@@ -15,19 +15,50 @@ use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
 use quiver_model::write::UpsertMode;
 use quiver_model::{Condition, Filter, PayloadSelector, Point, PointId, PointOp, VectorName, VectorSelector};
-use quiver_shard::{decode_plain_upsert, encode_command};
+use quiver_shard::{Replica, decode_plain_upsert, encode_command};
 
 use super::restore::Moment;
 use super::{blocking, failed};
-use crate::snapshots::{Item, blocks_of};
+use crate::snapshots::blocks_of;
 use crate::{Backups, EngineError, Error};
 
+/// The progress of a task counts this many steps for each part.
+const STEPS_PER_PART: u64 = 1_000;
+
+/// Passes the points of a part to `show` in blocks, each with the share of the part that has been read.
+fn read_part(
+    moment: &Moment,
+    (state, collection): (&MetaState, &Collection),
+    key: &PartKey,
+    show: &mut dyn FnMut(Vec<u8>, f64) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let images: Vec<_> = state.cold_part(collection, key).into_iter().flat_map(ColdPart::images).collect();
+    let (active, names) = (collection.part(key).unwrap_or_default(), collection.config.stored_names());
+    let (mut share, shard_count) = (0.0_f64, (images.len() + active.len()) as u64);
+    let mut read = |replica: &Replica, point_count: u64| {
+        blocks_of(&replica.shard(), &names, &mut |command, count| {
+            share += count as f64 / (point_count.max(1) * shard_count) as f64;
+            Ok(show(command, share.min(1.0))?)
+        })
+    };
+    // Nothing is written to a part whose log has a gap.
+    let plans: Vec<_> = active.iter().map(|shard| moment.plan(collection, *shard)).collect::<Result<_, _>>()?;
+    for (shard, plan) in active.iter().zip(plans) {
+        let (replayed, versions) = moment.checked_shard(collection, *shard, &plan)?;
+        read(&replayed.machine, versions.point_count)?;
+    }
+    for image in images {
+        read(&moment.replay()?.image(image)?.machine, image.counts.points)?;
+    }
+    Ok(())
+}
+
 impl Backups {
-    /// Writes the points that `then` had and `now` lacks.
+    /// Writes the points that `then` had and `now` lacks. A shard key that fails does not stop the others.
     pub(super) async fn put_back(
         &self,
-        moment: Moment,
-        then: Arc<Collection>,
+        mut moment: Moment,
+        (state, then): (&MetaState, &Collection),
         now: Arc<Collection>,
     ) -> Result<(), Error> {
         if !then.config.has_same_vectors(&now.config) {
@@ -39,37 +70,60 @@ impl Backups {
         let is_same_collection = then.created_index == now.created_index;
         let mut dropped: Vec<VectorName> = now.config.dropped_vectors.keys().cloned().collect();
         dropped.retain(|name| is_same_collection && then.config.stored_name(name) != now.config.stored_name(name));
+        if then.is_custom_sharded() && !now.is_custom_sharded() {
+            let why = format!("{} has no shard keys now: restore it under another `name` (--as)", now.name);
+            return Err(Error::BackupMissing { why });
+        }
+        let archiving = self.archiving()?;
+        archiving.note_put_back(0);
+        // A tenant that was erased stays erased.
+        let deleted = &state.shard_keys(then) - &self.present_keys(&now)?;
+        let (state, then) = state.without_keys(then, &deleted);
+        deleted.into_iter().for_each(|key| archiving.note_skipped(key));
+        let mut failures = moment.ask_for_parts(&then).await?;
+        let mut keys: Vec<PartKey> =
+            then.parts().map(|(key, _)| key).filter(|key| !failures.0.contains_key(key)).collect();
+        if let Some(cold) = state.cold_parts(&then) {
+            let (sizes, present) = (archiving.archive.image_sizes(&moment.cluster).await?, self.control.state());
+            // A part that still has the same images lacks nothing, and is not woken.
+            let is_intact = |key: &PartKey, part: &ColdPart| {
+                present.cold_part(&now, key) == Some(part)
+                    && part.images().all(|image| sizes.get(&image.name) == Some(&image.size))
+            };
+            keys.extend(cold.iter().filter(|(key, part)| !is_intact(key, part)).map(|(key, _)| key.clone()));
+        }
         let backups = self.clone();
         blocking(move || {
-            let (mut key, mut count, total) = (None, 0, moment.size(&then)?);
-            backups.archiving()?.note_put_back(count);
-            let mut put_back = |key: Option<ShardKey>, command: Vec<u8>| {
-                let mut points = decode_plain_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
-                points.iter_mut().for_each(|point| point.vectors.retain(|name, _| !dropped.contains(name)));
-                count += moment.runtime.block_on(backups.put_block_back(&now, key, points))?;
-                backups.archiving()?.note_put_back(count);
-                Ok(())
-            };
-            moment.read(&then, (0, total), false, &mut |item| {
-                match item {
-                    Item::Collection(_) | Item::Graph(_) => {}
-                    Item::Shard(at) => key = then.shards.get(at).and_then(|shard| then.place(*shard)?.key),
-                    Item::Points(command) => put_back(key.clone(), command)?,
-                }
-                Ok(())
-            })?;
-            let (present, names) = (backups.control.state(), then.config.stored_names());
-            let cold = moment.state.iter().filter_map(|state| state.cold_parts(&then)).flat_map(|parts| parts.iter());
-            // A part that still has the same images lacks nothing, and is not woken.
-            for (key, part) in cold.filter(|(key, part)| present.cold_part(&now, key) != Some(part)) {
-                for image in part.images() {
-                    let replayed = moment.replay()?.image(image)?;
-                    blocks_of(&replayed.machine.shard(), &names, &mut |command, _| put_back(key.clone(), command))?;
+            let (archiving, mut count, total) = (backups.archiving()?, 0, keys.len() as u64 * STEPS_PER_PART);
+            for (done, key) in keys.into_iter().enumerate() {
+                let outcome = read_part(&moment, (&state, &then), &key, &mut |command, share| {
+                    let mut points = decode_plain_upsert(&command).ok_or_else(|| failed("a block has no points"))?;
+                    points.iter_mut().for_each(|point| point.vectors.retain(|name, _| !dropped.contains(name)));
+                    count += moment.runtime.block_on(backups.put_block_back(&now, key.clone(), points))?;
+                    archiving.note_put_back(count);
+                    archiving.note_progress(((done as f64 + share) * STEPS_PER_PART as f64) as u64, total);
+                    Ok(())
+                });
+                let Err(error) = outcome else { continue };
+                backups.control.check_serving()?;
+                match key {
+                    Some(key) if !backups.present_keys(&now)?.contains(&key) => archiving.note_skipped(key),
+                    key => {
+                        tracing::warn!(collection = now.name, ?key, %error, "cannot restore missing points");
+                        failures.0.insert(key, error);
+                    }
                 }
             }
-            Ok(())
+            failures.check(&format!("All other keys are done, and {count} missing points were restored"))
         })
         .await
+    }
+
+    /// Returns the shard keys that a collection has now. It fails if the collection has been deleted.
+    fn present_keys(&self, collection: &Collection) -> Result<BTreeSet<ShardKey>, Error> {
+        let (state, name) = (self.control.state(), collection.name.clone());
+        let present = state.collection(&name).filter(|one| one.created_index == collection.created_index);
+        Ok(state.shard_keys(present.ok_or(EngineError::CollectionNotFound { name })?))
     }
 
     /// Writes those of the points that the collection lacks under this shard key. Returns their number.

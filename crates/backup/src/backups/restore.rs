@@ -19,6 +19,7 @@ use super::cold::needs_images;
 use super::create::Versions;
 use super::plan::{END_OF_TIME, Plan, Until};
 use super::replay::{Replay, Replayed};
+use super::tenants::{Failures, RestoredKeys};
 use super::{BegunTask, blocking, failed};
 use crate::snapshots::{CollectionHeader, Item, SnapshotError, blocks_of};
 use crate::{Backups, EngineError, Error};
@@ -78,9 +79,9 @@ impl Moment {
     }
 
     /// Asks the cluster for what the archive may lack of these groups. Those are not asked of which it has later entries, or a later
-    /// backup: they may have no leader any more.
-    async fn ask_cluster(&mut self, groups: &[ShardId]) -> Result<(), Error> {
-        let Some(mut ends) = self.ends.take() else { return Ok(()) };
+    /// backup: they may have no leader any more. It returns an error for each group of which the archive does not get everything.
+    async fn ask_cluster(&mut self, groups: &[ShardId]) -> Result<BTreeMap<ShardId, Error>, Error> {
+        let Some(mut ends) = self.ends.take() else { return Ok(BTreeMap::new()) };
         let archived =
             self.backups.archiving()?.archive.of_groups(&self.cluster, groups, self.state.as_deref()).await?;
         // A backup whose time is still to come was made by a clock that was ahead, and may lack what was written since.
@@ -96,17 +97,26 @@ impl Moment {
         let (present, lacking) = self.backups.archived_ends(asked).await?;
         ends.extend(present);
         self.ends = Some(ends);
-        let Some(why) = lacking.values().next().cloned() else { return Ok(()) };
         let complete_until = |group: &ShardId| {
             let backed_up =
                 self.listed.iter().rfind(|backup| backup.groups.contains_key(group)).map(|backup| backup.at);
             let segments = archived.get(group).into_iter().flat_map(|archived| &archived.segments);
             backed_up.max(segments.filter_map(Segment::complete_until).max())
         };
-        Err(match lacking.keys().map(complete_until).min().flatten() {
+        let until = lacking.keys().map(complete_until).min().flatten();
+        let error = |why| match until {
             Some(until) => Error::ArchiveBehind { why, until },
             None => EngineError::Unavailable { why }.into(),
-        })
+        };
+        Ok(lacking.into_iter().map(|(group, why)| (group, error(why))).collect())
+    }
+
+    /// Asks the cluster for the active shards of a collection, and returns the parts that the archive lacks. It must follow the request
+    /// for the `meta` group, so that the shards have what a resharding has copied to them.
+    pub(super) async fn ask_for_parts(&mut self, collection: &Collection) -> Result<Failures, Error> {
+        let lacking = self.ask_cluster(&collection.shards).await?;
+        let key = |shard| collection.place(shard).and_then(|place| place.key);
+        Ok(Failures(lacking.into_iter().rev().map(|(shard, error)| (key(shard), error)).collect()))
     }
 
     pub(super) fn replay(&self) -> Result<Replay<'_>, Error> {
@@ -201,20 +211,30 @@ impl Moment {
 impl Backups {
     /// Begins to restore a collection. Until it is complete, a collection that it replaces answers.
     pub fn restore(&self, restore: Restore) -> Result<BegunTask<()>, Error> {
-        self.begin_restore(restore, false)
+        self.begin_restore(restore, None, false)
     }
 
     /// Like [`Backups::restore`], but the collection begins cold, and no index is rebuilt. It is always so if it had cold shards.
     pub fn fork_backup(&self, restore: Restore) -> Result<BegunTask<()>, Error> {
-        self.begin_restore(restore, true)
+        self.begin_restore(restore, None, true)
     }
 
-    fn begin_restore(&self, restore: Restore, is_fork: bool) -> Result<BegunTask<()>, Error> {
+    /// Like [`Backups::restore`], but only for some shard keys. If the collection exists, its other keys stay as they are.
+    pub fn restore_keys(&self, restore: Restore, keys: RestoredKeys, is_fork: bool) -> Result<BegunTask<()>, Error> {
+        self.begin_restore(restore, Some(keys), is_fork)
+    }
+
+    fn begin_restore(
+        &self,
+        restore: Restore,
+        keys: Option<RestoredKeys>,
+        is_fork: bool,
+    ) -> Result<BegunTask<()>, Error> {
         // The audit log tells which one it is by this alone.
         note_name(restore.name.as_ref().map_or(restore.collection.as_str(), CollectionName::as_str));
         let backups = self.clone();
         self.begin_task("restoring a collection", async move {
-            backups.restore_one(restore, is_fork).await.map_err(|error| match error {
+            backups.restore_one(restore, keys, is_fork).await.map_err(|error| match error {
                 Error::Engine(EngineError::Refused(ChangeError::CollectionExists { name })) => {
                     Error::RestoredExists { name }
                 }
@@ -223,37 +243,48 @@ impl Backups {
         })
     }
 
-    async fn restore_one(&self, restore: Restore, is_fork: bool) -> Result<(), Error> {
+    async fn restore_one(&self, restore: Restore, keys: Option<RestoredKeys>, is_fork: bool) -> Result<(), Error> {
         // Without a leader of the `meta` group there can be no further collection.
         self.control.sync_meta().await?;
-        let ends = restore.cluster.is_none().then(BTreeMap::new);
-        let moment = self.moment(restore.cluster, Some(restore.to.unwrap_or(END_OF_TIME))).await?;
+        let cluster = restore.cluster.or_else(|| self.earlier_directory(restore.to?));
+        let ends = cluster.is_none().then(BTreeMap::new);
+        let moment = self.moment(cluster, Some(restore.to.unwrap_or(END_OF_TIME))).await?;
         // A local time without its zone, most likely. What is there now would be taken for what was there then.
         if moment.backup().is_none() && restore.to.is_some_and(|to| to > own_time()) {
             let why = "this time is in the future: a time without a zone is UTC".to_owned();
             return Err(Error::BackupMissing { why });
         }
         let mut moment = Moment { ends, ..moment };
-        moment.ask_cluster(&[META_GROUP]).await?;
+        moment.ask_cluster(&[META_GROUP]).await?.remove(&META_GROUP).map_or(Ok(()), Err)?;
         let state = moment.read_state().await?;
         let Some(collection) = state.collection(&restore.collection).cloned() else {
             return Err(self.not_there_then(moment, &state, restore.collection).await);
+        };
+        let (state, collection) = match &keys {
+            Some(keys) => state.without_keys(&collection, &keys.left_out(&state, &collection)?),
+            None => (state, collection),
         };
         let name = restore.name.as_ref().map_or(collection.name.as_str(), CollectionName::as_str);
         if restore.existing == Existing::Completed {
             let why = || format!("there is no collection {name} now: restore it without `missing` (--missing)");
             let present = self.engine.collection(name).map_err(|_| Error::BackupMissing { why: why() })?;
-            moment.ask_cluster(&collection.shards).await?;
-            return self.put_back(moment, collection, present).await;
+            return self.put_back(moment, (&state, &collection), present).await;
         }
         let replaces = restore.existing == Existing::Replaced;
+        if keys.is_some()
+            && let Ok(present) = self.engine.collection(name)
+        {
+            return self.restore_into(&mut moment, (&state, &collection), &present, replaces).await;
+        }
+        // Some keys must never replace a whole collection that is created in the meantime.
+        let replaces = replaces && keys.is_none();
         let target = self.snapshots.check_name_free(name, replaces)?;
-        // After the `meta` group: then the shards have what a resharding has copied to them.
-        moment.ask_cluster(&collection.shards).await?;
+        let failures = moment.ask_for_parts(&collection).await?;
         let has_own_name = target == collection.name;
         if is_fork || needs_images(&state, &collection) {
-            self.restore_as_images(&moment, (&state, &collection), target.clone(), replaces).await?;
+            self.restore_as_images(&moment, (&state, &collection), failures, target.clone(), replaces).await?;
         } else {
+            failures.check_none()?;
             let header = CollectionHeader::new(&collection);
             let (sized, of) = (moment.clone(), Arc::clone(&collection));
             let total = blocking(move || sized.size(&of)).await?;
@@ -303,6 +334,7 @@ impl Backups {
     pub fn verify_backup(&self, cluster: Option<String>, at: Option<Timestamp>) -> Result<BegunTask<Backup>, Error> {
         let backups = self.clone();
         self.begin_task("checking a backup", async move {
+            let cluster = cluster.or_else(|| backups.earlier_directory(at?));
             let mut moment = backups.moment(cluster, at).await?;
             let backup = moment.backup().cloned().ok_or_else(|| no_backup("of this time"))?;
             let state = moment.read_state().await?;
@@ -323,8 +355,13 @@ impl Backups {
         })
     }
 
+    /// Returns the directory that the cluster had at this time, if it has left that one since.
+    fn earlier_directory(&self, at: Timestamp) -> Option<String> {
+        self.control.state().archive_directories().iter().find(|next| at < next.since).map(|next| next.parent.clone())
+    }
+
     /// `at`: `None`: that of the newest backup.
-    async fn moment(&self, cluster: Option<String>, at: Option<Timestamp>) -> Result<Moment, Error> {
+    pub(super) async fn moment(&self, cluster: Option<String>, at: Option<Timestamp>) -> Result<Moment, Error> {
         let archive = &self.archiving()?.archive;
         // That of this cluster may be about to begin.
         if let Some(cluster) = &cluster

@@ -18,7 +18,7 @@ use crate::command::{ChangeError, MetaChange, MetaOutcome};
 use crate::layout::LayoutCommand;
 use crate::{Collection, NodeId, Placement};
 
-fn changed(collection: &Collection) -> ChangeError {
+pub(super) fn changed(collection: &Collection) -> ChangeError {
     ChangeError::CollectionChanged { name: collection.name.clone() }
 }
 
@@ -140,6 +140,10 @@ impl MetaState {
                 }
                 Ok(())
             }
+            ColdCommand::RestoreKeys { name, created_index, config, parts, replaces } => {
+                next.restore_keys(index, (&name, created_index), &config, parts, replaces)
+            }
+            ColdCommand::Refound { shard, image, nodes } => next.refound(shard, image, nodes),
         }?;
         *self = next;
         Ok(MetaChange::Updated)
@@ -147,7 +151,7 @@ impl MetaState {
 }
 
 impl MetaState {
-    fn known(&self, name: &str) -> Result<Arc<Collection>, ChangeError> {
+    pub(super) fn known(&self, name: &str) -> Result<Arc<Collection>, ChangeError> {
         self.collections.get(name).cloned().ok_or_else(|| ChangeError::CollectionNotFound { name: name.to_owned() })
     }
 
@@ -193,7 +197,7 @@ impl MetaState {
     }
 
     /// Returns whether cleaning cannot have deleted an image of this shard.
-    fn accepts(&self, shard: ShardId, image: &Image) -> bool {
+    pub(super) fn accepts(&self, shard: ShardId, image: &Image) -> bool {
         image.name.at >= self.retired_before() || self.images_of(shard).any(|known| known.name == image.name)
     }
 
@@ -353,14 +357,23 @@ impl MetaState {
             }
             None => self.check_free(&collection.name)?,
         }
+        self.put_restored(&collection, parts)?;
+        self.collections.insert(Arc::new(collection));
+        Ok(())
+    }
+
+    pub(super) fn put_restored(
+        &mut self,
+        collection: &Collection,
+        parts: Vec<(PartKey, ColdPart)>,
+    ) -> Result<(), ChangeError> {
         for (key, ColdPart { shards, replication_factor }) in parts {
             if shards.iter().flat_map(|shard| &shard.image).any(|image| image.name.at < self.retired_before()) {
-                return Err(changed(&collection));
+                return Err(changed(collection));
             }
-            let shards = shards.into_iter().map(|shard| self.new_cold_shard(&collection, shard.image)).collect();
-            self.put_cold(&collection, key, ColdPart { shards, replication_factor });
+            let shards = shards.into_iter().map(|shard| self.new_cold_shard(collection, shard.image)).collect();
+            self.put_cold(collection, key, ColdPart { shards, replication_factor });
         }
-        self.collections.insert(Arc::new(collection));
         Ok(())
     }
 

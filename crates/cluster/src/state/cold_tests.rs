@@ -186,6 +186,66 @@ fn a_retired_image_is_accepted_only_while_the_state_refers_to_it() {
 }
 
 #[test]
+fn a_directory_is_begun_only_after_its_parent_and_needs_data_format_5() {
+    let mut log = Log::with_keys();
+    log.offload("c", key(1), 10).unwrap();
+    assert_eq!(log.0.data_format(), 4);
+    for (name, parent) in [("b", "a"), ("late", "a"), ("c", "b")] {
+        let (name, parent) = (name.to_owned(), parent.to_owned());
+        let directory = ArchiveDirectory { name, timeline: String::new(), parent, since: Timestamp(0) };
+        let bytes = ColdCommand::BeginDirectory(directory).encode().unwrap();
+        assert_eq!(bytes[0], 6);
+        log.0.apply_encoded(0, &bytes).unwrap().unwrap();
+    }
+    assert!(log.0.archive_directories().iter().map(|directory| &directory.name).eq(["b", "c"]));
+    assert_eq!(log.0.data_format(), 5);
+}
+
+#[test]
+fn keys_are_restored_all_or_none_and_others_stay() {
+    let mut log = Log::with_keys();
+    let before = log.get("c");
+    let restore = |config: &CollectionConfig, at, replaces| {
+        let shards = vec![ColdShard { number: 0, index_base: 0, image: Some(image(at)) }];
+        let parts =
+            [3, 1].map(|number| (key(number), ColdPart { shards: shards.clone(), replication_factor: None })).into();
+        let (name, created_index) = ("c".to_owned(), before.created_index);
+        ColdCommand::RestoreKeys { name, created_index, config: config.clone(), parts, replaces }
+    };
+    log.cold(ColdCommand::Retire { before: Timestamp(10), released: Vec::new() }).unwrap();
+    let dropped = CollectionConfig { dropped_vectors: [("v".to_owned(), 1)].into(), ..before.config.clone() };
+    for refused in [restore(&before.config, 10, false), restore(&before.config, 9, true), restore(&dropped, 10, true)] {
+        log.cold(refused).unwrap_err();
+        assert_eq!((log.get("c"), log.images("c")), (Arc::clone(&before), vec![]));
+    }
+    log.cold(restore(&before.config, 10, true)).unwrap();
+    assert_eq!((&log.get("c").shards[..], log.images("c")), (&before.shards[2..], vec![10, 10]));
+    assert!(log.0.layout().replicas(before.shards[0]).is_empty());
+
+    let reshard = ReshardingCommand::Start { collection: "c".to_owned(), key: key(2), shard_count: 3 };
+    log.apply(MetaCommand::Reshard(reshard)).unwrap();
+    log.cold(restore(&before.config, 11, true)).unwrap_err();
+}
+
+#[test]
+fn a_refounded_shard_keeps_its_place_and_gets_new_versions() {
+    let mut log = Log::with_keys();
+    log.offload("c", key(1), 10).unwrap();
+    log.wake("c", key(1));
+    let before = log.get("c");
+    let (old, index_base) = (before.shards[0], log.0.woken(before.shards[0]).unwrap().index_base);
+    let refound = |image| ColdCommand::Refound { shard: old, image, nodes: vec![1] };
+    log.cold(refound(None)).unwrap_err();
+    log.cold(refound(Some(image(20)))).unwrap();
+    log.cold(refound(Some(image(20)))).unwrap_err();
+    let after = log.get("c");
+    let new = after.shards[0];
+    assert_eq!((after.shard_number(new), after.place(new)), (before.shard_number(old), before.place(old)));
+    assert_eq!((&after.shards[1..], log.images("c")), (&before.shards[1..], vec![20, 11]));
+    assert_ne!(log.0.woken(new).unwrap().index_base, index_base);
+}
+
+#[test]
 fn only_exact_names_are_those_of_images() {
     let name = image(5).name;
     assert_eq!(name.to_string().parse(), Ok(name));

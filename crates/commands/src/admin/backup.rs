@@ -5,6 +5,7 @@ use std::io::Write;
 use serde_json::{Value, json};
 
 use super::cluster_calls::{Archive, Backup, Reach, Schedule};
+use super::cold::parsed_keys;
 use super::watch;
 use crate::Failure;
 use crate::client::{Client, Connection};
@@ -63,6 +64,13 @@ enum BackupCommand {
         /// Restore the collection as a cold one, without rebuilding its indexes
         #[arg(long, conflicts_with = "missing")]
         fork: bool,
+        /// Restore only this shard key, and keep the other keys of an existing collection, also with --replace. Can be repeated.
+        /// Write a string that consists of digits in double quotes, as '"42"'
+        #[arg(long, value_name = "KEY")]
+        shard_key: Vec<String>,
+        /// Like --shard-key, but restore all keys except this one
+        #[arg(long, value_name = "KEY", conflicts_with = "shard_key")]
+        except_shard_key: Vec<String>,
         /// Cluster whose backups to restore from. If this cluster has lost shards, name it
         /// explicitly [default: this cluster]
         #[arg(long)]
@@ -73,9 +81,16 @@ enum BackupCommand {
 /// Runs `quiver backup`.
 pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failure> {
     let client = Client::new(&flags.connection)?;
-    let run = |path: &str, body: &Value| {
+    let mut run = |path: &str, body: &Value| {
         let task = client.begin(path, body)?;
-        watch::until_backup_task_is_over(&client, task.as_deref())
+        let task = watch::until_backup_task_is_over(&client, task.as_deref())?;
+        for key in &task.skipped_shard_keys {
+            writeln!(
+                out,
+                "skipped the shard key {key}, which has been deleted; --shard-key without --missing restores it"
+            )?;
+        }
+        task.error.map_or(Ok(task.put_back), |error| Err(Failure::Refused(error)))
     };
     match &flags.command {
         BackupCommand::Create => {
@@ -99,9 +114,23 @@ pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failur
             run("backups/verify", &json!({ "time": time, "cluster": cluster }))?;
             writeln!(out, "the backup is intact")?;
         }
-        BackupCommand::Restore { collection, to, name, replace, missing, fork, cluster } => {
+        BackupCommand::Restore {
+            collection,
+            to,
+            name,
+            replace,
+            missing,
+            fork,
+            shard_key,
+            except_shard_key,
+            cluster,
+        } => {
+            let selection = [("shard_keys", shard_key), ("except_shard_keys", except_shard_key)];
+            let selection = selection.into_iter().find(|(_, keys)| !keys.is_empty());
+            // An earlier server would ignore the keys and restore all of them. It rejects a request without `collection`.
+            let source = if selection.is_some() { "shard_keys_of" } else { "collection" };
             let mut body = json!({
-                "collection": collection,
+                source: collection,
                 "to": to,
                 "name": name,
                 "replace": replace,
@@ -112,13 +141,26 @@ pub fn run_backup(flags: &BackupFlags, out: &mut dyn Write) -> Result<(), Failur
             if *fork {
                 body["fork"] = true.into();
             }
-            let put_back = run("backups/restore", &body)?;
+            if let Some((field, keys)) = selection {
+                body[field] = parsed_keys(keys);
+            }
+            let put_back = run("backups/restore", &body).map_err(|failure| {
+                match failure.to_string().contains("missing field `collection`") {
+                    true => Failure::Refused(
+                        "the server must be updated before it can restore single shard keys".to_owned(),
+                    ),
+                    false => failure,
+                }
+            })?;
             let restored = name.as_ref().unwrap_or(collection);
             if let Some(count) = put_back {
                 let advice =
                     if count == 0 { ": no point from that time is missing; choose an earlier time (--to)" } else { "" };
                 writeln!(out, "{count} missing points were restored to {restored}{advice}")?;
                 return Ok(());
+            }
+            if selection.is_some() {
+                return Ok(writeln!(out, "the selected shard keys of {collection} are restored in {restored}")?);
             }
             // Without them it is restored all the same.
             let aliases = client.aliases(restored).unwrap_or_default();
@@ -155,6 +197,8 @@ fn shown(archive: &Archive) -> String {
         None => format!("--cluster {}", archive.cluster),
     };
     let reaches = archive.collections.iter().flatten().map(reach);
+    let unchecked = "there may be more gaps, because the history has not been checked completely; list again later";
+    let reaches = reaches.chain(archive.gaps_incomplete.then(|| unchecked.to_owned()));
     let lines: Vec<String> =
         archive.backups.iter().map(line).chain(reaches).map(|line| format!("  {line}\n")).collect();
     format!("{heading}\n{}", lines.concat())
@@ -192,8 +236,17 @@ mod tests {
 
         let connection = Connection { url, api_key: None, ca_cert: None, cert: None, timeout: 30 };
         let (collection, to, name, cluster) = ("books".to_owned(), None, None, None);
-        let command =
-            BackupCommand::Restore { collection, to, name, replace: false, missing: true, fork: false, cluster };
+        let command = BackupCommand::Restore {
+            collection,
+            to,
+            name,
+            replace: false,
+            missing: true,
+            fork: false,
+            shard_key: Vec::new(),
+            except_shard_key: Vec::new(),
+            cluster,
+        };
         let flags = BackupFlags { connection, command };
         let mut out = Vec::new();
         run_backup(&flags, &mut out).unwrap();

@@ -184,6 +184,8 @@ pub(super) struct Archive {
     /// `None`: it is that of another cluster, as is the next one.
     pub(super) schedule: Option<Schedule>,
     pub(super) collections: Option<Vec<Reach>>,
+    #[serde(default)]
+    pub(super) gaps_incomplete: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -225,6 +227,8 @@ pub(super) struct BackupTask {
     pub(super) is_over: bool,
     /// `None`: it puts no points back.
     pub(super) put_back: Option<u64>,
+    #[serde(default)]
+    pub(super) skipped_shard_keys: Vec<Value>,
     pub(super) error: Option<String>,
 }
 

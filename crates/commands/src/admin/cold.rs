@@ -60,13 +60,18 @@ struct Missing {
     shard_key: Option<Value>,
 }
 
+/// Converts shard keys from the command line to JSON. Digits are a number unless they are in double quotes.
+pub(super) fn parsed_keys(keys: &[String]) -> Value {
+    let key = |text: &String| {
+        let parsed = serde_json::from_str::<Value>(text).ok();
+        parsed.filter(|key| key.is_u64() || key.is_string()).unwrap_or_else(|| text.as_str().into())
+    };
+    keys.iter().map(key).collect()
+}
+
 impl Selection {
     fn post(&self, client: &Client, timeout_s: u64, action: &str) -> Result<(), Failure> {
-        let key = |text: &String| {
-            let parsed = serde_json::from_str::<Value>(text).ok();
-            parsed.filter(|key| key.is_u64() || key.is_string()).unwrap_or_else(|| text.as_str().into())
-        };
-        let keys = (!self.shard_keys.is_empty()).then(|| self.shard_keys.iter().map(key).collect::<Vec<_>>());
+        let keys = (!self.shard_keys.is_empty()).then(|| parsed_keys(&self.shard_keys));
         let url = format!("{}?timeout={timeout_s}", client.at_collection(&self.collection, action));
         client.answer::<bool>(client.http.post(url).json(&json!({ "shard_keys": keys }))).map(drop)
     }

@@ -51,7 +51,7 @@ enum Command {
         /// Node ID, as shown by `status`
         node: u64,
         /// Remove the node even if it holds replicas or is the other node of a two-node cluster. Shards that have no
-        /// other replica are lost
+        /// other replica are lost, but those that were cold before continue from the archive
         #[arg(long)]
         force: bool,
     },

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::cluster_calls::{Enabled, Work};
+use super::cluster_calls::{BackupTask, Enabled, Work};
 use super::{enabled, enabled_now};
 use crate::Failure;
 use crate::client::Client;
@@ -131,16 +131,16 @@ pub(super) fn until_split(client: &Client, collection: &str) -> Result<(), Failu
     }
 }
 
-/// Waits until a node has done what it does with backups. `id`: that of the task; `None`: whatever it is. Returns how many points
-/// it has put back, if that was the task.
-pub(super) fn until_backup_task_is_over(client: &Client, id: Option<&str>) -> Result<Option<u64>, Failure> {
+/// Waits until a node has done what it does with backups. `id`: that of the task; `None`: whatever it is. Returns the task, which
+/// may have failed.
+pub(super) fn until_backup_task_is_over(client: &Client, id: Option<&str>) -> Result<BackupTask, Failure> {
     let (mut progress, mut other_node_polls) = (Progress::new("% done", 100), 0);
     loop {
         let task = poll(TASK, || client.backup_task())?;
         match task.filter(|task| id.is_none() || task.id.as_deref() == id) {
             Some(task) if task.is_over => {
                 progress.bar.finish_and_clear();
-                return task.error.map_or(Ok(task.put_back), |error| Err(Failure::Refused(error)));
+                return Ok(task);
             }
             Some(task) => {
                 progress.show(100 * task.done / task.total.max(1))?;

@@ -18,7 +18,7 @@ pub struct BackupTask {
 }
 
 impl From<backup::BackupTask> for BackupTask {
-    fn from(backup::BackupTask { id, what, done, total, put_back, outcome }: backup::BackupTask) -> BackupTask {
+    fn from(backup::BackupTask { id, what, done, total, put_back, outcome, .. }: backup::BackupTask) -> BackupTask {
         BackupTask { id, what, done, total, put_back, outcome: outcome.map(|outcome| outcome.map_err(Error::from)) }
     }
 }

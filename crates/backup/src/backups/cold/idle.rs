@@ -1,7 +1,7 @@
 //! Finds the parts of collections that have been idle for long enough, and offloads them.
 //!
 //! The leader of a part's first shard does that. A node that is short of memory or disk space does not wait for the idle time, and offloads
-//! the least recently used parts that it has a replica of.
+//! the least recently used parts that it has a replica of. It keeps those that too few nodes have the room to wake again.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -15,6 +15,8 @@ use quiver_model::collection::CollectionName;
 use quiver_runtime::task;
 use tokio::sync::Semaphore;
 
+use super::unavailable;
+use crate::backups::blocking;
 use crate::{Backups, EngineError, Error};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -63,7 +65,7 @@ pub(in crate::backups) async fn offload_idle_shards(backups: Weak<Backups>, defa
             task::spawn(async move {
                 let Candidate { collection, key, shards, needed, .. } = candidate;
                 if backups.control.idle_time(&shards).await >= needed
-                    && let Err(error) = backups.offload_part(&collection, &key).await
+                    && let Err(error) = backups.offload_if_wakeable(&collection, &key, &shards).await
                     && !matches!(error, Error::Engine(EngineError::CollectionNotFound { .. }))
                 {
                     tracing::warn!(collection, ?key, %error, "cannot offload idle shards; retrying later");
@@ -76,6 +78,22 @@ pub(in crate::backups) async fn offload_idle_shards(backups: Weak<Backups>, defa
 }
 
 impl Backups {
+    /// Offloads a part, unless that would make it unreadable.
+    async fn offload_if_wakeable(&self, name: &str, key: &PartKey, shards: &[ShardId]) -> Result<bool, Error> {
+        let (control, state) = (&self.control, self.control.state());
+        let local: Vec<_> = shards.iter().filter_map(|shard| control.replicas().running(*shard)).collect();
+        let stored: u64 =
+            blocking(move || Ok(local.iter().filter_map(|one| one.shard().estimated_bytes().ok()).sum())).await?;
+        let last = shards.iter().flat_map(|shard| state.images_of(*shard)).map(|image| image.size);
+        // An image also has the indexes.
+        let bytes = last.fold(stored + stored / 4, u64::max);
+        let factor = shards.first().and_then(|first| Some(state.collection_of(*first)?.replication_factor(*first)));
+        if !control.could_wake(factor.unwrap_or(1), bytes).await {
+            return Err(unavailable("too few nodes have the disk space to wake them again"));
+        }
+        self.offload_part(name, key).await
+    }
+
     /// Returns the parts that this node should offload, the least recently used first.
     fn candidates(&self, default: Duration, is_paused: impl Fn(ShardId) -> bool) -> Vec<Candidate> {
         let control = &self.control;

@@ -15,11 +15,13 @@ mod idle;
 mod imaging;
 mod objects;
 mod offload;
+mod refounding;
 mod restore;
 
 pub use check::{ImageCheck, MissingImage};
 pub(super) use check::{watch_images, watch_without_archive};
 pub(super) use idle::offload_idle_shards;
+pub(super) use refounding::refound_lost_shards;
 pub(super) use restore::needs_images;
 
 use std::sync::{Arc, Weak};
