@@ -10,7 +10,7 @@
 //! | `CLUSTER/backups/TIME` | a [`Backup`], as JSON; `TIME-incomplete` if it lacks a collection |
 //! | `CLUSTER/schedule` | a [`BackupSchedule`], as JSON, if one was set |
 //! | `CLUSTER/owner` | a decimal number, see [`super::ownership`] |
-//! | `CLUSTER/moving` | nothing, see [`super::moving`] |
+//! | `CLUSTER/move` | nothing or a decimal number, see [`super::moving`] |
 //! | `CLUSTER/clock` | nothing: when it was modified is what [`Archive::check_clock`] reads |
 //!
 //! The numbers have 20 digits; times are microseconds since 1970. A log object is `QVRLOGS` and a format version (8 bytes), the
@@ -438,7 +438,7 @@ impl Archive {
     }
 }
 
-async fn directories(place: &Place) -> Result<Vec<String>, Error> {
+pub(super) async fn directories(place: &Place) -> Result<Vec<String>, Error> {
     let listed = place.store().await.map_err(failed)?.list_with_delimiter(None).await.map_err(failed)?;
     Ok(listed.common_prefixes.iter().filter_map(|folder| folder.filename().map(str::to_owned)).collect())
 }

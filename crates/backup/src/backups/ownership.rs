@@ -38,12 +38,19 @@ pub(super) struct Claim {
     confirmed_at: Option<Instant>,
 }
 
+/// Returns the content of a small object, if it exists.
+pub(super) async fn read_text(place: &Place, path: &Path) -> Result<Option<String>, Error> {
+    let Some(object) = found(place.store().await.map_err(failed)?.get(path).await).map_err(failed)? else {
+        return Ok(None);
+    };
+    Ok(Some(String::from_utf8_lossy(&object.bytes().await.map_err(failed)?).into_owned()))
+}
+
 /// Returns the token of a directory. There is none in a new one, or if only earlier versions have used it.
 pub(super) async fn read_token(place: &Place, directory: &str) -> Result<Option<u64>, Error> {
-    let (store, path) = (place.store().await.map_err(failed)?, Path::from(format!("{directory}/{OWNER}")));
-    let Some(object) = found(store.get(&path).await).map_err(failed)? else { return Ok(None) };
-    let token = String::from_utf8_lossy(&object.bytes().await.map_err(failed)?).parse();
-    token.map(Some).map_err(|_| failed(format_args!("{path} in the archive is damaged: delete this object")))
+    let path = Path::from(format!("{directory}/{OWNER}"));
+    let token = read_text(place, &path).await?.map(|text| text.parse()).transpose();
+    token.map_err(|_| failed(format_args!("{path} in the archive is damaged: delete this object")))
 }
 
 /// Replaces the token while this node leads the `meta` group, and otherwise keeps its claim up to date. It runs until the service is dropped.
