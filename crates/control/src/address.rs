@@ -42,7 +42,7 @@ pub(crate) async fn check_free(meta: &Meta, clients: &PeerClients, id: NodeId, a
 pub(crate) fn copied(id: NodeId, address: &str) -> String {
     format!(
         "node {id} runs at {address}, and this one has a copy of its data; stop the other one, start this one with an empty \
-         storage path, or make it an isolated copy with --timeline"
+         storage path, or make it an isolated copy with --timeline and a new name"
     )
 }
 

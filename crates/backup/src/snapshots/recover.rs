@@ -263,6 +263,10 @@ impl Snapshots {
     /// Recovers snapshots at start. Each file is recovered completely or not at all. Fails if a collection or alias exists,
     /// unless it is to be replaced.
     pub async fn recover_at_start(&self, recovery: &StartupRecovery) -> Result<(), Error> {
+        // A node that rejects requests, as one that has diverged does, must still finish its start.
+        if recovery.node.is_none() && recovery.collections.is_empty() {
+            return Ok(());
+        }
         let _call = self.control.begin_request()?;
         if let Some(path) = &recovery.node {
             tracing::info!(path = %path.display(), "recovering all collections from a snapshot");
