@@ -28,6 +28,8 @@ def cluster(tmp_path):
             for port in ports:
                 nodes.append(archived_in(tmp_path, CLUSTER__P2P__PORT=port, CLUSTER__URI=f"http://127.0.0.1:{port}", **shared))
                 stack.callback(nodes[-1].close)
+                # pytest shows this only if the test has failed.
+                stack.callback(lambda node=nodes[-1]: print(node.log_tail(3000)))
                 nodes[-1].spawn()
             wait_until(lambda: all(node.is_ready() for node in nodes))
             wait_until(lambda: all(call(node, "GET", "/cluster")["raft_info"]["is_voter"] for node in nodes))
@@ -119,7 +121,7 @@ def test_some_tenants_are_restored_and_the_others_stay(single):
     restore(single, *then, "--as", "active", "--shard-key", "bob")
     assert counts(single, "active") == {"bob": POINTS}
 
-    assert 'already has the shard key "ann"' in restore(single, *then, "--shard-key", "ann", "--shard-key", "eve", code=1)
+    assert 'already has the shard key "ann"' in restore(single, *then, "--shard-key", "ann", "--shard-key", "eve", code=2)
     restore(single, *then, "--shard-key", "eve")
     restore(single, *then, "--shard-key", "ann", "--replace")
     assert "2 missing points" in restore(single, *then, "--shard-key", "7", "--missing")
@@ -152,7 +154,7 @@ def test_missing_images_stop_only_their_own_tenants(single):
         image.unlink()
     # This one is now waking, and has no leader.
     assert not succeeds(lambda: count(single, "c", "bob"))
-    refusal = restore(single, "--as", "copy", code=1)
+    refusal = restore(single, "--as", "copy", code=2)
     assert 'the shard keys "ann", "bob":' in refusal and "--except-shard-key" in refusal
     restore(single, "--as", "copy", "--except-shard-key", "ann", "--except-shard-key", "bob")
     assert counts(single, "copy") == {"eve": POINTS, 7: POINTS}
@@ -172,7 +174,7 @@ def test_missing_points_return_despite_erased_and_unreadable_tenants(single):
     for image in unreadable + offload(single, 7):
         image.unlink()
     delete(single, "eve")
-    assert 'cannot restore the shard keys 7, "bob":' in restore(single, *arguments, code=1)
+    assert 'cannot restore the shard keys 7, "bob":' in restore(single, *arguments, code=2)
     assert count(single, "c", "eve") == POINTS
 
 
@@ -285,6 +287,6 @@ def test_the_gap_of_a_former_shard_is_listed(single, tmp_path, how):
     (gap,) = listed["c"]
     assert datetime.datetime.fromisoformat(gap["from"]) < moment < datetime.datetime.fromisoformat(gap["to"])
     assert listed["other"] == [] and gaps(single) == listed
-    assert "no log from" in restore(single, "--as", "copy", "--to", moment.isoformat(), code=1)
+    assert "no log from" in restore(single, "--as", "copy", "--to", moment.isoformat(), code=2)
     restore(single, "--as", "copy", "--to", gap["to"])
     assert count(single, "copy", "ann") == POINTS + 1

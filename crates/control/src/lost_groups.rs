@@ -15,7 +15,7 @@ use crate::{ControlPlane, Error, MembersReport, PeerRequest, ask};
 pub struct Remains {
     /// The voters that its replica has, or will have once it has loaded its image.
     voters: Vec<NodeId>,
-    has_leader: bool,
+    leader: Option<NodeId>,
     /// One past the last entry of its log.
     log_end: u64,
 }
@@ -36,11 +36,11 @@ impl ControlPlane {
     pub fn remains_of(&self, shard: ShardId) -> Option<Remains> {
         if !self.logs.contains(shard) {
             let voters = self.state().layout().founders(shard, self.node_id);
-            return Some(Remains { voters, has_leader: false, log_end: 0 });
+            return Some(Remains { voters, leader: None, log_end: 0 });
         }
         let members = MembersReport::of(&self.replicas().running(shard)?.group);
         let (voters, log_end) = (members.voters.into_iter().collect(), self.logs.bounds(shard).indexes.end);
-        Some(Remains { voters, has_leader: members.leader.is_some(), log_end })
+        Some(Remains { voters, leader: members.leader, log_end })
     }
 
     /// Asks all remaining nodes of a group about it, and fails unless each of them responds.
@@ -56,12 +56,15 @@ impl ControlPlane {
                 None => self.remains_of(shard),
             };
             let silent = || Error::Unavailable { why: format!("node {node} does not report on its replica") };
-            let Remains { voters, has_leader, log_end: end } = remains.ok_or_else(silent)?;
+            let Remains { voters, leader, log_end: end } = remains.ok_or_else(silent)?;
             // Half is not enough, because one of two voters can continue alone.
             let are_most = |is_gone: &dyn Fn(NodeId) -> bool| {
                 voters.is_empty() || 2 * voters.iter().filter(|voter| is_gone(**voter)).count() > voters.len()
             };
-            if has_leader || !are_most(&|voter| layout.is_lost(voter)) {
+            // A leader without a majority still reaches its learners, so a remaining leader has to speak for itself.
+            if leader.is_some_and(|leader| leader == node || layout.is_lost(leader))
+                || !are_most(&|voter| layout.is_lost(voter))
+            {
                 return Ok(GroupFate::Viable);
             }
             is_final &= are_most(&|voter| is_removed(layout, voter));
