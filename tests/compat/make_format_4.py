@@ -8,6 +8,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+from collections.abc import Callable
 
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE.parent / "clients"))
@@ -44,7 +45,7 @@ def fill(server: Server) -> None:
     call(server, "POST", f"{PATH}/points/delete?wait=true", {"points": [0, 1], "shard_key": "woken"})
 
 
-def main() -> None:
+def main(number: int = 4, fill: Callable[[Server], None] = fill) -> None:
     with tempfile.TemporaryDirectory() as name:
         kept, archive = pathlib.Path(name, "kept"), pathlib.Path(name, "archive")
         archive.mkdir()
@@ -59,7 +60,7 @@ def main() -> None:
         with tarfile.open(pathlib.Path(name, "all.tar"), "w") as tar:
             for path in sorted(kept.iterdir()):
                 tar.add(path, path.name)
-        subprocess.run(["zstd", "-19", "-qf", pathlib.Path(name, "all.tar"), "-o", HERE / "format-4.tar.zst"], check=True)
+        subprocess.run(["zstd", "-19", "-qf", pathlib.Path(name, "all.tar"), "-o", HERE / f"format-{number}.tar.zst"], check=True)
 
 
 if __name__ == "__main__":

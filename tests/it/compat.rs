@@ -277,6 +277,12 @@ fn cold_shards_and_forks_of_format_4_give_the_same_answers() {
     check_data("format-4", 7);
 }
 
+/// It is a copy of a server that has begun a timeline, so it begins yet another directory in the archive.
+#[test]
+fn data_of_format_5_give_the_same_answers() {
+    check_data("format-5", 7);
+}
+
 /// A point's version is a log index, which differs after a recovery.
 fn remove_versions(answer: &mut Value) {
     match answer {
