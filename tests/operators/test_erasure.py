@@ -1,7 +1,10 @@
 """Deleted points leave the data directory within a week, and files that may still be needed stay."""
 
 import contextlib
+import os
+import pathlib
 import random
+import shutil
 import struct
 import time
 
@@ -33,8 +36,8 @@ def traces(node, point):
         "sparse": struct.pack("<I", point["vector"]["sparse"]["indices"][1]),
     }
     found = set()
-    for path in node.storage.rglob("*"):
-        with contextlib.suppress(FileNotFoundError, IsADirectoryError):
+    for path in (pathlib.Path(directory, name) for directory, _, names in os.walk(node.storage) for name in names):
+        with contextlib.suppress(FileNotFoundError):
             data = path.read_bytes()
             found |= {(path.relative_to(node.storage).parts[0], name) for name, part in parts.items() if part in data}
     return found
@@ -54,7 +57,7 @@ def test_deleted_and_overwritten_points_are_erased_within_a_week(site, tmp_path,
         nodes = [site.node(settings, environment=environment)]
         start(*nodes)
     else:
-        nodes = connect_nodes([site.node(settings | {"BACKUPS__PATH": tmp_path / "archive"}, environment=environment) for _ in range(3)])
+        nodes = connect_nodes([site.node(settings | {"BACKUPS__PATH": tmp_path}, environment=environment) for _ in range(3)])
         start(*nodes)
         wait_for_voters(nodes)
     first = nodes[0]
@@ -109,17 +112,18 @@ def test_a_copy_deletes_the_unfinished_snapshots_of_its_original_only_after_a_cr
     assert not list((tmp_path / "tmp").iterdir())
 
 
-def test_data_that_was_set_aside_stays_while_a_shard_has_no_replica(site):
-    first, _, lost = site.cluster()
-    call(first, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Dot"}, "shard_number": 3, "replication_factor": 1})
-    lost_id = lost.peer_id()
-    stop(lost)
-    eventually(lambda: call(first, "DELETE", f"/cluster/peer/{lost_id}?force=true"))
-    stop(first)
-    (aside := first.storage / f"damaged-{lost_id}-1").mkdir()
-    start(first)
+def test_data_that_was_set_aside_stays_while_a_replica_has_failed(site):
+    node, _, _ = site.cluster()
+    node.create("c")
+    stop(node)
+    (aside := node.storage / "damaged-1-1").mkdir()
+    # No shard can open while a file is in the place of this directory.
+    shutil.rmtree(node.storage / "index", ignore_errors=True)
+    (node.storage / "index").touch()
+    start(node)
+    eventually(lambda: node.metric("quiver_replicas_failed") == 1)
     # The node checks every two seconds.
     time.sleep(3)
     assert aside.exists()
-    call(first, "DELETE", "/collections/c")
+    (node.storage / "index").unlink()
     eventually(lambda: not aside.exists())

@@ -143,7 +143,7 @@ mod tests {
     #[test]
     fn an_entry_tells_when_its_command_was_sent() {
         let decoded = |payload| {
-            let record = encode_entry(&Entry::new(log_id(3, 7), payload)).unwrap();
+            let record = encode_entry(&Entry::new(log_id(3.into(), 7), payload)).unwrap();
             let ArchivedEntry { index, sent_at, command } = ArchivedEntry::decode(record).unwrap();
             assert_eq!(index, 7);
             (sent_at, command)

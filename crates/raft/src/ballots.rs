@@ -100,14 +100,14 @@ impl Ballots {
             return None;
         }
         let mut survey = self.survey.lock().await;
-        if survey.asked_at.is_none_or(|at| at.elapsed() >= RESPONSES_TTL) {
+        if survey.asked_at.is_none_or(|at| Instant::now() - at >= RESPONSES_TTL) {
             let others = voters.iter().filter(|voter| voter.id != self.own);
             survey.newest =
                 join_all(others.map(|voter| self.log_end_of(voter, candidate))).await.into_iter().flatten().max();
             survey.asked_at = Some(Instant::now());
         }
         let newer = survey.newest.filter(|newest| Some(*newest) > candidate)?;
-        (survey.waiting_since.get_or_insert_with(Instant::now).elapsed() < WAIT_MAX).then_some(newer)
+        (*survey.waiting_since.get_or_insert_with(Instant::now) + WAIT_MAX > Instant::now()).then_some(newer)
     }
 
     /// Returns `None` if the voter does not respond, or has another history.

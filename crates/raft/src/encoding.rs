@@ -308,7 +308,7 @@ mod tests {
             let payload = match kind {
                 0 => EntryPayload::Blank,
                 1 => EntryPayload::Normal(Command { id: None, bytes }),
-                2 => EntryPayload::Normal(Command { id: Some(OperationId { process: term, number: index }), bytes }),
+                2 => EntryPayload::Normal(Command { id: Some(OperationId { process: term.0, number: index }), bytes }),
                 _ => EntryPayload::Membership(membership()),
             };
             let entry = Entry::new(log_id(term, index), payload);

@@ -506,7 +506,7 @@ fn numbers_without_a_default_are_read_from_the_environment() {
 fn extensions_are_read_and_checked_like_other_settings() {
     let variables = [("AUTO_INDEX_MB", "0"), ("AUTO_INDEX_MIN_POINTS", "5"), ("MEMTABLE_MB", "8")];
     let variables = variables.map(|(name, value)| (format!("QUIVER__STORAGE__{name}"), value.to_owned()));
-    let (config, Extensions { storage }) = load_extended(&Flags::default(), variables).unwrap();
+    let (config, Extensions { storage, .. }) = load_extended(&Flags::default(), variables).unwrap();
     assert_eq!(
         (config.storage.memtable_mb, storage.auto_index_mb, storage.auto_index_min_points),
         (Some(8), Some(0), 5)
