@@ -7,6 +7,10 @@ scaleDown:
   # Whether replicaCount may be lowered below the replication factor of a collection.
   allowFewerReplicas: false
 
+# Set a new name when you install on restored or copied volumes. They then form a separate cluster, which cannot change the
+# original or its archive. Up to 40 letters, digits, - and _. See "Volume snapshots" in the chart's README.
+timeline: ""
+
 image:
   repository: quiver
   # Defaults to the chart's appVersion. Can include a digest: 0.2.0@sha256:...

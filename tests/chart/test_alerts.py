@@ -19,6 +19,7 @@ HEALTHY = {
     "process_start_time_seconds": "1000x180",
     "quiver_replicas_without_majority": "0x180",
     "quiver_replicas_failed": "0x180",
+    "quiver_diverged": "0x180",
     "quiver_nodes_on_machine": "1x180",
     "quiver_shards_short_of_replicas": "0x180",
     "collection_active_replicas_min": "1x180",
@@ -29,6 +30,7 @@ HEALTHY = {
     "quiver_memory_limit_bytes": "9000000000x180",
     "quiver_gpu_ready": "1x180",
     "quiver_archive_ready": "1x180",
+    "quiver_archive_cleaning_blocked": "0x180",
     "quiver_archive_lag_seconds": "900x180",
     "quiver_archive_interval_seconds": "900x180",
     "quiver_last_backup_timestamp_seconds": "0x180",
@@ -79,6 +81,12 @@ CASES: list[tuple[str, str, dict[str, str], dict[int, set[str]]]] = [
         "ab",
         {metric: values.replace("x180", "x60 stale") for metric, values in HEALTHY.items()},
         {64: set(), 67: {"QuiverDown"}},
+    ),
+    (
+        "a node diverges, and is restarted later",
+        "b",
+        {"quiver_diverged": "0x60 1x30 stale", "quiver_ready": "1x60 0x30 stale", "up": "1x91 0x89"},
+        {60: set(), 62: {"QuiverNodeDiverged"}, 75: {"QuiverNodeDiverged", "QuiverNodeNotReady"}, 110: {"QuiverNodeNotReady"}},
     ),
     ("an update", "ab", {"process_start_time_seconds": "1000x60 5000x120"}, {61: set(), 90: set()}),
     (
@@ -204,6 +212,8 @@ CASES: list[tuple[str, str, dict[str, str], dict[int, set[str]]]] = [
     ("damage", "b", {"quiver_damage_found_total": "_x60 3x120"}, {59: set(), 65: {"QuiverDamageFound"}, 175: {"QuiverDamageFound"}}),
     ("a full bucket", "b", {"quiver_archive_ready": "1x60 0x120"}, {65: set(), 75: {"QuiverArchiveNotReady"}}),
     ("a bucket that hangs", "b", {"quiver_archive_lag_seconds": "0+60x180"}, {24: set(), 28: {"QuiverArchiveLags"}}),
+    ("one cleaning is skipped", "b", {"quiver_archive_cleaning_blocked": "0x30 1x60 0x90"}, {90: set(), 125: set()}),
+    ("cleaning stays blocked", "b", {"quiver_archive_cleaning_blocked": "0x30 1x150"}, {115: set(), 125: {"QuiverArchiveCleaningBlocked"}}),
     # The clock begins at 0.
     ("no backup for a day", "ab", {"quiver_last_backup_timestamp_seconds": "-86400x180"}, {115: set(), 125: {"QuiverBackupOverdue"}}),
     (

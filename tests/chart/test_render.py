@@ -20,6 +20,7 @@ KEYS = {"created": {}, "existing": EXISTING, "none": NO_KEY}
 #: Each value of values.yaml with an alternative that must change the rendered objects, and other values that it needs.
 ALTERNATIVES = {
     "replicaCount": (5, {}),
+    "timeline": ("restore-1", {}),
     "image.repository": ("images.example.com/quiver", {}),
     "image.tag": ("0.2.0@sha256:" + "0" * 64, {}),
     "image.pullPolicy": ("Always", {}),
@@ -201,6 +202,19 @@ def test_the_first_pods_are_the_bootstrap_nodes(checked, replicas, founders):
     own = "--uri=http://$(POD_NAME).vectors-quiver-headless.$(QUIVER_POD_NAMESPACE).svc:6335"
     assert own in arguments and own.replace("--uri=", "").replace("$(POD_NAME)", "vectors-quiver-0") == uris[0]
     assert "--cluster" in arguments and "--peer-port=6335" in arguments
+
+
+@pytest.mark.parametrize("value, replicas", [("timeline", 1), ("timeline", 3), ("timeline", 5), ("config.storage.timeline", 5)])
+def test_a_timeline_starts_all_pods_together_and_lists_each_of_them(checked, value, replicas):
+    objects = checked({"replicaCount": replicas}, nested(value, "restore-1"))
+    uris = [f"http://vectors-quiver-{n}.vectors-quiver-headless.$(QUIVER_POD_NAMESPACE).svc:6335" for n in range(replicas)]
+    assert {"--timeline=restore-1", f"--bootstrap={','.join(uris)}"} <= set(container(objects)["args"])
+    assert one(objects, "StatefulSet")["spec"]["podManagementPolicy"] == "Parallel"
+
+
+@pytest.mark.parametrize("timeline", ["", None])
+def test_without_a_timeline_older_images_get_no_unknown_flag(checked, timeline):
+    assert "timeline" not in text(checked({"timeline": timeline}))
 
 
 def test_pods_with_tls_connect_only_to_names_that_their_certificate_has(checked):

@@ -30,6 +30,8 @@ SET_BY_THE_CHART = {
     "storage.snapshots_config.s3_config.secret_key",
     "backups.s3_config.access_key",
     "backups.s3_config.secret_key",
+    "backups.previous.s3_config.access_key",
+    "backups.previous.s3_config.secret_key",
     "cluster.enabled",
     "cluster.p2p.port",
     "cluster.p2p.enable_tls",
@@ -81,6 +83,9 @@ INVALID = [
     ({"nameOverride": "Has Spaces"}, "nameOverride"),
     ({"fullnameOverride": "b" * 53}, "fullnameOverride"),
     ({"fullnameOverride": "1st"}, "fullnameOverride"),
+    ({"timeline": "a/b"}, "timeline"),
+    ({"timeline": "a" * 41}, "timeline"),
+    ({"config": {"storage": {"timeline": "a b"}}}, "timeline"),
     ({"auth": {"apiKey": 123}}, "apiKey"),
     ({"persistence": {"size": "20 GB"}}, "size"),
     ({"persistence": {"size": 0}}, "size"),
@@ -108,6 +113,7 @@ INVALID = [
     ({"config": {"service": {"enable_tls": True}}}, "enable_tls"),
     ({"config": {"storage": {"storage_path": "/data"}}}, "storage_path"),
     ({"config": {"storage": {"snapshots_config": {"s3_config": {"secret_key": "k"}}}}}, "secret_key"),
+    ({"config": {"backups": {"previous": {"s3_config": {"secret_key": "k"}}}}}, "secret_key"),
     ({"config": {"cluster": {"enabled": False}}}, "cluster"),
     ({"extraEnv": [{"name": "QUIVER__SERVICE__API_KEY", "value": "k"}]}, "extraEnv"),
     ({"extraEnv": [{"name": "QUIVER__CLUSTER__URI", "value": "http://a:1"}]}, "extraEnv"),
@@ -151,6 +157,12 @@ def test_invalid_values_are_refused(values, word):
 def test_an_idle_time_is_accepted_with_any_kind_of_archive(seconds, archive):
     objects = chart.render(merged(chart.KEY, archive, {"config": {"storage": {"offload_after_s": seconds}}}))
     assert chart.settings(objects)["storage"]["offload_after_s"] == seconds
+
+
+@pytest.mark.parametrize("previous", [{"path": "/mnt/backups"}, {"s3_config": {"bucket": "old"}, "prefix": "a"}])
+def test_the_archive_can_move(previous):
+    backups = {"s3_config": {"bucket": "new"}, "prefix": "b", "previous": previous}
+    assert chart.settings(chart.render(merged(chart.KEY, {"config": {"backups": backups}})))["backups"] == backups
 
 
 def test_a_release_whose_name_begins_with_a_digit_is_refused():

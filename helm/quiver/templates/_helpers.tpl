@@ -122,17 +122,23 @@ TLS, because certificates do not have its name.
 {{- if and (gt (int .Values.replicaCount) 1) (not (.Values.tls).secretName) -}}{{ include "quiver.fullname" . }}-peers{{- end -}}
 {{- end -}}
 
+{{/* The name of the timeline, from the chart's value or from Quiver's setting; empty without one. */}}
+{{- define "quiver.timeline" -}}
+{{- .Values.timeline | default (dig "storage" "timeline" "" .Values.config) -}}
+{{- end -}}
+
 {{/*
 The first three pods found the cluster, whatever its size: from three pods on, scaling leaves the pod template as it is,
-and no pod restarts.
+and no pod restarts. A new timeline consists of exactly the listed nodes, so its list has every pod and no Service.
 */}}
 {{- define "quiver.bootstrap" -}}
 {{- $uris := list -}}
-{{- range until (int (min 3 .Values.replicaCount)) -}}
+{{- $hasTimeline := ne (include "quiver.timeline" .) "" -}}
+{{- range until (int (ternary .Values.replicaCount (min 3 .Values.replicaCount) $hasTimeline)) -}}
 {{- $pod := printf "%s-%d" (include "quiver.fullname" $) . -}}
 {{- $uris = append $uris (include "quiver.peerUri" (dict "pod" $pod "root" $)) -}}
 {{- end -}}
-{{- with include "quiver.peersService" . -}}
+{{- with and (not $hasTimeline) (include "quiver.peersService" .) -}}
 {{- $uris = append $uris (printf "http://%s:%s" . (include "quiver.peerPort" $)) -}}
 {{- end -}}
 {{- join "," $uris -}}

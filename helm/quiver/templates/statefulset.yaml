@@ -70,6 +70,9 @@ spec:
             - --peer-port={{ include "quiver.peerPort" . }}
             - --uri={{ include "quiver.peerUri" (dict "pod" "$(POD_NAME)" "root" .) }}
             - --bootstrap={{ include "quiver.bootstrap" . }}
+            {{- with include "quiver.timeline" . }}
+            - --timeline={{ . }}
+            {{- end }}
           env:
             - name: POD_NAME
               valueFrom:
