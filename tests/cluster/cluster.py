@@ -48,7 +48,7 @@ def supports_cluster(binary):
 class Cluster:
     """`count` nodes with a collection, and a spare node that is not started. A single node runs without `--cluster`."""
 
-    def __init__(self, binary, count, shards, replicas, with_disks=False, settings=None, on_disk=False, memory_mib=None):
+    def __init__(self, binary, count, shards, replicas, with_disks=False, settings=None, on_disk=False, memory_mib=None, with_copies=False):
         if count > 1 and not supports_cluster(binary):
             raise NodeError(f"{binary} does not support --cluster")
         self.shard_count, self.replica_count = shards, min(replicas, count)
@@ -57,6 +57,8 @@ class Cluster:
         self.on_disk = on_disk
         #: The memory that each node believes it has, if not that of the machine.
         self.memory_mib = memory_mib
+        #: Whether `copies` has a stopped node for each node of the cluster, to run on a copy of a volume.
+        self.with_copies = with_copies
         #: Payload of the ballast, if there is some: id to serial.
         self.ballast = {}
         self.probes = 0
@@ -67,18 +69,18 @@ class Cluster:
         try:
             self.folder = pathlib.Path(tempfile.mkdtemp(prefix=f"{SCRATCH}{os.getpid()}-"))
             self._stack.callback(remove_tree, self.folder)
-            self.network = self._stack.enter_context(network.Network(self.count + 1))
+            self.network = self._stack.enter_context(network.Network(self.count + 1, self.count if self.with_copies else 0))
             clocks = Clock.build(self.folder) if shutil.which("cc") else None
             uris = [f"http://{network.address(number)}:{PEER_PORT}" for number in range(1, self.count + 1)]
             every = []
-            for number in self.network.nodes:
+            for number in self.network.nodes + self.network.copies:
                 folder = self.folder / f"node{number}"
                 disks = self.with_disks and number <= self.count
                 bootstrap = uris if self.count > 1 else []
                 every.append(Node(number, self.network, folder, self.binary, bootstrap, clocks, disks, self.settings))
                 every[-1].memory_mib = self.memory_mib
                 self._stack.callback(every[-1].close)
-            *self.nodes, self.spare = every
+            self.nodes, (self.spare, *self.copies) = every[: self.count], every[self.count :]
         except BaseException:
             self._stack.close()
             raise

@@ -19,13 +19,14 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from cluster import RECOVERY_S, Cluster
-from faults import Faults
-from history import COLLECTION, MAYBE_APPLIED, NOT_APPLIED, OK, READ, Op, Workload, vector
+from history import COLLECTION, FOREIGN_SERIAL, OK, READ, TRANSIENT, Op, Workload, vector
 from node import CallError, Node, NodeError
+from volumes import VOLUME_FAULTS, VolumeFaults, call_patiently
 
 PATH = f"/collections/{COLLECTION}"
 SHORT = ["archive", "leader-kill"]
 LONG = [*SHORT, "leader-restart", "follower-kill", "partition", "one-way", "slow-link", "pause", "clock", "kill-all", "replace"]
+LONG += VOLUME_FAULTS
 #: These faults follow particular replicas, which an offload would remove. They act on shards that have been woken.
 WITHOUT_OFFLOADS = ["membership", "reshard", "catch-up"]
 
@@ -43,10 +44,6 @@ BUSY_S, FORK_PAUSE_S = (0.1, 0.6), (0.1, 1.0)
 FORKS_WAITING = 2
 #: The number of the client that reads forks.
 FORK_READER = -3
-#: Forks are overwritten with this value. No client writes it, so the checker reports it if it shows up in another collection.
-FOREIGN_SERIAL = 10**9
-#: Any request may fail with one of these statuses during a fault.
-TRANSIENT = {None, *NOT_APPLIED, *MAYBE_APPLIED}
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 
 
@@ -71,6 +68,11 @@ class Archive:
     def exchange(self) -> None:
         if ctypes.CDLL(None, use_errno=True).renameat2(AT_FDCWD, bytes(self.path), AT_FDCWD, bytes(self.substitute), RENAME_EXCHANGE):
             raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(self.path))
+
+
+def directory(node: Node) -> str:
+    """Returns the name of the directory that the node's cluster has in the archive."""
+    return next(archive["cluster"] for archive in call_patiently(node, "GET", "/backups") if archive.get("schedule"))
 
 
 @dataclasses.dataclass
@@ -232,7 +234,7 @@ class Operator:
             self.add_failure(f"images are missing: {missing}")
 
 
-class ColdFaults(Faults):
+class ColdFaults(VolumeFaults):
     """The usual faults, adapted to shards that come and go, and outages of the archive."""
 
     def __init__(self, cluster: Cluster, rng: random.Random, operator: Operator, storage: Archive) -> None:
@@ -241,12 +243,24 @@ class ColdFaults(Faults):
         self.outages = itertools.cycle([self.while_cold, self.at_any_step, self.with_restart])
 
     def inject(self, kind: str) -> str:
+        if kind in VOLUME_FAULTS:
+            before, description = directory(self.cluster.nodes[0]), super().inject(kind)
+            if directory(self.cluster.nodes[0]) != before:
+                raise NodeError(f"the cluster has left its directory in the archive: {description}")
+            return description
         if kind not in WITHOUT_OFFLOADS:
             return super().inject(kind)
         with self.operator.offloading:
             self.cluster.recover()
             self.cluster.wait_placed()
             return super().inject(kind)
+
+    def use_clone(self, copy: Node) -> None:
+        """The clone also offloads its changed shards, into the archive that it shares with the original."""
+        super().use_clone(copy)
+        call_patiently(copy, "POST", f"{PATH}/offload", {})
+        if directory(copy) == directory(self.cluster.running[0]):
+            raise NodeError("the clone uses its original's directory in the archive")
 
     def some_shard(self) -> int:
         until = time.monotonic() + RECOVERY_S

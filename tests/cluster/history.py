@@ -22,7 +22,11 @@ READ, WRITE, DELETE = "read", "write", "delete"
 TORN = "parts of different writes"
 #: Statuses after which nothing was written, and those after which something may have been.
 NOT_APPLIED, MAYBE_APPLIED = {429, 503, 507}, {408, 500, 502, 504}
+#: Any request may fail with one of these statuses during a fault.
+TRANSIENT = {None, *NOT_APPLIED, *MAYBE_APPLIED}
 CONFLICT = 409
+#: Forks and clones are overwritten with this value. No client writes it, so the checker reports it if it shows up in the original.
+FOREIGN_SERIAL = 10**9
 #: What a write without a condition expects. Serials start at 1.
 ANY = -1
 #: Number of keys in use at a time, and for how long, so that operations on one key overlap.

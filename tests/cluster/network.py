@@ -63,8 +63,10 @@ def address(node):
 class Network:
     """Namespaces for nodes 1 to `count` and for the clients. Within the block the calling thread is in that of the clients."""
 
-    def __init__(self, count):
+    def __init__(self, count, copies=0):
         self.nodes = list(range(1, count + 1))
+        #: Further namespaces, for nodes that run on copies of volumes.
+        self.copies = list(range(count + 1, count + 1 + copies))
         self.cuts = set()
         self.slowed = set()
         self._outside = None
@@ -100,7 +102,7 @@ class Network:
             subprocess.run(["ip", "netns", "del", path.name], capture_output=True)
 
     def _build(self):
-        members = [*self.nodes, CLIENTS]
+        members = [*self.nodes, *self.copies, CLIENTS]
         macs = {member: f"02:00:00:00:00:{member:02x}" for member in members}
         switch = self.namespace("switch")
         _run(["ip", "-batch", "-"], [f"netns add {name}" for name in (switch, *map(self.namespace, members))])

@@ -144,6 +144,7 @@ class Node:
         self.is_paused = False
         #: If set, the node takes this for the memory of its machine from its next start on. The kernel does not enforce it.
         self.memory_mib = None
+        self.timeline = None
 
     def __repr__(self):
         return f"node {self.number}"
@@ -166,6 +167,8 @@ class Node:
         command += ["--log-level", LOG_LEVEL]
         if self.bootstrap:
             command += ["--cluster", "--peer-port", PEER_PORT, "--uri", self.uri, "--bootstrap", ",".join(self.bootstrap)]
+        if self.timeline:
+            command += ["--timeline", self.timeline]
         with open(self.log_path, "ab") as log:
             log.write(f"--- start at {time.monotonic():.3f}\n".encode())
             log.flush()
@@ -245,15 +248,24 @@ class Node:
         self.process.send_signal(signal.SIGSTOP)
         self.is_paused = True
 
-    def freeze(self):
-        """Like `pause`, but waits until no thread runs any more. Threads that wait for the disk stop after that."""
+    def freeze(self, states="TD"):
+        """Like `pause`, but waits until all threads are in these states. Threads that wait for the disk (D) stop after that."""
         self.pause()
         threads = pathlib.Path(f"/proc/{self.process.pid}/task")
         state = lambda thread: (thread / "stat").read_text().rpartition(")")[2].split()[0]  # noqa: E731
-        until = time.monotonic() + 5
-        while any(state(thread) not in "TD" for thread in threads.iterdir()):
-            if time.monotonic() > until:
-                raise NodeError(f"{self} does not stop")
+        until = time.monotonic() + STOP_S
+        while time.monotonic() < until:
+            # A thread may have been about to exit.
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                if all(state(thread) in states for thread in threads.iterdir()):
+                    return
+        raise NodeError(f"{self} does not stop")
+
+    def copy_volume(self, target):
+        """Copies the data of the running node as they are at one moment, like a volume snapshot."""
+        self.freeze(states="T")
+        subprocess.run(["cp", "--archive", self.data, target], check=True)
+        self.resume()
 
     def resume(self):
         self.process.send_signal(signal.SIGCONT)

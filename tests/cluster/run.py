@@ -3,6 +3,7 @@
     python tests/cluster/run.py linearizability --short
     python tests/cluster/run.py linearizability --nodes 4 --each 6 --operations 60000 --seed 1
     python tests/cluster/run.py linearizability --nodes 1                  a single node, to test the harness
+    python tests/cluster/run.py linearizability --kinds rollback,clone     only rolled-back and cloned volumes
     python tests/cluster/run.py kill-all | power | replace | damage        one kind of fault
     python tests/cluster/run.py scrub --each 200                           changes bytes of what running nodes have stored
     python tests/cluster/run.py stale --away-s 3600                        a node returns after this time
@@ -49,7 +50,9 @@ from faults import BALLAST_COUNT, SCRUB, Faults
 from history import ANY, COLLECTION, DIM, OK, READ, UNKNOWN, Clients, Workload, Op, Connections, save
 from network import NetworkError
 from node import PEER_PORT, SNAPSHOT_INSTALLED, CallError, Node, NodeError
+from tenants import Tenants, has_cold_shards
 from upgrade import Upgrade
+from volumes import VOLUME_FAULTS, VolumeFaults
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "clients"))
 
@@ -60,7 +63,7 @@ CALM_S = (1.0, 2.0)
 READ_HEAVY = (90, 9, 1)
 ONE_NODE = ["kill-all", "pause", "clock"]
 SHORT = ["leader-kill", "partition", "pause", "reshard", "kill-all"]
-LONG = ["leader-kill", "leader-restart", "follower-kill", "partition", "one-way", "slow-link", "pause", "clock", "membership", "catch-up", "reshard", "kill-all", "replace", "damage"]
+LONG = ["leader-kill", "leader-restart", "follower-kill", "partition", "one-way", "slow-link", "pause", "clock", "membership", "catch-up", "reshard", "kill-all", "replace", "damage", *VOLUME_FAULTS]
 #: `enable_tls` and `allow_plain` in each round of a change to encryption and back (docs/secure.md, "TLS between nodes").
 ENCRYPT_ROUNDS = [(True, True), (True, False), (True, True), (False, False)]
 #: Of the writes under faults.
@@ -122,7 +125,7 @@ class Run:
                 self.keep(cluster)
 
     def keep(self, cluster):
-        started = [node for node in [*cluster.nodes, cluster.spare] if node.log_path.exists()]
+        started = [node for node in [*cluster.nodes, cluster.spare, *cluster.copies] if node.log_path.exists()]
         for node in started:
             if "panicked at" in node.log_text():
                 self.add_failure(f"{node} panicked")
@@ -198,8 +201,9 @@ def soak(run, kinds, **options):
     run.random.shuffle(plan)
     coverage, recoveries = Counter(), []
     mix = READ_HEAVY if run.arguments.read_heavy else Workload.mix
+    options["with_copies"] = "clone" in kinds
     with run.cluster(**options) as cluster, run.clients(cluster, mix=mix, conditional_share=CONDITIONAL_SHARE) as clients:
-        faults = Faults(cluster, run.random, clients.workload)
+        faults = VolumeFaults(cluster, run.random, clients.workload)
         for at, kind in enumerate(plan, 1):
             time.sleep(run.random.uniform(*CALM_S))
             description = faults.inject(kind)
@@ -283,13 +287,18 @@ def spill_to_disk(run: Run) -> None:
             run.figures[f"round {number}"] = one.figures()
 
 
+@contextlib.contextmanager
+def temporary_archive():
+    with tempfile.TemporaryDirectory(prefix=f"{SCRATCH}{os.getpid()}-") as folder:
+        yield cold.Archive(pathlib.Path(folder))
+
+
 def cold_shards(run: Run) -> None:
     """See cold.py."""
     plan = (run.arguments.kinds or (cold.SHORT if run.arguments.short else cold.LONG + cold.WITHOUT_OFFLOADS)) * run.arguments.each
     run.random.shuffle(plan)
-    with tempfile.TemporaryDirectory(prefix=f"{SCRATCH}{os.getpid()}-") as folder:
-        archive = cold.Archive(pathlib.Path(folder))
-        with run.cluster(settings=archive.settings) as cluster, run.clients(cluster, conditional_share=CONDITIONAL_SHARE) as clients:
+    with temporary_archive() as archive, run.cluster(settings=archive.settings, with_copies="clone" in plan) as cluster:
+        with run.clients(cluster, conditional_share=CONDITIONAL_SHARE) as clients:
             with cold.Operator(cluster, clients.workload, run.add_failure) as operator:
                 faults = cold.ColdFaults(cluster, run.random, operator, archive)
                 run.figures["faults"] = dict(Counter(plan))
@@ -307,8 +316,13 @@ def cold_shards(run: Run) -> None:
 
 
 def update(run: Run) -> None:
-    """Updates the nodes from the released binary to the current one, one after the other, while clients run. See upgrade.py."""
-    with run.cluster(binary=run.arguments.released) as cluster:
+    """Updates the nodes from the released binary to the current one, one after the other, while clients run. See upgrade.py
+    and tenants.py."""
+    with_tenants = has_cold_shards(run.arguments.released)
+    with temporary_archive() as archive, run.cluster(binary=run.arguments.released, settings=archive.settings if with_tenants else {}) as cluster:
+        tenants = Tenants(cluster)
+        for failure in tenants.create() if with_tenants else []:
+            run.add_failure(f"before the update: {failure}")
         mixed = Upgrade(cluster, run.random, run.note)
         run.note(f"the release has written data of format {2 if mixed.has_format_2 else 1}")
         conditional_share = CONDITIONAL_SHARE if mixed.has_format_2 else 0
@@ -320,11 +334,14 @@ def update(run: Run) -> None:
                 cluster.start([node])
                 recovery = cluster.recover()
                 mixed.updated.append(node)
-                for failure in mixed.check():
+                for failure in itertools.chain(mixed.check(), tenants.check_stage(node) if with_tenants else []):
                     run.add_failure(f"after the update of {node}: {failure}")
                 run.note(f"{node} updated; all nodes accept writes {recovery:.2f} s after it was ready; {clients.acknowledged()} operations")
             while clients.acknowledged() < run.arguments.operations:
                 time.sleep(0.1)
+            for failure in tenants.check_end() if with_tenants else []:
+                run.add_failure(f"after the update: {failure}")
+    run.figures["cold tenants"] = dict(tenants.counts) if with_tenants else "not tested, because the release has no cold shards"
     run.figures["recall of replicas, lowest"] = round(min(mixed.recalls), 3)
     run.figures["replicas moved between the versions"] = mixed.moves
     if lost := clients.reads_lost + clients.writes_lost:
