@@ -16,6 +16,15 @@ def pytest_configure():
 
 @pytest.fixture
 def release():
+    yield from namespace()
+
+
+@pytest.fixture
+def staging():
+    yield from namespace()
+
+
+def namespace():
     """A namespace for a release, with a client pod. The state and the logs of its pods are shown if the test fails."""
     made = Release(f"quiver-{uuid.uuid4().hex[:8]}")
     run("kubectl", "create", "namespace", made.namespace)

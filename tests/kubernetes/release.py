@@ -132,8 +132,8 @@ class Release:
 
         wait_until(is_replicated)
 
-    def ids(self, host=NAME):
-        page = self.call("POST", "/collections/c/points/scroll", {"limit": 100_000, "with_payload": False}, host)
+    def ids(self, host=NAME, collection="c", **fields):
+        page = self.call("POST", f"/collections/{collection}/points/scroll", {"limit": 100_000, "with_payload": False, **fields}, host)
         return {point["id"] for point in page["points"]}
 
     @contextlib.contextmanager

@@ -5,8 +5,9 @@ import re
 import subprocess
 
 import pytest
+from bucket import start_bucket
 from certificates import Authority
-from release import IMAGE, KEY, NAME, REPOSITORY, Failed, machines, run, wait_until
+from release import KEY, NAME, REPOSITORY, Failed, machines, run, wait_until
 
 
 def test_install_and_rolling_restart(release):
@@ -101,26 +102,6 @@ def test_rotation_of_the_key(release):
         release.upgrade({"auth": {"altApiKey": ""}})
     release.use_key(KEY)
     assert release.request("GET", "/collections").startswith(("HTTP/1.1 401 ", "HTTP/1.1 403 "))
-
-
-def start_bucket(release):
-    """Starts SeaweedFS, and returns the values that keep backups in it."""
-    flags = ["-dir=/tmp", "-ip=127.0.0.1", "-ip.bind=0.0.0.0", "-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=100"]
-    keys = ["--env=AWS_ACCESS_KEY_ID=key", "--env=AWS_SECRET_ACCESS_KEY=secret"]
-    release.kubectl("run", "bucket", f"--image={IMAGE}:seaweedfs", "--port=8333", "--expose", *keys, "--", "server", "-s3", *flags)
-
-    def has_bucket():
-        script = "s3.bucket.create -name backups\ns3.bucket.list\n"
-        return "backups\t" in release.kubectl("exec", "--stdin", "bucket", "--", "timeout", "20", "quiver", "shell", stdin=script)
-
-    wait_until(has_bucket)
-    return {
-        "config": {"backups": {"s3_config": {"bucket": "backups", "region": "us-east-1", "endpoint_url": "http://bucket:8333"}}},
-        "extraEnv": [
-            {"name": f"QUIVER__BACKUPS__S3_CONFIG__{name}", "value": value}
-            for name, value in [("ACCESS_KEY", "key"), ("SECRET_KEY", "secret")]
-        ],
-    }
 
 
 def test_backup_and_restore_into_a_new_release(release):
