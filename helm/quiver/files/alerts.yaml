@@ -24,14 +24,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not been ready for ten minutes"
           runbook_url: docs/troubleshoot.md#a-node-is-not-ready
-      - alert: QuiverNodeDiverged
-        # After a restart, a diverged node has no metrics, and only QuiverNodeNotReady fires.
-        expr: quiver_diverged{job="quiver"} == 1
-        labels:
-          severity: critical
-        annotations:
-          summary: "{{ $labels.instance }} has stopped serving, because it has writes that the cluster does not have"
-          runbook_url: docs/troubleshoot.md#a-node-has-diverged
       - alert: QuiverRestarts
         expr: changes(process_start_time_seconds{job="quiver"}[1h]) > 2
         labels:
@@ -225,15 +217,6 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has writes that should be in the archive by now"
           runbook_url: docs/troubleshoot.md#the-archive-lags
-      - alert: QuiverArchiveCleaningBlocked
-        # Only the leader of the cluster's metadata cleans the archive.
-        expr: max by (namespace, job) (quiver_archive_cleaning_blocked{job="quiver"}) == 1
-        for: 90m
-        labels:
-          severity: warning
-        annotations:
-          summary: Old backups are not deleted, because the cluster cannot prove that this is safe
-          runbook_url: docs/troubleshoot.md#old-backups-are-not-deleted
       - alert: QuiverBackupOverdue
         # The interval is 0 if scheduled backups are off. Every node knows of all backups.
         expr: |-
@@ -245,6 +228,23 @@ groups:
         annotations:
           summary: A backup of all collections is overdue
           runbook_url: docs/troubleshoot.md#a-backup-is-overdue
+      - alert: QuiverArchiveCleaningBlocked
+        # Only the leader of the cluster's metadata cleans the archive.
+        expr: max by (namespace, job) (quiver_archive_cleaning_blocked{job="quiver"}) == 1
+        for: 90m
+        labels:
+          severity: warning
+        annotations:
+          summary: Old backups are not deleted, because the cluster cannot prove that this is safe
+          runbook_url: docs/troubleshoot.md#old-backups-are-not-deleted
+      - alert: QuiverNodeDiverged
+        # After a restart, a diverged node has no metrics, and only QuiverNodeNotReady fires.
+        expr: quiver_diverged{job="quiver"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has stopped serving, because it has writes that the cluster does not have"
+          runbook_url: docs/troubleshoot.md#a-node-has-diverged
       - alert: QuiverImagesMissing
         # The leader of the cluster's metadata checks the archive, and the other nodes report 0.
         expr: max by (namespace, job) (quiver_images_missing{job="quiver"}) > 0
