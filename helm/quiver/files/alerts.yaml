@@ -228,6 +228,23 @@ groups:
         annotations:
           summary: A backup of all collections is overdue
           runbook_url: docs/troubleshoot.md#a-backup-is-overdue
+      - alert: QuiverArchiveCleaningBlocked
+        # Only the leader of the cluster's metadata cleans the archive.
+        expr: max by (namespace, job) (quiver_archive_cleaning_blocked{job="quiver"}) == 1
+        for: 90m
+        labels:
+          severity: warning
+        annotations:
+          summary: Old backups are not deleted, because the cluster cannot prove that this is safe
+          runbook_url: docs/troubleshoot.md#old-backups-are-not-deleted
+      - alert: QuiverNodeDiverged
+        # After a restart, a diverged node has no metrics, and only QuiverNodeNotReady fires.
+        expr: quiver_diverged{job="quiver"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has stopped serving, because it has writes that the cluster does not have"
+          runbook_url: docs/troubleshoot.md#a-node-has-diverged
       - alert: QuiverImagesMissing
         # The leader of the cluster's metadata checks the archive, and the other nodes report 0.
         expr: max by (namespace, job) (quiver_images_missing{job="quiver"}) > 0
