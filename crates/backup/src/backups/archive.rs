@@ -634,7 +634,7 @@ mod tests {
     async fn objects_are_found_again_and_damage_is_noticed() {
         let folder = tempfile::tempdir().unwrap();
         let place = folder.path().join("archive");
-        let archive = Archive::open(&BackupPlace::Folder(place.clone())).unwrap();
+        let archive = Archive::open(&BackupPlace::Folder(place.clone()), &ArchiveOptions::default()).unwrap();
         let unmounted = archive.put_segment(CLUSTER, GROUP, Timestamp(4), &records(0..5)).await;
         assert!(unmounted.is_err() && !place.exists(), "{unmounted:?}");
         std::fs::create_dir(&place).unwrap();
@@ -672,7 +672,8 @@ mod tests {
     #[tokio::test]
     async fn the_clock_of_the_archive_tells_which_one_was_wrong() {
         let folder = tempfile::tempdir().unwrap();
-        let archive = Archive::open(&BackupPlace::Folder(folder.path().to_owned())).unwrap();
+        let archive =
+            Archive::open(&BackupPlace::Folder(folder.path().to_owned()), &ArchiveOptions::default()).unwrap();
         let (hour, present): (i64, i64) = (3_600_000_000, own_time().0);
         // A clock that is right, one that is days behind, one that is days ahead, and a right one again.
         let times = [present - 3, present - 50 * hour, present + 50 * hour, present - 1];
@@ -699,7 +700,8 @@ mod tests {
     #[tokio::test]
     async fn what_an_upload_has_left_whose_process_ended_is_deleted() {
         let folder = tempfile::tempdir().unwrap();
-        let archive = Archive::open(&BackupPlace::Folder(folder.path().to_owned())).unwrap();
+        let archive =
+            Archive::open(&BackupPlace::Folder(folder.path().to_owned()), &ArchiveOptions::default()).unwrap();
         let segment = archive.put_segment(CLUSTER, GROUP, Timestamp(4), &records(0..5)).await.unwrap();
         let at = Timestamp(11);
         let state = State { index: 6, at, named_at: at, is_backdated: false, size: 0 };
@@ -723,7 +725,8 @@ mod tests {
     async fn a_state_is_fetched_in_parts() {
         let folder = tempfile::tempdir().unwrap();
         let whole = [vec![1; 10 << 20], vec![2; 5]].concat();
-        let archive = Archive::open(&BackupPlace::S3(bucket_of(whole.clone()).await)).unwrap();
+        let archive =
+            Archive::open(&BackupPlace::S3(bucket_of(whole.clone()).await), &ArchiveOptions::default()).unwrap();
         let at = Timestamp(11);
         let state = State { index: 6, at, named_at: at, is_backdated: false, size: whole.len() as u64 };
         let file = folder.path().join("state");
@@ -755,14 +758,15 @@ mod tests {
             }
         };
         let bucket = bucket_with(Router::new().fallback(answer)).await;
-        let archive = Archive::open(&BackupPlace::S3(bucket)).unwrap();
+        let archive = Archive::open(&BackupPlace::S3(bucket), &ArchiveOptions::default()).unwrap();
         assert_eq!(archive.backups(CLUSTER).await.unwrap(), [kept]);
     }
 
     #[tokio::test]
     async fn backups_are_listed_by_time() {
         let folder = tempfile::tempdir().unwrap();
-        let archive = Archive::open(&BackupPlace::Folder(folder.path().to_owned())).unwrap();
+        let archive =
+            Archive::open(&BackupPlace::Folder(folder.path().to_owned()), &ArchiveOptions::default()).unwrap();
         let group = BackedUpGroup { index: 3, digest: Some("ab".to_owned()) };
         let backup = |at| Backup {
             at: Timestamp(at),

@@ -698,7 +698,7 @@ mod tests {
 
     #[test]
     fn what_damage_has_left_is_restored_from_a_state_of_its_own() {
-        let mut led = Led::new(&Archived::default());
+        let mut led = Led::new(&Archived::default(), 0);
         assert!(!led.lacks_state(), "the log has everything");
         led.forget_states();
         assert!(led.lacks_state() && led.needs_state());
