@@ -298,11 +298,11 @@ mod tests {
             (states, firsts)
         };
         assert_eq!(unneeded(None, 15, &[]), (vec![], vec![]), "the log from its begin");
-        assert_eq!(unneeded(None, 70, &[]), (vec![9], vec![0, 10]));
-        assert_eq!(unneeded(None, 70, &[15]), (vec![], vec![0]));
-        assert_eq!(unneeded(None, 500, &[]), (vec![9, 29], vec![0, 10, 20]), "the group as it is");
+        assert_eq!(unneeded(None, 70, &[]), (vec![9], vec![0, 10, 20]));
+        assert_eq!(unneeded(None, 70, &[15]), (vec![], vec![0, 20]));
+        assert_eq!(unneeded(None, 500, &[]), (vec![9, 29], vec![0, 10, 20, 30]), "the group as it is");
         assert_eq!(unneeded(Some(400), 500, &[15]), (vec![29, 49], vec![0, 20, 30, 50]), "it was deleted");
-        assert_eq!(unneeded(Some(600), 500, &[]), (vec![9, 29], vec![0, 10, 20]), "it was deleted lately");
+        assert_eq!(unneeded(Some(600), 500, &[]), (vec![9, 29], vec![0, 10, 20, 30]), "it was deleted lately");
         let all = unneeded_of(Some(400), 500, &[]);
         assert!(
             all.segments == archived.segments
