@@ -25,12 +25,13 @@ def call(server: Server, method: str, path: str, body: object = None) -> Any:
     try:
         connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"})
         response = connection.getresponse()
-        answer = json.loads(response.read())
+        text = response.read().decode()
     finally:
         connection.close()
     if response.status != 200:
-        raise Refused(response.status, answer["status"]["error"])
-    return answer["result"]
+        # A server that is still starting responds in plain text.
+        raise Refused(response.status, json.loads(text)["status"]["error"] if text.startswith("{") else text)
+    return json.loads(text)["result"]
 
 
 def wait_until(condition: Callable[[], object]) -> None:

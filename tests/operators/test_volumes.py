@@ -34,9 +34,13 @@ def let_commits_reach_the_disk():
 
 
 def served(node, name):
-    """Returns the IDs that a node serves, or None if it refuses to."""
-    with contextlib.suppress(Refused, ConnectionError):
+    """Returns the IDs or the error with which a node responds, or None if it is unavailable."""
+    try:
         return node.ids(name)
+    except ConnectionError:
+        return None
+    except Refused as refusal:
+        return None if refusal.status == 503 else refusal
 
 
 def assert_never_serves(node, name, go_on):
@@ -158,6 +162,7 @@ def test_copies_cannot_change_a_cluster_during_its_rolling_restart(site, nodes, 
     copies = connect_nodes([site.node(snapshot=snapshot) for snapshot in snapshots_of(nodes, how)[:2]])
     # Each copy starts while its original is down, so it cannot tell that it is a copy.
     stop(nodes[0])
+    eventually(lambda: call(nodes[1], "PATCH", "/collections/books", {"metadata": {"restarting": True}}))
     copies[0].spawn()
     eventually(lambda: "bootstrap" in copies[0].page("/readyz") or "accepting requests" in copies[0].log_tail())
     with contextlib.suppress(Refused):
