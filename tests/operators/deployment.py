@@ -169,6 +169,11 @@ def stop(*nodes):
     assert [node.process.wait(WAIT_S) for node in nodes] == [0] * len(nodes)
 
 
+def kill(*nodes):
+    for node in nodes:
+        node.kill()
+
+
 def wait_for_voters(nodes):
     """Waits until the cluster consists of exactly these nodes."""
     eventually(lambda: all(node.peers() == sorted(one.uri for one in nodes) for node in nodes))

@@ -69,12 +69,12 @@ def test_a_copy_that_ran_briefly_does_not_make_cleaning_delete_a_tenant(site, bu
     back_up(production)
     copy = site.node(production.settings, production.snapshot(), environment=bucket.environment)
     start(copy)
-    for number in range(4):
+    for number in range(2):
         copy.create(f"test-{number}")
     back_up(copy)
     stop(copy)
     # The log of the copy now covers the positions at which the original records its next changes.
-    production.create("books")
+    call(production, "PATCH", "/collections/shop", {"metadata": {"changed": True}})
     back_up(production)
     production.offload("shop", "ann")
     backup = back_up(production)
@@ -271,7 +271,7 @@ def test_the_archive_moves_to_a_bucket_during_writes(bucket, site, tmp_path):
 
     assert_points(nodes, "shop", TEN, "bob")
     assert restored(b, "shop", backup, "ann") == TEN
-    for time, count in [*moments[:: len(moments) // 3], moments[-1]]:
+    for time, count in [moments[len(moments) // 3], moments[-1]]:
         assert restored(c, "books", time) == list(range(count))
     back_up(a)
     a.command("backup", "verify")

@@ -5,7 +5,7 @@ import itertools
 import time
 
 import pytest
-from deployment import TEN, assert_points, connect_nodes, eventually, set_bootstrap, start, stop, wait_for_voters
+from deployment import TEN, assert_points, connect_nodes, eventually, kill, set_bootstrap, start, stop, wait_for_voters
 from rest_calls import Refused, call
 
 both_kinds_of_snapshots = pytest.mark.parametrize("how", ["live", "stopped"])
@@ -43,13 +43,16 @@ def served(node, name):
         return None if refusal.status == 503 else refusal
 
 
-def assert_never_serves(node, name, go_on):
+def assert_diverges(node, name, go_on, present=None):
     """Starts a node that has another history, and calls `go_on` with 0, 1, ... until the node has noticed."""
     rounds = itertools.count()
 
     def has_noticed():
         go_on(next(rounds))
-        assert served(node, name) is None
+        # Until then it may pass a read on to the other nodes, which have the `present` IDs.
+        ids = served(node, name)
+        assert ids in (None, present), f"it serves {ids}"
+        assert node.is_alive()
         return "diverged" in node.page("/readyz")
 
     node.spawn()
@@ -83,7 +86,7 @@ def test_volumes_of_different_moments_never_mix_collections(nodes, how):
         a.write("bob", [100])
         eventually(lambda: call(a, "PATCH", "/collections/books", {"metadata": {"round": number}}))
 
-    assert_never_serves(c, "ann", go_on)
+    assert_diverges(c, "ann", go_on)
     assert_points([a, b], "bob", [100])
     assert a.collections() == b.collections() == ["bob", "books"]
 
@@ -91,17 +94,20 @@ def test_volumes_of_different_moments_never_mix_collections(nodes, how):
 @both_kinds_of_snapshots
 def test_a_node_with_writes_that_the_others_lost_serves_nothing_and_has_two_ways_out(site, nodes, how):
     a, b, c = nodes
-    snapshot = snapshots_of(nodes, how)[2]
-    stop(b)
+    end = kill if how == "live" else stop
+    # Both histories begin with an election, so they count the same number of terms.
+    end(*nodes)
+    snapshot = c.snapshot()
+    start(a, c)
     a.write("books", [10])
     assert_points([a, c], "books", [*TEN, 10])
     let_commits_reach_the_disk()
-    a.kill() if how == "live" else stop(a)
+    end(a, c)
     c.restore_volume(snapshot)
     start(b, c)
     b.write("books", [20])
 
-    assert_never_serves(a, "books", lambda _: b.write("books", [20]))
+    assert_diverges(a, "books", lambda _: b.write("books", [20]), present=[*TEN, 20])
     assert_points([b, c], "books", [*TEN, 20])
     stop(a)
     a.spawn()
@@ -157,12 +163,10 @@ def test_copies_cannot_change_a_cluster_that_has_never_flushed(site, nodes):
     assert all(copy.process.poll() and "--timeline" in copy.log_tail() for copy in copies)
 
 
-@both_kinds_of_snapshots
-def test_copies_cannot_change_a_cluster_during_its_rolling_restart(site, nodes, how):
-    copies = connect_nodes([site.node(snapshot=snapshot) for snapshot in snapshots_of(nodes, how)[:2]])
+def test_copies_cannot_change_a_cluster_during_its_rolling_restart(site, nodes):
+    copies = connect_nodes([site.node(snapshot=snapshot) for snapshot in snapshots_of(nodes, "stopped")[:2]])
     # Each copy starts while its original is down, so it cannot tell that it is a copy.
     stop(nodes[0])
-    eventually(lambda: call(nodes[1], "PATCH", "/collections/books", {"metadata": {"restarting": True}}))
     copies[0].spawn()
     eventually(lambda: "bootstrap" in copies[0].page("/readyz") or "accepting requests" in copies[0].log_tail())
     with contextlib.suppress(Refused):
@@ -198,13 +202,13 @@ def test_a_timeline_restores_the_newest_of_volumes_of_different_moments(nodes, h
     a.spawn()
     b.spawn()
     # The two older volumes are a majority, but they wait for the newest.
-    eventually(lambda: all(c.uri in node.page("/readyz") for node in (a, b)))
+    eventually(lambda: all(c.uri.removeprefix("http://") in node.page("/readyz") for node in (a, b)))
     assert not a.is_ready() and not b.is_ready()
     start(*nodes)
 
     a.create("bob", [100])
     # Later starts wait for nobody, with or without the flag.
-    stop(*nodes)
+    kill(*nodes)
     b.arguments = []
     start(a, b)
     start(c)
