@@ -277,3 +277,16 @@ def test_the_archive_moves_to_a_bucket_during_writes(bucket, site, tmp_path):
     a.command("backup", "verify")
     assert not any(collection["gaps"] for collection in own_archive(a)["collections"])
     assert all(name.startswith("quiver/production/") for name in bucket.objects())
+
+
+def test_backups_move_to_a_place_that_the_server_has_used_before(server, tmp_path, tmp_path_factory):
+    old, new, backups = tmp_path, tmp_path_factory.mktemp("new"), [back_up(server)]
+    # The operator forgets `previous` at first, and later moves the archive back.
+    restart_with_archive(server, {"BACKUPS__PATH": new})
+    for source, target in [(old, new), (new, old)]:
+        backups.append(back_up(server))
+        restart_with_archive(server, {"BACKUPS__PATH": target, "BACKUPS__PREVIOUS__PATH": source})
+        eventually(lambda: server.metric("quiver_archive_moving") == 0)
+        restart_with_archive(server, {"BACKUPS__PATH": target})
+        assert {backup["time"] for archive in call(server, "GET", "/backups") for backup in archive["backups"]} == set(backups)
+    assert restored(server, "shop", backups[0], "ann") == TEN
