@@ -95,8 +95,8 @@ def test_volumes_of_different_moments_never_mix_collections(nodes, how):
 def test_a_node_with_writes_that_the_others_lost_serves_nothing_and_has_two_ways_out(site, nodes, how):
     a, b, c = nodes
     end = kill if how == "live" else stop
-    # Both histories begin with an election, so they count the same number of terms.
-    end(*nodes)
+    # After a full stop, both histories begin with an election, so they count the same number of terms.
+    end(*([b] if how == "live" else nodes))
     snapshot = c.snapshot()
     start(a, c)
     a.write("books", [10])
@@ -105,7 +105,9 @@ def test_a_node_with_writes_that_the_others_lost_serves_nothing_and_has_two_ways
     end(a, c)
     c.restore_volume(snapshot)
     start(b, c)
-    b.write("books", [20])
+    # The new log becomes longer than the old one.
+    for _ in range(5):
+        b.write("books", [20])
 
     assert_diverges(a, "books", lambda _: b.write("books", [20]), present=[*TEN, 20])
     assert_points([b, c], "books", [*TEN, 20])
