@@ -6,6 +6,7 @@ pub mod backups;
 pub mod scrub;
 
 mod bucket_client;
+mod download;
 mod error;
 mod objects;
 mod place;
@@ -13,7 +14,7 @@ mod place;
 pub use backups::Backups;
 pub use backups::{
     ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings,
-    BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OwnArchive, Restore,
+    BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OwnArchive, Restore, RestoredKeys,
 };
 pub use error::{Error, Gap};
 pub use scrub::ScrubSettings;

@@ -88,6 +88,12 @@ impl Group {
         true
     }
 
+    /// Returns whether a committed entry belongs to another history than this replica.
+    #[doc(hidden)]
+    pub fn is_of_other_history(&self, record: LogRecord) -> bool {
+        encoding::decode_entry(record).is_ok_and(|entry| self.contradicts([entry.log_id]))
+    }
+
     /// The archive has all entries before `end`, so they need not be kept for it.
     pub fn set_archived(&self, end: u64) {
         self.progress.set_archived(end);
@@ -137,7 +143,7 @@ mod tests {
     #[test]
     fn an_entry_tells_when_its_command_was_sent() {
         let decoded = |payload| {
-            let record = encode_entry(&Entry::new(log_id(3, 7), payload)).unwrap();
+            let record = encode_entry(&Entry::new(log_id(3.into(), 7), payload)).unwrap();
             let ArchivedEntry { index, sent_at, command } = ArchivedEntry::decode(record).unwrap();
             assert_eq!(index, 7);
             (sent_at, command)

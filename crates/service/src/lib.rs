@@ -17,6 +17,7 @@ mod tests;
 
 pub use collection_defaults::CollectionDefaults;
 pub use figures::{CollectionStats, LocalStats};
+pub use quiver_backup::backups::ArchiveOptions;
 pub use released::{BackupTask, BegunTask, Error, Receiving};
 pub use service::{Service, StartOptions};
 pub use settings::ServiceSettings;
@@ -30,8 +31,8 @@ pub use quiver_admin::{
 pub use quiver_backup::{
     AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,
     BackupScheduleDiff, BackupSettings, Existing, Gap, ImageCheck, MissingImage, OtherCopy, OwnArchive, Restore,
-    S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace,
-    SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
+    RestoredKeys, S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription,
+    SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
 pub use quiver_cluster::{ColdTotals, NodeState, OFFLOAD_AFTER_SETTING, offload_after_s};
 pub use quiver_control::{
