@@ -62,11 +62,11 @@ def assert_diverges(node, name, go_on, present=None):
 
 
 def assert_diverged(node):
-    eventually(lambda: "diverged" in node.page("/readyz"))
+    eventually(lambda: "diverged" in node.page("/readyz") and (node.storage / "diverged").exists())
     for local in (False, True):
         with pytest.raises(Refused, match="503: .*diverged"):
             node.ids("books", local=local)
-    assert not node.is_ready() and (node.storage / "diverged").exists()
+    assert not node.is_ready()
 
 
 @both_kinds_of_snapshots

@@ -87,8 +87,13 @@ pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
     entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
 }
 
+/// The owner's token is left out, because it can be replaced at any time.
 fn size(folder: &Path) -> u64 {
-    files(folder).iter().map(|path| path.metadata().unwrap().len()).sum()
+    files(folder)
+        .iter()
+        .filter(|path| !path.to_string_lossy().contains("/owner"))
+        .map(|path| path.metadata().unwrap().len())
+        .sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]

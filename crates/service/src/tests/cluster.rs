@@ -196,6 +196,10 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
     let numbered = |id: u64| Point { payload: payload(json!({"n": id % 3})), ..point(id, &[1.0, 2.0]) };
     members[0].service.write("c", upsert((0..30).map(numbered).collect()), WAIT).await.unwrap();
     let running = members[1].service.fields().shards.table().running.values().next().cloned().unwrap();
+    // A replica that does not serve reads yet is not waited for.
+    while !running.group.is_active_voter() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
     let stalled = crate::testing::stall_field_building(&running);
     let key: Path = "n".parse().unwrap();
     let kind = FieldIndexKind::Integer(IntegerParams::default());
