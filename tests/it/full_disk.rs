@@ -402,9 +402,7 @@ async fn a_snapshot_that_does_not_fit_on_the_disk_leaves_no_files() {
             }
             full(outcome);
         }
-        let mut left = all_files(device.path());
-        left.retain(|path| path.extension().is_none_or(|extension| extension != "lock"));
-        assert_eq!(left, std::slice::from_ref(&ballast));
+        assert_eq!(all_files(device.path()), std::slice::from_ref(&ballast));
         assert!(service.snapshots(&of).await.unwrap().is_empty());
         std::fs::remove_file(ballast).unwrap();
         let made = service.create_snapshot(&of).await.unwrap();

@@ -145,9 +145,7 @@ async fn a_snapshot_of_a_shard_is_streamed_without_being_stored() {
     assert_eq!(file.status, 200);
     assert!(!file.headers.contains_key("content-length") && file.bytes.starts_with(b"QVRSNAP"));
     assert!(file.headers["content-disposition"].to_str().unwrap().contains("c-shard-0-"));
-    let mut left = all_files(&api.folder.path().join("snapshots"));
-    left.retain(|path| path.extension().is_none_or(|extension| extension != "lock"));
-    assert_eq!(left, Vec::<PathBuf>::new());
+    assert_eq!(all_files(&api.folder.path().join("snapshots")), Vec::<PathBuf>::new());
     delete_all(&api).await;
     api.send(upload("/collections/c/shards/0/snapshots/upload", &file.bytes)).await.result();
     let held = count(&api).await;

@@ -195,7 +195,7 @@ impl SnapshotStore {
         reserve_bytes: u64,
         node_id: u64,
     ) -> io::Result<SnapshotStore> {
-        let work = WorkDirectory::open(root.join(WORK_FOLDER), node_id)?;
+        let work = WorkDirectory::open(&root.join(WORK_FOLDER), node_id)?;
         // The HTTP clients need a TLS provider to be installed. A second installation fails and changes nothing.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let (place, bucket) = match place {

@@ -91,7 +91,6 @@ pub(super) fn files_below(folder: &Path) -> Vec<PathBuf> {
     }
     let mut found = Vec::new();
     below(folder, &mut found);
-    found.retain(|path| path.extension().is_none_or(|extension| extension != "lock"));
     found
 }
 
@@ -1007,7 +1006,7 @@ async fn snapshots_are_fetched_from_allowed_hosts_only() {
     // What was downloaded in part is deleted by another thread, after the answer.
     let parts = || {
         let nodes = std::fs::read_dir(folder.path().join("snapshots/tmp")).unwrap();
-        nodes.map(|node| std::fs::read_dir(node.unwrap().path()).map_or(0, Iterator::count)).sum::<usize>()
+        nodes.map(|node| std::fs::read_dir(node.unwrap().path()).unwrap().count()).sum::<usize>()
     };
     let deleted = async {
         while parts() > 0 {
