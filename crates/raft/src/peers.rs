@@ -164,6 +164,18 @@ impl Link {
         Ok(wire::decode(&answer).map_err(unreachable)?)
     }
 
+    /// Returns the vote that openraft should see when a request with the vote `sent` was rejected.
+    ///
+    /// A replica that has gone back in time can meet a vote for itself from an election that it has forgotten. openraft would adopt that vote
+    /// without stepping down, so it is shown as a vote for the other replica.
+    fn disown(&self, sent: Vote, received: Vote) -> Vote {
+        let (sent, named) = (sent.leader_id, received.leader_id);
+        match named.voted_for == sent.voted_for && named.term != sent.term {
+            true => Vote::new(named.term, self.to.id),
+            false => received,
+        }
+    }
+
     /// Sends entries. The larger they are, the longer it may take.
     async fn send_entries(
         &mut self,
@@ -196,12 +208,12 @@ impl Link {
 
     /// As [`Link::ask`], but retries while the request cannot be delivered: the group may be about to start there, and
     /// openraft requests each vote once per election.
-    async fn ask_for_vote<T: DeserializeOwned>(
+    async fn ask_for_vote(
         &self,
         kind: MessageKind,
         request: &VoteRequest<Types>,
         within: Duration,
-    ) -> Result<T, RPCError<Types>> {
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let candidacy = self.ballots.candidacy(request.last_log_id).map_err(unreachable)?;
         if self.ballots.newer_log(request.last_log_id, &candidacy.voters).await.is_some() {
             return Err(unreachable("another voter has a newer log").into());
@@ -215,7 +227,14 @@ impl Link {
                 Err(TransportError::Unreachable { .. }) if Instant::now() + VOTE_RETRY_INTERVAL < until => {
                     runtime::sleep(VOTE_RETRY_INTERVAL).await;
                 }
-                answer => return Ok(wire::decode(&answer.map_err(unreachable)?).map_err(unreachable)?),
+                answer => {
+                    let mut response: VoteResponse<Types> =
+                        wire::decode(&answer.map_err(unreachable)?).map_err(unreachable)?;
+                    if !response.vote_granted {
+                        response.vote = self.disown(request.vote, response.vote);
+                    }
+                    return Ok(response);
+                }
             }
         }
     }
@@ -298,7 +317,7 @@ impl Link {
         let head = wire::encode_snapshot_head(&vote, &position, &self.progress.history.lock()).map_err(unreachable)?;
         let files = SnapshotFiles { folder, _permit: permit };
         let answer = self.transport.send_snapshot(&self.to, self.shard, head, files).await.map_err(unreachable)?;
-        Ok(SnapshotResponse::new(wire::decode(&answer).map_err(unreachable)?))
+        Ok(SnapshotResponse::new(self.disown(vote, wire::decode(&answer).map_err(unreachable)?)))
     }
 }
 
@@ -332,7 +351,12 @@ impl RaftNetworkV2<Types> for Link {
             tracing::warn!(shard = %self.shard, node = self.to.id, "a replica has gone back in time, and is being refilled");
         }
         self.has_failed = answer.is_err();
-        answer
+        match answer? {
+            AppendEntriesResponse::HigherVote(vote) => {
+                Ok(AppendEntriesResponse::HigherVote(self.disown(rpc.vote, vote)))
+            }
+            response => Ok(response),
+        }
     }
 
     async fn vote(
@@ -515,6 +539,19 @@ mod tests {
         }
         let text = std::fs::read_to_string(log.path()).unwrap();
         assert_eq!(text.matches("has gone back in time").count(), 1, "{text}");
+    }
+
+    #[tokio::test]
+    async fn a_leader_does_not_adopt_a_vote_that_it_has_forgotten() {
+        let network = Arc::new(Scripted::default());
+        let vote = Vote::new_committed(Term(3), 1);
+        let (forgotten, other) = (Vote::new_committed(Term(4), 1), Vote::new_committed(Term(4), 2));
+        for (received, shown) in [(forgotten, Vote::new(Term(4), 9)), (other, other)] {
+            *network.answer.lock() = Some(AppendEntriesResponse::HigherVote(received));
+            let append = wire::Append { vote, prev_log_id: None, entries: Vec::new(), leader_commit: None };
+            let response = link(network.clone()).append_entries(append, RPCOption::new(APPEND_TIMEOUT)).await;
+            assert_eq!(response.unwrap(), AppendEntriesResponse::HigherVote(shown));
+        }
     }
 
     /// A node whose disk has no room for any snapshot.
