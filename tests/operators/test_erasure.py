@@ -57,7 +57,8 @@ def test_deleted_and_overwritten_points_are_erased_within_a_week(site, tmp_path,
         nodes = [site.node(settings, environment=environment)]
         start(*nodes)
     else:
-        nodes = connect_nodes([site.node(settings | {"BACKUPS__PATH": tmp_path}, environment=environment) for _ in range(3)])
+        settings |= {"BACKUPS__PATH": tmp_path, "BACKUPS__ARCHIVE_INTERVAL_S": 1}
+        nodes = connect_nodes([site.node(settings, environment=environment) for _ in range(3)])
         start(*nodes)
         wait_for_voters(nodes)
     first = nodes[0]

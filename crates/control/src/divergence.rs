@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
+use quiver_raft::Node;
 use quiver_runtime::task;
 
 use crate::{ClusterSettings, ControlPlane, OpenError};
@@ -27,6 +28,13 @@ pub(crate) async fn check_marker(folder: &Path, cluster: Option<&ClusterSettings
     tracing::error!("{REASON}");
     cluster.waits_for.send_replace(REASON.to_owned());
     std::future::pending().await
+}
+
+/// Returns once a replica of this node has diverged.
+pub(crate) async fn found_on(node: &Node) {
+    while node.diverged_shard().is_none() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
 }
 
 pub(crate) fn remove_marker(folder: &Path) -> io::Result<()> {

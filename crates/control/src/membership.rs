@@ -125,7 +125,12 @@ impl Membership {
             }
             membership.spawn(moved.keep_looking(membership.meta_group.clone()));
         }
-        if !membership.ensure_registered().await? {
+        let is_done = tokio::select! {
+            registered = membership.ensure_registered() => registered?,
+            // It can never apply its registration, and has to finish its start to report that.
+            () = crate::divergence::found_on(node) => true,
+        };
+        if !is_done {
             let weak = Arc::downgrade(&membership);
             membership.spawn(async move {
                 while let Some(membership) = weak.upgrade() {
