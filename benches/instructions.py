@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Counts the instructions and allocations of the server per search, with Valgrind's Callgrind.
+"""Counts the instructions and allocations of the server per search and per write, with Valgrind's Callgrind.
 
     scripts/bench instructions "$(scripts/build)" OLD_BINARY
 
@@ -9,6 +9,7 @@ The data is generated from a fixed seed, and one request is in flight.
 """
 
 import functools
+import itertools
 import pathlib
 import re
 import shutil
@@ -19,10 +20,11 @@ from typing import Any
 import numpy as np
 from harness import cli, workloads
 from harness.report import Figures, show
-from harness.servers import Node
+from harness.servers import Node, Rest, cluster, wait_until
 
 POINTS, QUERIES, DIMENSIONS = 10_000, 200, 384
 ROUNDS = 4
+VALGRIND = "exec valgrind --tool=callgrind --instr-atstart=no --compress-strings=no --fair-sched=yes"
 CASES = {
     "gRPC": ["grpc"],
     "gRPC, batch": ["grpc", "--batch", "100"],
@@ -55,15 +57,17 @@ def control(server: Node, *command: str) -> None:
     subprocess.run(["vgdb", f"--pid={server.pid}", *command], check=True, capture_output=True)
 
 
-def run_pass(server: Node, search: Callable[[], int]) -> tuple[int, int, str]:
-    """Returns the number of instructions, the number of searches and the profile of one pass."""
-    control(server, "zero")
-    searches = search()
-    control(server, "dump")
-    (dump,) = server.scratch.glob("callgrind.out.*.*")
-    profile = dump.read_text()
-    dump.unlink()
-    return int(re.findall(r"^totals: (\d+)", profile, re.MULTILINE)[0]), searches, profile
+def run_pass(nodes: list[Node], send: Callable[[], int]) -> tuple[int, int, str]:
+    """Returns the number of instructions on all nodes, the number of requests and the profiles of one pass."""
+    for node in nodes:
+        control(node, "zero")
+    requests, profile = send(), ""
+    for node in nodes:
+        control(node, "dump")
+        (dump,) = node.scratch.glob("callgrind.out.*.*")
+        profile += dump.read_text()
+        dump.unlink()
+    return sum(map(int, re.findall(r"^totals: (\d+)", profile, re.MULTILINE))), requests, profile
 
 
 def count(name: str, passes: list[tuple[int, int, str]], keep: pathlib.Path | None) -> Figures:
@@ -85,15 +89,37 @@ def measure(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | 
     with Node(binary, generator, settings={"STORAGE__PERFORMANCE__RECALL_SAMPLE": 0}) as server:
         figures: Figures = {}
         queries = load(server)
-        server.wrap("exec valgrind --tool=callgrind --instr-atstart=no --compress-strings=no --fair-sched=yes")
+        server.wrap(VALGRIND)
         server.restart("term")
         control(server, "instrumentation", "on")
         cases = {name: functools.partial(search_once, server, *flags) for name, flags in CASES.items()}
         cases["REST, hybrid"] = functools.partial(workloads.search_hybrid, server, queries)
-        rounds = [{name: run_pass(server, search) for name, search in cases.items()} for _ in range(ROUNDS)]
+        rounds = [{name: run_pass([server], search) for name, search in cases.items()} for _ in range(ROUNDS)]
         for name in cases:
             figures |= count(name, [passes[name] for passes in rounds], keep)
-        return figures
+    return figures | measure_writes(binary, 1, keep) | measure_writes(binary, 3, keep)
+
+
+def measure_writes(binary: pathlib.Path, replicas: int, keep: pathlib.Path | None) -> Figures:
+    """Upserts single new points, through each node in turn. The collection has no graph, which would hide the cost of the write."""
+    with cluster(replicas, binary=binary) as nodes:
+        for node in nodes:
+            node.wrap(VALGRIND)
+            node.restart("term")
+        settings = {"vectors": {"size": DIMENSIONS, "distance": "Dot"}, "replication_factor": replicas, "shard_number": 1}
+        nodes[0].call("PUT", "/collections/writes", settings | {"hnsw_config": {"m": 0}})
+        wait_until(lambda: all(node.active_replicas("/collections/writes") for node in nodes))
+        for node in nodes:
+            control(node, "instrumentation", "on")
+        ids, rng, clients = itertools.count(), np.random.default_rng(2), [Rest(node) for node in nodes]
+
+        def upsert() -> int:
+            for number in itertools.islice(ids, QUERIES):
+                point = {"id": number, "vector": rng.standard_normal(DIMENSIONS).round(6).tolist(), "payload": {"number": number}}
+                clients[number % replicas].call("PUT", "/collections/writes/points?wait=true", {"points": [point]})
+            return QUERIES
+
+        return count(f"REST, upsert x {replicas}", [run_pass(nodes, upsert) for _ in range(2 * ROUNDS)], keep)
 
 
 def main() -> None:
