@@ -8,6 +8,7 @@ that timings would hide. They include neither the kernel nor waiting for memory.
 The data is generated from a fixed seed, and one request is in flight.
 """
 
+import contextlib
 import functools
 import itertools
 import pathlib
@@ -20,7 +21,7 @@ from typing import Any
 import numpy as np
 from harness import cli, workloads
 from harness.report import Figures, show
-from harness.servers import Node, Rest, cluster, wait_until
+from harness.servers import Node, RequestError, Rest, cluster, wait_until
 
 POINTS, QUERIES, DIMENSIONS = 10_000, 200, 384
 ROUNDS = 4
@@ -100,6 +101,13 @@ def measure(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | 
     return figures | measure_writes(binary, 1, keep) | measure_writes(binary, 3, keep)
 
 
+def try_upsert(client: Rest, point: object) -> bool:
+    """A cluster can lose its leaders while Valgrind translates the code of the first pass."""
+    with contextlib.suppress(RequestError):
+        return bool(client.call("PUT", "/collections/writes/points?wait=true", {"points": [point]}))
+    return False
+
+
 def measure_writes(binary: pathlib.Path, replicas: int, keep: pathlib.Path | None) -> Figures:
     """Upserts single new points, through each node in turn. The collection has no graph, which would hide the cost of the write."""
     with cluster(replicas, binary=binary) as nodes:
@@ -116,10 +124,10 @@ def measure_writes(binary: pathlib.Path, replicas: int, keep: pathlib.Path | Non
         def upsert() -> int:
             for number in itertools.islice(ids, QUERIES):
                 point = {"id": number, "vector": rng.standard_normal(DIMENSIONS).round(6).tolist(), "payload": {"number": number}}
-                clients[number % replicas].call("PUT", "/collections/writes/points?wait=true", {"points": [point]})
+                wait_until(functools.partial(try_upsert, clients[number % replicas], point))
             return QUERIES
 
-        return count(f"REST, upsert x {replicas}", [run_pass(nodes, upsert) for _ in range(2 * ROUNDS)], keep)
+        return count(f"REST, upsert x {replicas}", [run_pass(nodes, upsert) for _ in range(ROUNDS)], keep)
 
 
 def main() -> None:
