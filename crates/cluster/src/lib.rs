@@ -22,6 +22,7 @@ mod reconcile;
 mod resharding;
 mod routing;
 mod state;
+mod ttl_start;
 
 pub use cold::{
     ArchiveDirectory, ColdCommand, ColdPart, ColdParts, ColdShard, ColdTotals, Counts, Image, ImageName,
@@ -36,6 +37,7 @@ pub use reconcile::{GroupView, Step, next_step};
 pub use resharding::{CopyTarget, Resharding, ReshardingCommand};
 pub use routing::{shard_of, shard_of_slot};
 pub use state::{ARCHIVE_DATA_FORMAT, COLD_DATA_FORMAT, DATA_FORMAT, MetaState};
+pub use ttl_start::{expiry_rules, ttl_correction};
 
 use quiver_model::ShardId;
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::stream::StreamExt;
-use quiver_cluster::MetaState;
+use quiver_cluster::{Collection, MetaCommand, MetaState, ttl_correction};
 use quiver_model::ShardId;
-use quiver_model::datetime::Timestamp;
 use quiver_runtime::task;
 use quiver_shard::{Outcome, encode_command};
 
+use crate::clock::ClusterTime;
 use crate::{ControlPlane, RunningShard};
 
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,12 +37,16 @@ impl ControlPlane {
             let mut shards = expiring_shards(&meta.state());
             loop {
                 if shards.is_empty() {
+                    // Nothing renews the reading of the clocks now, so it would outlast a correction of them.
+                    weak.upgrade().into_iter().for_each(|control| *control.clock.write() = None);
                     if changes.changed().await.is_err() {
                         return;
                     }
                     changes.mark_changed();
                 } else {
                     let Some(control) = weak.upgrade() else { return };
+                    control.keep_clock().await;
+                    control.correct_ttl_starts().await;
                     control.delete_expired(&shards).await;
                 }
                 tokio::time::sleep(ROUND_INTERVAL).await;
@@ -54,8 +58,25 @@ impl ControlPlane {
         });
     }
 
+    /// The leader of the `meta` group does this. A change that fails is made in the next round.
+    async fn correct_ttl_starts(&self) {
+        if !self.is_meta_leader() {
+            return;
+        }
+        let Ok(now) = self.write_time().await else { return };
+        let state = self.meta.state();
+        let corrections: Vec<_> = state
+            .collections()
+            .filter_map(|one| Some((one.name.clone(), ttl_correction(&one.config, now.latest)?)))
+            .collect();
+        for (name, diff) in corrections {
+            if self.change_meta(&MetaCommand::UpdateCollection { name: name.clone(), diff }).await.is_ok() {
+                tracing::warn!(collection = name, "adjusted the start of a TTL, because the clock has been wrong");
+            }
+        }
+    }
+
     async fn delete_expired(&self, shards: &[ShardId]) {
-        self.keep_clock().await;
         let (table, now) = (self.shards.table(), self.read_time());
         let led = shards.iter().filter_map(|id| table.running.get(id)).filter(|one| one.group.status().is_leader);
         let led: Vec<Arc<RunningShard>> = led.cloned().collect();
@@ -69,13 +90,16 @@ impl ControlPlane {
         }
         // Asked anew: this node's monotonic clock may be wrong, too.
         let Ok(time) = self.ask_clocks().await else { return };
-        let deletions: Vec<_> = due.into_iter().map(|running| self.delete_some(running, time.earliest)).collect();
+        let deletions: Vec<_> = due.into_iter().map(|running| self.delete_some(running, time)).collect();
         futures::stream::iter(deletions).buffer_unordered(SHARDS_AT_ONCE_MAX).collect::<()>().await;
     }
 
-    async fn delete_some(&self, running: Arc<RunningShard>, now: Timestamp) {
-        let state = self.meta.state();
-        if !state.collection_of(running.id).is_some_and(|collection| running.is_configured_for(collection)) {
+    async fn delete_some(&self, running: Arc<RunningShard>, time: ClusterTime) {
+        let (state, now) = (self.meta.state(), time.earliest);
+        let has_final_rules = |collection: &Arc<Collection>| {
+            running.is_configured_for(collection) && ttl_correction(&collection.config, time.latest).is_none()
+        };
+        if !state.collection_of(running.id).is_some_and(has_final_rules) {
             return;
         }
         let (shard, share) =

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quiver_cluster::expiry_rules;
 use quiver_core::distance::CodeBits;
 use quiver_core::index::{IndexParams, Tuning, UNCODED_DIM_MAX, VectorStorage};
 use quiver_model::collection::{Datatype, QuantizationConfig, VectorParams};
@@ -11,7 +12,7 @@ use quiver_shard::{FieldSettings, VectorSettings};
 
 /// The field indexes of the collection's shards.
 pub(crate) fn field_settings(config: &CollectionConfig) -> BTreeMap<Path, FieldSettings> {
-    let of_expiry = config.expiry.clone().map(|expiry| (expiry_path(), FieldIndexKind::Expiry(expiry).into()));
+    let of_expiry = expiry_rules(config).map(|expiry| (expiry_path(), FieldIndexKind::Expiry(expiry).into()));
     let of = |schema: &FieldIndexSchema| FieldSettings {
         kind: schema.kind.clone(),
         is_on_disk: schema.placement.is_on_disk(),

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
-use quiver_cluster::{Collection, Image, ShardPlace, Woken};
+use quiver_cluster::{Collection, Image, ShardPlace, Woken, expiry_rules};
 use quiver_model::ShardId;
 use quiver_model::collection::CollectionName;
 use quiver_model::field_index::FieldIndexKind;
@@ -150,7 +150,7 @@ impl RunningShard {
             let knows_field =
                 |path, kind: &FieldIndexKind| known.field_indexes.get(path).is_some_and(|schema| schema.kind == *kind);
             now.stored_names().is_subset(&vectors)
-                && now.expiry == known.expiry
+                && expiry_rules(now) == expiry_rules(known)
                 && now.field_indexes.iter().all(|(path, schema)| knows_field(path, &schema.kind))
         }
     }

@@ -2,7 +2,7 @@
 //! its time, if points expire.
 
 use bytes::Bytes;
-use quiver_cluster::shard_of;
+use quiver_cluster::{expiry_rules, shard_of};
 use quiver_model::PointOp;
 use quiver_model::write::Precondition;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
@@ -20,7 +20,7 @@ impl Engine {
         precondition: Option<&Precondition>,
     ) -> Result<Option<Guard>, Error> {
         let only_if = precondition.map(|precondition| only_if(targets, op, precondition)).transpose()?;
-        let time = match targets.first().and_then(|route| route.collection.config.expiry.clone()) {
+        let time = match targets.first().and_then(|route| expiry_rules(&route.collection.config)) {
             Some(expiry) => {
                 let now = self.control.write_time().await?;
                 Some(WriteTime { expiry, earliest: now.earliest, latest: now.latest })
