@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use quiver_cluster::shard_of;
 use quiver_control::COMMAND_BYTES_MAX;
+use quiver_core::filter::needs_vectors;
 use quiver_model::collection::Datatype;
 use quiver_model::vector::normalize;
 use quiver_model::write::{PointVectors, UpsertMode};
@@ -58,13 +59,15 @@ pub struct WritePlan {
     pub commands: BTreeMap<usize, Vec<Bytes>>,
     /// Ids whose absence is an error, in the request's order.
     pub(crate) must_exist: Vec<PointId>,
+    /// Whether a filter or a precondition asks which vectors a point has.
+    pub(crate) tests_vectors: bool,
 }
 
 impl WritePlan {
     /// Checks `op` against the collection's vectors and splits it over `shard_count` shards.
     pub fn new(config: &CollectionConfig, shard_count: usize, op: PointOp) -> Result<WritePlan, Error> {
         let texts = config.text_indexes();
-        let mut plan = WritePlan::default();
+        let mut plan = WritePlan { tests_vectors: op.filter().is_some_and(needs_vectors), ..WritePlan::default() };
         match op {
             PointOp::Upsert { mut points, mode, update_filter } => {
                 check_each(config, points.iter_mut().map(|point| (point.id.clone(), &mut point.vectors)))?;

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use quiver_cluster::{expiry_rules, shard_of};
+use quiver_core::filter::needs_vectors;
 use quiver_model::PointOp;
 use quiver_model::write::Precondition;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
@@ -52,6 +53,9 @@ fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Preconditio
 impl WritePlan {
     /// Puts all commands under the guard. Those that shards share stay shared.
     pub(crate) fn guard(&mut self, guard: &Guard) {
+        if let Some(OnlyIf { precondition: Precondition::Present { filter: Some(filter), .. }, .. }) = &guard.only_if {
+            self.tests_vectors |= needs_vectors(filter);
+        }
         let mut last: Option<(Bytes, Bytes)> = None;
         for command in self.commands.values_mut().flatten() {
             let known = last.take().filter(|(plain, _)| plain.as_ptr_range() == command.as_ptr_range());

@@ -13,6 +13,7 @@
 //!
 //! Invariants:
 //! - A command is never proposed again unless it was certainly not applied.
+//! - A command that asks which vectors a point has follows all acknowledged drops of vectors in its shard's log.
 //! - All attempts share the bytes of a command. Only a resharding makes it necessary to encode it again.
 
 mod retry;
@@ -34,7 +35,7 @@ use quiver_model::{PointId, PointOp, Vector};
 use quiver_raft::ProposeError;
 use quiver_runtime::task;
 use quiver_runtime::timing::back_pressure_pause;
-use quiver_shard::{Guard, Outcome, Refused, has_text_ids, has_wide_bounds};
+use quiver_shard::{Guard, Outcome, Refused, encode_dropped, has_text_ids, has_wide_bounds};
 
 use self::retry::may_pass;
 use self::runs::Operation;
@@ -172,9 +173,13 @@ impl Engine {
             return Ok(TIMED_OUT);
         }
         let shard = |place: usize| route.shards.get(place).cloned();
-        let parts = plan.commands.iter();
-        let mut parts: Vec<ShardCommands> =
-            parts.filter_map(|(place, commands)| Some(ShardCommands::new(shard(*place)?, commands.clone()))).collect();
+        let part = |(place, commands): (&usize, &Vec<Bytes>)| {
+            Some(ShardCommands {
+                tests_vectors: plan.tests_vectors,
+                ..ShardCommands::new(shard(*place)?, commands.clone())
+            })
+        };
+        let mut parts: Vec<ShardCommands> = plan.commands.iter().filter_map(part).collect();
         let apply = async {
             let (began, bytes) =
                 (route.context.began, |part: &ShardCommands| part.commands.iter().map(Bytes::len).sum());
@@ -228,15 +233,21 @@ impl Engine {
     async fn send_to_shard(
         &self,
         collection: &Collection,
-        ShardCommands { mut shard, mut commands, turn: _turn, paced: _paced }: ShardCommands,
+        ShardCommands { mut shard, mut commands, tests_vectors, turn: _turn, paced: _paced }: ShardCommands,
     ) -> Result<Applied, Error> {
         let (began, mut applied, mut count, mut refused_since) = (Instant::now(), Applied::default(), 0, None);
-        while let Some(command) = commands.get(count) {
+        let mut drops = (tests_vectors && !commands.is_empty() && may_lack_drops(&shard, collection))
+            .then(|| Bytes::from(encode_dropped(&collection.config.dropped_vectors)));
+        while let Some(command) = drops.as_ref().or(commands.get(count)) {
             let known = self.control.state();
             let proposed = shard.propose(command.clone()).await;
             let outcome = if proposed.is_ok() { "applied" } else { "failed" };
             metrics::counter!("quiver_proposals_total", "outcome" => outcome).increment(1);
             let located = match proposed {
+                Ok(_) if drops.is_some() => {
+                    drops = None;
+                    continue;
+                }
                 Ok((index, Outcome { refused: None, missing, .. })) => {
                     let operation_id = shard.index_base(collection, self.control.has_data_format_2()) + index;
                     applied.extend(Applied { operation_id, missing: missing.into_iter().collect() });
@@ -260,7 +271,8 @@ impl Engine {
             match located {
                 Located::There(now) => shard = now,
                 Located::Replaced(now) => {
-                    let parts = self.reroute((collection, &now), &shard, &commands.split_off(count)).await?;
+                    let mut parts = self.reroute((collection, &now), &shard, &commands.split_off(count)).await?;
+                    parts.iter_mut().for_each(|part| part.tests_vectors = tests_vectors);
                     // Boxed, as it may be replaced again.
                     applied.extend(Box::pin(self.send(&now, parts)).await?);
                     break;
@@ -271,10 +283,18 @@ impl Engine {
     }
 }
 
+/// Returns whether a shard's log may lack a drop of a vector. A shard misses the drop if it is cold or has no leader at that time.
+fn may_lack_drops(shard: &ShardRoute, collection: &Collection) -> bool {
+    let dropped = &collection.config.dropped_vectors;
+    !dropped.is_empty() && shard.local().is_none_or(|running| running.shard().is_missing_drops(dropped))
+}
+
 /// Commands for one shard, in order.
 pub struct ShardCommands {
     pub(crate) shard: ShardRoute,
     pub(crate) commands: Vec<Bytes>,
+    /// Whether the commands ask which vectors a point has.
+    tests_vectors: bool,
     /// Ends once they are applied, whatever the write's other shards wait for.
     pub(crate) turn: Option<Turn>,
     /// It ends at the same time.
@@ -283,7 +303,7 @@ pub struct ShardCommands {
 
 impl ShardCommands {
     pub fn new(shard: ShardRoute, commands: Vec<Bytes>) -> ShardCommands {
-        ShardCommands { shard, commands, turn: None, paced: None }
+        ShardCommands { shard, commands, tests_vectors: false, turn: None, paced: None }
     }
 
     /// The size of the largest one: they are sent one after the other.

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quiver_control::ShardRoute;
 use quiver_shard::{PART_POINTS_MAX, Shard, changed_points};
 
-use super::TIMED_OUT;
+use super::{TIMED_OUT, may_lack_drops};
 use crate::checks::WritePlan;
 use crate::error_conversions::from_group;
 use crate::route::CollectionRoute;
@@ -57,6 +57,7 @@ impl Single<'_> {
         let needed = &self.plan.must_exist;
         let has_points = || !shard.has_expiry() && shard.present(needed).len() == needed.len();
         self.shard.id() == first.shard.id()
+            && !(self.plan.tests_vectors && may_lack_drops(self.shard, &self.route.collection))
             && needed.is_empty() == first.plan.must_exist.is_empty()
             && (needed.is_empty() || has_points())
     }
