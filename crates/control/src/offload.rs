@@ -10,7 +10,7 @@ use quiver_cluster::ColdCommand;
 use quiver_model::ShardId;
 use quiver_shard::{CopyCommand, Fence, encode_copy_command};
 
-use crate::peer_requests::MEMBERS_MAX;
+use crate::peer_requests::{MEMBERS_MAX, that_answer};
 use crate::{ControlPlane, Error, PeerRequest, RunningShard, ShardRoute, ask};
 
 /// Tracks when a replica was last used. Reports and backups do not count.
@@ -74,6 +74,22 @@ impl ControlPlane {
             shard.propose_fence(CopyCommand::Unfence(Fence { resharding: attempt, round: 0 })).await?;
         }
         Ok(true)
+    }
+
+    /// Aborts the attempt that concerns a shard if its node does not respond. It takes minutes until such a node counts as away.
+    pub async fn abort_unattended_offload(&self, shard: ShardId) -> Result<(), Error> {
+        let state = self.meta.state();
+        let attempt = state
+            .offloads()
+            .find(|(_, offload)| offload.shards.contains(&shard))
+            .map(|(id, offload)| (id, offload.node));
+        if let (Some((id, node)), Some(clients)) = (attempt, self.clients())
+            && node != self.node_id
+            && that_answer(clients, vec![node]).await.is_empty()
+        {
+            self.abort_offload(id, &[]).await?;
+        }
+        Ok(())
     }
 
     /// Returns the shortest idle time of this node's replicas of these shards.

@@ -88,6 +88,7 @@ impl Backups {
         if CollectionName::is_restoring(&known.name) {
             return Err(unavailable("the collection is being restored"));
         }
+        control.abort_unattended_offload(first).await?;
         if control.state().offload_of(first).is_some() || !under_way.lock().insert(first) {
             return Ok(false);
         }
