@@ -40,6 +40,9 @@ pub enum Error {
     /// The name of a restored collection is taken.
     #[error("collection {name} already exists")]
     RestoredExists { name: String },
+    /// The restore would change something that its request does not allow.
+    #[error("{why}")]
+    RestoreRefused { why: String },
     /// The archive lacks writes of the wanted time.
     #[error("the archive has no log of that time")]
     NotArchived(Gap),

@@ -260,6 +260,9 @@ impl Backups {
         let Some(collection) = state.collection(&restore.collection).cloned() else {
             return Err(self.not_there_then(moment, &state, restore.collection).await);
         };
+        if restore.name.is_none() {
+            check_alias_unmoved(&self.control.state(), &restore.collection, &collection.name, restore.existing)?;
+        }
         let (state, collection) = match &keys {
             Some(keys) => state.without_keys(&collection, &keys.left_out(&state, &collection)?),
             None => (state, collection),
@@ -375,6 +378,22 @@ impl Backups {
         let (backups, runtime, listed) = (self.clone(), Handle::current(), Arc::new(backups));
         Ok(Moment { backups, runtime, cluster, at, listed, ends: None, state: None })
     }
+}
+
+/// Fails if `alias` led to the collection `then` at the restored time, but does not any more. The restore would change a collection that
+/// the request does not name, or leave the one that it names as it is.
+fn check_alias_unmoved(now: &MetaState, alias: &str, then: &str, existing: Existing) -> Result<(), Error> {
+    let present = if now.has_name(alias) { now.own_names(alias) } else { Vec::new() };
+    let is_ambiguous = now.has_name(then) || (existing != Existing::Kept && !present.is_empty());
+    if alias == then || present == [then] || !is_ambiguous {
+        return Ok(());
+    }
+    let present = if present.is_empty() { "no collection".to_owned() } else { present.join(" and ") };
+    let why = format!(
+        "{alias} was an alias of {then} at that time, but refers to {present} now; choose the collection to restore \
+         into with `name` (--as)"
+    );
+    Err(Error::RestoreRefused { why })
 }
 
 fn no_backup(which: &str) -> Error {

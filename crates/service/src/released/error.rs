@@ -170,6 +170,8 @@ released_error! {
         SnapshotMissing { location: String, place: String },
     } else {
         BackupError::Engine(error) => error.into(),
+        // This is the only released variant that becomes a bad request with its own text.
+        BackupError::RestoreRefused { why } => Error::SnapshotDamaged { why },
     }
 }
 

@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::StreamExt;
 use quiver_cluster::{
-    ARCHIVE_DATA_FORMAT, COLD_DATA_FORMAT, ChangeError, ColdCommand, ColdPart, ColdShard, Collection, Image, MetaState,
-    PartKey,
+    ARCHIVE_DATA_FORMAT, COLD_DATA_FORMAT, ColdCommand, ColdPart, ColdShard, Collection, Image, MetaState, PartKey,
 };
 use quiver_control::own_time;
 use quiver_engine::SHARDS_PER_COLLECTION_MAX;
@@ -67,7 +66,7 @@ impl Backups {
                 "{name} already has {}; use `replace` (--replace), `missing` (--missing) or another `name` (--as)",
                 listed(restored.intersection(&present))
             );
-            return Err(ChangeError::CopyMisfit { why }.into());
+            return Err(Error::RestoreRefused { why });
         }
         control.check_data_format(ARCHIVE_DATA_FORMAT, "a restore of single shard keys").await?;
         let failures = moment.ask_for_parts(collection).await?;
