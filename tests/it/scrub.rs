@@ -50,8 +50,11 @@ fn damaged_points_are_named_and_not_served() {
     // The next start reads all vectors. The log still has them all, too.
     server.signal("KILL");
     server.wait();
-    let server = Server::start(folder.path(), &settings);
-    assert_eq!(server.event("rebuilding a damaged shard from its remaining data").unwrap()["has_whole_log"], true);
+    let mut server = Server::start(folder.path(), &settings);
+    // Vectors are loaded in the background, so the damage is found either before or after the server is ready.
+    let message = "rebuilding a damaged shard from its remaining data";
+    let rebuilding = server.event(message).cloned().unwrap_or_else(|| server.wait_for_event(message));
+    assert_eq!(rebuilding["has_whole_log"], true);
     for id in 1..=50 {
         let point: Value = server.get(&format!("/collections/c/points/{id}")).json().unwrap();
         assert!((point["result"]["vector"][999].as_f64().unwrap() - id as f64 - 0.1).abs() < 1e-5, "{id}");
