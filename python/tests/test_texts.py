@@ -231,6 +231,15 @@ def test_collections_and_vectors_equal_those_of_an_import(client, name, tmp_path
     assert contents(name) == contents(f"{name} imported")
 
 
+def test_import_files_keeps_the_points_of_an_emptied_directory(client, name, tmp_path):
+    (tmp_path / "guide.md").write_text("Descale the kettle.")
+    quiver.import_files(client, name, tmp_path)
+    (tmp_path / "guide.md").unlink()
+    (tmp_path / "NOT_MOUNTED").write_text("The disk is missing.")
+    assert "lost all its files" in quiver.import_files(client, name, tmp_path)
+    assert client.count(name).count == 2
+
+
 @pytest.mark.parametrize("first", ["python", "import"])
 def test_python_and_the_commands_share_a_collection(client, name, tmp_path, first):
     (tmp_path / "guide.md").write_text("# Care\n\nDescale the kettle every month.\n")

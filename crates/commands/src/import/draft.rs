@@ -222,7 +222,7 @@ impl<'a> Drafter<'a> {
     }
 }
 
-fn uuid_of(bytes: [u8; 16]) -> PointId {
+pub(super) fn uuid_of(bytes: [u8; 16]) -> PointId {
     PointId::Text(uuid::Builder::from_custom_bytes(bytes).into_uuid().to_string())
 }
 

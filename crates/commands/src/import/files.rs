@@ -163,11 +163,15 @@ impl Listing {
         key.ancestors().any(|key| self.deselected.contains(key))
     }
 
+    /// Where the file or directory with this key would be, if it is under one of the paths.
+    pub(super) fn path_of(&self, key: &Path) -> Option<PathBuf> {
+        self.roots.iter().find_map(|root| Some(root.path.iter().chain(key.strip_prefix(&root.key).ok()?).collect()))
+    }
+
     /// Whether the file with this key is under one of the paths, and known to exist no more.
     pub(super) fn is_gone(&self, key: &Path) -> bool {
-        let path = self.roots.iter().find_map(|root| Some(root.path.join(key.strip_prefix(&root.key).ok()?)));
         let missing = |error: io::Error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory);
-        !self.is_unreadable(key) && path.is_some_and(|path| fs::symlink_metadata(path).is_err_and(missing))
+        !self.is_unreadable(key) && self.path_of(key).is_some_and(|path| fs::symlink_metadata(path).is_err_and(missing))
     }
 
     pub(super) fn is_unreadable(&self, key: &Path) -> bool {

@@ -59,7 +59,8 @@ pub struct Flags {
     /// Also import files that .gitignore lists, dependencies and generated files
     #[arg(long, visible_alias = "no-gitignore", help_heading = "Directories")]
     pub(super) no_ignore: bool,
-    /// Remove the points of files that are now ignored or excluded
+    /// Remove the points of files that are now ignored or excluded, of directories that have lost all their
+    /// files, and those left behind by a directory that has moved
     #[arg(long, conflicts_with = "keep", help_heading = "Directories")]
     pub(super) prune: bool,
     /// Maximum decompressed size of a document that is not streamed, and of one line, in MiB

@@ -22,6 +22,7 @@ mod words;
 mod collection;
 mod moves;
 mod stamps;
+mod missing;
 mod report;
 mod upload;
 mod watch;

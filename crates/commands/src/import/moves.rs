@@ -1,18 +1,20 @@
 //! Recognizes that an imported directory or file was renamed or moved, so that its passages are not stored twice.
+//!
+//! A move is always a guess, because the old path may be on a disk that is not mounted. Only `--prune` deletes what it leaves behind.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use serde::{Deserialize, Serialize};
+
 use super::files::Listing;
 
 /// A path that no longer exists, and a path of this import that has most of its files.
+#[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Move {
-    pub(super) from: PathBuf,
-    pub(super) to: PathBuf,
-    /// The number of points from the old path, and how many of them the new one has given again.
-    pub(super) points: usize,
-    pub(super) recognized: usize,
+    pub(super) from: String,
+    pub(super) to: String,
 }
 
 impl Move {
@@ -22,13 +24,29 @@ impl Move {
 
     /// The new key of a file that it covers.
     pub(super) fn apply(&self, key: &str) -> String {
-        let below = Path::new(key).components().skip(self.from.components().count());
-        self.to.components().chain(below).collect::<PathBuf>().to_string_lossy().into_owned()
+        let below = Path::new(key).components().skip(Path::new(&self.from).components().count());
+        Path::new(&self.to).components().chain(below).collect::<PathBuf>().to_string_lossy().into_owned()
+    }
+}
+
+/// A move, and the evidence for it.
+pub(super) struct Guess {
+    pub(super) paths: Move,
+    /// The number of points from the old path, and how many of them the new one has given again.
+    pub(super) points: usize,
+    pub(super) recognized: usize,
+    /// Whether an earlier import has found it likely.
+    pub(super) is_remembered: bool,
+}
+
+impl Guess {
+    pub(super) fn new(paths: Move, is_remembered: bool) -> Guess {
+        Guess { paths, points: 0, recognized: 0, is_remembered }
     }
 
     /// The names of files prove little: each month's delivery may have the same ones. So the content must agree too.
-    pub(super) fn is_confirmed(&self) -> bool {
-        self.recognized * 2 > self.points
+    pub(super) fn is_likely(&self) -> bool {
+        self.is_remembered || self.recognized * 2 > self.points
     }
 }
 
@@ -38,7 +56,7 @@ pub(super) fn is_missing(key: &Path) -> bool {
 }
 
 /// Finds at most one move for each path of the import, from the keys of imported files that are missing.
-pub(super) fn find(listing: &Listing, missing: &[&Path]) -> Vec<Move> {
+pub(super) fn find(listing: &Listing, missing: &[&Path]) -> Vec<Guess> {
     let mut below = BTreeMap::<&Path, Vec<&Path>>::new();
     for file in missing {
         for path in file.ancestors() {
@@ -61,6 +79,6 @@ pub(super) fn find(listing: &Listing, missing: &[&Path]) -> Vec<Move> {
     };
     // A path with `--name` has the same key wherever it is.
     let roots = listing.roots.iter().filter(|root| root.key.is_absolute());
-    let moved = roots.filter_map(|root| Some((origin(&root.key)?.to_owned(), root.key.clone())));
-    moved.map(|(from, to)| Move { from, to, points: 0, recognized: 0 }).collect()
+    let moved = roots.filter_map(|root| Some((origin(&root.key)?.to_string_lossy().into_owned(), root.key_text())));
+    moved.map(|(from, to)| Guess::new(Move { from, to }, false)).collect()
 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
+use std::path::Path;
 
 use super::Flags;
 use super::files::{Listing, Source};
 use super::input::{Notes, Place};
-use super::moves::Move;
+use super::moves::{Guess, Move};
 use crate::progress::Progress;
 use crate::terminal::printable;
 
@@ -43,6 +44,8 @@ pub(super) struct Report<'a> {
     omitted: BTreeMap<String, Vec<String>>,
     /// The places of each note that many points may share.
     collected: BTreeMap<String, Vec<String>>,
+    /// The number of points that only `--prune` removes, by their directory and the reason.
+    held: BTreeMap<(String, &'static str), u64>,
 }
 
 impl Report<'_> {
@@ -55,6 +58,7 @@ impl Report<'_> {
             run: None,
             omitted: BTreeMap::new(),
             collected: BTreeMap::new(),
+            held: BTreeMap::new(),
         }
     }
 
@@ -106,9 +110,14 @@ impl Report<'_> {
         lines.iter().try_for_each(|line| self.note(source, line))
     }
 
-    pub(super) fn moved(&mut self, found: &Move) -> io::Result<()> {
-        let (from, to, Move { points, recognized, .. }) = (found.from.display(), found.to.display(), found);
-        self.line(&if found.is_confirmed() {
+    /// Counts a point that is kept although its file is missing.
+    pub(super) fn hold(&mut self, directory: &Path, why: &'static str) {
+        *self.held.entry((directory.display().to_string(), why)).or_default() += 1;
+    }
+
+    pub(super) fn moved(&mut self, guess: &Guess) -> io::Result<()> {
+        let Guess { paths: Move { from, to }, points, recognized, .. } = guess;
+        self.line(&if guess.is_likely() {
             format!("{from} has moved to {to}, which takes over its points")
         } else {
             format!(
@@ -149,6 +158,11 @@ impl Report<'_> {
         if !listing.skipped.is_empty() {
             let endings: Vec<_> = listing.skipped.iter().map(|(ending, count)| format!("{count} .{ending}")).collect();
             self.line(&format!("files of other formats are skipped: {}", endings.join(", ")))?;
+        }
+        for ((directory, why), count) in std::mem::take(&mut self.held) {
+            self.line(&format!(
+                "warning: {count} earlier points of {directory} are kept, because {why}; `--prune` removes them"
+            ))?;
         }
         if deselected > 0 {
             self.line(&format!(

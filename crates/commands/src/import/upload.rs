@@ -4,16 +4,16 @@ use std::collections::{HashMap, HashSet};
 use std::mem;
 use std::path::Path;
 
-use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::collection::Collection;
-use super::draft::{Draft, digest};
+use super::draft::Draft;
 use super::files::Listing;
 use super::input::Place;
+use super::missing::Missing;
 use super::reader::Reader;
 use super::report::Report;
-use super::stamps::{Earlier, STAMP, Stamp};
+use super::stamps::{Earlier, STAMP, Stamp, fingerprint, mark};
 use super::{Flags, sample};
 use crate::Failure;
 use crate::client::Client;
@@ -53,6 +53,7 @@ pub(super) struct Upload<'a> {
     /// The number of points that the current file has given.
     file_points: usize,
     earlier: Earlier,
+    missing: Missing,
     seen: HashSet<PointId>,
     /// The files that have points. One without may be what a failed download or export has left.
     filled: HashSet<usize>,
@@ -80,6 +81,12 @@ impl<'a> Upload<'a> {
         };
         collection.iter().flat_map(|found| &found.notes).try_for_each(|note| report.line(note))?;
         let mut earlier = if collection.is_some() { Earlier::read(points, listing)? } else { Earlier::default() };
+        let missing = Missing::find(listing, &earlier.stamps);
+        if !flags.dry_run {
+            for (file, ids) in missing.marks(listing, &earlier.stamps) {
+                mark(points, &ids, &json!({ "lost_with": file }))?;
+            }
+        }
         let unchanged = earlier.extract(|stamp| listing.unchanged.contains(Path::new(&stamp.file)));
         let seen = unchanged.into_iter().map(|(id, _)| id).collect();
         let (filled, incomplete) = Default::default();
@@ -93,6 +100,7 @@ impl<'a> Upload<'a> {
             unfitted: Vec::new(),
             file_points: 0,
             earlier,
+            missing,
             seen,
             filled,
             incomplete,
@@ -162,9 +170,9 @@ impl<'a> Upload<'a> {
             let of_payload;
             (of_payload, bytes) = fingerprint(&payload);
             let file = listed.source.key_text();
-            let stamp = stamp.insert(Stamp { file, vectors, payload: of_payload, sequence, moved: false });
-            if !has_own_id && let Some(before) = self.earlier.id_before_move(&id, stamp) {
-                (id, stamp.moved) = (before, true);
+            let stamp = stamp.insert(Stamp { file, vectors, payload: of_payload, sequence, ..Stamp::default() });
+            if !has_own_id && let Some(other) = self.earlier.other_id(&id, stamp, &payload) {
+                (id, stamp.moved) = (other, true);
             }
         }
         if !self.seen.insert(id.clone()) {
@@ -208,7 +216,16 @@ impl<'a> Upload<'a> {
     /// Removal comes last, so that a search finds the old text until the new one is there.
     pub(super) fn finish(&mut self) -> Result<(), Failure> {
         self.flush()?;
-        self.earlier.moves.iter().try_for_each(|found| self.report.moved(found))?;
+        self.earlier
+            .guesses
+            .iter()
+            .filter(|guess| !guess.is_remembered)
+            .try_for_each(|guess| self.report.moved(guess))?;
+        if !self.flags.dry_run {
+            for (paths, ids) in self.earlier.left_behind() {
+                mark(self.points, &ids, &json!({ "left_by": paths }))?;
+            }
+        }
         if self.flags.keep {
             return Ok(());
         }
@@ -218,8 +235,18 @@ impl<'a> Upload<'a> {
             .collect();
         let mut gone = Vec::new();
         for (id, stamp) in self.earlier.extract(|_| true) {
-            if self.earlier.move_of(&stamp).is_some_and(|found| !found.is_confirmed()) {
-                continue;
+            match (self.earlier.guess_for(&stamp), self.missing.lost.get(&stamp.file)) {
+                (Some(guess), _) if !guess.is_likely() => continue,
+                (Some(guess), _) if !self.flags.prune => {
+                    self.report.hold(Path::new(&guess.paths.from), "they were not found at its new path");
+                    continue;
+                }
+                (_, Some(directory)) if !self.flags.prune => {
+                    self.report
+                        .hold(directory, "a directory that has lost all its files may be a disk that is not mounted");
+                    continue;
+                }
+                _ => {}
             }
             let file = self.earlier.present_file(&stamp);
             let is_deselected = self.listing.is_deselected(Path::new(&file));
@@ -227,7 +254,7 @@ impl<'a> Upload<'a> {
                 if is_deselected {
                     self.flags.prune && !self.listing.is_unreadable(Path::new(key))
                 } else {
-                    self.listing.is_gone(Path::new(key))
+                    (self.flags.prune || self.missing.deleted.contains(key)) && self.listing.is_gone(Path::new(key))
                 }
             };
             match is_known.entry(file).or_insert_with_key(is_gone) {
@@ -291,10 +318,4 @@ impl<'a> Upload<'a> {
         self.report.counts.updated += batch.len() as u64;
         Ok(())
     }
-}
-
-/// A digest of the value's JSON, and the length of that.
-fn fingerprint(value: &impl Serialize) -> (String, usize) {
-    let json = serde_json::to_string(value).unwrap_or_default();
-    (format!("{:016x}", u128::from_be_bytes(digest(&[&json])) >> 64), json.len())
 }
