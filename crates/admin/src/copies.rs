@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quiver_cluster::{Collection, MetaCommand, ReshardingCommand};
+use quiver_cluster::{ChangeError, Collection, MetaCommand, MetaState, ReshardingCommand};
 use quiver_control::{self as control, own_time};
 use quiver_engine::read::{ANY_REPLICA, Count};
 use quiver_engine::route::CollectionRoute;
@@ -50,16 +50,14 @@ impl Admin {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         let begin = async {
+            let (state, known) = self.latest(&from.collection).await?;
+            check_copy(&state, &known, to.as_str(), &config)?;
             let source = self.awake(&from.collection, None).await?;
-            let changes_count = config.shard_number != source.config.shard_number;
-            let count = if changes_count {
-                source.shard_keys.len() * config.shard_number as usize
-            } else {
-                source.shards.len()
-            };
-            if count > SHARDS_PER_COLLECTION_MAX as usize {
-                let what = format!("more than {SHARDS_PER_COLLECTION_MAX} shards in one collection");
-                return Err(EngineError::Unimplemented { what }.into());
+            let factor = config.replication_factor;
+            if factor != source.config.replication_factor && source.key_factors.values().any(|own| *own > factor) {
+                self.engine.warn(format!(
+                    "the new `replication_factor` of {factor} also applies to the shard keys that had a higher one"
+                ));
             }
             self.begin_expiry(&mut config.expiry).await?;
             self.engine.warn_of_too_few_nodes(config.replication_factor);
@@ -131,4 +129,23 @@ impl Admin {
         let to = if copy.is_in_place { &source.name } else { &copy.collection.name };
         Some(CopyReport { to: to.clone(), point_count: counts.into_iter().sum() })
     }
+}
+
+/// Refuses a copy that cannot be made, before any shard is woken for it.
+fn check_copy(state: &MetaState, source: &Collection, to: &str, config: &CollectionConfig) -> Result<(), Error> {
+    if to != source.name && state.collection(to).is_some_and(|other| other.name == to) {
+        return Err(ChangeError::CollectionExists { name: to.to_owned() }.into());
+    }
+    if let Some(why) = config.misfit_for(&source.config) {
+        return Err(ChangeError::CopyMisfit { why }.into());
+    }
+    let count = match config.shard_number == source.config.shard_number {
+        true => source.shards.len() + state.cold_parts(source).map_or(0, |cold| cold.totals().shards as usize),
+        false => state.shard_keys(source).len().max(1) * config.shard_number as usize,
+    };
+    if count > SHARDS_PER_COLLECTION_MAX as usize {
+        let what = format!("a copy with more than {SHARDS_PER_COLLECTION_MAX} shards, unless it can be made as a fork");
+        return Err(EngineError::Unimplemented { what }.into());
+    }
+    Ok(())
 }

@@ -1,10 +1,12 @@
 //! Creates a collection from another one, for both transports.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use quiver_model::CollectionConfig;
 use quiver_model::collection::CollectionName;
 use quiver_service::{Error, InitFrom, Service};
+use serde_json::json;
 
 /// The collection that a request copies or forks.
 pub(crate) struct Source {
@@ -35,14 +37,61 @@ impl Source {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         let source = &self.from.collection;
+        let dropped = dropped_settings(&self.config, &config);
         let result = match self.is_fork {
             true => service.fork_collection(source, name, config, deadline).await,
-            false => service.copy_collection(self.from.clone(), name, config, deadline).await,
+            false => self.copy_or_fork(service, name, config, deadline).await,
         };
         // Inherited settings can become outdated, as when a resharding ends. That is not the client's mistake.
         if matches!(result, Err(Error::CopyMisfit { .. })) && service.collection_config(source).await? != self.config {
             return Err(Error::Unavailable { why: format!("collection {source} was changed concurrently; try again") });
         }
+        if result.is_ok() && !dropped.is_empty() {
+            service.warn(format!(
+                "a vector or `metadata` in the request replaces that of the source, so these were left out: {}",
+                dropped.join(", ")
+            ));
+        }
         result
     }
+
+    /// Makes a copy. That needs all shards to be active, so a collection with too many is forked if its new name and settings allow it.
+    async fn copy_or_fork(
+        &self,
+        service: &Service,
+        name: CollectionName,
+        config: CollectionConfig,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        let refusal = match service.copy_collection(self.from.clone(), name.clone(), config.clone(), deadline).await {
+            Err(refusal @ Error::Unimplemented { .. }) => refusal,
+            result => return result,
+        };
+        match service.fork_collection(&self.from.collection, name, config, deadline).await {
+            Err(Error::NoArchive | Error::CopyMisfit { .. } | Error::CollectionExists { .. }) => return Err(refusal),
+            result => result?,
+        }
+        service.warn(
+            "the source has too many shards for a copy, so it was forked; writes during this request may be missing"
+                .to_owned(),
+        );
+        Ok(())
+    }
+}
+
+/// Returns the settings of vectors and the keys of the metadata that the source has and its copy lacks.
+fn dropped_settings(source: &CollectionConfig, copy: &CollectionConfig) -> Vec<String> {
+    let names = |config: &CollectionConfig| {
+        let mut objects = vec![("the metadata".to_owned(), json!(config.metadata.as_ref().map(|all| &all.0)))];
+        let dense = config.vectors.by_name.iter().map(|(name, params)| (name, json!(params)));
+        let sparse = config.sparse_vectors.iter().flatten().map(|(name, params)| (name, json!(params)));
+        objects.extend(dense.chain(sparse).map(|(name, params)| (format!("vector {name:?}"), params)));
+        let mut names = BTreeSet::new();
+        for (owner, object) in &objects {
+            let given = object.as_object().into_iter().flatten().filter(|(_, value)| !value.is_null());
+            names.extend(given.map(|(key, _)| format!("`{key}` of {owner}")));
+        }
+        names
+    };
+    names(source).difference(&names(copy)).cloned().collect()
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CollectionConfig, Datatype, Expiry, ShardingMethod, VectorParams};
+use super::{CollectionConfig, Datatype, Expiry, ShardingMethod, VectorParams, WalConfigDiff};
 use crate::vector::normalize;
 use crate::{Metric, NamedVectors, Vector, VectorName};
 
@@ -32,7 +32,11 @@ impl CollectionConfig {
             id_tracker_memory: self.id_tracker_memory.or(source.id_tracker_memory),
             hnsw: source.hnsw.merged(self.hnsw),
             optimizers: source.optimizers.merged(self.optimizers),
-            wal: if self.wal == Default::default() { source.wal } else { self.wal },
+            wal: WalConfigDiff {
+                wal_capacity_mb: self.wal.wal_capacity_mb.or(source.wal.wal_capacity_mb),
+                wal_segments_ahead: self.wal.wal_segments_ahead.or(source.wal.wal_segments_ahead),
+                wal_retain_closed: self.wal.wal_retain_closed.or(source.wal.wal_retain_closed),
+            },
             metadata: self.metadata.or(source.metadata),
             quantization: self.quantization.or(source.quantization),
             strict_mode: source.strict_mode.into_iter().chain(self.strict_mode).reduce(|old, new| old.merged(new)),
