@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use quiver_cluster::{ColdCommand, MetaCommand};
+use quiver_engine::checks::SHARD_KEYS_MAX;
 use quiver_engine::{SHARDS_PER_COLLECTION_MAX, with_deadline};
 use quiver_model::collection::ShardKey;
 
 use crate::{Admin, EngineError, Error};
-
-/// The number of shard keys that a collection may have. Every node keeps a record of each one in memory.
-const SHARD_KEYS_MAX: usize = 100_000;
 
 /// A shard key to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]

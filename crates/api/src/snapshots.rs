@@ -1,7 +1,7 @@
 //! What REST and gRPC share of the work on snapshots (docs/protocol.md, "Snapshots").
 
 use quiver_runtime::task;
-use quiver_service::{Error, Service, SnapshotDescription, SnapshotsOf};
+use quiver_service::{Error, Service, SnapshotDescription, SnapshotsOf, forwarding_warnings};
 
 use crate::status::ApiError;
 
@@ -11,6 +11,7 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T, Error>> + Send + 'static,
 {
+    let work = forwarding_warnings(work);
     let task = task::spawn(async move {
         let outcome = work.await;
         if let Err(error) = &outcome {

@@ -29,6 +29,9 @@ use crate::Error;
 /// Shards of one collection: each is a group with a log and indexes of its own.
 pub const SHARDS_PER_COLLECTION_MAX: u32 = 256;
 
+/// The number of shard keys that a collection may have. Every node keeps a record of each one in memory.
+pub const SHARD_KEYS_MAX: usize = 100_000;
+
 /// A larger write to a shard is several entries, unless it is a single point. Ordinary requests stay below: vectors take two to
 /// five times as much in JSON, of which a request has 32 MiB by default. Not more, as others wait while an entry is sent, synced and
 /// applied (this takes 0.13 s over a network of 1 Gbit/s), and as each replica has several copies of it meanwhile.

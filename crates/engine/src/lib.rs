@@ -77,4 +77,4 @@ pub use stored_payloads::StoredPayloads;
 pub use strict::{RateExceeded, RetryLater, Violation};
 pub use tenant::Tenant;
 pub use unindexed::UnindexedField;
-pub use warnings::Warning;
+pub use warnings::{Warning, forwarding_warnings};

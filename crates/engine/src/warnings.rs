@@ -10,7 +10,7 @@ use quiver_control::own_time;
 use quiver_model::Path;
 use quiver_model::datetime::Timestamp;
 
-use crate::seen::{TraceRecorder, called_collection};
+use crate::seen::{TraceRecorder, called_collection, note_name, with_trace};
 use crate::{Engine, Error};
 
 /// Different warnings that a node counts; further ones are in the answers only.
@@ -34,6 +34,20 @@ pub struct Warning {
 /// Those that requests to this node got, by their text. Locked briefly.
 #[derive(Default)]
 pub(crate) struct Warnings(Mutex<BTreeMap<String, Warning>>);
+
+/// Wraps work that will run in another task, so that the client of the current request still gets its warnings.
+pub fn forwarding_warnings<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
+    let (client, collection, work) = (TraceRecorder::current(), called_collection(), Box::pin(work));
+    async move {
+        let named = async move {
+            note_name(&collection);
+            work.await
+        };
+        let (output, trace) = with_trace(named).await;
+        trace.warnings.into_iter().for_each(|text| client.note_warning(text));
+        output
+    }
+}
 
 impl Engine {
     /// Warns the caller of the current call, and counts the warning. The text must have no secrets, and few variants.

@@ -236,6 +236,7 @@ impl Backups {
     pub fn provide_images(self: &Arc<Self>) {
         if self.has_archive() {
             self.control.load_images_from(cold::image_source(Arc::downgrade(self)));
+            self.snapshots.cold_storage.get_or_init(|| cold::cold_storage(self));
         }
     }
 

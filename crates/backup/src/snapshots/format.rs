@@ -26,10 +26,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 
-use quiver_cluster::{Collection, ShardPlace, format1, shard_of_slot};
+use quiver_cluster::{ColdParts, Collection, ShardPlace, format1, shard_of_slot};
 use quiver_core::index::Stop;
 use quiver_engine::SHARDS_PER_COLLECTION_MAX;
-use quiver_engine::checks::check_stored;
+use quiver_engine::checks::{SHARD_KEYS_MAX, check_stored};
 use quiver_model::collection::{
     CollectionConfig, CollectionName, DIM_MAX, DIM_MIN, HNSW_EF_CONSTRUCT_MAX, HNSW_M_MAX, HnswConfigDiff, ShardKey,
     ShardingMethod,
@@ -39,7 +39,7 @@ use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
 use quiver_model::vector::split_stored_name;
 use quiver_model::write::UpsertMode;
 use quiver_model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
-use quiver_shard::{GraphPart, PointsView, Shard, decode_plain_vectors, encode_command};
+use quiver_shard::{GraphPart, ImageGraphs, PointsView, Shard, decode_plain_vectors, encode_command};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -129,18 +129,47 @@ pub(super) struct KeyHeader {
     pub(super) replication_factor: Option<u32>,
 }
 
+impl ShardHeader {
+    fn of_active(collection: &Collection, ShardPlace { key, range, range_count }: ShardPlace) -> ShardHeader {
+        let replication_factor = key.as_ref().and_then(|key| collection.key_factors.get(key)).copied();
+        ShardHeader { key, range: range as u32, range_count: range_count as u32, replication_factor }
+    }
+}
+
 impl CollectionHeader {
+    /// Lists the active shards, in the collection's order.
     pub fn new(collection: &Collection) -> CollectionHeader {
+        CollectionHeader::with_cold(collection, None).0
+    }
+
+    /// Lists the active and the cold shards, and also returns their numbers.
+    pub(super) fn with_cold(collection: &Collection, cold: Option<&ColdParts>) -> (CollectionHeader, Vec<u64>) {
+        let active = collection.shards.iter().filter_map(|id| {
+            Some((collection.shard_number(*id), ShardHeader::of_active(collection, collection.place(*id)?)))
+        });
+        let mut shards: Vec<(u64, ShardHeader)> = active.collect();
+        if let Some(cold) = cold {
+            for (key, part) in cold.iter() {
+                let (range_count, replication_factor) = (part.shards.len() as u32, part.replication_factor);
+                let header = |range: u32| ShardHeader { key: key.clone(), range, range_count, replication_factor };
+                shards.extend(part.shards.iter().zip(0..).map(|(shard, range)| (shard.number, header(range))));
+            }
+            shards.sort_by_key(|(number, _)| *number);
+        }
+        let (numbers, shards) = shards.into_iter().unzip();
+        (CollectionHeader::of_shards(collection, shards), numbers)
+    }
+
+    /// Lists only the shards that have the key of an active shard, so that its position is its range.
+    pub(super) fn of_key(collection: &Collection, place: &ShardPlace) -> CollectionHeader {
+        let shard = |range| ShardHeader::of_active(collection, ShardPlace { range, ..place.clone() });
+        CollectionHeader::of_shards(collection, (0..place.range_count).map(shard).collect())
+    }
+
+    fn of_shards(collection: &Collection, shards: Vec<ShardHeader>) -> CollectionHeader {
         let mut config = collection.config.clone();
         config.dropped_vectors.clear();
-        let shard = |ShardPlace { key, range, range_count }| ShardHeader {
-            replication_factor: key.as_ref().and_then(|key| collection.key_factors.get(key)).copied(),
-            key,
-            range: range as u32,
-            range_count: range_count as u32,
-        };
-        let places = collection.shards.iter().filter_map(|id| collection.place(*id));
-        CollectionHeader { name: collection.name.clone(), config, shards: places.map(shard).collect() }
+        CollectionHeader { name: collection.name.clone(), config, shards }
     }
 
     /// In [`FORMAT_2`]. Fails if that lacks a setting.
@@ -152,19 +181,16 @@ impl CollectionHeader {
 
     /// In the order of the shards, so that the new shards get their numbers in that order.
     pub(super) fn keys(&self) -> Vec<KeyHeader> {
-        let mut keys: Vec<KeyHeader> = Vec::new();
-        for ShardHeader { key, range_count, replication_factor, .. } in &self.shards {
-            if let Some(key) = key.as_ref().filter(|key| keys.iter().all(|known| known.key != **key)) {
-                let (shard_count, replication_factor) = (*range_count, *replication_factor);
-                keys.push(KeyHeader { key: key.clone(), shard_count, replication_factor });
-            }
-        }
-        keys
+        let key = |shard: &ShardHeader| {
+            let (shard_count, replication_factor) = (shard.range_count, shard.replication_factor);
+            Some(KeyHeader { key: shard.key.clone()?, shard_count, replication_factor })
+        };
+        self.shards.iter().filter(|shard| shard.range == 0).filter_map(key).collect()
     }
 
-    /// The shards' places, in the collection's order.
-    pub(super) fn places(&self) -> impl Iterator<Item = ShardPlace> + '_ {
-        self.shards.iter().map(|shard| ShardPlace {
+    /// Returns the place of the shard at this position.
+    pub(super) fn place(&self, at: usize) -> Option<ShardPlace> {
+        self.shards.get(at).map(|shard| ShardPlace {
             key: shard.key.clone(),
             range: shard.range as usize,
             range_count: shard.range_count as usize,
@@ -227,9 +253,6 @@ impl CollectionHeader {
 
     /// Each key has all its ranges, in order; without custom sharding there is one set of ranges.
     fn check_places(&self) -> Result<(), &'static str> {
-        if self.shards.len() > SHARDS_PER_COLLECTION_MAX as usize {
-            return Err("a collection has too many shards");
-        }
         let mut sets: BTreeMap<&Option<ShardKey>, (u32, u32)> = BTreeMap::new();
         for shard in &self.shards {
             let (next, count) = sets.entry(&shard.key).or_insert((0, shard.range_count));
@@ -237,6 +260,9 @@ impl CollectionHeader {
                 return Err("a collection's shards are not in order");
             }
             *next += 1;
+        }
+        if sets.len() > SHARD_KEYS_MAX || sets.values().any(|(_, count)| *count > SHARDS_PER_COLLECTION_MAX) {
+            return Err("a collection has too many shards");
         }
         let is_custom = self.config.sharding_method == Some(ShardingMethod::Custom);
         let is_whole = sets.values().all(|(next, count)| next == count);
@@ -320,6 +346,21 @@ impl<W: Write> Writer<W> {
         }
         blocks_in(&view, &mut |command, point_count| self.points(&command, point_count))?;
         if names.is_empty() { Ok(()) } else { view.read_graphs(&names, &mut |part| self.graph(&part)) }
+    }
+
+    /// Like [`Writer::points_of`], for a shard that was loaded from an image and has no indexes of its own.
+    pub(super) fn image(
+        &mut self,
+        shard: &Shard,
+        graphs: Option<ImageGraphs>,
+        stored: &BTreeSet<VectorName>,
+    ) -> Result<(), SnapshotError> {
+        let view = shard.points_view(stored);
+        if let Some(graphs) = &graphs {
+            self.graph(&graphs.begin())?;
+        }
+        blocks_in(&view, &mut |command, point_count| self.points(&command, point_count))?;
+        graphs.map_or(Ok(()), |graphs| graphs.show_for(&view, &mut |part| self.graph(&part)))
     }
 
     fn graph(&mut self, part: &GraphPart) -> Result<(), SnapshotError> {
@@ -547,7 +588,7 @@ impl<R: Read> Reader<R> {
             Contents::Shard { .. } | Contents::PartialShard { .. } => self.begun == 0,
             _ => self.begun == place,
         };
-        let found = self.collection.as_ref().and_then(|header| header.places().nth(place)).filter(|_| is_next);
+        let found = self.collection.as_ref().and_then(|header| header.place(place)).filter(|_| is_next);
         self.place = Some(found.ok_or(SnapshotError::Damaged("a shard is in an unexpected position"))?);
         self.begun += 1;
         Ok(place)

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures::future::join_all;
+use quiver_cluster::Image;
 use quiver_control::{PeerRequest, ShardRoute, ask, holders};
 use quiver_model::ShardId;
 use quiver_runtime::task;
@@ -20,12 +21,20 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 const END_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The graphs of an image with fewer vectors are built within a fraction of a second.
+const IMAGE_VECTORS_MIN: u64 = 2_000;
+
+/// Returns whether a snapshot should carry the graphs of a cold shard.
+pub(super) fn has_large_graph(image: &Image) -> bool {
+    image.counts.indexed_vectors >= IMAGE_VECTORS_MIN
+}
+
 impl Snapshots {
     /// Returns whether a snapshot of these shards should carry graphs. Earlier releases cannot read such a file, so it does not if there
     /// is nothing to gain, or if any node of the cluster may run one of them.
-    pub(super) async fn carries_graphs(&self, shards: &[&ShardRoute]) -> bool {
+    pub(super) async fn carries_graphs(&self, shards: &[&ShardRoute], has_cold_graphs: bool) -> bool {
         let ids: Vec<ShardId> = shards.iter().map(|shard| shard.id()).collect();
-        let (control, has_own) = (&self.control, self.has_graphs(&ids));
+        let (control, has_own) = (&self.control, has_cold_graphs || self.has_graphs(&ids));
         let may_have = has_own || shards.iter().any(|shard| shard.local().is_none());
         let Some(clients) = control.clients().filter(|_| may_have) else { return has_own };
         let (state, request) = (control.state(), PeerRequest::HasGraphs { shards: ids });

@@ -51,7 +51,7 @@ impl Snapshots {
     /// Cancel safe: the recovery runs in a task of its own.
     pub async fn recover_from_copy(&self, collection: &str, number: u64, copy: OtherCopy) -> Result<bool, Error> {
         // By its own name: while the call waits, an alias may be moved to another collection.
-        let (snapshots, name) = (self.clone(), self.shard_place(collection, number).await?.0.name.clone());
+        let (snapshots, name) = (self.clone(), self.find_shard(collection, number).await?.0);
         let recover = async move {
             let _call = snapshots.control.begin_request()?;
             let store = &snapshots.store;
@@ -75,7 +75,7 @@ impl Snapshots {
         checksum: Option<String>,
     ) -> Result<(), Error> {
         // By its own name: while the call waits, an alias may be moved to another collection.
-        let name = self.shard_place(collection, number).await?.0.name.clone();
+        let name = self.find_shard(collection, number).await?.0;
         let recover = move |snapshots: Snapshots, path: PathBuf| async move {
             snapshots.merge_file(&path, checksum, &name, number).await
         };

@@ -1,8 +1,8 @@
 //! Snapshots of collections, single shards and the whole node, each in one file. See docs/snapshots.md and docs/protocol.md,
 //! "Snapshots".
 //!
-//! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `catalog`, `s3_settings`, `create`,
-//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `graphs`. Of partial snapshots:
+//! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `catalog`, `s3_settings`, `create`, `source`,
+//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `settings`, `graphs`, `cold`. Of partial snapshots:
 //! `ranges`, `one_shard`, `partial`, `merge`.
 //!
 //! Invariants:
@@ -19,6 +19,7 @@
 //!   downloaded and deleted there; a bucket is shared by all nodes.
 
 mod catalog;
+mod cold;
 pub mod create;
 pub mod format;
 mod graphs;
@@ -29,6 +30,8 @@ pub mod parts;
 pub mod ranges;
 pub mod recover;
 mod s3_settings;
+mod settings;
+mod source;
 mod store;
 mod tally;
 pub mod url;
@@ -42,13 +45,14 @@ pub use store::{Receiving, SnapshotBody, SnapshotPlace};
 pub use tally::SnapshotCounts;
 pub use url::{AllowedHost, AllowedHostError, UrlRules};
 
+pub(crate) use cold::{ColdStorage, VisitImage};
 pub use format::{CollectionHeader, Item, blocks_of, hex};
 pub use partial::ManifestRead;
 pub use store::SnapshotStore;
 pub(crate) use tally::Tally;
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use quiver_control::ControlPlane;
@@ -152,6 +156,8 @@ pub struct Snapshots {
     pub store: Arc<SnapshotStore>,
     /// Counts snapshots and recoveries for the metrics.
     pub tally: Arc<Tally>,
+    /// It is set at startup if the node has an archive.
+    pub(crate) cold_storage: Arc<OnceLock<ColdStorage>>,
     pub(crate) engine: Engine,
     pub(crate) control: Arc<ControlPlane>,
 }
@@ -159,7 +165,7 @@ pub struct Snapshots {
 impl Snapshots {
     /// Serves the snapshots in this store.
     pub fn new(engine: Engine, control: Arc<ControlPlane>, store: SnapshotStore) -> Snapshots {
-        Snapshots { store: Arc::new(store), tally: Arc::default(), engine, control }
+        Snapshots { store: Arc::new(store), tally: Arc::default(), cold_storage: Arc::default(), engine, control }
     }
 
     /// Returns a handle that has the rights of this engine's caller.

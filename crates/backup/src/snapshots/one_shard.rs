@@ -3,9 +3,13 @@
 use std::io;
 use std::sync::Arc;
 
+use quiver_cluster::{PartKey, ShardPlace};
 use quiver_control::{RunningShard, ShardRoute};
 use quiver_core::index::Stop;
+use quiver_engine::Reach;
+use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
+use quiver_model::collection::ShardKeySelector;
 use quiver_model::{Point, ShardId};
 use quiver_shard::{PointsView, decode_plain_upsert};
 
@@ -18,8 +22,7 @@ use crate::{EngineError, Error, Snapshots};
 /// A shard of a collection.
 pub(super) struct OneShard {
     pub(super) route: CollectionRoute,
-    /// Its position in the collection.
-    pub(super) place: usize,
+    pub(super) place: ShardPlace,
     pub(super) id: ShardId,
     points: Points,
 }
@@ -35,16 +38,48 @@ pub(super) enum Moment<'a> {
     Fetched(&'a Part),
 }
 
+/// Returns the selector of the shards of a part.
+pub(super) fn selector_of(key: PartKey) -> Option<ShardKeySelector> {
+    key.map(|key| ShardKeySelector::Keys(vec![key]))
+}
+
 impl Snapshots {
+    /// Returns the collection's own name and the key of one of its shards, which may be cold.
+    pub(super) async fn find_shard(&self, collection: &str, number: u64) -> Result<(String, PartKey), Error> {
+        let known = self.engine.collection_now(collection).await?;
+        let state = self.control.state();
+        let now = state.collection(&known.name).unwrap_or(&known);
+        let active = now.shard_numbered(number).and_then(|id| now.place(id)).map(|place| place.key);
+        let key = active.or_else(|| state.cold_part_numbered(now, number).cloned());
+        Ok((known.name.clone(), key.ok_or(EngineError::ShardNotFound { number })?))
+    }
+
+    /// Returns a route that leads only to one shard, after a read barrier, and that shard. It wakes no other key. The other shards may have
+    /// no leader, or be lost.
+    pub(super) async fn one_shard(
+        &self,
+        collection: &str,
+        number: u64,
+    ) -> Result<(CollectionRoute, ShardRoute), Error> {
+        let selector = selector_of(self.find_shard(collection, number).await?.1);
+        let pass = |route: CollectionRoute| {
+            let id = route.collection.shard_numbered(number);
+            let shards = route.shards.iter().filter(|shard| Some(shard.id()) == id).cloned().collect();
+            self.engine.barrier(CollectionRoute { shards, ..route }, LINEARIZABLE)
+        };
+        let route = self.engine.read_part(collection, Reach::of_read(&selector), LINEARIZABLE, pass).await?;
+        let shard = route.shards.first().cloned().ok_or(EngineError::ShardNotFound { number })?;
+        Ok((route, shard))
+    }
+
     /// Opens a shard with every write acknowledged before the call. Its points are fetched if it is on other nodes.
     pub(super) async fn open_shard(&self, collection: &str, number: u64) -> Result<OneShard, Error> {
-        let (route, place) = self.one_shard(collection, number).await?;
-        let shard_route = route.shards.get(place).ok_or(EngineError::ShardNotFound { number })?;
-        let points = match shard_route {
+        let (route, shard_route) = self.one_shard(collection, number).await?;
+        let points = match &shard_route {
             ShardRoute::Local(running) => Points::Here(Arc::clone(running)),
             ShardRoute::Remote(shard) => Points::Fetched(self.fetch_part(&route, shard, false).await?),
         };
-        Ok(OneShard { place, id: shard_route.id(), points, route })
+        Ok(OneShard { place: shard_route.place().clone(), id: shard_route.id(), points, route })
     }
 }
 

@@ -13,7 +13,6 @@ use quiver_core::index::Stop;
 use quiver_engine::ReadOptions;
 use quiver_engine::fan_out::ShardRead;
 use quiver_engine::read::LINEARIZABLE;
-use quiver_engine::route::CollectionRoute;
 use quiver_model::VectorName;
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
@@ -66,10 +65,8 @@ impl Snapshots {
         let _call = self.control.begin_request()?;
         // Such reads run one after the other, those for backups among them: few of them may wait.
         let _permit = self.store.permit().await?;
-        let (route, place) = self.one_shard(collection, number).await?;
+        let (route, _) = self.one_shard(collection, number).await?;
         let names = route.collection.config.stored_names();
-        let only = route.shards.iter().skip(place).take(1).cloned().collect();
-        let route = CollectionRoute { shards: only, ..route };
         let options = ReadOptions { deadline: Some(Instant::now() + MANIFEST_MAX), ..LINEARIZABLE };
         let manifests = self.engine.read_all_shards(&route, ManifestRead { names }, options).await?;
         manifests.into_iter().next().ok_or(EngineError::ShardNotFound { number }.into())
@@ -117,12 +114,12 @@ impl Snapshots {
             if ranges.spans().next().is_none() {
                 return Ok(());
             }
-            let header = CollectionHeader::new(&one.route.collection);
+            let header = CollectionHeader::of_key(&one.route.collection, &one.place);
             let contents = Contents::PartialShard { number, ranges: ranges.clone() };
             let mut writer =
                 Writer::new(out, &contents, std::slice::from_ref(&header), self.control.has_data_format_2())?;
             writer.collection(&header)?;
-            writer.shard(one.place)?;
+            writer.shard(one.place.range)?;
             let mut upserts = Upserts::new(|command: Vec<u8>, point_count| writer.points(&command, point_count));
             moment.read(&ranges, &mut |point| upserts.push(point))?;
             upserts.finish()?;

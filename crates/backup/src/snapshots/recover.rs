@@ -10,13 +10,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use futures::stream::FuturesUnordered;
-use quiver_cluster::{ChangeError, Collection, MetaCommand, MetaState, NodeId, ShardPlace};
-use quiver_control::{COMMAND_BYTES_MAX, ShardRoute, own_time};
-use quiver_engine::Reach;
+use quiver_cluster::{
+    ChangeError, ColdCommand, ColdPart, ColdShard, Collection, MetaCommand, MetaState, NodeId, ShardPlace,
+};
+use quiver_control::{COMMAND_BYTES_MAX, own_time};
 use quiver_engine::checks::name_for_log;
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::ShardCommands;
-use quiver_model::collection::ShardKeySelector;
+use quiver_engine::{Reach, SHARDS_PER_COLLECTION_MAX, forwarding_warnings};
 use quiver_model::collection::{AliasAction, CollectionConfig, CollectionName};
 use quiver_model::write::UpsertMode;
 use quiver_model::{PointOp, ShardId};
@@ -28,7 +29,9 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use uuid::Uuid;
 
+use super::cold::Offloads;
 use super::format::{CollectionHeader, Contents, Item, KeyHeader, Reader, hex};
+use super::one_shard::selector_of;
 use super::store::{Located, Part, Receiving};
 use super::url::CheckedUrl;
 use super::{SnapshotError, failed, joined};
@@ -114,7 +117,7 @@ impl Snapshots {
 
     /// Fails unless the collection has a shard of this number.
     pub async fn check_shard(&self, collection: &str, number: u64) -> Result<(), Error> {
-        self.shard_place(collection, number).await.map(|_| ())
+        self.find_shard(collection, number).await.map(|_| ())
     }
 
     /// A new file for an upload.
@@ -159,7 +162,7 @@ impl Snapshots {
             let file = snapshots.local(source).await?;
             recover(snapshots, file.path.clone()).await
         };
-        joined(task::spawn(task).await)
+        joined(task::spawn(forwarding_warnings(task)).await)
     }
 
     async fn recover_one(
@@ -189,7 +192,8 @@ impl Snapshots {
         replaces: bool,
         read: ReadItems,
     ) -> Result<(), Error> {
-        let temporary = self.create_temporary(header.config().clone(), header.keys()).await?;
+        let (config, keys) = self.recovered_settings(header, &target);
+        let temporary = self.create_temporary(config, keys).await?;
         let temporaries = [temporary];
         let filled = self.fill(read, &temporaries).await;
         // That may have taken hours, in which a caller has created the collection anew.
@@ -221,7 +225,7 @@ impl Snapshots {
         checksum: Option<String>,
     ) -> Result<(), Error> {
         // By its own name, as in `recover_collection`.
-        let name = self.shard_place(collection, number).await?.0.name.clone();
+        let name = self.find_shard(collection, number).await?.0;
         let recover = move |snapshots: Snapshots, path: PathBuf| async move {
             snapshots.recover_one_shard(&path, checksum, &name, number).await
         };
@@ -250,6 +254,8 @@ impl Snapshots {
         let temporary = self.create_temporary(config, key.into_iter().collect()).await?;
         let temporaries = [temporary];
         let filled = self.fill(items_of(path), &temporaries).await;
+        // If the shard has become cold in the meantime, it wakes with another ID.
+        let shard = self.shard_place(name, number).await.map_or(shard, |(_, now, _)| now);
         let [temporary] = &temporaries;
         let replace = MetaCommand::ReplaceShard {
             from: temporary.as_str().to_owned(),
@@ -310,7 +316,8 @@ impl Snapshots {
         check_names_free()?;
         let (mut temporaries, mut commands) = (Vec::new(), Vec::new());
         for (header, _) in &found.collections {
-            match self.create_temporary(header.config().clone(), header.keys()).await {
+            let (config, keys) = self.recovered_settings(header, &header.name);
+            match self.create_temporary(config, keys).await {
                 Ok(temporary) => temporaries.push(temporary),
                 Err(error) => return self.replace_or_drop(Err(error), &temporaries, commands).await,
             }
@@ -335,15 +342,12 @@ impl Snapshots {
         }
     }
 
-    /// The collection, and its shard of this number.
-    pub(super) async fn shard_place(
-        &self,
-        name: &str,
-        number: u64,
-    ) -> Result<(Arc<Collection>, ShardId, ShardPlace), Error> {
+    /// The collection, and its shard of this number, which is woken if it is cold.
+    async fn shard_place(&self, name: &str, number: u64) -> Result<(Arc<Collection>, ShardId, ShardPlace), Error> {
         let mut collection = self.engine.collection_now(name).await?;
-        if let Some(key) = self.control.state().cold_part_numbered(&collection, number).cloned() {
-            let selector = key.map(|key| ShardKeySelector::Keys(vec![key]));
+        // An active shard needs no route, so that it can be replaced even if it cannot start.
+        if collection.shard_numbered(number).is_none() {
+            let selector = selector_of(self.find_shard(name, number).await?.1);
             collection = self.engine.route_to(name, Reach::of_read(&selector)).await?.collection;
         }
         let shard = collection.shard_numbered(number).ok_or(EngineError::ShardNotFound { number })?;
@@ -366,6 +370,18 @@ impl Snapshots {
     async fn create_temporary(&self, config: CollectionConfig, keys: Vec<KeyHeader>) -> Result<CollectionName, Error> {
         let token = format!("{}{}", temporary_prefix(self.control.node_id()), Uuid::new_v4().simple());
         let name = CollectionName::restoring(&token);
+        if is_recovered_cold(&keys) {
+            let part = |one: KeyHeader| {
+                let shards = vec![ColdShard { number: 0, index_base: 0, image: None }; one.shard_count as usize];
+                let replication_factor = one.replication_factor.filter(|factor| *factor != config.replication_factor);
+                (Some(one.key), ColdPart { shards, replication_factor })
+            };
+            let (parts, created_at) = (keys.into_iter().map(part).collect(), own_time());
+            let create =
+                ColdCommand::Restore { name: name.as_str().to_owned(), config, created_at, parts, replaces: false };
+            self.control.change_cold(&create).await?;
+            return Ok(name);
+        }
         let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };
         self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
         let created = async {
@@ -401,7 +417,15 @@ impl Snapshots {
         let mut outcome = filled;
         for command in commands {
             if outcome.is_ok() {
+                let changed = match &command {
+                    MetaCommand::ReplaceCollection { from, to } => self.changed_settings(from, to),
+                    _ => None,
+                };
                 outcome = self.control.change_meta(&command).await.map(|_| ()).map_err(Error::from);
+                if let Some(text) = changed.filter(|_| outcome.is_ok()) {
+                    tracing::warn!("{text}");
+                    self.engine.warn(text);
+                }
             }
         }
         if outcome.is_err() {
@@ -416,11 +440,6 @@ impl Snapshots {
 
     /// Writes the points of the snapshot's collections to the temporary ones, which are in the same order.
     async fn fill(&self, read: ReadItems, temporaries: &[CollectionName]) -> Result<(), Error> {
-        let changed = || Error::SnapshotDamaged { why: "the file was changed while it was recovered".to_owned() };
-        let mut routes: Vec<CollectionRoute> = Vec::with_capacity(temporaries.len());
-        for temporary in temporaries {
-            routes.push(self.engine.route(temporary.as_str()).await?);
-        }
         // One block is read ahead while another is proposed.
         let (sender, mut items) = mpsc::channel::<Item>(1);
         let reading = task::spawn_blocking(move || {
@@ -428,41 +447,56 @@ impl Snapshots {
             let given_up = |_| SnapshotError::Damaged("given up");
             read(&mut |item| sender.blocking_send(item).map_err(given_up))
         });
-        let mut routes = routes.into_iter();
-        let mut collection: Option<(CollectionRoute, Vec<ShardPlace>)> = None;
-        let mut shard: Option<ShardRoute> = None;
-        let (mut proposals, mut graph_nodes) = (FuturesUnordered::new(), Vec::new());
-        while let Some(item) = items.recv().await {
-            // All other items need the preceding points to be applied.
-            let in_flight_max = if matches!(item, Item::Points(_)) { PROPOSALS_MAX - 1 } else { 0 };
-            while proposals.len() > in_flight_max {
-                proposals.try_next().await?;
-            }
-            match item {
-                Item::Collection(header) => {
-                    collection = Some((routes.next().ok_or_else(changed)?, header.places().collect()));
-                    shard = None;
-                }
-                Item::Shard(at) => {
-                    let (route, places) = collection.as_ref().ok_or_else(changed)?;
-                    let place = places.get(at).ok_or_else(changed)?;
-                    let found = route.shards.iter().find(|shard_route| shard_route.place() == place);
-                    graph_nodes = self.replica_nodes(shard.insert(found.ok_or_else(changed)?.clone()).id());
-                }
-                Item::Graph(part) => {
-                    self.send_graph(shard.as_ref().ok_or_else(changed)?.id(), &mut graph_nodes, part).await
-                }
-                Item::Points(command) => {
-                    let shard = shard.as_ref().ok_or_else(changed)?;
-                    let (route, _) = collection.as_ref().ok_or_else(changed)?;
-                    let command = named_for_log(&route.collection.config, command).ok_or_else(changed)?;
-                    let (route, id) = (route.clone(), shard.id());
-                    proposals.push(async move { self.propose_until_applied(&route, id, command).await });
+        let (mut temporaries, mut offloads) = (temporaries.iter(), Offloads::new(self.cold_storage.get()));
+        let mut next = items.recv().await;
+        while let Some(item) = next {
+            let (Item::Collection(header), Some(name)) = (item, temporaries.next()) else { return Err(file_changed()) };
+            let is_cold = is_recovered_cold(&header.keys());
+            next = items.recv().await;
+            while let Some(Item::Shard(at)) = next {
+                let place = header.place(at).ok_or_else(file_changed)?;
+                next = self.fill_shard(name.as_str(), &place, &mut items).await?;
+                if is_cold && place.range + 1 == place.range_count {
+                    offloads.begin(name.as_str(), place.key).await;
                 }
             }
         }
-        while proposals.try_next().await?.is_some() {}
-        joined(reading.await)
+        joined(reading.await)?;
+        offloads.finish().await;
+        Ok(())
+    }
+
+    /// Writes the points and the graphs of one shard, and returns the item that follows them. A cold shard without points is not woken.
+    async fn fill_shard(
+        &self,
+        name: &str,
+        place: &ShardPlace,
+        items: &mut mpsc::Receiver<Item>,
+    ) -> Result<Option<Item>, Error> {
+        let mut next = items.recv().await;
+        if !matches!(next, Some(Item::Points(_) | Item::Graph(_))) {
+            return Ok(next);
+        }
+        let selector = selector_of(place.key.clone());
+        let route = self.engine.route_to(name, Reach::of_read(&selector)).await?;
+        let shard = route.shards.iter().find(|shard| shard.place() == place).ok_or_else(file_changed)?.id();
+        let (mut proposals, mut graph_nodes) = (FuturesUnordered::new(), self.replica_nodes(shard));
+        loop {
+            // All other items need the preceding points to be applied.
+            let in_flight_max = if matches!(next, Some(Item::Points(_))) { PROPOSALS_MAX - 1 } else { 0 };
+            while proposals.len() > in_flight_max {
+                proposals.try_next().await?;
+            }
+            match next {
+                Some(Item::Graph(part)) => self.send_graph(shard, &mut graph_nodes, part).await,
+                Some(Item::Points(command)) => {
+                    let command = named_for_log(&route.collection.config, command).ok_or_else(file_changed)?;
+                    proposals.push(self.propose_until_applied(&route, shard, command));
+                }
+                other => return Ok(other),
+            }
+            next = items.recv().await;
+        }
     }
 
     /// Proposes a command to a shard that is being recovered or restored, and retries until it is applied: the group may be electing a
@@ -530,6 +564,15 @@ impl Snapshots {
     }
 }
 
+/// Returns whether these keys have too many shards to be active at once. They are then woken, filled and offloaded a few at a time.
+fn is_recovered_cold(keys: &[KeyHeader]) -> bool {
+    keys.iter().map(|key| u64::from(key.shard_count)).sum::<u64>() > u64::from(SHARDS_PER_COLLECTION_MAX)
+}
+
+fn file_changed() -> Error {
+    Error::SnapshotDamaged { why: "the file was changed while it was recovered".to_owned() }
+}
+
 /// How the temporary names of a node's recoveries begin: several nodes may be recovering snapshots.
 fn temporary_prefix(node: NodeId) -> String {
     format!("{node:016x}-")
@@ -567,7 +610,7 @@ pub(super) fn check_fits(found: &SnapshotContents, target: &Collection, shard: S
     if !header.config().has_same_vectors(&target.config) {
         return Err(mismatch("its vectors are not those of the collection"));
     }
-    match places.first().and_then(|at| header.places().nth(*at)) == target.place(shard) {
+    match places.first().and_then(|at| header.place(*at)) == target.place(shard) {
         true => Ok(()),
         false => Err(mismatch("its shard has a different shard key or ID range")),
     }

@@ -24,9 +24,9 @@ use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 use super::catalog::{Catalog, checksum_key};
-use super::create::Source;
 use super::format::{Written, hex};
 use super::s3_settings::S3Settings;
+use super::source::Source;
 use super::url::UrlRules;
 use super::work_directory::WorkDirectory;
 use super::{SnapshotDescription, SnapshotError, joined};

@@ -1,15 +1,16 @@
 //! Cold shards and forks. docs/cold.md is their manual, and docs/internals/cold.md describes the design.
 //!
 //! Reading order: `objects` (images in the archive), `imaging` (the image of an active shard), `offload`, `idle` (when shards are
-//! offloaded), `fork`, `restore` (forks of backups), `check`, `cleaning`.
+//! offloaded), `fork`, `restore` (forks of backups), `for_snapshots`, `check`, `cleaning`.
 //!
 //! Invariants:
 //! - The `meta` state refers to an image only after it has been read back from the archive.
 //! - An image is deleted only if no state that can still be restored refers to it, and no later state can.
-//! - Only waking, offloading and forking wait for the archive.
+//! - Only waking, offloading, forking and snapshots of cold shards wait for the archive.
 
 mod check;
 mod cleaning;
+mod for_snapshots;
 mod fork;
 mod idle;
 mod imaging;
@@ -20,6 +21,7 @@ mod restore;
 
 pub use check::{ImageCheck, MissingImage};
 pub(super) use check::{watch_images, watch_without_archive};
+pub(super) use for_snapshots::cold_storage;
 pub(super) use idle::offload_idle_shards;
 pub(super) use refounding::refound_lost_shards;
 pub(super) use restore::needs_images;

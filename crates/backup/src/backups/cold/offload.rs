@@ -50,6 +50,9 @@ impl Backups {
         self.archiving()?;
         let offloaded = async {
             let known = self.engine.collection_now(name).await?;
+            if CollectionName::is_restoring(&known.name) {
+                return Err(unavailable("the collection is being restored"));
+            }
             let state = self.control.state();
             let collection = state.collection(&known.name).unwrap_or(&known);
             if let Some(key) = keys.iter().flatten().find(|key| !state.has_shard_key(collection, key)) {
@@ -85,9 +88,6 @@ impl Backups {
         let (control, under_way) = (&self.control, &self.archiving()?.offloading);
         let known = self.engine.collection_now(name).await?;
         let Some(&[first, ..]) = known.part(key) else { return Ok(true) };
-        if CollectionName::is_restoring(&known.name) {
-            return Err(unavailable("the collection is being restored"));
-        }
         control.abort_unattended_offload(first).await?;
         if control.state().offload_of(first).is_some() || !under_way.lock().insert(first) {
             return Ok(false);

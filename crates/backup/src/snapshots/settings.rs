@@ -1,0 +1,59 @@
+//! The settings of a collection that a recovery replaces. No shard loses replicas, and the client is told about all other changes.
+
+use std::collections::BTreeSet;
+
+use quiver_model::CollectionConfig;
+use quiver_model::datetime::Timestamp;
+use serde_json::{Map, Value};
+
+use super::format::{CollectionHeader, KeyHeader};
+use crate::Snapshots;
+
+impl Snapshots {
+    /// Returns the settings and the shard keys with which a snapshot is recovered as `target`.
+    pub(super) fn recovered_settings(
+        &self,
+        header: &CollectionHeader,
+        target: &str,
+    ) -> (CollectionConfig, Vec<KeyHeader>) {
+        let (mut config, mut keys, state) = (header.config().clone(), header.keys(), self.control.state());
+        if let Some(present) = state.collection(target) {
+            let (saved, current) = (config.replication_factor, present.config.replication_factor);
+            config.replication_factor = saved.max(current);
+            config.write_consistency_factor =
+                config.write_consistency_factor.max(present.config.write_consistency_factor);
+            for one in keys.iter_mut().filter(|one| state.has_shard_key(present, &one.key)) {
+                let cold = state.cold_part(present, &Some(one.key.clone())).and_then(|part| part.replication_factor);
+                let now = cold.or(present.key_factors.get(&one.key).copied()).unwrap_or(current);
+                one.replication_factor = Some(one.replication_factor.unwrap_or(saved).max(now));
+            }
+        }
+        let factors = keys.iter().filter_map(|one| one.replication_factor);
+        self.engine.warn_of_too_few_nodes(factors.fold(config.replication_factor, u32::max));
+        (config, keys)
+    }
+
+    /// Returns a warning that names the settings of `target` that change if `temporary` replaces it.
+    pub(super) fn changed_settings(&self, temporary: &str, target: &str) -> Option<String> {
+        let state = self.control.state();
+        let (new, old) = (by_name(&state.collection(temporary)?.config), by_name(&state.collection(target)?.config));
+        let changed: BTreeSet<&String> =
+            old.keys().chain(new.keys()).filter(|name| old.get(*name) != new.get(*name)).collect();
+        let names: Vec<String> = changed.into_iter().map(|name| format!("`{name}`")).collect();
+        (!names.is_empty())
+            .then(|| format!("the recovery has changed these settings of {target}: {}", names.join(", ")))
+    }
+}
+
+/// Returns the settings that clients can see.
+fn by_name(config: &CollectionConfig) -> Map<String, Value> {
+    let mut config = config.clone();
+    config.dropped_vectors.clear();
+    if let Some(expiry) = &mut config.expiry {
+        expiry.since = Timestamp(0);
+    }
+    let Ok(Value::Object(mut settings)) = serde_json::to_value(config) else { return Map::new() };
+    let indexes = settings.remove("field_indexes").unwrap_or_default();
+    settings.insert("payload_schema".to_owned(), indexes);
+    settings
+}
