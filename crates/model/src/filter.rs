@@ -221,20 +221,18 @@ impl Filter {
         self.must.is_empty() && self.should.is_empty() && self.must_not.is_empty() && self.min_should.is_none()
     }
 
-    /// Both filters as one (docs/protocol.md, "Merged filters"): clauses of the same name are joined, so alternatives
-    /// widen the result; of two `min_should` the larger count applies.
-    pub fn merged(mut self, other: Filter) -> Filter {
-        self.must.extend(other.must);
-        self.should.extend(other.should);
-        self.must_not.extend(other.must_not);
-        self.min_should = match (self.min_should, other.min_should) {
-            (Some(mut mine), Some(others)) => {
-                mine.conditions.extend(others.conditions);
-                mine.min_count = mine.min_count.max(others.min_count);
-                Some(mine)
-            }
-            (mine, others) => mine.or(others),
-        };
+    /// Returns a filter that a point passes if it passes both (docs/protocol.md, "Merged filters").
+    pub fn merged(mut self, mut other: Filter) -> Filter {
+        self.must.append(&mut other.must);
+        self.must_not.append(&mut other.must_not);
+        if self.should.is_empty() {
+            self.should = std::mem::take(&mut other.should);
+        }
+        self.min_should = self.min_should.or_else(|| other.min_should.take());
+        // Joining two lists of alternatives would let a match in one of them satisfy the other.
+        if !other.is_empty() {
+            self.must.push(Condition::Filter(Box::new(other)));
+        }
         self
     }
 

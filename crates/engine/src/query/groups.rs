@@ -269,9 +269,7 @@ fn in_groups(path: &Path, ids: &[GroupId]) -> Filter {
         return Filter::default();
     }
     let alternatives = vec![matching(path, Match::AnyInteger(integers)), matching(path, Match::AnyKeyword(texts))];
-    // Nested, as merged `should` clauses would widen each other.
-    let inside = Filter { should: alternatives, ..Filter::default() };
-    Filter { must: vec![Condition::Filter(Box::new(inside))], ..Filter::default() }
+    Filter { should: alternatives, ..Filter::default() }
 }
 
 /// All points whose field has a value that is none of these groups', and some others.

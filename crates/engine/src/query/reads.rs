@@ -83,7 +83,7 @@ impl LevelRead {
         Nearest {
             using: &core.using,
             vector,
-            // Not applied to results of prefetches: these passed their own merged filters, which may be wider.
+            // The results of prefetches have passed it already.
             filter: core.filter.as_deref().filter(|_| self.among.is_none()),
             k: self.wanted,
             ef: core.options.ef,
@@ -231,7 +231,7 @@ impl ShardRead for LevelRead {
     fn part(&self, shard: &Shard, stop: &Stop) -> Result<Part, ReadError> {
         let core = &*self.core;
         let among = self.among.as_deref();
-        // Not applied to results of prefetches: these passed their own merged filters, which may be wider.
+        // The results of prefetches have passed it already.
         let filter = core.filter.as_deref().filter(|_| among.is_none());
         match &core.ranking {
             Resolved::Nearest(vector) | Resolved::Mmr { query: vector, .. } if among.is_none() => {

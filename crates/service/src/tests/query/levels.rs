@@ -181,9 +181,9 @@ async fn filters_apply_to_the_leaves_before_their_limits() {
         assert_eq!(fixture.ids(root.clone()).await, [4, 3]);
         let middle = downwards().among(must(has_id([4, 5, 6]))).over([leaf().limit(3)]);
         assert_eq!(fixture.ids(root.over([middle])).await, [5, 4]);
-        // `should` clauses of two levels widen each other, and are not applied again to the results.
-        let root = upwards().among(should(has_id([3]))).over([leaf().among(should(is("n", 6)))]);
-        assert_eq!(fixture.ids(root).await, [6, 3]);
+        // The `should` clauses of both levels must hold.
+        let root = upwards().among(should(has_id([3, 6]))).over([leaf().among(should(is("n", 6)))]);
+        assert_eq!(fixture.ids(root).await, [6]);
     }
 }
 
