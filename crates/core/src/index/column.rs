@@ -367,6 +367,16 @@ impl Column {
         }
     }
 
+    /// A search among fewer vectors than this is exact.
+    pub fn full_scan_limit(&self) -> u64 {
+        match self {
+            Column::Dense(index) => index.full_scan_limit(),
+            Column::Multi(index) => index.full_scan_limit(),
+            Column::Sparse(_) => u64::MAX,
+            Column::Unscaled(scaled, _) => scaled.full_scan_limit(),
+        }
+    }
+
     /// The default beam width of searches.
     pub fn default_ef(&self) -> usize {
         match self {

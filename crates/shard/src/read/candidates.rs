@@ -2,12 +2,15 @@
 //!
 //! That is faster for a filter that no index decides, and for one whose indexes would take long to list all matches, such as a large
 //! geo radius. The choice depends on neither the query vector nor the limit, so that all pages of a result use the same plan.
+//!
+//! A search with fewer matches than `full_scan_threshold` must be exact. The matches are not counted here, so a search is approximate
+//! only if a sample shows that there are enough of them.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use quiver_core::filter::{CompiledFilter, point_conditions};
-use quiver_core::index::{Bitmap, Column, Cost, Pin, SearchParams, SlotHits, Stop};
+use quiver_core::index::{Bitmap, Column, Cost, Pin, Reason, SearchParams, SlotHits, Steps, Stop, Strategy};
 use quiver_model::filter::Predicate;
 use quiver_model::{Condition, Filter, PointId, Slot, Vector};
 use roaring::RoaringBitmap;
@@ -15,6 +18,7 @@ use roaring::RoaringBitmap;
 use super::Reader;
 use super::explain::note_filter;
 use super::plan::SCANNED_PER_LOOKUP;
+use super::search::Nearest;
 use crate::ReadError;
 use crate::state::with_scratch;
 
@@ -25,6 +29,9 @@ const UNDECIDED_MIN: u64 = 4_096;
 const SAMPLED_PAYLOADS: u64 = 64;
 
 const SAMPLE_MATCHES: usize = 3;
+
+/// Testing a payload takes about as long as scanning this many vectors.
+const VECTORS_PER_PAYLOAD: u64 = 256;
 
 /// A search gives up after testing this many payloads per hit, because matches are then rare near the query.
 const TESTED_PER_HIT_MAX: usize = 200;
@@ -38,8 +45,9 @@ const RANGE_NS_PER_POINT: f64 = 0.7;
 /// The additional candidates of a search take about `SEARCH_NS / sqrt(share of matches)`. It is lower in tests, whose shards are small.
 const SEARCH_NS: f64 = if cfg!(test) { 2_500.0 } else { 250_000.0 };
 
-/// The share of the points that match an indexed filter is estimated from this many slots, and must be at least `SHARE_MIN`.
-const SAMPLED_SLOTS: u64 = 128;
+/// The share of the points that match an indexed filter is estimated from this many slots, and must be at least `SHARE_MIN`. The larger
+/// sample is taken if the matches may be few enough for a scan.
+const SAMPLED_SLOTS: [u64; 2] = [128, 2_048];
 
 const SHARE_MIN: f64 = 0.05;
 
@@ -48,8 +56,9 @@ const MARGIN: f64 = 1.6;
 
 /// A filter that is tested on the nearest points.
 pub(super) enum LazyFilter {
-    /// Payloads decide it for `undecided_count` slots. No slot outside `possible` matches, and all of `certain` do.
-    Unindexed { possible: Option<Arc<Bitmap>>, certain: RoaringBitmap, undecided_count: u64 },
+    /// Payloads decide it for `undecided_count` slots. No slot outside `possible` matches, and all of `certain` do. With
+    /// `must_scan`, so few may match that the result has to be exact.
+    Unindexed { possible: Option<Arc<Bitmap>>, certain: RoaringBitmap, undecided_count: u64, must_scan: bool },
     /// Indexes decide it, and about this share of the points match.
     Costly { share: f64 },
 }
@@ -64,6 +73,15 @@ impl LazyFilter {
     }
 }
 
+/// What a sample shows about a filter.
+enum Breadth {
+    /// Too few of the nearest points would match.
+    Narrow,
+    /// Enough of them match, but the search must be made exact.
+    NeedsScan,
+    Broad,
+}
+
 /// Everything that a search with one filter needs.
 pub(super) struct CandidateSearch<'a> {
     pub(super) reader: &'a Reader,
@@ -75,66 +93,96 @@ pub(super) struct CandidateSearch<'a> {
 
 impl CandidateSearch<'_> {
     /// Returns `None` if it is better to evaluate the filter for all points.
-    pub(super) fn plan(&self, is_exact: bool) -> Result<Option<LazyFilter>, ReadError> {
+    pub(super) fn plan(&self, query: &Nearest<'_>) -> Result<Option<LazyFilter>, ReadError> {
         let fields = self.reader.state.fields.read();
         let lacks_index = point_conditions(self.filter).any(|condition| fields.lacks_index(condition));
         drop(fields);
         match lacks_index {
-            true => self.plan_unindexed(),
-            false if is_exact => Ok(None),
+            true => self.plan_unindexed(query),
+            false if query.exact => Ok(None),
             false => self.plan_costly(),
         }
     }
 
-    fn plan_unindexed(&self) -> Result<Option<LazyFilter>, ReadError> {
-        let CandidateSearch { reader, pin, filter, stop, .. } = *self;
+    fn plan_unindexed(&self, query: &Nearest<'_>) -> Result<Option<LazyFilter>, ReadError> {
+        let CandidateSearch { reader, column, pin, filter, stop } = *self;
         if reader.state.point_count() < UNDECIDED_MIN || reader.has_reusable_matches(filter) {
             return Ok(None);
         }
         let bounds = reader.bounds(pin, filter, stop)?;
         let undecided_count = bounds.upper.len() - bounds.lower.len();
-        if undecided_count < UNDECIDED_MIN || !self.is_broad(&bounds.upper)? {
+        if undecided_count < UNDECIDED_MIN {
             return Ok(None);
         }
+        let must_scan = match self.sample_payloads(&bounds.upper, query.exact)? {
+            Breadth::Broad => false,
+            // Scanning more multivectors than match takes longer than reading payloads, and an exact search always rescores.
+            Breadth::NeedsScan if column.dense().is_some() && query.codes.rescores => true,
+            Breadth::NeedsScan | Breadth::Narrow => return Ok(None),
+        };
         let excludes_some = bounds.upper.len() < bounds.present.len();
         let possible = excludes_some.then(|| Arc::new(Bitmap::from_roaring(&bounds.upper, reader.state.slots.bound())));
-        Ok(Some(LazyFilter::Unindexed { possible, certain: bounds.lower, undecided_count }))
+        Ok(Some(LazyFilter::Unindexed { possible, certain: bounds.lower, undecided_count, must_scan }))
     }
 
-    /// Tests the payloads of a fixed sample of `slots`.
-    fn is_broad(&self, slots: &RoaringBitmap) -> Result<bool, ReadError> {
-        let texts = self.reader.state.text_fields();
-        let (condition, mut matches) = (CompiledFilter::with_texts(self.filter, &texts), 0);
-        let ranks = spread_evenly(SAMPLED_PAYLOADS, slots.len());
-        for (id, _) in ranks.filter_map(|rank| self.reader.state.slots.get(Slot(slots.select(rank)?))) {
-            self.stop.poll()?;
-            matches += usize::from(self.reader.passes(&condition, &id)?);
-            if matches == SAMPLE_MATCHES {
-                return Ok(true);
+    /// Tests the payloads of a fixed sequence of `slots`, until the result is clear or the tests have cost as much as a scan.
+    fn sample_payloads(&self, slots: &RoaringBitmap, is_exact: bool) -> Result<Breadth, ReadError> {
+        let CandidateSearch { reader, column, filter, stop, .. } = *self;
+        let texts = reader.state.text_fields();
+        let condition = CompiledFilter::with_texts(filter, &texts);
+        let (population, limit) = (slots.len(), column.full_scan_limit());
+        let is_exact = is_exact || population.min(column.live_len() as u64) < limit;
+        let scanned_share = limit as f64 / population as f64;
+        let (mut matches, mut with_vector) = (0, 0);
+        let ranks = spread_evenly(SAMPLED_PAYLOADS.max(population / VECTORS_PER_PAYLOAD), population);
+        for (size, slot) in (1_u64..).zip(ranks.filter_map(|rank| slots.select(rank)).map(Slot)) {
+            stop.poll()?;
+            if let Some((id, _)) = reader.state.slots.get(slot)
+                && reader.passes(&condition, &id)?
+            {
+                matches += 1;
+                with_vector += u64::from(column.has(slot));
+            }
+            if matches >= SAMPLE_MATCHES && (is_exact || shows_share_above(scanned_share, with_vector, size)) {
+                return Ok(Breadth::Broad);
+            }
+            if size >= SAMPLED_PAYLOADS
+                && (matches < SAMPLE_MATCHES || with_vector as f64 <= scanned_share * size as f64)
+            {
+                break;
             }
         }
-        Ok(false)
+        Ok(if matches < SAMPLE_MATCHES { Breadth::Narrow } else { Breadth::NeedsScan })
     }
 
     fn plan_costly(&self) -> Result<Option<LazyFilter>, ReadError> {
         let CandidateSearch { reader, column, filter, .. } = *self;
-        let Some(index) = column.dense().filter(|index| index.has_graph()) else { return Ok(None) };
+        if !column.dense().is_some_and(|index| index.has_graph()) {
+            return Ok(None);
+        }
         let points = reader.state.point_count() as f64;
+        let scanned_share = column.full_scan_limit() as f64 / points;
         let pays_at = |share: f64| {
             let evaluation_ns = points * point_conditions(filter).map(|one| ns_per_point(one, share)).sum::<f64>();
             // Few matches are scanned, which gives an exact result.
-            share >= SHARE_MIN
-                && evaluation_ns > SEARCH_NS / share.sqrt()
-                && !index.is_scanned((points * share) as usize)
+            share >= SHARE_MIN.max(scanned_share) && evaluation_ns > SEARCH_NS / share.sqrt()
         };
-        if !pays_at(1.0) {
-            return Ok(None);
+        let mut share = 1.0;
+        for count in SAMPLED_SLOTS {
+            if !pays_at(share) {
+                break;
+            }
+            let mut sample: RoaringBitmap = spread_evenly(count, reader.state.slots.bound() as u64).collect();
+            sample &= reader.state.fields.read().present();
+            let size = sample.len().max(count / 2);
+            let matching = self.passing_indexes(sample)?;
+            share = matching.len() as f64 / size as f64;
+            let with_vector = matching.iter().filter(|slot| column.has(Slot(*slot))).count();
+            if pays_at(share) && shows_share_above(scanned_share, with_vector as u64, size) {
+                return Ok(Some(LazyFilter::Costly { share }));
+            }
         }
-        let mut sample: RoaringBitmap = spread_evenly(SAMPLED_SLOTS, reader.state.slots.bound() as u64).collect();
-        sample &= reader.state.fields.read().present();
-        let sample_size = sample.len().max(SAMPLED_SLOTS / 2);
-        let share = self.passing_indexes(sample)?.len() as f64 / sample_size as f64;
-        Ok(pays_at(share).then_some(LazyFilter::Costly { share }))
+        Ok(None)
     }
 
     /// Takes more and more of the nearest points until enough of them match. Returns `None` if too few do, and the caller must
@@ -155,13 +203,16 @@ impl CandidateSearch<'_> {
                     self.passing_indexes(hits.iter().map(|(slot, _)| slot.0).collect())
                 })
             }
-            LazyFilter::Unindexed { certain, undecided_count, .. } => {
+            LazyFilter::Unindexed { certain, undecided_count, must_scan, .. } => {
+                let params = &SearchParams { exact: params.exact || *must_scan, ..*params };
                 let as_costly_as_a_scan = (undecided_count / SCANNED_PER_LOOKUP) as usize;
                 let last = params.k.saturating_mul(TESTED_PER_HIT_MAX).min(as_costly_as_a_scan);
+                // A scan for more points costs far less than a second scan.
+                let first = params.k.saturating_mul(if *must_scan { 12 } else { 3 });
                 let texts = reader.state.text_fields();
                 let condition = CompiledFilter::with_texts(filter, &texts);
                 let (mut tested, mut passed) = (RoaringBitmap::new(), RoaringBitmap::new());
-                let found = self.widen(query, params, params.k.saturating_mul(3)..=last, &mut |mut hits| {
+                let mut found = self.widen(query, params, first..=last, &mut |mut hits| {
                     let mut matching = RoaringBitmap::new();
                     // It reads no more payloads at a time than hits are missing.
                     while let Some(next @ [_, ..]) =
@@ -182,6 +233,13 @@ impl CandidateSearch<'_> {
                     }
                     Ok(matching)
                 })?;
+                if let Some(SlotHits { cost, .. }) = found.as_mut().filter(|_| *must_scan) {
+                    // The index reports that the request has asked for an exact search.
+                    let expected = cost.steps.expected;
+                    cost.steps = Steps::default();
+                    cost.steps.add(Strategy::Scan, Reason::Few);
+                    cost.steps.expected = expected;
+                }
                 if found.is_some() {
                     reader.state.note_scanned(filter, tested.len() * SCANNED_PER_LOOKUP);
                 }
@@ -233,6 +291,15 @@ type Matching<'a> = &'a mut dyn FnMut(&[(Slot, f32)]) -> Result<RoaringBitmap, R
 /// Returns `count` numbers below `end`. Multiples of the golden ratio are evenly spread, however few of them are taken.
 fn spread_evenly(count: u64, end: u64) -> impl Iterator<Item = u32> {
     (1..=count).map(move |nth| ((nth as f64 * std::f64::consts::GOLDEN_RATIO).fract() * end as f64) as u32)
+}
+
+/// Returns whether so many `matches` in a sample of `size` show that more than `share` of all points match. By the Chernoff bound,
+/// a random sample does that wrongly less than once in 100,000 times.
+fn shows_share_above(share: f64, matches: u64, size: u64) -> bool {
+    const EXPONENT_MIN: f64 = 12.0;
+    let seen = matches as f64 / size as f64;
+    let term = |seen: f64, expected: f64| if seen > 0.0 { seen * (seen / expected).ln() } else { 0.0 };
+    seen > share && size as f64 * (term(seen, share) + term(1.0 - seen, 1.0 - share)) >= EXPONENT_MIN
 }
 
 /// Returns the time that an index needs to evaluate the condition, for each point of the shard, if this share of them matches.

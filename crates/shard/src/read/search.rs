@@ -327,12 +327,26 @@ impl Reader {
         stop: &Stop,
     ) -> Result<SearchPlan, ReadError> {
         let mut plan = self.unevaluated_plan(query.filter);
-        let Some(filter) = &plan.rest else { return Ok(plan) };
-        plan.lazy = CandidateSearch { reader: self, column, pin, filter, stop }.plan(query.exact)?;
-        plan.matching = match &plan.lazy {
-            Some(lazy) => lazy.possible(),
-            None => Some(self.cached_matching_slots(pin, filter, stop)?),
-        };
+        if let Some(filter) = &plan.rest {
+            plan.lazy = CandidateSearch { reader: self, column, pin, filter, stop }.plan(query)?;
+            plan.matching = match &plan.lazy {
+                Some(lazy) => lazy.possible(),
+                None => Some(self.cached_matching_slots(pin, filter, stop)?),
+            };
+        }
+        if plan.lazy.is_none() && !plan.excluded.is_empty() {
+            let (points, vectors) = (self.state.slots.live_count(), column.live_len());
+            let matches = plan.matching.as_deref().map_or(points, Bitmap::count);
+            let fewest = matches.saturating_sub(points.saturating_sub(vectors) + plan.excluded.len());
+            // The index must know of the excluded points if they may leave few enough vectors for an exact search.
+            if (fewest as u64 + 1..=matches.min(vectors) as u64).contains(&column.full_scan_limit()) {
+                let mut slots = plan.matching.take().map_or_else(|| self.state.slots.live(), Arc::unwrap_or_clone);
+                for location in plan.excluded.iter().filter_map(|id| self.state.location_of(id)) {
+                    slots.clear(location.slot);
+                }
+                plan.matching = Some(Arc::new(slots));
+            }
+        }
         Ok(plan)
     }
 

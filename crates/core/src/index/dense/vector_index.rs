@@ -194,9 +194,13 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     /// Whether a search among this many vectors scans them.
-    #[doc(hidden)]
-    pub fn is_scanned(&self, vector_count: usize) -> bool {
+    pub(super) fn is_scanned(&self, vector_count: usize) -> bool {
         (vector_count as u64).saturating_mul(self.rows.vector_bytes()) < self.scan_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the smallest number of vectors that a search does not have to scan.
+    pub(in crate::index) fn full_scan_limit(&self) -> u64 {
+        self.scan_bytes.load(Ordering::Relaxed).div_ceil(self.rows.vector_bytes().max(1))
     }
 
     /// The parameters of the index.

@@ -11,7 +11,7 @@ use super::plan::{Method, Planner};
 use super::vector_index::VectorIndex;
 use crate::index::quantization::CodeBuffer;
 use crate::index::search::{Cost, QuantizationParams, Ring, Scratch, SearchParams, SlotHits, Stop, Stopped};
-use crate::index::slots::Pin;
+use crate::index::slots::{BLOCK_WORDS, Bitmap, Pin};
 use crate::index::vectors::Rows;
 
 impl<R: Rows> VectorIndex<R> {
@@ -62,7 +62,7 @@ impl<R: Rows> VectorIndex<R> {
         let (numbers, query) = (R::numbers(query), self.rows.query(query, &mut buffer));
         scratch.intact.clear();
         let live = self.live.count();
-        let eligible = params.filter.map_or(live, |filter| filter.count().min(live));
+        let eligible = params.filter.map_or(live, |filter| self.matching_len(filter, live));
         let search = Search {
             index: self,
             pin,
@@ -78,6 +78,18 @@ impl<R: Rows> VectorIndex<R> {
         let found = search.run(scratch);
         scratch.query = buffer;
         found
+    }
+
+    /// Returns an upper bound of how many of the `live` vectors pass the filter. Points without this vector are left out only if
+    /// that may bring the number below the threshold of a scan.
+    fn matching_len(&self, filter: &Bitmap, live: usize) -> usize {
+        let (count, without_vector) = (filter.count(), self.slots.live_count().saturating_sub(live));
+        if self.is_scanned(count.min(live)) || !self.is_scanned(count.saturating_sub(without_vector)) {
+            return count.min(live);
+        }
+        let blocks = filter.words().chunks(BLOCK_WORDS).enumerate();
+        let pairs = blocks.filter_map(|(block, words)| Some(words.iter().zip(self.live.block(block)?))).flatten();
+        pairs.map(|(passing, present)| (passing & present).count_ones() as usize).sum()
     }
 }
 
