@@ -1,7 +1,7 @@
 //! Reading: searches, filters, lookups and statistics. A [`Reader`] cannot reach the locks that writes hold for a long time.
 //!
 //! - `plan` evaluates filters, with `bounds`, `required_values` and `expiry`, and `cache` keeps the results.
-//! - `search` finds the nearest points, with `candidates` and `batches`, and `recall` measures how well it does.
+//! - `search` finds the nearest points, with `candidates`, `batches` and `ties`, and `recall` measures how well it does.
 //! - `score` ranks points by examples, with `shortlist` and `examples`.
 //! - `points`, `visit` and `sample` return points by their IDs, in order, and at random.
 //! - `fields`, `value_stats` and `spellings` read the payload indexes.
@@ -25,6 +25,7 @@ mod search;
 mod shortlist;
 mod spellings;
 mod statistics;
+mod ties;
 mod value_stats;
 mod visit;
 #[cfg(any(test, feature = "testing"))]

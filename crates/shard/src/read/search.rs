@@ -21,6 +21,7 @@ use super::candidates::{CandidateSearch, LazyFilter};
 use super::explain::note_search;
 use super::recall::Sample;
 use super::score::similarity;
+use super::ties::{LONG_TIE_MIN, TieSearch};
 use crate::state::replaced::Mark;
 use crate::state::with_scratch;
 use crate::{Moment, ReadError};
@@ -91,9 +92,9 @@ pub struct Found {
 }
 
 /// An index orders equal distances by slot, the protocol by id. So up to this many more hits are fetched, as long as
-/// they have the same distance as the last one. If there are even more, slots decide which ones are found. The same is done if
+/// they have the same distance as the last one. If there are even more, `ties` finds those that come first. The same is done if
 /// hits have moved away meanwhile or no longer pass, so that others take their places.
-const EXTRA_HITS_MAX: usize = 1024;
+const EXTRA_HITS_MAX: usize = LONG_TIE_MIN;
 
 /// More excluded ids than this become part of the filter's bitmap instead of increasing `k`.
 pub(super) const EXCLUDED_IDS_MAX: usize = 256;
@@ -174,13 +175,26 @@ impl Reader {
                 }
                 _ => Some(with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?),
             };
-            let Some(found) = found else {
+            let Some(mut found) = found else {
                 plan = self.plan(&pin, query.filter, stop)?;
                 continue;
             };
+            let ends_in_long_tie = found.hits.len() >= LONG_TIE_MIN && {
+                let unevaluated = plan.rest.as_ref().filter(|_| plan.lazy.is_some());
+                let ties = TieSearch {
+                    reader: self,
+                    column: &column,
+                    pin: &pin,
+                    query: query.vector,
+                    params,
+                    unevaluated,
+                    stop,
+                };
+                ties.complete(&mut found, k)?
+            };
             note_search(&found.cost, Some(params.candidates()));
             let (found, is_complete) = self.finish_search(query, (&column, &pin), &plan, (found, params.k))?;
-            if is_complete || extra_hits >= EXTRA_HITS_MAX {
+            if is_complete || (ends_in_long_tie && found.hits.len() == query.k) || extra_hits >= EXTRA_HITS_MAX {
                 break found;
             }
             extra_hits = (extra_hits * 8).min(EXTRA_HITS_MAX);
