@@ -62,6 +62,17 @@ impl Highlighter {
         Highlighter { tokenizers, word_count: numbers.len(), fuzzy }
     }
 
+    /// Also marks `spelling` and its other forms, if the query has `word`. Each of them may be a word or a token.
+    pub fn add_correction(&mut self, word: &str, spelling: &str) {
+        for (tokenizer, tokens) in &mut self.tokenizers {
+            let number = tokens.get(word).or_else(|| tokens.get(tokenizer.query(word).first()?));
+            let Some(&number) = number else { continue };
+            for token in tokenizer.query(spelling).into_iter().chain([spelling.to_owned()]) {
+                tokens.entry(token).or_insert(number);
+            }
+        }
+    }
+
     /// Stops tolerating typos in the words that `text` has, because these are spelled correctly.
     pub fn learn_spellings(&mut self, text: &str) {
         if !self.fuzzy.is_empty() {

@@ -52,6 +52,10 @@ pub enum Pattern<'a> {
     TokenPhrase(&'a Tokenizer, &'a [String]),
     /// Words that may have typos, or tokens if there is a tokenizer.
     Fuzzy(Option<&'a Tokenizer>, &'a [FuzzyWord]),
+    /// The exact beginning of a text.
+    Prefix(&'a str),
+    /// An exact part of a text.
+    Substring(&'a str),
 }
 
 impl<'a> Pattern<'a> {
@@ -66,7 +70,7 @@ impl<'a> Pattern<'a> {
             Pattern::Words(words) => words.spaced.len() + words.unspaced.len(),
             Pattern::Tokens(_, tokens) => tokens.len(),
             Pattern::Fuzzy(_, words) => HashSet::<&str>::from_iter(words.iter().map(FuzzyWord::as_str)).len(),
-            Pattern::Phrase(_) | Pattern::TokenPhrase(..) => 1,
+            Pattern::Phrase(_) | Pattern::TokenPhrase(..) | Pattern::Prefix(_) | Pattern::Substring(_) => 1,
         };
         if count <= 1 { self.is_some_in(text) } else { self.terms_in(text, count).len() == count }
     }
@@ -88,6 +92,7 @@ impl<'a> Pattern<'a> {
                 tokenizer.normalized(text)
             }
             Pattern::Words(_) | Pattern::Phrase(_) | Pattern::Fuzzy(None, _) => composed(text),
+            Pattern::Prefix(_) | Pattern::Substring(_) => Cow::Borrowed(text),
         }
     }
 
@@ -105,6 +110,9 @@ impl<'a> Pattern<'a> {
                 runs(text).filter_map(|run| Some((words.get(run)?, range_in(text, run)))).try_for_each(visit)
             }
             Pattern::Phrase([]) | Pattern::TokenPhrase(_, []) => ControlFlow::Continue(()),
+            Pattern::Prefix(part) if !part.is_empty() && text.starts_with(part) => visit((part, 0..part.len())),
+            Pattern::Prefix(_) | Pattern::Substring("") => ControlFlow::Continue(()),
+            Pattern::Substring(part) => anywhere(part).try_for_each(visit),
             Pattern::Phrase([word]) if is_unspaced(word) => anywhere(word).try_for_each(visit),
             Pattern::Phrase(phrase @ [first, ..]) => {
                 let mut here = runs(text);

@@ -146,7 +146,7 @@ impl<'a> ValueTest<'a> {
         }
     }
 
-    /// Returns what a full-text condition looks for.
+    /// Returns what a text condition looks for.
     #[doc(hidden)]
     pub fn pattern(&self) -> Option<Pattern<'_>> {
         Some(match self {
@@ -157,6 +157,8 @@ impl<'a> ValueTest<'a> {
             }
             ValueTest::TokenPhrase(spec, query) => Pattern::TokenPhrase(spec.tokenizer()?, query),
             ValueTest::Fuzzy { tokenizer, query, .. } => Pattern::Fuzzy(*tokenizer, query),
+            ValueTest::Prefix(part) => Pattern::Prefix(part),
+            ValueTest::Substring(part) => Pattern::Substring(part),
             _ => return None,
         })
     }

@@ -67,10 +67,10 @@ impl Engine {
         }
         for (level, of_field) in texts.into_iter().zip(stats) {
             let filter = level.filter.clone();
-            if let Resolved::Text { key, stats, is_fuzzy, .. } = &mut level.ranking {
+            if let Resolved::Text { key, stats, is_fuzzy, corrections, .. } = &mut level.ranking {
                 *stats = of_field;
                 if *is_fuzzy {
-                    self.correct_stats(route, (key, filter.as_deref()), stats, options).await?;
+                    *corrections = self.correct_stats(route, (key, filter.as_deref()), stats, options).await?;
                 }
             }
         }

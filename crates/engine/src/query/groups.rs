@@ -86,7 +86,7 @@ impl Engine {
             None => None,
         };
         let route = self.barrier(route, options).await?;
-        Box::pin(self.weigh_words(&route, super::words::filtered_texts([&mut request.root]), options)).await?;
+        Box::pin(self.weigh_words(&route, super::words::filtered_texts(&mut request.root), options)).await?;
         let group_count = request.root.limit;
         request.root.prefetch.iter_mut().for_each(widen);
         let level = self.resolved(&route, request.root, options).await?;

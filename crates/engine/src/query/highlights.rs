@@ -2,7 +2,9 @@
 //!
 //! Such a query fetches whole payloads, so that a highlight is of the same version as its hit. They are reduced afterwards.
 
-use quiver_core::filter::ValueTest;
+use std::collections::BTreeMap;
+
+use quiver_core::filter::{ValueTest, without_last_each};
 use quiver_core::index::Stop;
 use quiver_core::index::payload::FieldSpec;
 use quiver_core::text::{Highlighter, Tokenizer};
@@ -10,15 +12,20 @@ use quiver_model::field_index::FieldIndexKind;
 use quiver_model::filter::{Match, Predicate};
 use quiver_model::highlight::HighlightRequest;
 use quiver_model::inference::{Inference, Input, is_bm25};
+use quiver_model::payload::Segment;
 use quiver_model::query::{QueryLevel, Ranking, Target};
 use quiver_model::{Condition, Filter, Path, PayloadSelector, QueryRequest, ScoredPoint, Vector};
 use quiver_shard::ReadError;
 
-use super::typos::text_index;
+use super::resolve::{Level, Resolved};
+use super::typos::{Correction, text_index};
 use super::words::word_searches;
 use crate::inference::{vector_models, wrong_input};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
+
+/// Each way to tokenize reads all texts once more, so only this many different BM25 searches of a query count.
+const BM25_SEARCHES_MAX: usize = 8;
 
 /// What is done with the hits of one query.
 pub(super) struct Highlighting {
@@ -26,17 +33,28 @@ pub(super) struct Highlighting {
     with_payload: PayloadSelector,
     tokenizers: Vec<Tokenizer>,
     is_fuzzy: bool,
-    /// The text conditions on the field, which are evaluated with its index.
-    conditions: Vec<Predicate>,
-    index: Option<FieldSpec>,
+    /// What the search has made of misspelled words.
+    pub(super) corrections: Vec<Correction>,
+    /// The text conditions on the field, each with the path as it spells it.
+    conditions: Vec<(Path, Predicate)>,
+    /// The text indexes of those paths.
+    indexes: BTreeMap<Path, Option<FieldSpec>>,
+}
+
+/// A text condition of a filter.
+struct TextCondition<'a> {
+    /// It begins at the root of the payload, also inside `nested`.
+    path: Path,
+    text: &'a str,
+    predicate: &'a Predicate,
 }
 
 /// Gives a highlight without a text the words of its query. This comes before models replace texts by vectors.
 pub(super) fn choose_text(QueryRequest { root, highlight, .. }: &mut QueryRequest) -> Result<(), Error> {
     let Some(highlight) = highlight.as_mut().filter(|highlight| highlight.text.is_none()) else { return Ok(()) };
-    let mut texts = Vec::from_iter(levels(root).into_iter().filter_map(ranking_text));
+    let mut texts = Vec::from_iter(levels(root).into_iter().flat_map(ranking_texts));
     texts.dedup();
-    texts.extend(conditions_on(root, &highlight.field).into_iter().map(|(text, _)| text));
+    texts.extend(conditions_on(root, &highlight.field).into_iter().map(|condition| condition.text));
     if texts.is_empty() {
         return Err(wrong_input("the query has no words to highlight; set `highlight.text`".to_owned()));
     }
@@ -48,34 +66,42 @@ pub(super) fn choose_text(QueryRequest { root, highlight, .. }: &mut QueryReques
 pub(super) fn take(
     route: &CollectionRoute,
     requests: &mut [QueryRequest],
-) -> Result<Vec<(usize, Highlighting)>, Error> {
-    let mut all = Vec::new();
+) -> Result<BTreeMap<usize, Highlighting>, Error> {
+    let mut all = BTreeMap::new();
     for (place, QueryRequest { root, highlight, with_payload, .. }) in requests.iter_mut().enumerate() {
         let Some(mut request) = highlight.take().map(|request| *request) else { continue };
         let (tokenizers, is_fuzzy) = tokenizers(route, root, &request.field)?;
         let conditions = take_conditions(root, &mut request);
-        let spec = |params| FieldSpec::new(request.field.clone(), FieldIndexKind::Text(params));
-        let index = text_index(route, &request.field).cloned().map(spec);
+        let mut indexes = BTreeMap::new();
+        for (path, _) in &conditions {
+            let spec = |params| FieldSpec::new(path.clone(), FieldIndexKind::Text(params));
+            indexes.entry(path.clone()).or_insert_with(|| text_index(route, path).cloned().map(spec));
+        }
         let with_payload = std::mem::replace(with_payload, PayloadSelector::All);
-        all.push((place, Highlighting { request, with_payload, tokenizers, is_fuzzy, conditions, index }));
+        let corrections = Vec::new();
+        all.insert(
+            place,
+            Highlighting { request, with_payload, tokenizers, is_fuzzy, corrections, conditions, indexes },
+        );
     }
     Ok(all)
 }
 
 /// Returns the text conditions of a query if the highlight's text ends with theirs, as after [`choose_text`], and removes that end.
-fn take_conditions(root: &QueryLevel, request: &mut HighlightRequest) -> Vec<Predicate> {
-    let (texts, conditions): (Vec<&str>, Vec<&Predicate>) = conditions_on(root, &request.field).into_iter().unzip();
+fn take_conditions(root: &QueryLevel, request: &mut HighlightRequest) -> Vec<(Path, Predicate)> {
+    let conditions = conditions_on(root, &request.field);
+    let texts = Vec::from_iter(conditions.iter().map(|condition| condition.text));
     let rest = request.text.as_deref().and_then(|text| text.strip_suffix(&texts.join("\n")));
     let Some(rest) = rest.filter(|rest| rest.is_empty() || rest.ends_with('\n')) else { return Vec::new() };
     request.text = Some(rest.to_owned());
-    conditions.into_iter().cloned().collect()
+    conditions.into_iter().map(|condition| (condition.path, condition.predicate.clone())).collect()
 }
 
 impl Engine {
     pub(super) async fn highlight(
         &self,
         route: &CollectionRoute,
-        all: Vec<(usize, Highlighting)>,
+        all: BTreeMap<usize, Highlighting>,
         mut results: Vec<Vec<ScoredPoint>>,
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
@@ -89,10 +115,21 @@ impl Engine {
 }
 
 impl Highlighting {
+    /// Adds the corrections of the text queries in a tree of levels.
+    pub(super) fn add_corrections_of(&mut self, level: &Level) {
+        if let Resolved::Text { corrections, .. } = &level.core.ranking {
+            self.corrections.extend_from_slice(corrections);
+        }
+        level.prefetches.iter().for_each(|prefetch| self.add_corrections_of(prefetch));
+    }
+
     fn apply(self, hits: &mut [ScoredPoint], stop: &Stop) -> Result<(), ReadError> {
         let HighlightRequest { field, text, chars_max } = self.request;
         let mut highlighter = Highlighter::new(self.tokenizers, &text.unwrap_or_default(), self.is_fuzzy);
-        let tests = Vec::from_iter(self.conditions.iter().filter_map(|one| ValueTest::new(one, self.index.as_ref())));
+        self.corrections.iter().for_each(|one| highlighter.add_correction(&one.word, &one.spelling));
+        let tests =
+            self.conditions.iter().filter_map(|(path, one)| ValueTest::new(one, self.indexes.get(path)?.as_ref()));
+        let tests = Vec::from_iter(tests);
         let patterns = Vec::from_iter(tests.iter().filter_map(ValueTest::pattern));
         for payload in hits.iter().filter_map(|hit| hit.payload.as_ref()) {
             stop.poll()?;
@@ -109,73 +146,122 @@ impl Highlighting {
     }
 }
 
-/// Returns how the words that a query ranks by are compared, and whether with typos. That is as by its BM25 search, by the index of its text
-/// query, by the collection's BM25 vector, by the text index of the field, or by the defaults of BM25, whichever exists first.
+/// Returns how the words that a query ranks by are compared, and whether with typos. That is as by its BM25 searches and its text
+/// query on the field. Without these, it is as by another text query, by the collection's BM25 vector, by the text index of the field,
+/// or by the defaults of BM25, whichever exists first.
 fn tokenizers(route: &CollectionRoute, root: &QueryLevel, field: &Path) -> Result<(Vec<Tokenizer>, bool), Error> {
     let bare = Inference::bare(String::new());
-    let of_query = levels(root).into_iter().find_map(|level| Some((level.using.as_str(), inference_of(level)?)));
-    let of_text_query = levels(root).into_iter().find_map(|level| match level.ranking {
-        Ranking::Text { is_fuzzy, .. } => Some((text_index(route, &level.using.parse().ok()?)?, is_fuzzy)),
-        _ => None,
-    });
-    let of_collection = vector_models(&route.collection.config).find(|(_, model)| is_bm25(model));
-    let bm25 = of_query.or(of_collection.filter(|_| of_text_query.is_none()).map(|(using, _)| (using, &bare)));
-    if let (None, Some((params, is_fuzzy))) = (bm25, of_text_query.or(text_index(route, field).zip(Some(false)))) {
-        return Ok((vec![Tokenizer::new(params)], is_fuzzy));
+    let (mut bm25, mut keys, mut is_fuzzy) = (Vec::<(&str, &Inference)>::new(), Vec::<Path>::new(), false);
+    for level in levels(root) {
+        for text in inferences_of(level) {
+            let is_known = bm25.iter().any(|(using, known)| level.using == *using && text.options == known.options);
+            if !is_known && bm25.len() < BM25_SEARCHES_MAX {
+                bm25.push((level.using.as_str(), text));
+            }
+        }
+        if let Ranking::Text { is_fuzzy: has_typos, .. } = level.ranking {
+            keys.extend(level.using.parse::<Path>().ok());
+            is_fuzzy |= has_typos;
+        }
     }
-    let (using, text) = bm25.unwrap_or(("", &bare));
-    let searches = word_searches(route.collections(), using, text)?;
-    let is_fuzzy = searches.iter().any(|search| !search.fuzzy_fields.is_empty())
-        || of_text_query.is_some_and(|(_, is_fuzzy)| is_fuzzy);
-    Ok((searches.into_iter().flat_map(|search| search.bm25.into_tokenizers()).collect(), is_fuzzy))
+    let key = keys.iter().find(|key| is_same_field(key, field)).or(keys.first().filter(|_| bm25.is_empty()));
+    let mut index = key.and_then(|key| text_index(route, key));
+    if index.is_none() && bm25.is_empty() {
+        let of_collection = vector_models(&route.collection.config).find(|(_, model)| is_bm25(model));
+        match (of_collection, text_index(route, field)) {
+            (Some((using, _)), _) => bm25.push((using, &bare)),
+            (None, Some(params)) => index = Some(params),
+            (None, None) => bm25.push(("", &bare)),
+        }
+    }
+    let mut tokenizers = Vec::from_iter(index.map(Tokenizer::of_index));
+    for (using, text) in bm25 {
+        for search in word_searches(route.collections(), using, text)? {
+            is_fuzzy |= !search.fuzzy_fields.is_empty();
+            tokenizers.extend(search.bm25.into_tokenizers());
+        }
+    }
+    Ok((tokenizers, is_fuzzy))
 }
 
 fn levels(root: &QueryLevel) -> Vec<&QueryLevel> {
     std::iter::once(root).chain(root.prefetch.iter().flat_map(levels)).collect()
 }
 
-fn inference_of(level: &QueryLevel) -> Option<&Inference> {
-    let (Ranking::Nearest(target) | Ranking::Mmr { target, .. }) = &level.ranking else { return None };
-    if let Target::Vector(Vector::Pending(inference)) = target { Some(inference) } else { None }
+/// Returns the texts and images that the hits of a level should resemble.
+fn inferences_of(level: &QueryLevel) -> impl Iterator<Item = &Inference> {
+    let targets: Vec<&Target> = match &level.ranking {
+        Ranking::Nearest(target) | Ranking::Mmr { target, .. } | Ranking::Discover { target, .. } => vec![target],
+        Ranking::RelevanceFeedback(feedback) => vec![&feedback.target],
+        Ranking::Recommend { positive, .. } => positive.iter().collect(),
+        _ => Vec::new(),
+    };
+    targets.into_iter().filter_map(|target| match target {
+        Target::Vector(Vector::Pending(inference)) => Some(&**inference),
+        _ => None,
+    })
 }
 
-fn ranking_text(level: &QueryLevel) -> Option<&str> {
-    match (&level.ranking, inference_of(level)) {
-        (Ranking::Text { query: text, .. }, _) | (_, Some(Inference { input: Input::Text(text), .. })) => Some(text),
-        _ => None,
+fn ranking_texts(level: &QueryLevel) -> Vec<&str> {
+    if let Ranking::Text { query, .. } = &level.ranking {
+        return vec![query.as_str()];
     }
+    let inputs = inferences_of(level).map(|inference| &inference.input);
+    inputs.filter_map(|input| if let Input::Text(text) = input { Some(text.as_str()) } else { None }).collect()
 }
 
-/// Returns the text conditions that a query has on `field`, each with its text.
-fn conditions_on<'a>(root: &'a QueryLevel, field: &Path) -> Vec<(&'a str, &'a Predicate)> {
-    let mut texts = Vec::new();
-    levels(root)
-        .into_iter()
-        .flat_map(|level| &level.filter)
-        .for_each(|filter| add_conditions(filter, field, &mut texts));
-    texts
+fn is_same_field(a: &Path, b: &Path) -> bool {
+    a.first == b.first && without_last_each(a) == without_last_each(b)
 }
 
-fn add_conditions<'a>(filter: &'a Filter, field: &Path, texts: &mut Vec<(&'a str, &'a Predicate)>) {
-    let text = |predicate: &'a Predicate| match predicate {
-        Predicate::Match(
-            Match::Text(text)
-            | Match::TextAny(text)
-            | Match::Phrase(text)
-            | Match::FuzzyText(text)
-            | Match::FuzzyTextAny(text),
-        ) => Some((text.as_str(), predicate)),
-        _ => None,
+/// Returns the text conditions that a query has on `field`.
+fn conditions_on<'a>(root: &'a QueryLevel, field: &Path) -> Vec<TextCondition<'a>> {
+    let mut found = Vec::new();
+    for filter in levels(root).into_iter().flat_map(|level| &level.filter) {
+        add_conditions(filter, None, field, &mut found);
+    }
+    found
+}
+
+/// Inside `nested`, `array` is the path of the array whose elements the filter tests.
+fn add_conditions<'a>(filter: &'a Filter, array: Option<&Path>, field: &Path, found: &mut Vec<TextCondition<'a>>) {
+    let whole = |key: &Path| {
+        let Some(mut path) = array.map(without_last_each) else { return key.clone() };
+        path.rest.extend([Segment::Each, Segment::Key(key.first.clone())]);
+        path.rest.extend_from_slice(&key.rest);
+        path
     };
     for condition in
         filter.must.iter().chain(&filter.should).chain(filter.min_should.iter().flat_map(|some| &some.conditions))
     {
         match condition {
-            Condition::Field(condition) if condition.key == *field => {
-                texts.extend(condition.predicates.iter().filter_map(text))
+            Condition::Field(condition) if is_same_field(&whole(&condition.key), field) => {
+                for predicate in &condition.predicates {
+                    found.extend(text_of(predicate).map(|text| TextCondition {
+                        path: whole(&condition.key),
+                        text,
+                        predicate,
+                    }));
+                }
             }
-            Condition::Filter(inner) => add_conditions(inner, field, texts),
+            Condition::Filter(inner) => add_conditions(inner, array, field, found),
+            Condition::Nested { key, filter } => add_conditions(filter, Some(&whole(key)), field, found),
             _ => {}
         }
+    }
+}
+
+fn text_of(predicate: &Predicate) -> Option<&str> {
+    match predicate {
+        Predicate::Match(
+            Match::Text(text)
+            | Match::TextAny(text)
+            | Match::Phrase(text)
+            | Match::FuzzyText(text)
+            | Match::FuzzyTextAny(text)
+            | Match::Prefix(text)
+            | Match::Substring(text),
+        ) => Some(text),
+        _ => None,
     }
 }

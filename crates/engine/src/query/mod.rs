@@ -144,12 +144,18 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
         let route = self.lazy_barrier(route.read_by(selector)?, options).await?;
-        let highlights = highlights::take(&route, &mut requests)?;
-        let texts = words::filtered_texts(requests.iter_mut().map(|request| &mut request.root));
-        if !texts.is_empty() {
-            Box::pin(self.weigh_words(&route, texts, options)).await?;
+        let mut highlights = highlights::take(&route, &mut requests)?;
+        for (place, request) in requests.iter_mut().enumerate() {
+            let texts = words::filtered_texts(&mut request.root);
+            if !texts.is_empty() {
+                let corrections = Box::pin(self.weigh_words(&route, texts, options)).await?;
+                highlights.entry(place).and_modify(|highlighting| highlighting.corrections = corrections);
+            }
         }
         let plans = self.plans(&route, requests, options).await?;
+        for (place, highlighting) in &mut highlights {
+            highlighting.add_corrections_of(&plans[*place].root);
+        }
         let stored_payloads = scope.stored_payloads.as_ref().filter(|_| highlights.is_empty());
         let results = if plans.iter().all(|plan| plan.root.is_plain()) {
             let reads = plain_reads(&route, plans, scope.has_ids_once);

@@ -18,6 +18,7 @@ use super::QueryPlan;
 use super::corpus::{for_each_sparse, has_idf};
 use super::lookups::{Examples, Lookups, needs_lookup};
 use super::result_fields::ResultFields;
+use super::typos::Correction;
 use crate::checks::{check_shape, check_vector};
 use crate::merge::Page;
 use crate::route::CollectionRoute;
@@ -88,6 +89,8 @@ pub enum Resolved {
         query: String,
         #[serde(skip)]
         is_fuzzy: bool,
+        #[serde(skip)]
+        corrections: Vec<Correction>,
         stats: TextStats,
         k: f32,
         b: f32,
@@ -321,7 +324,7 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
             }
             Ranking::Text { query, k, b, is_fuzzy } => {
                 let key = using.parse().map_err(|_| Error::TextFieldNeeded)?;
-                Resolved::Text { key, query, is_fuzzy, stats: TextStats::default(), k, b }
+                Resolved::Text { key, query, is_fuzzy, corrections: Vec::new(), stats: TextStats::default(), k, b }
             }
         })
     }

@@ -28,15 +28,22 @@ const RARE_WEIGHT: f32 = 0.02;
 /// Only the most frequent spellings of a word are searched for.
 const SPELLINGS_MAX: usize = 4;
 
+/// A spelling that a query searches for in addition to one of its words.
+#[derive(Clone)]
+pub struct Correction {
+    pub(super) word: String,
+    pub(super) spelling: String,
+}
+
 impl Engine {
-    /// The entries to add to the sparse vector of a query. The spellings of a word share its weight by their frequencies.
+    /// Returns the corrections of a query with their weights. The spellings of a word share its weight by their frequencies.
     pub(super) async fn corrections(
         &self,
         route: &CollectionRoute,
         (using, filter): (&str, Option<&Filter>),
         WordQuery { search, words, .. }: &WordQuery,
         options: ReadOptions,
-    ) -> Result<Vec<(u32, f32)>, Error> {
+    ) -> Result<Vec<(Correction, f32)>, Error> {
         if words.is_empty() {
             return Ok(Vec::new());
         }
@@ -56,17 +63,15 @@ impl Engine {
             }
         });
         let (words, weights): (Vec<_>, Vec<f32>) = doubtful.unzip();
-        let mut entries = Vec::new();
-        for (spellings, weight) in
-            self.spellings(route, &search.fuzzy_fields, filter, words, options).await?.iter().zip(weights)
-        {
+        let found = self.spellings(route, &search.fuzzy_fields, filter, &words, options).await?;
+        let mut corrections = Vec::new();
+        for (((word, _), spellings), weight) in words.into_iter().zip(found).zip(weights) {
             let total: u64 = spellings.iter().map(|(_, count)| count).sum();
             for (spelling, count) in spellings {
-                let share = weight * *count as f32 / total as f32;
-                entries.extend(search.bm25.query(spelling).indices().iter().map(|index| (*index, share)));
+                corrections.push((Correction { word: word.clone(), spelling }, weight * count as f32 / total as f32));
             }
         }
-        Ok(entries)
+        Ok(corrections)
     }
 
     /// Adds to a text query the most frequent spelling of each token that none of the points that pass `filter` has.
@@ -76,17 +81,20 @@ impl Engine {
         (key, filter): (&Path, Option<&Filter>),
         stats: &mut TextStats,
         options: ReadOptions,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Correction>, Error> {
         // The statistics are those of all points, so with a filter any token may be unknown.
         let unknown = stats.frequencies.iter().filter(|(_, count)| **count == 0 || filter.is_some());
         let unknown = unknown.map(|(token, _)| token.as_str());
-        let words =
+        let words: Vec<(String, usize)> =
             words_to_correct(&Vec::from_iter(unknown).join(" ")).into_iter().map(|word| (word.to_owned(), 2)).collect();
-        let found = self.spellings(route, std::slice::from_ref(key), filter, words, options).await?;
-        for (token, count) in found.into_iter().filter_map(|spellings| spellings.into_iter().next()) {
-            stats.frequencies.entry(token).or_insert(count);
+        let found = self.spellings(route, std::slice::from_ref(key), filter, &words, options).await?;
+        let mut corrections = Vec::new();
+        for ((word, _), spellings) in words.into_iter().zip(found) {
+            let Some((spelling, count)) = spellings.into_iter().next() else { continue };
+            stats.frequencies.entry(spelling.clone()).or_insert(count);
+            corrections.push(Correction { word, spelling });
         }
-        Ok(())
+        Ok(corrections)
     }
 
     async fn spellings(
@@ -94,14 +102,14 @@ impl Engine {
         route: &CollectionRoute,
         keys: &[Path],
         filter: Option<&Filter>,
-        words: Vec<(String, usize)>,
+        words: &[(String, usize)],
         options: ReadOptions,
     ) -> Result<Vec<Vec<(String, u64)>>, Error> {
         if words.is_empty() {
             return Ok(Vec::new());
         }
-        Box::pin(self.gather_one(route, SpellingsRead { keys: keys.to_vec(), words, corpus: filter.cloned() }, options))
-            .await
+        let read = SpellingsRead { keys: keys.to_vec(), words: words.to_vec(), corpus: filter.cloned() };
+        Box::pin(self.gather_one(route, read, options)).await
     }
 }
 

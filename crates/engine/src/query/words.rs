@@ -10,6 +10,7 @@ use quiver_model::inference::Inference;
 use quiver_model::query::{QueryLevel, Target};
 use quiver_model::{Filter, SparseVector, Vector};
 
+use super::typos::Correction;
 use crate::inference::{Pending, bm25_text, options_for, wrong_input};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions};
@@ -29,8 +30,8 @@ pub(super) struct WordQuery {
 /// A text that is still to be weighed, with the filters of its level and the levels above it, the root's first.
 pub(super) type FilteredText<'a> = (Pending<'a>, Vec<&'a Filter>);
 
-/// Returns the texts that these queries still have.
-pub(super) fn filtered_texts<'a>(roots: impl IntoIterator<Item = &'a mut QueryLevel>) -> Vec<FilteredText<'a>> {
+/// Returns the texts that a query still has.
+pub(super) fn filtered_texts(root: &mut QueryLevel) -> Vec<FilteredText<'_>> {
     fn collect<'a>(level: &'a mut QueryLevel, above: &[&'a Filter], texts: &mut Vec<FilteredText<'a>>) {
         let (using, own) = (level.using.as_str(), level.filter.as_ref());
         let filters = || Vec::from_iter(above.iter().copied().chain(own));
@@ -42,18 +43,20 @@ pub(super) fn filtered_texts<'a>(roots: impl IntoIterator<Item = &'a mut QueryLe
         level.prefetch.iter_mut().for_each(|prefetch| collect(prefetch, &filters(), texts));
     }
     let mut texts = Vec::new();
-    roots.into_iter().for_each(|root| collect(root, &[], &mut texts));
+    collect(root, &[], &mut texts);
     texts
 }
 
 impl Engine {
-    /// Replaces the texts that `infer_targets` has left. It reads the shards, so it comes after the read barrier.
+    /// Replaces the texts that `infer_targets` has left, and returns the corrections of their typos. It reads the shards, so it comes
+    /// after the read barrier.
     pub(super) async fn weigh_words(
         &self,
         route: &CollectionRoute,
         texts: Vec<FilteredText<'_>>,
         options: ReadOptions,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Correction>, Error> {
+        let mut corrections = Vec::new();
         for ((using, vector), filters) in texts {
             let Vector::Pending(inference) = std::mem::replace(vector, Vector::Dense(Vec::new())) else { continue };
             let model = inference.model.clone();
@@ -69,12 +72,14 @@ impl Engine {
             let mut weights: BTreeMap<u32, f32> = BTreeMap::new();
             for query in queries {
                 route.context.trace.note_tokens(&model, query.token_count as u64);
-                for (index, weight) in self
-                    .corrections(route, (using, filter.as_ref()), &query, options)
-                    .await?
-                    .into_iter()
-                    .chain(query.exact.iter())
-                {
+                let mut entries = Vec::new();
+                for (correction, weight) in self.corrections(route, (using, filter.as_ref()), &query, options).await? {
+                    entries.extend(
+                        query.search.bm25.query(&correction.spelling).indices().iter().map(|index| (*index, weight)),
+                    );
+                    corrections.push(correction);
+                }
+                for (index, weight) in entries.into_iter().chain(query.exact.iter()) {
                     let sum = weights.entry(index).or_default();
                     *sum = f32::min(*sum + weight, 1.0);
                 }
@@ -83,7 +88,7 @@ impl Engine {
             // A large batch must not keep other requests from this thread.
             tokio::task::consume_budget().await;
         }
-        Ok(())
+        Ok(corrections)
     }
 }
 
