@@ -12,6 +12,7 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
 use quiver_engine::checks::name_for_log;
+use quiver_engine::forwarding_warnings;
 use quiver_model::{Point, PointId, PointOp, PointSelector};
 use quiver_runtime::task;
 use quiver_shard::{decode_plain_upsert, encode_command};
@@ -61,7 +62,7 @@ impl Snapshots {
             let _permit = store.permit().await?;
             snapshots.merge_file(&file.path, None, &name, number).await.map(|()| true)
         };
-        joined(task::spawn(recover).await)
+        joined(task::spawn(forwarding_warnings(recover)).await)
     }
 
     /// Replaces the points of a shard in the ranges of ids that a partial snapshot has. `checksum`: the file's expected SHA-256.
@@ -90,7 +91,7 @@ impl Snapshots {
         let _turn = self.store.merging.lock().await;
         let one = self.open_shard(name, number).await?;
         let (route, id) = (one.route.clone(), one.id);
-        check_fits(&found, &route.collection, id)?;
+        self.warn_of_other_expiry(check_fits(&found, &route.collection, id)?, &route.collection.config);
         let _under_way = self.tally.recover(route.collection.name.clone());
         let (path, ranges) = (path.to_owned(), ranges.clone());
         // One command is made while another is proposed.

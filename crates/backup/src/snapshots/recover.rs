@@ -245,7 +245,7 @@ impl Snapshots {
         if !matches!(found.contents, Contents::Shard { .. }) {
             return Err(mismatch("it is not a snapshot of a whole shard"));
         }
-        check_fits(&found, &target, shard)?;
+        self.warn_of_other_expiry(check_fits(&found, &target, shard)?, &target.config);
         // With all ranges, so that one of the new shards has the old one's key and range.
         let shard_count = place.range_count as u32;
         let config = CollectionConfig { shard_number: shard_count, ..target.config.clone() };
@@ -602,8 +602,12 @@ pub(super) fn mismatch(why: &str) -> Error {
     Error::SnapshotMismatch { why: why.to_owned() }
 }
 
-/// Fails unless the snapshot is of one shard that has the vectors, the key and the range of ids of `shard`.
-pub(super) fn check_fits(found: &SnapshotContents, target: &Collection, shard: ShardId) -> Result<(), Error> {
+/// Fails unless the snapshot is of one shard that has the vectors, the key and the range of ids of `shard`. Returns its settings.
+pub(super) fn check_fits<'a>(
+    found: &'a SnapshotContents,
+    target: &Collection,
+    shard: ShardId,
+) -> Result<&'a CollectionConfig, Error> {
     let [(header, places)] = found.collections.as_slice() else {
         return Err(mismatch("it does not have exactly one shard"));
     };
@@ -611,7 +615,7 @@ pub(super) fn check_fits(found: &SnapshotContents, target: &Collection, shard: S
         return Err(mismatch("its vectors are not those of the collection"));
     }
     match places.first().and_then(|at| header.place(*at)) == target.place(shard) {
-        true => Ok(()),
+        true => Ok(header.config()),
         false => Err(mismatch("its shard has a different shard key or ID range")),
     }
 }

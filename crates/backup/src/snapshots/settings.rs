@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quiver_model::CollectionConfig;
+use quiver_model::collection::{CollectionConfig, Expiry};
 use quiver_model::datetime::Timestamp;
 use serde_json::{Map, Value};
 
@@ -31,6 +31,19 @@ impl Snapshots {
         let factors = keys.iter().filter_map(|one| one.replication_factor);
         self.engine.warn_of_too_few_nodes(factors.fold(config.replication_factor, u32::max));
         (config, keys)
+    }
+
+    /// Warns if the points of a shard's snapshot get other lifetimes in `target`, whose settings stay as they are.
+    pub(super) fn warn_of_other_expiry(&self, saved: &CollectionConfig, target: &CollectionConfig) {
+        // `since` matters only for a TTL.
+        let rules = |of: &CollectionConfig| {
+            of.expiry.clone().map(|rules| if rules.has_ttl() { rules } else { Expiry { since: Timestamp(0), ..rules } })
+        };
+        if rules(saved) != rules(target) {
+            let text = "the recovered points may expire at other times, because the `expiry_config` of the collection \
+                        differs from that of the snapshot, or its TTL was set at another time";
+            self.engine.warn(text.to_owned());
+        }
     }
 
     /// Returns a warning that names the settings of `target` that change if `temporary` replaces it.
