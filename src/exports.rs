@@ -258,10 +258,11 @@ pub mod service {
         PeerListener, PointCopy, RateExceeded, ReadOptions, RecallReport, RecallSettings, Receiving, ReplicaReport,
         ReplicaState, RequiredPoint, ReshardingReport, Restore, RetryLater, Rights, S3Settings,
         SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage, ScrubSettings, Service, ServiceSettings, ShardAnswer, ShardCount,
-        ShardLayout, ShardManifest, ShardReport, SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace,
-        SnapshotSource, SnapshotsOf, Stage, StartupRecovery, StatsRequest, StuckReplicas, Tenant, TransferReport,
-        UnindexedField, UrlRules, VectorRecall, Violation, Warning, WriteAck, WriteOptions, WriteStatus, note_caller,
-        note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace, with_trace_or,
+        ShardKeyReport, ShardLayout, ShardManifest, ShardReport, SnapshotBody, SnapshotCounts, SnapshotDescription,
+        SnapshotPlace, SnapshotSource, SnapshotsOf, Stage, StartupRecovery, StatsRequest, StuckReplicas, Tenant,
+        TransferReport, UnindexedField, UrlRules, VectorRecall, Violation, Warning, WriteAck, WriteOptions,
+        WriteStatus, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace,
+        with_trace_or,
     };
 }
 

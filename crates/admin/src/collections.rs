@@ -8,6 +8,7 @@ use quiver_engine::checks::SHARDS_PER_COLLECTION_MAX;
 use quiver_engine::{seen, with_deadline};
 use quiver_model::CollectionConfig;
 use quiver_model::collection::{AliasAction, CollectionConfigDiff, CollectionName, NAME_SEPARATOR};
+use quiver_model::datetime::Timestamp;
 
 use crate::{Admin, EngineError, Error};
 
@@ -61,7 +62,19 @@ impl Admin {
     pub async fn update_collection(
         &self,
         name: &str,
+        diff: CollectionConfigDiff,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        self.update_collection_since(name, diff, None, deadline).await
+    }
+
+    /// Like [`Admin::update_collection`]. If the change turns a TTL on, the TTL counts as if it had been on since `ttl_since`, so
+    /// points that were copied from another collection keep their ages.
+    pub async fn update_collection_since(
+        &self,
+        name: &str,
         mut diff: CollectionConfigDiff,
+        ttl_since: Option<Timestamp>,
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         self.run(deadline, "updating a collection", async {
@@ -69,6 +82,9 @@ impl Admin {
                 return Err(EngineError::SeveralCollections { name: name.to_owned() }.into());
             }
             self.begin_expiry(&mut diff.expiry).await?;
+            if let (Some(expiry), Some(since)) = (&mut diff.expiry, ttl_since) {
+                expiry.since = expiry.since.min(since);
+            }
             let (changes_limits, replication_factor) = (diff.strict_mode.is_some(), diff.replication_factor);
             let command = MetaCommand::UpdateCollection { name: name.to_owned(), diff };
             self.control.change_settings(command, &|text| self.engine.warn(text)).await?;

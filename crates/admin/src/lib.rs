@@ -40,7 +40,7 @@ pub use recall::{RecallReport, VectorRecall};
 pub use replicate_points::PointCopy;
 pub use reports::{CollectionReport, CollectionStatus, FieldReport, ShardReport};
 pub use resharding::{ReshardingReport, ShardCount};
-pub use shard_keys::NewShardKey;
+pub use shard_keys::{NewShardKey, ShardKeyReport};
 pub use telemetry::{ClusterTelemetry, CollectionTelemetry};
 
 use std::sync::Arc;

@@ -23,6 +23,20 @@ pub struct NewShardKey {
     pub placement: Vec<u64>,
 }
 
+/// A shard key and its shards.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardKeyReport {
+    /// Its name.
+    pub key: ShardKey,
+    /// The number of its shards.
+    pub shard_count: usize,
+    /// Its own replication factor, if it has one.
+    pub replication_factor: Option<u32>,
+    /// If it is cold, the number of points in its images, including expired ones.
+    pub cold_point_count: Option<u64>,
+}
+
 impl Admin {
     /// Creates a key with empty shards; they can be written to when this returns.
     pub async fn create_shard_key(
@@ -96,11 +110,28 @@ impl Admin {
 
     /// Sorted; empty without custom sharding.
     pub async fn shard_keys(&self, collection: &str) -> Result<Vec<ShardKey>, Error> {
+        Ok(self.shard_key_reports(collection).await?.into_iter().map(|report| report.key).collect())
+    }
+
+    /// Describes each shard key, in the order of [`Admin::shard_keys`]. It wakes nothing.
+    pub async fn shard_key_reports(&self, collection: &str) -> Result<Vec<ShardKeyReport>, Error> {
         let (state, collection) = self.latest(collection).await?;
-        let cold =
-            state.cold_parts(&collection).into_iter().flat_map(|cold| cold.iter().filter_map(|(key, _)| key.as_ref()));
-        let mut keys: Vec<ShardKey> = collection.shard_keys.keys().chain(cold).cloned().collect();
-        keys.sort();
+        let active = collection.shard_keys.iter().map(|(key, shards)| ShardKeyReport {
+            key: key.clone(),
+            shard_count: shards.len(),
+            replication_factor: collection.key_factors.get(key).copied(),
+            cold_point_count: None,
+        });
+        let cold = state.cold_parts(&collection).into_iter().flat_map(|cold| cold.iter()).filter_map(|(key, part)| {
+            Some(ShardKeyReport {
+                key: key.clone()?,
+                shard_count: part.shards.len(),
+                replication_factor: part.replication_factor,
+                cold_point_count: Some(part.images().map(|image| image.counts.points).sum()),
+            })
+        });
+        let mut keys: Vec<ShardKeyReport> = active.chain(cold).collect();
+        keys.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(keys)
     }
 

@@ -3,6 +3,7 @@
 
 use axum::http::HeaderMap;
 use quiver_model::collection::AliasAction;
+use quiver_model::datetime::Timestamp;
 use quiver_service::{Error, InitFrom, OFFLOAD_AFTER_SETTING, Service};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -25,6 +26,13 @@ pub(crate) const EXPIRY_CONFIG: &str = "quiver-expiry-config";
 pub(crate) const INIT_FROM: &str = "quiver-init-from";
 /// `init_from.fork` of a new collection.
 pub(crate) const FORK: &str = "quiver-fork";
+
+/// With `true`, a scroll or a count needs no tenant filter.
+pub(crate) const ALL_TENANTS: &str = "quiver-all-tenants";
+/// With `true`, the list of shard keys describes their shards.
+pub(crate) const WITH_SHARDS: &str = "quiver-with-shards";
+/// The time from which a TTL counts, in the update that turns it on.
+const TTL_SINCE: &str = "quiver-ttl-since";
 
 /// `offload_after_s` of a collection.
 const OFFLOAD_AFTER: &str = "quiver-offload-after-s";
@@ -52,6 +60,12 @@ pub(crate) fn json<T: DeserializeOwned>(headers: &HeaderMap, name: &str) -> Resu
 /// Whether a switch is on: by its member in the request, or else by its header.
 pub(crate) fn is_on(member: Option<bool>, headers: &HeaderMap, name: &str) -> Result<bool, ApiError> {
     Ok(member.or(json(headers, name)?) == Some(true))
+}
+
+/// Returns the time from which a new TTL counts, if the headers give one.
+pub(crate) fn ttl_since(headers: &HeaderMap) -> Result<Option<Timestamp>, ApiError> {
+    let malformed = || ApiError::malformed(format_args!("Format error in header {TTL_SINCE}: expected a datetime"));
+    text(headers, TTL_SINCE).map(|time| Timestamp::parse(&time).ok_or_else(malformed)).transpose()
 }
 
 /// The collection to copy, if the headers name one.

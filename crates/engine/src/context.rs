@@ -18,6 +18,8 @@ pub struct RequestContext {
     pub(crate) admission: Admission,
     /// Whether an earlier attempt has failed. Rate limits charge only the first attempt.
     pub(crate) is_retry: bool,
+    /// Whether the client has said that it omits the tenant filter on purpose.
+    pub(crate) covers_all_tenants: bool,
     /// When the request looked up its collection for the first time.
     pub(crate) began: Instant,
     /// It is set only for the last read of a request, by [`CollectionRoute::for_response`].
@@ -31,6 +33,7 @@ impl RequestContext {
             trace: TraceRecorder::current(),
             admission,
             is_retry: false,
+            covers_all_tenants: false,
             began: Instant::now(),
             stored_payloads: None,
         }

@@ -79,7 +79,7 @@ impl Engine {
     ) -> Result<Counted, Error> {
         let (scope, CountRequest { filter, distinct, stats }) = (&scope.into(), &request);
         self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
-            let route = route.read_by(scope.selector(0))?;
+            let route = route.listed_by(scope)?;
             self.admit_listing(&route, None, filter.as_ref(), options, 1 + u64::from(stats.is_some()))?;
             let route = self.barrier(route, options).await?;
             let count = match distinct {

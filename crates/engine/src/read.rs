@@ -61,7 +61,7 @@ impl Engine {
     ) -> Result<ScrollPage, Error> {
         let (scope, request) = (&scope.into(), &request);
         self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
-            let route = route.read_by(scope.selector(0))?;
+            let route = route.listed_by(scope)?;
             route.check_shown(&request.with_vectors)?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
             let route = self.lazy_barrier(route, options).await?.for_response(scope.stored_payloads.as_ref());
@@ -79,7 +79,7 @@ impl Engine {
     ) -> Result<u64, Error> {
         let (scope, read) = (&scope.into(), &Count { filter });
         self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
-            let route = route.read_by(scope.selector(0))?;
+            let route = route.listed_by(scope)?;
             self.admit_listing(&route, None, read.filter.as_ref(), options, 1)?;
             let route = self.lazy_barrier(route, options).await?;
             self.gather_one(&route, read.clone(), options).await

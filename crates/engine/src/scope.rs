@@ -21,6 +21,8 @@ pub struct Scope {
     pub(crate) has_errors_per_query: bool,
     /// Whether retrieved points come with their versions.
     pub(crate) shows_versions: bool,
+    /// Whether a scroll or a count is meant to cover all tenants.
+    pub(crate) covers_all_tenants: bool,
     pub(crate) stored_payloads: Option<StoredPayloads>,
     /// As `selectors`, for writes.
     preconditions: Vec<Option<Precondition>>,
@@ -40,6 +42,7 @@ impl Scope {
             has_ids_once: false,
             has_errors_per_query: false,
             shows_versions: false,
+            covers_all_tenants: false,
             stored_payloads: None,
             preconditions: Vec::new(),
         }
@@ -58,6 +61,12 @@ impl Scope {
     /// For retrievals: whether the points come with their versions.
     pub fn with_versions(self, shows_versions: bool) -> Scope {
         Scope { shows_versions, ..self }
+    }
+
+    /// Sets whether a scroll or a count is meant to cover all tenants, which satisfies `require_tenant_filter`. A tenant token
+    /// still sees only its own points.
+    pub fn with_all_tenants(self, covers_all_tenants: bool) -> Scope {
+        Scope { covers_all_tenants, ..self }
     }
 
     /// Lets a retrieval, a scroll or a single query put payloads into `table` instead of into its points.
@@ -137,6 +146,13 @@ impl CollectionRoute {
         let Some(selector) = selector else { return Ok(self.clone()) };
         let keys = self.keys_of(selector)?;
         Ok(self.only(|shard_route| shard_route.place().key.as_ref().is_some_and(|key| keys.contains(&key))))
+    }
+
+    /// Returns the route of a scroll or a count.
+    pub(crate) fn listed_by(&self, scope: &Scope) -> Result<CollectionRoute, Error> {
+        let mut route = self.read_by(scope.selector(0))?;
+        route.context.covers_all_tenants = scope.covers_all_tenants;
+        Ok(route)
     }
 
     /// The shards a write goes to: one route per shard key, as it is applied to each key separately. Without custom sharding

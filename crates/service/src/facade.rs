@@ -184,6 +184,8 @@ delegate! {
     async fn create_collection(name: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
         -> Result<(), Error>;
     async fn update_collection(name: &'a str, diff: CollectionConfigDiff, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn update_collection_since(name: &'a str, diff: CollectionConfigDiff, ttl_since: Option<Timestamp>, deadline: Option<Instant>)
+        -> Result<(), Error>;
     async fn delete_collection(name: &'a str, deadline: Option<Instant>) -> Result<bool, Error>;
     async fn collection_exists(name: &'a str) -> Result<bool, Error>;
     async fn update_aliases(actions: Vec<AliasAction>, deadline: Option<Instant>) -> Result<(), Error>;
@@ -219,6 +221,7 @@ delegate! {
     async fn create_shard_key(collection: &'a str, new: NewShardKey, deadline: Option<Instant>) -> Result<(), Error>;
     async fn delete_shard_key(collection: &'a str, key: ShardKey, deadline: Option<Instant>) -> Result<(), Error>;
     async fn shard_keys(collection: &'a str) -> Result<Vec<ShardKey>, Error>;
+    async fn shard_key_reports(collection: &'a str) -> Result<Vec<ShardKeyReport>, Error>;
     async fn cluster_telemetry(deadline: Option<Instant>) -> Result<ClusterTelemetry, Error>;
     async fn create_vector(collection: &'a str, name: VectorName, vector: NewVector, options: WriteOptions)
         -> Result<WriteAck, Error>;

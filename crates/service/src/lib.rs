@@ -25,8 +25,8 @@ pub use settings::ServiceSettings;
 pub use quiver_admin::{
     Alias, ClusterReport, ClusterTelemetry, CollectionReport, CollectionStatus, CollectionTelemetry, CopyReport,
     FieldReport, InitFrom, LocalReplica, MemoryUsage, MissedShards, NewShardKey, NodeMemory, NodeReport, PointCopy,
-    RecallReport, ReplicaReport, ReplicaState, ReshardingReport, ShardCount, ShardLayout, ShardReport, StuckReplicas,
-    TransferReport, VectorRecall,
+    RecallReport, ReplicaReport, ReplicaState, ReshardingReport, ShardCount, ShardKeyReport, ShardLayout, ShardReport,
+    StuckReplicas, TransferReport, VectorRecall,
 };
 pub use quiver_backup::{
     AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,

@@ -19,6 +19,7 @@ use super::filter::{self, FilterBody};
 use super::reads::from_body;
 use super::shapes::{Key, KeyOut};
 use crate::checks::{self, At, Checked, ValidationErrors};
+use crate::headers;
 use crate::status::ApiError;
 
 /// The cluster's state, or `disabled` if the server is not part of one.
@@ -344,11 +345,26 @@ pub(super) struct ShardKeys {
 #[derive(Serialize, JsonSchema)]
 struct ShardKeyDescription {
     key: KeyOut,
+    /// The number of its shards. This and the other optional fields need the header `quiver-with-shards: true`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shards_number: Option<u64>,
+    /// Its own replication factor, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replication_factor: Option<u32>,
+    /// If it is cold, the number of its points, including expired ones.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cold_points_count: Option<u64>,
 }
 
 pub(super) async fn shard_keys(call: Call<String>) -> Envelope<ShardKeys> {
-    let keys = call.service.shard_keys(&call.path).await?;
-    let shard_keys = keys.into_iter().map(|key| ShardKeyDescription { key: KeyOut(key) }).collect();
+    let with_shards = headers::is_on(None, &call.headers, headers::WITH_SHARDS)?;
+    let described = call.service.shard_key_reports(&call.path).await?.into_iter().map(|report| ShardKeyDescription {
+        key: KeyOut(report.key),
+        shards_number: with_shards.then_some(report.shard_count as u64),
+        replication_factor: report.replication_factor.filter(|_| with_shards),
+        cold_points_count: report.cold_point_count.filter(|_| with_shards),
+    });
+    let shard_keys = described.collect();
     answer(call.started, ShardKeys { shard_keys })
 }
 

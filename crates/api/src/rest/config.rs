@@ -318,6 +318,7 @@ schema!(CollectionInfo, "CollectionInfo", schemas => object_with(
         ("expired_points_count", schemas.subschema_for::<u64>()),
         ("copy", object_of([("to", schemas.subschema_for::<String>()), ("points_count", schemas.subschema_for::<u64>())])),
         ("cold", schemas.subschema_for::<ColdOut>()),
+        ("ttl_since", json_schema!({ "type": "string", "format": "date-time" })),
         ("created_at", json_schema!({ "type": "string", "format": "date-time" })),
     ],
 ));
@@ -432,6 +433,8 @@ pub(super) fn info(report: &CollectionReport) -> Value {
         CollectionStatus::Red => ("red", json!({ "error": "a shard failed" })),
     };
     let warnings: Vec<Value> = report.warnings.iter().map(|message| json!({ "message": message })).collect();
+    let time = |micros: i64| jiff::Timestamp::from_microsecond(micros).ok().map(|at| Value::from(at.to_string()));
+    let ttl = report.config.expiry.as_ref().filter(|expiry| expiry.has_ttl());
     object([
         ("status", some(status)),
         ("optimizer_status", some(optimizer_status)),
@@ -444,10 +447,8 @@ pub(super) fn info(report: &CollectionReport) -> Value {
         ("config", some(json!(ConfigOut::new(&report.config)))),
         ("payload_schema", some(payload_schema(report))),
         ("update_queue", some(json!({ "length": report.tail_vector_count }))),
-        (
-            "created_at",
-            jiff::Timestamp::from_microsecond(report.created_at.0).ok().map(|at| Value::from(at.to_string())),
-        ),
+        ("ttl_since", ttl.and_then(|expiry| time(expiry.since.0))),
+        ("created_at", time(report.created_at.0)),
     ])
 }
 

@@ -84,6 +84,7 @@ impl From<FieldStats> for StatsOut {
 pub(super) async fn count(BodyCall { call, mut body }: BodyCall<String, Count>) -> Envelope<CountResult> {
     let options = call.read_options()?;
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
+    let scope = scope.with_all_tenants(headers::is_on(None, &call.headers, headers::ALL_TENANTS)?);
     body.distinct = body.distinct.or(headers::text(&call.headers, headers::DISTINCT));
     body.stats = body.stats.or(headers::json(&call.headers, headers::STATS)?);
     let request = call.converted(|errors| body.convert(errors)).await?;

@@ -116,6 +116,7 @@ pub(super) struct Page {
 pub(super) async fn scroll(BodyCall { call, mut body }: BodyCall<String, Scroll>) -> Envelope<Page> {
     let options = call.read_options()?;
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
+    let scope = scope.with_all_tenants(headers::is_on(None, &call.headers, headers::ALL_TENANTS)?);
     let request = call.converted(|errors| body.convert(errors)).await?;
     let stored = StoredPayloads::default();
     let page = call.service.scroll(scope.with_stored_payloads(&stored), request, options).await?;

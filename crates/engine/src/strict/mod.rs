@@ -153,7 +153,9 @@ impl Engine {
     ) -> Result<(), Error> {
         self.note_filter(route, filter);
         let check = |strict: Strict<'_>| {
-            strict.tenant_filter(filter)?;
+            if !route.context.covers_all_tenants {
+                strict.tenant_filter(filter)?;
+            }
             if let Some(limit) = limit {
                 strict.at_most("limit", limit as u64, strict.limits.max_query_limit)?;
             }
