@@ -36,6 +36,9 @@ pub(crate) struct Connection {
 /// The environment variable with the API key, so that it need not be on the command line.
 const KEY_VARIABLE: &str = "QUIVER__SERVICE__API_KEY";
 
+/// Part of the error for a request that costs more than a whole rate limit, so that waiting does not help.
+pub(crate) const ABOVE_RATE: &str = "larger than rate limiter capacity";
+
 /// A client of one node.
 #[derive(Clone)]
 pub(crate) struct Client {
@@ -163,7 +166,8 @@ impl Client {
                 let advice = "pass the server's key with `--api-key`, or in QUIVER__SERVICE__API_KEY";
                 return Err(Failure::Refused(format!("{message}; {advice}")));
             }
-            let may_pass = status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+            let may_pass =
+                status.is_server_error() || (status == StatusCode::TOO_MANY_REQUESTS && !message.contains(ABOVE_RATE));
             return Err(if may_pass { Failure::Unavailable(message) } else { Failure::Refused(message) });
         }
         Ok((body.into(), warnings))

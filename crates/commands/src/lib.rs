@@ -3,6 +3,7 @@
 mod failure;
 mod client;
 mod points;
+mod transfer;
 mod models;
 mod language;
 mod terminal;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::client::Client;
+use crate::client::{ABOVE_RATE, Client};
 
 /// The bytes at which a batch is full: far below the 32 MiB that servers take by default.
 const BATCH_BYTES: usize = 4 << 20;
@@ -18,6 +18,8 @@ const BATCH_BYTES: usize = 4 << 20;
 const IDS_PER_CALL: usize = 1000;
 /// The pauses before the repetitions of a call: long enough for an election or a restart.
 const PAUSES_MS: [u64; 6] = [250, 500, 1000, 2000, 4000, 8000];
+/// A rate limit refills within a minute, so no server needs a longer pause.
+const RATE_PAUSE_MAX_S: u64 = 60;
 
 /// The id of a point. A UUID is a text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -36,19 +38,58 @@ impl fmt::Display for PointId {
     }
 }
 
-/// Repeats a call while the server is unreachable or unavailable, for some 16 seconds. The call has to be idempotent.
+/// Repeats a call while the server is unreachable or unavailable, for some 16 seconds or as its rate limit asks.
+/// The call has to be idempotent.
 /// A command makes its first call without this, so that a wrong address is reported at once.
 pub(crate) fn retrying<T>(mut call: impl FnMut() -> Result<T, Failure>) -> Result<T, Failure> {
     for pause in PAUSES_MS {
         match call() {
             #[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
-            Err(Failure::Unavailable(_) | Failure::Unreachable { .. }) => {
-                std::thread::sleep(Duration::from_millis(pause))
+            Err(Failure::Unavailable(why) | Failure::Unreachable { why, .. }) => {
+                let asked_s = number_after(&why, "Retry after ").unwrap_or(0).min(RATE_PAUSE_MAX_S);
+                std::thread::sleep(Duration::from_millis(pause.max(asked_s * 1000)))
             }
             outcome => return outcome,
         }
     }
     call()
+}
+
+fn number_after(message: &str, words: &str) -> Option<u64> {
+    message.split_once(words)?.1.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+}
+
+/// If strict mode has refused a request for `size` points as too large, returns the size to try next.
+fn smaller_size<T>(outcome: &Result<T, Failure>, size: usize) -> Option<usize> {
+    let smaller = match outcome {
+        Err(Failure::Refused(why)) if why.contains(ABOVE_RATE) => size / 2,
+        Err(Failure::Refused(why)) if why.contains("Limit exceeded") => number_after(why, " > ")? as usize,
+        _ => return None,
+    };
+    (1..size).contains(&smaller).then_some(smaller)
+}
+
+/// Calls `send` with chunks of at most `size` items, or with smaller ones if strict mode requires that.
+fn in_chunks<T>(
+    mut items: &[T],
+    mut size: usize,
+    mut send: impl FnMut(&[T]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    while !items.is_empty() {
+        let (chunk, rest) = items.split_at(size.min(items.len()));
+        let outcome = send(chunk);
+        match smaller_size(&outcome, chunk.len()) {
+            Some(smaller) => size = smaller,
+            None => items = outcome.map(|()| rest)?,
+        }
+    }
+    Ok(())
+}
+
+/// A point of which only the ID is read.
+#[derive(Deserialize)]
+pub(crate) struct Identified {
+    pub(crate) id: PointId,
 }
 
 /// One answer of a scroll.
@@ -67,13 +108,14 @@ pub(crate) struct Points<'a> {
 }
 
 impl Points<'_> {
-    /// Their exact number.
-    pub(crate) fn count(self) -> Result<u64, Failure> {
+    /// Counts exactly. Without a shard key, this wakes all shards.
+    pub(crate) fn count(self, shard_key: Option<&Value>, filter: Option<&Value>) -> Result<u64, Failure> {
         #[derive(Deserialize)]
         struct Counted {
             count: u64,
         }
-        self.post("points/count", &json!({ "exact": true })).map(|counted: Counted| counted.count)
+        self.post("points/count", &json!({ "exact": true, "shard_key": shard_key, "filter": filter }))
+            .map(|counted: Counted| counted.count)
     }
 
     /// The pages of a scroll. `request` is the body of the first call, with its `limit`; an error is the last item.
@@ -81,7 +123,12 @@ impl Points<'_> {
         let mut next = Some(request);
         std::iter::from_fn(move || {
             let mut request = next.take()?;
-            Some(self.post("points/scroll", &request).inspect(|page: &Page<T>| {
+            let mut outcome: Result<Page<T>, Failure> = self.post("points/scroll", &request);
+            while let Some(limit) = smaller_size(&outcome, request["limit"].as_u64().unwrap_or(0) as usize) {
+                request["limit"] = json!(limit);
+                outcome = self.post("points/scroll", &request);
+            }
+            Some(outcome.inspect(|page: &Page<T>| {
                 next = page.next_page_offset.as_ref().map(|offset| {
                     request["offset"] = json!(offset);
                     request
@@ -90,29 +137,48 @@ impl Points<'_> {
         })
     }
 
-    /// Writes points, in as many calls as their size needs, and waits until they are applied.
-    pub(crate) fn upsert(self, points: impl IntoIterator<Item = impl Serialize>) -> Result<(), Failure> {
-        self.upsert_under(None, points)
-    }
-
-    /// As [`Points::upsert`], for a collection that may have shard keys.
-    pub(crate) fn upsert_under(
+    /// Returns those of the points that exist, with their payloads and vectors if `with_content` is set.
+    pub(crate) fn retrieve<T: DeserializeOwned>(
         self,
         shard_key: Option<&Value>,
-        points: impl IntoIterator<Item = impl Serialize>,
-    ) -> Result<(), Failure> {
-        let mut points = points.into_iter().peekable();
-        while points.peek().is_some() {
-            let mut body = format!(r#"{{"shard_key":{},"points":["#, json!(shard_key)).into_bytes();
+        ids: &[&PointId],
+        with_content: bool,
+    ) -> Result<Vec<T>, Failure> {
+        let mut found = Vec::new();
+        in_chunks(ids, ids.len(), |ids| {
+            let request = json!({ "ids": ids, "with_payload": with_content, "with_vector": with_content, "shard_key": shard_key });
+            self.post::<Vec<T>>("points", &request).map(|points| found.extend(points))
+        })?;
+        Ok(found)
+    }
+
+    /// Writes points, in as many calls as their size needs, and waits until they are applied.
+    pub(crate) fn upsert(self, shard_key: Option<&Value>, points: &[impl Serialize]) -> Result<(), Failure> {
+        let start = format!(r#"{{"shard_key":{},"points":["#, json!(shard_key));
+        in_chunks(points, points.len(), |points| self.write_list(&Method::PUT, "points", &start, points))
+    }
+
+    /// Like [`Points::upsert`], for the operations of a batch.
+    pub(crate) fn apply(self, operations: &[Value]) -> Result<(), Failure> {
+        in_chunks(operations, operations.len(), |some| {
+            self.write_list(&Method::POST, "points/batch", r#"{"operations":["#, some)
+        })
+    }
+
+    /// Sends bodies that consist of `start` and a list of items.
+    fn write_list(self, method: &Method, part: &str, start: &str, items: &[impl Serialize]) -> Result<(), Failure> {
+        let mut items = items.iter().peekable();
+        while items.peek().is_some() {
+            let mut body = start.as_bytes().to_vec();
             while body.len() < BATCH_BYTES
-                && let Some(point) = points.next()
+                && let Some(item) = items.next()
             {
-                serde_json::to_writer(&mut body, &point).map_err(std::io::Error::from)?;
+                serde_json::to_writer(&mut body, item).map_err(std::io::Error::from)?;
                 body.push(b',');
             }
             body.pop();
             body.extend(b"]}");
-            self.write(Method::PUT, "points", &body)?;
+            self.write(method.clone(), part, &body)?;
         }
         Ok(())
     }
@@ -124,16 +190,16 @@ impl Points<'_> {
 
     /// As [`Points::delete`], for a collection that may have shard keys.
     pub(crate) fn delete_under(self, shard_key: Option<&Value>, ids: &[PointId]) -> Result<(), Failure> {
-        ids.chunks(IDS_PER_CALL).try_for_each(|ids| {
+        in_chunks(ids, IDS_PER_CALL, |ids| {
             let body = json!({ "points": ids, "shard_key": shard_key });
             self.write(Method::POST, "points/delete", body.to_string().as_bytes())
         })
     }
 
-    /// The result of a call that changes nothing, such as `points/query`.
+    /// The result of a call that changes nothing, such as `points/query`. Scrolls and counts need no tenant filter.
     pub(crate) fn post<T: DeserializeOwned>(self, part: &str, body: &Value) -> Result<T, Failure> {
         let url = self.client.at_collection(self.collection, part);
-        retrying(|| self.client.answer(self.client.http.post(&url).json(body)))
+        retrying(|| self.client.answer(self.client.http.post(&url).header("quiver-all-tenants", "true").json(body)))
     }
 
     fn write(self, method: Method, part: &str, body: &[u8]) -> Result<(), Failure> {

@@ -1,4 +1,4 @@
-//! Points as the columns of a Parquet file: the id, one column for each vector, and the payload as JSON.
+//! Points as the columns of a Parquet file: the id, the shard key, one column for each vector, and the payload as JSON.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -16,6 +16,9 @@ use super::settings::Settings;
 /// A column has one type, and the text `"42"` is another id than the number. So each row has one of these two.
 const ID_NUMBER: &str = "id_number";
 const ID_TEXT: &str = "id_text";
+/// Only a collection with custom sharding has these two.
+const KEY_NUMBER: &str = "shard_key_number";
+const KEY_TEXT: &str = "shard_key_text";
 /// The column of the unnamed vector. Those of the others have a dot and the name after it.
 const VECTOR: &str = "vector";
 const PAYLOAD: &str = "payload";
@@ -29,6 +32,8 @@ enum Kind {
 
 pub(super) struct Writer {
     file: SerializedFileWriter<File>,
+    /// The fields of a point that have a column for numbers and one for texts.
+    labels: &'static [&'static str],
     vectors: Vec<(String, Kind)>,
 }
 
@@ -38,25 +43,34 @@ impl Writer {
         let dense = dense.map(|(name, is_multi)| (name.to_owned(), if is_multi { Kind::Multi } else { Kind::Dense }));
         let vectors: Vec<_> =
             dense.chain(settings.sparse_vectors.keys().map(|name| (name.clone(), Kind::Sparse))).collect();
-        let mut fields = vec![
-            leaf(ID_NUMBER, Repetition::OPTIONAL, Physical::INT64, ConvertedType::UINT_64)?,
-            leaf(ID_TEXT, Repetition::OPTIONAL, Physical::BYTE_ARRAY, ConvertedType::UTF8)?,
-        ];
+        let labels: &[&str] = if settings.has_shard_keys() { &["id", "shard_key"] } else { &["id"] };
+        let mut fields = Vec::new();
+        for (number, text) in [(ID_NUMBER, ID_TEXT), (KEY_NUMBER, KEY_TEXT)].into_iter().take(labels.len()) {
+            fields.push(leaf(number, Repetition::OPTIONAL, Physical::INT64, ConvertedType::UINT_64)?);
+            fields.push(leaf(text, Repetition::OPTIONAL, Physical::BYTE_ARRAY, ConvertedType::UTF8)?);
+        }
         for (name, kind) in &vectors {
             fields.push(vector_column(name, *kind)?);
         }
         fields.push(leaf(PAYLOAD, Repetition::OPTIONAL, Physical::BYTE_ARRAY, ConvertedType::JSON)?);
         let schema = Type::group_type_builder("point").with_fields(fields).build()?;
         let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).set_dictionary_enabled(false);
-        Ok(Writer { file: SerializedFileWriter::new(file, Arc::new(schema), Arc::new(properties.build()))?, vectors })
+        Ok(Writer {
+            file: SerializedFileWriter::new(file, Arc::new(schema), Arc::new(properties.build()))?,
+            labels,
+            vectors,
+        })
     }
 
     /// Writes a row group.
     pub(super) fn write(&mut self, points: &[Value]) -> Result<()> {
         let mut group = self.file.next_row_group()?;
-        let ids = || points.iter().map(|point| &point["id"]);
-        Leaves::flat(ids().map(|id| id.as_u64().map(u64::cast_signed))).write::<Int64Type>(&mut group)?;
-        Leaves::flat(ids().map(|id| id.as_str().map(ByteArray::from))).write::<ByteArrayType>(&mut group)?;
+        for label in self.labels {
+            let values = || points.iter().map(|point| &point[*label]);
+            Leaves::flat(values().map(|value| value.as_u64().map(u64::cast_signed))).write::<Int64Type>(&mut group)?;
+            Leaves::flat(values().map(|value| value.as_str().map(ByteArray::from)))
+                .write::<ByteArrayType>(&mut group)?;
+        }
         let float = |number: &Value| number.as_f64().unwrap_or(f64::NAN) as f32;
         for (name, kind) in &self.vectors {
             let vectors = points.iter().map(|point| match &point["vector"] {
@@ -88,18 +102,29 @@ pub(crate) fn as_point(mut row: Map<String, Value>) -> Map<String, Value> {
         "" => Some(String::new()),
         rest => rest.strip_prefix('.').map(str::to_owned),
     };
-    let others = row.keys().filter(|column| vector_name(column).is_none()).count();
-    if others != 3 || ![ID_NUMBER, ID_TEXT, PAYLOAD].iter().all(|column| row.contains_key(*column)) {
+    let is_known = |column: &String| {
+        vector_name(column).is_some() || [ID_NUMBER, ID_TEXT, KEY_NUMBER, KEY_TEXT, PAYLOAD].contains(&column.as_str())
+    };
+    // The user may have dropped the payload, or the ID column that is empty.
+    let telling = [ID_NUMBER, ID_TEXT, PAYLOAD].into_iter().filter(|column| row.contains_key(*column)).count();
+    if telling < 2 || !row.keys().all(is_known) {
         return row;
     }
-    let id = row.remove(ID_NUMBER).filter(Value::is_number).or_else(|| row.remove(ID_TEXT)).unwrap_or_default();
+    let [id, key] = [(ID_NUMBER, ID_TEXT), (KEY_NUMBER, KEY_TEXT)].map(|(number, text)| {
+        row.remove(number).filter(Value::is_number).or_else(|| row.remove(text)).unwrap_or_default()
+    });
     let payload = match row.remove(PAYLOAD).unwrap_or_default() {
         // A program that rewrote the file may have dropped the mark that this is JSON.
         Value::String(text) => serde_json::from_str(&text).unwrap_or(Value::String(text)),
         payload => payload,
     };
     let vectors = row.into_iter().filter_map(|(column, vector)| Some((vector_name(&column)?, vector))).collect();
-    Map::from_iter([("id".to_owned(), id), ("vector".to_owned(), vectors), ("payload".to_owned(), payload)])
+    Map::from_iter([
+        ("id".to_owned(), id),
+        ("shard_key".to_owned(), key),
+        ("vector".to_owned(), vectors),
+        ("payload".to_owned(), payload),
+    ])
 }
 
 fn vector_column(name: &str, kind: Kind) -> Result<TypePtr> {

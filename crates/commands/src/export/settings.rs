@@ -1,22 +1,24 @@
-//! The settings without which exported points cannot be stored and searched as before.
+//! The settings that decide how points are stored and searched.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
 use crate::client::Client;
+use crate::transfer::schema::{self, Schema};
 
-/// A collection's vectors, metadata and payload indexes. Shards and replicas are left to the server that imports.
-#[derive(Default, Serialize, Deserialize)]
+/// A collection's vectors, metadata and payload indexes. It is a typed view of a part of a [`Schema`].
+#[derive(Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct Settings {
     /// The parameters of the one unnamed vector, or those of each by its name.
     pub(crate) vectors: Map<String, Value>,
     pub(crate) sparse_vectors: Map<String, Value>,
     pub(crate) metadata: Map<String, Value>,
+    pub(crate) sharding_method: Option<String>,
     /// The schema of each indexed field.
     pub(crate) indexes: Map<String, Value>,
 }
@@ -25,24 +27,19 @@ impl Settings {
     /// Returns `None` if the collection does not exist.
     pub(crate) fn find(client: &Client, collection: &str) -> Result<Option<Settings>, Failure> {
         let answer: Value = client.answer(client.http.get(client.at_collection(collection, "exists")))?;
-        (answer["exists"] == true).then(|| Settings::of(client, collection)).transpose()
+        (answer["exists"] == true)
+            .then(|| Settings::of(&Schema::from_info(&schema::info(client, collection)?)?))
+            .transpose()
     }
 
-    pub(crate) fn of(client: &Client, collection: &str) -> Result<Settings, Failure> {
-        let about: Value = client.answer(client.http.get(client.at_collection(collection, "")))?;
-        let object = |pointer| about.pointer(pointer).and_then(Value::as_object).cloned().unwrap_or_default();
-        let schema = |index: &Value| index[if index["params"].is_null() { "data_type" } else { "params" }].clone();
-        Ok(Settings {
-            vectors: object("/config/params/vectors"),
-            sparse_vectors: object("/config/params/sparse_vectors"),
-            metadata: object("/config/metadata"),
-            indexes: object("/payload_schema").into_iter().map(|(field, index)| (field, schema(&index))).collect(),
-        })
+    pub(crate) fn of(schema: &Schema) -> Result<Settings, Failure> {
+        serde_json::from_value(json!(schema))
+            .map_err(|error| Failure::Refused(format!("unexpected collection settings: {error}")))
     }
 
     pub(crate) fn create(&self, client: &Client, collection: &str) -> Result<(), Failure> {
         let given = |members: &Map<String, Value>| if members.is_empty() { Value::Null } else { json!(members) };
-        let body = json!({ "vectors": self.vectors, "sparse_vectors": given(&self.sparse_vectors), "metadata": given(&self.metadata) });
+        let body = json!({ "vectors": self.vectors, "sparse_vectors": given(&self.sparse_vectors), "metadata": given(&self.metadata), "sharding_method": self.sharding_method });
         client.response(client.http.put(client.at_collection(collection, "")).json(&body))?;
         let url = format!("{}?wait=true", client.at_collection(collection, "index"));
         self.indexes.iter().try_for_each(|(field, schema)| {
@@ -50,6 +47,10 @@ impl Settings {
                 .response(client.http.put(&url).json(&json!({ "field_name": field, "field_schema": schema })))
                 .map(drop)
         })
+    }
+
+    pub(crate) fn has_shard_keys(&self) -> bool {
+        self.sharding_method.as_deref() == Some("custom")
     }
 
     /// The model of each vector that has one.

@@ -1,7 +1,6 @@
 //! The collection of an import: creates it for the first points, and says which vectors a point gets.
 
 use std::collections::BTreeMap;
-use std::{fs, io};
 
 use serde_json::{Map, Value, json};
 
@@ -13,7 +12,7 @@ use super::input::{Input, Stop};
 use super::sample::Languages;
 use super::{Flags, words};
 use crate::client::Client;
-use crate::export::settings::{self, Settings};
+use crate::export::settings::Settings;
 use crate::models::{self, BM25, Model, is_bm25};
 use crate::{Failure, language, matrices};
 
@@ -35,6 +34,7 @@ const SPARSE: &str = "sparse";
 pub(super) struct Collection {
     dense: Vec<String>,
     sparse: Vec<String>,
+    pub(super) has_shard_keys: bool,
     /// The model of each vector that has one.
     models: BTreeMap<String, String>,
     /// The options that the server applies to the stored texts of each vector.
@@ -67,7 +67,13 @@ impl Collection {
         Collection::new(client, &settings, flags, &offered, notes).map(Some)
     }
 
-    /// Creates it with the settings that were exported with `file`, or else with those that its `first` point needs.
+    /// Describes the collection that the settings of an export give.
+    pub(super) fn exported(client: &Client, flags: &Flags, settings: &Settings) -> Result<Collection, Failure> {
+        check_language(settings, flags)?;
+        Collection::new(client, settings, flags, &models::of_kind(client, "text")?, Vec::new())
+    }
+
+    /// Creates it with the settings that the `first` point of `file` needs.
     /// A dry run only works out these settings.
     pub(super) fn create(
         client: &Client,
@@ -76,21 +82,17 @@ impl Collection {
         first: &Draft,
         detect: impl FnOnce() -> Languages,
     ) -> Result<Collection, Failure> {
-        let path = settings::path_beside(&file.source.path);
-        let unusable = |why: String| Failure::File { path: path.clone(), why };
         let (offered, mut notes) = (models::of_kind(client, "text")?, Vec::new());
-        let settings = match fs::read(&path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| unusable(error.to_string()))?,
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return Err(unusable(error.to_string())),
-            Err(_) if first.vectors.is_empty() && !first.is_whole => {
-                let model = text_model(&offered, flags.model.as_deref()).map_err(Failure::Refused)?;
-                let is_detected = flags.language.is_empty();
-                let given = Languages { frequent: flags.language.clone(), rare: Vec::new() };
-                let languages = if is_detected { detect() } else { given };
-                notes.push(words::describe(&languages, is_detected));
-                for_text(flags, model, &languages)?
-            }
-            Err(_) => for_vectors(&first.vectors, &distance(flags, file)),
+        let settings = if first.vectors.is_empty() && !first.is_whole {
+            let model = text_model(&offered, flags.model.as_deref()).map_err(Failure::Refused)?;
+            let is_detected = flags.language.is_empty();
+            let given = Languages { frequent: flags.language.clone(), rare: Vec::new() };
+            let languages = if is_detected { detect() } else { given };
+            notes.push(words::describe(&languages, is_detected));
+            for_text(flags, model, &languages)?
+        } else {
+            let sharding_method = first.shard_key.as_ref().map(|_| "custom".to_owned());
+            Settings { sharding_method, ..for_vectors(&first.vectors, &distance(flags, file)) }
         };
         check_language(&settings, flags)?;
         if !flags.dry_run {
@@ -140,7 +142,20 @@ impl Collection {
         let mut options = settings.metadata.get(OPTIONS).and_then(Value::as_object).cloned().unwrap_or_default();
         options.values_mut().filter_map(Value::as_object_mut).for_each(|options| _ = options.remove("fuzzy"));
         let sparse = settings.sparse_vectors.keys().cloned().collect();
-        Ok(Collection { dense, sparse, models, options, window, working, notes })
+        Ok(Collection {
+            dense,
+            sparse,
+            has_shard_keys: settings.has_shard_keys(),
+            models,
+            options,
+            window,
+            working,
+            notes,
+        })
+    }
+
+    pub(super) fn vector_count(&self) -> usize {
+        self.dense.len() + self.sparse.len()
     }
 
     pub(super) fn window(&self) -> Option<&Window> {

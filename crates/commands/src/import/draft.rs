@@ -32,6 +32,9 @@ pub(super) struct Draft {
     pub(super) vectors: Map<String, Value>,
     /// A whole point, as an export has it, is written as it is.
     pub(super) is_whole: bool,
+    /// Whether it is a whole point whose row has no payload, as opposed to an empty one.
+    pub(super) lacks_payload: bool,
+    pub(super) shard_key: Option<Value>,
 }
 
 impl Draft {
@@ -47,6 +50,8 @@ impl Draft {
             has_own_id: false,
             vectors,
             is_whole: false,
+            lacks_payload: false,
+            shard_key: None,
         }
     }
 
@@ -135,9 +140,11 @@ impl<'a> Drafter<'a> {
         if self.flags.text.is_empty() && is_whole_point(&row) {
             let id = point_id(&row["id"])?;
             let vectors = vectors(row.remove("vector").unwrap_or_default())?;
-            let payload = row.get_mut("payload").and_then(Value::as_object_mut).map(mem::take).unwrap_or_default();
-            let draft = Draft::new(id, of_row(String::new(), String::new()), payload, vectors);
-            return Ok(vec![Draft { has_own_id: true, is_whole: true, ..draft }]);
+            let payload = row.get_mut("payload").and_then(Value::as_object_mut).map(mem::take);
+            let lacks_payload = payload.is_none();
+            let shard_key = row.remove("shard_key").filter(|key| !key.is_null()).map(shard_key).transpose()?;
+            let draft = Draft::new(id, of_row(String::new(), String::new()), payload.unwrap_or_default(), vectors);
+            return Ok(vec![Draft { has_own_id: true, is_whole: true, lacks_payload, shard_key, ..draft }]);
         }
         let columns = row.keys().map(String::as_str);
         let roles = self.flags.roles(columns.clone());
@@ -240,9 +247,9 @@ pub(super) fn digest(parts: &[&str]) -> [u8; 16] {
 pub(super) fn is_whole_point(row: &Map<String, Value>) -> bool {
     let is_member = |(key, value): (&String, &Value)| match key.as_str() {
         "payload" => value.is_object() || value.is_null(),
-        key => key == "id" || key == "vector",
+        key => key == "id" || key == "vector" || key == "shard_key",
     };
-    row.contains_key("id") && row.len() > 1 && row.iter().all(is_member)
+    row.contains_key("id") && (row.contains_key("vector") || row.contains_key("payload")) && row.iter().all(is_member)
 }
 
 fn words(value: &Value) -> String {
@@ -266,6 +273,14 @@ fn point_id(value: &Value) -> Result<PointId, Rejection> {
         _ => Err(Rejection::Faulty(
             "its id is neither a non-negative integer nor a string of 1 to 1,024 bytes".to_owned(),
         )),
+    }
+}
+
+fn shard_key(value: Value) -> Result<Value, Rejection> {
+    match point_id(&value) {
+        _ if value.is_string() => Ok(value),
+        Ok(PointId::Number(number)) => Ok(number.into()),
+        _ => Err(Rejection::Faulty("its shard key is neither a non-negative integer nor a string".to_owned())),
     }
 }
 

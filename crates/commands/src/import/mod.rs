@@ -24,6 +24,7 @@ mod moves;
 mod stamps;
 mod missing;
 mod report;
+mod exports;
 mod upload;
 mod watch;
 
@@ -87,7 +88,8 @@ fn import_all(
         upload.report.reject(source, why)?;
     }
     let outcome = (0..listing.files.len()).try_for_each(|at| import_file(at, reader, &mut upload));
-    let outcome = outcome.and_then(|()| upload.finish());
+    let outcome =
+        outcome.and_then(|()| upload.finish()).and_then(|()| upload.exports.finish(listing, &mut upload.report));
     upload.report.flush()?;
     outcome?;
     upload.report.sum_up(flags, listing)?;
@@ -101,6 +103,7 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload) -> Result<()
     if file.is_incidental && !upload.takes_text() {
         return Ok(upload.report.note(source, "it is skipped, because the collection has no model for text")?);
     }
+    let is_export = upload.begin_file(at)?;
     let (mut drafter, mut document) = (Drafter::new(flags, file), Document::new(flags.passage_chars as usize));
     let (mut done_kib, rejected) = (0, upload.report.rejected);
     let mut take = |position: u64, place, item| {
@@ -140,7 +143,7 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload) -> Result<()
     }
     let points = upload.end_file(at)?;
     upload.report.notes(source, notes)?;
-    if points == 0 && upload.report.rejected == rejected {
+    if points == 0 && !is_export && upload.report.rejected == rejected {
         upload.report.note(source, "it has no text, so no point was created")?;
     } else if flags.dry_run {
         upload.report.note(source, &format!("{points} point{}", if points == 1 { "" } else { "s" }))?;

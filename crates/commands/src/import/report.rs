@@ -44,6 +44,8 @@ pub(super) struct Report<'a> {
     omitted: BTreeMap<String, Vec<String>>,
     /// The places of each note that many points may share.
     collected: BTreeMap<String, Vec<String>>,
+    /// The number of points to which each of these notes applies.
+    counted: BTreeMap<&'static str, u64>,
     /// The number of points that only `--prune` removes, by their directory and the reason.
     held: BTreeMap<(String, &'static str), u64>,
 }
@@ -58,6 +60,7 @@ impl Report<'_> {
             run: None,
             omitted: BTreeMap::new(),
             collected: BTreeMap::new(),
+            counted: BTreeMap::new(),
             held: BTreeMap::new(),
         }
     }
@@ -93,6 +96,11 @@ impl Report<'_> {
         if places.last() != Some(&place) {
             places.push(place);
         }
+    }
+
+    /// Keeps a note for the summary, which prints it once with its number of points.
+    pub(super) fn count(&mut self, note: &'static str) {
+        *self.counted.entry(note).or_default() += 1;
     }
 
     /// Lists a file or a folder.
@@ -146,6 +154,9 @@ impl Report<'_> {
         }
         for (note, places) in std::mem::take(&mut self.collected) {
             self.line(&format!("{note}: {}", some_of(&places, flags)))?;
+        }
+        for (note, points) in std::mem::take(&mut self.counted) {
+            self.line(&format!("{note}: {points} points"))?;
         }
         if !listing.ignored.is_empty() {
             let names: Vec<String> = listing.ignored.iter().map(name).collect();

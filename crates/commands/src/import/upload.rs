@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::collection::Collection;
 use super::draft::Draft;
+use super::exports::{self, Exports};
 use super::files::Listing;
 use super::input::Place;
 use super::missing::Missing;
@@ -17,7 +18,7 @@ use super::stamps::{Earlier, STAMP, Stamp, fingerprint, mark};
 use super::{Flags, sample};
 use crate::Failure;
 use crate::client::Client;
-use crate::points::{PointId, Points, retrying};
+use crate::points::{Identified, PointId, Points};
 
 /// The payload field with the position of a passage among those of its file.
 const SEQUENCE: &str = "sequence";
@@ -32,11 +33,35 @@ struct Pending {
     file: usize,
     place: Place,
     id: PointId,
+    shard_key: Option<Value>,
     payload: Map<String, Value>,
     /// None if only the payload has changed.
     vectors: Option<Map<String, Value>>,
     /// Whether the payload has only some keys, and leaves the others as they are.
     is_partial: bool,
+    /// Whether it is a whole point that lacks its payload or some vectors, which an existing point then keeps.
+    has_gaps: bool,
+}
+
+impl Pending {
+    fn has_vectors(&self) -> bool {
+        self.vectors.as_ref().is_some_and(|vectors| !vectors.is_empty())
+    }
+
+    /// Returns the operations that apply it to an existing point.
+    fn updates(&self) -> Vec<Value> {
+        let (Pending { id, shard_key, payload, vectors, .. }, mut updates) = (self, Vec::new());
+        if self.has_vectors() {
+            updates.push(
+                json!({ "update_vectors": { "points": [{ "id": id, "vector": vectors }], "shard_key": shard_key } }),
+            );
+        }
+        if !(self.is_partial && payload.is_empty()) {
+            let name = if self.is_partial { "set_payload" } else { "overwrite_payload" };
+            updates.push(json!({ name: { "payload": payload, "points": [id], "shard_key": shard_key } }));
+        }
+        updates
+    }
 }
 
 /// Files are given by their positions in the listing.
@@ -46,6 +71,9 @@ pub(super) struct Upload<'a> {
     pub(super) listing: &'a Listing,
     pub(super) report: Report<'a>,
     collection: Option<Collection>,
+    /// Whether the collection existed before this run.
+    existed: bool,
+    pub(super) exports: Exports<'a>,
     /// Reads the sample that shows the languages of a new collection. A dry run without a server has none.
     sampler: Option<Reader>,
     /// The drafts of the current file whose tokens are still to be counted.
@@ -54,7 +82,8 @@ pub(super) struct Upload<'a> {
     file_points: usize,
     earlier: Earlier,
     missing: Missing,
-    seen: HashSet<PointId>,
+    /// The IDs so far, by their shard keys.
+    seen: HashMap<Option<Value>, HashSet<PointId>>,
     /// The files that have points. One without may be what a failed download or export has left.
     filled: HashSet<usize>,
     /// The files of which something could not be read or stored.
@@ -80,7 +109,9 @@ impl<'a> Upload<'a> {
             found => (found?, Some(sampler)),
         };
         collection.iter().flat_map(|found| &found.notes).try_for_each(|note| report.line(note))?;
-        let mut earlier = if collection.is_some() { Earlier::read(points, listing)? } else { Earlier::default() };
+        // Only whole points can name a shard key, and they need no stamps. Reading those would wake every key.
+        let has_stamps = collection.as_ref().is_some_and(|found| !found.has_shard_keys);
+        let mut earlier = if has_stamps { Earlier::read(points, listing)? } else { Earlier::default() };
         let missing = Missing::find(listing, &earlier.stamps);
         if !flags.dry_run {
             for (file, ids) in missing.marks(listing, &earlier.stamps) {
@@ -88,13 +119,15 @@ impl<'a> Upload<'a> {
             }
         }
         let unchanged = earlier.extract(|stamp| listing.unchanged.contains(Path::new(&stamp.file)));
-        let seen = unchanged.into_iter().map(|(id, _)| id).collect();
+        let seen = HashMap::from([(None, unchanged.into_iter().map(|(id, _)| id).collect())]);
         let (filled, incomplete) = Default::default();
         Ok(Upload {
             flags,
             points,
             listing,
             report,
+            existed: collection.is_some(),
+            exports: Exports::new(points),
             collection,
             sampler,
             unfitted: Vec::new(),
@@ -111,6 +144,21 @@ impl<'a> Upload<'a> {
 
     pub(super) fn takes_text(&self) -> bool {
         self.collection.as_ref().is_none_or(Collection::takes_text)
+    }
+
+    /// Must precede the first draft of each file. Returns whether the file has the settings of an export beside it.
+    pub(super) fn begin_file(&mut self, file: usize) -> Result<bool, Failure> {
+        let (listed, exists) = (&self.listing.files[file], self.collection.is_some());
+        let Some((schema, settings)) = exports::settings_of(listed)? else { return Ok(false) };
+        if !exists && self.sampler.is_some() {
+            let created = Collection::exported(self.points.client, self.flags, &settings)?;
+            created.notes.iter().try_for_each(|note| self.report.line(note))?;
+            self.collection = Some(created);
+        }
+        if !self.flags.dry_run {
+            self.exports.begin_file(file, listed, schema, exists)?;
+        }
+        Ok(true)
     }
 
     pub(super) fn add(&mut self, file: usize, draft: Draft) -> Result<(), Failure> {
@@ -133,6 +181,7 @@ impl<'a> Upload<'a> {
     /// Must follow the last draft of each file. Returns the number of the file's points.
     pub(super) fn end_file(&mut self, file: usize) -> Result<usize, Failure> {
         self.fit(file)?;
+        self.exports.end_file(file, self.file_points);
         Ok(mem::take(&mut self.file_points))
     }
 
@@ -160,7 +209,11 @@ impl<'a> Upload<'a> {
             Ok(vectors) => vectors,
             Err(why) => return self.reject(file, Some(place), why),
         };
-        let Draft { mut id, mut payload, is_whole, has_own_id, .. } = draft;
+        let Draft { mut id, mut payload, is_whole, has_own_id, lacks_payload, mut shard_key, .. } = draft;
+        let has_gaps = is_whole && (lacks_payload || vectors.len() < collection.vector_count());
+        if shard_key.take_if(|_| !collection.has_shard_keys).is_some() {
+            self.report.count("left out: the shard keys, because the collection has no custom sharding");
+        }
         let (mut stamp, mut bytes) = (None, 0);
         if !is_whole {
             payload.remove(STAMP);
@@ -175,7 +228,7 @@ impl<'a> Upload<'a> {
                 (id, stamp.moved) = (other, true);
             }
         }
-        if !self.seen.insert(id.clone()) {
+        if !self.seen.entry(shard_key.clone()).or_default().insert(id.clone()) {
             return Ok(self.report.reject_at(&listed.source, place, format!("an earlier row has the id {id}, too"))?);
         }
         self.filled.insert(file);
@@ -198,7 +251,9 @@ impl<'a> Upload<'a> {
             id,
             payload,
             vectors: earlier.is_none().then_some(vectors),
-            is_partial,
+            is_partial: is_partial || lacks_payload,
+            has_gaps,
+            shard_key,
         });
         if self.batch.len() >= batch_max || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
     }
@@ -269,32 +324,60 @@ impl<'a> Upload<'a> {
 
     fn flush(&mut self) -> Result<(), Failure> {
         self.batch_bytes = 0;
-        let (whole, payloads): (Vec<_>, Vec<_>) = self.batch.drain(..).partition(|pending| pending.vectors.is_some());
+        let (mut whole, payloads): (Vec<_>, Vec<_>) =
+            self.batch.drain(..).partition(|pending| pending.vectors.is_some());
         if self.flags.dry_run {
             self.report.counts.written += whole.len() as u64;
             self.report.counts.updated += payloads.len() as u64;
             return Ok(());
         }
         self.update_payloads(&payloads)?;
-        self.upsert(&whole)
+        whole.sort_by_cached_key(|point| point.shard_key.as_ref().map(Value::to_string));
+        for batch in whole.chunk_by(|a, b| a.shard_key == b.shard_key) {
+            if let Some(key) = &batch[0].shard_key {
+                self.exports.use_key(key, batch.len())?;
+            }
+            self.upsert(batch)?;
+        }
+        Ok(())
+    }
+
+    /// Writes points of one shard key. An upsert would erase what a row lacks, so such points are updated if they exist.
+    fn write(&mut self, batch: &[Pending]) -> Result<(), Failure> {
+        let key = batch.first().and_then(|point| point.shard_key.as_ref());
+        let ids: Vec<_> = batch.iter().filter(|point| point.has_gaps && self.existed).map(|point| &point.id).collect();
+        let found = self.points.retrieve::<Identified>(key, &ids, false)?;
+        let existing: HashSet<PointId> = found.into_iter().map(|point| point.id).collect();
+        let (updated, replaced): (Vec<&Pending>, Vec<&Pending>) =
+            batch.iter().partition(|point| existing.contains(&point.id));
+        self.points.apply(&updated.iter().flat_map(|point| point.updates()).collect::<Vec<_>>())?;
+        let points =
+            replaced.iter().map(|point| json!({ "id": point.id, "vector": point.vectors, "payload": point.payload }));
+        self.points.upsert(key, &points.collect::<Vec<_>>())?;
+        let only_payloads = updated.iter().filter(|point| !point.has_vectors()).count();
+        self.report.counts.updated += only_payloads as u64;
+        self.report.counts.written += (batch.len() - only_payloads) as u64;
+        for _ in replaced.iter().filter(|point| point.has_gaps && !point.has_vectors()) {
+            self.report.count("stored without vectors, because their rows have none");
+        }
+        Ok(())
     }
 
     /// The server refuses a batch for one bad point, so halves are tried until that point is alone.
     fn upsert(&mut self, batch: &[Pending]) -> Result<(), Failure> {
-        let points =
-            batch.iter().map(|point| json!({ "id": point.id, "vector": point.vectors, "payload": point.payload }));
-        match (self.points.upsert(points), batch) {
-            (Ok(()), _) => self.report.counts.written += batch.len() as u64,
+        match (self.write(batch), batch) {
+            (Ok(()), _) => {}
             (Err(Failure::Refused(why)), [point]) => {
                 self.reject(point.file, Some(point.place), format!("the server refuses it: {why}"))?;
             }
             (Err(Failure::Refused(why)), _) => {
-                let (before, (first, second)) = (self.report.counts.written, batch.split_at(batch.len() / 2));
+                let (before, (first, second)) = (self.report.rejected, batch.split_at(batch.len() / 2));
                 self.upsert(first)?;
                 self.upsert(second)?;
                 let blames_text = self.collection.as_ref().is_some_and(|collection| collection.blames_text(&why));
                 // Then the cause is not in single rows, and the rest would fare no better.
-                if self.report.counts.written == before && batch.len() >= BATCH_EMBEDDED && !blames_text {
+                if self.report.rejected - before == batch.len() as u64 && batch.len() >= BATCH_EMBEDDED && !blames_text
+                {
                     return Err(Failure::Unavailable(format!("the server refuses one point after another: {why}")));
                 }
             }
@@ -304,17 +387,7 @@ impl<'a> Upload<'a> {
     }
 
     fn update_payloads(&mut self, batch: &[Pending]) -> Result<(), Failure> {
-        if batch.is_empty() {
-            return Ok(());
-        }
-        let operation = |point: &Pending| {
-            let name = if point.is_partial { "set_payload" } else { "overwrite_payload" };
-            json!({ name: { "payload": point.payload, "points": [point.id] } })
-        };
-        let body = json!({ "operations": batch.iter().map(operation).collect::<Vec<_>>() });
-        let client = self.points.client;
-        let url = format!("{}?wait=true", client.at_collection(self.points.collection, "points/batch"));
-        retrying(|| client.response(client.http.post(&url).json(&body)))?;
+        self.points.apply(&batch.iter().flat_map(Pending::updates).collect::<Vec<_>>())?;
         self.report.counts.updated += batch.len() as u64;
         Ok(())
     }

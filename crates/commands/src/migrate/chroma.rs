@@ -15,6 +15,7 @@ use super::binary::Reader;
 use super::hnswlib::Layout;
 use super::source::{Distance, Point, Schema, Sink, Source, raw, text_id};
 use crate::Failure;
+use crate::transfer::parts::Part;
 
 const DATABASE: &str = "chroma.sqlite3";
 
@@ -143,7 +144,7 @@ impl Source for Collection {
         })
     }
 
-    fn read(&mut self, _: Option<&Value>, _: usize, sink: Sink) -> Result<(), Failure> {
+    fn read(&mut self, _: &Part, _: usize, sink: Sink) -> Result<(), Failure> {
         with_database(&self.folder, |database| {
             let mut vectors = Vectors::of(self, database)?;
             let has_arrays = database.table_exists(None, "embedding_metadata_array")?;

@@ -17,6 +17,8 @@ use crate::Failure;
 pub(super) struct Comparison {
     /// By how much a number may differ, for each vector under Cosine.
     tolerances: BTreeMap<String, f64>,
+    /// Whether to ignore `_written_at`, which a target with a TTL of its own overwrites.
+    pub(super) ignores_ages: bool,
 }
 
 #[derive(Deserialize)]
@@ -31,14 +33,17 @@ impl Comparison {
     pub(super) fn new(schema: &Schema) -> Comparison {
         let tolerance = |vector: &Value| if vector["datatype"] == "float16" { 2e-3 } else { 1e-6 };
         let cosine = dense_vectors(&schema.settings).into_iter().filter(|(_, vector)| vector["distance"] == "Cosine");
-        Comparison { tolerances: cosine.map(|(name, vector)| (name.to_owned(), tolerance(vector))).collect() }
+        Comparison {
+            tolerances: cosine.map(|(name, vector)| (name.to_owned(), tolerance(vector))).collect(),
+            ignores_ages: false,
+        }
     }
 
     pub(super) fn same(&self, a: &Point, b: &Point) -> Result<bool, Failure> {
         let same = || {
             let (of_a, of_b) = (vectors(a)?, vectors(b)?);
             let mut same = of_a.keys().eq(of_b.keys());
-            same &= a.payload.get() == b.payload.get() || payload(a)? == payload(b)?;
+            same &= a.payload.get() == b.payload.get() || self.payload(a)? == self.payload(b)?;
             for ((name, a), b) in of_a.iter().zip(of_b.values()).filter(|((_, a), b)| a.get() != b.get()) {
                 same &= match self.tolerances.get(name) {
                     Some(tolerance) => same_directions(&rows(a)?, &rows(b)?, *tolerance),
@@ -50,12 +55,21 @@ impl Comparison {
         same().map_err(|error| unreadable(a, &error))
     }
 
+    fn payload(&self, point: &Point) -> serde_json::Result<Value> {
+        let mut payload: Value = serde_json::from_str(point.payload.get())?;
+        if let Some(fields) = payload.as_object_mut().filter(|_| self.ignores_ages) {
+            fields.remove("_written_at");
+        }
+        payload.sort_all_objects();
+        Ok(payload)
+    }
+
     /// The digest of a collection is the sum of these, so that it does not depend on the order.
     pub(super) fn digest(&self, point: &Point) -> Result<u64, Failure> {
         let digest = || {
             let vectors = vectors(point)?;
             let names: Vec<_> = vectors.keys().collect();
-            let mut hash = Sha256::new_with_prefix(serde_json::to_vec(&(&point.id, payload(point)?, names))?);
+            let mut hash = Sha256::new_with_prefix(serde_json::to_vec(&(&point.id, self.payload(point)?, names))?);
             for (_, vector) in vectors.iter().filter(|(name, _)| !self.tolerances.contains_key(*name)) {
                 hash.update(bytes(vector)?);
             }
@@ -67,13 +81,6 @@ impl Comparison {
 
 fn unreadable(point: &Point, error: &serde_json::Error) -> Failure {
     Failure::Refused(format!("point {} cannot be read: {error}", point.id))
-}
-
-fn payload(point: &Point) -> serde_json::Result<Value> {
-    serde_json::from_str(point.payload.get()).map(|mut payload: Value| {
-        payload.sort_all_objects();
-        payload
-    })
 }
 
 fn vectors(point: &Point) -> serde_json::Result<Vectors<'_>> {

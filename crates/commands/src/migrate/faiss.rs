@@ -2,11 +2,10 @@
 
 use std::path::Path;
 
-use serde_json::Value;
-
 use super::binary::{Reader, SIZE_MAX};
 use super::source::{Distance, Point, Schema, Sink, Source, signed_id};
 use crate::Failure;
+use crate::transfer::parts::Part;
 
 /// How many indexes may lie within each other.
 const DEPTH_MAX: u32 = 8;
@@ -68,7 +67,7 @@ impl Source for Index {
         Ok(Schema::dense(self.contents.size as usize, self.distance, count))
     }
 
-    fn read(&mut self, _: Option<&Value>, _: usize, sink: Sink) -> Result<(), Failure> {
+    fn read(&mut self, _: &Part, _: usize, sink: Sink) -> Result<(), Failure> {
         for run in &self.contents.runs {
             self.file.seek(run.start)?;
             for id in &run.ids {

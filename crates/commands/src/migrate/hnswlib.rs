@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
-use serde_json::Value;
-
 use super::binary::{Reader, SIZE_MAX};
 use super::source::{Distance, Point, Schema, Sink, Source};
 use crate::Failure;
 use crate::points::PointId;
+use crate::transfer::parts::Part;
 
 /// The lowest level of a graph: for each element its links, its vector and its label.
 pub(super) struct Layout {
@@ -81,7 +80,7 @@ impl Source for Index {
         Ok(Schema::dense(self.layout.size as usize, self.distance, self.layout.count))
     }
 
-    fn read(&mut self, _: Option<&Value>, _: usize, sink: Sink) -> Result<(), Failure> {
+    fn read(&mut self, _: &Part, _: usize, sink: Sink) -> Result<(), Failure> {
         self.file.seek(self.start)?;
         for _ in 0..self.layout.count {
             let start = self.file.position();

@@ -18,6 +18,7 @@ use super::searches::Search;
 use super::source::{Distance, Point, Schema, Sink, Source, signed_id, text_id};
 use crate::Failure;
 use crate::client::with_causes;
+use crate::transfer::parts::Part;
 
 /// Tables and views with a vector: the name, its spelling in SQL, the OID, and whether other tables inherit from it.
 /// A partition is read through its parent.
@@ -304,14 +305,14 @@ impl Source for Table {
         Ok(Schema {
             settings,
             indexes,
-            shard_keys: None,
             points: points.unsigned_abs(),
             notes: unsearchable.map(note).collect(),
+            ..Schema::default()
         })
     }
 
     /// By one statement, which sees the table as it is at one moment.
-    fn read(&mut self, _: Option<&Value>, _: usize, sink: Sink) -> Result<(), Failure> {
+    fn read(&mut self, _: &Part, _: usize, sink: Sink) -> Result<(), Failure> {
         let mut client = self.database.connect()?;
         let columns = self.columns(&mut client)?;
         let payload: Vec<_> = columns.payload.iter().map(|column| format!("t.{}", column.sql)).collect();
@@ -327,7 +328,7 @@ impl Source for Table {
     }
 
     /// No index serves these expressions, so the search is exact.
-    fn search(&mut self, Search { using, vector, limit }: &Search) -> Result<Option<Vec<f64>>, Failure> {
+    fn search(&mut self, Search { using, vector, limit, .. }: &Search) -> Result<Option<Vec<f64>>, Failure> {
         let mut client = self.database.connect()?;
         let columns = self.columns(&mut client)?;
         let Some(column) = columns.vectors.iter().find(|column| columns.vector_name(column) == *using) else {

@@ -17,13 +17,13 @@ pub(super) struct Search<'a> {
     pub(super) using: &'a str,
     pub(super) vector: &'a Value,
     pub(super) limit: usize,
+    shard_key: Option<&'a Value>,
 }
 
 impl Search<'_> {
     /// Returns the scores that a Qdrant-compatible server finds. A slow scan is not repeated.
     pub(super) fn run(&self, Points { client, collection }: Points) -> Result<Vec<f64>, Failure> {
-        let body =
-            json!({ "query": self.vector, "using": self.using, "limit": self.limit, "params": { "exact": true } });
+        let body = json!({ "query": self.vector, "using": self.using, "limit": self.limit, "shard_key": self.shard_key, "params": { "exact": true } });
         let found: Value =
             client.answer(client.http.post(client.at_collection(collection, "points/query")).json(&body))?;
         Ok(found["points"].as_array().into_iter().flatten().filter_map(|hit| hit["score"].as_f64()).collect())
@@ -37,17 +37,21 @@ pub(super) enum Verdict {
 }
 
 /// Compares scores and not IDs, because the two sides may order equally near points differently.
-pub(super) fn compare(source: &mut dyn Source, schema: &Schema, target: Points) -> Result<Verdict, Failure> {
+pub(super) fn compare(
+    source: &mut dyn Source,
+    schema: &Schema,
+    target: Points,
+    shard_key: Option<&Value>,
+) -> Result<Verdict, Failure> {
     let (limit, mut count) = (schema.batch().min(HITS), 0);
     for (using, settings) in dense_vectors(&schema.settings) {
         let filter = json!({ "must": [{ "has_vector": using }] });
-        let first =
-            json!({ "limit": QUERIES.min(limit), "filter": filter, "with_vector": true, "with_payload": false });
+        let first = json!({ "limit": QUERIES.min(limit), "filter": filter, "shard_key": shard_key, "with_vector": true, "with_payload": false });
         for point in target.post::<Value>("points/scroll", &first)?["points"].as_array().into_iter().flatten() {
             // A vector that is too short to be normalized has no direction to compare.
             let has_direction = |vector: &&Value| settings["distance"] != "Cosine" || !is_tiny(vector);
             let Some(vector) = stored_vector(point, using).filter(has_direction) else { continue };
-            let search = Search { using, vector, limit };
+            let search = Search { using, vector, limit, shard_key };
             let Some(theirs) = source.search(&search)? else { return Ok(Verdict::Same(0)) };
             let ours = search.run(target)?;
             let error_max = TOLERANCE * theirs.iter().fold(TOLERANCE, |largest, score| score.abs().max(largest));

@@ -9,6 +9,9 @@ use serde_json::{Value, json};
 use super::searches::Search;
 use crate::Failure;
 use crate::points::PointId;
+use crate::transfer::parts::Part;
+use crate::transfer::reader::Total;
+pub(super) use crate::transfer::schema::Schema;
 
 /// The numbers of dense vectors in a batch, and its greatest number of points.
 const BATCH_NUMBERS: u64 = 400_000;
@@ -29,28 +32,18 @@ pub(super) trait Source: Send {
 
     fn schema(&mut self) -> Result<Schema, Failure>;
 
-    /// All points, or those of a shard key. A source that reads in pages asks for `batch` points at once.
-    fn read(&mut self, shard_key: Option<&Value>, batch: usize, sink: Sink) -> Result<(), Failure>;
+    /// Reads one part of the last schema. A source that reads in pages asks for `batch` points at once.
+    fn read(&mut self, part: &Part, batch: usize, sink: Sink) -> Result<(), Failure>;
+
+    /// Follows the last part. A source that reads in pages checks their total, and may have a note for the user.
+    fn finish(&mut self) -> Result<(Total, Option<String>), Failure> {
+        Ok((Total::Equal, None))
+    }
 
     /// Returns the scores of the nearest points as the protocol defines them, or `None` if the source cannot search.
     fn search(&mut self, _search: &Search) -> Result<Option<Vec<f64>>, Failure> {
         Ok(None)
     }
-}
-
-/// A collection without its points.
-#[derive(Default)]
-pub(super) struct Schema {
-    /// The body of the request that creates it.
-    pub(super) settings: Value,
-    /// The `field_schema` of each indexed field.
-    pub(super) indexes: BTreeMap<String, Value>,
-    /// Each with its number of shards. None without custom sharding.
-    pub(super) shard_keys: Option<Vec<(Value, u64)>>,
-    /// An estimate of the number of points.
-    pub(super) points: u64,
-    /// What is copied in another form than the user may expect.
-    pub(super) notes: Vec<String>,
 }
 
 impl Schema {
