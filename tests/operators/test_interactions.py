@@ -2,6 +2,7 @@
 
 import threading
 
+import httpx
 import pytest
 from bucket import DAY_S
 from deployment import TEN, assert_points, eventually, start
@@ -76,6 +77,20 @@ def test_a_restore_does_not_follow_an_alias_that_has_moved(site, tmp_path):
     change_alias("create_alias", collection_name="blue")
     node.command(*restore, "--replace")
     assert node.ids("live") == [1, 2]
+
+
+def test_a_restore_keeps_replication_factors_that_were_raised(site, tmp_path):
+    start(node := site.node({"BACKUPS__PATH": tmp_path}))
+    node.create("c", tenants=["ann", "bob"])
+    restore = ["backup", "restore", "c", "--replace", "--to", call(node, "POST", "/backups")["time"]]
+    call(node, "PATCH", "/collections/c", {"params": {"replication_factor": 2}})
+    call(node, "POST", "/collections/c/shards/delete", {"shard_key": "ann"})
+    call(node, "PUT", "/collections/c/shards", {"shard_key": "ann", "replication_factor": 3})
+    for flags in ([], ["--fork"], ["--shard-key", "ann"]):
+        node.command(*restore, *flags)
+        assert call(node, "GET", "/collections/c")["config"]["params"]["replication_factor"] == 2
+        keys = httpx.get(f"{node.url}/collections/c/shards", headers={"quiver-with-shards": "true"}).json()["result"]["shard_keys"]
+        assert [key.get("replication_factor") for key in keys] == [3, None]
 
 
 @pytest.fixture

@@ -48,6 +48,7 @@ pub use url::{AllowedHost, AllowedHostError, UrlRules};
 pub(crate) use cold::{ColdStorage, VisitImage};
 pub use format::{CollectionHeader, Item, blocks_of, hex};
 pub use partial::ManifestRead;
+pub(crate) use settings::keep_replicas;
 pub use store::SnapshotStore;
 pub(crate) use tally::Tally;
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use quiver_model::collection::{CollectionConfig, Expiry};
+use quiver_cluster::{Collection, MetaState};
+use quiver_model::collection::{CollectionConfig, Expiry, ShardKey};
 use quiver_model::datetime::Timestamp;
 use serde_json::{Map, Value};
 
@@ -18,15 +19,12 @@ impl Snapshots {
     ) -> (CollectionConfig, Vec<KeyHeader>) {
         let (mut config, mut keys, state) = (header.config().clone(), header.keys(), self.control.state());
         if let Some(present) = state.collection(target) {
-            let (saved, current) = (config.replication_factor, present.config.replication_factor);
-            config.replication_factor = saved.max(current);
-            config.write_consistency_factor =
-                config.write_consistency_factor.max(present.config.write_consistency_factor);
-            for one in keys.iter_mut().filter(|one| state.has_shard_key(present, &one.key)) {
-                let cold = state.cold_part(present, &Some(one.key.clone())).and_then(|part| part.replication_factor);
-                let now = cold.or(present.key_factors.get(&one.key).copied()).unwrap_or(current);
-                one.replication_factor = Some(one.replication_factor.unwrap_or(saved).max(now));
-            }
+            keep_replicas(
+                &state,
+                present,
+                &mut config,
+                keys.iter_mut().map(|one| (&one.key, &mut one.replication_factor)),
+            );
         }
         let factors = keys.iter().filter_map(|one| one.replication_factor);
         self.engine.warn_of_too_few_nodes(factors.fold(config.replication_factor, u32::max));
@@ -55,6 +53,23 @@ impl Snapshots {
         let names: Vec<String> = changed.into_iter().map(|name| format!("`{name}`")).collect();
         (!names.is_empty())
             .then(|| format!("the recovery has changed these settings of {target}: {}", names.join(", ")))
+    }
+}
+
+/// Raises the replication factors of `config` and of its shard keys to those of the collection `present`, whose shards they replace.
+pub(crate) fn keep_replicas<'a>(
+    state: &MetaState,
+    present: &Collection,
+    config: &mut CollectionConfig,
+    keys: impl Iterator<Item = (&'a ShardKey, &'a mut Option<u32>)>,
+) {
+    let (saved, current) = (config.replication_factor, present.config.replication_factor);
+    config.replication_factor = saved.max(current);
+    config.write_consistency_factor = config.write_consistency_factor.max(present.config.write_consistency_factor);
+    for (key, factor) in keys.filter(|(key, _)| state.has_shard_key(present, key)) {
+        let cold = state.cold_part(present, &Some(key.clone())).and_then(|part| part.replication_factor);
+        let now = cold.or(present.key_factors.get(key).copied()).unwrap_or(current);
+        *factor = Some(factor.unwrap_or(saved).max(now)).filter(|own| *own != config.replication_factor);
     }
 }
 

@@ -14,12 +14,14 @@ use quiver_engine::SHARDS_PER_COLLECTION_MAX;
 use quiver_engine::error_conversions::from_read;
 use quiver_engine::strict::cold_counts;
 use quiver_model::ShardId;
+use quiver_model::collection::ShardKey;
 use quiver_shard::distrust_image;
 use tempfile::TempDir;
 
 use crate::backups::restore::Moment;
 use crate::backups::tenants::{Failures, NAMED_MAX, listed};
 use crate::backups::{blocking, failed};
+use crate::snapshots::keep_replicas;
 use crate::{Backups, EngineError, Error};
 
 /// The number of images that are copied or verified at once.
@@ -30,6 +32,10 @@ pub(in crate::backups) fn needs_images(state: &MetaState, collection: &Collectio
     state.cold_parts(collection).is_some()
         || collection.shards.len() > SHARDS_PER_COLLECTION_MAX as usize
         || collection.shards.iter().any(|shard| state.woken(*shard).is_some())
+}
+
+fn key_factors(parts: &mut [(PartKey, ColdPart)]) -> impl Iterator<Item = (&ShardKey, &mut Option<u32>)> {
+    parts.iter_mut().filter_map(|(key, part)| Some((key.as_ref()?, &mut part.replication_factor)))
 }
 
 impl Backups {
@@ -44,8 +50,11 @@ impl Backups {
     ) -> Result<(), Error> {
         let control = &self.control;
         control.check_data_format(COLD_DATA_FORMAT, "cold shards").await?;
-        let (parts, config) =
-            (self.restored_parts(moment, state, collection, failures).await?, collection.config.clone());
+        let mut parts = self.restored_parts(moment, state, collection, failures).await?;
+        let (mut config, now) = (collection.config.clone(), control.state());
+        if let Some(present) = now.collection(&name) {
+            keep_replicas(&now, present, &mut config, key_factors(&mut parts));
+        }
         control.change_cold(&ColdCommand::Restore { name, config, created_at: own_time(), parts, replaces }).await?;
         Ok(control.reconcile_all_nodes().await?)
     }
@@ -70,8 +79,9 @@ impl Backups {
         }
         control.check_data_format(ARCHIVE_DATA_FORMAT, "a restore of single shard keys").await?;
         let failures = moment.ask_for_parts(collection).await?;
-        let (parts, created_index) =
+        let (mut parts, created_index) =
             (self.restored_parts(moment, state, collection, failures).await?, target.created_index);
+        keep_replicas(&control.state(), target, &mut target.config.clone(), key_factors(&mut parts));
         control.change_cold(&ColdCommand::RestoreKeys { name, created_index, config, parts, replaces }).await?;
         Ok(control.reconcile_all_nodes().await?)
     }
