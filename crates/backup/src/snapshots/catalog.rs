@@ -69,7 +69,7 @@ impl Catalog {
         Ok(existing(self.0.read(key, size).await)?.map(|chunks| SnapshotBody { name, size: Some(size), chunks }))
     }
 
-    async fn find(&self, name: &str) -> io::Result<Option<(Path, Object)>> {
+    pub(super) async fn find(&self, name: &str) -> io::Result<Option<(Path, Object)>> {
         let Some(key) = Path::parse(name).ok().filter(|_| is_name(name)) else { return Ok(None) };
         Ok(self.0.head(&key).await?.map(|object| (key, object)))
     }

@@ -18,11 +18,14 @@ impl Snapshots {
     /// Cancel safe: the work runs in a task of its own.
     pub async fn create_snapshot(&self, of: &SnapshotsOf) -> Result<SnapshotDescription, Error> {
         let of = self.by_own_name(of).await?;
-        let (snapshots, owner) = (self.clone(), self.owner(&of).await?);
+        self.check_snapshots_of(&of).await?;
+        let snapshots = self.clone();
         let create = async move {
             let _call = snapshots.control.begin_request()?;
             let _permit = snapshots.store.permit().await?;
             let source = snapshots.source(&of).await?;
+            // Another collection may have taken the name while the request was waiting.
+            let owner = snapshots.owner(&of).await?;
             let under_way = snapshots.tally.create(source.collection_names());
             let created = snapshots.store.save(&owner, source).await?;
             under_way.created();

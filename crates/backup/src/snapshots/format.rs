@@ -44,6 +44,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::SnapshotError;
+use super::lineage::LINEAGE_SETTING;
 use super::ranges::Ranges;
 
 const MAGIC: &[u8; 7] = b"QVRSNAP";
@@ -169,6 +170,7 @@ impl CollectionHeader {
     fn of_shards(collection: &Collection, shards: Vec<ShardHeader>) -> CollectionHeader {
         let mut config = collection.config.clone();
         config.dropped_vectors.clear();
+        config.other.remove(LINEAGE_SETTING);
         CollectionHeader { name: collection.name.clone(), config, shards }
     }
 

@@ -8,6 +8,7 @@
 //! Invariants:
 //! - A snapshot has each shard at one log index; writes continue while it is made.
 //! - It is listed once it is complete and synced. Unfinished files of a crash are deleted at the next start.
+//! - A client without global access reaches no snapshots of other collections that have had the same name (`lineage`).
 //! - Names and locations cannot lead outside the snapshots folder or bucket.
 //! - A file is read and checked completely before anything of it is recovered.
 //! - Recovery goes through the log like every write: the points are proposed to a temporary collection, and one entry of the
@@ -23,6 +24,7 @@ mod cold;
 pub mod create;
 pub mod format;
 mod graphs;
+mod lineage;
 mod merge;
 mod one_shard;
 mod partial;
@@ -57,12 +59,14 @@ use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use quiver_control::ControlPlane;
-use quiver_engine::Engine;
 use quiver_engine::error_conversions::from_read;
+use quiver_engine::{Engine, Rights};
 use quiver_model::PointId;
 use quiver_shard::ReadError;
 use quiver_storage::StorageError;
 
+use catalog::Catalog;
+use lineage::Lineage;
 use store::SnapshotOwner;
 
 use crate::{EngineError, Error};
@@ -176,17 +180,41 @@ impl Snapshots {
 
     /// The snapshots, by name.
     pub async fn snapshots(&self, of: &SnapshotsOf) -> Result<Vec<SnapshotDescription>, Error> {
-        self.store.catalog(&self.owner(of).await?).list().await.map_err(failed)
+        let (catalog, lineage) = self.catalog(of).await?;
+        let mut snapshots = catalog.list().await.map_err(failed)?;
+        snapshots.retain(|one| lineage.is_none_or(|lineage| lineage.owns(&one.name, one.created_at)));
+        Ok(snapshots)
     }
 
     /// False: there was none of this name.
     pub async fn delete_snapshot(&self, of: &SnapshotsOf, name: &str) -> Result<bool, Error> {
-        Ok(self.store.catalog(&self.owner(of).await?).delete(name).await?)
+        let Some(catalog) = self.catalog_with(of, name).await? else { return Ok(false) };
+        Ok(catalog.delete(name).await?)
     }
 
     /// The snapshot of this name, if there is one.
     pub async fn open_snapshot(&self, of: &SnapshotsOf, name: &str) -> Result<Option<SnapshotBody>, Error> {
-        self.store.catalog(&self.owner(of).await?).open(name).await.map_err(failed)
+        let Some(catalog) = self.catalog_with(of, name).await? else { return Ok(None) };
+        catalog.open(name).await.map_err(failed)
+    }
+
+    /// Returns the stored snapshots, and the lineage to which the caller is restricted unless it has global access.
+    async fn catalog(&self, of: &SnapshotsOf) -> Result<(Catalog, Option<Lineage>), Error> {
+        let is_restricted = matches!(self.engine.rights(), Rights::Collections(_));
+        if is_restricted && !self.control.is_meta_current() {
+            // This node may not know yet that another collection has taken the name.
+            self.control.sync_meta().await?;
+        }
+        let owner = self.owner(of).await?;
+        Ok((self.store.catalog(&owner), owner.lineage.filter(|_| is_restricted)))
+    }
+
+    /// Returns the stored snapshots, unless the one of this name is hidden from the caller.
+    async fn catalog_with(&self, of: &SnapshotsOf, name: &str) -> Result<Option<Catalog>, Error> {
+        let (catalog, lineage) = self.catalog(of).await?;
+        let Some(lineage) = lineage else { return Ok(Some(catalog)) };
+        let found = catalog.find(name).await.map_err(failed)?;
+        Ok(found.is_some_and(|(_, object)| lineage.owns(name, object.modified_at)).then_some(catalog))
     }
 
     /// Fails unless the collection and shard exist.
@@ -207,7 +235,7 @@ impl Snapshots {
 
     fn known_owner(&self, of: &SnapshotsOf) -> Result<SnapshotOwner, Error> {
         match of {
-            SnapshotsOf::Collection(name) => Ok(SnapshotOwner::collection(&self.engine.collection(name)?.name)),
+            SnapshotsOf::Collection(name) => Ok(SnapshotOwner::collection(self.engine.collection(name)?.as_ref())),
             SnapshotsOf::Shard(name, number) => {
                 let collection = self.engine.collection(name)?;
                 let state = self.control.state();
@@ -215,7 +243,7 @@ impl Snapshots {
                 if now.shard_numbered(*number).is_none() && state.cold_part_numbered(now, *number).is_none() {
                     return Err(EngineError::ShardNotFound { number: *number }.into());
                 }
-                Ok(SnapshotOwner::shard(&collection.name, *number))
+                Ok(SnapshotOwner::shard(&collection, *number))
             }
             SnapshotsOf::Node => Ok(SnapshotOwner::node()),
         }

@@ -84,11 +84,11 @@ impl Snapshots {
     ) -> Result<Option<SnapshotBody>, Error> {
         let ranges = Ranges::of(manifest)?;
         // While the call waits for its turn, an alias may be moved to another collection.
-        let collection = self.engine.collection_now(collection).await?.name.clone();
+        let collection = self.engine.collection_now(collection).await?;
         let call = self.control.begin_request()?;
         let downloads = Arc::clone(&self.store.downloads);
         let permit = downloads.permit().await?;
-        let one = self.open_shard(&collection, number).await?;
+        let one = self.open_shard(&collection.name, number).await?;
         let snapshots = self.clone();
         let mut chunks = streamed(move |out| {
             let outcome = snapshots.write_differences(&one, number, ranges, out.giving_way_in(downloads));

@@ -421,7 +421,7 @@ impl Snapshots {
                     MetaCommand::ReplaceCollection { from, to } => self.changed_settings(from, to),
                     _ => None,
                 };
-                outcome = self.control.change_meta(&command).await.map(|_| ()).map_err(Error::from);
+                outcome = self.change_keeping_lineage(&command).await;
                 if let Some(text) = changed.filter(|_| outcome.is_ok()) {
                     tracing::warn!("{text}");
                     self.engine.warn(text);

@@ -8,6 +8,7 @@ use quiver_model::datetime::Timestamp;
 use serde_json::{Map, Value};
 
 use super::format::{CollectionHeader, KeyHeader};
+use super::lineage::LINEAGE_SETTING;
 use crate::Snapshots;
 
 impl Snapshots {
@@ -77,6 +78,7 @@ pub(crate) fn keep_replicas<'a>(
 fn by_name(config: &CollectionConfig) -> Map<String, Value> {
     let mut config = config.clone();
     config.dropped_vectors.clear();
+    config.other.remove(LINEAGE_SETTING);
     if let Some(expiry) = &mut config.expiry {
         expiry.since = Timestamp(0);
     }

@@ -13,6 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use object_store::ObjectStoreExt;
+use quiver_cluster::Collection;
 use quiver_control::Overload;
 use quiver_runtime::task;
 use quiver_storage::{StorageError, free_bytes};
@@ -25,6 +26,7 @@ use uuid::Uuid;
 
 use super::catalog::{Catalog, checksum_key};
 use super::format::{Written, hex};
+use super::lineage::Lineage;
 use super::s3_settings::S3Settings;
 use super::source::Source;
 use super::url::UrlRules;
@@ -92,26 +94,34 @@ pub(super) struct SnapshotOwner {
     pub(super) folders: Vec<String>,
     /// Prefix of its snapshots' names.
     name_prefix: String,
+    /// It is `None` for the node.
+    pub(super) lineage: Option<Lineage>,
 }
 
 impl SnapshotOwner {
-    pub(super) fn collection(name: &str) -> SnapshotOwner {
-        SnapshotOwner { folders: vec![folder_name(name)], name_prefix: name_prefix(name) }
+    pub(super) fn collection(collection: &Collection) -> SnapshotOwner {
+        let (name, lineage) = (&collection.name, Some(Lineage::of(collection)));
+        SnapshotOwner { folders: vec![folder_name(name)], name_prefix: name_prefix(name), lineage }
     }
 
-    pub(super) fn shard(collection: &str, number: u64) -> SnapshotOwner {
-        let folders = vec![folder_name(collection), "shards".to_owned(), number.to_string()];
-        SnapshotOwner { folders, name_prefix: format!("{}-shard-{number}", name_prefix(collection)) }
+    pub(super) fn shard(collection: &Collection, number: u64) -> SnapshotOwner {
+        let (name, lineage) = (&collection.name, Some(Lineage::of(collection)));
+        let folders = vec![folder_name(name), "shards".to_owned(), number.to_string()];
+        SnapshotOwner { folders, name_prefix: format!("{}-shard-{number}", name_prefix(name)), lineage }
     }
 
     pub(super) fn node() -> SnapshotOwner {
-        SnapshotOwner { folders: Vec::new(), name_prefix: "full-snapshot".to_owned() }
+        SnapshotOwner { folders: Vec::new(), name_prefix: "full-snapshot".to_owned(), lineage: None }
     }
 
     /// A unique name for a new snapshot.
     pub(super) fn new_name(&self) -> String {
         let seconds = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs();
-        format!("{}-{seconds}-{}{SUFFIX}", self.name_prefix, Uuid::new_v4().simple())
+        format!(
+            "{}-{seconds}-{}{SUFFIX}",
+            self.name_prefix,
+            self.lineage.map_or_else(Uuid::new_v4, Lineage::new_id).simple()
+        )
     }
 }
 

@@ -233,7 +233,9 @@ async fn settings_are_recovered(datatype: Datatype, format: u8) {
     assert_eq!(std::fs::read(&path).unwrap()[7], format);
     fixture.recover("c", &path).await.unwrap();
     let after = (fixture.service.engine.collection("c").unwrap(), fixture.records(&[3, 4]).await);
-    assert_eq!(after.0.config, before.0.config);
+    let mut recovered = after.0.config.clone();
+    assert!(recovered.other.remove("lineage").is_some());
+    assert_eq!(recovered, before.0.config);
     assert_eq!(after.1, before.1);
     assert!(after.0.created_index > before.0.created_index);
 }
@@ -744,7 +746,9 @@ async fn a_full_snapshot_has_all_collections_and_aliases() {
         for name in ["c", "k", "empty"] {
             let (ours, theirs) =
                 (fixture.service.engine.collection(name).unwrap(), other.service.engine.collection(name).unwrap());
-            assert_eq!(ours.config, theirs.config);
+            let mut recovered = theirs.config.clone();
+            recovered.other.remove("lineage");
+            assert_eq!(ours.config, recovered);
         }
     };
     check(&other).await;

@@ -55,7 +55,9 @@ impl Backups {
         if let Some(present) = now.collection(&name) {
             keep_replicas(&now, present, &mut config, key_factors(&mut parts));
         }
-        control.change_cold(&ColdCommand::Restore { name, config, created_at: own_time(), parts, replaces }).await?;
+        let created_at = own_time();
+        config.other.extend(self.snapshots.lineage_settings(&name, created_at));
+        control.change_cold(&ColdCommand::Restore { name, config, created_at, parts, replaces }).await?;
         Ok(control.reconcile_all_nodes().await?)
     }
 
