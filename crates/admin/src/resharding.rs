@@ -52,15 +52,18 @@ impl Admin {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         self.run(deadline, "starting a resharding", async {
-            let known = self.engine.collection_now(collection).await?;
+            let (state, known) = self.latest(collection).await?;
             let is_custom = known.is_custom_sharded();
             if key.is_some() != is_custom {
                 return Err(ChangeError::ReshardingKey { is_custom }.into());
             }
-            let known = self.awake(collection, key.as_ref()).await?;
-            let shards = match &key {
-                None => known.shards.len(),
-                Some(key) => known.shard_keys.get(key).ok_or(EngineError::ShardKeyNotFound { key: key.clone() })?.len(),
+            let cold = state.cold_part(&known, &key).map(|part| part.shards.len());
+            let shards = match (cold, &key) {
+                (Some(count), _) => count,
+                (None, None) => known.shards.len(),
+                (None, Some(key)) => {
+                    known.shard_keys.get(key).ok_or(EngineError::ShardKeyNotFound { key: key.clone() })?.len()
+                }
             };
             // Fewer than `SHARDS_PER_COLLECTION_MAX`.
             let now = shards as u32;
@@ -72,7 +75,7 @@ impl Admin {
             if shard_count == 0 {
                 return Err(Error::NoShardsLeft);
             }
-            let others = known.shards.len().saturating_sub(shards);
+            let others = (known.shards.len() + cold.unwrap_or(0)).saturating_sub(shards);
             let has_cold_format = self.control.state().data_format() >= COLD_DATA_FORMAT;
             let limit = match has_cold_format && shard_count <= SHARDS_PER_COLLECTION_MAX {
                 true => ACTIVE_SHARDS_MAX,
@@ -82,6 +85,14 @@ impl Admin {
                 let what = format!("more than {limit} shards in one collection");
                 return Err(EngineError::Unimplemented { what }.into());
             }
+            // The command checks these too, but by then the shards would have been woken.
+            if known.resharding.is_some() {
+                return Err(ChangeError::ReshardingUnderWay { name: known.name.clone() }.into());
+            }
+            if shard_count == now {
+                return Err(ChangeError::ShardCountUnchanged { count: now }.into());
+            }
+            self.awake(&known.name, key.as_ref()).await?;
             let start = ReshardingCommand::Start { collection: known.name.clone(), key, shard_count };
             self.control.change_meta(&MetaCommand::Reshard(start)).await?;
             Ok(self.control.reconcile_all_nodes().await?)

@@ -108,7 +108,7 @@ pub enum Forbidden {
         /// As the caller wrote it.
         name: String,
     },
-    /// The change could make points of a tenant those of another.
+    /// The change could make points of a tenant those of another, or take shared points from another.
     #[error("points would lose the payload values that the client is restricted to")]
     GivenAway,
     /// The result would depend on points of others.

@@ -2,6 +2,8 @@
 //!
 //! [`Engine::read`](crate::Engine::read) creates the context and puts it into the [`CollectionRoute`], which every step receives.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
 use crate::StoredPayloads;
@@ -16,10 +18,12 @@ pub struct RequestContext {
     pub(crate) trace: TraceRecorder,
     /// Tracks whether the search pool has accepted the request.
     pub(crate) admission: Admission,
-    /// Whether an earlier attempt has failed. Rate limits charge only the first attempt.
+    /// Whether there was an earlier attempt. Rate limits charge only the first attempt.
     pub(crate) is_retry: bool,
     /// Whether the client has said that it omits the tenant filter on purpose.
     pub(crate) covers_all_tenants: bool,
+    /// It is present while the request must not wake shards, and becomes true once it has left some out. See `dry_run`.
+    pub(crate) dry_run: Option<Arc<AtomicBool>>,
     /// When the request looked up its collection for the first time.
     pub(crate) began: Instant,
     /// It is set only for the last read of a request, by [`CollectionRoute::for_response`].
@@ -34,6 +38,7 @@ impl RequestContext {
             admission,
             is_retry: false,
             covers_all_tenants: false,
+            dry_run: None,
             began: Instant::now(),
             stored_payloads: None,
         }

@@ -105,6 +105,7 @@ impl Engine {
         filter: Option<Filter>,
         options: ReadOptions,
     ) -> Result<FieldStats, Error> {
+        route.check_indexed(&request.key, |key| Error::NoStatsIndex { key })?;
         let read = ValueStatsRead { request: request.clone(), filter };
         let stats = self.gather_one(route, read, options).await.map_err(|error| match error {
             Error::NoRangeIndex { key } => Error::NoStatsIndex { key },

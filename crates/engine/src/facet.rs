@@ -47,6 +47,7 @@ impl Engine {
         FacetRequest { key, filter, limit }: FacetRequest,
         options: ReadOptions,
     ) -> Result<Vec<FacetHit>, Error> {
+        route.check_indexed(&key, |key| Error::NoFacetIndex { key })?;
         // A value that is rare in every shard may be frequent in total, so several shards return all values.
         let values_max = if route.shards.len() == 1 { limit } else { usize::MAX };
         self.gather_one(route, Facets { asked: Arc::new(Facet { key, filter, values_max }), limit }, options).await

@@ -124,6 +124,18 @@ impl Engine {
         Ok(of_bm25)
     }
 
+    /// Fails if no model can compute this vector.
+    pub(crate) fn check_model(&self, config: &CollectionConfig, name: &str, vector: &Vector) -> Result<(), Error> {
+        let model = match vector {
+            Vector::Pending(inference) if !is_bm25(&inference.model) => chosen(config, name, inference.model.clone())?,
+            _ => return Ok(()),
+        };
+        if !is_bm25(&model) {
+            self.shared.models.kind(&model).map_err(|error| self.model_error(error))?;
+        }
+        Ok(())
+    }
+
     /// The vectors, and the number of tokens.
     async fn embed(&self, model: &str, purpose: Purpose, inputs: Vec<Input>) -> Result<(Vec<Vector>, u64), Error> {
         self.shared.models.kind(model).map_err(|error| self.model_error(error))?;

@@ -12,7 +12,7 @@
 //! Reading order:
 //!
 //! - who may do what: `access`, `tenant`, `strict`;
-//! - where a call goes: `scope`, `lookup`, `route`, `several`, `throttle`;
+//! - where a call goes: `scope`, `lookup`, `dry_run`, `route`, `several`, `throttle`;
 //! - changes of points: `write` (the whole path), `checks`, `guards`;
 //! - a search: `query` (start here), `context`, `retry`, `barrier`, `fan_out` (one read of all shards), `pool`, `remote`, `merge`,
 //!   `stored_payloads`;
@@ -27,6 +27,7 @@ pub mod checks;
 mod cohorts;
 mod context;
 pub mod counts;
+mod dry_run;
 mod engine;
 mod error;
 pub mod error_conversions;

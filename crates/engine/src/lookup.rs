@@ -93,6 +93,9 @@ impl Engine {
                     }
                 }
                 Found::Cold(parts) => {
+                    if let Some(route) = context.begin_dry_run(&collection, &parts, tenant) {
+                        return Ok(route);
+                    }
                     Box::pin(self.control.wake(&state, &collection, parts)).await?;
                     continue;
                 }

@@ -64,6 +64,9 @@ impl Engine {
             let route = route.listed_by(scope)?;
             route.check_shown(&request.with_vectors)?;
             self.admit_listing(&route, Some(request.limit), request.filter.as_ref(), options, 1)?;
+            if let Some(order) = &request.order_by {
+                route.check_indexed(&order.key, |key| Error::NoRangeIndex { key })?;
+            }
             let route = self.lazy_barrier(route, options).await?.for_response(scope.stored_payloads.as_ref());
             self.gather_one(&route, Scroll::new(request.clone()), options).await
         })

@@ -11,6 +11,7 @@ use quiver_runtime::timing::{
     FIELD_INDEX_RETRY_MAX, FIELD_INDEX_RETRY_MIN, FIELD_INDEX_WAIT_MAX, META_BARRIER_MAX, MOVED_RETRY_MAX,
 };
 
+use crate::dry_run::has_passed;
 use crate::pool::Admission;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, Reach, ReadOptions, RequestContext, with_deadline};
@@ -49,14 +50,31 @@ impl Engine {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        self.read_from(collection, Accepts::One, reach, options, attempt).await
+        let context = RequestContext::new(Admission::once());
+        self.run_read(context, (collection, Accepts::One), reach, options, attempt).await
     }
 
-    /// As [`Engine::read_part`], but `accepts` decides whether `name` may stand for several collections.
-    pub(crate) async fn read_from<T, F>(
+    /// Like [`Engine::read_part`], for a client's read of points, which wakes shards only after a dry run. `accepts` decides whether
+    /// `name` may stand for several collections.
+    pub(crate) fn read_from<T, F>(
         &self,
         name: &str,
         accepts: Accepts,
+        reach: Reach<'_>,
+        options: ReadOptions,
+        attempt: impl Fn(CollectionRoute) -> F,
+    ) -> impl Future<Output = Result<T, Error>>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let context = RequestContext::new(Admission::once()).without_waking();
+        self.run_read(context, (name, accepts), reach, options, attempt)
+    }
+
+    async fn run_read<T, F>(
+        &self,
+        mut context: RequestContext,
+        (name, accepts): (&str, Accepts),
         reach: Reach<'_>,
         options: ReadOptions,
         attempt: impl Fn(CollectionRoute) -> F,
@@ -64,7 +82,6 @@ impl Engine {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let mut context = RequestContext::new(Admission::once());
         let mut retry = RetryState::new(self);
         let result: Result<T, Error> = async {
             let _call = self.control.begin_request()?;
@@ -77,12 +94,16 @@ impl Engine {
                 };
                 let error = match route {
                     Ok(route) => match attempt(route).await {
+                        result if context.is_dry_run() && has_passed(&result) => None,
                         Ok(output) => return Ok(output),
-                        Err(error) => error,
+                        Err(error) => Some(error),
                     },
-                    Err(error) => error,
+                    Err(error) => Some(error),
                 };
-                Box::pin(retry.wait_or_fail(self, name, error, options.deadline)).await?;
+                match error {
+                    Some(error) => Box::pin(retry.wait_or_fail(self, name, error, options.deadline)).await?,
+                    None => context.dry_run = None,
+                }
                 context.trace.forget_stages();
                 context.is_retry = true;
             }

@@ -3,14 +3,17 @@
 //! - Reads are restricted where they are sent to the shards (`fan_out`), and so are the points fetched for them.
 //! - Writes are restricted where they are split by shard (`write::plan_write`). The restriction is in the log entry, so
 //!   it is decided on the points as they are when the entry is applied.
+//! - A point that also has other values in those fields is shared with other tenants. Writes that could take it from them skip it in
+//!   the same way, and `write::admit` refuses them.
 //!
 //! Other nodes get reads and writes that are restricted already, and need not know who the caller is.
 
 use std::sync::Arc;
 
 use quiver_core::filter::{PointView, matches};
-use quiver_model::collection::StrictModeConfig;
-use quiver_model::filter::{FieldCondition, Match, Predicate};
+use quiver_model::collection::{Expiry, StrictModeConfig};
+use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
+use quiver_model::write::UpsertMode;
 use quiver_model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
 use serde_json::{Map, Value};
 
@@ -84,10 +87,46 @@ impl Tenant {
     }
 
     /// The change, for the tenant's points only. Fails if they, or new ones, could then be another tenant's.
-    pub(crate) fn restricted(&self, op: PointOp) -> Result<PointOp, Error> {
-        match self.keeps(&op) {
-            true => Ok(op.within(&self.filter)),
-            false => Err(Error::Forbidden(Forbidden::GivenAway)),
+    pub(crate) fn restricted(&self, op: PointOp, expiry: Option<&Expiry>) -> Result<PointOp, Error> {
+        if !self.keeps(&op) {
+            return Err(Error::Forbidden(Forbidden::GivenAway));
+        }
+        let must_not = self.takes_points(&op, expiry).then(|| self.shared()).into_iter().collect();
+        Ok(op.within(&Filter { must_not, ..self.filter.clone() }))
+    }
+
+    /// Returns a condition that holds for those of the tenant's points that also belong to another tenant.
+    pub(crate) fn shared(&self) -> Condition {
+        let has_other = |(key, value): &(Path, Value)| {
+            let predicates = match value {
+                Value::String(text) => vec![Predicate::Match(Match::ExceptKeyword(vec![text.clone()]))],
+                // There is no `except` for booleans, so these match the other boolean, all strings and all numbers.
+                Value::Bool(value) => vec![
+                    Predicate::Match(Match::Bool(!value)),
+                    Predicate::Match(Match::Prefix(String::new())),
+                    Predicate::Range(Range { lt: None, lte: None, gt: None, gte: None }),
+                ],
+                number => vec![Predicate::Match(Match::ExceptInteger(number.as_i64().into_iter().collect()))],
+            };
+            Condition::Field(FieldCondition { key: key.clone(), predicates })
+        };
+        Condition::Filter(Box::new(Filter { should: self.fields.iter().map(has_other).collect(), ..Filter::default() }))
+    }
+
+    /// Returns whether a change could take points from their other tenants: it deletes them, replaces a tenant field, or changes
+    /// when they expire.
+    pub(crate) fn takes_points(&self, op: &PointOp, expiry: Option<&Expiry>) -> bool {
+        let of_expiry = expiry.into_iter().flat_map(|expiry| expiry.expires_at_key.iter().chain(&expiry.ttl_key));
+        let mut protected = self.fields.iter().map(|(path, _)| path).chain(of_expiry);
+        match op {
+            PointOp::UpdateVectors { .. } | PointOp::DeleteVectors { .. } => false,
+            PointOp::Upsert { mode, .. } => *mode != UpsertMode::InsertOnly,
+            PointOp::Delete { .. } | PointOp::ClearPayload { .. } | PointOp::OverwritePayload { key: None, .. } => true,
+            PointOp::SetPayload { payload, key: None, .. } => protected.any(|path| payload.0.contains_key(&path.first)),
+            PointOp::SetPayload { key: Some(key), .. } | PointOp::OverwritePayload { key: Some(key), .. } => {
+                protected.any(|path| path.first == key.first)
+            }
+            PointOp::DeletePayload { keys, .. } => protected.any(|path| keys.iter().any(|key| path.first == key.first)),
         }
     }
 

@@ -81,6 +81,10 @@ impl Engine {
             Some(lookup) => {
                 let elsewhere = self.lookup_route(&route.context, &lookup.collection, Reach::All, options).await?;
                 elsewhere.check_shown(&lookup.with_vectors)?;
+                if route.context.is_dry_run() && elsewhere.collection.created_index != route.collection.created_index {
+                    // The number of groups is not known yet.
+                    self.take_for_read(&elsewhere, || 1)?;
+                }
                 Some((elsewhere, lookup.clone()))
             }
             None => None,

@@ -162,6 +162,9 @@ impl Lookups {
 
 impl Place {
     fn vector(&self, id: &PointId) -> Result<Vector, Error> {
+        if self.route.context.is_dry_run() {
+            return self.route.placeholder(&self.name);
+        }
         let record = self.found.get(id).ok_or_else(|| match id {
             PointId::Text(_) => Error::TextNotFound { id: id.clone() },
             _ => Error::PointNotFound { id: id.clone() },

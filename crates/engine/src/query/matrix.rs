@@ -16,6 +16,7 @@ use super::resolve::{Core, Resolved};
 use super::result_fields::{ResultFields, ResultFieldsRead};
 use super::run::is_unscaled;
 use crate::error_conversions::from_read;
+use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
 
@@ -31,7 +32,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Matrix, Error> {
         let scope = &scope.into();
-        self.read_part(&scope.collection, scope.reach(1), options, |route| {
+        self.read_from(&scope.collection, Accepts::One, scope.reach(1), options, |route| {
             self.matrix_once(route, scope, request.clone(), options)
         })
         .await

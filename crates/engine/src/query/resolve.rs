@@ -284,7 +284,10 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
     fn ranking(&mut self, ranking: Ranking, using: &str) -> Result<Resolved, Error> {
         Ok(match ranking {
             Ranking::ById => Resolved::ById,
-            Ranking::OrderBy(order) => Resolved::OrderBy(order),
+            Ranking::OrderBy(order) => {
+                self.route.check_indexed(&order.key, |key| Error::NoRangeIndex { key })?;
+                Resolved::OrderBy(order)
+            }
             Ranking::Fusion(fusion) => Resolved::Fusion(fusion),
             Ranking::Sample => Resolved::Sample,
             Ranking::Formula(formula) => Resolved::Formula(formula),
@@ -324,6 +327,7 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
             }
             Ranking::Text { query, k, b, is_fuzzy } => {
                 let key = using.parse().map_err(|_| Error::TextFieldNeeded)?;
+                self.route.check_indexed(&key, |key| Error::NoScoringIndex { key })?;
                 Resolved::Text { key, query, is_fuzzy, corrections: Vec::new(), stats: TextStats::default(), k, b }
             }
         })

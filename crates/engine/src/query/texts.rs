@@ -75,6 +75,13 @@ impl Engine {
         if pending.is_empty() {
             return Ok(());
         }
+        if route.context.is_dry_run() {
+            for (name, vector) in pending {
+                self.check_model(&route.collection.config, name, vector)?;
+                *vector = route.placeholder(name)?;
+            }
+            return Ok(());
+        }
         // Boxed: most queries have no use for this large future.
         Box::pin(self.infer(&route.context.trace, route.collections(), pending, Purpose::Search, options.deadline))
             .await

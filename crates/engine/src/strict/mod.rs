@@ -4,7 +4,7 @@
 //! Invariants:
 //! - Nothing of the collection's is checked unless its strict mode is enabled.
 //! - A refused call has changed nothing and has taken no tokens from a rate limit. Only those for points that a query has looked
-//!   up in other collections are gone, and those for the parts of a batch that have other shard keys.
+//!   up in other collections are gone, and those for the parts of a batch that have other shard keys. A dry run pays, too.
 //! - Limits on sizes are checked against estimates, and only by writes. Concurrent writes may exceed them.
 //!
 //! What it deliberately does not do: protect the server itself; the search pool's queue, for example, has its own limit.
@@ -183,13 +183,14 @@ impl Engine {
         self.shared.rate_limits.check(&buckets, cost).map_err(Error::RateExceeded)
     }
 
-    /// Checks a batch of writes.
+    /// Checks a batch of writes, and returns its cost in rate limit tokens, of which a dry run has already taken `paid`.
     pub(crate) async fn admit_writes(
         &self,
         route: &CollectionRoute,
         scope: &Scope,
         ops: &[PointOp],
-    ) -> Result<(), Error> {
+        paid: u64,
+    ) -> Result<u64, Error> {
         let (strict, buckets) = (route.strict(), route.buckets(true));
         if let Some(strict) = strict {
             ops.iter().try_for_each(|op| strict.op(op)).map_err(Error::Strict)?;
@@ -197,9 +198,13 @@ impl Engine {
         if !buckets.is_empty() && !ops.iter().any(PointOp::is_by_filter) {
             // Nothing is read for callers that are beyond their rate already.
             let cost: u64 = ops.iter().map(|op| op.named_count().max(1) as u64).sum();
-            self.shared.rate_limits.check(&buckets, cost).map_err(Error::RateExceeded)?;
+            self.shared.rate_limits.check(&buckets, cost.saturating_sub(paid)).map_err(Error::RateExceeded)?;
         }
+        // Expired points and dropped vectors count until their shard wakes, so they must not keep it cold.
+        let config = &route.collection.config;
+        let may_shrink = route.context.is_dry_run() && (config.expiry.is_some() || !config.dropped_vectors.is_empty());
         if let Some(strict) = strict
+            && !may_shrink
             && ops.iter().any(|op| strict.is_size_limited(op))
         {
             let whole = &self.active_route(route).await?;
@@ -221,20 +226,21 @@ impl Engine {
             self.admit_sizes_of(tenant, route, scope, ops).await?;
         }
         if buckets.is_empty() {
-            return Ok(());
+            return Ok(0);
         }
-        let mut cost = 0;
+        let mut cost: u64 = 0;
         for (place, op) in ops.iter().enumerate() {
             // A filter matches only points of the shard keys that it is for.
             let route = route.read_by(scope.selector(place))?;
             cost += self.affected_points(&route, op).await?.max(1);
         }
-        self.shared.rate_limits.take(&buckets, cost).map_err(Error::RateExceeded)
+        self.shared.rate_limits.take(&buckets, cost.saturating_sub(paid)).map_err(Error::RateExceeded)?;
+        Ok(cost)
     }
 
     /// Returns the route to all active shards of a write's collection, because limits on sizes also count those of other shard keys.
     async fn active_route(&self, route: &CollectionRoute) -> Result<CollectionRoute, Error> {
-        match route.collection.is_custom_sharded() {
+        match route.collection.is_custom_sharded() || route.context.is_dry_run() {
             true => Box::pin(self.route_to(&route.collection.name, Reach::Active)).await,
             false => Ok(route.clone()),
         }

@@ -40,7 +40,8 @@ impl Engine {
             return Err(Error::Strict(Violation::FilterUnindexed { key, kinds }));
         }
         let whole = &self.active_route(route).await?;
-        if let Some(limit) = point_limit {
+        // A dry run cannot tell new points from replaced ones.
+        if let Some(limit) = point_limit.filter(|_| !route.context.is_dry_run()) {
             self.admit_points((route, whole), scope, ops, limit).await?;
         }
         if has_byte_limit {

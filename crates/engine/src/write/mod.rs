@@ -1,7 +1,7 @@
 //! The write path. A write passes these functions, which appear below in the same order:
 //!
 //! 1. [`Engine::write_batch`] computes missing vectors and starts the task that runs the remaining steps.
-//! 2. `Engine::run_batch` admits the write and has [`plan_write`] validate it and encode its commands.
+//! 2. `Engine::run_batch` admits the write (`admit`) and has [`plan_write`] validate it and encode its commands.
 //! 3. [`Engine::apply`] waits until the local shards accept writes, and enforces the deadline.
 //! 4. [`Engine::send`] fans out to the shards.
 //! 5. `Engine::send_to_shard` proposes each command. If the shard does not apply it, the write branches into `retry`.
@@ -16,6 +16,7 @@
 //! - A command that asks which vectors a point has follows all acknowledged drops of vectors in its shard's log.
 //! - All attempts share the bytes of a command. Only a resharding makes it necessary to encode it again.
 
+mod admit;
 mod retry;
 mod runs;
 
@@ -29,13 +30,12 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quiver_cluster::Collection;
 use quiver_control::{PacedWrite, ShardRoute, Turn};
-use quiver_core::filter::has_fuzzy_conditions;
 use quiver_model::point::vectors_bytes;
 use quiver_model::{PointId, PointOp, Vector};
 use quiver_raft::ProposeError;
 use quiver_runtime::task;
 use quiver_runtime::timing::back_pressure_pause;
-use quiver_shard::{Guard, Outcome, Refused, encode_dropped, has_text_ids, has_wide_bounds};
+use quiver_shard::{Guard, Outcome, Refused, encode_dropped, has_text_ids};
 
 use self::retry::may_pass;
 use self::runs::Operation;
@@ -134,20 +134,6 @@ impl Engine {
             acks.push(answer.unwrap_or(Ok(TIMED_OUT))?);
         }
         Ok(acks)
-    }
-
-    /// The route to the shards that the changes name, if they are allowed.
-    async fn admit(&self, scope: &Scope, ops: &[PointOp]) -> Result<CollectionRoute, Error> {
-        let route = self.route_to(&scope.collection, scope.reach_of_writes()).await?;
-        if ops.iter().any(|op| op.filter().is_some_and(has_fuzzy_conditions)) {
-            return Err(Error::Unimplemented { what: "`fuzzy` in the filter of a write".to_owned() });
-        }
-        self.admit_writes(&route, scope, ops).await?;
-        if ops.iter().any(|op| op.filter().is_some_and(has_wide_bounds)) {
-            let what = "a change is selected by integers from 2^53 on";
-            self.control.check_after_first_version(what).await?;
-        }
-        Ok(route)
     }
 
     /// What these changes need data format 2 for, unless that has begun.
@@ -351,7 +337,7 @@ pub fn plan_write(
     let Some(CollectionRoute { collection, tenant, .. }) = targets.first() else { return Ok(Vec::new()) };
     let plan = |(shard_count, op): (usize, PointOp)| {
         let op = match tenant {
-            Some(tenant) => tenant.restricted(op)?,
+            Some(tenant) => tenant.restricted(op, collection.config.expiry.as_ref())?,
             None => op,
         };
         let mut plan = WritePlan::new(&collection.config, shard_count, op)?;
