@@ -73,6 +73,8 @@ class Server:
         self.environment = dict(environment or {})
         self.tls = ssl.create_default_context(cafile=ca_cert) if ca_cert else None
         self.http_port, self.grpc_port = free_ports(2)
+        #: Headers that `rest_calls.call` sends, such as an API key.
+        self.headers = {}
         self.process = None
         #: Seconds from exec to the first successful /readyz of the latest start.
         self.start_seconds = None

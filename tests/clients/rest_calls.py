@@ -23,7 +23,7 @@ def call(server: Server, method: str, path: str, body: object = None) -> Any:
     connection = server.connect()
     connection.timeout = WAIT_S
     try:
-        connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"})
+        connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"} | server.headers)
         response = connection.getresponse()
         text = response.read().decode()
     finally:

@@ -72,7 +72,7 @@ class Node(Server):
     def page(self, path):
         """Returns the text of a page, which is empty if the node does not respond."""
         with contextlib.closing(self.connect()) as connection, contextlib.suppress(OSError, http.client.HTTPException):
-            connection.request("GET", path)
+            connection.request("GET", path, headers=self.headers)
             return connection.getresponse().read().decode()
         return ""
 

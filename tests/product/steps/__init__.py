@@ -1,0 +1,3 @@
+"""All kinds of steps, by area."""
+
+from . import archive, cluster, operators, reads, schema, snapshots, tools, writes  # noqa: F401

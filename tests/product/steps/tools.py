@@ -1,0 +1,103 @@
+"""The commands `export`, `import` and `migrate`."""
+
+import json
+
+from checks import assert_equal, compare, read_aliases, read_points, read_schema
+from client import API_KEY, Client
+from dice import NAMES
+from model import assume, matches
+from step import Step
+
+from .archive import Carry
+
+
+class ExportAndImport(Carry):
+    ways, role, goes_with = ("jsonl", "jsonl.gz", "parquet"), "sequence", ("drop",)
+
+    def draw(self, dice, model):
+        self.name, self.to, self.label = dice.name(model), dice.choice(NAMES), dice.label()
+        self.filter = dice.maybe_filter(0.3)
+
+    def apply(self, model):
+        assume(model.is_free(self.to) and len(model.resolve(self.name)) == 1)
+        copy = model.collections[self.to] = model.get(self.name).copy(self.label)
+        copy.points = {at: point for at, point in copy.points.items() if matches(self.filter, at[1], point)}
+
+    def run(self, client, stage, model):
+        file = stage.directory() / f"points.{self.via}"
+        client.command("export", self.name, file, *(["--filter", json.dumps(self.filter)] if self.filter else []))
+        client.command("import", self.to, file)
+
+
+class EditExport(Step):
+    """Exports a collection, changes every payload in the file, and imports it into the same collection."""
+
+    ways, role = ("command",), "sequence"
+
+    def draw(self, dice, model):
+        self.name, self.n, self.flags = dice.collection(model), dice.randrange(4), dice.choice([[], ["--no-vectors"]])
+
+    def edited(self, point):
+        return point | {"payload": (point.get("payload") or {}) | {"n": self.n}}
+
+    def apply(self, model):
+        collection = model.existing(self.name)
+        assume(collection.points)
+        collection.points = {at: self.edited(point) for at, point in collection.points.items()}
+
+    def run(self, client, stage, model):
+        file = stage.directory() / "points.jsonl"
+        client.command("export", self.name, file, *self.flags)
+        file.write_text("".join(json.dumps(self.edited(json.loads(line))) + "\n" for line in file.read_text().splitlines()))
+        client.command("import", self.name, file)
+
+
+class Migrate(Carry):
+    """Migrates everything to another server, which may still have the result of an earlier migration."""
+
+    ways, goes_with = ("command",), ("set_alias",)
+
+    def apply(self, model):
+        assume(model.collections)
+
+    def run(self, client, stage, model):
+        target = Client(stage.other_server)
+        # A migration neither deletes collections and aliases, nor changes the settings of a collection that exists.
+        for name in target.rest.collections():
+            found, source = read_schema(target, name), model.collections.get(name)
+            if not source or (found.settings, found.is_custom) != (source.settings, source.is_custom):
+                target.rest.drop(name)
+        for alias in read_aliases(target).keys() - model.aliases.keys():
+            target.rest.change_aliases([{"delete_alias": {"alias_name": alias}}])
+        target.command("migrate", "--from", client.node.url, "--from-api-key", API_KEY, "--overwrite")
+        compare([target.node], model)
+
+
+class ImportDirectory(Step):
+    """Imports a directory several times while its files come and go. A subdirectory without files looks like an unmounted disk."""
+
+    ways, weight = ("command",), 0.5
+    FILES = ["a.txt", "one/b.txt", "one/c.txt", "two/d.txt"]
+
+    def draw(self, dice, model):
+        self.rounds = [
+            {"files": ["index.txt", *dice.some(self.FILES, 4)], "flag": dice.choice([None, None, "--prune", "--keep"]), "cold": cold}
+            for cold in (False, dice.chance(0.5), dice.chance(0.5))
+        ]
+
+    def run(self, client, stage, model):
+        root, expected = stage.directory(), set()
+        for one in self.rounds:
+            for file in root.rglob("*.txt"):
+                file.unlink()
+            for file in one["files"]:
+                (root / file).parent.mkdir(exist_ok=True)
+                (root / file).write_text(file)
+            if one["cold"]:
+                client.call("POST", "/collections/files/offload", {})
+            client.command("import", "files", root, *filter(None, [one["flag"]]))
+            unmounted = {file for file in expected if not any((root / file).parent.iterdir())}
+            expected = set(one["files"]) | {None: unmounted, "--prune": set(), "--keep": expected}[one["flag"]]
+            found = [point["payload"]["text"] for point in read_points(client, "files", [None]).values()]
+            assert_equal("imported files", sorted(found), sorted(expected))
+        client.rest.drop("files")
