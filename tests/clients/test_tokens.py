@@ -185,7 +185,7 @@ def test_snapshots_with_names_of_earlier_releases_are_judged_by_their_age(node, 
 )
 def test_a_tenant_cannot_take_a_shared_point(admin, client_of, name, field, value, own, shared, index):
     path, client = admin.create(name, [own, shared], shard_number=2), client_of(token(name, payload={field: value}))
-    batch = [models.DeleteOperation(delete=models.PointIdsList(points=[number])) for number in (0, 1)]
+    batch = [models.SetPayloadOperation(set_payload=models.SetPayload(payload=own | {"a": 1}, points=[number])) for number in (0, 1)]
     requests = [
         lambda: client.set_payload(name, own, [1]),
         lambda: client.set_payload(name, own, having(field, value)),
@@ -195,8 +195,6 @@ def test_a_tenant_cannot_take_a_shared_point(admin, client_of, name, field, valu
         lambda: client.delete_payload(name, ["t[1]"], [1]),
         lambda: client.clear_payload(name, [1]),
         lambda: client.upsert(name, [point(2, own), point(1, own)]),
-        lambda: client.delete(name, [1]),
-        lambda: client.delete(name, models.Filter()),
         lambda: client.batch_update_points(name, batch),
     ]
     assert [status_of(request) for request in requests] == [403] * len(requests)
@@ -212,20 +210,21 @@ def test_a_tenant_cannot_take_a_shared_point(admin, client_of, name, field, valu
     client.update_vectors(name, [models.PointVectors(id=1, vector=[2.0, 2.0])])
     assert admin.payloads(path) == [own | {"a": 1, "b": 1}, shared | {"c": 1}]
     assert client.retrieve(name, [1], with_vectors=True)[0].vector == [2, 2]
+    client.delete(name, [1])
+    assert len(admin.payloads(path)) == 1
 
 
 def test_a_shared_point_survives_indirect_writes(admin, client_of, name):
     others = {"t": ["bob", "eve"]}
-    path = admin.create(name, [ANN, BOTH, others], expiry_config={"expires_at_key": "life.end"})
+    path = admin.create(name, [ANN, BOTH, others])
     client = client_of(token(name, payload=ANN))
-    assert status_of(lambda: client.set_payload(name, {"life": {"end": 1}}, [1])) == 403
-    assert status_of(lambda: client.set_payload(name, {"end": 1}, [1], key="life")) == 403
     # A refusal would reveal a point of other tenants.
-    client.delete(name, [2])
+    client.upsert(name, [point(2, ANN)])
     # The filter matches only after the request has been admitted.
     mark = models.SetPayloadOperation(set_payload=models.SetPayload(payload={"a": 1}, points=[0, 1]))
-    client.batch_update_points(name, [mark, models.DeleteOperation(delete=models.FilterSelector(filter=having("a", 1)))])
-    assert admin.payloads(path) == [BOTH | {"a": 1}, others]
+    take = models.OverwritePayloadOperation(overwrite_payload=models.SetPayload(payload=ANN, filter=having("a", 1)))
+    client.batch_update_points(name, [mark, take])
+    assert admin.payloads(path) == [ANN, BOTH | {"a": 1}, others]
 
 
 def test_a_tenant_over_its_rate_limit_wakes_nothing(admin, client_of, name):

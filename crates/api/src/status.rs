@@ -226,7 +226,7 @@ impl From<Forbidden> for ApiError {
             Forbidden::OnCollection { name } => format!("this token does not allow the operation on collection {name}"),
             Forbidden::GivenAway => {
                 "points must keep the payload values that this token is restricted to, without adding other values to \
-                 those fields; a point that is shared with other tenants cannot be replaced, deleted or made to expire"
+                 those fields; a point that is shared with other tenants must keep their values too"
                     .to_owned()
             }
             Forbidden::OtherTenants => {

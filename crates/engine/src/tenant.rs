@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use quiver_core::filter::{PointView, matches};
-use quiver_model::collection::{Expiry, StrictModeConfig};
+use quiver_model::collection::StrictModeConfig;
 use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
 use quiver_model::write::UpsertMode;
 use quiver_model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
@@ -87,11 +87,11 @@ impl Tenant {
     }
 
     /// The change, for the tenant's points only. Fails if they, or new ones, could then be another tenant's.
-    pub(crate) fn restricted(&self, op: PointOp, expiry: Option<&Expiry>) -> Result<PointOp, Error> {
+    pub(crate) fn restricted(&self, op: PointOp) -> Result<PointOp, Error> {
         if !self.keeps(&op) {
             return Err(Error::Forbidden(Forbidden::GivenAway));
         }
-        let must_not = self.takes_points(&op, expiry).then(|| self.shared()).into_iter().collect();
+        let must_not = self.takes_points(&op).then(|| self.shared()).into_iter().collect();
         Ok(op.within(&Filter { must_not, ..self.filter.clone() }))
     }
 
@@ -113,15 +113,13 @@ impl Tenant {
         Condition::Filter(Box::new(Filter { should: self.fields.iter().map(has_other).collect(), ..Filter::default() }))
     }
 
-    /// Returns whether a change could take points from their other tenants: it deletes them, replaces a tenant field, or changes
-    /// when they expire.
-    pub(crate) fn takes_points(&self, op: &PointOp, expiry: Option<&Expiry>) -> bool {
-        let of_expiry = expiry.into_iter().flat_map(|expiry| expiry.expires_at_key.iter().chain(&expiry.ttl_key));
-        let mut protected = self.fields.iter().map(|(path, _)| path).chain(of_expiry);
+    /// Returns whether a change could replace a tenant field. A deletion does not count, because each owner of a point may delete it.
+    pub(crate) fn takes_points(&self, op: &PointOp) -> bool {
+        let mut protected = self.fields.iter().map(|(path, _)| path);
         match op {
-            PointOp::UpdateVectors { .. } | PointOp::DeleteVectors { .. } => false,
+            PointOp::Delete { .. } | PointOp::UpdateVectors { .. } | PointOp::DeleteVectors { .. } => false,
             PointOp::Upsert { mode, .. } => *mode != UpsertMode::InsertOnly,
-            PointOp::Delete { .. } | PointOp::ClearPayload { .. } | PointOp::OverwritePayload { key: None, .. } => true,
+            PointOp::ClearPayload { .. } | PointOp::OverwritePayload { key: None, .. } => true,
             PointOp::SetPayload { payload, key: None, .. } => protected.any(|path| payload.0.contains_key(&path.first)),
             PointOp::SetPayload { key: Some(key), .. } | PointOp::OverwritePayload { key: Some(key), .. } => {
                 protected.any(|path| path.first == key.first)

@@ -106,7 +106,7 @@ fn changes_that_would_give_points_away_are_refused() {
         (PointOp::DeleteVectors { select: select(), names: Vec::new() }, true),
         (PointOp::UpdateVectors { points: Vec::new(), update_filter: None }, true),
     ] {
-        let restricted = tenant().restricted(op.clone(), None);
+        let restricted = tenant().restricted(op.clone());
         assert_eq!(restricted.is_ok(), is_allowed, "{op:?}");
         let Ok(restricted) = restricted else { continue };
         // Merged with any other filter, these conditions still hold.
@@ -120,7 +120,7 @@ fn changes_by_ids_and_by_filter_are_restricted_alike() {
     let listed = Condition::HasId([PointId::Num(3)].into());
     let by_filter = PointSelector::Filter(Filter { must: vec![listed], ..Filter::default() });
     let by_ids = PointSelector::Ids(vec![PointId::Num(3)]);
-    let restricted = |select| tenant().restricted(PointOp::Delete { select }, None).unwrap();
+    let restricted = |select| tenant().restricted(PointOp::Delete { select }).unwrap();
     assert_eq!(restricted(by_ids), restricted(by_filter));
     let either = Filter { should: vec![Condition::HasVector("v".to_owned())], ..Filter::default() };
     let PointOp::Delete { select: PointSelector::Filter(filter) } = restricted(PointSelector::Filter(either.clone()))

@@ -66,8 +66,7 @@ class Write(Step, abstract=True):
         skipped = {point_id for point_id, point in old.items() if point and not matches(self.body.get("update_filter"), point_id, point)}
         if tenant:
             is_shared = any(old[point_id] and len(values(old[point_id], "owner")) > 1 for point_id in old.keys() - skipped)
-            protected = {"owner", collection.settings["expiry_config"].get("expires_at_key")}
-            require(self.is_open_to(tenant) and not (is_shared and self.affects(protected)), FORBIDDEN)
+            require(self.is_open_to(tenant) and not (is_shared and self.affects({"owner"})), FORBIDDEN)
         for point_id, point in old.items():
             if only_if := self.body.get("only_if"):
                 require(only_if.get("exists", True) == bool(point) and matches(only_if.get("filter"), point_id, point))
@@ -114,6 +113,9 @@ class Upsert(Write):
 class Delete(Write):
     def changed(self, point, given):
         return None
+
+    def affects(self, fields):
+        return False
 
 
 class UpdateVectors(Write):

@@ -68,7 +68,7 @@ impl Engine {
                 .into_iter()
                 .filter(|place| scope.precondition(*place) != Some(&Precondition::Absent))
                 .filter_map(|place| ops.get(place))
-                .filter(|op| tenant.takes_points(op, route.collection.config.expiry.as_ref()))
+                .filter(|op| tenant.takes_points(op))
                 .collect();
             if changes.is_empty() {
                 continue;

@@ -337,7 +337,7 @@ pub fn plan_write(
     let Some(CollectionRoute { collection, tenant, .. }) = targets.first() else { return Ok(Vec::new()) };
     let plan = |(shard_count, op): (usize, PointOp)| {
         let op = match tenant {
-            Some(tenant) => tenant.restricted(op, collection.config.expiry.as_ref())?,
+            Some(tenant) => tenant.restricted(op)?,
             None => op,
         };
         let mut plan = WritePlan::new(&collection.config, shard_count, op)?;
