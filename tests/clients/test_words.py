@@ -1,9 +1,12 @@
 """docs/text.md: the BM25 options of a collection, typos and highlights."""
 
+import contextlib
+
 import jwt
 import pytest
 from conftest import connect
-from qdrant_client import QdrantClient, models
+from google.protobuf import empty_pb2, unknown_fields
+from qdrant_client import QdrantClient, grpc, models
 from quiver_server import Server, free_ports
 from rest_calls import Refused, call
 
@@ -152,6 +155,11 @@ def test_a_missing_letter_is_one_edit_in_any_script(server, name, typo, word):
         assert [marked(hit) for hit in query(server, name, highlight={}, **body)] == [[word]]
 
 
+FUZZY_TEXT = {"using": "text", "query": {"text": {"query": "conection", "fuzzy": True}}}
+BOTH_SEARCHES = [{"query": {"text": "keyb"}}, {"using": "text", "query": {"text": "keyb"}}]
+NESTED = {"must": {"nested": {"key": "text", "filter": matching(text="red")}}}
+
+
 @pytest.mark.parametrize(
     "index, text, body, want",
     [
@@ -163,6 +171,14 @@ def test_a_missing_letter_is_one_edit_in_any_script(server, name, typo, word):
         ({"tokenizer": "prefix"}, "A keyboard", {"using": "text", "query": {"text": "keyb"}}, ["keyboard"]),
         ({"tokenizer": "whitespace"}, "C is not C++ or C#", {"filter": matching(text="C++")}, ["C++"]),
         ({"tokenizer": "whitespace"}, "C is not C++ or C#", {"using": "text", "query": {"text": "C++"}}, ["C++"]),
+        ({"stemmer": {"type": "snowball", "language": "english"}}, "It connected", FUZZY_TEXT, ["connected"]),
+        ({"tokenizer": "prefix"}, "No connections4you", FUZZY_TEXT, ["connections4you"]),
+        ({"tokenizer": "prefix"}, "A keyboard", {"prefetch": BOTH_SEARCHES, "query": {"fusion": "rrf"}}, ["keyboard"]),
+        (None, "A keyboard", {"query": {"recommend": {"positive": [{"text": "keyboards", "model": ""}]}}, "using": "words"}, ["keyboard"]),
+        (None, "keyboard keys", {"filter": matching(prefix="key")}, ["key"]),
+        (None, "Née: keyboard", {"filter": matching(substring="ybo")}, ["ybo"]),
+        (None, ["red", "cotton"], {"filter": {"must": {"key": "text[]", "match": {"text": "cotton"}}}}, ["cotton"]),
+        (None, [{"text": "red cotton"}], {"filter": NESTED, "highlight": {"field": "text[].text"}}, ["red"]),
         (None, "York is not new, but New York is", {"filter": matching(phrase="new york")}, ["New York"]),
         ({"phrase_matching": True}, ["new", "york", "Ne\u0301e in New York"], {"filter": matching(phrase="new york")}, ["New York"]),
     ],
@@ -170,6 +186,24 @@ def test_a_missing_letter_is_one_edit_in_any_script(server, name, typo, word):
 def test_a_highlight_marks_what_matched(server, name, index, text, body, want):
     create(server, name, [text], OPTIONS | {"language": "english"}, index and {"type": "text", "scoring": True} | index)
     assert [marked(hit) for hit in query(server, name, **{"highlight": {}} | body)] == [want]
+
+
+def test_other_forms_of_a_corrected_word_are_highlighted(server, name):
+    create(server, name, ["A connection", "We connected"], OPTIONS | {"language": "english"})
+    searches = [{"query": {"text": "other"}}, {"query": {"text": "conection"}, "highlight": {}, "limit": 1}]
+    _, found = call(server, "POST", f"/collections/{name}/points/query/batch", {"searches": searches})
+    assert [marked(hit) for hit in found["points"]] == [["connected"]]
+
+    def fields(encoded):
+        return {field.field_number: field.data for field in unknown_fields.UnknownFieldSet(empty_pb2.Empty.FromString(encoded))}
+
+    # The client's messages lack `highlight`, which is field 1002 of both the request and the hit.
+    request = grpc.QueryPoints(collection_name=name, query={"nearest": {"document": {"text": "conection"}}}, limit=1)
+    request.MergeFromString(b"\xd2\x3e\x00")
+    with contextlib.closing(connect(server, "grpc")) as client:
+        (hit,) = client.grpc_points.Query(request).result
+    highlight = fields(fields(hit.SerializeToString())[1002])
+    assert (highlight[1], fields(highlight[3])) == (b"We connected", {1: 3, 2: 12})
 
 
 def test_typos_are_corrected_with_the_dictionaries_of_other_nodes(server, words):
@@ -203,6 +237,8 @@ def test_the_words_of_other_tenants_do_not_change_corrections():
     "body, want",
     [
         ({"query": {"text": "musicla instruments"}}, [["musical", "instrument"], ["instruments"]]),
+        ({"query": {"text": "planet"}}, [["planet"], ["Planes", "planes", "planes"]]),
+        ({"query": {"text": "voilin"}, "highlight": {"text": "musical"}}, [["musical"]]),
         ({"query": {"text": "Haus Koln"}}, [["Häuser", "Köln"]]),
         ({"query": {"text": "インストール"}}, [["インストール"]]),
         ({"filter": matching(text="moons")}, [["moons"]]),

@@ -589,6 +589,11 @@ def cosine_similarity(query, vectors):
     return original_cosine_similarity(query, np.array(vectors))
 
 
+def both_filters(outer, inner):
+    return models.Filter(must=[outer, inner]) if outer and inner else outer or inner
+
+
+local_collection._merge_filters = both_filters
 original_cosine_similarity = distances.cosine_similarity
 distances.cosine_similarity = cosine_similarity
 original_last_argmax = local_collection.last_argmax

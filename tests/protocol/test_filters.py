@@ -782,9 +782,12 @@ MERGED = [
     ({"must": [EVEN]}, {"must": [key("n", range={"gt": 2})]}, [4, 6]),
     ({"must_not": [n(2)]}, {"must_not": [n(4)]}, [1, 3, 5, 6]),
     ({"must": [EVEN]}, {"must_not": [n(4)]}, [2, 6]),
-    ({"should": [n(1)]}, {"should": [n(2)]}, [1, 2]),
+    ({"should": [n(1)]}, {"should": [n(2)]}, []),
+    ({"should": [n(1), n(2)]}, {"should": [n(2), n(3)]}, [2]),
     ({"should": [n(1), n(2)]}, {"must": [EVEN]}, [2]),
-    ({"min_should": {"conditions": [EVEN, n(2)], "min_count": 1}}, {"min_should": {"conditions": [n(4), n(6)], "min_count": 2}}, [2, 4, 6]),
+    ({"min_should": {"conditions": [EVEN, n(2)], "min_count": 1}}, {"min_should": {"conditions": [n(4), n(6)], "min_count": 2}}, []),
+    ({"min_should": {"conditions": [EVEN], "min_count": 1}}, {"min_should": {"conditions": [n(3), n(4)], "min_count": 1}}, [4]),
+    ({"should": [EVEN], "min_should": {"conditions": [n(1), n(2), n(4)], "min_count": 1}}, {"should": [n(1), n(2), n(6)]}, [2]),
     (None, {"must": [EVEN]}, [2, 4, 6]),
     ({"must": [EVEN]}, None, [2, 4, 6]),
 ]
@@ -799,6 +802,15 @@ def test_filters_of_levels_are_merged(wire, numbers, at):
     # Also through a level in between.
     body = {"prefetch": {"prefetch": {"filter": leaf, "query": [1.0]}, "query": {"fusion": "rrf"}}, "query": {"fusion": "rrf"}, "filter": root}
     assert sorted(one["id"] for one in wire.query(numbers, body)) == expected
+
+
+def test_the_alternatives_of_every_level_hold_in_queries_and_groups(wire, numbers):
+    def without(number):
+        return {"filter": {"should": [n(other) for other in range(1, 7) if other != number]}, "query": [1.0]}
+
+    body = without(1) | {"prefetch": without(3) | {"prefetch": without(5)}}
+    assert [one["id"] for one in wire.query(numbers, body)] == [6, 4, 2]
+    assert [one["id"] for one in wire.query_groups(numbers, body | {"group_by": "n"})] == [6, 4, 2]
 
 
 def test_the_point_of_a_query_is_left_out_whatever_the_filter(wire, numbers):
