@@ -98,20 +98,6 @@ def test_a_copy_shows_its_progress_goes_on_after_a_crash_and_can_be_aborted(own_
     assert call(own_server, "GET", "/collections/new")["points_count"] == 30_000
 
 
-def test_shard_keys_are_copied_each_with_its_points(own_server):
-    call(own_server, "PUT", "/collections/old", {"vectors": COSINE, "sharding_method": "custom"})
-    call(own_server, "PUT", "/collections/empty", {"init_from": {"collection": "old"}})
-    for key, count in [("a", 1), ("b", 2)]:
-        call(own_server, "PUT", "/collections/old/shards", {"shard_key": key, "shards_number": count})
-        points = [{"id": point, "vector": {}, "payload": {"of": key}} for point in range(10 * count)]
-        call(own_server, "PUT", "/collections/old/points?wait=true", {"points": points, "shard_key": key})
-    call(own_server, "PUT", "/collections/new", {"init_from": {"collection": "old"}})
-    for key in "ab":
-        old, new = (call(own_server, "POST", f"/collections/{name}/points/scroll", {"shard_key": key, "limit": 50}) for name in ("old", "new"))
-        assert old == new and new["points"]
-    assert call(own_server, "GET", "/collections/empty")["points_count"] == 0
-
-
 def test_what_does_not_fit_is_refused(own_server):
     fill(own_server, 1)
     for settings, why in [

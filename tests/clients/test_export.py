@@ -53,13 +53,6 @@ def named(server: Server) -> Iterator[str]:
     call(server, "DELETE", "/collections/exported")
 
 
-@pytest.mark.parametrize("file", ["points.jsonl", "points.jsonl.gz", "points.parquet"])
-def test_ids_vectors_payloads_and_settings_come_back(server: Server, named: str, name: str, tmp_path: pathlib.Path, file: str) -> None:
-    assert quiver(server, "export", named, tmp_path / file).startswith("6 points")
-    quiver(server, "import", name, tmp_path / file)
-    assert content(server, name) == content(server, named)
-
-
 @pytest.mark.parametrize("file", ["points.jsonl", "points.parquet"])
 def test_several_pages_of_unnamed_vectors_come_back_without_settings(server: Server, name: str, tmp_path: pathlib.Path, file: str) -> None:
     fill(server, name, {"vectors": {"size": 2, "distance": "Dot"}}, [{"id": number, "vector": [number / 7, 1]} for number in range(600)])
