@@ -24,7 +24,7 @@ SETTINGS = {
     "strict_mode_config": [{"enabled": True, "max_query_limit": 5000}, {"enabled": False, "max_query_limit": 5}],
     "metadata": [{"note": 1}, {"note": "two"}],
     "expiry_config": [{}, {"expires_at_key": "until"}, {"ttl_seconds": TTL_S}, {"expires_at_key": "until", "ttl_seconds": TTL_S}],
-    "offload_after_s": [0, 1, 10**9],
+    "offload_after_s": [0, 10**9],
 }
 
 

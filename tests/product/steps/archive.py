@@ -2,7 +2,7 @@
 
 import datetime
 
-from checks import compare_collection, wait_until_settled
+from checks import cold_shards, compare_collection, wait_until_settled
 from client import Client
 from deployment import eventually, start
 from dice import NAMES
@@ -30,6 +30,24 @@ class Offload(Step):
 
 class Wake(Offload):
     goes_with, weight = ("offload",), 1
+
+
+class Idle(Step):
+    """Gives a collection a short idle time until a shard is cold. The next steps may meet the offloads of its other shards."""
+
+    weight = 0.5
+
+    def draw(self, dice, model):
+        self.name = dice.collection(model)
+
+    def apply(self, model):
+        assume(model.existing(self.name).keys)
+        model.get(self.name).settings["offload_after_s"] = 0
+
+    def run(self, client, stage, model):
+        client.rest.patch(self.name, {"offload_after_s": 1})
+        eventually(lambda: cold_shards(client, self.name))
+        client.rest.patch(self.name, {"offload_after_s": 0})
 
 
 class Carry(Step, abstract=True):

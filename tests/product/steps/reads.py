@@ -166,8 +166,7 @@ class ExceedRateLimit(Step):
         self.token = {"collection": self.name, "access": "r", "payload": {"owner": "ann"}, "limits": {"read_rate_limit": 1}}
 
     def apply(self, model):
-        collection = model.existing(self.name)
-        assume(collection.keys and not collection.settings["offload_after_s"])
+        assume(model.existing(self.name).keys)
 
     def run(self, client, stage, model):
         wait_until_settled(stage.members)

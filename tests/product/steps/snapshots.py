@@ -112,7 +112,7 @@ class RewindShards(Carry):
 
     def apply(self, model):
         collection = model.existing(self.name)
-        assume(self.key in collection.keys and collection.settings["offload_after_s"] != 1)
+        assume(self.key in collection.keys)
         points = collection.points_of(self.key)
         Fill(vars(self)).apply(model)
         collection.replace_key(self.key, points)

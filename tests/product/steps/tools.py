@@ -74,7 +74,7 @@ class Migrate(Carry):
 
 
 class ImportDirectory(Step):
-    """Imports a directory several times while its files come and go. A subdirectory without files looks like an unmounted disk."""
+    """Imports a directory several times while its files come and go. A subdirectory that has lost all files may be unmounted."""
 
     ways, weight = ("command",), 0.5
     FILES = ["a.txt", "one/b.txt", "one/c.txt", "two/d.txt"]
@@ -96,7 +96,8 @@ class ImportDirectory(Step):
             if one["cold"]:
                 client.call("POST", "/collections/files/offload", {})
             client.command("import", "files", root, *filter(None, [one["flag"]]))
-            unmounted = {file for file in expected if not any((root / file).parent.iterdir())}
+            mounted = {(root / file).parent for file in expected.intersection(one["files"])}
+            unmounted = {file for file in expected if (root / file).parent not in mounted}
             expected = set(one["files"]) | {None: unmounted, "--prune": set(), "--keep": expected}[one["flag"]]
             found = [point["payload"]["text"] for point in read_points(client, "files", [None]).values()]
             assert_equal("imported files", sorted(found), sorted(expected))
