@@ -264,6 +264,7 @@ export const t = {
     format: "Format",
     formats: { whole: "JSONL, with vectors", payloads: "JSONL, without vectors", csv: "CSV, payloads only" },
     read: (points: string) => `${points} read`,
+    exportIncomplete: "Some points could not be read. They have changed meanwhile, or share their IDs with others.",
     exportHint:
       "Exports all points that match the filter. For millions of points, or for Parquet, use the quiver export command.",
     written: (points: string) => `${points} written.`,
@@ -311,7 +312,8 @@ export const t = {
     noRows: "The file has no rows.",
     doubtful: (column: string, cell: string) =>
       `The column ${column} is stored as a string because “${cell}” is not a plain number like 1234.5. Range filters will not match it.`,
-    rowsHint: "The first rows, as they will be stored. Existing points with the same IDs are replaced.",
+    rowsHint:
+      "The first rows, as they will be stored. Existing points with the same IDs are replaced, but keep the vectors that a row lacks.",
   },
   map: {
     tool: "Drag mode",

@@ -92,6 +92,26 @@ test("an export is imported as the same points", async ({ page, demo }) => {
   expect(await all("target")).toBe(await all("source"));
 });
 
+test("no data is lost with shared IDs or without vectors", async ({ page, start }) => {
+  const server = await start();
+  await server.create("keyed", [], { sharding_method: "custom" });
+  const point = { id: 1, vector: [1, 0], payload: {} };
+  for (const shard_key of [7, "a"]) {
+    await server.call("PUT", "/collections/keyed/shards", { shard_key });
+    await server.call("PUT", "/collections/keyed/points?wait=true", { shard_key, points: [point] });
+  }
+  await open(page, server, "data?collection=keyed");
+  const lines = (await exported(page, "JSONL, with vectors")).trim().split("\n");
+  expect(lines.map((line) => JSON.parse(line))).toEqual([7, "a"].map((shard_key) => ({ ...point, shard_key })));
+
+  await server.create("plain", [{ n: 1 }]);
+  await open(page, server, "data?collection=plain&tab=import");
+  await choose(page, "edited.jsonl", Buffer.from('{"id": 1, "payload": {"n": 2}}\n{"id": 2, "payload": {"n": 3}}'));
+  await button(page, "Import 2 rows").click();
+  await expect(page.getByText("2 points written.")).toBeVisible();
+  expect(await server.call("GET", "/collections/plain/points/1")).toEqual({ ...point, payload: { n: 2 } });
+});
+
 test("a spreadsheet's file is mapped, and its wrong rows are named", async ({ page, demo }) => {
   await demo.create("mapped", []);
   await open(page, demo, "data?collection=mapped&tab=import");

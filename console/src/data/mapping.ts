@@ -3,7 +3,7 @@
 import { sha256 } from "@noble/hashes/sha2.js";
 import { bytesToHex, utf8ToBytes } from "@noble/hashes/utils.js";
 import { ApiError, call } from "../api/client";
-import { parseId } from "../api/points";
+import { keyOf, parseId } from "../api/points";
 import type { Schemas } from "../api/types";
 import type { Collection } from "../collection/describe";
 import { isObject, stringify } from "../lib/json";
@@ -64,13 +64,23 @@ function pointOf({ cells }: Row, mapping: Mapping): Schemas["Point"] {
   return { id, vector: Object.fromEntries(vectors), payload: Object.fromEntries(payload) };
 }
 
+/** Adds the stored vectors that the points lack, which an upsert would otherwise erase. */
+async function withStoredVectors({ name, vectors }: Collection, points: Schemas["Point"][], signal: AbortSignal) {
+  const ids = points.filter(({ vector }) => Object.keys(vector).length < vectors.length).map(({ id }) => id);
+  if (!ids.length) return points;
+  const options = { path: { collection_name: name }, body: { ids, with_payload: false, with_vector: true }, signal };
+  const { result } = await call("post", "/collections/{collection_name}/points", options);
+  const stored = new Map(result.map(({ id, vector }) => [keyOf(id), Array.isArray(vector) ? { "": vector } : vector]));
+  return points.map((point) => ({ ...point, vector: Object.assign({}, stored.get(keyOf(point.id)), point.vector) }));
+}
+
 export interface Imported {
   written: number;
   rejected: Rejected[];
 }
 
 export async function importRows(
-  { name }: Collection,
+  collection: Collection,
   table: TableOfFile,
   mapping: Mapping,
   signal: AbortSignal,
@@ -95,9 +105,10 @@ export async function importRows(
     const [first] = batch;
     if (!first) return;
     try {
-      const body = { points: batch.map((one) => one.point) };
+      const given = batch.map((one) => one.point);
+      const body = { points: await withStoredVectors(collection, given, signal) };
       await call("put", "/collections/{collection_name}/points", {
-        path: { collection_name: name },
+        path: { collection_name: collection.name },
         query: { wait: true },
         body,
         signal,
