@@ -24,7 +24,8 @@ def node(tmp_path_factory):
 
 
 def quiver(node, *arguments, code=0, url=None):
-    done = subprocess.run([node.binary, *map(str, arguments), "--url", url or node.url], capture_output=True, text=True, timeout=300, check=False)
+    command = [node.binary, *map(str, arguments), "--url", url or node.url]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr
 
@@ -178,7 +179,8 @@ class TestEachTool:
 def test_all_settings_are_carried_despite_strict_mode(node, name, carry):
     settings = {"hnsw_config": {"m": 5}, "quantization_config": {"binary": {}}, "expiry_config": {"expires_at_key": "until"}}
     fill(node, name, **settings, shard_number=2, metadata={"by": "me", "none": None}, offload_after_s=3600)
-    call(node, "PUT", f"/collections/{name}/index?wait=true", {"field_name": "owner", "field_schema": {"type": "keyword", "is_tenant": True}})
+    index = {"field_name": "owner", "field_schema": {"type": "keyword", "is_tenant": True}}
+    call(node, "PUT", f"/collections/{name}/index?wait=true", index)
     strict = {"enabled": True, "max_query_limit": 3, "write_rate_limit": 1, "max_points_count": 2, "require_tenant_filter": True}
     call(node, "PATCH", f"/collections/{name}", {"strict_mode_config": strict, "params": {"read_fan_out_factor": 2}})
     assert "left out" not in carry()
@@ -207,8 +209,10 @@ def test_more_cold_shards_than_a_request_may_wake(node, name, tmp_path):
 
 
 def test_a_migration_finishes_while_points_expire(node, name):
-    fill(node, name, expiry_config={"ttl_seconds": 3600, "expires_at_key": "until"})
-    fill(node, copy := f"{name}-copy", expiry_config={"ttl_seconds": 7200}, hnsw_config={"m": 5})
+    roomy, full = ({"enabled": True, "max_points_count": limit} for limit in [99, 1])
+    fill(node, name, expiry_config={"ttl_seconds": 3600, "expires_at_key": "until"}, strict_mode_config=roomy)
+    fill(node, copy := f"{name}-copy", expiry_config={"ttl_seconds": 7200}, hnsw_config={"m": 5}, strict_mode_config=full)
+    before = info(node, copy)["config"]
     doomed = list(range(10))
 
     def expire(path, send):
@@ -219,7 +223,7 @@ def test_a_migration_finishes_while_points_expire(node, name):
     flags = ["--collection", name, "--as", copy, "--overwrite"]
     with relay(node, refusing("/scroll", 400)) as url:
         quiver(node, "migrate", "--from", url, *flags, code=2)
-    assert info(node, copy)["config"]["expiry_config"] == {"ttl_seconds": 7200}
+    assert info(node, copy)["config"] == before
     with relay(node, expire) as url:
         printed = quiver(node, "migrate", "--from", url, *flags)
     assert printed.count("left out: ") == 1 and "left out: hnsw_config" in printed
@@ -262,7 +266,8 @@ def test_an_export_without_vectors_restores_only_payloads(node, name, tmp_path, 
     before = points(node, name, keys or [None])
     call(node, "PATCH", f"/collections/{name}", {"strict_mode_config": {"enabled": True, "max_query_limit": 3}})
     quiver(node, "export", name, file := tmp_path / f"points.{ending}", "--no-vectors")
-    call(node, "POST", f"/collections/{name}/points/payload?wait=true", {"points": [1], "payload": {"n": -1, "new": 1}, "shard_key": keys or None})
+    change = {"points": [1], "payload": {"n": -1, "new": 1}, "shard_key": keys or None}
+    call(node, "POST", f"/collections/{name}/points/payload?wait=true", change)
     assert f"{len(before)} updated" in quiver(node, "import", name, file)
     assert points(node, name, keys or [None]) == before
     assert "stored without vectors" in quiver(node, "import", f"{name}-copy", file)
@@ -276,6 +281,13 @@ def test_dropped_columns_keep_their_stored_values(node, name, tmp_path):
     upsert(node, name, [{"id": 1, "vector": {"a": [2, 2], "b": [2, 2]}, "payload": {"n": 2}}])
     quiver(node, "import", name, file)
     assert points(node, name) == [{"id": 1, "vector": {"a": [1, 1], "b": [2, 2]}, "payload": {"n": 2}}]
+
+
+def test_an_import_waits_for_a_rate_limit(node, name, tmp_path):
+    call(node, "PUT", f"/collections/{name}", {"vectors": DOT, "strict_mode_config": {"enabled": True, "write_rate_limit": 120}})
+    (file := tmp_path / "points.jsonl").write_text("\n".join(json.dumps({"id": n, "vector": [n, 1]}) for n in range(121)))
+    quiver(node, "import", name, file)
+    assert info(node, name)["points_count"] == 121
 
 
 def test_a_truncated_file_fails_and_the_whole_one_finishes_the_import(node, name, tmp_path):

@@ -45,6 +45,17 @@ impl Admin {
         new: NewShardKey,
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
+        self.create_shard_key_as(collection, new, false, deadline).await
+    }
+
+    /// Like [`Admin::create_shard_key`]. With `is_cold`, a key without a placement is cold until its first use.
+    pub async fn create_shard_key_as(
+        &self,
+        collection: &str,
+        new: NewShardKey,
+        is_cold: bool,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
         let _call = self.control.begin_request()?;
         let NewShardKey { key, shard_count, replication_factor, mut placement } = new;
         let mut seen = BTreeSet::new();
@@ -70,7 +81,7 @@ impl Admin {
         }
         // The keys of a large collection cost nothing until they are used.
         let count = current.shards.len() + cold.map_or(0, |cold| cold.totals().shards as usize);
-        if count + wanted > SHARDS_PER_COLLECTION_MAX as usize {
+        if (is_cold && placement.is_empty()) || count + wanted > SHARDS_PER_COLLECTION_MAX as usize {
             if !placement.is_empty() {
                 let what = format!("`placement` in a collection with more than {SHARDS_PER_COLLECTION_MAX} shards");
                 return Err(EngineError::Unimplemented { what }.into());

@@ -31,6 +31,8 @@ pub(crate) const FORK: &str = "quiver-fork";
 pub(crate) const ALL_TENANTS: &str = "quiver-all-tenants";
 /// With `true`, the list of shard keys describes their shards.
 pub(crate) const WITH_SHARDS: &str = "quiver-with-shards";
+/// With `true`, a new shard key is cold until its first use, if the server has an archive.
+pub(crate) const COLD: &str = "quiver-cold";
 /// The time from which a TTL counts, in the update that turns it on.
 const TTL_SINCE: &str = "quiver-ttl-since";
 

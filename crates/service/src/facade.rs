@@ -219,6 +219,7 @@ delegate! {
     async fn abort_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), Error>;
     async fn finish_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), Error>;
     async fn create_shard_key(collection: &'a str, new: NewShardKey, deadline: Option<Instant>) -> Result<(), Error>;
+    async fn create_shard_key_as(collection: &'a str, new: NewShardKey, is_cold: bool, deadline: Option<Instant>) -> Result<(), Error>;
     async fn delete_shard_key(collection: &'a str, key: ShardKey, deadline: Option<Instant>) -> Result<(), Error>;
     async fn shard_keys(collection: &'a str) -> Result<Vec<ShardKey>, Error>;
     async fn shard_key_reports(collection: &'a str) -> Result<Vec<ShardKeyReport>, Error>;

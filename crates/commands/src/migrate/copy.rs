@@ -20,7 +20,7 @@ use crate::transfer::target::Target;
 
 /// The key of the metadata that names the source while a copy is unfinished. It is what allows to write there, so a
 /// finished copy, which clients may have changed since, is as safe as any other collection.
-const UNFINISHED: &str = "migrating_from";
+pub(super) const UNFINISHED: &str = "migrating_from";
 
 pub(super) fn run(
     source: &mut dyn Source,
@@ -43,14 +43,19 @@ pub(super) fn run(
         return Err(Failure::Refused(format!("it exists with {has}, and the source has {needs}; {advice}")));
     }
     let writes = flags.overwrite || present.settings["metadata"][UNFINISHED] == origin;
-    if !(writes && schema.expires() && present.expires()) {
-        return passes(source, target, writes, flags, out);
-    }
-    // Points keep their ages only if they are written while expiry is off.
-    target.set_expiry(&Schema::default())?;
-    let outcome = passes(source, target, writes, flags, out);
-    if outcome.is_err() && target.set_expiry(&present).is_err() {
-        writeln!(out, "{name}: its points do not expire until a run with `--overwrite` finishes")?;
+    // As in a new copy, the settings that the source replaces in the end are off until then.
+    let lifts_expiry = writes && schema.expires() && present.expires();
+    let lifts_limits =
+        writes && [&schema, &present].iter().all(|side| side.settings["strict_mode_config"]["enabled"] == true);
+    let set = |rules: &Schema, is_strict: bool| -> Result<(), Failure> {
+        if lifts_expiry {
+            target.set_expiry(rules)?;
+        }
+        if lifts_limits { target.set_strict_mode(is_strict) } else { Ok(()) }
+    };
+    let outcome = set(&Schema::default(), false).and_then(|()| passes(source, target, writes, flags, out));
+    if outcome.is_err() && set(&present, true).is_err() {
+        writeln!(out, "{name}: its expiry and strict mode may be off until a run with `--overwrite` finishes")?;
     }
     outcome
 }

@@ -1,5 +1,6 @@
 //! Offloads cold shards again after their use, so that a command keeps only a few of them awake at a time.
 
+use std::thread;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -13,6 +14,8 @@ use crate::points::retrying;
 /// Parts are offloaded together, which is faster, until they have this many shards or points.
 const GROUP_SHARDS: u64 = 32;
 const GROUP_POINTS: u64 = 100_000;
+/// The server offloads this many keys of a request at once, and mostly waits for the archive, so requests run in parallel.
+const KEYS_PER_REQUEST: usize = 8;
 /// A collection may have 4,096 active shards. Those beyond this number are left to its other clients.
 const ACTIVE_SHARDS_MAX: u64 = 3_840;
 /// An offload waits for the indexes and for the upload.
@@ -101,11 +104,21 @@ impl Offloader {
         if self.failures >= FAILURES_MAX {
             return false;
         }
-        let keys: Option<Vec<Value>> = self.awake.iter().map(|part| part.key.clone()).collect();
         let url = format!("{}?timeout={}", self.client.at_collection(&self.name, "offload"), OFFLOAD_TIMEOUT.as_secs());
-        let request = self.client.http.post(url).timeout(OFFLOAD_TIMEOUT).json(&json!({ "shard_keys": keys }));
-        match self.client.response(request) {
-            Ok(_) => self.failures = 0,
+        let send = &|parts: &[Part]| {
+            let keys: Option<Vec<Value>> = parts.iter().map(|part| part.key.clone()).collect();
+            let request = self.client.http.post(&url).timeout(OFFLOAD_TIMEOUT).json(&json!({ "shard_keys": keys }));
+            self.client.response(request).map(drop)
+        };
+        let outcome: Result<(), Failure> = thread::scope(|scope| {
+            let requests: Vec<_> =
+                self.awake.chunks(KEYS_PER_REQUEST).map(|parts| scope.spawn(move || send(parts))).collect();
+            requests
+                .into_iter()
+                .try_for_each(|request| request.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        });
+        match outcome {
+            Ok(()) => self.failures = 0,
             Err(failure) => (self.failures, self.last_failure) = (self.failures + 1, failure.to_string()),
         }
         self.failures == 0

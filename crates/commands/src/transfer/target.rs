@@ -61,7 +61,9 @@ impl Target<'_> {
 
     pub(crate) fn create_key(self, part: &Part) -> Result<(), Failure> {
         let body = json!({ "shard_key": part.key, "shards_number": part.shards_number, "replication_factor": part.replication_factor });
-        match self.change(Method::PUT, "shards", &body) {
+        let url = self.client.at_collection(self.name, "shards");
+        let request = || self.client.http.put(&url).header("quiver-cold", part.is_cold.to_string()).json(&body);
+        match retrying(|| self.client.response(request())).map(drop) {
             // The response to an earlier attempt was lost.
             Err(Failure::Refused(why)) if why.contains("already exists") => Ok(()),
             outcome => outcome,
@@ -70,6 +72,10 @@ impl Target<'_> {
 
     pub(crate) fn delete_key(self, part: &Part) -> Result<(), Failure> {
         self.change(Method::POST, "shards/delete", &json!({ "shard_key": part.key }))
+    }
+
+    pub(crate) fn set_strict_mode(self, is_enabled: bool) -> Result<(), Failure> {
+        self.change(Method::PATCH, "", &json!({ "strict_mode_config": { "enabled": is_enabled } }))
     }
 
     /// Gives it the expiry rules of `schema`, or turns expiry off if that has none.
