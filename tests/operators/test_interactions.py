@@ -93,6 +93,21 @@ def test_a_restore_keeps_replication_factors_that_were_raised(site, tmp_path):
         assert [key.get("replication_factor") for key in keys] == [3, None]
 
 
+def test_copied_and_restored_points_replace_expired_ones(site, tmp_path):
+    start(node := site.node({"BACKUPS__PATH": tmp_path}))
+    node.create("c", tenants=["ann", "bob"])
+    call(node, "PATCH", "/collections/c", {"expiry_config": {"expires_at_key": "until"}})
+    restore = {"collection": "c", "missing": True, "to": call(node, "POST", "/backups")["time"]}
+    copy = {"replicate_points": {"from_shard_key": "ann", "to_shard_key": "bob"}}
+    node.write("c", [0], "bob", {"is_newer": True})
+    # Expired points are deleted once a second, so one attempt could miss them.
+    for path, body in [("/collections/c/cluster", copy), ("/backups/restore", restore)] * 3:
+        node.write("c", TEN[1:], "bob", {"until": 1})
+        call(node, "POST", path, body)
+        points = call(node, "POST", "/collections/c/points/scroll", {"shard_key": "bob"})["points"]
+        assert [point["payload"] for point in points] == [{"is_newer": True}] + [{}] * 9
+
+
 @pytest.fixture
 def clocked(site, tmp_path):
     """A standalone server and its clock."""

@@ -19,8 +19,7 @@ use quiver_engine::write::plan_write;
 use quiver_engine::{Reach, WriteOptions, with_deadline};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
-use quiver_model::write::UpsertMode;
-use quiver_model::{Filter, PayloadSelector, Point, PointId, PointOp, Record, VectorSelector};
+use quiver_model::{Filter, PayloadSelector, Point, PointId, Record, VectorSelector};
 use quiver_runtime::task;
 
 use crate::{Admin, EngineError, Error};
@@ -127,15 +126,21 @@ impl Admin {
         let page = self.engine.read_part(name, Reach::of_read(source), LINEARIZABLE, |route| async move {
             let route = checked(route)?.read_by(source.as_ref())?;
             let route = self.engine.barrier(route, LINEARIZABLE).await?;
-            self.engine.gather_one(&route, Scroll::new(request.clone()), LINEARIZABLE).await
+            let page = self.engine.gather_one(&route, Scroll::new(request.clone()), LINEARIZABLE).await?;
+            Ok((page, route.collection))
         });
-        let page = page.await?;
+        let (page, read_from) = page.await?;
         let count = page.points.len() as u64;
         let points = page.points.into_iter().map(whole).collect();
-        let insert = PointOp::Upsert { points, mode: UpsertMode::InsertOnly, update_filter: None };
         let to = Some(ShardKeySelector::Keys(vec![copy.to.clone()]));
-        let targets = checked(self.engine.route_to(name, Reach::of_read(&to)).await?)?.written_by(to.as_ref())?;
-        for (route, plan) in plan_write(targets, insert, None)? {
+        let target = checked(self.engine.route_to(name, Reach::of_read(&to)).await?)?;
+        // The page must not fill a new vector that has the name of a dropped one.
+        if target.collection.config.dropped_vectors != read_from.config.dropped_vectors {
+            let why = format!("a vector of {name} was dropped in the meantime; retry the request");
+            return Err(EngineError::Unavailable { why }.into());
+        }
+        let insert = self.engine.insertion(&target.collection.config, points);
+        for (route, plan) in plan_write(target.written_by(to.as_ref())?, insert, None)? {
             self.engine.apply(name, &route, &plan, WriteOptions { wait: true, deadline: None }).await?;
         }
         Ok((count, page.next_offset))

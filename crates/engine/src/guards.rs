@@ -4,8 +4,8 @@
 use bytes::Bytes;
 use quiver_cluster::{expiry_rules, shard_of};
 use quiver_core::filter::needs_vectors;
-use quiver_model::PointOp;
-use quiver_model::write::Precondition;
+use quiver_model::write::{Precondition, UpsertMode};
+use quiver_model::{CollectionConfig, Condition, Filter, Point, PointOp};
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
 use crate::checks::WritePlan;
@@ -29,6 +29,14 @@ impl Engine {
             None => None,
         };
         Ok((only_if.is_some() || time.is_some()).then_some(Guard { only_if, time }))
+    }
+
+    /// Returns a change that writes those of the points that are missing or have expired. It needs no guard, so they keep their ages.
+    pub fn insertion(&self, config: &CollectionConfig, points: Vec<Point>) -> PointOp {
+        let expired = expiry_rules(config).map(|rules| Condition::Expired(Box::new(rules), self.control.read_time()));
+        let update_filter = expired.map(|expired| Filter { must: vec![expired], ..Filter::default() });
+        let mode = if update_filter.is_some() { UpsertMode::Upsert } else { UpsertMode::InsertOnly };
+        PointOp::Upsert { points, mode, update_filter }
     }
 }
 

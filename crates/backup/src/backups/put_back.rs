@@ -13,8 +13,7 @@ use quiver_engine::read::{LINEARIZABLE, Scroll};
 use quiver_engine::route::CollectionRoute;
 use quiver_model::collection::{ShardKey, ShardKeySelector};
 use quiver_model::query::ScrollRequest;
-use quiver_model::write::UpsertMode;
-use quiver_model::{Condition, Filter, PayloadSelector, Point, PointId, PointOp, VectorName, VectorSelector};
+use quiver_model::{Condition, Filter, PayloadSelector, Point, PointId, VectorName, VectorSelector};
 use quiver_shard::{Replica, decode_plain_upsert, encode_command};
 
 use super::restore::Moment;
@@ -172,7 +171,7 @@ impl Backups {
         for (place, points) in by_shard(points, route.shards.len(), |point| &point.id) {
             let Some(shard_route) = route.shards.get(place) else { continue };
             // Somebody else may write them meanwhile.
-            let insert = PointOp::Upsert { points, mode: UpsertMode::InsertOnly, update_filter: None };
+            let insert = self.engine.insertion(&route.collection.config, points);
             self.snapshots.propose_until_applied(route, shard_route.id(), encode_command(&insert)).await?;
         }
         Ok(count)
