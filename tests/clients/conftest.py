@@ -32,12 +32,13 @@ def server():
         yield running
 
 
-@pytest.fixture(scope="session", params=["rest", "grpc"])
+# With a wider scope, pytest would sort all tests by transport, and start the servers and models of each file three times.
+@pytest.fixture(scope="module", params=["rest", "grpc"])
 def transport(request):
     return request.param
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def client(server, transport):
     connected = connect(server, transport)
     yield connected
