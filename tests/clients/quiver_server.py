@@ -5,8 +5,11 @@ killed (by a parent-death signal). `restart` keeps ports and folder, so clients 
 """
 
 import atexit
+import collections
 import contextlib
 import ctypes
+import fcntl
+import functools
 import http.client
 import os
 import pathlib
@@ -23,6 +26,7 @@ REPOSITORY = pathlib.Path(__file__).resolve().parents[2]
 READY_TIMEOUT_S = 60
 STOP_TIMEOUT_S = 30
 PR_SET_PDEATHSIG = 1
+RESERVED_PORTS_MAX = 1000
 
 
 class ServerError(Exception):
@@ -41,14 +45,28 @@ def find_binary(given=None):
     return max(builds, key=lambda path: path.stat().st_mtime)
 
 
+@functools.cache
+def port_reservations():
+    """Returns a file in which test processes lock one byte for each of their ports, and the ports of this process."""
+    return os.open(f"{tempfile.gettempdir()}/quiver-ports-{os.getuid()}.lock", os.O_RDWR | os.O_CREAT, 0o600), collections.deque()
+
+
 def free_ports(count):
-    """Different ports that are free at the moment. They are below the range from which the kernel gives ports to other sockets."""
-    ports = set()
+    """Different ports that are free at the moment. They are below the range from which the kernel gives ports to other sockets.
+
+    They stay reserved, so that no other test takes them before their server has started, or while it restarts."""
+    (locks, reserved), ports = port_reservations(), []
     while len(ports) < count:
+        if (port := random.SystemRandom().randrange(10_000, 32_768)) in reserved:
+            continue
         with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", random.SystemRandom().randrange(10_000, 32_768)))
-            ports.add(probe.getsockname()[1])
-    return list(ports)
+            fcntl.lockf(locks, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, port)
+            reserved.append(port)
+            probe.bind(("127.0.0.1", port))
+            ports.append(port)
+    while len(reserved) > RESERVED_PORTS_MAX:
+        fcntl.lockf(locks, fcntl.LOCK_UN, 1, reserved.popleft())
+    return ports
 
 
 def die_with_parent():
