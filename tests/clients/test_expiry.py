@@ -62,14 +62,14 @@ def test_no_read_shows_what_waits_to_be_deleted(own_server, made, expired):
 
 def test_each_write_makes_a_point_young_and_none_brings_one_back(made):
     client, create = made
-    create(ttl_seconds=3)
+    create(ttl_seconds=6)
     client.upsert("c", [point(number) for number in range(5)])
     written = time.monotonic()
-    time.sleep(2)
+    time.sleep(3)
     client.upsert("c", [point(0)])
     client.clear_payload("c", [1])
     client.update_vectors("c", [models.PointVectors(id=2, vector=[5.0, 5.0])])
-    time.sleep(max(0.0, written + 3.01 - time.monotonic()))
+    time.sleep(max(0.0, written + 6.01 - time.monotonic()))
     client.set_payload("c", {"late": True}, models.Filter(must=[models.HasIdCondition(has_id=[3])]))
     client.upsert("c", [point(4, new=True)], update_mode=models.UpdateMode.INSERT_ONLY)
     points = client.scroll("c")[0]

@@ -15,6 +15,13 @@ from quiver_server import Server
 
 
 @pytest.fixture(scope="module")
+def server():
+    """Metrics and telemetry cover all collections, so they must not depend on the files that ran before."""
+    with Server() as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
 def web(server):
     with httpx.Client(base_url=server.url, timeout=30) as opened:
         yield opened
