@@ -8,7 +8,7 @@ use quiver_model::collection::{
     SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
 };
 use quiver_model::{Metric, Payload, VectorName};
-use quiver_service::{CollectionDefaults, CollectionReport, CollectionStatus, offload_after_s};
+use quiver_service::{CollectionDefaults, CollectionReport, CollectionStatus, expiry_rules, offload_after_s};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -434,7 +434,7 @@ pub(super) fn info(report: &CollectionReport) -> Value {
     };
     let warnings: Vec<Value> = report.warnings.iter().map(|message| json!({ "message": message })).collect();
     let time = |micros: i64| jiff::Timestamp::from_microsecond(micros).ok().map(|at| Value::from(at.to_string()));
-    let ttl = report.config.expiry.as_ref().filter(|expiry| expiry.has_ttl());
+    let ttl = expiry_rules(&report.config).filter(|expiry| expiry.has_ttl());
     object([
         ("status", some(status)),
         ("optimizer_status", some(optimizer_status)),
