@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::client::Client;
+use crate::transfer::{parts, schema};
 
 /// The answer to a call whose work goes on.
 #[derive(Deserialize)]
@@ -132,23 +133,14 @@ struct Alias {
 
 #[derive(Deserialize)]
 struct CollectionCluster {
-    local_shards: Vec<Shard>,
-    remote_shards: Vec<Shard>,
     shard_transfers: Vec<Transfer>,
     #[serde(default)]
     resharding_operations: Vec<Resharding>,
 }
 
-#[derive(Deserialize)]
-struct Shard {
-    shard_id: u64,
-}
-
 /// The progress of a resharding.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Resharding {
-    /// The first of the new shards.
-    shard_id: u64,
     shard_key: Option<Value>,
     pub(super) from_shards: u64,
     pub(super) to_shards: u64,
@@ -232,6 +224,10 @@ pub(super) struct BackupTask {
     pub(super) error: Option<String>,
 }
 
+fn parsed_key(key: &str) -> Value {
+    key.parse::<u64>().map_or_else(|_| Value::from(key), Value::from)
+}
+
 impl Client {
     pub(super) fn status(&self) -> Result<ClusterStatus, Failure> {
         self.answer(self.http.get(self.at("cluster")))
@@ -253,8 +249,7 @@ impl Client {
         let mut work = Vec::new();
         for Named { name } in collections {
             let at = self.at_collection(&name, "cluster");
-            let CollectionCluster { shard_transfers, resharding_operations, .. } = match self.answer(self.http.get(at))
-            {
+            let CollectionCluster { shard_transfers, resharding_operations } = match self.answer(self.http.get(at)) {
                 // The collection was deleted meanwhile.
                 Err(Failure::Refused(_)) => continue,
                 // What it does is not known, so nobody may take it for done.
@@ -283,7 +278,7 @@ impl Client {
 
     /// Starts to change a collection's number of shards, unless that was begun before.
     pub(super) fn split(&self, collection: &str, shards: u32, key: Option<&str>) -> Result<(), Failure> {
-        let key = key.map(|key| key.parse::<u64>().map_or_else(|_| Value::from(key), Value::from));
+        let key = key.map(parsed_key);
         let mut start = json!({ "shard_number": shards });
         if let Some(key) = &key {
             start["shard_key"] = key.clone();
@@ -306,11 +301,12 @@ impl Client {
         Ok(info.resharding_operations.into_iter().next())
     }
 
-    /// Whether a resharding that is over has changed the collection's shards: it may have been aborted.
-    pub(super) fn has_shards_of(&self, collection: &str, resharding: &Resharding) -> Result<bool, Failure> {
-        let at = self.at_collection(collection, "cluster");
-        let CollectionCluster { local_shards, remote_shards, .. } = self.answer(self.http.get(at))?;
-        Ok(local_shards.iter().chain(&remote_shards).any(|shard| shard.shard_id == resharding.shard_id))
+    /// Returns the number of shards of a collection or of one key. Earlier releases do not report that of a cold key.
+    pub(super) fn shard_count(&self, collection: &str, key: Option<&str>) -> Result<Option<u64>, Failure> {
+        let info = schema::info(self, collection)?;
+        let Some(key) = key.map(parsed_key) else { return Ok(info["config"]["params"]["shard_number"].as_u64()) };
+        let part = parts::list(self, collection, &info)?.into_iter().find(|part| part.key.as_ref() == Some(&key));
+        Ok(part.map_or(Some(0), |part| part.shards_number))
     }
 
     pub(super) fn hand_over(&self) -> Result<u64, Failure> {

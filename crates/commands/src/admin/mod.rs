@@ -133,7 +133,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
             if *no_wait {
                 writeln!(out, "{collection} is being resharded to {shards} shards")?;
             } else {
-                watch::until_split(&client, collection)?;
+                watch::until_split(&client, collection, *shards, shard_key.as_deref())?;
                 writeln!(out, "{collection} has {shards} shards")?;
             }
         }

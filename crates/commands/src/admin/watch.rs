@@ -111,20 +111,18 @@ fn reasons(work: &[Work]) -> impl Iterator<Item = String> {
 }
 
 /// Waits until a collection's resharding is complete. Fails if it is aborted.
-pub(super) fn until_split(client: &Client, collection: &str) -> Result<(), Failure> {
+pub(super) fn until_split(client: &Client, collection: &str, shards: u32, key: Option<&str>) -> Result<(), Failure> {
     let mut shown: Option<Progress> = None;
-    let mut last = None;
     while let Some(now) = poll(STATUS, || client.resharding(collection))? {
         let progress = shown.get_or_insert_with(|| Progress::new("shards copied and fenced", 2 * now.from_shards));
         progress.show(now.copied_shards + now.closed_shards)?;
-        last = Some(now);
         pause(POLL_INTERVAL);
     }
     if let Some(progress) = shown {
         progress.bar.finish_and_clear();
     }
-    match &last {
-        Some(last) if !poll(STATUS, || client.has_shards_of(collection, last))? => {
+    match poll(STATUS, || client.shard_count(collection, key))? {
+        Some(count) if count != u64::from(shards) => {
             Err(Failure::Refused(format!("the resharding of {collection} was aborted")))
         }
         _ => Ok(()),
@@ -201,12 +199,12 @@ mod tests {
     use super::super::{Command, Connection, Flags, run};
     use super::*;
 
-    /// `quiver cluster split` while the collection is being resharded to two shards, of which 7 is the first. Afterwards it has
-    /// this shard. Returns what is printed, or the error.
-    fn split_again(shards: u32, shard_afterwards: u64) -> Result<String, String> {
-        let now = |shard: u64, reshardings: Value| {
+    /// `quiver cluster split` while the collection is being resharded to two shards. Afterwards it is cold, and has
+    /// `shards_afterwards`. Returns what is printed, or the error.
+    fn split_again(shards: u32, shards_afterwards: u64) -> Result<String, String> {
+        let now = |reshardings: Value| {
             let cluster = json!({
-                "local_shards": [{"shard_id": shard}],
+                "local_shards": [],
                 "remote_shards": [],
                 "shard_transfers": [],
                 "resharding_operations": reshardings,
@@ -215,14 +213,17 @@ mod tests {
         };
         let resharding =
             json!([{"shard_id": 7, "from_shards": 1, "to_shards": 2, "copied_shards": 1, "closed_shards": 0}]);
-        let (during, afterwards) = (now(0, resharding), now(shard_afterwards, json!([])));
+        let (during, afterwards) = (now(resharding), now(json!([])));
         // A balancer may answer something else now and then.
-        let answers = [during.clone(), during, Value::Null, afterwards.clone(), Value::Null, afterwards];
+        let answers = [during.clone(), during, Value::Null, afterwards];
         let answers = Arc::new(Mutex::new(answers.into_iter()));
         let next = move || std::future::ready(Json(answers.lock().unwrap().next()));
         let refusal = json!({"status": {"error": "Collection c is being resharded already"}});
         let refuse = move || std::future::ready((StatusCode::BAD_REQUEST, Json(refusal.clone())));
-        let routes = Router::new().route("/collections/c/cluster", get(next).post(refuse));
+        let info = json!({"result": {"config": {"params": {"shard_number": shards_afterwards}}}});
+        let routes = Router::new()
+            .route("/collections/c/cluster", get(next).post(refuse))
+            .route("/collections/c", get(move || std::future::ready(Json(info.clone()))));
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let listener = runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -237,9 +238,9 @@ mod tests {
 
     #[test]
     fn a_split_that_was_begun_before_is_followed_to_its_end() {
-        assert_eq!(split_again(2, 7), Ok("c has 2 shards\n".to_owned()));
-        assert_eq!(split_again(2, 0), Err("the resharding of c was aborted".to_owned()));
-        assert_eq!(split_again(3, 7), Err("Collection c is being resharded already".to_owned()));
+        assert_eq!(split_again(2, 2), Ok("c has 2 shards\n".to_owned()));
+        assert_eq!(split_again(2, 1), Err("the resharding of c was aborted".to_owned()));
+        assert_eq!(split_again(3, 2), Err("Collection c is being resharded already".to_owned()));
     }
 
     #[test]

@@ -33,7 +33,7 @@ impl Part {
 }
 
 /// Lists the keys of a collection with custom sharding. `info` is its collection info.
-pub(super) fn list(client: &Client, name: &str, info: &Value) -> Result<Vec<Part>, Failure> {
+pub(crate) fn list(client: &Client, name: &str, info: &Value) -> Result<Vec<Part>, Failure> {
     #[derive(Deserialize)]
     struct Listed {
         shard_keys: Option<Vec<Part>>,
