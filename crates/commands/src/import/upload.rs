@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::mem;
 use std::path::Path;
 
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::collection::Collection;
@@ -18,7 +19,7 @@ use super::stamps::{Earlier, STAMP, Stamp, fingerprint, mark};
 use super::{Flags, sample};
 use crate::Failure;
 use crate::client::Client;
-use crate::points::{Identified, PointId, Points};
+use crate::points::{PointId, Points};
 
 /// The payload field with the position of a passage among those of its file.
 const SEQUENCE: &str = "sequence";
@@ -27,6 +28,13 @@ const BATCH_EMBEDDED: usize = 32;
 const BATCH: usize = 256;
 /// The bytes of payloads at which a batch is full, too.
 const BATCH_BYTES: usize = 4 << 20;
+
+#[derive(Deserialize)]
+struct Stored {
+    id: PointId,
+    #[serde(default)]
+    vector: Value,
+}
 
 /// A change that waits for its batch to fill.
 struct Pending {
@@ -46,6 +54,14 @@ struct Pending {
 impl Pending {
     fn has_vectors(&self) -> bool {
         self.vectors.as_ref().is_some_and(|vectors| !vectors.is_empty())
+    }
+
+    /// Returns whether it has a payload and a value for each of these stored vectors.
+    fn covers(&self, stored: &Value) -> bool {
+        let has = |name: &str| self.vectors.as_ref().is_some_and(|vectors| vectors.contains_key(name));
+        !self.is_partial
+            && self.has_vectors()
+            && stored.as_object().map_or(has(""), |named| named.keys().all(|name| has(name)))
     }
 
     /// Returns the operations that apply it to an existing point.
@@ -342,14 +358,16 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Writes points of one shard key. An upsert would erase what a row lacks, so such points are updated if they exist.
+    /// Writes points of one shard key. An upsert would erase what a row lacks, so stored points that have more are updated,
+    /// which is much slower.
     fn write(&mut self, batch: &[Pending]) -> Result<(), Failure> {
         let key = batch.first().and_then(|point| point.shard_key.as_ref());
-        let ids: Vec<_> = batch.iter().filter(|point| point.has_gaps && self.existed).map(|point| &point.id).collect();
-        let found = self.points.retrieve::<Identified>(key, &ids, false)?;
-        let existing: HashSet<PointId> = found.into_iter().map(|point| point.id).collect();
+        let with_gaps = || batch.iter().filter(|point| point.has_gaps && self.existed);
+        let ids: Vec<_> = with_gaps().map(|point| &point.id).collect();
+        let found = self.points.retrieve::<Stored>(key, &ids, with_gaps().any(Pending::has_vectors))?;
+        let stored: HashMap<PointId, Value> = found.into_iter().map(|point| (point.id, point.vector)).collect();
         let (updated, replaced): (Vec<&Pending>, Vec<&Pending>) =
-            batch.iter().partition(|point| existing.contains(&point.id));
+            batch.iter().partition(|point| stored.get(&point.id).is_some_and(|vectors| !point.covers(vectors)));
         self.points.apply(&updated.iter().flat_map(|point| point.updates()).collect::<Vec<_>>())?;
         let points =
             replaced.iter().map(|point| json!({ "id": point.id, "vector": point.vectors, "payload": point.payload }));
