@@ -40,7 +40,7 @@ impl Admin {
         let _call = self.control.begin_request()?;
         let kind = schema.kind.clone();
         let mut replaced = None;
-        let changed = self.change_schema(collection, options, |route| {
+        let changed = self.change_schema(collection, options, |route, name| {
             self.engine.admit_field_index(route, &path)?;
             let known = route.collection.config.field_indexes.get(&path);
             replaced = known.map(|known| known.kind.name()).filter(|known| *known != schema.kind.name());
@@ -48,7 +48,7 @@ impl Admin {
             if known.is_none_or(|known| known.kind != schema.kind) && self.engine.memory().is_short() {
                 return Err(EngineError::OutOfMemory.into());
             }
-            Ok(MetaCommand::CreateFieldIndex { name: route.collection.name.clone(), path: path.clone(), schema })
+            Ok(MetaCommand::CreateFieldIndex { name, path: path.clone(), schema })
         });
         let Some((route, operation_id)) = changed.await? else { return Ok(TIMED_OUT) };
         if let Some(replaced) = replaced {
@@ -87,7 +87,7 @@ impl Admin {
             None => MetaCommand::DeleteFieldIndex { name, path: path.clone() },
         };
         let options = WriteOptions { wait: true, deadline: None };
-        let withdrawn = self.change_schema(&before.collection.name, options, |_| Ok(command)).await;
+        let withdrawn = self.change_schema(&before.collection.name, options, |_, _| Ok(command)).await;
         let why = format!(
             "no index of the field `{path}` was created: it would exceed the size limit of a shard. Use more shards"
         );
@@ -123,9 +123,8 @@ impl Admin {
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
         let _call = self.control.begin_request()?;
-        let changed = self.change_schema(collection, options, |route| {
-            Ok(MetaCommand::DeleteFieldIndex { name: route.collection.name.clone(), path })
-        });
+        let changed =
+            self.change_schema(collection, options, |_, name| Ok(MetaCommand::DeleteFieldIndex { name, path }));
         let Some((_, operation_id)) = changed.await? else { return Ok(TIMED_OUT) };
         let status = if options.wait { WriteStatus::Completed } else { WriteStatus::Acknowledged };
         Ok(WriteAck { operation_id, status })
@@ -177,13 +176,10 @@ impl Admin {
 
     /// Whether the index is still configured.
     fn is_field_wanted(&self, route: &CollectionRoute, path: &Path, kind: &FieldIndexKind) -> Result<bool, Error> {
-        let name = &route.collection.name;
-        if self.engine.is_deleted(route) {
-            return Err(EngineError::CollectionNotFound { name: name.clone() }.into());
-        }
+        let deleted = || EngineError::CollectionNotFound { name: route.collection.name.clone() };
+        let collection = self.control.collection_created_at(route.collection.created_index).ok_or_else(deleted)?;
         self.control.check_serving()?;
-        let wanted = self.engine.collection(name)?.config.field_indexes.get(path).map(|schema| schema.kind.clone());
-        Ok(wanted.as_ref() == Some(kind))
+        Ok(collection.config.field_indexes.get(path).is_some_and(|schema| schema.kind == *kind))
     }
 }
 

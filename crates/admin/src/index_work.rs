@@ -3,7 +3,7 @@
 
 use quiver_cluster::MetaCommand;
 use quiver_engine::route::CollectionRoute;
-use quiver_engine::{Reach, WriteAck, WriteOptions, WriteStatus, with_deadline};
+use quiver_engine::{Reach, Rights, WriteAck, WriteOptions, WriteStatus, with_deadline};
 
 use crate::{Admin, EngineError, Error};
 
@@ -29,17 +29,20 @@ impl Admin {
     /// Commits a change of a collection's field indexes or vectors, and reconfigures its shards. Returns the route as it was
     /// before, and the log index of the change. `None`: the deadline passed first.
     ///
-    /// `command` calls the collection by its own name: an alias may be moved to one that the caller has no right to.
+    /// `command` gets the name to use. That is the client's, which a concurrent rename cannot invalidate if it is an alias. For a token
+    /// it is the collection's own name, because an alias may be moved to a collection that the token has no right to.
     pub(crate) async fn change_schema(
         &self,
         collection: &str,
         options: WriteOptions,
-        command: impl FnOnce(&CollectionRoute) -> Result<MetaCommand, Error>,
+        command: impl FnOnce(&CollectionRoute, String) -> Result<MetaCommand, Error>,
     ) -> Result<Option<(CollectionRoute, u64)>, Error> {
         let changed = with_deadline(options.deadline, "changing indexes or vectors", async {
             // Waits, too, while the shards cannot follow an earlier change.
             let route = self.engine.route_to(collection, Reach::Active).await?;
-            let (index, _) = self.control.change_meta(&command(&route)?).await?;
+            let name =
+                if matches!(self.engine.rights(), Rights::Full) { collection } else { route.collection.name.as_str() };
+            let (index, _) = self.control.change_meta(&command(&route, name.to_owned())?).await?;
             self.control.reconcile_all_nodes().await?;
             Ok::<_, Error>((route, index))
         });

@@ -92,8 +92,8 @@ impl Admin {
             if shard_count == now {
                 return Err(ChangeError::ShardCountUnchanged { count: now }.into());
             }
-            self.awake(&known.name, key.as_ref()).await?;
-            let start = ReshardingCommand::Start { collection: known.name.clone(), key, shard_count };
+            self.awake(collection, key.as_ref()).await?;
+            let start = ReshardingCommand::Start { collection: collection.to_owned(), key, shard_count };
             self.control.change_meta(&MetaCommand::Reshard(start)).await?;
             Ok(self.control.reconcile_all_nodes().await?)
         })

@@ -87,7 +87,7 @@ impl Admin {
                 return Err(EngineError::Unimplemented { what }.into());
             }
             let create =
-                ColdCommand::CreateKey { collection: current.name.clone(), key, shard_count, replication_factor };
+                ColdCommand::CreateKey { collection: collection.to_owned(), key, shard_count, replication_factor };
             let created = async {
                 self.control.change_cold(&create).await?;
                 self.control.wait_for_other_nodes().await;

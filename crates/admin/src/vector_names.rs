@@ -36,8 +36,8 @@ impl Admin {
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
         let _call = self.control.begin_request()?;
-        let changed = self.change_schema(collection, options, |route| {
-            Ok(MetaCommand::CreateVector { collection: route.collection.name.clone(), name, vector })
+        let changed = self.change_schema(collection, options, |_, collection| {
+            Ok(MetaCommand::CreateVector { collection, name, vector })
         });
         let Some((_, operation_id)) = changed.await? else { return Ok(TIMED_OUT) };
         let status = if options.wait { WriteStatus::Completed } else { WriteStatus::Acknowledged };
@@ -55,12 +55,16 @@ impl Admin {
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
         let _call = self.control.begin_request()?;
-        let changed = self.change_schema(collection, options, |route| {
-            Ok(MetaCommand::DropVector { collection: route.collection.name.clone(), name })
-        });
+        let changed =
+            self.change_schema(collection, options, |_, collection| Ok(MetaCommand::DropVector { collection, name }));
         let Some((before, operation_id)) = changed.await? else { return Ok(TIMED_OUT) };
         let removing = async {
-            let route = self.engine.route_to(&before.collection.name, Reach::Active).await?;
+            let route = match self.engine.route_to(&before.collection.name, Reach::Active).await {
+                Ok(route) if route.collection.created_index == before.collection.created_index => route,
+                // The collection has been renamed or deleted since, which does not undo the drop.
+                Ok(_) | Err(EngineError::CollectionNotFound { .. }) => return Ok(()),
+                Err(error) => return Err(error.into()),
+            };
             for shard in route.local() {
                 self.wait_for_removal(&route, shard).await?;
             }

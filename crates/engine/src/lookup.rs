@@ -96,7 +96,11 @@ impl Engine {
                     if let Some(route) = context.begin_dry_run(&collection, &parts, tenant) {
                         return Ok(route);
                     }
-                    Box::pin(self.control.wake(&state, &collection, parts)).await?;
+                    match Box::pin(self.control.wake(&state, &collection, parts)).await.map_err(Error::from) {
+                        // An alias still leads to a collection that has just been renamed.
+                        Err(Error::CollectionNotFound { .. }) => Box::pin(self.control.sync_meta()).await?,
+                        woken => woken?,
+                    }
                     continue;
                 }
                 Found::NotRunning(NotRunning::Waking) => {

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
-use quiver_cluster::{ChangeError, ColdCommand, Collection, Image, PartKey};
+use quiver_cluster::{ChangeError, ColdCommand, Image, PartKey};
 use quiver_control::{self as control, ShardRoute, own_time};
 use quiver_engine::{Reach, with_deadline};
 use quiver_model::ShardId;
@@ -62,7 +62,7 @@ impl Backups {
                 Some(keys) => keys.into_iter().map(Some).collect(),
                 None => collection.parts().map(|(key, _)| key).collect(),
             };
-            let offloads = parts.into_iter().map(|key| self.offload_on_request(known.name.clone(), key));
+            let offloads = parts.into_iter().map(|key| self.offload_on_request(name.to_owned(), key));
             let offloads = futures::stream::iter(offloads.collect::<Vec<_>>());
             offloads.buffer_unordered(PARTS_AT_ONCE_MAX).try_collect::<()>().await
         };
@@ -96,14 +96,16 @@ impl Backups {
         let begin =
             ColdCommand::BeginOffload { collection: known.name.clone(), key: key.clone(), node: control.node_id() };
         let id = match control.change_cold(&begin).await {
-            Err(control::Error::Refused(ChangeError::CollectionChanged { .. })) => return Ok(false),
+            Err(control::Error::Refused(
+                ChangeError::CollectionChanged { .. } | ChangeError::CollectionNotFound { .. },
+            )) => return Ok(false),
             begun => begun?,
         };
         let is_alive =
             || control.state().offloads().any(|(other, _)| other == id).then_some(()).ok_or_else(interrupted);
         let mut shards = Vec::new();
         let images = self.as_long_as(is_alive, async {
-            shards = self.routes_of(&known, key, id).await?;
+            shards = self.routes_of(name, key, id).await?;
             let image = |shard| async move {
                 ShardRoute::fence(shard, id).await?;
                 let image = self.image_of(shard, true).await?;
@@ -142,11 +144,11 @@ impl Backups {
     }
 
     /// Returns the routes to the shards of an attempt.
-    async fn routes_of(&self, collection: &Collection, key: &PartKey, id: u64) -> Result<Vec<ShardRoute>, Error> {
+    async fn routes_of(&self, name: &str, key: &PartKey, id: u64) -> Result<Vec<ShardRoute>, Error> {
         let state = self.control.state();
         let (_, offload) = state.offloads().find(|(other, _)| *other == id).ok_or_else(interrupted)?;
         let selector = key.clone().map(|key| ShardKeySelector::Keys(vec![key]));
-        let route = self.engine.route_to(&collection.name, Reach::of_read(&selector)).await?;
+        let route = self.engine.route_to(name, Reach::of_read(&selector)).await?;
         match route.shards.iter().map(ShardRoute::id).eq(offload.shards.iter().copied()) {
             true => Ok(route.shards.to_vec()),
             false => Err(interrupted()),
