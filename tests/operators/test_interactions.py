@@ -1,5 +1,6 @@
 """Cold shards, aliases and expiry in combination with schema changes, restores, kills and wrong clocks."""
 
+import concurrent.futures
 import threading
 
 import httpx
@@ -106,6 +107,41 @@ def test_copied_and_restored_points_replace_expired_ones(site, tmp_path):
         call(node, "POST", path, body)
         points = call(node, "POST", "/collections/c/points/scroll", {"shard_key": "bob"})["points"]
         assert [point["payload"] for point in points] == [{"is_newer": True}] + [{}] * 9
+
+
+def test_a_copy_in_place_does_not_undo_a_concurrent_change(bucket, site):
+    start(node := site.node(bucket.settings))
+    node.create("c")
+    node.offload("c")
+
+    def change_during_wake_up(method, path):
+        if method == "GET" and "/images/" in path:
+            call(node, "PATCH", "/collections/c", {"strict_mode_config": {"enabled": True}})
+        return False
+
+    bucket.is_forbidden = change_during_wake_up
+    eventually(lambda: call(node, "PUT", "/collections/c", {"init_from": {"collection": "c"}, "shard_number": 2}))
+    config = call(node, "GET", "/collections/c")["config"]
+    assert (config["params"]["shard_number"], config.get("strict_mode_config", {}).get("enabled"), node.ids("c")) == (2, True, TEN)
+
+
+def test_changes_through_an_alias_survive_renames(site):
+    start(node := site.node())
+    node.create("c0")
+    call(node, "POST", "/collections/aliases", {"actions": [{"create_alias": {"alias_name": "live", "collection_name": "c0"}}]})
+
+    def rename(number):
+        names = {"old_collection_name": f"c{number}", "new_collection_name": f"c{number + 1}"}
+        call(node, "POST", "/collections/aliases", {"actions": [{"rename_collection": names}]})
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        renames = [pool.submit(rename, number) for number in range(100)]
+        while not renames[-1].done():
+            call(node, "PUT", "/collections/live/index?wait=true", {"field_name": "n", "field_schema": "integer"})
+            call(node, "PUT", "/collections/live/vectors/b", {"dense": VECTOR})
+            call(node, "DELETE", "/collections/live/vectors/b?wait=true")
+            call(node, "DELETE", "/collections/live/index/n")
+    assert node.collections() == ["c100"]
 
 
 @pytest.fixture

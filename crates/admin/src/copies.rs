@@ -33,6 +33,11 @@ pub struct CopyReport {
     pub point_count: u64,
 }
 
+/// Compares all settings except the payload indexes, which a copy always takes from its source.
+fn has_changed(before: &CollectionConfig, now: &CollectionConfig) -> bool {
+    *now != CollectionConfig { field_indexes: now.field_indexes.clone(), ..before.clone() }
+}
+
 impl Admin {
     /// The settings of a collection.
     pub async fn collection_config(&self, name: &str) -> Result<CollectionConfig, Error> {
@@ -44,6 +49,19 @@ impl Admin {
     /// Cancel safe: the copy goes on, also over restarts.
     pub async fn copy_collection(
         &self,
+        from: InitFrom,
+        to: CollectionName,
+        config: CollectionConfig,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        self.copy_collection_based_on(None, from, to, config, deadline).await
+    }
+
+    /// Like [`Admin::copy_collection`], for settings that were derived from `base`, which the source had. If the source has other
+    /// settings by now, a copy in place would undo that change, so it fails and can be retried.
+    pub async fn copy_collection_based_on(
+        &self,
+        base: Option<&CollectionConfig>,
         from: InitFrom,
         to: CollectionName,
         mut config: CollectionConfig,
@@ -61,8 +79,23 @@ impl Admin {
             }
             self.begin_expiry(&mut config.expiry).await?;
             self.engine.warn_of_too_few_nodes(config.replication_factor);
+            let is_in_place = state.collection(to.as_str()).is_some_and(|target| target.name == known.name);
+            let is_outdated = |now: &Collection| is_in_place && base.is_some_and(|base| has_changed(base, &now.config));
+            let outdated = || EngineError::Unavailable {
+                why: format!("collection {} was changed concurrently; try again", from.collection),
+            };
+            if self.control.collection_created_at(source.created_index).is_some_and(|now| is_outdated(&now)) {
+                return Err(outdated().into());
+            }
             let copy = MetaCommand::CopyCollection { from: source.name.clone(), to, config, created_at: own_time() };
             let (id, _) = self.control.change_settings(copy, &|text| self.engine.warn(text)).await?;
+            // Settings cannot change during a copy, so this sees any change that came before it.
+            let is_copied = |one: &Collection| one.resharding.as_ref().is_some_and(|copy| copy.id == id);
+            let must_abort = self.control.state().resharded().any(|one| is_copied(one) && is_outdated(one));
+            if must_abort {
+                self.control.change_meta(&MetaCommand::Reshard(ReshardingCommand::Abort { id })).await?;
+                return Err(outdated().into());
+            }
             self.control.reconcile_all_nodes().await?;
             Ok((source, id))
         };

@@ -43,7 +43,13 @@ impl Source {
             false => self.copy_or_fork(service, name, config, deadline).await,
         };
         // Inherited settings can become outdated, as when a resharding ends. That is not the client's mistake.
-        if matches!(result, Err(Error::CopyMisfit { .. })) && service.collection_config(source).await? != self.config {
+        let was_changed = match &result {
+            Err(Error::CopyMisfit { .. }) => service.collection_config(source).await? != self.config,
+            // The collection of an alias has been renamed.
+            Err(Error::CollectionNotFound { name }) => name != source,
+            _ => false,
+        };
+        if was_changed {
             return Err(Error::Unavailable { why: format!("collection {source} was changed concurrently; try again") });
         }
         if result.is_ok() && !dropped.is_empty() {
@@ -63,7 +69,14 @@ impl Source {
         config: CollectionConfig,
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
-        let refusal = match service.copy_collection(self.from.clone(), name.clone(), config.clone(), deadline).await {
+        let copy = service.copy_collection_based_on(
+            Some(&self.config),
+            self.from.clone(),
+            name.clone(),
+            config.clone(),
+            deadline,
+        );
+        let refusal = match copy.await {
             Err(refusal @ Error::Unimplemented { .. }) => refusal,
             result => return result,
         };

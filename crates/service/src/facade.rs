@@ -193,6 +193,9 @@ delegate! {
     async fn collection_config(name: &'a str) -> Result<CollectionConfig, Error>;
     async fn copy_collection(from: InitFrom, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
         -> Result<(), Error>;
+    async fn copy_collection_based_on(
+        base: Option<&'a CollectionConfig>, from: InitFrom, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>
+    ) -> Result<(), Error>;
     async fn create_field_index(collection: &'a str, path: Path, schema: FieldIndexSchema, options: WriteOptions)
         -> Result<WriteAck, Error>;
     async fn delete_field_index(collection: &'a str, path: Path, options: WriteOptions) -> Result<WriteAck, Error>;
