@@ -10,6 +10,8 @@ from step import KINDS, parse
 
 EVERYDAY = [name for name, kind in KINDS.items() if kind.role in ("write", "read")] + ["batch", "fill", "scroll", "search"]
 TURNS = 40
+#: With many more replicas, the heartbeats of an unoptimized build take all the CPU time that a busy machine has left.
+REPLICAS_MAX = 18
 
 
 class Script:
@@ -33,8 +35,11 @@ class Script:
             with contextlib.suppress(Inapplicable, Rejected):
                 turn, before = [self.draw(kind, via) for kind in kinds], self.model
                 assume(not via or turn[0].predict(before)[1] not in (REFUSED, FORBIDDEN))
-                self.model = races.predict(before, turn)
-                for step in turn[1:]:
+                after = races.predict(before, turn)
+                shards = sum(len(one.keys) * one.settings["shard_number"] for one in after.collections.values())
+                assume(shards * after.nodes <= REPLICAS_MAX)
+                self.model = after
+                for step in self.dice.sample(turn, len(turn) - 1):
                     step.delay_ms = self.dice.choice([0, 0, 2, 5, 10, 20, 50, 150])
                 self.turns.append([vars(step) for step in turn])
                 if kinds == ("create",) and self.model is not before:
@@ -58,14 +63,20 @@ def episode(seed, nodes, without=()):
     featured = dice.sample([name for name in script.kinds if name not in EVERYDAY], 5)
     featured += [other for name in featured for other in KINDS[name].goes_with]
     featured = list(dict.fromkeys(featured + [name for name in ("offload", "restart") if dice.chance(0.5)]))
-    racing = 0 if "race" in without else dice.choice([0, 0.3, 0.6])
+    racing = 0 if "race" in without else dice.choice([0.1, 0.5, 0.9])
+    offloading = dice.choice([0, 0, 0.5])
     while len(script.turns) < TURNS:
-        if not script.model.collections:
+        while not script.model.collections:
             script.add("create")
-        count = dice.choice([2, 2, 3]) if dice.chance(racing) else 1
-        kinds = [script.choose(featured if dice.chance(0.6) else EVERYDAY) for _ in range(count)]
-        if any(script.add(*kinds[:length]) for length in range(count, 0, -1)) and dice.chance(0.08):
-            script.add("check")
+        kinds = [script.choose(featured if dice.chance(0.8) else EVERYDAY)]
+        for _ in range(4 * dice.chance(racing)):
+            other = script.choose(dice.choice([featured, featured, EVERYDAY, EVERYDAY, script.kinds]))
+            if len(kinds) < 3 and all(KINDS[other].role in races.PARTNERS[KINDS[name].role] for name in kinds):
+                kinds.append(other)
+        if dice.chance(offloading) and script.turns[-1][0]["do"] != "offload":
+            script.add("offload")
+        if any(script.add(*kinds[:length]) for length in range(len(kinds), 0, -1)) and dice.chance(0.7):
+            script.add("check" if dice.chance(0.15) else script.choose(EVERYDAY))
     return script.finish()
 
 

@@ -16,7 +16,7 @@ class Check(Step):
     """Compares everything on every node. It is a step of its own, because it wakes all shards and lets all work end."""
 
     def run(self, client, stage, model):
-        compare(stage.members, model)
+        compare(stage.members[self.node :] + stage.members[: self.node], model)
 
 
 class Read(Step, abstract=True):
