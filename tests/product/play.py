@@ -33,7 +33,7 @@ class Failure:
         return f"{kinds}: {re.sub(r'[0-9]+|blue|green|red(?=`)', '_', self.message.splitlines()[0])[:100]}"
 
 
-def take(step, client, stage, model, errors):
+def take(step, rivals, client, stage, model, errors):
     """Runs a step, and returns its result in the terms of the model."""
     time.sleep(getattr(step, "delay_ms", 0) / 1000)
     try:
@@ -45,6 +45,8 @@ def take(step, client, stage, model, errors):
             return FORBIDDEN
         # A step that a fault has met, or that is refused because its own first attempt succeeded, has an unknown outcome.
         if step.role and (client.has_repeated and is_refusal or not client.is_patient and error.status != 408):
+            return races.UNKNOWN
+        if "was aborted" in str(error) and any(rival.aborts_others for rival in rivals):
             return races.UNKNOWN
         if is_refusal:
             return REFUSED
@@ -59,7 +61,7 @@ def play_turn(stage, model, steps, errors):
     clients = {step: stage.client(step.node, step.via, step.token) for step in steps}
     for client in clients.values():
         client.is_patient = not any(step.role == "fault" for step in steps)
-    running = {step: pool.submit(take, step, client, stage, model, errors) for step, client in clients.items()}
+    running = {step: pool.submit(take, step, set(steps) - {step}, client, stage, model, errors) for step, client in clients.items()}
     concurrent.futures.wait(running.values())
     assert all(node.is_alive() for node in stage.running()), "a node has exited"
     return races.observe(stage, races.possible_models(model, {step: one.result() for step, one in running.items()}))

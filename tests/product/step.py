@@ -20,6 +20,8 @@ class Step:
     weight = 1
     #: If false, a node that is down is started first.
     tolerates_outage = False
+    #: Whether it can abort a copy or a resharding that races with it.
+    aborts_others = False
     node, via, token = 0, "rest", None
 
     def __init_subclass__(cls, abstract=False):

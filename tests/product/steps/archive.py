@@ -113,6 +113,7 @@ class Restore(Carry):
     """Restores `name` as it was at the `time` with this label, or as it is now."""
 
     ways, role, goes_with, weight = ("rest", "command"), "sequence", ("note_time", "set_alias"), 2
+    aborts_others = True
 
     def draw(self, dice, model):
         self.time, self.label = dice.pick(model.labels("time")) if dice.chance(0.9) else None, dice.label()
@@ -135,6 +136,8 @@ class Restore(Carry):
         if self.keys:
             restored.keys, restored.points = set(self.keys), {at: one for at, one in restored.points.items() if at[0] in self.keys}
         name = self.to or own_name
+        # Replacing a collection with its present state undoes whatever races with the restore.
+        assume(self.time or name != own_name)
         if "missing" in self.flags or (self.keys and name in model.collections):
             assume(model.existing(name).origin == then.get(own_name).origin)
             self.merge(restored, model.get(name))

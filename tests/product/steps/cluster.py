@@ -23,7 +23,7 @@ def unless_outdated():
 class Reshard(Step):
     """The command waits for the end. Otherwise the next steps run during the resharding, which may be a second try after an abort."""
 
-    ways, role = ("rest", "abort", "command"), "background"
+    ways, role, aborts_others = ("rest", "abort", "command"), "background", True
 
     def draw(self, dice, model):
         self.name, self.shards = dice.collection(model), dice.randint(1, 3)

@@ -162,7 +162,7 @@ class StagingCopy(Carry):
 
 
 class MoveArchive(Step):
-    goes_with, weight = ("offload", "note_time", "restore"), 0.5
+    goes_with, weight = ("offload", "note_time", "restore"), 0.2
 
     def apply(self, model):
         assume(model.days_ahead is None)

@@ -74,7 +74,7 @@ class Retrieve(Read):
         self.filter = {"has_id": dice.ids()}
 
     def apply(self, model):
-        found, is_joined = unique(self.selected(model)), len(self.sources(model)) > 1
+        found, is_joined = unique(self.selected(model)), "|" in self.name or len(self.sources(model)) > 1
         assume(not is_joined or not any(one.is_custom for one in self.sources(model)))
         return {(point_id, name if is_joined else None): point for point_id, name, point in found}
 

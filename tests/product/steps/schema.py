@@ -54,7 +54,7 @@ class Create(Change):
 
 
 class Drop(Change):
-    goes_with, weight = ("create",), 0.5
+    goes_with, weight, aborts_others = ("create",), 0.5, True
 
     def draw(self, dice, model):
         self.name = dice.collection(model)

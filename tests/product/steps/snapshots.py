@@ -43,6 +43,7 @@ class UseSnapshot(Step, abstract=True):
 
 class Recover(UseSnapshot):
     ways, role, goes_with = ("rest", "upload"), "schema", ("snapshot", "set_replication")
+    aborts_others = True
 
     def draw(self, dice, model):
         super().draw(dice, model)

@@ -22,6 +22,9 @@ class ExportAndImport(Carry):
         assume(model.is_free(self.to) and len(model.resolve(self.name)) == 1)
         copy = model.collections[self.to] = model.get(self.name).copy(self.label)
         copy.points = {at: point for at, point in copy.points.items() if matches(self.filter, at[1], point)}
+        # The export of one tenant must not name the others.
+        if self.filter and copy.is_custom:
+            copy.keys = {key for key, _ in copy.points}
 
     def run(self, client, stage, model):
         file = stage.directory() / f"points.{self.via}"
@@ -42,7 +45,8 @@ class EditExport(Step):
 
     def apply(self, model):
         collection = model.existing(self.name)
-        assume(collection.points)
+        # Each row may be a write of its own.
+        assume(0 < len(collection.points) <= 100)
         collection.points = {at: self.edited(point) for at, point in collection.points.items()}
 
     def run(self, client, stage, model):
@@ -77,13 +81,14 @@ class ImportDirectory(Step):
     """Imports a directory several times while its files come and go. A subdirectory that has lost all files may be unmounted."""
 
     ways, weight = ("command",), 0.5
-    FILES = ["a.txt", "one/b.txt", "one/c.txt", "two/d.txt"]
 
     def draw(self, dice, model):
-        self.rounds = [
-            {"files": ["index.txt", *dice.some(self.FILES, 4)], "flag": dice.choice([None, None, "--prune", "--keep"]), "cold": cold}
-            for cold in (False, dice.chance(0.5), dice.chance(0.5))
-        ]
+        self.rounds = []
+        for number in range(3):
+            # Every file that appears is beside the same first file, so it cannot be taken for a marker in a mount point.
+            files = [f"{folder}/{at}.txt" for folder in dice.some(["one", "two"], 2) for at in range(dice.randint(1, 3))]
+            flag = dice.choice([None, None, "--prune", "--keep"])
+            self.rounds.append({"files": ["index.txt", *files], "flag": flag, "cold": number > 0 and dice.chance(0.5)})
 
     def run(self, client, stage, model):
         root, expected = stage.directory(), set()
@@ -96,8 +101,7 @@ class ImportDirectory(Step):
             if one["cold"]:
                 client.call("POST", "/collections/files/offload", {})
             client.command("import", "files", root, *filter(None, [one["flag"]]))
-            mounted = {(root / file).parent for file in expected.intersection(one["files"])}
-            unmounted = {file for file in expected if (root / file).parent not in mounted}
+            unmounted = {file for file in expected if not any((root / file).parent.iterdir())}
             expected = set(one["files"]) | {None: unmounted, "--prune": set(), "--keep": expected}[one["flag"]]
             found = [point["payload"]["text"] for point in read_points(client, "files", [None]).values()]
             assert_equal("imported files", sorted(found), sorted(expected))
