@@ -11,7 +11,11 @@ from step import KINDS, parse
 EVERYDAY = [name for name, kind in KINDS.items() if kind.role in ("write", "read")] + ["batch", "fill", "scroll", "search"]
 TURNS = 40
 #: With many more replicas, the heartbeats of an unoptimized build take all the CPU time that a busy machine has left.
-REPLICAS_MAX = 18
+REPLICAS_MAX = 12
+
+
+def replicas_of(collection):
+    return len(collection.keys) * collection.settings["shard_number"] * collection.settings["replication_factor"]
 
 
 class Script:
@@ -36,8 +40,7 @@ class Script:
                 turn, before = [self.draw(kind, via) for kind in kinds], self.model
                 assume(not via or turn[0].predict(before)[1] not in (REFUSED, FORBIDDEN))
                 after = races.predict(before, turn)
-                shards = sum(len(one.keys) * one.settings["shard_number"] for one in after.collections.values())
-                assume(shards * after.nodes <= REPLICAS_MAX)
+                assume(sum(map(replicas_of, after.collections.values())) <= REPLICAS_MAX)
                 self.model = after
                 for step in self.dice.sample(turn, len(turn) - 1):
                     step.delay_ms = self.dice.choice([0, 0, 2, 5, 10, 20, 50, 150])

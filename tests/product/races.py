@@ -26,6 +26,9 @@ def can_race(one, other):
     # A tenant's write skips a point that becomes shared during the request, whereas either serial order would write or refuse it.
     if one.role == other.role == "write" and (one.token or other.token):
         return False
+    # A copy reserves its new name before there is a collection that a recovery could replace.
+    if {one.do, other.do} == {"copy", "recover"} and one.to == other.to:
+        return False
     return other.role in PARTNERS[one.role] and (one.do != other.do or one.role == "write")
 
 
@@ -81,6 +84,9 @@ def observe(stage, models):
         if any((one.origin, one.added) != (collection.origin, collection.added) for one in versions):
             collection.origin = f"one of {[one.origin for one in versions]}"
         if any(one.points != collection.points for one in versions):
+            # This write selects nothing, but it follows any write with an unknown outcome that is still in a log.
+            for key in collection.keys:
+                client.rest.delete(name, {"filter": {"must": {"key": "n", "match": {"value": -1}}}, "shard_key": key})
             collection.points = read_points(client, name, collection.keys)
             # Each shard has its own order, and the model does not know the shard of a point.
             for at in set(collection.points).union(*(one.points for one in versions)):
