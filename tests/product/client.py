@@ -130,10 +130,15 @@ class Grpc(wire.Grpc):
         return self.client.patiently(functools.partial(self.send_once, *method.split("/"), message))
 
     def send_once(self, service, method, message):
+        process = self.client.node.process
         # A shared connection would wait before it reconnects to a node that has restarted.
         with grpc.insecure_channel(f"127.0.0.1:{self.client.node.grpc_port}", [("grpc.use_local_subchannel_pool", 1)]) as channel:
             send = getattr(getattr(pb, f"{service}Stub")(channel), method)
             try:
                 return send(message, timeout=WAIT_S, metadata=list(self.client.headers.items()))
             except grpc.RpcError as error:
-                raise Refused(STATUSES.get(error.code().name, 500), f"{error.code().name}: {error.details()}") from None
+                status = STATUSES.get(error.code().name, 500)
+                # gRPC's client can miss the end of a server that stops while it connects, and then waits for its own deadline.
+                if status == 408 and process.poll() is not None:
+                    status = 503
+                raise Refused(status, f"{error.code().name}: {error.details()}") from None

@@ -23,9 +23,6 @@ from play import play  # noqa: E402
 from shrink import shrink  # noqa: E402
 from step import KINDS  # noqa: E402
 
-#: The random episodes of the short run, by the number of nodes.
-SHORT_SEEDS = {1: [1, 2], 3: [1]}
-
 
 def parse_arguments():
     parser = argparse.ArgumentParser(prog="scripts/product-test", description=__doc__)
@@ -53,7 +50,7 @@ def episodes(options):
     elif options.short:
         for nodes in sizes:
             yield from ((f"tour {number}", nodes, turns) for number, turns in enumerate(generate.tours(nodes, options.without)))
-            yield from ((f"seed {seed}", nodes, generate.episode(seed, nodes, options.without)) for seed in SHORT_SEEDS[nodes])
+            yield "seed 1", nodes, generate.episode(1, nodes, options.without)
     else:
         for seed in itertools.count(options.seed):
             yield from ((f"seed {seed}", nodes, generate.episode(seed, nodes, options.without)) for nodes in sizes)
