@@ -145,7 +145,16 @@ impl Snapshots {
                 let state = self.control.state();
                 let mut collections: Vec<Selection> = Vec::new();
                 for collection in state.collections().filter(|one| !CollectionName::is_restoring(&one.name)) {
-                    match self.whole(&collection.name).await {
+                    let whole = self.whole(&collection.name).await;
+                    // A collection that has been renamed must not be left out like a deleted one.
+                    if self
+                        .control
+                        .collection_created_at(collection.created_index)
+                        .is_some_and(|now| now.name != collection.name)
+                    {
+                        return Err(SnapshotError::Gone { name: collection.name.clone() }.into());
+                    }
+                    match whole {
                         // Deleted meanwhile.
                         Err(Error::Engine(EngineError::CollectionNotFound { .. })) => {}
                         whole => collections.push(whole?),
