@@ -94,6 +94,12 @@ class Model:
         assume(name in self.collections)
         return self.collections[name]
 
+    def replace(self, name, collection):
+        """Puts a recovered or restored collection in place, which never reduces the number of replicas."""
+        both = collection, self.collections.get(name, collection)
+        collection.settings["replication_factor"] = max(one.settings["replication_factor"] for one in both)
+        self.collections[name] = collection
+
     def is_free(self, name):
         return name not in self.collections and name not in self.aliases
 

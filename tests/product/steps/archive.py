@@ -143,7 +143,7 @@ class Restore(Carry):
             self.merge(restored, model.get(name))
             return
         require("replace" in self.flags or model.is_free(name))
-        model.collections[name] = restored
+        model.replace(name, restored)
         if name == own_name:
             model.aliases = {alias: {name} for alias, names in then.aliases.items() if name in names} | model.aliases
 

@@ -50,10 +50,7 @@ class Recover(UseSnapshot):
         self.to, self.label = dice.choice([self.contents(model)[0], dice.choice(NAMES)]), dice.label()
 
     def apply(self, model):
-        recovered = self.contents(model)[1].copy(self.label)
-        if present := model.collections.get(self.to):
-            recovered.settings["replication_factor"] = max(one.settings["replication_factor"] for one in (present, recovered))
-        model.collections[self.to] = recovered
+        model.replace(self.to, self.contents(model)[1].copy(self.label))
 
     def run(self, client, stage, model):
         number, name, file, data = stage.kept[self.snapshot]
