@@ -86,6 +86,12 @@ class SetExpiry(Configure):
     def draw(self, dice, model):
         self.name, self.settings = dice.collection(model), {"expiry_config": dice.choice(SETTINGS["expiry_config"])}
 
+    def apply(self, model):
+        # The model has no ages, so it cannot tell which points have outlived the TTL only because of their own time.
+        before, after = model.get(self.name).settings["expiry_config"], self.settings["expiry_config"]
+        assume(not (model.days_ahead and len(before) == 2 and after.keys() == {"ttl_seconds"}))
+        return super().apply(model)
+
     def prepare(self, stage, model):
         if self.name in model.collections and model.get(self.name).settings["expiry_config"]:
             wait_for_deletion_of_expired(stage.client(), self.name)
