@@ -198,17 +198,17 @@ impl Naive<'_> {
                 let [Predicate::Match(Match::Integer(value))] = &field.predicates[..] else { unreachable!("not made") };
                 point.payload.0.get("n") == Some(&json!(value))
             }
+            Condition::Filter(inner) => self.passes(&[inner], point),
             _ => unreachable!("not made"),
         }
     }
 
     fn passes(&self, filters: &[&Filter], point: &Point) -> bool {
         let holds = |condition: &Condition| self.holds(condition, point);
-        let mut alternatives = filters.iter().flat_map(|filter| &filter.should).peekable();
         !self.excluded.contains(&num(point.id.clone()))
             && filters.iter().flat_map(|filter| &filter.must).all(holds)
             && !filters.iter().flat_map(|filter| &filter.must_not).any(holds)
-            && (alternatives.peek().is_none() || alternatives.any(holds))
+            && filters.iter().all(|filter| filter.should.is_empty() || filter.should.iter().any(holds))
     }
 
     fn target(&self, target: &Target, using: &str) -> Vector {
