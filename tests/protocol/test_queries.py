@@ -465,18 +465,16 @@ def test_a_filter_reaches_every_leaf(wire, line):
     assert ids(wire.query(line, {"prefetch": siblings, "query": [0, 1]})) == [1, 2, 7, 9, 11]
 
 
-def test_filters_merge_clause_by_clause(wire, line):
+def test_the_filters_of_a_query_and_its_prefetch_both_hold(wire, line):
     def found(leaf, root):
         return ids(wire.query(line, {"prefetch": {"query": [1, 0], "filter": leaf}, "query": [0, 1], "filter": root}))
 
     assert found({"must": [{"key": "n", "range": {"gt": 8}}]}, RED) == [9, 11]
     assert found({"must_not": [n_is(11)]}, {"must_not": [n_is(12), {"key": "n", "range": {"lt": 8}}]}) == [8, 9, 10]
-    # `should` clauses are joined: no point matches both.
-    assert found({"should": [n_is(3)]}, {"should": [n_is(5), n_is(9)]}) == [3, 5, 9]
-    # The larger `min_count` applies to the conditions of both.
+    assert found({"should": [n_is(3), n_is(5)]}, {"should": [n_is(5), n_is(9)]}) == [5]
     one = {"min_should": {"conditions": [n_is(3), {"key": "n", "range": {"lt": 6}}], "min_count": 1}}
-    two = {"min_should": {"conditions": [{"key": "color", "match": {"value": "red"}}], "min_count": 2}}
-    assert found(one, two) == found(two, one) == [1, 3, 5]
+    two = {"min_should": {"conditions": [RED, {"key": "n", "range": {"gt": 1}}], "min_count": 2}}
+    assert found(one, two) == found(two, one) == [3, 5]
 
 
 def test_a_leaf_has_its_own_limit_threshold_params_and_using(wire, line):
@@ -514,12 +512,13 @@ def test_an_inner_level_is_cut_to_its_limit_and_threshold(wire, line):
     assert ids(wire.query(line, {"prefetch": inner, "query": [1, 0]})) == [2, 1]
 
 
-def test_filters_are_not_checked_again_above_the_leaves(wire, line):
-    # The merged `should` clauses of the leaf match 3; that of the root alone does not.
-    leaf = {"query": [1, 0], "filter": {"should": [n_is(3)]}}
-    inner = {"prefetch": leaf, "query": [1, 0], "filter": {"should": [n_is(4)]}}
+def test_the_filters_of_three_levels_all_hold(wire, line):
+    def one_of(*numbers):
+        return {"should": [n_is(number) for number in numbers]}
+
+    inner = {"prefetch": {"query": [1, 0], "filter": one_of(2, 3, 4, 5)}, "query": [1, 0], "filter": one_of(1, 3, 4, 5)}
     for root in ([1, 0], {"order_by": {"key": "n", "direction": "desc"}}):
-        assert ids(wire.query(line, {"prefetch": inner, "query": root, "filter": {"should": [n_is(5)]}})) == [5, 4, 3]
+        assert ids(wire.query(line, {"prefetch": inner, "query": root, "filter": one_of(1, 2, 4, 5)})) == [5, 4]
 
 
 def test_a_fusion_applies_offset_and_limit_to_the_fused_list(wire, line):
