@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
-use quiver::bench;
-use quiver::server::config::Flags;
+use quiver_bench as bench;
 use quiver_commands::database::supervisor;
 use quiver_commands::{admin, eval, export, import, migrate, search};
+use quiver_server::config::Flags;
 
 /// A vector database that speaks the Qdrant protocol
 #[derive(Parser)]

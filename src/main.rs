@@ -8,11 +8,11 @@ use std::path::Path;
 
 use clap::{CommandFactory, Parser};
 use clap_complete::Shell;
-use quiver::bench;
-use quiver::server::config::{self, Flags};
-use quiver::server::{self, Build, Failure};
+use quiver_bench as bench;
 use quiver_commands::database::supervisor;
 use quiver_commands::{Failure as CommandFailure, admin, eval, export, import, migrate, search};
+use quiver_server::config::{self, Flags};
+use quiver_server::{self as server, Build, Failure};
 
 use crate::cli::{Cli, Command};
 

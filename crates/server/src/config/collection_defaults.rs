@@ -57,7 +57,7 @@ pub(super) struct Optimizers {
 }
 
 impl StorageExtensions {
-    pub(in crate::server) fn collection_defaults(&self) -> CollectionDefaults {
+    pub(crate) fn collection_defaults(&self) -> CollectionDefaults {
         let (collection, hnsw, optimizers) = (&self.collection, &self.hnsw_index, &self.optimizers);
         CollectionDefaults {
             shard_number: collection.shard_number,

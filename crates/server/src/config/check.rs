@@ -6,7 +6,7 @@ use quiver_tls::is_http;
 use tracing_subscriber::EnvFilter;
 
 use super::{Backups, Config, Extensions, Listen, S3, SnapshotsStorage, peer_address};
-use crate::server::issuer_keys::{self, KeySource};
+use crate::issuer_keys::{self, KeySource};
 
 /// Checks everything that the types do not. The error has the key and the reason.
 pub(super) fn check(config: &Config) -> Result<(), (&'static str, String)> {

@@ -53,7 +53,7 @@ struct Model {
 
 impl Inference {
     /// The settings of all models, or why they are invalid.
-    pub(in crate::server) fn models(&self) -> Result<Vec<ModelSettings>, String> {
+    pub(crate) fn models(&self) -> Result<Vec<ModelSettings>, String> {
         let mut all: Vec<ModelSettings> = Vec::new();
         for Entry(model) in &self.models {
             let Model { name, quantized: is_quantized, dimensions, query_prefix, passage_prefix, .. } = model.clone();

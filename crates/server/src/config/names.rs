@@ -15,7 +15,7 @@ pub(super) fn names_in(section: &Dict) -> Vec<String> {
 }
 
 /// The setting whose name is nearest, if one is near. The section may be missing, and anything stand between the words.
-pub(in crate::server) fn nearest(misspelt: &str) -> Option<String> {
+pub(crate) fn nearest(misspelt: &str) -> Option<String> {
     let settings = defaults().find_value("").ok()?;
     let misspelt = letters(misspelt);
     let distance = |name: &str| damerau_levenshtein(&letters(name), &misspelt);
@@ -31,6 +31,6 @@ fn letters(name: &str) -> String {
 }
 
 /// The environment variable of a setting.
-pub(in crate::server) fn variable(setting: &str) -> String {
+pub(crate) fn variable(setting: &str) -> String {
     format!("{ENV_PREFIX}{}", setting.to_uppercase().replace('.', "__"))
 }

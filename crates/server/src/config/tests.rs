@@ -478,7 +478,7 @@ fn errors_do_not_show_keys() {
 
 #[test]
 fn the_sample_file_shows_every_setting_at_its_default() {
-    let sample = include_str!("../../../packaging/config.yaml");
+    let sample = include_str!("../../../../packaging/config.yaml");
     assert_eq!(load_from(sample, "", Flags::default()), Ok(Config::default()));
     let uncommented: String = sample
         .lines()

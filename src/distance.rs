@@ -1,0 +1,6 @@
+//! The released API of the distance functions.
+
+pub use quiver_core::distance::{
+    Code, CodeBits, CodeDistances, CodeTerms, Distances, I32_SUM_DIM_MAX, Loop, PinError, Simd, distance,
+    max_sim_distance, score_from_distance, sparse_dot, widest,
+};
