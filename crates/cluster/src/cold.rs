@@ -342,7 +342,6 @@ pub fn fork_misfit(config: &CollectionConfig, source: &CollectionConfig) -> Opti
 
 impl Collection {
     /// Returns the shards of a part, if it is active.
-    #[doc(hidden)]
     pub fn part(&self, key: &PartKey) -> Option<&[ShardId]> {
         match key {
             Some(key) => self.shard_keys.get(key).map(Vec::as_slice),
@@ -351,7 +350,6 @@ impl Collection {
     }
 
     /// Returns the active parts with their shards.
-    #[doc(hidden)]
     pub fn parts(&self) -> impl Iterator<Item = (PartKey, &[ShardId])> {
         let keyed = self.shard_keys.iter().map(|(key, shards)| (Some(key.clone()), shards.as_slice()));
         keyed.chain(self.part(&None).map(|shards| (None, shards)))

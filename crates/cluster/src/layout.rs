@@ -200,7 +200,6 @@ impl Layout {
     }
 
     /// Returns all nodes that found a shard's group. There are none once one of them has left it.
-    #[doc(hidden)]
     pub fn all_founders(&self, shard: ShardId) -> Vec<NodeId> {
         self.founders.get(&shard).into_iter().flatten().copied().collect()
     }

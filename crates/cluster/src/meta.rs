@@ -79,7 +79,6 @@ impl Meta {
     }
 
     /// Returns the state together with the index of the last log entry that it includes.
-    #[doc(hidden)]
     pub fn state_with_index(&self) -> Result<(Arc<MetaState>, u64), StorageError> {
         let unstored = self.unstored.lock();
         let position = match &*unstored {
@@ -176,7 +175,6 @@ impl ColdCommand {
 
 impl MetaState {
     /// Applies a proposed command of either kind.
-    #[doc(hidden)]
     pub fn apply_encoded(&mut self, index: u64, bytes: &[u8]) -> Result<MetaOutcome, StorageError> {
         Ok(match ColdCommand::is_in(bytes) {
             true => self.apply_cold(index, decode(bytes, "a change of cold shards")?),

@@ -70,7 +70,6 @@ impl Scope {
     }
 
     /// Lets a retrieval, a scroll or a single query put payloads into `table` instead of into its points.
-    #[doc(hidden)]
     pub fn with_stored_payloads(self, table: &StoredPayloads) -> Scope {
         Scope { stored_payloads: Some(table.clone()), ..self }
     }

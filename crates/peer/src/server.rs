@@ -71,13 +71,11 @@ pub trait JoinHandler: Send + Sync + 'static {
     }
 
     /// Returns whether the cluster has removed this node.
-    #[doc(hidden)]
     fn has_removed(&self, _node: u64) -> bool {
         false
     }
 
     /// Returns what the node tells others about its volume.
-    #[doc(hidden)]
     fn volume(&self) -> Vec<u8> {
         Vec::new()
     }

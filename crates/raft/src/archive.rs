@@ -73,7 +73,6 @@ impl Group {
     }
 
     /// Returns whether the log still has all committed entries from `from` on, and `is_harmless` holds for each of their commands.
-    #[doc(hidden)]
     pub fn has_only(&self, mut from: u64, is_harmless: impl Fn(&[u8]) -> bool) -> bool {
         let end = self.committed_end();
         while from < end {
@@ -89,7 +88,6 @@ impl Group {
     }
 
     /// Returns whether a committed entry belongs to another history than this replica.
-    #[doc(hidden)]
     pub fn is_of_other_history(&self, record: LogRecord) -> bool {
         encoding::decode_entry(record).is_ok_and(|entry| self.contradicts([entry.log_id]))
     }

@@ -14,13 +14,11 @@ use crate::{AnswerError, Group, Node, Peer, client};
 
 impl Node {
     /// Returns a shard whose replica on this node has committed entries that its group does not have.
-    #[doc(hidden)]
     pub fn diverged_shard(&self) -> Option<ShardId> {
         self.diverged.get().copied()
     }
 
     /// Records that this node has a replica of another history.
-    #[doc(hidden)]
     pub fn note_divergence(&self, shard: ShardId) {
         self.diverged.get_or_init(|| shard);
     }

@@ -43,7 +43,6 @@ impl Founding {
 impl Node {
     /// Starts a group of which this node has no log. `machine` must be durable at [`Founding::position`]. The conditions of
     /// [`Node::bootstrap_group`] apply to the founders.
-    #[doc(hidden)]
     pub async fn found_group(&self, founding: &Founding, machine: Arc<dyn StateMachine>) -> Result<Group, StartError> {
         let (logs, shard, index) = (Arc::clone(&self.logs), founding.shard, founding.index);
         let begin = move || {

@@ -178,7 +178,6 @@ impl Group {
     /// Appends commands in order without waiting for each, so that they share syncs and are applied together. It takes commands from the
     /// front for as long as they are admitted, and returns their results. A group with other members takes none, because commands that
     /// are forwarded or sent again could overtake each other.
-    #[doc(hidden)]
     pub async fn propose_in_order(&self, commands: Vec<Bytes>) -> Vec<Result<Proposed, ProposeError>> {
         let mut admitted = Vec::with_capacity(commands.len());
         for bytes in commands.into_iter().take_while(|_| self.is_alone()) {
@@ -492,7 +491,6 @@ impl Group {
     }
 
     /// Returns whether [`Group::wait_applied`] would return at once.
-    #[doc(hidden)]
     pub fn has_applied(&self, index: u64) -> bool {
         self.progress.has_matched() && self.applied_index() >= index
     }

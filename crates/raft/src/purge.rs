@@ -21,7 +21,6 @@ impl Group {
 
     /// Flushes the state and soon purges the log up to the applied entry `upto`, even if other members lack it. A leader still keeps what a
     /// snapshot in transfer or the archive needs. A follower does not, so the entry should be old enough to have been archived.
-    #[doc(hidden)]
     pub fn expire_log(&self, upto: u64) {
         self.progress.expired_index.store(upto, Ordering::Release);
         self.shorten_log(u64::MAX);

@@ -351,7 +351,6 @@ pub fn decode_plain_upsert(bytes: &[u8]) -> Option<Vec<Point>> {
 }
 
 /// Like [`decode_plain_upsert`], but the payloads are only validated, and no JSON values are built for them.
-#[doc(hidden)]
 pub fn decode_plain_vectors(bytes: &[u8]) -> Option<Vec<(PointId, NamedVectors)>> {
     plain_upsert(bytes, |id, vectors, _: LazyPayload<'_>| (id, vectors))
 }

@@ -53,7 +53,6 @@ impl Replica {
     }
 
     /// Like [`Replica::open`], but the caller has to call [`Shard::load_vectors`] until that returns false, also after an import.
-    #[doc(hidden)]
     pub fn open_lazily(
         store: ShardStore,
         settings: ShardSettings,
@@ -129,20 +128,17 @@ impl Replica {
     }
 
     /// Lets the shard build payload indexes by itself, within these limits.
-    #[doc(hidden)]
     pub fn use_automatic_indexes(&self, limits: &Arc<AutomaticIndexLimits>) {
         let wake_index_threads = Some(Arc::clone(&self.on_change));
         self.shard().state.set_automation(&Automation { limits: Arc::clone(limits), wake_index_threads });
     }
 
     /// Lets writes by filter build the payload indexes that they need, until [`Replica::use_automatic_indexes`] is called.
-    #[doc(hidden)]
     pub fn prepare_replay(&self, limits: &Arc<AutomaticIndexLimits>) {
         self.shard().state.set_automation(&Automation { limits: Arc::clone(limits), wake_index_threads: None });
     }
 
     /// Tells the owner that there may be index work.
-    #[doc(hidden)]
     pub fn signal_change(&self) {
         (self.on_change)();
     }

@@ -111,7 +111,6 @@ forward! {
     fn sparse_counts(using: &str, indices: &[u32], corpus: Option<&Filter>, stop: &Stop)
         -> Result<SparseCounts, ReadError>;
     /// Like [`Shard::rank`], but uses the vector index unless the options ask for an exact result.
-    #[doc(hidden)]
     fn rank_with(rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError>;
     /// Calls `show` for each existing point of `ids`, until it returns false. It may ask about `conditions`, which are
     /// prepared once: their lists may be long.
@@ -126,7 +125,6 @@ forward! {
         stop: &Stop, show: &mut dyn FnMut(Vec<Record>) -> bool) -> Result<(), ReadError>;
     /// Returns the payloads of those of `ids` that exist, as they are stored. It returns `None` if the points may have changed since
     /// they were `found`, because only [`Shard::get_found`] can test their filter again.
-    #[doc(hidden)]
     fn stored_payloads(ids: &[PointId], found: Option<FoundBy<'_>>)
         -> Result<Option<Vec<(PointId, PayloadJson)>>, StorageError>;
     /// The versions of those of `ids` that exist.
@@ -145,7 +143,6 @@ forward! {
     /// The number of matching points.
     fn count(filter: Option<&Filter>, stop: &Stop) -> Result<u64, ReadError>;
     /// Draws up to `count` matching points. `below(n)` must return a uniformly random number below `n`.
-    #[doc(hidden)]
     fn random_sample(filter: Option<&Filter>, count: usize, below: &mut dyn FnMut(u64) -> u64, stop: &Stop)
         -> Result<RandomSample, ReadError>;
     /// Up to `limit` pairs of a value of the field and a point that has it, in order of (value, id), both ascending or
@@ -278,7 +275,6 @@ forward! {
     /// The names of the vectors whose graphs were replaced by inverted files since the last call.
     fn take_converted() -> Vec<VectorName>;
     /// Records that the newest checkpoint matches the store at its current position, if no point has changed since it was begun.
-    #[doc(hidden)]
     fn confirm_checkpoint();
     /// Digests of the points from `from` on. Ends once `bytes_max` are read; then the next id is returned, too.
     fn digests(from: Option<PointId>, bytes_max: u64)
@@ -298,29 +294,21 @@ forward! {
     #[cfg(any(test, feature = "testing"))]
     fn hold_field_building() -> parking_lot::MutexGuard<'_, ()>;
     /// Returns the names of the vectors whose graphs are worth carrying.
-    #[doc(hidden)]
     fn graph_names() -> Vec<VectorName>;
     /// Takes the next part, and returns the number of vectors that it has linked. The end takes about a tenth as long as building the
     /// graphs. Parts that do not fit the shard are ignored.
-    #[doc(hidden)]
     fn receive_graph(part: GraphPart) -> Result<usize, StorageError>;
     /// Lets the shard link its vectors by itself again. It returns whether it had been waiting for graphs.
-    #[doc(hidden)]
     fn stop_receiving_graphs() -> bool;
     /// Returns the log index of the newest checkpoint, if its graphs are nearly complete and no other one is being written.
-    #[doc(hidden)]
     fn linked_checkpoint() -> Option<u64>;
     /// Links the files of the newest checkpoint, if there is one, into `image`. It returns what [`Shard::linked_checkpoint`] does.
-    #[doc(hidden)]
     fn export_checkpoint(image: &std::path::Path) -> io::Result<Option<u64>>;
     /// Returns the number of vectors that are not in memory yet.
-    #[doc(hidden)]
     fn unloaded_vector_count() -> usize;
     /// Returns why a vector could not be loaded. Requests for such a vector go to the store, and searches may miss it.
-    #[doc(hidden)]
     fn loading_failure() -> Option<&StorageError>;
     /// Loads some vectors, or before them some quantized ones, on the calling thread. It returns false if all were loaded before.
-    #[doc(hidden)]
     fn load_vectors() -> bool;
     /// What its parts take. Visits every multivector.
     fn memory() -> ShardMemory;
@@ -347,6 +335,5 @@ forward! {
     /// The points that the disk has damaged, and that were neither written again nor deleted since.
     fn lost_points() -> Vec<PointId>;
     /// Fails if one of `ids` is lost.
-    #[doc(hidden)]
     fn check_not_lost(ids: &[PointId]) -> Result<(), StorageError>;
 }

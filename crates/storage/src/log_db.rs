@@ -251,7 +251,6 @@ impl LogDb {
     }
 
     /// Creates a log that is purged up to `upto`, together with its vote. It is durable after a sync.
-    #[doc(hidden)]
     pub fn begin_after(&self, shard: ShardId, upto: u64, mark: &[u8], vote: &[u8]) -> Result<(), StorageError> {
         assert!(!self.contains(shard), "shard {shard} has a log already");
         self.check_usable()?;

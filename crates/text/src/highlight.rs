@@ -87,7 +87,6 @@ impl Highlighter {
     }
 
     /// Like [`Highlighter::highlight`], for texts that are joined by line breaks. It also marks what `conditions` find in each of them.
-    #[doc(hidden)]
     pub fn highlight_with(&self, texts: &[&str], conditions: &[Pattern<'_>], chars_max: usize) -> Highlight {
         let (mut found, mut chars, mut terms, mut bytes_left) = (Vec::new(), Vec::new(), HashMap::new(), BYTES_MAX);
         for (nth, text) in texts.iter().enumerate() {

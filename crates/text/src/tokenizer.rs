@@ -104,13 +104,11 @@ impl Tokenizer {
     }
 
     /// Returns the tokenizer of a text index.
-    #[doc(hidden)]
     pub fn of_index(params: &TextParams) -> Tokenizer {
         Tokenizer { purpose: Purpose::Index, ..Tokenizer::new(params) }
     }
 
     /// Returns the tokenizer for the filters in a Raft log. Its results must never change, because replicas of all versions apply them.
-    #[doc(hidden)]
     pub fn of_log(params: &TextParams) -> Tokenizer {
         Tokenizer { purpose: Purpose::Log, ..Tokenizer::new(params) }
     }
@@ -176,7 +174,6 @@ impl Tokenizer {
     }
 
     /// Returns the words of a query that have tokens.
-    #[doc(hidden)]
     pub fn query_words(&self, text: &str) -> Vec<QueryWord> {
         let mut found = Vec::new();
         if self.purpose == Purpose::Log {
@@ -193,7 +190,6 @@ impl Tokenizer {
     }
 
     /// Returns whether an Arabic article is split from a noun of this text.
-    #[doc(hidden)]
     pub fn has_article(&self, text: &str) -> bool {
         let mut has_article = false;
         if self.is_multilingual() && !text.is_ascii() {

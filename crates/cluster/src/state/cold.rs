@@ -22,7 +22,6 @@ pub(super) fn changed(collection: &Collection) -> ChangeError {
     ChangeError::CollectionChanged { name: collection.name.clone() }
 }
 
-#[doc(hidden)]
 impl MetaState {
     /// Returns the cold parts of a collection of this state, if it has any.
     pub fn cold_parts(&self, collection: &Collection) -> Option<&ColdParts> {

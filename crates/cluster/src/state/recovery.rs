@@ -12,7 +12,6 @@ use crate::{
     ChangeError, ColdPart, Collection, Image, LayoutCommand, MetaCommand, NodeId, Origin, PartKey, Woken, fork_misfit,
 };
 
-#[doc(hidden)]
 impl MetaState {
     /// Returns all shard keys of a collection, active or cold.
     pub fn shard_keys(&self, collection: &Collection) -> BTreeSet<ShardKey> {
@@ -42,7 +41,6 @@ impl MetaState {
 
 impl Collection {
     /// Fails unless the collection can take shard keys whose images were made with the settings `source`.
-    #[doc(hidden)]
     pub fn check_takes_keys(&self, source: &CollectionConfig) -> Result<(), ChangeError> {
         let name = self.name.clone();
         if self.copy().is_some() {

@@ -13,7 +13,6 @@ use quiver_text::Tokenizer;
 use super::{Scope, TextFields};
 
 /// Returns a filter that selects in the log what `filter` selects in a request, or `None` if `filter` means the same in both.
-#[doc(hidden)]
 pub fn for_log(filter: &Filter, texts: &TextFields) -> Option<Filter> {
     let mut logged = filter.clone();
     translate(&mut logged, &Scope { texts, parent: None }).then_some(logged)

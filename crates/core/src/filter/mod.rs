@@ -102,7 +102,6 @@ impl<'a> CompiledFilter<'a> {
     }
 
     /// Returns the top-level keys of the payload that the conditions read, or `None` if they may read any key.
-    #[doc(hidden)]
     pub fn payload_keys(&self) -> Option<&BTreeSet<&'a str>> {
         self.payload_keys.as_ref()
     }

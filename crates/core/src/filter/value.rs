@@ -147,7 +147,6 @@ impl<'a> ValueTest<'a> {
     }
 
     /// Returns what a text condition looks for.
-    #[doc(hidden)]
     pub fn pattern(&self) -> Option<Pattern<'_>> {
         Some(match self {
             ValueTest::AllWords(query) | ValueTest::SomeWord(query) => Pattern::Words(query),

@@ -441,7 +441,6 @@ impl Column {
     }
 
     /// Writes a second file beside that one, with which a start need not read the vectors.
-    #[doc(hidden)]
     pub fn save_rows(&self, pin: &Pin<'_>, path: &Path, stamp: u64, name: &str) -> io::Result<()> {
         match self {
             Column::Dense(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp),
@@ -489,7 +488,6 @@ impl RestoringColumn {
     /// Like [`RestoringColumn::load`], but also reads what [`Column::save_rows`] has written. Dense vectors are read from `source` later.
     /// The inner result is true if the column [has](RestoringColumn::has) every slot that had a vector in the checkpoint. The column is
     /// usable even if that is an error.
-    #[doc(hidden)]
     pub fn load_with_rows(
         (slots, settings, files): (&Arc<Slots>, &VectorSettings, &IndexFiles),
         (path, stamp, name): (&Path, u64, &str),
@@ -540,7 +538,6 @@ impl RestoringColumn {
     }
 
     /// Puts back the vectors that it [has](RestoringColumn::has) of these slots.
-    #[doc(hidden)]
     pub fn keep_all(&self, slots: &Bitmap) {
         match self {
             RestoringColumn::Dense(index) => index.keep_all(slots),

@@ -84,7 +84,6 @@ impl Group {
     }
 
     /// Waits until the leader's writes no longer need this replica to confirm notices. The caller must have stopped reading from it.
-    #[doc(hidden)]
     pub async fn wait_for_end_of_lease(&self) {
         if self.leases().may_be_holder() && !self.status().is_leader {
             runtime::sleep(LEASE_PROMISE).await;

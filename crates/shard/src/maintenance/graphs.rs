@@ -38,7 +38,6 @@ pub(super) type ReceivedRows = BTreeMap<VectorName, Vec<u32>>;
 
 impl PointsView<'_> {
     /// Passes the parts that follow the points to `show`, for the vectors of these names.
-    #[doc(hidden)]
     pub fn read_graphs<E: From<ReadError>>(
         &self,
         names: &[VectorName],

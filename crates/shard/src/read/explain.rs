@@ -51,7 +51,6 @@ const AUTOMATIC_MARK: &str = " (automatic index)";
 
 impl ConditionPlan {
     /// Returns the kind of the condition if an automatic index has decided it.
-    #[doc(hidden)]
     pub fn kind_if_automatic(&self) -> Option<&str> {
         self.shape.kind.strip_suffix(AUTOMATIC_MARK)
     }

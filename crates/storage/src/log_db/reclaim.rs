@@ -14,7 +14,6 @@ const GARBAGE_BYTES_MIN: u64 = 256 << 10;
 
 impl LogDb {
     /// Asks [`LogDb::erase_removed`] to also erase the purged entries of these shards.
-    #[doc(hidden)]
     pub fn request_erasure(&self, shards: &[ShardId]) -> Result<(), StorageError> {
         shards.iter().try_for_each(|shard| self.put_node_entry(&erasure::new_note(&self.rocks, *shard), &[]))
     }

@@ -112,7 +112,6 @@ impl ShardBatch {
     }
 
     /// Removes a point that has exactly these vectors. Unlike [`ShardBatch::delete_point`], it reads nothing.
-    #[doc(hidden)]
     pub fn delete_known_point(&mut self, id: &PointId, vectors: &NamedVectors) {
         self.delete_known_vectors(id, vectors);
         self.delete(IDS, keys::point(self.store.prefix, id));

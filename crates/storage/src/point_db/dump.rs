@@ -88,7 +88,6 @@ impl ShardStore {
     }
 
     /// Like [`ShardStore::load`], but reads the file from a stream of `len` bytes.
-    #[doc(hidden)]
     pub fn load_stream(&self, input: &mut dyn Read, len: u64) -> Result<(), StorageError> {
         self.load_blocks(BlockReader::new(DUMP_FILE.into(), input, len)?, None)
     }

@@ -27,7 +27,6 @@ struct Note {
 
 impl PointDb {
     /// Durably asks [`PointDb::erase_deleted`] to erase what has been deleted or overwritten in these shards so far.
-    #[doc(hidden)]
     pub fn request_erasure(&self, shards: &[ShardId]) -> Result<(), StorageError> {
         for shard in shards {
             self.add_note(COMPACT_SHARD, self.shard(*shard).prefix.0)?;
@@ -37,7 +36,6 @@ impl PointDb {
     }
 
     /// Takes the next step of a requested erasure, if there is one. A step rewrites about 1 GiB, or the tables of one larger shard.
-    #[doc(hidden)]
     pub fn erase_deleted(&self, stop: &Stop) -> Result<(), StorageError> {
         // These are read first, so that all shards of each request are found below.
         let requests = self.notes(FIND_FILES)?;

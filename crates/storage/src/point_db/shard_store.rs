@@ -150,7 +150,6 @@ impl ShardStore {
     }
 
     /// Returns payloads in the order of `ids`, with only these top-level keys. `None` stands for all keys.
-    #[doc(hidden)]
     pub fn partial_payloads(
         &self,
         ids: &[PointId],
@@ -160,7 +159,6 @@ impl ShardStore {
     }
 
     /// Returns payloads in the order of `ids`, without parsing them.
-    #[doc(hidden)]
     pub fn payloads_as_json(&self, ids: &[PointId]) -> Result<Vec<Option<PayloadJson>>, StorageError> {
         let decode = |stored: &[u8]| PayloadJson::new(values::decode_bytes(stored)?).ok_or(NOT_AN_OBJECT);
         let mut payloads = self.adjacent_payloads(ids, decode)?;
@@ -268,7 +266,6 @@ impl ShardStore {
     }
 
     /// Estimates the size of the shard's flushed data, without the vectors in blob files.
-    #[doc(hidden)]
     pub fn table_bytes(&self) -> u64 {
         self.store.table_bytes(&[self.prefix])
     }

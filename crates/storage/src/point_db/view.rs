@@ -47,7 +47,6 @@ impl ReadView<'_> {
     }
 
     /// Like [`ReadView::iter_payloads`], but parses only these top-level keys. `None` stands for all keys.
-    #[doc(hidden)]
     pub fn iter_partial_payloads(
         &self,
         from: Option<PointId>,
@@ -58,7 +57,6 @@ impl ReadView<'_> {
 
     /// Iterates over the IDs that are at least `from`. RocksDB steps over deleted points one by one until it has compacted them. If
     /// it meets more than about `skipped_max` in a row, the iteration ends early with the item `Ok(None)`.
-    #[doc(hidden)]
     pub fn iter_ids(
         &self,
         from: Option<PointId>,

@@ -73,31 +73,26 @@ impl DenseIndex {
     }
 
     /// Returns the number of vectors that have yet to be loaded.
-    #[doc(hidden)]
     pub fn deferred_len(&self) -> usize {
         self.rows.deferred_len()
     }
 
     /// Copies some of the codes that are still mapped from the checkpoint into memory. It returns false if there were none.
-    #[doc(hidden)]
     pub fn copy_mapped_codes(&self) -> bool {
         self.rows.codes().is_some_and(|codes| codes.arena().segments().copy_borrowed())
     }
 
     /// Returns the slots whose vectors have yet to be loaded.
-    #[doc(hidden)]
     pub fn deferred_slots(&self) -> Bitmap {
         self.rows.deferred_slots(self.slots.bound())
     }
 
     /// Reads those vectors of `slots` from the source that have yet to be loaded.
-    #[doc(hidden)]
     pub fn load_deferred(&self, slots: &[Slot]) {
         self.rows.load(slots);
     }
 
     /// Loads a deferred vector that the caller has read. It has no effect on other slots, or if the length is wrong.
-    #[doc(hidden)]
     pub fn supply_deferred(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
         if vector.len() == self.params.dim {
             self.rows.supply(slot, vector, buffer);
@@ -105,7 +100,6 @@ impl DenseIndex {
     }
 
     /// Returns whether any deferred vector could not be read. Such a vector is not [intact](DenseIndex::is_intact).
-    #[doc(hidden)]
     pub fn has_unreadable_vectors(&self) -> bool {
         self.rows.has_unreadable()
     }

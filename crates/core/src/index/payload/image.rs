@@ -21,7 +21,6 @@ use crate::index::checkpoint::{CheckpointError, FileKind, Input, Output, PartRea
 const LAYOUT: u32 = 1;
 
 /// Writes the image of a field index in steps. The index and the points must be locked only during [`ImageWriter::take`].
-#[doc(hidden)]
 pub struct ImageWriter {
     out: Output,
     parts: PartWriter,

@@ -57,7 +57,6 @@ impl FieldSpec {
     }
 
     /// Returns a text index as the conditions in a Raft log see it.
-    #[doc(hidden)]
     pub fn of_log(path: Path, params: TextParams) -> FieldSpec {
         FieldSpec { path, tokenizer: Some(Tokenizer::of_log(&params)), kind: FieldIndexKind::Text(params) }
     }

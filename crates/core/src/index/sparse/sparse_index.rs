@@ -227,7 +227,6 @@ impl SparseIndex {
     }
 
     /// Tells whether the index is being filled and not searched. Each window is then built once, instead of again and again as it grows.
-    #[doc(hidden)]
     pub fn set_filling(&self, is_filling: bool) {
         let mut work = self.work.lock();
         work.is_filling = is_filling;

@@ -15,7 +15,6 @@ const REMOVED_ONE_IN: usize = 32;
 
 impl DenseIndex {
     /// Returns the most neighbors that a vector has on level 0, if there is a graph that another index could take over.
-    #[doc(hidden)]
     pub fn adoptable_degree(&self) -> Option<usize> {
         let is_sound =
             self.repair_len() * REMOVED_ONE_IN <= self.indexed_len() && self.work.lock().to_relink.is_empty();
@@ -23,7 +22,6 @@ impl DenseIndex {
     }
 
     /// Returns the neighbors of a slot on level 0. It has none while it is unindexed.
-    #[doc(hidden)]
     pub fn neighbors(&self, slot: Slot) -> impl Iterator<Item = Slot> {
         let graph = self.graph().filter(|_| self.live.contains(slot) && !self.tail.contains(slot));
         graph.into_iter().flat_map(move |graph| graph.neighbors(slot, 0))
@@ -31,7 +29,6 @@ impl DenseIndex {
 
     /// Fills an empty graph, and returns how many vectors it has linked. `cells` has a row for each of `slots`, whose cells are positions
     /// in `slots` plus one, or zero. Vectors with an empty row stay unindexed.
-    #[doc(hidden)]
     pub fn adopt_links(&self, scratch: &mut Scratch, slots: &[Slot], cells: &[u32]) -> usize {
         let Some(graph) = self.graph().filter(|graph| graph.entry().is_none()) else { return 0 };
         let (pin, mut taken) = (self.slots.pin(), Bitmap::new(self.slots.bound()));
