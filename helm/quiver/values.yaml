@@ -69,7 +69,7 @@ zone:
   value: ""
   fromPodLabel: ""
 
-# One volume per pod, for data and (without snapshotPersistence) snapshots. See docs/vectors.md for sizing, and "Resize
+# One volume per pod, for data and (without snapshotPersistence) snapshots. See docs/sizing.md for sizing, and "Resize
 # volumes" in the chart's README to change the size of an installed release.
 persistence:
   size: 20Gi
@@ -143,7 +143,7 @@ serviceAccount:
   name: ""
   annotations: {}
 
-# See docs/vectors.md for sizing. The memory request equals the limit, so that other pods cannot push the index out of
+# See docs/sizing.md for sizing. The memory request equals the limit, so that other pods cannot push the index out of
 # memory. While 90 % of the limit is in use, points can be deleted but not added or changed. There is no CPU limit, because
 # throttling would stall searches even when cores are idle.
 resources:
