@@ -18,7 +18,8 @@ pub mod connections {
 pub mod grpc {
     #[cfg(any(test, feature = "testing"))]
     pub use quiver_api::grpc::fuzzing;
-    pub use quiver_api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, ServeError, grpc_status, pb, serve};
+    pub use quiver_api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, ServeError, grpc_status, serve};
+    pub mod pb;
     pub mod codec {
         pub use quiver_api::grpc::codec::{Codec, Inspect, StrictDecoder, inspected};
     }

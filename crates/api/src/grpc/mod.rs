@@ -39,13 +39,14 @@ mod write;
 
 pub use status::grpc_status;
 
-pub use quiver_proto::{codec, qdrant as pb};
+pub use quiver_proto::codec;
 
 use std::future::Future;
 use std::io;
 use std::time::Duration;
 
 use futures::Stream;
+use quiver_proto::qdrant as pb;
 use quiver_service::Service;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::codec::CompressionEncoding;
