@@ -449,7 +449,7 @@ async fn a_copy_with_expiry_is_renamed_and_read_beside_its_source() {
     let expiry_config = Some(pb::ExpiryConfig { expires_at_key: Some("n".to_owned()), ..Default::default() });
     let wire = pb::CreateCollection {
         collection_name: "copy".to_owned(),
-        init_from: Some(pb::InitFrom { collection: c(), wait: None }),
+        init_from: Some(pb::InitFrom { collection: c(), ..Default::default() }),
         expiry_config: expiry_config.clone(),
         ..Default::default()
     };

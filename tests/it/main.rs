@@ -23,6 +23,7 @@ mod explain;
 mod full_disk;
 mod gpu;
 mod grpc;
+mod grpc_fields;
 mod http2;
 mod memory;
 mod metrics;

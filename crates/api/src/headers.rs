@@ -32,7 +32,7 @@ pub(crate) const ALL_TENANTS: &str = "quiver-all-tenants";
 /// With `true`, the list of shard keys describes their shards.
 pub(crate) const WITH_SHARDS: &str = "quiver-with-shards";
 /// With `true`, a new shard key is cold until its first use, if the server has an archive.
-pub(crate) const COLD: &str = "quiver-cold";
+const COLD: &str = "quiver-cold";
 /// The time from which a TTL counts, in the update that turns it on.
 const TTL_SINCE: &str = "quiver-ttl-since";
 
@@ -81,6 +81,11 @@ pub(crate) fn is_fork(member: Option<bool>, headers: &HeaderMap, from: Option<&I
         true if from.is_none() => Err(ApiError::wrong_input(format_args!("the header {FORK} needs `init_from`"))),
         is_fork => Ok(is_fork),
     }
+}
+
+/// Returns whether a new shard key begins cold, by its member or else by its header. Without an archive, both are ignored.
+pub(crate) fn is_cold(member: Option<bool>, headers: &HeaderMap, service: &Service) -> Result<bool, ApiError> {
+    Ok(is_on(member, headers, COLD)? && service.has_archive())
 }
 
 /// Returns the idle time of a collection, by its member or else by its header, as an entry of the `other` settings.

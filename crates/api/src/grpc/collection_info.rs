@@ -12,7 +12,7 @@ use quiver_model::collection::{
 };
 use quiver_model::datetime::Timestamp;
 use quiver_model::{Metric, VectorName};
-use quiver_service::{CollectionReport, CollectionStatus};
+use quiver_service::{ColdTotals, CollectionReport, CollectionStatus, expiry_rules, offload_after_s};
 
 use super::fields::wire_from_field;
 use super::pb::{self, max_optimization_threads, vectors_config};
@@ -22,7 +22,7 @@ use super::value::wire_from_payload;
 use crate::expiry::ExpiryConfig;
 
 /// The info of a collection.
-pub(super) fn wire_from_report(report: CollectionReport) -> pb::CollectionInfo {
+pub(super) fn wire_from_report(report: CollectionReport, cold: Option<ColdTotals>) -> pb::CollectionInfo {
     let (status, error) = match report.status {
         CollectionStatus::Green => (pb::CollectionStatus::Green, ""),
         CollectionStatus::Yellow => (pb::CollectionStatus::Yellow, ""),
@@ -32,6 +32,7 @@ pub(super) fn wire_from_report(report: CollectionReport) -> pb::CollectionInfo {
     let payload_schema = fields.map(|(path, field)| (path.to_string(), wire_from_field(field))).collect();
     let config = report.config;
     let metadata = config.metadata.clone();
+    let ttl = expiry_rules(&config).filter(|expiry| expiry.has_ttl());
     pb::CollectionInfo {
         status: status as i32,
         optimizer_status: Some(pb::OptimizerStatus { ok: error.is_empty(), error: error.to_owned() }),
@@ -45,6 +46,7 @@ pub(super) fn wire_from_report(report: CollectionReport) -> pb::CollectionInfo {
             strict_mode_config: config.strict_mode.clone().map(wire_from_strict_mode),
             metadata: wire_from_payload(metadata),
             expiry_config: config.expiry.as_ref().map(|expiry| wire_from_expiry(expiry.into())),
+            offload_after_s: offload_after_s(&config),
             rescoring_strategy: config.shown_rescoring_strategy().map(|strategy| match strategy {
                 RescoringStrategy::Auto => pb::RescoringStrategy::RescoringAuto as i32,
                 RescoringStrategy::BySegment => pb::RescoringStrategy::RescoringBySegment as i32,
@@ -56,6 +58,12 @@ pub(super) fn wire_from_report(report: CollectionReport) -> pb::CollectionInfo {
         points_count: Some(report.point_count),
         expired_points_count: report.expired_count,
         copy: report.copy.map(|copy| pb::CopyProgress { to: copy.to, points_count: copy.point_count }),
+        cold: cold.map(|cold| pb::ColdShards {
+            shards_count: cold.shards,
+            points_count: cold.counts.points,
+            image_bytes: cold.image_bytes,
+        }),
+        ttl_since: ttl.map(|expiry| wire_from_timestamp(expiry.since)),
         indexed_vectors_count: Some(report.indexed_vector_count),
         warnings: report.warnings.into_iter().map(|message| pb::CollectionWarning { message }).collect(),
         update_queue: Some(pb::UpdateQueueInfo { length: report.tail_vector_count, deferred_points: None }),
@@ -224,12 +232,13 @@ mod tests {
     #[test]
     fn collection_info_shows_defaults_and_the_given_settings_of_vectors() {
         let report = |config, status| {
-            wire_from_report(CollectionReport {
+            let report = CollectionReport {
                 status,
                 created_at: Timestamp(1_500_000),
                 warnings: vec!["w".to_owned()],
                 ..CollectionReport::small(config)
-            })
+            };
+            wire_from_report(report, None)
         };
         let config = |is_single, metric| {
             let by_name = BTreeMap::from([(VectorName::new(), VectorParams::new(4, metric))]);

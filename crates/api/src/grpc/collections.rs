@@ -44,8 +44,9 @@ impl Collections for CollectionsRpc {
         request: Request<pb::GetCollectionInfoRequest>,
     ) -> Result<Response<pb::GetCollectionInfoResponse>, Status> {
         let (call, service) = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
-        let report = service.collection_report(&request.get_ref().collection_name).await.map_err(failed)?;
-        let result = Some(wire_from_report(report));
+        let name = request.get_ref().collection_name.as_str();
+        let report = service.collection_report(name).await.map_err(failed)?;
+        let result = Some(wire_from_report(report, service.cold_totals(name)));
         Ok(Response::new(pb::GetCollectionInfoResponse { result, time: call.elapsed_s() }))
     }
 
@@ -70,7 +71,8 @@ impl Collections for CollectionsRpc {
             wire.init_from.take().map(|from| InitFrom { wait: from.wait != Some(false), collection: from.collection });
         let from = in_body.or_else(|| headers::init_from(metadata.as_ref()));
         let is_fork = headers::is_fork(None, metadata.as_ref(), from.as_ref()).map_err(grpc_status)?;
-        let offload_after = headers::offload_after(None, metadata.as_ref(), &service).map_err(grpc_status)?;
+        let offload_after =
+            headers::offload_after(wire.offload_after_s, metadata.as_ref(), &service).map_err(grpc_status)?;
         let source = Source::read(&service, from, is_fork).await.map_err(failed)?;
         let mut create = match &source {
             None => {
@@ -101,9 +103,15 @@ impl Collections for CollectionsRpc {
         let (call, service) = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
         let (metadata, _, mut wire) = request.into_parts();
         wire.expiry_config = wire.expiry_config.or(expiry_in(&metadata)?);
+        let offload_after =
+            headers::offload_after(wire.offload_after_s, metadata.as_ref(), &service).map_err(grpc_status)?;
         let mut update = checked(|errors| config::update(errors, wire, call.times))?;
-        update.diff.other.extend(headers::offload_after(None, metadata.as_ref(), &service).map_err(grpc_status)?);
-        service.update_collection(&update.collection, update.diff, update.deadline).await.map_err(failed)?;
+        update.diff.other.extend(offload_after);
+        let ttl_since = update.ttl_since.or(headers::ttl_since(metadata.as_ref()).map_err(grpc_status)?);
+        service
+            .update_collection_since(&update.collection, update.diff, ttl_since, update.deadline)
+            .await
+            .map_err(failed)?;
         Ok(operation_response(true, &call))
     }
 
@@ -177,14 +185,15 @@ impl Collections for CollectionsRpc {
         request: Request<pb::UpdateCollectionClusterSetupRequest>,
     ) -> Result<Response<pb::UpdateCollectionClusterSetupResponse>, Status> {
         let (call, service) = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
-        let wire = request.into_inner();
+        let (metadata, _, wire) = request.into_parts();
         let deadline = deadline(&call, wire.timeout)?;
         let name = wire.collection_name.as_str();
         match checked(|errors| required(errors, At::Root.field("operation"), wire.operation))? {
             Operation::CreateShardKey(wire_key) => {
                 let at = At::Root.field("create_shard_key");
+                let is_cold = headers::is_cold(wire_key.cold, metadata.as_ref(), &service).map_err(grpc_status)?;
                 let new = checked(|errors| shards::shard_key(errors, at, Some(wire_key)))?;
-                service.create_shard_key(&wire.collection_name, new, deadline).await.map_err(failed)?;
+                service.create_shard_key_as(name, new, is_cold, deadline).await.map_err(failed)?;
             }
             Operation::DeleteShardKey(wire_key) => {
                 let at = At::Root.field("delete_shard_key");
@@ -225,10 +234,12 @@ impl Collections for CollectionsRpc {
         request: Request<pb::CreateShardKeyRequest>,
     ) -> Result<Response<pb::CreateShardKeyResponse>, Status> {
         let (call, service) = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
-        let wire = request.into_inner();
+        let (metadata, _, wire) = request.into_parts();
         let deadline = deadline(&call, wire.timeout)?;
+        let cold = wire.request.as_ref().and_then(|key| key.cold);
+        let is_cold = headers::is_cold(cold, metadata.as_ref(), &service).map_err(grpc_status)?;
         let new = checked(|errors| shards::shard_key(errors, At::Root.field("request"), wire.request))?;
-        service.create_shard_key(&wire.collection_name, new, deadline).await.map_err(failed)?;
+        service.create_shard_key_as(&wire.collection_name, new, is_cold, deadline).await.map_err(failed)?;
         Ok(Response::new(pb::CreateShardKeyResponse { result: true, time: call.elapsed_s() }))
     }
 
@@ -253,10 +264,17 @@ impl Collections for CollectionsRpc {
         request: Request<pb::ListShardKeysRequest>,
     ) -> Result<Response<pb::ListShardKeysResponse>, Status> {
         let (call, service) = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
-        let keys = service.shard_keys(&request.get_ref().collection_name).await.map_err(failed)?;
-        let shard_keys =
-            keys.into_iter().map(|key| pb::ShardKeyDescription { key: Some(wire_from_key(key)) }).collect();
-        Ok(Response::new(pb::ListShardKeysResponse { shard_keys, time: call.elapsed_s() }))
+        let (metadata, _, wire) = request.into_parts();
+        let with_shards =
+            headers::is_on(wire.with_shards, metadata.as_ref(), headers::WITH_SHARDS).map_err(grpc_status)?;
+        let reports = service.shard_key_reports(&wire.collection_name).await.map_err(failed)?;
+        let shard_keys = reports.into_iter().map(|report| pb::ShardKeyDescription {
+            key: Some(wire_from_key(report.key)),
+            shards_number: with_shards.then_some(report.shard_count as u64),
+            replication_factor: report.replication_factor.filter(|_| with_shards),
+            cold_points_count: report.cold_point_count.filter(|_| with_shards),
+        });
+        Ok(Response::new(pb::ListShardKeysResponse { shard_keys: shard_keys.collect(), time: call.elapsed_s() }))
     }
 }
 

@@ -12,10 +12,12 @@ use quiver_model::collection::{
     SparseIndexParams, SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig,
     WalConfigDiff,
 };
+use quiver_model::datetime::Timestamp;
 use quiver_model::{Metric, Payload, VectorName};
 use quiver_service::WriteOptions;
 
 use super::call::Times;
+use super::filter::timestamp_from_wire;
 use super::pb::create_vector_name_request::VectorConfig;
 use super::pb::{self, max_optimization_threads, vectors_config, vectors_config_diff};
 use super::point::{choice_from_wire, required};
@@ -42,6 +44,7 @@ pub(super) struct Create {
 pub(super) struct Update {
     pub(super) collection: String,
     pub(super) diff: CollectionConfigDiff,
+    pub(super) ttl_since: Option<Timestamp>,
     pub(super) deadline: Option<Instant>,
 }
 
@@ -154,6 +157,7 @@ pub(super) fn update(errors: &mut ValidationErrors, wire: pb::UpdateCollection, 
     let strict_mode = strict_mode(errors, wire.strict_mode_config);
     let at = At::Root.field(QUANTIZATION);
     let quantization = wire.quantization_config.map(|wire| quantization_change(errors, at, wire)).transpose();
+    let ttl_since = wire.ttl_since.map(|wire| ttl_since(errors, wire)).transpose();
     let diff = CollectionConfigDiff {
         vectors: vectors?,
         sparse_vectors: sparse?.unwrap_or_default(),
@@ -174,7 +178,19 @@ pub(super) fn update(errors: &mut ValidationErrors, wire: pb::UpdateCollection, 
         ..CollectionConfigDiff::default()
     };
     checks::collection_config_diff(errors, &diff)?;
-    Ok(Update { collection: wire.collection_name, diff, deadline: deadline?.or(times.default_deadline) })
+    Ok(Update {
+        collection: wire.collection_name,
+        diff,
+        ttl_since: ttl_since?,
+        deadline: deadline?.or(times.default_deadline),
+    })
+}
+
+/// Accepts only the years 1 to 9999, because the time is stored and clients must be able to read it back.
+fn ttl_since(errors: &mut ValidationErrors, wire: prost_types::Timestamp) -> Checked<Timestamp> {
+    let at = At::Root.field("ttl_since");
+    checks::within(errors, at.field("seconds"), wire.seconds, -62_135_596_800, 253_402_300_799)?;
+    timestamp_from_wire(errors, at, wire)
 }
 
 fn expiry(errors: &mut ValidationErrors, wire: Option<pb::ExpiryConfig>) -> Checked<Option<Expiry>> {

@@ -114,8 +114,10 @@ impl Points for PointsRpc {
     }
 
     async fn scroll(&self, request: Request<pb::ScrollPoints>) -> Answer<pb::ScrollResponse> {
+        let all_tenants = is_on(request.get_ref().all_tenants, &request, headers::ALL_TENANTS)?;
         let (call, service, read) = self.begin(request, |wire| &wire.collection_name, query::scroll).await?;
-        let page = service.scroll(read.scope, read.request, read.options).await.map_err(failed)?;
+        let scope = read.scope.with_all_tenants(all_tenants);
+        let page = service.scroll(scope, read.request, read.options).await.map_err(failed)?;
         Ok(Response::new(pb::ScrollResponse {
             next_page_offset: page.next_offset.map(wire_from_id),
             result: page.points.into_iter().map(wire_from_record).collect(),
@@ -125,6 +127,7 @@ impl Points for PointsRpc {
     }
 
     async fn count(&self, mut request: Request<pb::CountPoints>) -> Answer<pb::CountResponse> {
+        let all_tenants = is_on(request.get_ref().all_tenants, &request, headers::ALL_TENANTS)?;
         if request.get_ref().distinct.is_none() {
             request.get_mut().distinct = headers::text(request.metadata().as_ref(), headers::DISTINCT);
         }
@@ -133,7 +136,8 @@ impl Points for PointsRpc {
             request.get_mut().stats = stats.map(|counts::Stats { key, interval }| pb::StatsRequest { key, interval });
         }
         let (call, service, read) = self.begin(request, |wire| &wire.collection_name, query::count).await?;
-        let counted = service.count_values(read.scope, read.request, read.options).await.map_err(failed)?;
+        let scope = read.scope.with_all_tenants(all_tenants);
+        let counted = service.count_values(scope, read.request, read.options).await.map_err(failed)?;
         let result = Some(pb::CountResult { count: counted.count, stats: counted.stats.map(wire_from_stats) });
         Ok(Response::new(pb::CountResponse { result, time: call.elapsed_s(), usage: usage() }))
     }

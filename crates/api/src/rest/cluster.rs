@@ -417,7 +417,7 @@ pub(super) async fn create_shard_key(BodyCall { call, body }: BodyCall<String, C
 async fn create(call: &Call<String>, body: CreateShardKey, at: At<'_>) -> Envelope<bool> {
     let deadline = call.deadline()?;
     let new = from_body(|errors| body.convert(errors, at))?;
-    let is_cold = headers::is_on(None, &call.headers, headers::COLD)? && call.service.has_archive();
+    let is_cold = headers::is_cold(None, &call.headers, &call.service)?;
     call.service.create_shard_key_as(&call.path, new, is_cold, deadline).await?;
     answer(call.started, true)
 }
