@@ -54,6 +54,7 @@ async fn fields_work_and_take_precedence_over_their_headers() {
     cold_reports(&mut node).await;
     cold_keys(&mut node).await;
     all_tenants(&mut node).await;
+    forks(&mut node).await;
 }
 
 async fn idle_time(node: &mut Node) {
@@ -137,5 +138,16 @@ async fn all_tenants(node: &mut Node) {
         let wire = pb::ScrollPoints { collection_name: "tenants".into(), all_tenants, ..Default::default() };
         let page = node.points.scroll(with(wire, "quiver-all-tenants", header)).await.map_err(|status| status.code());
         assert_eq!(page.map(|page| page.get_ref().result.len() as u64), want);
+    }
+}
+
+async fn forks(node: &mut Node) {
+    node.put("source", json!({}));
+    for (number, (fork, header, is_on)) in SWITCHES.into_iter().enumerate() {
+        let name = format!("fork{number}");
+        let init_from = Some(pb::InitFrom { collection: "source".into(), fork, ..Default::default() });
+        let wire = pb::CreateCollection { collection_name: name.clone(), init_from, ..Default::default() };
+        node.collections.create(with(wire, "quiver-fork", header)).await.unwrap();
+        assert_eq!(node.info(&name).await.cold.is_some(), is_on, "only a fork begins cold: {fork:?} {header:?}");
     }
 }

@@ -67,10 +67,11 @@ impl Collections for CollectionsRpc {
         let (call, service) = self.calls.enter_for(&request, |wire| &wire.collection_name).await?;
         let (metadata, _, mut wire) = request.into_parts();
         wire.expiry_config = wire.expiry_config.or(expiry_in(&metadata)?);
+        let fork = wire.init_from.as_ref().and_then(|from| from.fork);
         let in_body =
             wire.init_from.take().map(|from| InitFrom { wait: from.wait != Some(false), collection: from.collection });
         let from = in_body.or_else(|| headers::init_from(metadata.as_ref()));
-        let is_fork = headers::is_fork(None, metadata.as_ref(), from.as_ref()).map_err(grpc_status)?;
+        let is_fork = headers::is_fork(fork, metadata.as_ref(), from.as_ref()).map_err(grpc_status)?;
         let offload_after =
             headers::offload_after(wire.offload_after_s, metadata.as_ref(), &service).map_err(grpc_status)?;
         let source = Source::read(&service, from, is_fork).await.map_err(failed)?;
