@@ -9,9 +9,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates in `crates/`. A crate may depend only on those before it.
-const CRATES: [&str; 20] = [
+const CRATES: [&str; 24] = [
     "model",
     "text",
+    "simd",
+    "paging",
+    "payload",
     "core",
     "inference",
     "commands",
@@ -30,16 +33,22 @@ const CRATES: [&str; 20] = [
     "backup",
     "service",
     "api",
+    "server",
 ];
 
 /// A crate has at most this many lines, without its tests.
 const CRATE_LINES_MAX: usize = 25_000;
 
-/// The modules of `quiver-core`. A module may use itself and those before it.
-const CORE_MODULES: [&str; 4] = ["distance", "index", "filter", "memory"];
+/// The modules of `quiver-core`.
+const CORE_MODULES: [&str; 3] = ["distance", "index", "memory"];
+
+/// In these crates, a module may use only itself and those before it.
+const LAYERED: [(&str, &[&str]); 3] =
+    [("paging", &["pager", "slots", "checkpoint"]), ("payload", &["index", "filter"]), ("core", &CORE_MODULES)];
 
 /// Modules without side effects other than on storage: no clock, no threads of their own, no randomness.
-const PURE_MODULES: [&str; 8] = ["model", "distance", "text", "index", "filter", "memory", "storage", "shard"];
+const PURE_MODULES: [&str; 10] =
+    ["model", "text", "simd", "paging", "payload", "distance", "index", "memory", "storage", "shard"];
 
 /// The directories of all code.
 const ALL_CODE: [&str; 4] = ["crates", "src", "tests", "benches"];
@@ -61,28 +70,21 @@ const IMPURE: [(&str, &str); 10] = [
 /// The exceptions. Callers choose IDs and the indices of sparse vectors, so their tables have a random seed, as a `HashMap` has.
 /// Nothing depends on their order.
 const IMPURE_IN: [(&str, &str); 2] =
-    [("crates/core/src/index/slots/ids.rs", "RandomState"), ("crates/core/src/index/sparse/mod.rs", "RandomState")];
+    [("crates/paging/src/slots/ids.rs", "RandomState"), ("crates/core/src/index/sparse/mod.rs", "RandomState")];
 
 /// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
 const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("quiver_model", &["lib", "distance", "index", "filter"]),
-    ("quiver_text", &["lib", "index", "filter"]),
-    ("serde", &["distance", "index"]),
-    ("serde_json", &["index", "filter"]),
-    ("uuid", &["index"]),
+    ("quiver_model", &["distance", "index"]),
+    ("quiver_paging", &["index", "memory"]),
+    ("quiver_simd", &["distance", "index"]),
+    ("serde", &["index"]),
     ("crc32fast", &["index"]),
     ("simsimd", &["distance"]),
     ("bytemuck", &["distance", "index"]),
-    ("libc", &["index", "memory"]),
-    ("memchr", &["index"]),
+    ("libc", &["memory"]),
     ("parking_lot", &["index"]),
-    ("thiserror", &["distance", "index"]),
-    ("roaring", &["index"]),
+    ("thiserror", &["index"]),
     ("half", &["index"]),
-    ("memmap2", &["index"]),
-    ("io_uring", &["index"]),
-    ("tempfile", &["index"]),
-    ("hashbrown", &["index"]),
     ("foldhash", &["index"]),
     ("fastrand", &["index"]),
     ("wgpu", &["index"]),
@@ -125,9 +127,9 @@ impl Source {
         Source { path, text, code, shipped }
     }
 
-    /// The crate of the file. In `quiver-core` and in `src/` it is the top-level module, or `main` or `lib`.
+    /// The crate of the file. In `quiver-core` it is the top-level module or `lib`, and outside `crates/` it is empty.
     fn module(&self) -> &str {
-        let inside = ["crates/core/src/", "crates/", "src/"].iter().find_map(|start| self.path.strip_prefix(start));
+        let inside = ["crates/core/src/", "crates/"].iter().find_map(|start| self.path.strip_prefix(start));
         let inside = inside.unwrap_or("");
         inside.split('/').next().unwrap_or("").trim_end_matches(".rs")
     }
@@ -303,14 +305,14 @@ fn modules_used(code: &str) -> Vec<(usize, String)> {
 #[test]
 fn a_module_uses_only_modules_before_it() {
     let mut complaints = Vec::new();
-    let position = |module: &str| CORE_MODULES.iter().position(|known| *known == module);
-    for source in sources("crates/core/src") {
-        let Some(own) = position(source.module()) else { continue };
-        for (line, used) in modules_used(&source.shipped) {
-            match position(&used) {
-                Some(module) if module <= own => {}
-                Some(_) => complaints.push(format!("{}:{line}: {} must not use {used}", source.path, source.module())),
-                None => complaints.push(format!("{}:{line}: {used} is not a module", source.path)),
+    for (name, modules) in LAYERED {
+        for source in sources(&format!("crates/{name}/src")) {
+            let is_own = |module: &&str| source.path.starts_with(&format!("crates/{name}/src/{module}"));
+            let Some(own) = modules.iter().position(is_own) else { continue };
+            for (line, used) in modules_used(&source.shipped) {
+                if !modules[..=own].contains(&used.as_str()) {
+                    complaints.push(format!("{}:{line}: {} must not use {used}", source.path, modules[own]));
+                }
             }
         }
     }
@@ -362,9 +364,8 @@ fn the_load_generator_uses_only_the_grpc_messages_of_the_server() {
 
 #[test]
 fn every_file_belongs_to_a_listed_crate_or_module() {
-    let others = ["server", "main", "cli", "lib", "exports", "fuzzing", "patches"];
-    let listed: BTreeSet<&str> = CRATES.into_iter().chain(CORE_MODULES).chain(others).collect();
-    let strays = ["crates", "src"].into_iter().flat_map(sources).filter(|source| !listed.contains(source.module()));
+    let listed: BTreeSet<&str> = CRATES.into_iter().chain(CORE_MODULES).chain(["lib", "patches"]).collect();
+    let strays = sources("crates").into_iter().filter(|source| !listed.contains(source.module()));
     assert_none(&strays.map(|source| format!("{} is not in a listed module", source.path)).collect::<Vec<_>>());
 }
 
@@ -498,7 +499,7 @@ fn ends_open(line: &str) -> bool {
 #[test]
 fn no_file_has_unfinished_code_or_debug_output() {
     let mut complaints = Vec::new();
-    for source in shipped_sources().iter().filter(|source| source.module() != "main") {
+    for source in shipped_sources().iter().filter(|source| source.path != "src/main.rs") {
         for (number, line) in source.shipped.lines().enumerate() {
             for word in LEFTOVERS.iter().filter(|word| has_word(line, word)) {
                 complaints.push(format!("{}:{}: {word}", source.path, number + 1));

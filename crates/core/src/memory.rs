@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use crate::index::Spill;
+use quiver_paging::pager::Spill;
 
 /// Once memory was short, so many percent of the limit must be free again before it no longer is: otherwise this would change with
 /// every request. Not more: what is in use at rest may be little less than what makes memory short.

@@ -13,9 +13,7 @@
 mod codes;
 mod max_sim;
 mod scalar;
-mod simd;
 mod sparse;
-mod widest;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
@@ -23,10 +21,9 @@ pub(crate) use codes::matrix::{CodeMatrix, MatrixQuery, TILE};
 pub use codes::{Code, CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
 pub use max_sim::max_sim_distance;
 use quiver_model::Metric;
-pub use simd::{PinError, Simd};
+pub use quiver_simd::Simd;
 use simsimd::SpatialSimilarity;
 pub use sparse::sparse_dot;
-pub use widest::{Loop, widest};
 
 /// Distances from one query to many rows: `out[i]` is the distance of `rows[i]`.
 type Kernel = fn(query: &[f32], rows: &[&[f32]], out: &mut [f32]);

@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use quiver_model::vector::{are_same, normalize_rows};
 use quiver_model::{Metric, Slot, Vector};
+use quiver_paging::checkpoint::{CheckpointError, Join, beside};
+use quiver_paging::pager::IndexFiles;
+use quiver_paging::slots::{Bitmap, Pin, Slots, Unused};
 
-use crate::index::checkpoint::{CheckpointError, Join, beside};
 use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning};
-use crate::index::pager::IndexFiles;
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
-use crate::index::slots::{Bitmap, Pin, Slots, Unused};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals, VectorSource};
 

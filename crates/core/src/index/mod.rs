@@ -1,5 +1,5 @@
-//! The indexes of one shard: HNSW graphs over dense vectors and multivectors, inverted files for dense vectors on disk, exact
-//! scans, posting lists of sparse vectors, and field indexes.
+//! The vector indexes of one shard: HNSW graphs over dense vectors and multivectors, inverted files for dense vectors on disk, exact
+//! scans, and posting lists of sparse vectors.
 //!
 //! Invariants:
 //! - Derived state: it can always be rebuilt from `storage`, and no acknowledgement depends on it.
@@ -11,9 +11,6 @@
 //!
 //! The modules are listed in reading order, and each uses only those before it:
 //!
-//! - `pager` provides arrays whose pages are in memory or in files.
-//! - `slots` numbers the points of a shard.
-//! - `checkpoint` defines the file format in which indexes are saved.
 //! - `quantization` compresses vectors into codes.
 //! - `vectors` stores vectors and computes distances to them.
 //! - `graph` stores the adjacency lists of an HNSW graph.
@@ -22,7 +19,6 @@
 //! - `dense` indexes dense vectors and multivectors, with HNSW or an inverted file.
 //! - `sparse` indexes sparse vectors.
 //! - `column` gives a shard one interface to all kinds of vector index.
-//! - [`payload`] indexes the fields of payloads.
 //!
 //! What it deliberately does not do: know payloads or filters (it takes a bitmap of slots), or the disk layout of
 //! points.
@@ -31,9 +27,6 @@
 #![allow(clippy::expect_used)]
 
 // `layer_tests` takes the order of the layers from these declarations.
-mod pager;
-mod slots;
-mod checkpoint;
 mod quantization;
 mod vectors;
 mod graph;
@@ -43,28 +36,27 @@ pub mod gpu;
 mod dense;
 mod sparse;
 mod column;
-pub mod payload;
 
-pub use checkpoint::{CheckpointError, FileKind, Join};
 pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense::{
     BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
     VectorIndex,
 };
-pub use pager::{DamagedFile, Fill, IndexFiles, Part, Placement, Spill, Usage};
 pub use quantization::{CodeBuffer, CodeQuery};
 pub use search::{
     Cost, ExpectedDistances, QuantizationParams, Reason, Scratch, SearchParams, SlotHits, Steps, Stop, Stopped,
     Strategy,
 };
-pub use slots::{Bitmap, Ids, Pin, PointLocation, SLOT_COUNT_MAX, Slots, SlotsFull, Unused};
 pub use sparse::{RestoringSparse, SparseCounts, SparseIndex, SparseParams};
 pub use vectors::{
     DenseQuery, DenseRows, IndexMemory, IndexParams, MultiQuery, MultiRows, Originals, QueryBuffer, Rows,
     UNCODED_DIM_MAX, VectorSource, VectorStorage,
 };
 
+// Callers of the indexes need these types too.
+pub use quiver_paging::checkpoint::{CheckpointError, Join};
+pub use quiver_paging::pager::{DamagedFile, IndexFiles, Part, Spill, Usage};
+pub use quiver_paging::slots::{Bitmap, Pin, Slots};
+
 #[cfg(test)]
 mod layer_tests;
-#[cfg(test)]
-mod tests;

@@ -1,6 +1,6 @@
 //! Checkpoints of the graph, so that a restart does not link everything again.
 //!
-//! A file ([`crate::index::checkpoint::file`]) has the point at each slot, which slots were linked, the links, and the entry point.
+//! A file ([`quiver_paging::checkpoint::file`]) has the point at each slot, which slots were linked, the links, and the entry point.
 //! Vectors are not in it: the shard puts them back from its storage, or [defers](super::saved_rows) them. All files of one checkpoint are
 //! written under one [`Pin`], so that no slot changes its identity between the first file and the last. Insertions and
 //! removals continue meanwhile; the load drops links to slots that were not linked yet.
@@ -18,14 +18,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::checkpoint::{CRC_BYTES, CheckpointError, HEADER_BYTES, Header, Input, Output};
+use quiver_paging::pager::IndexFiles;
+use quiver_paging::slots::{Bitmap, Pin, Slots};
 
 use super::ivf::is_inverted_file;
 use super::vector_index::{DenseIndex, MultiIndex, Structure, VectorIndex};
-use crate::index::checkpoint::{CRC_BYTES, CheckpointError, HEADER_BYTES, Header, Input, Output};
 use crate::index::graph::{Entry, Graph};
-use crate::index::pager::IndexFiles;
 use crate::index::quantization::CodeBuffer;
-use crate::index::slots::{Bitmap, Pin, Slots};
 use crate::index::vectors::{DenseRows, IndexParams, MultiRows, Rows};
 
 /// Set beside a graph's entry point if its links need no check. The first version, which never sets it, takes that for a
@@ -89,7 +89,7 @@ impl<R: Rows> VectorIndex<R> {
         let mut input = Input::open(path)?;
         let header = input.header(R::FILE, encode_params(&self.params), stamp)?;
         match self.graph() {
-            Some(graph) => input.graph(graph, &header, self),
+            Some(graph) => read_levels(&mut input, graph, &header, self),
             None => input.check_len(HEADER_BYTES + CRC_BYTES),
         }
     }
@@ -235,59 +235,57 @@ fn misses_many(graph: &Graph, linked: &Bitmap) -> bool {
     (linked.count() - found.count()) * MISSED_ONE_IN > linked.count()
 }
 
-impl Input<'_> {
-    fn graph<R: Rows>(
-        &mut self,
-        graph: &Graph,
-        header: &Header,
-        index: &VectorIndex<R>,
-    ) -> Result<(), CheckpointError> {
-        let mut linked = self.bitmap(header.bound, "linked")?;
-        let levels = linked.iter().map(|slot| (slot, graph.level(slot)));
-        let upper: Vec<(Slot, usize)> = levels.filter(|(_, level)| *level > 0).collect();
-        let upper_rows: usize = upper.iter().map(|(_, level)| level).sum();
-        let cells = header.bound * graph.degree_max(0) + upper_rows * graph.degree_max(1);
-        let linked_bytes = header.bound.div_ceil(64) * 8;
-        self.check_len(HEADER_BYTES + linked_bytes + cells * 4 + 4 * CRC_BYTES)?;
-        // Slots beyond the table were allocated after it was written.
-        linked.cut(index.slots.bound());
-        graph.widen_for(linked.bound() as u32);
-        let gapless = linked.words().iter().take_while(|word| **word == u64::MAX).count() as u32 * u64::BITS;
-        let restore = |slot: Slot, level, cells: &mut [u32]| {
-            if linked.contains(slot) {
-                drop_invalid(cells, slot, &linked, gapless);
-                graph.restore(slot, level, cells);
-            }
-        };
-        let (degree, end) = (graph.degree_max(0), linked.end());
-        let mut cells = vec![0; ROWS_AT_ONCE.min(header.bound).max(1) * degree];
-        for first in (0..header.bound).step_by(ROWS_AT_ONCE) {
-            let cells = &mut cells[..ROWS_AT_ONCE.min(header.bound - first) * degree];
-            self.read(bytemuck::cast_slice_mut(cells), "level 0")?;
-            if first < end {
-                graph.grow_to(Slot(end.min(first + ROWS_AT_ONCE) as u32 - 1));
-                (first as u32..).zip(cells.chunks_mut(degree)).for_each(|(slot, row)| restore(Slot(slot), 0, row));
-            }
+fn read_levels<R: Rows>(
+    input: &mut Input<'_>,
+    graph: &Graph,
+    header: &Header,
+    index: &VectorIndex<R>,
+) -> Result<(), CheckpointError> {
+    let mut linked = input.bitmap(header.bound, "linked")?;
+    let levels = linked.iter().map(|slot| (slot, graph.level(slot)));
+    let upper: Vec<(Slot, usize)> = levels.filter(|(_, level)| *level > 0).collect();
+    let upper_rows: usize = upper.iter().map(|(_, level)| level).sum();
+    let cells = header.bound * graph.degree_max(0) + upper_rows * graph.degree_max(1);
+    let linked_bytes = header.bound.div_ceil(64) * 8;
+    input.check_len(HEADER_BYTES + linked_bytes + cells * 4 + 4 * CRC_BYTES)?;
+    // Slots beyond the table were allocated after it was written.
+    linked.cut(index.slots.bound());
+    graph.widen_for(linked.bound() as u32);
+    let gapless = linked.words().iter().take_while(|word| **word == u64::MAX).count() as u32 * u64::BITS;
+    let restore = |slot: Slot, level, cells: &mut [u32]| {
+        if linked.contains(slot) {
+            drop_invalid(cells, slot, &linked, gapless);
+            graph.restore(slot, level, cells);
         }
-        self.end_section("level 0")?;
-        cells.truncate(graph.degree_max(1));
-        for (slot, top) in upper {
-            if linked.contains(slot) {
-                graph.grow_to(slot);
-            }
-            for level in 1..=top {
-                self.read(bytemuck::cast_slice_mut(&mut cells), "upper levels")?;
-                restore(slot, level, &mut cells);
-            }
+    };
+    let (degree, end) = (graph.degree_max(0), linked.end());
+    let mut cells = vec![0; ROWS_AT_ONCE.min(header.bound).max(1) * degree];
+    for first in (0..header.bound).step_by(ROWS_AT_ONCE) {
+        let cells = &mut cells[..ROWS_AT_ONCE.min(header.bound - first) * degree];
+        input.read(bytemuck::cast_slice_mut(cells), "level 0")?;
+        if first < end {
+            graph.grow_to(Slot(end.min(first + ROWS_AT_ONCE) as u32 - 1));
+            (first as u32..).zip(cells.chunks_mut(degree)).for_each(|(slot, row)| restore(Slot(slot), 0, row));
         }
-        self.end_section("upper levels")?;
-        index.claim_linked(&linked, decode_entry(header.more & !IS_SOUND));
-        if header.more & IS_SOUND == 0 && misses_many(graph, &linked) {
-            let mut work = index.work.lock();
-            work.to_relink = 0..work.bound() as u32;
-        }
-        Ok(())
     }
+    input.end_section("level 0")?;
+    cells.truncate(graph.degree_max(1));
+    for (slot, top) in upper {
+        if linked.contains(slot) {
+            graph.grow_to(slot);
+        }
+        for level in 1..=top {
+            input.read(bytemuck::cast_slice_mut(&mut cells), "upper levels")?;
+            restore(slot, level, &mut cells);
+        }
+    }
+    input.end_section("upper levels")?;
+    index.claim_linked(&linked, decode_entry(header.more & !IS_SOUND));
+    if header.more & IS_SOUND == 0 && misses_many(graph, &linked) {
+        let mut work = index.work.lock();
+        work.to_relink = 0..work.bound() as u32;
+    }
+    Ok(())
 }
 
 /// Empties the cells of a row of the slot `own` that do not name another linked slot. All slots below `gapless` are linked.
@@ -310,11 +308,11 @@ mod tests {
     use std::path::PathBuf;
 
     use quiver_model::PointId;
+    use quiver_paging::testing::check_damage_is_found;
     use uuid::Uuid;
 
     use super::*;
     use crate::index::dense::tests::{Fixture, METRICS, approximate};
-    use crate::index::tests::check_damage_is_found;
 
     /// Slot table and graph, written into a fresh folder.
     fn write(fixture: &Fixture, stamp: u64) -> (tempfile::TempDir, PathBuf, PathBuf) {
@@ -524,6 +522,6 @@ mod tests {
         let (_folder, slots_path, graph_path) = write(&fixture, 5);
         let hex = |path: &Path| fs::read(path).unwrap().iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let got = format!("slots {}\ngraph {}\n", hex(&slots_path), hex(&graph_path));
-        crate::index::tests::check_golden("dense/golden_checkpoint.txt", &got);
+        quiver_paging::testing::check_golden("index/dense/golden_checkpoint.txt", &got);
     }
 }

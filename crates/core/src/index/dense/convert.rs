@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use quiver_model::Slot;
+use quiver_paging::pager::IndexFiles;
+use quiver_paging::slots::{Slots, slots_of_word};
 
 use super::vector_index::DenseIndex;
-use crate::index::pager::IndexFiles;
-use crate::index::slots::{Slots, slots_of_word};
 use crate::index::vectors::{IndexParams, Rows, VectorStorage};
 
 /// A graph of fewer vectors stays, also if it does not fit the memory: it has no more than some megabytes.

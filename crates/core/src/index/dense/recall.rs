@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quiver_model::Slot;
+use quiver_paging::slots::Pin;
 
 use super::vector_index::VectorIndex;
 use crate::index::search::{Scratch, SearchParams, Stop, Stopped};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 /// How many `ef` are compared: from that of the build to ten times as much, each a quarter larger than the one before.
@@ -212,12 +212,12 @@ mod tests {
     use std::sync::Arc;
 
     use quiver_model::Metric;
+    use quiver_paging::slots::Slots;
+    use quiver_paging::testing::Numbers;
 
     use super::*;
     use crate::index::dense::tests::{Fixture, approximate};
     use crate::index::dense::vector_index::{DenseIndex, Tuning};
-    use crate::index::slots::Slots;
-    use crate::index::tests::Numbers;
     use crate::index::vectors::{IndexParams, VectorStorage};
 
     #[test]

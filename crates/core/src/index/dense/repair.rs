@@ -15,13 +15,13 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quiver_model::Slot;
+use quiver_paging::slots::{Bitmap, Pin};
 
 use super::ivf::InvertedFile;
 use super::vector_index::VectorIndex;
 use super::work::WorkQueue;
 use crate::index::graph::{Entry, Graph};
 use crate::index::search::{Candidate, Scratch};
-use crate::index::slots::{Bitmap, Pin};
 use crate::index::vectors::{DenseRows, Rows};
 
 /// Rows of one piece of a sweep.

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use quiver_model::Slot;
+use quiver_paging::checkpoint::{CheckpointError, Input};
+use quiver_paging::slots::Bitmap;
 
 use super::checkpoint::{IS_SOUND, encode_params};
-use crate::index::checkpoint::{CheckpointError, Input};
-use crate::index::slots::Bitmap;
 use crate::index::vectors::{DenseRows, IndexParams, Rows};
 
 /// Level 0 of a saved graph.

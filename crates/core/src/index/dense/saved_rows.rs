@@ -16,14 +16,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quiver_model::Slot;
+use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Join, Output};
+use quiver_paging::pager::IndexFiles;
+use quiver_paging::slots::{Bitmap, Pin, Slots};
 
 use super::checkpoint::Restoring;
 use super::ivf::is_inverted_file;
 use super::vector_index::DenseIndex;
-use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Join, Output};
-use crate::index::pager::IndexFiles;
 use crate::index::quantization::CodeBuffer;
-use crate::index::slots::{Bitmap, Pin, Slots};
 use crate::index::vectors::{DenseRows, IndexParams, VectorSource};
 
 impl DenseIndex {

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
+use quiver_paging::pager::{IndexFiles, Segments, Usage};
+use quiver_paging::slots::{Bitmap, LiveBits, Pin, Slots, Unused};
 
 use super::hnsw::{Batch, Progress};
 use super::ivf::{Indexed, InvertedFile};
@@ -26,10 +28,8 @@ use crate::distance::Distances;
 #[cfg(feature = "gpu")]
 use crate::index::gpu::Attachment;
 use crate::index::graph::{Entry, Graph};
-use crate::index::pager::{IndexFiles, Segments, Usage};
 use crate::index::quantization::CodeBuffer;
 use crate::index::search::Scratch;
-use crate::index::slots::{Bitmap, LiveBits, Pin, Slots, Unused};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Norms, Rows, VectorStorage};
 use quiver_model::Slot;
 

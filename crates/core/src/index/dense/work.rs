@@ -5,10 +5,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use quiver_model::Slot;
+use quiver_paging::slots::{Bitmap, LiveBits};
 
 use super::hnsw::Batch;
 use super::repair::Sweep;
-use crate::index::slots::{Bitmap, LiveBits};
 
 /// When links to removed slots are repaired, which frees these.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -18,9 +18,9 @@
 use std::borrow::Cow;
 
 use quiver_model::Metric;
+use quiver_simd::{Loop, widest};
 
 use super::Anchor;
-use crate::distance::{Loop, widest};
 use crate::index::quantization::{Rotation, dot, lanes, rounded};
 
 /// Numbers in a vec4 of a kernel.
@@ -203,9 +203,10 @@ impl Loop for Encoding<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quiver_paging::testing::Numbers;
+
     use super::*;
     use crate::distance::Distances;
-    use crate::index::tests::Numbers;
 
     /// For vectors of many shapes: similar numbers, few that are not 0, few that are large, all kinds of lengths, and
     /// some far from the origin.

@@ -16,12 +16,12 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use quiver_model::Slot;
+use quiver_paging::slots::{Bitmap, LiveBits, SLOT_COUNT_MAX};
 
 use super::bounds::Encoder;
 use super::device::{Device, empty_buffer, filled_buffer};
 use super::{Gpu, GpuError};
 use crate::index::search::Stop;
-use crate::index::slots::{Bitmap, LiveBits, SLOT_COUNT_MAX};
 
 /// What an index knows of its GPU.
 #[derive(Debug)]

@@ -5,12 +5,12 @@
 //! highest one that was. If that does not rule it out, more is kept, and after that the query is left to the processor.
 
 use quiver_model::Slot;
+use quiver_paging::slots::slots_of_word;
 
 use super::GpuError;
 use super::device::{empty_buffer, filled_buffer};
 use super::resident::Resident;
 use crate::index::search::Stop;
-use crate::index::slots::slots_of_word;
 
 /// Most queries of a batch.
 pub(in crate::index) const QUERIES_MAX: usize = 1_024;

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use quiver_model::collection::Datatype;
 use quiver_model::{Metric, Slot};
+use quiver_paging::slots::{Bitmap, Slots};
+use quiver_paging::testing::Numbers;
 
 use super::bounds::Encoder;
 use super::device::{Fault, empty_buffer, filled_buffer};
@@ -20,8 +22,6 @@ use crate::distance::{CodeBits, distance};
 use crate::index::dense::tests::{Clusters, Fixture, METRICS, approximate};
 use crate::index::dense::{DenseIndex, Tuning};
 use crate::index::search::{Candidate, Scratch, SearchParams, SlotHits, Stop};
-use crate::index::slots::{Bitmap, Slots};
-use crate::index::tests::Numbers;
 use crate::index::vectors::{IndexParams, VectorStorage};
 
 /// Everything that can be done by the device is.
@@ -604,7 +604,7 @@ fn searches_are_exact_while_the_index_changes() {
     let is_done = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let _working = crate::index::tests::SetOnDrop(&is_done);
+            let _working = quiver_paging::testing::SetOnDrop(&is_done);
             let mut scratch = Scratch::new();
             index.work(&mut scratch, 300);
             while index.work_on_gpu(&mut scratch, &Stop::new()) + index.work(&mut scratch, 50) > 0 {}

@@ -6,7 +6,7 @@
 //! Why readers need no lock: each cell is in an atomic, and each of its values names a slot that was linked when it was
 //! written. So a reader that sees a mixture of an old and a new row sees valid neighbors only. Rewrites leave retained
 //! neighbors in their cells, so no reader misses one. A slot that was read from a cell stays valid while the reader
-//! holds its pin ([`crate::index::slots::table`]). Cells are written with release and read with acquire order, so a reader of a cell
+//! holds its pin ([`quiver_paging::slots::table`]). Cells are written with release and read with acquire order, so a reader of a cell
 //! also sees the vector and the rows of the slot in it.
 //!
 //! Invariants:
@@ -22,11 +22,11 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, MutexGuard};
 use quiver_model::Slot;
+use quiver_paging::pager::{Arena, IndexFiles, Segments, Usage};
+use quiver_paging::slots::{LiveBits, Unused};
 
 use super::link_rows::{LinkRows, Row};
 use super::outposts::Outposts;
-use crate::index::pager::{Arena, IndexFiles, Segments, Usage};
-use crate::index::slots::{LiveBits, Unused};
 
 /// Higher levels would have less than one slot in any shard. Keeps the rows of a slot few.
 const LEVEL_MAX: usize = 15;

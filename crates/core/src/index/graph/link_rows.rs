@@ -10,9 +10,8 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use parking_lot::MutexGuard;
 use quiver_model::Slot;
-
-use crate::index::pager::{Arena, IndexFiles, Part, Segments, Usage, prefetch};
-use crate::index::slots::Unused;
+use quiver_paging::pager::{Arena, IndexFiles, Part, Segments, Usage, prefetch};
+use quiver_paging::slots::Unused;
 
 pub(super) const NARROW_BITS: u32 = 21;
 /// Narrow cells name the slots below this. Tests have fewer, so that they meet both widths.

@@ -30,11 +30,12 @@ use std::ops::Deref;
 use std::sync::OnceLock;
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::pager::{Arena, IndexFiles, Part, SCORED_AT_ONCE, Segments};
+use quiver_paging::slots::{LiveBits, Pin};
+use quiver_simd::{Loop, widest};
 
 use super::rotation::Rotation;
-use crate::distance::{Code, CodeBits, CodeDistances, CodeTerms, Loop, widest};
-use crate::index::pager::{Arena, IndexFiles, Part, SCORED_AT_ONCE, Segments};
-use crate::index::slots::{LiveBits, Pin};
+use crate::distance::{Code, CodeBits, CodeDistances, CodeTerms};
 
 /// Index threads write codes at the same time.
 const LOCK_COUNT: usize = 16;
@@ -502,11 +503,11 @@ mod tests {
 
     use quiver_model::PointId;
     use quiver_model::vector::normalize;
+    use quiver_paging::slots::Slots;
+    use quiver_paging::testing::Numbers;
 
     use super::*;
     use crate::distance::Distances;
-    use crate::index::slots::Slots;
-    use crate::index::tests::Numbers;
 
     const METRICS: [Metric; 3] = [Metric::Cosine, Metric::Dot, Metric::Euclid];
 

@@ -1,7 +1,8 @@
 //! The parameters of a search among dense vectors or multivectors.
 
+use quiver_paging::slots::Bitmap;
+
 use super::ranking::Ring;
-use crate::index::slots::Bitmap;
 
 /// The parameters of a search.
 #[derive(Clone, Copy, Debug, PartialEq)]

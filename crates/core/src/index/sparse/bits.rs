@@ -1,6 +1,6 @@
 //! Stores numbers of up to 32 bits one after the other, without aligning them to bytes. The lowest bit comes first.
 
-use crate::index::checkpoint::array;
+use quiver_paging::checkpoint::array;
 
 /// Returns the number of bits that the largest of the numbers needs.
 pub(super) fn width_of(numbers: impl Iterator<Item = u32>) -> u32 {

@@ -3,11 +3,11 @@
 //! These are the inner loops of a search. They are inlined into their caller, which is compiled for each SIMD instruction set.
 
 use quiver_model::Slot;
+use quiver_paging::slots::{push_slots, slots_of_word};
 
 use super::list::{Offsets, WINDOW_WORDS, contains, len_of, word_of};
 use super::terms::{FEW_ELIGIBLE, FEW_POSTINGS, Plan, Term};
 use crate::index::search::{Candidate, Nearest, SparseScratch, Sums};
-use crate::index::slots::{push_slots, slots_of_word};
 
 /// Adds the bounds of the lists to the sums. Returns the number of entries read.
 #[inline(always)]

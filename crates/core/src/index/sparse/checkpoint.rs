@@ -22,15 +22,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quiver_model::{Slot, SparseVector};
+use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, fingerprint};
+use quiver_paging::slots::{Bitmap, LiveBits, Pin, Slots};
 
 use super::list::{Offsets, WINDOW_WORDS, len_of};
 use super::postings::Postings;
 use super::row::Row;
 use super::sparse_index::{SparseIndex, WindowState, offset_of, slots_of, window_of};
 use super::window::{Rows, Window};
-use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, fingerprint};
 use crate::index::search::WINDOW_SLOTS;
-use crate::index::slots::{Bitmap, LiveBits, Pin, Slots};
 
 /// The layout that is written. It is a part of the file's identity, so a release that does not know it rebuilds these lists
 /// but still loads the other indexes.
@@ -276,10 +276,10 @@ mod tests {
     use std::path::PathBuf;
 
     use quiver_model::PointId;
+    use quiver_paging::testing::{check_damage_is_found, check_golden};
 
     use super::*;
     use crate::index::sparse::sparse_index::tests::{Fixture, Rng, sparse};
-    use crate::index::tests::{check_damage_is_found, check_golden};
 
     /// Slot table and lists, written into a fresh folder.
     fn write(fixture: &Fixture) -> (tempfile::TempDir, PathBuf, PathBuf) {
@@ -455,6 +455,6 @@ mod tests {
         let (head, lists) = bytes.split_at(bytes.len() - 4 - (4 + 2 * 14 + 3 * 2));
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let set = head.len() - WINDOW_WORDS * 8;
-        check_golden("sparse/golden_sparse.txt", &format!("{}..{}\n", hex(&head[..set + 8]), hex(lists)));
+        check_golden("index/sparse/golden_sparse.txt", &format!("{}..{}\n", hex(&head[..set + 8]), hex(lists)));
     }
 }

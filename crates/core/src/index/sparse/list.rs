@@ -9,10 +9,10 @@
 //!   It can be added with SIMD instructions, and a slot is found in it without a search.
 
 use bytemuck::{Pod, Zeroable};
+use quiver_paging::pager::prefetch;
+use quiver_paging::slots::BLOCK_WORDS;
 
-use crate::index::pager::prefetch;
 use crate::index::search::WINDOW_SLOTS;
-use crate::index::slots::BLOCK_WORDS;
 
 pub(super) const WINDOW_WORDS: usize = WINDOW_SLOTS / 64;
 pub(super) const WINDOW_BLOCKS: usize = WINDOW_WORDS / BLOCK_WORDS;

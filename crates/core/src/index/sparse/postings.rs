@@ -3,11 +3,11 @@
 //! A file stores them as they are in memory: the number of heads as a little-endian `u32`, the heads, and the lists.
 
 use bytemuck::{Pod, Zeroable};
+use quiver_paging::pager::prefetch;
 
 use super::IndexMap;
 use super::list::{List, ListSummary, Offsets, WeightRange};
 use super::row::Row;
-use crate::index::pager::prefetch;
 
 /// The average number of heads in a bucket is between half of this number and twice this number.
 const HEADS_PER_BUCKET: usize = 4;

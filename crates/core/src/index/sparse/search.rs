@@ -7,17 +7,17 @@
 use std::sync::Arc;
 
 use quiver_model::{Slot, SparseVector};
+use quiver_paging::slots::{Bitmap, Pin};
+use quiver_simd::{Loop, widest};
 
 use super::candidates;
 use super::list::len_of;
 use super::sparse_index::{SparseIndex, offset_of, slots_of, window_of};
 use super::terms::Terms;
 use super::window::Window;
-use crate::distance::{Loop, widest};
 use crate::index::search::{
     Candidate, Cost, Nearest, Reason, Scratch, SlotHits, SparseScratch, Stop, Stopped, Strategy, WINDOW_SLOTS,
 };
-use crate::index::slots::{Bitmap, Pin};
 
 /// Scoring a row takes about as long as a search needs for this many postings of the query's lists, most of which it skips.
 const POSTINGS_PER_ROW: u64 = 2_048;

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use quiver_model::{Slot, SparseVector};
+use quiver_paging::slots::Bitmap;
 
 use super::search::SparseParams;
 use super::sparse_index::tests::{Fixture, sparse};
 use crate::index::search::{Cost, Scratch, Stop, WINDOW_SLOTS};
-use crate::index::slots::Bitmap;
 
 type Weight = fn(&mut fastrand::Rng) -> f32;
 

@@ -15,15 +15,15 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, RwLock};
 use quiver_model::{Slot, SparseVector};
+use quiver_paging::pager::Usage;
+use quiver_paging::slots::{BLOCK_WORDS, Bitmap, LiveBits, Pin, SlotValues, Slots, Unused, push_slots, slots_of_word};
 
 use super::IndexMap;
 use super::list::{Offsets, WINDOW_BLOCKS, WINDOW_WORDS, len_of};
 use super::row::Row;
 use super::tail::Tail;
 use super::window::{Rows, Window};
-use crate::index::pager::Usage;
 use crate::index::search::{Stop, Stopped, WINDOW_SLOTS};
-use crate::index::slots::{BLOCK_WORDS, Bitmap, LiveBits, Pin, SlotValues, Slots, Unused, push_slots, slots_of_word};
 use crate::index::vectors::IndexMemory;
 
 /// A window is rebuilt when one in this many of its vectors is in the tail or dead: a compromise between the cost of

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::RwLock;
 use quiver_model::Slot;
+use quiver_paging::slots::LiveBits;
 
 use super::row::Row;
-use crate::index::slots::LiveBits;
 
 /// What the map takes for each row. Its nodes are about half full.
 const ENTRY_BYTES: usize = 2 * (size_of::<Slot>() + size_of::<Box<[u8]>>());

@@ -213,7 +213,7 @@ fn searches_during_changes_find_all_unchanged_vectors() {
         .collect();
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let _writing = crate::index::tests::SetOnDrop(&done);
+        let _writing = quiver_paging::testing::SetOnDrop(&done);
         scope.spawn(|| {
             while !done.load(Ordering::Relaxed) {
                 if index.work(1) == 0 {
@@ -249,7 +249,7 @@ fn readers_never_see_the_vector_of_another_generation() {
     let index = SparseIndex::new(Arc::clone(&slots));
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let _writing = crate::index::tests::SetOnDrop(&done);
+        let _writing = quiver_paging::testing::SetOnDrop(&done);
         scope.spawn(|| {
             let (mut scratch, query) = (Scratch::new(), sparse(&[(1, 1.0)]));
             while !done.load(Ordering::Relaxed) {

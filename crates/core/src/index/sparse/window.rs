@@ -1,8 +1,9 @@
 //! The rows and posting lists of one window of slots. A window never changes; it is replaced by a new one.
 
+use quiver_paging::pager::prefetch;
+
 use super::postings::Postings;
 use super::row::Row;
-use crate::index::pager::prefetch;
 
 /// The vectors of a window, by slot and by index.
 #[derive(Debug, Default)]

@@ -13,10 +13,10 @@ use half::f16;
 use half::slice::HalfFloatSliceExt;
 use parking_lot::Mutex;
 use quiver_model::Slot;
+use quiver_paging::slots::{Bitmap, LiveBits};
 
 use super::dense_rows::{DenseRows, Vectors, checksum};
 use crate::index::quantization::CodeBuffer;
-use crate::index::slots::{Bitmap, LiveBits};
 
 /// Reads the vector of a slot from storage. It returns `None` if that fails.
 pub type VectorSource = Box<dyn Fn(Slot) -> Option<Vec<f32>> + Send + Sync>;

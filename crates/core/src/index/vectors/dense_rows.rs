@@ -9,6 +9,9 @@ use half::f16;
 use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
 use quiver_model::collection::Datatype;
 use quiver_model::{Metric, Slot};
+use quiver_paging::checkpoint::FileKind;
+use quiver_paging::pager::{Arena, Cell, IndexFiles, Part, RowFile, SCORED_AT_ONCE, Segments};
+use quiver_paging::slots::{Pin, Slots, Unused};
 
 use super::deferred::Deferred;
 use super::memory::IndexMemory;
@@ -18,10 +21,7 @@ use super::rows::{QueryBuffer, Rows};
 use super::spread::Spread;
 use super::storage::VectorStorage;
 use crate::distance::{CodeBits, Distances, I32_SUM_DIM_MAX};
-use crate::index::checkpoint::FileKind;
-use crate::index::pager::{Arena, Cell, IndexFiles, Part, RowFile, SCORED_AT_ONCE, Segments};
 use crate::index::quantization::{CodeBuffer, CodeQuery, Codes, length};
-use crate::index::slots::{Pin, Slots, Unused};
 
 /// Vectors of up to this dimension have no codes: a row is one cache line, as its code would be.
 pub const UNCODED_DIM_MAX: usize = 16;

@@ -2,9 +2,8 @@
 
 use std::ops::Add;
 
+use quiver_paging::pager::Usage;
 use serde::{Deserialize, Serialize};
-
-use crate::index::pager::Usage;
 
 /// What the parts of an index take.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quiver_model::Slot;
-
-use crate::index::pager::{Arena, Usage};
-use crate::index::slots::Unused;
+use quiver_paging::pager::{Arena, Usage};
+use quiver_paging::slots::Unused;
 
 /// Up to this ratio of the longest vector to the shortest, Dot ranks vectors about as Cosine does.
 const EQUAL_RATIO_MAX: f32 = 1.1;

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use quiver_model::{Slot, Vector};
-
-use crate::index::pager::Usage;
-use crate::index::slots::{Pin, SlotValues, Slots, Unused};
+use quiver_paging::pager::Usage;
+use quiver_paging::slots::{Pin, SlotValues, Slots, Unused};
 
 /// At most one vector per slot. The index decides which slots are live: a vector is put here before it is put there,
 /// and removed after.

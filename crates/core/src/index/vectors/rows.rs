@@ -5,15 +5,15 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use quiver_model::Slot;
+use quiver_paging::checkpoint::FileKind;
+use quiver_paging::pager::IndexFiles;
+use quiver_paging::slots::{Pin, Slots, Unused};
 
 use super::dense_rows::DenseRows;
 use super::memory::IndexMemory;
 use super::params::IndexParams;
 use crate::distance::Distances;
-use crate::index::checkpoint::FileKind;
-use crate::index::pager::IndexFiles;
 use crate::index::quantization::CodeBuffer;
-use crate::index::slots::{Pin, Slots, Unused};
 
 /// Vectors by slot.
 ///

@@ -3,9 +3,8 @@
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 
 use quiver_model::Slot;
-
-use crate::index::pager::{Arena, Usage};
-use crate::index::slots::Unused;
+use quiver_paging::pager::{Arena, Usage};
+use quiver_paging::slots::Unused;
 
 /// Distances are relative if the median length is this many times that of the shortest twentieth of the vectors.
 /// Fashion-MNIST has a ratio of 2.0 and no hubs, and relative distances would only slow down its build.

@@ -4,11 +4,11 @@
 //! upper levels are linked there as usual. The links may come from anyone: wrong ones lower the recall, but break no invariant.
 
 use quiver_model::Slot;
+use quiver_paging::slots::Bitmap;
 
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::dense::work::Stage;
 use crate::index::search::Scratch;
-use crate::index::slots::Bitmap;
 
 /// If more than one vector in this many is removed and not repaired yet, too many paths lead through such vectors.
 const REMOVED_ONE_IN: usize = 32;

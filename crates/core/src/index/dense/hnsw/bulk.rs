@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quiver_model::Slot;
+use quiver_paging::slots::Pin;
 
 use super::partitions::{OrderedCodes, Query, k_means, nearest_centroids, nearest_earlier, probes, tour};
 use crate::distance::{CodeMatrix, Simd};
@@ -21,7 +22,6 @@ use crate::index::dense::work::WorkQueue;
 use crate::index::graph::Graph;
 use crate::index::quantization::{CodeBuffer, Errors};
 use crate::index::search::{Candidate, Scratch};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 /// A batch needs this many vectors.

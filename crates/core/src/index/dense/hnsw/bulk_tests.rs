@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use quiver_model::Metric;
+use quiver_paging::testing::SetOnDrop;
 
 use super::*;
 use crate::index::dense::tests::{Fixture, approximate};
-use crate::index::tests::SetOnDrop;
 
 /// Works until a batch has a plan, and returns that batch.
 fn plan(fixture: &mut Fixture) -> Arc<Batch> {

@@ -15,11 +15,11 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::slots::Pin;
 
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::search::{Candidate, Cost, Scratch, Stopped};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 /// Two vectors are in a crowd if their [separation](VectorIndex::separation) from the query is this many times that between them.

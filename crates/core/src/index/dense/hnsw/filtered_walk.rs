@@ -1,11 +1,11 @@
 //! Walks on level 0 that look for the members of a filter: through all slots, or among the members.
 
 use quiver_model::Slot;
+use quiver_paging::slots::{Bitmap, slots_of_word};
 
 use super::walk::{ROWS_AHEAD, Walk};
 use crate::index::dense::plan::ALWAYS_PLAIN_SHARE;
 use crate::index::search::{Cost, Scratch, Stopped};
-use crate::index::slots::{Bitmap, slots_of_word};
 use crate::index::vectors::Rows;
 
 /// Members are rare where there are fewer than this share of what the whole has.

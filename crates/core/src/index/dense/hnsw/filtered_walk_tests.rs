@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::testing::Numbers;
 
 use super::filtered_walk::Members;
 use super::walk::Walk;
 use crate::index::dense::tests::{Fixture, approximate};
 use crate::index::search::Candidate;
-use crate::index::tests::Numbers;
 use crate::index::*;
 
 const K: usize = 8;

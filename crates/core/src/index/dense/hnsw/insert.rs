@@ -4,13 +4,13 @@
 //! reaches the slot on some level finds complete rows below.
 
 use quiver_model::Slot;
+use quiver_paging::slots::{Pin, slots_of_word};
 
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::{Entry, Graph};
 use crate::index::quantization::{CodesMislead, Errors};
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
-use crate::index::slots::{Pin, slots_of_word};
 use crate::index::vectors::Rows;
 
 /// Candidates that are compared exactly to check the estimated distances of all.

@@ -7,10 +7,10 @@
 use std::sync::atomic::Ordering;
 
 use quiver_model::Slot;
+use quiver_paging::slots::Pin;
 
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::{COUNT, Outposts};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 impl Outposts {

@@ -6,12 +6,13 @@
 //! Vectors are identified by their *position* in the order in which they are linked.
 
 use quiver_model::Slot;
+use quiver_paging::pager::prefetch;
+use quiver_paging::slots::{LiveBits, Pin};
+use quiver_simd::{Loop, widest};
 
-use crate::distance::{Code, CodeMatrix, Loop, MatrixQuery, TILE, widest};
-use crate::index::pager::prefetch;
+use crate::distance::{Code, CodeMatrix, MatrixQuery, TILE};
 use crate::index::quantization::Codes;
 use crate::index::search::{Candidate, Nearest};
-use crate::index::slots::{LiveBits, Pin};
 
 /// A query probes this many partitions before the others, so that most vectors of the others are beyond its bound.
 const FIRST_PROBES: usize = 4;

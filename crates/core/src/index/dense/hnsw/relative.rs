@@ -8,9 +8,9 @@
 use std::sync::atomic::Ordering;
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::slots::Pin;
 
 use crate::index::dense::vector_index::VectorIndex;
-use crate::index::slots::Pin;
 use crate::index::vectors::{Rows, Spread};
 
 impl<R: Rows> VectorIndex<R> {

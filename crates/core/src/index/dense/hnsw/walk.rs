@@ -7,11 +7,11 @@
 //! overlap, offer them to the pool. Searches and insertions share this code.
 
 use quiver_model::Slot;
+use quiver_paging::slots::Pin;
 
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::Graph;
 use crate::index::search::{Candidate, Cost, Scratch, Stop, Stopped};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 /// Rows of links that are prefetched: those of the next hop.

@@ -20,14 +20,14 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quiver_model::Slot;
+use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, beside};
+use quiver_paging::pager::{IndexFiles, RowFile};
+use quiver_paging::slots::{Bitmap, Pin, SlotValues, Slots};
 
 use super::{Entry, InvertedFile, List, centroid_params};
-use crate::index::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, beside};
 use crate::index::dense::checkpoint::{Restoring, encode_params};
 use crate::index::dense::vector_index::{DenseIndex, Structure};
-use crate::index::pager::{IndexFiles, RowFile};
 use crate::index::quantization::length;
-use crate::index::slots::{Bitmap, Pin, SlotValues, Slots};
 use crate::index::vectors::{DenseRows, IndexParams, Norms, Rows};
 
 /// Of the file with the vectors. It changes while its index is in use, so it is not to be copied; an index is loaded without it, too.

@@ -9,13 +9,13 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::pager::{Arena, Usage};
+use quiver_paging::slots::{Pin, slots_of_word};
 
 use super::{Entry, InvertedFile, SCORED_PER_LIST};
 use crate::distance::CodeBits;
-use crate::index::pager::{Arena, Usage};
 use crate::index::quantization::{CodeBuffer, Codes, length};
 use crate::index::search::{Candidate, Scratch};
-use crate::index::slots::{Pin, slots_of_word};
 use crate::index::vectors::DenseRows;
 
 /// The best of a whole list of long vectors is expected to be better than their mean by this share of their scatter.

@@ -27,12 +27,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use quiver_model::{Metric, PointId, Slot};
+use quiver_paging::pager::Usage;
+use quiver_paging::slots::{Bitmap, LiveBits, Pin, SlotValues, Slots};
 
 use self::lengths::Lengths;
 use super::vector_index::DenseIndex;
-use crate::index::pager::Usage;
 use crate::index::search::{QuantizationParams, Scratch, SearchParams, Stop};
-use crate::index::slots::{Bitmap, LiveBits, Pin, SlotValues, Slots};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, Rows, VectorStorage};
 
 pub use checkpoint::VECTORS_SUFFIX;

@@ -3,13 +3,13 @@
 use std::borrow::Cow;
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::slots::Pin;
 
 use super::InvertedFile;
 use crate::index::dense::hnsw::{Ended, Members, RARE};
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::quantization::dot;
 use crate::index::search::{Candidate, Cost, Scratch, Stop, Stopped};
-use crate::index::slots::Pin;
 use crate::index::vectors::{Norms, Rows};
 
 /// About the average length of a list, which is split in halves at 256.

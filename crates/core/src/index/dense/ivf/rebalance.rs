@@ -4,10 +4,10 @@
 
 use quiver_model::vector::normalize;
 use quiver_model::{Metric, Slot};
+use quiver_paging::slots::Pin;
 
 use super::{EF, Entry, Indexed, InvertedFile};
 use crate::index::search::Scratch;
-use crate::index::slots::Pin;
 use crate::index::vectors::{DenseRows, Rows};
 
 /// A list with more entries is split.

@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 use quiver_model::collection::Datatype;
+use quiver_paging::checkpoint::CheckpointError;
+use quiver_paging::pager::{IndexFiles, Spill};
+use quiver_paging::testing::{SetOnDrop, check_damage_is_found};
 
 use super::*;
 use crate::distance::CodeBits;
-use crate::index::checkpoint::CheckpointError;
 use crate::index::dense::tests::{Fixture, METRICS, approximate};
 use crate::index::dense::work::Repairs;
-use crate::index::pager::{IndexFiles, Spill};
 use crate::index::quantization::length;
 use crate::index::search::Strategy;
-use crate::index::tests::{SetOnDrop, check_damage_is_found};
 
 const INVERTED: VectorStorage = VectorStorage {
     datatype: Datatype::Float32,

@@ -11,12 +11,12 @@
 use std::sync::atomic::Ordering;
 
 use quiver_model::Slot;
+use quiver_paging::slots::Pin;
 
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::dense::work::Stage;
 use crate::index::gpu::{Attached, EncoderBuffer, GpuError, LENGTH_MAX, NONE, QUERIES_MAX, Resident};
 use crate::index::search::{Candidate, Scratch, Stop};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 /// Vectors of the largest index that is built by scans.

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use quiver_paging::slots::Pin;
+
 use super::vector_index::DenseIndex;
 use crate::index::gpu::{Anchor, Gpu, Near};
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
-use crate::index::slots::Pin;
 
 /// As in `offload`.
 impl DenseIndex {

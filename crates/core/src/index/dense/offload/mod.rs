@@ -13,11 +13,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quiver_model::Metric;
+use quiver_paging::slots::{Bitmap, Pin};
 
 use super::vector_index::DenseIndex;
 use crate::index::gpu::{self, Attached, Gpu, GpuError, GpuSettings, Place, QUERIES_MAX, Resident};
 use crate::index::search::{Reason, Scratch, SearchParams, SlotHits, Stop, Stopped, Strategy};
-use crate::index::slots::{Bitmap, Pin};
 use crate::index::vectors::Rows;
 
 /// Queries that are answered together, at most [`QUERIES_MAX`].

@@ -2,10 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
+use quiver_paging::slots::Pin;
+
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::gpu::{Anchor, Attached, EncoderBuffer, GpuError, LENGTH_MAX, Near};
 use crate::index::search::{SearchParams, Stop, Stopped};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 impl DenseIndex {

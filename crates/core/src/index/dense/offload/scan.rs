@@ -1,10 +1,11 @@
 //! Answers exact searches by rescoring the candidates of a scan on the GPU.
 
+use quiver_paging::slots::Pin;
+
 use super::Batch;
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::gpu::{BOUND_MIN, EncoderBuffer, GpuError, LENGTH_MAX, NONE, Resident};
 use crate::index::search::{Candidate, Cost, Scratch, SearchParams, SlotHits};
-use crate::index::slots::Pin;
 use crate::index::vectors::Rows;
 
 impl DenseIndex {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quiver_model::Slot;
+use quiver_paging::slots::{Pin, slots_of_word};
 
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::gpu::{Attached, Encoder, EncoderBuffer, GpuError, Links, Resident, empty_buffer, filled_buffer};
 use crate::index::graph::Graph;
 use crate::index::search::Stop;
-use crate::index::slots::{Pin, slots_of_word};
 use crate::index::vectors::Rows;
 
 /// Bytes that are copied to the device at a time.

@@ -7,11 +7,12 @@
 mod approximate;
 mod scan;
 
+use quiver_paging::slots::{BLOCK_WORDS, Bitmap, Pin};
+
 use super::plan::{Method, Planner};
 use super::vector_index::VectorIndex;
 use crate::index::quantization::CodeBuffer;
 use crate::index::search::{Cost, QuantizationParams, Ring, Scratch, SearchParams, SlotHits, Stop, Stopped};
-use crate::index::slots::{BLOCK_WORDS, Bitmap, Pin};
 use crate::index::vectors::Rows;
 
 impl<R: Rows> VectorIndex<R> {

@@ -1,11 +1,11 @@
 //! Scans the original or the quantized vectors of all eligible slots, in the order of memory.
 
 use quiver_model::Slot;
+use quiver_paging::slots::{BLOCK_WORDS, Block, push_slots};
 
 use super::{Outcome, Search};
 use crate::index::quantization::{CodeBuffer, rounding};
 use crate::index::search::{Candidate, Cost, Nearest, Scratch, Stopped};
-use crate::index::slots::{BLOCK_WORDS, Block, push_slots};
 use crate::index::vectors::Rows;
 
 /// Slots scored between two checks of the stop flag.

@@ -1,15 +1,16 @@
 //! Recall on data that is hard for an index. Every data set is crossed with every metric and every kind of index, and each cell of that
 //! table has a floor. All random choices have a fixed seed. `--nocapture` prints the measured table.
 
+use std::borrow::BorrowMut;
 use std::sync::Arc;
 
 use quiver_model::Metric::{self, Cosine, Dot, Euclid, Manhattan};
 use quiver_model::Slot;
 use quiver_model::vector::normalize;
+use quiver_paging::testing::Numbers;
 
 use super::{Fixture, approximate};
 use crate::distance::CodeBits;
-use crate::index::tests::Numbers;
 use crate::index::*;
 
 type Vectors = Vec<Vec<f32>>;
@@ -27,10 +28,12 @@ const QUERY_COUNT: usize = 60;
 /// The floor of a cell that is left out: Manhattan has no codes, and Cosine ignores lengths.
 const NONE: f64 = 0.0;
 
-impl Numbers {
+impl RandomVectors for Numbers {}
+
+trait RandomVectors: BorrowMut<Numbers> {
     fn normal(&mut self) -> f32 {
-        let radius = (-2.0 * (0.5 - self.unit() / 2.0).ln()).sqrt();
-        radius * (std::f32::consts::PI * self.unit()).cos()
+        let radius = (-2.0 * (0.5 - Numbers::unit(self.borrow_mut()) / 2.0).ln()).sqrt();
+        radius * (std::f32::consts::PI * Numbers::unit(self.borrow_mut())).cos()
     }
 
     /// A random vector of length 1.
@@ -56,7 +59,7 @@ impl Numbers {
     }
 
     fn shuffle<T>(&mut self, items: &mut [T]) {
-        (1..items.len()).for_each(|at| items.swap(at, self.below(at + 1)));
+        (1..items.len()).for_each(|at| items.swap(at, Numbers::below(self.borrow_mut(), at + 1)));
     }
 }
 

@@ -12,9 +12,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use quiver_model::vector::normalize;
 use quiver_model::{Metric, PointId, Slot};
+use quiver_paging::slots::SlotValues;
+use quiver_paging::testing::{Numbers, SetOnDrop, check_golden};
 
 use crate::distance::Distances;
-use crate::index::tests::{Numbers, SetOnDrop, check_golden};
 use crate::index::*;
 
 pub(in crate::index) const METRICS: [Metric; 4] = [Metric::Cosine, Metric::Dot, Metric::Euclid, Metric::Manhattan];
@@ -474,6 +475,25 @@ fn a_search_may_begin_before_the_first_slot_is_linked() {
     }
 }
 
+/// As for a point that is replaced thousands of times a second, for weeks.
+#[test]
+fn a_slot_is_used_again_after_its_last_generation() {
+    let slots = Arc::new(Slots::new());
+    let storage = VectorStorage::default();
+    let params = IndexParams { dim: 1, metric: Metric::Euclid, m: 4, ef_construction: 10, storage };
+    let (index, values) = (DenseIndex::new(Arc::clone(&slots), params, None), SlotValues::new(Arc::clone(&slots)));
+    for round in 0..4 {
+        let slot = slots.allocate(PointId::Num(1), round).unwrap();
+        assert_eq!(slot, Slot(0));
+        if round == 0 {
+            slots.set_generation(slot, u32::MAX - 1);
+        }
+        index.put(slot, &[0.0]);
+        values.put(slot, round);
+        assert!(index.remove(slot) && values.remove(slot) && slots.retire(slot));
+    }
+}
+
 #[test]
 fn searches_stop_when_the_flag_is_raised() {
     let mut fixture = Fixture::new(Metric::Euclid, 8, 8);
@@ -628,5 +648,5 @@ fn distance_counts_are_golden() {
             counts.insert(format!("dim {dim}, ef {ef}{name}"), (cost.visited, cost.distances));
         }
     }
-    check_golden("dense/tests/golden_costs.txt", &format!("{counts:#?}\n"));
+    check_golden("index/dense/tests/golden_costs.txt", &format!("{counts:#?}\n"));
 }

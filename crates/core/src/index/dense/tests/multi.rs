@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use quiver_model::vector::normalize;
 use quiver_model::{Metric, MultiVector, PointId, Slot};
+use quiver_paging::testing::Numbers;
 
 use super::METRICS;
 use crate::distance::max_sim_distance;
-use crate::index::tests::Numbers;
 use crate::index::*;
 
 const DIM: usize = 8;

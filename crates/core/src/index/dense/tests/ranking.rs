@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use quiver_model::{Metric, Slot};
+use quiver_paging::testing::Numbers;
 
 use super::{Clusters, Fixture, METRICS, approximate};
-use crate::index::tests::Numbers;
 use crate::index::*;
 
 /// Compares searches for several numbers of results with one for all. `are_exact`: whether distances are those of vectors.

@@ -1,0 +1,449 @@
+//! Evaluates filters (docs/protocol.md, "Filters") on a point's id, payload and names of vectors.
+//!
+//! A [`CompiledFilter`] is made once per query: words are split and lowercased, lists sorted, polygons prepared.
+//! Evaluation then borrows from the payload and allocates next to nothing: the lowercase form of words that are not ASCII, and the
+//! set of the wanted words that a text has.
+//!
+//! Recursion is as deep as the filter, which the API limits.
+//!
+//! Text conditions on a field with a text index follow that index's parameters ([`TextFields`]); on other fields they
+//! match whole words, in any case.
+//!
+//! What it deliberately does not do: use field indexes, which give the same results faster.
+
+mod logged;
+mod value;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_json::{Map, Value};
+
+pub use self::logged::for_log;
+pub use self::value::ValueTest;
+use quiver_model::collection::Expiry;
+use quiver_model::datetime::Timestamp;
+use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, ValuesCount};
+use quiver_model::payload::{Path, Segment};
+use quiver_model::{Condition, Filter, Payload, PointId};
+use quiver_text::QueryWord;
+
+use crate::index::FieldSpec;
+
+/// What a filter sees of a point.
+pub struct PointView<'a> {
+    /// The point's own id.
+    pub id: &'a PointId,
+    /// Read only if [`CompiledFilter::needs_payload`].
+    pub payload: &'a Payload,
+    /// Only called if [`CompiledFilter::needs_vectors`].
+    pub has_vector: &'a dyn Fn(&str) -> bool,
+}
+
+/// The fields of a shard that have a text index.
+#[derive(Clone, Default)]
+pub struct TextFields(BTreeMap<Path, Arc<FieldSpec>>);
+
+impl TextFields {
+    /// Those of `indexes` that are text indexes.
+    pub fn new(indexes: impl IntoIterator<Item = Arc<FieldSpec>>) -> TextFields {
+        let texts = indexes.into_iter().filter(|spec| spec.tokenizer().is_some());
+        TextFields(texts.map(|spec| (spec.path.clone(), spec)).collect())
+    }
+
+    /// Whether both have text indexes with the same parameters on the same fields.
+    pub fn is_equivalent(&self, other: &TextFields) -> bool {
+        let mut pairs = self.0.values().zip(other.0.values());
+        self.0.len() == other.0.len()
+            && pairs.all(|(ours, theirs)| ours.path == theirs.path && ours.kind == theirs.kind)
+    }
+
+    fn of(&self, path: &Path) -> Option<&FieldSpec> {
+        self.0.get(path).map(AsRef::as_ref)
+    }
+}
+
+static NO_TEXT_FIELDS: TextFields = TextFields(BTreeMap::new());
+
+/// A filter prepared for many points.
+pub struct CompiledFilter<'a> {
+    clauses: Clauses<'a>,
+    needs_payload: bool,
+    payload_keys: Option<BTreeSet<&'a str>>,
+    needs_vectors: bool,
+}
+
+impl<'a> CompiledFilter<'a> {
+    /// Prepares `filter` for points none of whose fields has a text index.
+    pub fn new(filter: &'a Filter) -> CompiledFilter<'a> {
+        CompiledFilter::with_texts(filter, &NO_TEXT_FIELDS)
+    }
+
+    /// Prepares `filter` for the points of a shard with these text indexes.
+    pub fn with_texts(filter: &'a Filter, texts: &'a TextFields) -> CompiledFilter<'a> {
+        CompiledFilter {
+            clauses: Clauses::new(filter, &Scope { texts, parent: None }),
+            needs_payload: needs_payload(filter),
+            payload_keys: payload_keys(filter),
+            needs_vectors: needs_vectors(filter),
+        }
+    }
+
+    /// Whether the point passes.
+    #[inline]
+    pub fn matches(&self, point: &PointView<'_>) -> bool {
+        self.clauses.hold(&Subject { point: Some(point), object: &point.payload.0 })
+    }
+
+    /// Whether some condition reads the payload. If none does, any payload may be passed.
+    #[inline]
+    pub fn needs_payload(&self) -> bool {
+        self.needs_payload
+    }
+
+    /// Returns the top-level keys of the payload that the conditions read, or `None` if they may read any key.
+    pub fn payload_keys(&self) -> Option<&BTreeSet<&'a str>> {
+        self.payload_keys.as_ref()
+    }
+
+    /// Whether some condition tests which vectors the point has.
+    pub fn needs_vectors(&self) -> bool {
+        self.needs_vectors
+    }
+}
+
+/// Whether one point passes; for many points make a [`CompiledFilter`].
+pub fn matches(filter: &Filter, point: &PointView<'_>) -> bool {
+    CompiledFilter::new(filter).matches(point)
+}
+
+/// Whether some condition looks at the payload.
+pub fn needs_payload(filter: &Filter) -> bool {
+    point_conditions(filter).any(|condition| {
+        matches!(
+            condition,
+            Condition::Field(_)
+                | Condition::IsEmpty(_)
+                | Condition::IsNull(_)
+                | Condition::Nested { .. }
+                | Condition::Expired(..)
+        )
+    })
+}
+
+/// Whether some condition tests which vectors the point has. Inside `nested` the answer is always no.
+pub fn needs_vectors(filter: &Filter) -> bool {
+    point_conditions(filter).any(|condition| matches!(condition, Condition::HasVector(_)))
+}
+
+fn payload_keys(filter: &Filter) -> Option<BTreeSet<&str>> {
+    let mut keys = BTreeSet::new();
+    for condition in point_conditions(filter) {
+        match condition {
+            Condition::Field(field) => _ = keys.insert(field.key.first.as_str()),
+            Condition::IsEmpty(key) | Condition::IsNull(key) | Condition::Nested { key, .. } => {
+                _ = keys.insert(key.first.as_str())
+            }
+            Condition::Expired(..) => return None,
+            Condition::HasId(_) | Condition::HasVector(_) | Condition::Slice { .. } | Condition::Filter(_) => {}
+        }
+    }
+    Some(keys)
+}
+
+/// Iterates over the conditions on the point itself. It enters inner filters, but not `nested` conditions.
+pub fn point_conditions(filter: &Filter) -> impl Iterator<Item = &Condition> {
+    fn clauses(filter: &Filter) -> impl Iterator<Item = &Condition> {
+        let min_should = filter.min_should.iter().flat_map(|min_should| &min_should.conditions);
+        filter.must.iter().chain(&filter.should).chain(&filter.must_not).chain(min_should)
+    }
+    let (mut current, mut inner) = (clauses(filter), Vec::<&Filter>::new());
+    std::iter::from_fn(move || {
+        loop {
+            match current.next() {
+                Some(Condition::Filter(filter)) => inner.push(filter),
+                Some(condition) => return Some(condition),
+                None => current = clauses(inner.pop()?),
+            }
+        }
+    })
+}
+
+/// Whether some condition, at any depth, matches words: those depend on the field's text index.
+pub fn has_text_conditions(filter: &Filter) -> bool {
+    any_predicate(filter, &|predicate| {
+        matches!(predicate, Predicate::Match(Match::Text(_) | Match::TextAny(_) | Match::Phrase(_)))
+    }) || has_fuzzy_conditions(filter)
+}
+
+/// Whether some condition, at any depth, tolerates typos.
+pub fn has_fuzzy_conditions(filter: &Filter) -> bool {
+    any_predicate(filter, &|predicate| {
+        matches!(predicate, Predicate::Match(Match::FuzzyText(_) | Match::FuzzyTextAny(_)))
+    })
+}
+
+/// Whether some range, at any depth, has a bound that the first version cannot decode.
+pub fn has_wide_bounds(filter: &Filter) -> bool {
+    any_predicate(filter, &|predicate| matches!(predicate, Predicate::Range(range) if range.has_wide_bounds()))
+}
+
+/// Whether some condition, at any depth, lists an id that is a text.
+pub fn lists_text_ids(filter: &Filter) -> bool {
+    // Texts are the greatest ids.
+    any_leaf(filter, &|leaf| matches!(leaf, Condition::HasId(ids) if ids.last().and_then(PointId::as_text).is_some()))
+}
+
+/// Whether `is_so` holds for some predicate at any depth.
+fn any_predicate(filter: &Filter, is_so: &dyn Fn(&Predicate) -> bool) -> bool {
+    any_leaf(filter, &|leaf| matches!(leaf, Condition::Field(field) if field.predicates.iter().any(is_so)))
+}
+
+/// Whether `is_so` holds for some condition, at any depth, that has no filter inside.
+fn any_leaf(filter: &Filter, is_so: &dyn Fn(&Condition) -> bool) -> bool {
+    let min_should = filter.min_should.iter().flat_map(|min_should| &min_should.conditions);
+    filter.must.iter().chain(&filter.should).chain(&filter.must_not).chain(min_should).any(
+        |condition| match condition {
+            Condition::Nested { filter, .. } | Condition::Filter(filter) => any_leaf(filter, is_so),
+            leaf => is_so(leaf),
+        },
+    )
+}
+
+/// What conditions are evaluated on: a point, or an object inside a point's payload.
+struct Subject<'s> {
+    /// `None` inside `nested`, where conditions on id and vectors never hold.
+    point: Option<&'s PointView<'s>>,
+    object: &'s Map<String, Value>,
+}
+
+/// The context of conditions.
+struct Scope<'a> {
+    texts: &'a TextFields,
+    /// Inside `nested`: the path of the elements.
+    parent: Option<Path>,
+}
+
+impl<'a> Scope<'a> {
+    /// `key` as a path from the payload's root.
+    fn whole(&self, key: &Path) -> Path {
+        let Some(parent) = &self.parent else { return key.clone() };
+        let mut whole = parent.clone();
+        whole.rest.push(Segment::Key(key.first.clone()));
+        whole.rest.extend(key.rest.iter().cloned());
+        whole
+    }
+
+    /// Returns the scope inside a `nested` condition.
+    fn inside(&self, key: &Path) -> Scope<'a> {
+        let mut parent = self.whole(&without_last_each(key));
+        parent.rest.push(Segment::Each);
+        Scope { texts: self.texts, parent: Some(parent) }
+    }
+
+    fn text_index(&self, key: &Path) -> Option<&'a FieldSpec> {
+        if self.texts.0.is_empty() { None } else { self.texts.of(&self.whole(key)) }
+    }
+}
+
+/// The path without a final `[]`, which makes no difference where elements of an array are taken.
+pub fn without_last_each(key: &Path) -> Path {
+    let mut key = key.clone();
+    if key.rest.last() == Some(&Segment::Each) {
+        key.rest.pop();
+    }
+    key
+}
+
+struct Clauses<'a> {
+    must: Vec<Check<'a>>,
+    should: Vec<Check<'a>>,
+    must_not: Vec<Check<'a>>,
+    min_should: Option<(Vec<Check<'a>>, usize)>,
+}
+
+impl<'a> Clauses<'a> {
+    fn new(filter: &'a Filter, scope: &Scope<'a>) -> Clauses<'a> {
+        let checks = |conditions: &'a [Condition]| -> Vec<Check<'a>> {
+            conditions.iter().map(|condition| Check::new(condition, scope)).collect()
+        };
+        Clauses {
+            must: checks(&filter.must),
+            should: alternatives(&filter.should, scope),
+            must_not: alternatives(&filter.must_not, scope),
+            min_should: filter.min_should.as_ref().map(|clause| (checks(&clause.conditions), clause.min_count)),
+        }
+    }
+
+    fn hold(&self, subject: &Subject<'_>) -> bool {
+        let holds = |check: &Check<'_>| check.holds(subject);
+        self.must.iter().all(holds)
+            && !self.must_not.iter().any(holds)
+            && (self.should.is_empty() || self.should.iter().any(holds))
+            && self.min_should.as_ref().is_none_or(|(checks, min_count)| {
+                checks.iter().filter(|check| holds(check)).take(*min_count).count() == *min_count
+            })
+    }
+}
+
+/// Checks of which one holds if one of `conditions` does. Those of a field's elements become one: there may be a million, each
+/// for another value.
+fn alternatives<'a>(conditions: &'a [Condition], scope: &Scope<'a>) -> Vec<Check<'a>> {
+    let mut by_key: BTreeMap<&Path, Vec<ValueTest<'a>>> = BTreeMap::new();
+    let mut checks = Vec::new();
+    for condition in conditions {
+        match Check::new(condition, scope) {
+            Check::Field { key, test: FieldTest::Some(tests) } => by_key.entry(key).or_default().extend(tests),
+            other => checks.push(other),
+        }
+    }
+    let of_field = |(key, tests)| Check::Field { key, test: FieldTest::Some(ValueTest::joined(tests)) };
+    checks.extend(by_key.into_iter().map(of_field));
+    checks
+}
+
+/// A prepared condition.
+enum Check<'a> {
+    Field { key: &'a Path, test: FieldTest<'a> },
+    HasId(&'a BTreeSet<PointId>),
+    HasVector(&'a str),
+    Nested { key: Path, clauses: Clauses<'a> },
+    Slice { total: u64, index: u64 },
+    Clauses(Clauses<'a>),
+    Expired(&'a Expiry, Timestamp),
+}
+
+impl<'a> Check<'a> {
+    fn new(condition: &'a Condition, scope: &Scope<'a>) -> Check<'a> {
+        match condition {
+            Condition::Field(field) => {
+                Check::Field { key: &field.key, test: FieldTest::new(field, scope.text_index(&field.key)) }
+            }
+            Condition::IsEmpty(key) => Check::Field { key, test: FieldTest::Empty(true) },
+            Condition::IsNull(key) => Check::Field { key, test: FieldTest::Null(true) },
+            Condition::HasId(ids) => Check::HasId(ids),
+            Condition::HasVector(name) => Check::HasVector(name),
+            Condition::Nested { key, filter } => {
+                Check::Nested { key: without_last_each(key), clauses: Clauses::new(filter, &scope.inside(key)) }
+            }
+            Condition::Slice { total, index } => Check::Slice { total: *total, index: *index },
+            Condition::Filter(filter) => Check::Clauses(Clauses::new(filter, scope)),
+            Condition::Expired(expiry, now) => Check::Expired(expiry, *now),
+        }
+    }
+
+    fn holds(&self, subject: &Subject<'_>) -> bool {
+        let of_point = |is_so: &dyn Fn(&PointView<'_>) -> bool| subject.point.is_some_and(is_so);
+        match self {
+            Check::Field { key, test } => test.holds(key, subject.object),
+            Check::HasId(ids) => of_point(&|point| ids.contains(point.id)),
+            Check::HasVector(name) => of_point(&|point| (point.has_vector)(name)),
+            Check::Nested { key, clauses } => key.any(subject.object, &mut |value| {
+                let elements = value.as_array().into_iter().flatten().filter_map(Value::as_object);
+                elements.into_iter().any(|object| clauses.hold(&Subject { point: None, object }))
+            }),
+            Check::Slice { total, index } => {
+                of_point(&|point| point.id.stable_hash().checked_rem(*total) == Some(*index))
+            }
+            Check::Clauses(clauses) => clauses.hold(subject),
+            Check::Expired(expiry, now) => of_point(&|point| expiry.is_expired(point.payload, *now)),
+        }
+    }
+}
+
+/// A test of the values that a path selects.
+enum FieldTest<'a> {
+    /// Some selected value has a length within these bounds; 0 if nothing is selected.
+    Count(&'a ValuesCount),
+    Empty(bool),
+    Null(bool),
+    /// Some selected value, or some element of a selected array, passes one of these.
+    Some(Vec<ValueTest<'a>>),
+    /// Each of these words of the test occurs in some element.
+    Spread(ValueTest<'a>, Vec<QueryWord>),
+    /// One of these holds.
+    Either(Vec<FieldTest<'a>>),
+}
+
+/// Returns the words of a condition if they may be in different elements of an array.
+fn spread_words(predicate: &Predicate, text_index: Option<&FieldSpec>) -> Option<Vec<QueryWord>> {
+    let Predicate::Match(Match::Text(query) | Match::FuzzyText(query)) = predicate else { return None };
+    Some(text_index?.tokenizer()?.query_words(query)).filter(|words| words.len() > 1)
+}
+
+impl<'a> FieldTest<'a> {
+    /// `text_index`: the field's, if it has one.
+    fn new(field: &'a FieldCondition, text_index: Option<&'a FieldSpec>) -> FieldTest<'a> {
+        match field.effective_predicates() {
+            EffectivePredicates::Count(bounds) => FieldTest::Count(bounds),
+            EffectivePredicates::Empty(want) => FieldTest::Empty(want),
+            EffectivePredicates::Null(want) => FieldTest::Null(want),
+            EffectivePredicates::Any(predicates) => {
+                let (mut tests, mut spread) = (Vec::new(), Vec::new());
+                for predicate in predicates {
+                    match (ValueTest::new(predicate, text_index), spread_words(predicate, text_index)) {
+                        (Some(test), Some(words)) => spread.push(FieldTest::Spread(test, words)),
+                        (test, _) => tests.extend(test),
+                    }
+                }
+                if spread.is_empty() {
+                    return FieldTest::Some(tests);
+                }
+                spread.push(FieldTest::Some(tests));
+                FieldTest::Either(spread)
+            }
+        }
+    }
+
+    fn holds(&self, key: &Path, object: &Map<String, Value>) -> bool {
+        match self {
+            FieldTest::Count(bounds) => {
+                let mut nothing_selected = true;
+                let some = key.any(object, &mut |value| {
+                    nothing_selected = false;
+                    bounds.contains(count(value))
+                });
+                some || nothing_selected && bounds.contains(0)
+            }
+            FieldTest::Empty(want) => key.any(object, &mut |value| !is_empty(value)) != *want,
+            FieldTest::Null(want) => key.any(object, &mut is_null) == *want,
+            FieldTest::Some(tests) => {
+                let passes = |value: &Value| tests.iter().any(|test| test.passes(value));
+                key.any(object, &mut |value| match value {
+                    Value::Array(elements) => elements.iter().any(passes),
+                    value => passes(value),
+                })
+            }
+            FieldTest::Spread(test, words) => {
+                let terms_in = |text| Some(test.pattern()?.terms_in(text, usize::MAX));
+                let elements: Vec<_> = key.strings(object).into_iter().filter_map(terms_in).collect();
+                let occurs = |word: &QueryWord| {
+                    elements.iter().any(|terms| word.tokens.iter().all(|token| terms.contains(&**token)))
+                };
+                words.iter().all(occurs)
+            }
+            FieldTest::Either(tests) => tests.iter().any(|test| test.holds(key, object)),
+        }
+    }
+}
+
+fn count(value: &Value) -> u64 {
+    match value {
+        Value::Null => 0,
+        Value::Array(elements) => elements.len() as u64,
+        _ => 1,
+    }
+}
+
+fn is_empty(value: &Value) -> bool {
+    count(value) == 0
+}
+
+fn is_null(value: &Value) -> bool {
+    value.is_null() || value.as_array().is_some_and(|elements| elements.iter().any(Value::is_null))
+}
+
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod text_tests;
