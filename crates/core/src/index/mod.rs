@@ -49,7 +49,7 @@ pub use search::{
 };
 pub use sparse::{RestoringSparse, SparseCounts, SparseIndex, SparseParams};
 pub use vectors::{
-    DenseQuery, DenseRows, IndexMemory, IndexParams, MultiQuery, MultiRows, Originals, QueryBuffer, Rows,
+    DenseQuery, DenseRows, FileKind, IndexMemory, IndexParams, MultiQuery, MultiRows, Originals, QueryBuffer, Rows,
     UNCODED_DIM_MAX, VectorSource, VectorStorage,
 };
 

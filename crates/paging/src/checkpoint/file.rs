@@ -4,8 +4,8 @@
 //! have a CRC-32; if anything does not match, the file is [`CheckpointError::Damaged`], and the shard rebuilds what is
 //! in it. All files of one checkpoint have the same stamp, and are written under one [`crate::slots::Pin`].
 //!
-//! Little-endian. Header: format version, kind, 2 zero bytes; three `u32` that identify the contents; `u64` bound
-//! (slots below it are in the file), stamp, and one more number that depends on the kind; CRC. A sized section is its
+//! Little-endian. Header: format version, tag, 2 zero bytes; three `u32` that identify the contents; `u64` bound
+//! (slots below it are in the file), stamp, and one more number that depends on the tag; CRC. A sized section is its
 //! length (`u64`), its bytes, and the CRC of both; the length of other sections follows from what precedes them.
 //!
 //! What it deliberately does not do: interpret sections.
@@ -28,17 +28,22 @@ const UNSYNCED_BYTES_MAX: usize = 32 << 20;
 /// A section that is mapped begins at a multiple of the largest page size. Smaller ones than four such pages are read instead.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
 
-/// The kind of a file: its second byte. Numbers are never reused.
+/// What a file contains: its second byte. A new kind of file takes the next free number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
-pub enum FileKind {
-    Slots = 1,
-    Graph = 2,
-    Field = 3,
-    Sparse = 4,
-    MultiGraph = 5,
-    InvertedFile = 6,
-    Lengths = 7,
+pub struct FileTag(pub u8);
+
+impl FileTag {
+    pub const SLOTS: FileTag = FileTag(1);
+    pub const GRAPH: FileTag = FileTag(2);
+    pub const FIELD: FileTag = FileTag(3);
+    pub const SPARSE: FileTag = FileTag(4);
+    pub const MULTI_GRAPH: FileTag = FileTag(5);
+    pub const INVERTED_FILE: FileTag = FileTag(6);
+    pub const LENGTHS: FileTag = FileTag(7);
+    // These share their numbers with kinds above, because older versions write and expect them. The file names tell them apart.
+    pub const SIGNATURES: FileTag = FileTag(3);
+    pub const SPARSE_ROWS: FileTag = FileTag(4);
+    pub const CODES: FileTag = FileTag(7);
 }
 
 /// Why a checkpoint file cannot be used.
@@ -73,13 +78,13 @@ pub enum CheckpointError {
 /// The header of a file.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Header {
-    pub kind: FileKind,
+    pub tag: FileTag,
     /// Identifies the contents. A file with another identity is foreign.
     pub identity: [u32; 3],
     /// Slots below this are in the file.
     pub bound: usize,
     pub stamp: u64,
-    /// Its meaning depends on the kind.
+    /// Its meaning depends on the tag.
     pub more: u64,
 }
 
@@ -87,7 +92,7 @@ impl Header {
     fn encode(&self) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[0] = FORMAT_VERSION;
-        bytes[1] = self.kind as u8;
+        bytes[1] = self.tag.0;
         for (at, value) in [4, 8, 12].into_iter().zip(self.identity) {
             bytes[at..at + 4].copy_from_slice(&value.to_le_bytes());
         }
@@ -281,9 +286,9 @@ impl Input<'_> {
     }
 
     /// Reads the first bytes.
-    pub fn is_of_kind(&mut self, kind: FileKind) -> bool {
+    pub fn has_tag(&mut self, tag: FileTag) -> bool {
         let mut bytes = [0; 2];
-        self.read(&mut bytes, "header").is_ok() && bytes[1] == kind as u8
+        self.read(&mut bytes, "header").is_ok() && bytes[1] == tag.0
     }
 
     /// Begins a sized section. A length beyond the end of the file is damage.
@@ -330,13 +335,13 @@ impl Input<'_> {
     }
 
     /// Reads and checks the header. Its checksum is verified before any of its numbers is used.
-    pub fn header(&mut self, kind: FileKind, identity: [u32; 3], stamp: u64) -> Result<Header, CheckpointError> {
+    pub fn header(&mut self, tag: FileTag, identity: [u32; 3], stamp: u64) -> Result<Header, CheckpointError> {
         let mut bytes = [0; HEADER_BYTES];
         self.read(&mut bytes, "header")?;
         self.end_section("header")?;
         let u32_at = |at: usize| u32::from_le_bytes(array(&bytes[at..]));
         let u64_at = |at: usize| u64::from_le_bytes(array(&bytes[at..]));
-        if bytes[..4] != [FORMAT_VERSION, kind as u8, 0, 0] {
+        if bytes[..4] != [FORMAT_VERSION, tag.0, 0, 0] {
             return Err(self.foreign("format"));
         }
         if [u32_at(4), u32_at(8), u32_at(12)] != identity {
@@ -347,6 +352,6 @@ impl Input<'_> {
         }
         let bound = usize::try_from(u64_at(16)).ok().filter(|bound| *bound <= SLOT_COUNT_MAX as usize);
         let bound = bound.ok_or_else(|| self.damaged("header"))?;
-        Ok(Header { kind, identity, bound, stamp, more: u64_at(32) })
+        Ok(Header { tag, identity, bound, stamp, more: u64_at(32) })
     }
 }

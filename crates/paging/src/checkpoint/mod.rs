@@ -8,6 +8,6 @@ mod join;
 mod parts;
 mod slot_table;
 
-pub use file::{CRC_BYTES, CheckpointError, FileKind, HEADER_BYTES, Header, Input, Output, array, beside, fingerprint};
+pub use file::{CRC_BYTES, CheckpointError, FileTag, HEADER_BYTES, Header, Input, Output, array, beside, fingerprint};
 pub use join::Join;
 pub use parts::{PartReader, PartWriter, Stored};

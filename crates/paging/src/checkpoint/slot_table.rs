@@ -10,7 +10,7 @@ use quiver_model::ids::TEXT_ID_BYTES_MAX;
 use quiver_model::{PointId, PointVersion, Slot};
 use uuid::Uuid;
 
-use super::file::{CRC_BYTES, CheckpointError, FileKind, HEADER_BYTES, Header, Input, Output, array};
+use super::file::{CRC_BYTES, CheckpointError, FileTag, HEADER_BYTES, Header, Input, Output, array};
 use crate::pager::IndexFiles;
 use crate::slots::{Pin, Slots};
 
@@ -26,7 +26,7 @@ impl Slots {
         let (live, bound) = (self.live(), self.used_bound());
         let entries = || (0..bound as u32).map(Slot).map(|slot| self.get(slot).filter(|_| live.contains(slot)));
         let more = entries().map(|entry| text_of(&entry).len() as u64).sum();
-        let header = Header { kind: FileKind::Slots, identity: [0; 3], bound, stamp, more };
+        let header = Header { tag: FileTag::SLOTS, identity: [0; 3], bound, stamp, more };
         let mut out = Output::create(path, &header)?;
         for entry in entries() {
             out.write(&encode_slot(entry.as_ref()))?;
@@ -39,7 +39,7 @@ impl Slots {
     /// Reads a slot table. Its points are live; free slots are not reused before [`Slots::finish_loading`].
     pub fn load(files: Option<&IndexFiles>, path: &Path, stamp: u64) -> Result<Slots, CheckpointError> {
         let mut input = Input::open(path)?;
-        let header = input.header(FileKind::Slots, [0; 3], stamp)?;
+        let header = input.header(FileTag::SLOTS, [0; 3], stamp)?;
         let fixed_bytes = HEADER_BYTES + CRC_BYTES + header.bound * SLOT_BYTES + CRC_BYTES;
         input.check_len(fixed_bytes.saturating_add(header.more as usize))?;
         let slots = Slots::from_entries((0..header.bound).map(|_| input.slot()), files)?;

@@ -28,7 +28,7 @@ use std::sync::Arc;
 
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::{PointVersion, Slot};
-use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Output, fingerprint};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, fingerprint};
 use quiver_paging::pager::Placement;
 use roaring::RoaringBitmap;
 
@@ -78,7 +78,7 @@ pub(super) fn create_file(
     bound: usize,
 ) -> io::Result<Output> {
     let definition = definition(spec);
-    let header = Header { kind: FileKind::Field, identity: identify(&definition), bound, stamp, more: 0 };
+    let header = Header { tag: FileTag::FIELD, identity: identify(&definition), bound, stamp, more: 0 };
     let mut out = Output::create(path, &header)?;
     out.sized_section(&definition).map(|()| out)
 }
@@ -304,7 +304,7 @@ fn read_pieces<'a>(
     mut take: impl FnMut(Piece<'_>) -> Option<()>,
 ) -> Result<Input<'a>, CheckpointError> {
     let (definition, mut input, mut bytes) = (definition(spec), Input::open(path)?, Vec::new());
-    let header = input.header(FileKind::Field, fingerprint(&definition), stamp)?;
+    let header = input.header(FileTag::FIELD, fingerprint(&definition), stamp)?;
     input.sized_section(&mut bytes, "definition")?;
     if bytes != definition {
         return Err(input.foreign("index"));

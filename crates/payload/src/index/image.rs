@@ -11,9 +11,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use quiver_model::{PointVersion, Slot};
-use quiver_paging::checkpoint::{
-    CheckpointError, FileKind, Input, Output, PartReader, PartWriter, Stored, fingerprint,
-};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Input, Output, PartReader, PartWriter, Stored, fingerprint};
 use roaring::RoaringBitmap;
 
 use super::checkpoint::{PIECE_SLOTS, create_file, definition};
@@ -65,7 +63,7 @@ impl ImageWriter {
 /// file is no image of this index.
 pub(super) fn load(index: &mut FieldIndex, path: &Path, stamp: u64) -> Result<Vec<u64>, CheckpointError> {
     let (definition, mut input) = (definition(&index.spec), Input::open(path)?);
-    let bound = input.header(FileKind::Field, identity(&definition), stamp)?.bound;
+    let bound = input.header(FileTag::FIELD, identity(&definition), stamp)?.bound;
     let (mut parts, mut versions) = (PartReader::new(input), Vec::new());
     if parts.read::<Vec<u8>>()? != definition {
         return Err(parts.input.foreign("index"));

@@ -3,14 +3,14 @@
 //! It holds the short strings and the integers of all fields, as they are spelled in the stored JSON. Stored payloads are always spelled as
 //! serde_json writes them, so equal values have equal spellings.
 //!
-//! The checkpoint file has the kind of a field index, and the identity [`DEFINITION`]. It has a section for every [`PIECE_SLOTS`] slots,
+//! The checkpoint file has the identity [`DEFINITION`]. It has a section for every [`PIECE_SLOTS`] slots,
 //! with three `u64` for each slot: the version of its point, and its signature.
 
 use std::io;
 use std::path::Path;
 
 use quiver_model::{PointVersion, Slot};
-use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Output, fingerprint};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, fingerprint};
 use quiver_paging::pager::{Array, Placement, Usage};
 
 use super::checkpoint::PIECE_SLOTS;
@@ -131,7 +131,7 @@ pub struct SignatureWriter {
 
 impl SignatureWriter {
     pub fn create(path: &Path, stamp: u64, bound: usize) -> io::Result<SignatureWriter> {
-        let header = Header { kind: FileKind::Field, identity: fingerprint(DEFINITION), bound, stamp, more: 0 };
+        let header = Header { tag: FileTag::SIGNATURES, identity: fingerprint(DEFINITION), bound, stamp, more: 0 };
         Ok(SignatureWriter { out: Output::create(path, &header)?, piece: Vec::new() })
     }
 
@@ -168,7 +168,7 @@ impl RestoringSignatures {
 
     pub fn load(placement: &Placement, path: &Path, stamp: u64) -> Result<RestoringSignatures, CheckpointError> {
         let (mut input, mut loaded) = (Input::open(path)?, RestoringSignatures::new(placement));
-        let bound = input.header(FileKind::Field, fingerprint(DEFINITION), stamp)?.bound;
+        let bound = input.header(FileTag::SIGNATURES, fingerprint(DEFINITION), stamp)?.bound;
         for first in (0..bound).step_by(PIECE_SLOTS) {
             let mut records = vec![[0_u64; 3]; PIECE_SLOTS.min(bound - first)];
             input.read(bytemuck::cast_slice_mut(records.as_flattened_mut()), "signatures")?;

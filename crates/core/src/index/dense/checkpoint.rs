@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quiver_model::{Metric, Slot};
-use quiver_paging::checkpoint::{CRC_BYTES, CheckpointError, HEADER_BYTES, Header, Input, Output};
+use quiver_paging::checkpoint::{CRC_BYTES, CheckpointError, FileTag, HEADER_BYTES, Header, Input, Output};
 use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots};
 
@@ -52,8 +52,8 @@ impl<R: Rows> VectorIndex<R> {
             Structure::Inverted(_) => unreachable!("an inverted file has a format of its own"),
         };
         let more = encode_entry(self.graph().and_then(Graph::entry)) | soundness;
-        let header =
-            Header { kind: R::FILE, identity: encode_params(&self.params), bound: linked.bound(), stamp, more };
+        let tag = FileTag(R::FILE as u8);
+        let header = Header { tag, identity: encode_params(&self.params), bound: linked.bound(), stamp, more };
         let mut out = Output::create(path, &header)?;
         let Some(graph) = self.graph() else { return out.finish() };
         out.bitmap(&linked)?;
@@ -87,7 +87,7 @@ impl<R: Rows> VectorIndex<R> {
 
     pub(super) fn read_links(&self, path: &Path, stamp: u64) -> Result<(), CheckpointError> {
         let mut input = Input::open(path)?;
-        let header = input.header(R::FILE, encode_params(&self.params), stamp)?;
+        let header = input.header(FileTag(R::FILE as u8), encode_params(&self.params), stamp)?;
         match self.graph() {
             Some(graph) => read_levels(&mut input, graph, &header, self),
             None => input.check_len(HEADER_BYTES + CRC_BYTES),

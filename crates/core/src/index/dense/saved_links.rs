@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use quiver_model::Slot;
-use quiver_paging::checkpoint::{CheckpointError, Input};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Input};
 use quiver_paging::slots::Bitmap;
 
 use super::checkpoint::{IS_SOUND, encode_params};
-use crate::index::vectors::{DenseRows, IndexParams, Rows};
+use crate::index::vectors::IndexParams;
 
 /// Level 0 of a saved graph.
 #[derive(Debug)]
@@ -21,7 +21,7 @@ impl SavedLinks {
     /// Fails if the file is corrupted, or if it is not that of a graph with these parameters.
     pub fn read(path: &Path, params: &IndexParams, stamp: u64) -> Result<SavedLinks, CheckpointError> {
         let mut input = Input::open(path)?;
-        let header = input.header(DenseRows::FILE, encode_params(params), stamp)?;
+        let header = input.header(FileTag::GRAPH, encode_params(params), stamp)?;
         let (linked, degree) = (input.bitmap(header.bound, "linked")?, 2 * params.m);
         let mut cells = vec![0; header.bound * degree];
         input.read(bytemuck::cast_slice_mut(&mut cells), "level 0")?;

@@ -1,6 +1,6 @@
 //! Saves what a graph or a flat index knows about its vectors, so that it can be searched before they are loaded.
 //!
-//! The file has the kind [`FileKind::Lengths`] and the identity of an inverted file. Its sections are:
+//! The file has the tag [`FileTag::CODES`] and the identity of an inverted file. Its sections are:
 //!
 //! 1. A bit for each slot that has a vector.
 //! 2. A bit for each slot that is also linked, and so has a code if the index has any.
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quiver_model::Slot;
-use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Join, Output};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Join, Output};
 use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots};
 
@@ -46,7 +46,7 @@ impl DenseIndex {
         // An encoded slot can be encoded again until it is linked.
         let linked = self.work.lock().linked_where(|slot| stored.contains(slot));
         linked.iter().for_each(|slot| _ = coded.set(slot));
-        let header = Header { kind: FileKind::Lengths, identity: self.identity(), bound, stamp, more: 0 };
+        let header = Header { tag: FileTag::CODES, identity: self.identity(), bound, stamp, more: 0 };
         let mut out = Output::create(path, &header)?;
         out.bitmap(&stored)?;
         out.bitmap(&coded)?;
@@ -134,7 +134,7 @@ impl DenseIndex {
     /// Returns the slots that have vectors.
     fn read_rows(&self, path: &Path, stamp: u64) -> Result<Bitmap, CheckpointError> {
         let mut input = Input::open(path)?;
-        let bound = input.header(FileKind::Lengths, self.identity(), stamp)?.bound;
+        let bound = input.header(FileTag::CODES, self.identity(), stamp)?.bound;
         let (mut stored, coded) = (input.bitmap(bound, "vectors")?, input.bitmap(bound, "coded")?);
         let mut bytes = Vec::new();
         input.sized_section(&mut bytes, "center")?;

@@ -22,7 +22,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quiver_model::{Slot, SparseVector};
-use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, fingerprint};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, array, fingerprint};
 use quiver_paging::slots::{Bitmap, LiveBits, Pin, Slots};
 
 use super::list::{Offsets, WINDOW_WORDS, len_of};
@@ -48,7 +48,7 @@ impl SparseIndex {
         assert!(pin.is_of(&self.slots));
         let window_count = self.windows.read().len();
         let bound = window_count * WINDOW_SLOTS;
-        let header = Header { kind: FileKind::Sparse, identity: identity(name, LAYOUT), bound, stamp, more: 0 };
+        let header = Header { tag: FileTag::SPARSE, identity: identity(name, LAYOUT), bound, stamp, more: 0 };
         let mut out = Output::create(path, &header)?;
         out.sized_section(name.as_bytes())?;
         for window in 0..window_count {
@@ -66,7 +66,7 @@ impl SparseIndex {
     /// Writes the file of rows while the index is in use.
     pub(in crate::index) fn save_rows(&self, pin: &Pin<'_>, path: &Path, stamp: u64, name: &str) -> io::Result<()> {
         let bound = self.slots.used_bound();
-        let header = Header { kind: FileKind::Sparse, identity: identity(name, ROWS_LAYOUT), bound, stamp, more: 0 };
+        let header = Header { tag: FileTag::SPARSE_ROWS, identity: identity(name, ROWS_LAYOUT), bound, stamp, more: 0 };
         let (mut out, mut bytes) = (Output::create(path, &header)?, Vec::new());
         for first in (0..bound).step_by(WINDOW_SLOTS) {
             bytes.clear();
@@ -105,7 +105,7 @@ impl SparseIndex {
     ) -> Result<RestoringSparse, CheckpointError> {
         let decode = |lists: &[u8]| if layout == LAYOUT { Postings::decode(lists).map(Some) } else { Some(None) };
         let mut input = Input::open(path)?;
-        let header = input.header(FileKind::Sparse, identity(name, layout), stamp)?;
+        let header = input.header(FileTag::SPARSE, identity(name, layout), stamp)?;
         let mut bytes = Vec::new();
         input.sized_section(&mut bytes, "name")?;
         if bytes != name.as_bytes() {
@@ -184,7 +184,7 @@ impl RestoringSparse {
     /// Reads the file of rows, after which the index [has](RestoringSparse::has) the slots in it.
     pub(in crate::index) fn load_rows(&mut self, path: &Path, stamp: u64, name: &str) -> Result<(), CheckpointError> {
         let (mut input, mut bytes, mut saved) = (Input::open(path)?, Vec::new(), Vec::new());
-        let bound = input.header(FileKind::Sparse, identity(name, ROWS_LAYOUT), stamp)?.bound;
+        let bound = input.header(FileTag::SPARSE_ROWS, identity(name, ROWS_LAYOUT), stamp)?.bound;
         for _ in 0..bound.div_ceil(WINDOW_SLOTS) {
             input.sized_section(&mut bytes, "rows")?;
             saved.push(decode_rows(&bytes).ok_or_else(|| input.damaged("rows"))?);

@@ -9,7 +9,6 @@ use half::f16;
 use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
 use quiver_model::collection::Datatype;
 use quiver_model::{Metric, Slot};
-use quiver_paging::checkpoint::FileKind;
 use quiver_paging::pager::{Arena, Cell, IndexFiles, Part, RowFile, SCORED_AT_ONCE, Segments};
 use quiver_paging::slots::{Pin, Slots, Unused};
 
@@ -17,7 +16,7 @@ use super::deferred::Deferred;
 use super::memory::IndexMemory;
 use super::norms::Norms;
 use super::params::IndexParams;
-use super::rows::{QueryBuffer, Rows};
+use super::rows::{FileKind, QueryBuffer, Rows};
 use super::spread::Spread;
 use super::storage::VectorStorage;
 use crate::distance::{CodeBits, Distances, I32_SUM_DIM_MAX};

@@ -21,7 +21,7 @@ pub use memory::IndexMemory;
 pub use multi_rows::{MultiQuery, MultiRows};
 pub use originals::Originals;
 pub use params::IndexParams;
-pub use rows::{QueryBuffer, Rows};
+pub use rows::{FileKind, QueryBuffer, Rows};
 pub use storage::VectorStorage;
 
 pub(super) use norms::{Norms, SHORTER_BY};

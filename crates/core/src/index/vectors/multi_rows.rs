@@ -5,13 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quiver_model::{MultiVector, Slot};
-use quiver_paging::checkpoint::FileKind;
 use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Pin, SlotValues, Slots, Unused};
 
 use super::memory::IndexMemory;
 use super::params::IndexParams;
-use super::rows::{QueryBuffer, Rows};
+use super::rows::{FileKind, QueryBuffer, Rows};
 use crate::distance::{Distances, max_sim_distance};
 use crate::index::quantization::CodeBuffer;
 

@@ -5,7 +5,6 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use quiver_model::Slot;
-use quiver_paging::checkpoint::FileKind;
 use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Pin, Slots, Unused};
 
@@ -14,6 +13,20 @@ use super::memory::IndexMemory;
 use super::params::IndexParams;
 use crate::distance::Distances;
 use crate::index::quantization::CodeBuffer;
+
+/// The type of [`Rows::FILE`]. The released API binds it, so it cannot grow. Its numbers are those of
+/// [`FileTag`](quiver_paging::checkpoint::FileTag), which names all kinds of files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum FileKind {
+    Slots = 1,
+    Graph = 2,
+    Field = 3,
+    Sparse = 4,
+    MultiGraph = 5,
+    InvertedFile = 6,
+    Lengths = 7,
+}
 
 /// Vectors by slot.
 ///

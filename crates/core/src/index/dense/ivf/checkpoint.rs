@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quiver_model::Slot;
-use quiver_paging::checkpoint::{CheckpointError, FileKind, Header, Input, Output, array, beside};
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, array, beside};
 use quiver_paging::pager::{IndexFiles, RowFile};
 use quiver_paging::slots::{Bitmap, Pin, SlotValues, Slots};
 
@@ -38,7 +38,7 @@ const GRAPH_SUFFIX: &str = "-centroid-graph";
 
 /// Whether [`DenseIndex::load_inverted`] is for the file.
 pub(in crate::index::dense) fn is_inverted_file(path: &Path) -> bool {
-    Input::open(path).is_ok_and(|mut input| input.is_of_kind(FileKind::InvertedFile))
+    Input::open(path).is_ok_and(|mut input| input.has_tag(FileTag::INVERTED_FILE))
 }
 
 impl DenseIndex {
@@ -58,7 +58,7 @@ impl DenseIndex {
         };
         let more = u64::from(self.current_params().storage.is_inverted);
         let header =
-            Header { kind: FileKind::InvertedFile, identity: self.identity(), bound: linked.bound(), stamp, more };
+            Header { tag: FileTag::INVERTED_FILE, identity: self.identity(), bound: linked.bound(), stamp, more };
         let mut out = Output::create(path, &header)?;
         out.bitmap(&linked)?;
         // Without the file the next start is slower.
@@ -79,8 +79,7 @@ impl DenseIndex {
     }
 
     fn write_lengths(&self, linked: &Bitmap, path: &Path, stamp: u64) -> io::Result<()> {
-        let header =
-            Header { kind: FileKind::Lengths, identity: self.identity(), bound: linked.bound(), stamp, more: 0 };
+        let header = Header { tag: FileTag::LENGTHS, identity: self.identity(), bound: linked.bound(), stamp, more: 0 };
         let mut out = Output::create(path, &header)?;
         linked.iter().try_for_each(|slot| out.write(&self.rows.length(slot).to_le_bytes()))?;
         out.end_section()?;
@@ -90,7 +89,7 @@ impl DenseIndex {
     /// The length of each linked slot's vector, as bytes.
     fn read_lengths(&self, linked: &Bitmap, path: &Path, stamp: u64) -> Result<Vec<u8>, CheckpointError> {
         let (mut input, mut bytes) = (Input::open(path)?, vec![0; linked.count() * size_of::<f32>()]);
-        input.header(FileKind::Lengths, self.identity(), stamp)?;
+        input.header(FileTag::LENGTHS, self.identity(), stamp)?;
         input.read(&mut bytes, "lengths")?;
         input.end_section("lengths")?;
         Ok(bytes)
@@ -106,7 +105,7 @@ impl DenseIndex {
     ) -> Result<Restoring<DenseRows>, CheckpointError> {
         let mut index = DenseIndex::inverted_for(slots, params, files);
         let mut input = Input::open(path)?;
-        let header = input.header(FileKind::InvertedFile, index.identity(), stamp)?;
+        let header = input.header(FileTag::INVERTED_FILE, index.identity(), stamp)?;
         if params.m == 0 || header.more > u64::from(params.storage.is_inverted) {
             return Err(input.foreign("index"));
         }
