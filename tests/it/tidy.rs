@@ -510,6 +510,12 @@ fn no_file_has_unfinished_code_or_debug_output() {
 }
 
 #[test]
+fn tests_run_the_same_code_as_users() {
+    let differing = shipped_sources().into_iter().filter(|source| source.shipped.contains("cfg!(test)"));
+    assert_none(&differing.map(|source| format!("{} uses cfg!(test)", source.path)).collect::<Vec<_>>());
+}
+
+#[test]
 fn names_have_no_meaningless_words() {
     let mut complaints = Vec::new();
     for source in ALL_CODE.into_iter().flat_map(sources) {

@@ -42,8 +42,8 @@ const GEO_NS_PER_MATCH: f64 = 130.0;
 /// The time that a broad range needs for each point of the shard, whether it matches or not.
 const RANGE_NS_PER_POINT: f64 = 0.7;
 
-/// The additional candidates of a search take about `SEARCH_NS / sqrt(share of matches)`. It is lower in tests, whose shards are small.
-const SEARCH_NS: f64 = if cfg!(test) { 2_500.0 } else { 250_000.0 };
+/// The additional candidates of a search take about `SEARCH_NS / sqrt(share of matches)`.
+const SEARCH_NS: f64 = 250_000.0;
 
 /// The share of the points that match an indexed filter is estimated from this many slots, and must be at least `SHARE_MIN`. The larger
 /// sample is taken if the matches may be few enough for a scan.

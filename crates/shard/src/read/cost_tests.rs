@@ -182,18 +182,24 @@ fn a_broad_range_is_tested_on_the_nearest_points_unless_its_matches_are_far_away
         assert_eq!(plan.open_count, 0);
         (hits, plan.point_count)
     };
-    let (query, half) = (vector(POINTS), at_least("n", 5_000.0));
+    // At a share of one half, the plan pays from 505,000 points on. 64 ranges cost as much as one range over 640,000 points.
+    let costly = |least: f64| Filter {
+        must: (0..64).flat_map(|less| at_least("n", least - f64::from(less)).must).collect(),
+        ..Filter::default()
+    };
+    let (query, half) = (vector(POINTS), costly(5_000.0));
+    assert_eq!(search(&query, &at_least("n", 5_000.0)).1, Some(5_000));
     let (hits, listed_matches) = search(&query, &half);
     assert_eq!(listed_matches, None);
     assert_eq!(fixture.search(&query, &half, 50)[..10], hits);
-    assert_eq!(search(&query, &at_least("n", 9_900.0)).1, Some(100));
+    assert_eq!(search(&query, &costly(9_900.0)).1, Some(100));
 
     let is_left = |n: &u64| vector(*n).as_dense().unwrap()[0] < 0.0;
     let left: Vec<PointId> = (0..POINTS).filter(is_left).map(PointId::Num).collect();
     let right_count = POINTS - left.len() as u64;
     fixture.apply(&PointOp::ClearPayload { select: PointSelector::Ids(left) });
     let far_left = Vector::Dense((0..DIMENSIONS).map(|dimension| if dimension == 0 { -3.0 } else { 0.0 }).collect());
-    assert_eq!(search(&far_left, &at_least("n", 0.0)).1, Some(right_count));
+    assert_eq!(search(&far_left, &costly(0.0)).1, Some(right_count));
 }
 
 #[test]

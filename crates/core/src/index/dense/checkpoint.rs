@@ -313,6 +313,7 @@ mod tests {
 
     use super::*;
     use crate::index::dense::tests::{Fixture, METRICS, approximate};
+    use crate::index::search::SearchParams;
 
     /// Slot table and graph, written into a fresh folder.
     fn write(fixture: &Fixture, stamp: u64) -> (tempfile::TempDir, PathBuf, PathBuf) {
@@ -371,6 +372,36 @@ mod tests {
             loaded.settle();
             assert!(loaded.slots.bound() <= 3_060, "slots that were dead are used again");
         }
+    }
+
+    /// A shard widens its rows of links at two million slots.
+    #[test]
+    fn wide_rows_hold_the_same_graph_as_narrow_ones() {
+        let [narrow, wide] = [0, u32::MAX].map(|end| {
+            let mut fixture = Fixture::new(Metric::Euclid, 12, 8);
+            let early = fixture.put_many(1_000);
+            fixture.settle();
+            fixture.index.graph().unwrap().widen_for(end);
+            fixture.put_many(5_000);
+            early.iter().step_by(3).for_each(|slot| fixture.remove(*slot));
+            fixture.settle();
+            let (query, half) = (fixture.data.vector(), fixture.some_slots(2.0));
+            let searches = [None, Some(&half)].map(|filter| {
+                let found = fixture.search(&query, &SearchParams { filter, ..approximate(10, 10) });
+                (found.hits, found.cost.distances)
+            });
+
+            let (_folder, slots, path) = write(&fixture, 5);
+            let loaded =
+                DenseIndex::new(Arc::new(Slots::load(None, &slots, 5).unwrap()), *fixture.index.params(), None);
+            let graph = loaded.graph().unwrap();
+            graph.widen_for(end);
+            loaded.read_links(&path, 5).unwrap();
+            let links: Vec<Slot> = fixture.slots.live().iter().flat_map(|slot| graph.neighbors(slot, 0)).collect();
+            assert!(links.len() > fixture.slots.live_count());
+            (searches, links)
+        });
+        assert!(narrow == wide);
     }
 
     /// Which codes are too coarse to choose links by is not stored.

@@ -14,8 +14,8 @@ use quiver_paging::pager::{Arena, IndexFiles, Part, Segments, Usage, prefetch};
 use quiver_paging::slots::Unused;
 
 pub(super) const NARROW_BITS: u32 = 21;
-/// Narrow cells name the slots below this. Tests have fewer, so that they meet both widths.
-const NARROW_END: u32 = if cfg!(test) { 2_500 } else { (1 << NARROW_BITS) - 1 };
+/// Narrow cells name the slots below this.
+const NARROW_END: u32 = (1 << NARROW_BITS) - 1;
 const LOCK_COUNT: usize = 1024;
 
 /// The cells of one slot on one level.
@@ -238,22 +238,35 @@ mod tests {
     }
 
     #[test]
+    fn rows_are_widened_for_the_first_slot_that_a_narrow_cell_cannot_name() {
+        let rows = LinkRows::new(4, None);
+        rows.grow_to(Slot(0));
+        for (end, is_wide) in [((1 << NARROW_BITS) - 1, false), (1 << NARROW_BITS, true)] {
+            rows.widen_for(end, 1);
+            let row = rows.row(Slot(0));
+            row.set(0, end);
+            assert_eq!((row.is_wide, row.slots().collect()), (is_wide, vec![Slot(end - 1)]));
+        }
+    }
+
+    #[test]
     fn no_change_is_lost_while_rows_are_widened() {
         const ROUNDS: u32 = 20;
+        const ROWS: u32 = 2_500;
         for _ in 0..20 {
             let rows = LinkRows::new(32, None);
-            rows.grow_to(Slot(NARROW_END - 1));
+            rows.grow_to(Slot(ROWS - 1));
             std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    for slot in (0..ROUNDS).flat_map(|_| 0..NARROW_END).map(Slot) {
+                    for slot in (0..ROUNDS).flat_map(|_| 0..ROWS).map(Slot) {
                         let (_lock, row) = (rows.lock(slot), rows.row(slot));
                         row.set(31, row.get(31) + 1);
                     }
                 });
                 while rows.row(Slot(0)).get(31) == 0 {}
-                rows.widen_for(NARROW_END + 1, NARROW_END);
+                rows.widen_for(NARROW_END + 1, ROWS);
             });
-            assert!((0..NARROW_END).map(|slot| rows.row(Slot(slot))).all(|row| row.is_wide && row.get(31) == ROUNDS));
+            assert!((0..ROWS).map(|slot| rows.row(Slot(slot))).all(|row| row.is_wide && row.get(31) == ROUNDS));
         }
     }
 }

@@ -128,7 +128,7 @@ impl<R: Rows> VectorIndex<R> {
             && self.params.dim <= DIM_MAX
             && self.params.ef_construction <= EF_MAX
             && !self.has_relative_distances()
-            && (Simd::in_use() != Simd::Scalar || cfg!(test))
+            && Simd::in_use() != Simd::Scalar
     }
 
     /// Does the next step of a batch.
