@@ -1,10 +1,10 @@
 //! Filters: from JSON to the result for a point, with and without field indexes.
 
 use quiver_api as api;
-use quiver_core::filter::{CompiledFilter, PointView};
 use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, TextParams, TokenizerKind};
 use quiver_model::filter::MinShould;
 use quiver_model::{Condition, Filter, Payload, PointId, PointOp, PointSelector};
+use quiver_payload::filter::{CompiledFilter, PointView};
 use quiver_shard::{self as shard, encode_command};
 use uuid::Uuid;
 

@@ -1,10 +1,10 @@
 //! Formulas: from JSON to a score.
 
 use quiver_api as api;
-use quiver_core::filter::{CompiledFilter, PointView};
 use quiver_engine::{Candidate, CompiledFormula, PrefetchScores, needs_payload};
 use quiver_model::formula::{Expression, Formula};
 use quiver_model::{Condition, Filter, Payload, PointId};
+use quiver_payload::filter::{CompiledFilter, PointView};
 
 use super::{payload, split};
 

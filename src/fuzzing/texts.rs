@@ -1,10 +1,10 @@
 //! Texts: tokens for any parameters, weights of BM25, and text indexes.
 
-use quiver_core::text::{Bm25, Bm25Options, Tokenizer};
 use quiver_model::field_index::{FieldIndexKind, Stemmer, Stopwords, TextParams, TokenizerKind};
 use quiver_model::filter::{FieldCondition, Match, Predicate};
 use quiver_model::{Condition, Path, Payload};
 use quiver_shard as shard;
+use quiver_text::{Bm25, Bm25Options, Tokenizer};
 use serde_json::json;
 
 use super::split;

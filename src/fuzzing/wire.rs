@@ -1,9 +1,9 @@
 //! Requests: bodies of REST, messages of gRPC.
 
 use quiver_api as api;
-use quiver_core::filter::{CompiledFilter, PointView};
 use quiver_model::write::PointSelector;
 use quiver_model::{Filter, Payload, PointId, PointOp};
+use quiver_payload::filter::{CompiledFilter, PointView};
 use quiver_shard::{decode_command, encode_command};
 
 /// Input: a byte for the operation, and its body.

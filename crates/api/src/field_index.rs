@@ -1,6 +1,5 @@
 //! Validation of field indexes (docs/protocol.md, "Payload indexes") that REST and gRPC share.
 
-use quiver_core::text;
 use quiver_model::field_index::IntegerParams;
 
 use crate::checks::{At, Checked, ValidationErrors};
@@ -65,18 +64,18 @@ pub(crate) const STEMMER_LANGUAGES: [&str; 19] = [
 
 /// The protocol's name of a language of stopwords, which may be given by its code.
 pub(crate) fn stopword_language(errors: &mut ValidationErrors, given: &str) -> Checked<String> {
-    match text::language_name(&given.to_lowercase()).filter(|name| STOPWORD_LANGUAGES.contains(name)) {
+    match quiver_text::language_name(&given.to_lowercase()).filter(|name| STOPWORD_LANGUAGES.contains(name)) {
         None => errors.malformed(unknown_language("stopwords", given, &STOPWORD_LANGUAGES)),
-        Some(name) if text::has_stopwords(name) => Ok(name.to_owned()),
+        Some(name) if quiver_text::has_stopwords(name) => Ok(name.to_owned()),
         Some(name) => errors.add(ApiError::unimplemented(format_args!("{name} stopwords"))),
     }
 }
 
 /// The protocol's name of a language of a Snowball stemmer, which may be given by its code.
 pub(crate) fn stemmer_language(errors: &mut ValidationErrors, given: &str) -> Checked<String> {
-    match text::language_name(&given.to_lowercase()).filter(|name| STEMMER_LANGUAGES.contains(name)) {
+    match quiver_text::language_name(&given.to_lowercase()).filter(|name| STEMMER_LANGUAGES.contains(name)) {
         None => errors.malformed(unknown_language("a stemmer", given, &STEMMER_LANGUAGES)),
-        Some(name) if text::has_stemmer(name) => Ok(name.to_owned()),
+        Some(name) if quiver_text::has_stemmer(name) => Ok(name.to_owned()),
         Some(name) => errors.add(ApiError::unimplemented(format_args!("the {name} stemmer"))),
     }
 }

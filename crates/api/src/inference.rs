@@ -10,8 +10,8 @@ use serde_json::{Map, Value};
 
 use crate::checks::{Checked, ValidationErrors};
 use crate::status::ApiError;
-use quiver_core::text::{Bm25, WordSearch};
 pub use quiver_model::inference::{Inference, Input};
+use quiver_text::{Bm25, WordSearch};
 
 /// What the computed vector is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +94,8 @@ pub fn vector(errors: &mut ValidationErrors, inference: Inference, purpose: Purp
 
 #[cfg(test)]
 mod tests {
-    use quiver_core::text::Bm25Options;
     use quiver_model::SparseVector;
+    use quiver_text::Bm25Options;
     use serde_json::json;
 
     use super::*;

@@ -23,7 +23,7 @@ use quiver_core::index::gpu::{Gpu, GpuCounts, GpuSettings};
 use quiver_core::index::{
     DenseIndex, IndexParams, QuantizationParams, Scratch, SearchParams, SlotHits, Slots, Stop, VectorStorage,
 };
-use quiver_core::model::{Metric, PointId};
+use quiver_model::{Metric, PointId};
 
 const K: usize = 10;
 const QUERIES: u64 = 1_024;

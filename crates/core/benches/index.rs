@@ -25,8 +25,8 @@ use quiver_core::index::{
     Bitmap, DenseIndex, IndexFiles, IndexParams, QuantizationParams, Scratch, SearchParams, SlotHits, Slots, Stop,
     VectorStorage,
 };
-use quiver_core::model::collection::Datatype;
-use quiver_core::model::{Metric, PointId, Slot};
+use quiver_model::collection::Datatype;
+use quiver_model::{Metric, PointId, Slot};
 use serde_json::json;
 
 const K: usize = 10;

@@ -13,7 +13,7 @@ use std::time::Instant;
 use quiver_core::index::{
     DenseIndex, IndexParams, QuantizationParams, Scratch, SearchParams, Slots, Stop, VectorStorage,
 };
-use quiver_core::model::{Metric, PointId, Slot};
+use quiver_model::{Metric, PointId, Slot};
 
 const EF: usize = 100;
 const QUERY_COUNT: usize = 500;

@@ -14,7 +14,6 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use quiver_cluster::shard_of;
 use quiver_control::COMMAND_BYTES_MAX;
-use quiver_core::filter::needs_vectors;
 use quiver_model::collection::Datatype;
 use quiver_model::vector::normalize;
 use quiver_model::write::{PointVectors, UpsertMode};
@@ -22,6 +21,7 @@ use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, MultiVector, NamedVectors, Point, PointId, PointOp, PointSelector,
     Vector, VectorName, VectorParams,
 };
+use quiver_payload::filter::needs_vectors;
 use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_command, encode_command_with_texts};
 
 use crate::Error;

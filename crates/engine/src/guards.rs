@@ -3,9 +3,9 @@
 
 use bytes::Bytes;
 use quiver_cluster::{expiry_rules, shard_of};
-use quiver_core::filter::needs_vectors;
 use quiver_model::write::{Precondition, UpsertMode};
 use quiver_model::{CollectionConfig, Condition, Filter, Point, PointOp};
+use quiver_payload::filter::needs_vectors;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
 use crate::checks::WritePlan;

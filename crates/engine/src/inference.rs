@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use quiver_cluster::Collection;
-use quiver_core::text::WordSearch;
 use quiver_inference::{self as models, Description, Embeddings, Kind, Purpose};
 use quiver_model::inference::{Inference, Input, is_bm25};
 use quiver_model::{CollectionConfig, NamedVectors, PointOp, Vector};
 use quiver_runtime::task;
+use quiver_text::WordSearch;
 use serde_json::{Map, Value};
 
 use crate::explain::{Outline, Stage};

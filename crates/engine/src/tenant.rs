@@ -10,11 +10,11 @@
 
 use std::sync::Arc;
 
-use quiver_core::filter::{PointView, matches};
 use quiver_model::collection::StrictModeConfig;
 use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
 use quiver_model::write::UpsertMode;
 use quiver_model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
+use quiver_payload::filter::{PointView, matches};
 use serde_json::{Map, Value};
 
 use crate::{Error, Forbidden};

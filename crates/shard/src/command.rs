@@ -6,8 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quiver_core::filter::{TextFields, for_log, has_text_conditions, lists_text_ids};
-use quiver_core::index::payload::FieldSpec;
 use quiver_model::collection::Conversion;
 use quiver_model::field_index::{FieldIndexKind, TextParams};
 use quiver_model::ids::SlotRange;
@@ -15,6 +13,8 @@ use quiver_model::payload::Path;
 use quiver_model::vector::Incarnation;
 use quiver_model::write::UpsertMode;
 use quiver_model::{Filter, NamedVectors, Point, PointId, PointOp, ShardId, VectorName};
+use quiver_payload::filter::{TextFields, for_log, has_text_conditions, lists_text_ids};
+use quiver_payload::index::FieldSpec;
 use serde::{Deserialize, Serialize};
 
 use crate::guard::Guard;

@@ -48,9 +48,9 @@ pub use command::{
 pub use error::ReadError;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
 pub use maintenance::{GraphPart, ImageGraphs, ImageLoader, PointDigest, PointsView, ShardMemory, distrust_image};
-pub use quiver_core::filter::has_wide_bounds;
 pub use quiver_core::index::VectorSettings;
-pub use quiver_core::index::payload::TextStats;
+pub use quiver_payload::filter::has_wide_bounds;
+pub use quiver_payload::index::TextStats;
 pub use read::{
     Among, BUCKETS_MAX, ConditionPlan, DecidedBy, FilterPlan, Found, FoundBy, Hit, Inspected, Interval, Nearest,
     RandomSample, Rank, ReadCache, ReadPlan, RecallHistory, RecallMinute, Scoring, ShardSummary, Spellings, TextSearch,

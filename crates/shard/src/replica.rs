@@ -9,9 +9,9 @@ use std::sync::{Arc, Weak};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
-use quiver_core::index::Join;
 use quiver_core::memory::Memory;
 use quiver_model::ShardId;
+use quiver_paging::checkpoint::Join;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
 use crate::maintenance::{distrust_checkpoints, import_checkpoint, open_lazily, storage_error};

@@ -5,8 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use quiver_core::index::gpu::Gpu;
-use quiver_core::index::payload::TextStats;
-use quiver_core::index::{CheckpointError, IndexMemory, Join, SparseCounts, Stop, Stopped, Tuning, VectorSettings};
+use quiver_core::index::{IndexMemory, SparseCounts, Stop, Stopped, Tuning, VectorSettings};
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::payload::PayloadJson;
@@ -15,6 +14,8 @@ use quiver_model::vector::Incarnation;
 use quiver_model::{
     Condition, Filter, Path, PayloadSelector, Point, PointId, PointOp, PointVersion, Record, VectorName, VectorSelector,
 };
+use quiver_paging::checkpoint::{CheckpointError, Join};
+use quiver_payload::index::TextStats;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
 use crate::apply::Applier;

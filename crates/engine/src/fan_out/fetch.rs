@@ -7,11 +7,11 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use quiver_control::{ReadKind, ShardRoute};
-use quiver_core::filter::{needs_payload, needs_vectors};
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
 use quiver_model::datetime::Timestamp;
 use quiver_model::{Filter, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
+use quiver_payload::filter::{needs_payload, needs_vectors};
 use quiver_shard::{FoundBy, Moment, NO_VERSION, ReadError, Shard};
 use serde::{Deserialize, Deserializer, Serialize};
 

@@ -4,10 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::filter::{ValueTest, without_last_each};
 use quiver_core::index::Stop;
-use quiver_core::index::payload::FieldSpec;
-use quiver_core::text::{Highlighter, Tokenizer};
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::filter::{Match, Predicate};
 use quiver_model::highlight::HighlightRequest;
@@ -15,7 +12,10 @@ use quiver_model::inference::{Inference, Input, is_bm25};
 use quiver_model::payload::Segment;
 use quiver_model::query::{QueryLevel, Ranking, Target};
 use quiver_model::{Condition, Filter, Path, PayloadSelector, QueryRequest, ScoredPoint, Vector};
+use quiver_payload::filter::{ValueTest, without_last_each};
+use quiver_payload::index::FieldSpec;
 use quiver_shard::ReadError;
+use quiver_text::{Highlighter, Tokenizer};
 
 use super::resolve::{Level, Resolved};
 use super::typos::{Correction, text_index};

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
-use quiver_core::text::words_to_correct;
 use quiver_model::field_index::{FieldIndexKind, TextParams};
 use quiver_model::query::IdfCorpus;
 use quiver_model::{Filter, Path};
 use quiver_shard::{ReadError, Shard, Spellings, TextStats};
+use quiver_text::words_to_correct;
 use serde::{Deserialize, Serialize};
 
 use super::corpus::CorpusCounts;

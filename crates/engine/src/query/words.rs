@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use quiver_cluster::Collection;
 use quiver_core::index::Stop;
-use quiver_core::text::{WordSearch, words_to_correct};
 use quiver_model::inference::Inference;
 use quiver_model::query::{QueryLevel, Target};
 use quiver_model::{Filter, SparseVector, Vector};
+use quiver_text::{WordSearch, words_to_correct};
 
 use super::typos::Correction;
 use crate::inference::{Pending, bm25_text, options_for, wrong_input};

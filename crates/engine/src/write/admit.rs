@@ -1,9 +1,9 @@
 //! Decides whether a batch of writes is allowed, as far as possible before it wakes a shard.
 
 use quiver_control::ShardRoute;
-use quiver_core::filter::has_fuzzy_conditions;
 use quiver_model::write::Precondition;
 use quiver_model::{Condition, Filter, PointOp};
+use quiver_payload::filter::has_fuzzy_conditions;
 use quiver_shard::has_wide_bounds;
 
 use super::plan_write;

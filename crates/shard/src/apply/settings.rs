@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quiver_core::index::{Column, Spill, Tuning, VectorSettings};
+use quiver_core::index::{Column, Tuning, VectorSettings};
 use quiver_model::{Path, VectorName};
+use quiver_paging::pager::Spill;
 use quiver_storage::StorageError;
 
 use super::Applier;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quiver_core::index::payload::{FieldSpec, Signature};
-use quiver_core::index::{PointLocation, SLOT_COUNT_MAX};
 use quiver_model::{NamedVectors, Payload, PointId, PointVersion, Slot, VectorName};
+use quiver_paging::slots::{PointLocation, SLOT_COUNT_MAX};
+use quiver_payload::index::{FieldSpec, Signature};
 use quiver_storage::StorageError;
 
 use super::Applier;

@@ -12,9 +12,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, io};
 
 use parking_lot::Mutex;
-use quiver_core::index::payload::{FieldSpec, FieldWriter, ImageWriter, PIECE_SLOTS, SignatureWriter};
-use quiver_core::index::{CheckpointError, Column, Ids};
+use quiver_core::index::Column;
 use quiver_model::{PointVersion, Slot, VectorName};
+use quiver_paging::checkpoint::CheckpointError;
+use quiver_paging::slots::Ids;
+use quiver_payload::index::{FieldSpec, FieldWriter, ImageWriter, PIECE_SLOTS, SignatureWriter};
 use quiver_storage::StorageError;
 
 use super::Maintenance;

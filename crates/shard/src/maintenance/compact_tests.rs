@@ -3,11 +3,12 @@
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use quiver_core::index::{IndexParams, Part, QuantizationParams, Spill, Stop, Tuning, VectorStorage};
+use quiver_core::index::{IndexParams, QuantizationParams, Stop, Tuning, VectorStorage};
 use quiver_model::write::UpsertMode;
 use quiver_model::{
     Metric, Payload, PayloadSelector, Point, PointId, PointOp, PointSelector, ShardId, Slot, Vector, VectorSelector,
 };
+use quiver_paging::pager::{Part, Spill};
 use quiver_storage::PointDb;
 
 use crate::tests::{DB, Reference, Rng, change_mapped_where, check_equal, settings};

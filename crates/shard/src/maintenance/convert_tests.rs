@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use quiver_core::index::{Spill, VECTORS_SUFFIX, VectorStorage};
+use quiver_core::index::{VECTORS_SUFFIX, VectorStorage};
 use quiver_model::{PointId, PointOp, PointSelector, ShardId, Slot, Vector};
+use quiver_paging::pager::Spill;
 
 use super::compact_tests::{Fixture, nearest, wide};
 use crate::*;

@@ -6,9 +6,9 @@
 
 use std::collections::BTreeSet;
 
-use quiver_core::index::payload::FieldValues;
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::{Payload, PointId};
+use quiver_payload::index::FieldValues;
 use quiver_storage::StorageError;
 
 use super::Maintenance;

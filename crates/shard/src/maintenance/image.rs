@@ -9,9 +9,10 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quiver_core::index::{Ids, SavedLinks, Slots, VECTORS_SUFFIX, VectorSettings};
+use quiver_core::index::{SavedLinks, VECTORS_SUFFIX, VectorSettings};
 use quiver_model::vector::split_stored_name;
 use quiver_model::{Slot, VectorName};
+use quiver_paging::slots::{Ids, Slots};
 use quiver_storage::{DUMP_FILE, PointHead, ShardStore, StorageError};
 
 use super::Maintenance;

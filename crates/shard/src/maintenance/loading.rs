@@ -6,8 +6,9 @@
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quiver_core::index::{CodeBuffer, Column, Slots, VectorSource};
+use quiver_core::index::{CodeBuffer, Column, VectorSource};
 use quiver_model::{PointId, Vector, VectorName};
+use quiver_paging::slots::Slots;
 use quiver_storage::{ShardStore, StorageError};
 
 use super::Maintenance;

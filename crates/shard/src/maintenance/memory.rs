@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::index::{Column, IndexMemory, Usage};
+use quiver_core::index::{Column, IndexMemory};
 use quiver_model::point::{payload_bytes, vectors_bytes};
 use quiver_model::{Path, VectorName};
+use quiver_paging::pager::Usage;
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 

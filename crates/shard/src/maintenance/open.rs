@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use parking_lot::{Mutex, RwLock};
-use quiver_core::index::payload::{FieldSpec, RestoringField, RestoringSignatures};
-use quiver_core::index::{
-    Bitmap, CheckpointError, Column, Ids, IndexFiles, Join, Placement, PointLocation, RestoringColumn, SLOT_COUNT_MAX,
-    Slots, Stop, VectorSettings,
-};
+use quiver_core::index::{Column, RestoringColumn, Stop, VectorSettings};
 use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
+use quiver_paging::checkpoint::{CheckpointError, Join};
+use quiver_paging::pager::{IndexFiles, Placement};
+use quiver_paging::slots::{Bitmap, Ids, PointLocation, SLOT_COUNT_MAX, Slots};
+use quiver_payload::index::{FieldSpec, RestoringField, RestoringSignatures};
 use quiver_storage::{PointHead, ShardStore, StorageError};
 
 use super::Maintenance;

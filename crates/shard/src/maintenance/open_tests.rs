@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, iter};
 
-use quiver_core::index::{Column, IndexParams, Join, Part, QuantizationParams, Spill, Stop, VectorStorage};
+use quiver_core::index::{Column, IndexParams, QuantizationParams, Stop, VectorStorage};
 use quiver_model::collection::Datatype;
 use quiver_model::ids::ShardId;
 use quiver_model::write::UpsertMode;
 use quiver_model::{
     Metric, NamedVectors, PayloadSelector, Point, PointId, PointOp, PointSelector, SparseVector, Vector, VectorSelector,
 };
+use quiver_paging::checkpoint::Join;
+use quiver_paging::pager::{Part, Spill};
 use quiver_storage::{PointDb, Position, StorageError};
 
 use super::{checkpoint, open_lazily};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quiver_core::index::payload::Signature;
 use quiver_model::{NamedVectors, PointId, Slot, VectorName};
+use quiver_payload::index::Signature;
 use quiver_storage::StorageError;
 
 use super::Maintenance;

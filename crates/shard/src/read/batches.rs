@@ -13,8 +13,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quiver_core::index::{Bitmap, Column, Pin, SearchParams, SlotHits, Stop, Stopped};
+use quiver_core::index::{Column, SearchParams, SlotHits, Stop, Stopped};
 use quiver_model::Vector;
+use quiver_paging::slots::{Bitmap, Pin};
 
 use super::Reader;
 use crate::state::with_scratch;

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 
 use quick_cache::sync::Cache;
-use quiver_core::filter::needs_vectors;
-use quiver_core::index::{Bitmap, Pin, PointLocation, Stop};
+use quiver_core::index::Stop;
 use quiver_model::payload::PayloadJson;
 use quiver_model::{Filter, PointId, Slot};
+use quiver_paging::slots::{Bitmap, Pin, PointLocation};
+use quiver_payload::filter::needs_vectors;
 use quiver_storage::StorageError;
 use roaring::RoaringBitmap;
 

@@ -9,10 +9,11 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use quiver_core::filter::{CompiledFilter, point_conditions};
-use quiver_core::index::{Bitmap, Column, Cost, Pin, Reason, SearchParams, SlotHits, Steps, Stop, Strategy};
+use quiver_core::index::{Column, Cost, Reason, SearchParams, SlotHits, Steps, Stop, Strategy};
 use quiver_model::filter::Predicate;
 use quiver_model::{Condition, Filter, PointId, Slot, Vector};
+use quiver_paging::slots::{Bitmap, Pin};
+use quiver_payload::filter::{CompiledFilter, point_conditions};
 use roaring::RoaringBitmap;
 
 use super::Reader;

@@ -7,8 +7,9 @@
 use std::borrow::Cow;
 
 use quiver_core::index::gpu::Anchor;
-use quiver_core::index::{Bitmap, Column, Pin, QuantizationParams, SearchParams, Stop};
+use quiver_core::index::{Column, QuantizationParams, SearchParams, Stop};
 use quiver_model::{Metric, Vector};
+use quiver_paging::slots::{Bitmap, Pin};
 
 use super::score::{Rank, Scoring, scaled_sigmoid};
 use super::search::Hit;

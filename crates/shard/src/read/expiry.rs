@@ -2,12 +2,12 @@
 //! whose time has come, by a condition that is added to their filters.
 
 use quiver_core::index::Stop;
-use quiver_core::index::payload::FieldIndex;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::{FieldIndexKind, expiry_path};
 use quiver_model::query::{Direction, StartFrom};
 use quiver_model::{Condition, Filter, PointId, PointOp, PointSelector};
+use quiver_payload::index::FieldIndex;
 
 use super::Reader;
 use super::search::EXCLUDED_IDS_MAX;

@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quiver_core::filter::{CompiledFilter, PointView, TextFields};
-use quiver_core::index::payload::FieldSpec;
 use quiver_core::index::{IndexParams, QuantizationParams, Reason, Stop, Strategy, VectorStorage};
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams, Stopwords, TextParams, TokenizerKind};
@@ -19,6 +17,8 @@ use quiver_model::{
     Condition, Filter, Metric, NamedVectors, Path, Payload, PayloadSelector, Point, PointId, PointOp, PointSelector,
     Vector, VectorSelector,
 };
+use quiver_payload::filter::{CompiledFilter, PointView, TextFields};
+use quiver_payload::index::FieldSpec;
 use quiver_storage::{PointDb, PointHead};
 use roaring::RoaringBitmap;
 use serde_json::{Value, json};

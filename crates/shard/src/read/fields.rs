@@ -2,11 +2,11 @@
 
 use std::cmp::Ordering;
 
-use quiver_core::filter::{CompiledFilter, TextFields};
 use quiver_core::index::Stop;
-use quiver_core::index::payload::{Bm25Scoring, FieldIndex, Order, TextStats};
 use quiver_model::query::{Direction, FacetHit, OrderBy, OrderValue};
 use quiver_model::{Filter, Path, PointId, Slot};
+use quiver_payload::filter::{CompiledFilter, TextFields};
+use quiver_payload::index::{Bm25Scoring, FieldIndex, Order, TextStats};
 use roaring::RoaringBitmap;
 
 use super::Reader;

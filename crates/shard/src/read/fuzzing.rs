@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use quiver_core::filter::{CompiledFilter, PointView, TextFields};
-use quiver_core::index::payload::{FieldIndex, FieldSpec};
 use quiver_model::filter::EffectivePredicates;
 use quiver_model::{Condition, Filter, Payload, PointId, Slot};
+use quiver_payload::filter::{CompiledFilter, PointView, TextFields};
+use quiver_payload::index::{FieldIndex, FieldSpec};
 use roaring::RoaringBitmap;
 
 use super::plan::field_bounds;
@@ -45,7 +45,7 @@ fn all(payloads: &[Payload]) -> RoaringBitmap {
 /// An index with payload `n` at slot `n`. Each slot had another payload before, and so had the slot after the last one.
 fn filled(spec: FieldSpec, payloads: &[Payload]) -> FieldIndex {
     let spec = Arc::new(spec);
-    let mut index = FieldIndex::new(Arc::clone(&spec), quiver_core::index::Placement::default());
+    let mut index = FieldIndex::new(Arc::clone(&spec), quiver_paging::pager::Placement::default());
     for (before, slot) in payloads.iter().rev().chain(payloads.first()).zip(0..) {
         index.put(Slot(slot), spec.select(before));
     }

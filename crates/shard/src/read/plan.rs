@@ -8,12 +8,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{Ordering, fence};
 
-use quiver_core::filter::{CompiledFilter, PointView, ValueTest, without_last_each};
-use quiver_core::index::payload::{Answer, FieldIndex};
-use quiver_core::index::{Bitmap, Column, Pin, Stop};
+use quiver_core::index::{Column, Stop};
 use quiver_model::filter::{EffectivePredicates, FieldCondition, MinShould, Predicate, Range};
 use quiver_model::payload::Segment;
 use quiver_model::{Condition, Filter, Path, Payload, PointId, Slot, VectorName};
+use quiver_paging::slots::{Bitmap, Pin};
+use quiver_payload::filter::{CompiledFilter, PointView, ValueTest, without_last_each};
+use quiver_payload::index::{Answer, FieldIndex};
 use roaring::RoaringBitmap;
 
 use super::Reader;

@@ -4,14 +4,15 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{Ordering, fence};
 
-use quiver_core::filter::CompiledFilter;
-use quiver_core::index::{Pin, PointLocation, Stop};
+use quiver_core::index::Stop;
 use quiver_model::payload::{PayloadJson, parse_keys};
 use quiver_model::vector::split_stored_name;
 use quiver_model::{
     Filter, NamedVectors, Payload, PayloadSelector, Point, PointId, PointVersion, Record, Slot, VectorName,
     VectorSelector,
 };
+use quiver_paging::slots::{Pin, PointLocation};
+use quiver_payload::filter::CompiledFilter;
 use quiver_storage::StorageError;
 
 use super::Reader;

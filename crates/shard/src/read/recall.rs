@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
-use quiver_core::index::{Bitmap, SearchParams, Stop, Stopped};
+use quiver_core::index::{SearchParams, Stop, Stopped};
 use quiver_model::datetime::Timestamp;
 use quiver_model::vector::split_stored_name;
 use quiver_model::{Vector, VectorName};
+use quiver_paging::slots::Bitmap;
 
 use super::Reader;
 use super::recall_history::RecallHistory;

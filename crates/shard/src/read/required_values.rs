@@ -6,9 +6,9 @@
 use std::sync::atomic::Ordering;
 
 use quiver_core::index::Stop;
-use quiver_core::index::payload::{Signature, ValueBits};
 use quiver_model::filter::{EffectivePredicates, Match, Predicate};
 use quiver_model::{Condition, Filter, PointId, Slot};
+use quiver_payload::index::{Signature, ValueBits};
 use roaring::RoaringBitmap;
 use serde::Serialize;
 

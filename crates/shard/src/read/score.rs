@@ -9,10 +9,11 @@ use std::collections::{HashMap, HashSet};
 use std::ptr;
 
 use quiver_core::distance::{Distances, distance, max_sim_distance, sparse_dot};
-use quiver_core::filter::CompiledFilter;
-use quiver_core::index::{Bitmap, Column, Cost, Pin, PointLocation, Reason, Stop, Strategy};
+use quiver_core::index::{Column, Cost, Reason, Stop, Strategy};
 use quiver_model::query::SearchOptions;
 use quiver_model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
+use quiver_paging::slots::{Bitmap, Pin, PointLocation};
+use quiver_payload::filter::CompiledFilter;
 use serde::{Deserialize, Serialize};
 
 use super::Reader;

@@ -8,10 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quiver_core::index::{
-    Bitmap, Column, Cost, Pin, PointLocation, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop,
-};
+use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop};
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Slot, Vector, VectorSelector};
+use quiver_paging::slots::{Bitmap, Pin, PointLocation};
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,10 @@
 //! these score higher than any farther point could, they are the result; otherwise the searches are repeated for more points. This
 //! works with every kind of dense index and filter, and is as accurate as those searches.
 
-use quiver_core::index::{Bitmap, Column, Cost, Pin, QuantizationParams, SearchParams, Stop};
+use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, Stop};
 use quiver_model::query::{Direction, SearchOptions};
 use quiver_model::{Metric, Slot, Vector};
+use quiver_paging::slots::{Bitmap, Pin};
 
 use super::examples::Likely;
 use super::plan::check;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::AddAssign;
 
-use quiver_core::index::payload::FieldIndex;
 use quiver_core::index::{Column, RecallStats};
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::{Path, VectorName};
+use quiver_payload::index::FieldIndex;
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 

@@ -4,9 +4,10 @@
 //! order of IDs, and comparing only the vectors of points that could precede those found so far. The longer the tie, the sooner
 //! that ends. The result depends neither on the slots nor on the limit, so it is the same for all replicas and pages.
 
-use quiver_core::index::payload::Zone;
-use quiver_core::index::{Bitmap, Column, Cost, Pin, QuantizationParams, SearchParams, SlotHits, Stop};
+use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotHits, Stop};
 use quiver_model::{Filter, PointId, Slot, Vector};
+use quiver_paging::slots::{Bitmap, Pin};
+use quiver_payload::index::Zone;
 use roaring::RoaringBitmap;
 
 use super::Reader;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use quiver_core::index::Stop;
-use quiver_core::index::payload::FieldIndex;
 use quiver_model::query::OrderValue;
 use quiver_model::{Filter, Path, Slot};
+use quiver_payload::index::FieldIndex;
 use serde::{Deserialize, Serialize};
 
 use super::Reader;

@@ -5,11 +5,11 @@
 
 use std::ops::{Bound, RangeBounds};
 
-use quiver_core::filter::CompiledFilter;
 use quiver_core::index::Stop;
-use quiver_core::index::payload::Zone;
 use quiver_model::query::Direction;
 use quiver_model::{Filter, PointId, Slot};
+use quiver_payload::filter::CompiledFilter;
+use quiver_payload::index::Zone;
 
 use super::Reader;
 use super::bounds::Bounds;

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quiver_core::filter::point_conditions;
-use quiver_core::index::Placement;
-use quiver_core::index::payload::{FieldIndex, FieldSpec};
 use quiver_model::field_index::{FieldIndexKind, IntegerParams, KeywordParams};
 use quiver_model::filter::{Match, Predicate};
 use quiver_model::{Condition, Filter, Path, PointId};
+use quiver_paging::pager::Placement;
+use quiver_payload::filter::point_conditions;
+use quiver_payload::index::{FieldIndex, FieldSpec};
 
 use super::State;
 

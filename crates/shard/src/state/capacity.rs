@@ -6,8 +6,9 @@
 //! One command can still bring any number of values, if it sets a payload by a filter, and so can a new index over stored points. A field
 //! index that is about to run out of rows is *abandoned*: its replica goes on without it, and evaluates filters on the payloads.
 
-use quiver_core::index::{Fill, SLOT_COUNT_MAX};
 use quiver_model::Path;
+use quiver_paging::pager::Fill;
+use quiver_paging::slots::SLOT_COUNT_MAX;
 
 /// The rows that an array of an index can have.
 const ROWS_MAX: u64 = 1 << 32;

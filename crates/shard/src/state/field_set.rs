@@ -13,12 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use quiver_core::filter::TextFields;
-use quiver_core::index::payload::{FieldIndex, FieldSpec, FieldValues, Signatures};
-use quiver_core::index::{IndexFiles, Placement};
 use quiver_model::collection::Expiry;
 use quiver_model::field_index::{FieldIndexKind, expiry_path};
 use quiver_model::{Condition, Path, PointId, Slot};
+use quiver_paging::pager::{IndexFiles, Placement};
+use quiver_payload::filter::TextFields;
+use quiver_payload::index::{FieldIndex, FieldSpec, FieldValues, Signatures};
 use quiver_storage::StorageError;
 use roaring::RoaringBitmap;
 

@@ -3,8 +3,8 @@
 //! Points that are inserted in the order of their IDs fill the blocks in that order. The smallest IDs in a set of slots are then found
 //! in a few blocks. Ranges only grow, so they remain valid for every slot that has had a point.
 
-use quiver_core::index::payload::{Zone, Zones};
 use quiver_model::{PointId, Slot};
+use quiver_payload::index::{Zone, Zones};
 
 /// A number that never decreases as IDs increase. Different IDs can have the same one.
 pub(crate) fn sort_key(id: &PointId) -> u64 {

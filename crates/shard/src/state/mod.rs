@@ -45,11 +45,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, RwLock};
-use quiver_core::filter::TextFields;
-use quiver_core::index::{Column, DenseIndex, Ids, IndexFiles, PointLocation, Scratch, Slots, Stop, Tuning};
+use quiver_core::index::{Column, DenseIndex, Scratch, Stop, Tuning};
 use quiver_model::collection::Expiry;
 use quiver_model::vector::split_stored_name;
 use quiver_model::{PointId, PointVersion, Slot, VectorName};
+use quiver_paging::pager::IndexFiles;
+use quiver_paging::slots::{Ids, PointLocation, Slots};
+use quiver_payload::filter::TextFields;
 use quiver_storage::{ShardStore, StorageError};
 use serde::{Deserialize, Serialize};
 

@@ -1,9 +1,9 @@
 //! Decides what the guard of a command asks for (`shard::guard`): its precondition, and which points had expired.
 
-use quiver_core::filter::CompiledFilter;
 use quiver_model::collection::note_written_at;
 use quiver_model::write::Precondition;
 use quiver_model::{Filter, Payload, PointId, PointOp, PointSelector};
+use quiver_payload::filter::CompiledFilter;
 use quiver_storage::StorageError;
 
 use super::{Edit, text_fields_of};

@@ -20,14 +20,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
-use quiver_core::filter::{CompiledFilter, PointView, TextFields, for_log, has_text_conditions, needs_vectors};
-use quiver_core::index::payload::{FieldSpec, Signature};
-use quiver_core::index::{Pin, PointLocation};
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::ids::SlotRange;
 use quiver_model::point::{payload_bytes, vectors_bytes};
 use quiver_model::write::{PointVectors, UpsertMode};
 use quiver_model::{Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, VectorName};
+use quiver_paging::slots::{Pin, PointLocation};
+use quiver_payload::filter::{CompiledFilter, PointView, TextFields, for_log, has_text_conditions, needs_vectors};
+use quiver_payload::index::{FieldSpec, Signature};
 use quiver_storage::{PointHead, ShardBatch, StorageError};
 
 use super::update::{Changing, MemoryUpdate, NewPayload};
