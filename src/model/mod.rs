@@ -1,10 +1,14 @@
 //! The released API of the data model.
 
+mod results;
+
 pub use quiver_model::{
     CollectionConfig, CollectionName, Condition, ConditionShape, Filter, Metric, MultiVector, NamedVectors, Path,
-    Payload, PayloadSelector, Point, PointId, PointOp, PointSelector, PointVersion, QueryRequest, Record, ScoredPoint,
-    ShardId, Slot, SparseVector, Vector, VectorName, VectorParams, VectorSelector, VectorsConfig,
+    Payload, PayloadSelector, Point, PointId, PointOp, PointSelector, PointVersion, QueryRequest, ShardId, Slot,
+    SparseVector, Vector, VectorName, VectorParams, VectorSelector, VectorsConfig,
 };
+pub use quiver_shard::Record;
+pub use results::ScoredPoint;
 pub mod collection {
     pub use quiver_model::collection::{
         AliasAction, BinaryEncoding, BinaryQuantization, BinaryQueryEncoding, CollectionConfig, CollectionConfigDiff,
@@ -63,13 +67,13 @@ pub mod payload {
     pub use quiver_model::payload::{PAYLOAD_DEPTH_MAX, Path, PathError, Payload, Segment, depth_of};
 }
 pub mod point {
-    pub use quiver_model::point::{
-        Point, PrefetchResult, PrefetchResults, Record, ScoredPoint, payload_bytes, vectors_bytes,
-    };
+    pub use super::{Record, ScoredPoint};
+    pub use quiver_model::point::{Point, PrefetchResult, PrefetchResults, payload_bytes, vectors_bytes};
 }
 pub mod query {
+    pub use super::results::Group;
     pub use quiver_model::query::{
-        ContextPair, Direction, FacetHit, FacetRequest, FacetValue, Fusion, Group, GroupId, GroupsRequest, IdfCorpus,
+        ContextPair, Direction, FacetHit, FacetRequest, FacetValue, Fusion, GroupId, GroupsRequest, IdfCorpus,
         InvalidLevel, LookupFrom, Matrix, MatrixRequest, Mmr, OrderBy, OrderValue, QueryLevel, QueryRequest, Ranking,
         RecommendStrategy, RelevanceFeedback, ScrollRequest, SearchOptions, StartFrom, Target, WithLookup,
     };

@@ -215,6 +215,11 @@ async fn answers_for_which_there_is_no_memory_are_refused() {
     {
         read("points/scroll", &body).await.result();
     }
+    // These payloads fit only as text.
+    read("points", &json!({"ids": ids[15..], "with_vector": true})).await.result();
+    read("points/scroll", &json!({"offset": 15, "limit": 15})).await.result();
+    read("points/query", &half).await.result();
+    read("points/query/batch", &json!({"searches": [half]})).await.result();
     api.memory.record(0);
     for (path, body) in &reads {
         read(path, body).await.result();

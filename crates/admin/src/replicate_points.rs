@@ -18,6 +18,7 @@ use quiver_engine::route::CollectionRoute;
 use quiver_engine::write::plan_write;
 use quiver_engine::{Reach, WriteOptions, with_deadline};
 use quiver_model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::payload::ResultPayload;
 use quiver_model::query::ScrollRequest;
 use quiver_model::{Filter, PayloadSelector, Point, PointId, Record, VectorSelector};
 use quiver_runtime::task;
@@ -150,5 +151,9 @@ impl Admin {
 /// The point of a record that was read with payload and vectors.
 fn whole(record: Record) -> Point {
     let Record { id, payload, vectors, .. } = record;
-    Point { id, vectors: vectors.unwrap_or_default(), payload: payload.unwrap_or_default() }
+    Point {
+        id,
+        vectors: vectors.unwrap_or_default(),
+        payload: payload.map(ResultPayload::into_parsed).unwrap_or_default(),
+    }
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use crate::StoredPayloads;
+use quiver_model::payload::PayloadForm;
+
 use crate::pool::Admission;
 use crate::route::CollectionRoute;
 use crate::seen::TraceRecorder;
@@ -26,8 +27,8 @@ pub struct RequestContext {
     pub(crate) dry_run: Option<Arc<AtomicBool>>,
     /// When the request looked up its collection for the first time.
     pub(crate) began: Instant,
-    /// It is set only for the last read of a request, by [`CollectionRoute::for_response`].
-    pub(crate) stored_payloads: Option<StoredPayloads>,
+    /// The form in which whole payloads are fetched.
+    pub(crate) payload_form: PayloadForm,
 }
 
 impl RequestContext {
@@ -40,7 +41,7 @@ impl RequestContext {
             covers_all_tenants: false,
             dry_run: None,
             began: Instant::now(),
-            stored_payloads: None,
+            payload_form: PayloadForm::Parsed,
         }
     }
 }

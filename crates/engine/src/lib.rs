@@ -14,8 +14,7 @@
 //! - who may do what: `access`, `tenant`, `strict`;
 //! - where a call goes: `scope`, `lookup`, `dry_run`, `route`, `several`, `throttle`;
 //! - changes of points: `write` (the whole path), `checks`, `guards`;
-//! - a search: `query` (start here), `context`, `retry`, `barrier`, `fan_out` (one read of all shards), `pool`, `remote`, `merge`,
-//!   `stored_payloads`;
+//! - a search: `query` (start here), `context`, `retry`, `barrier`, `fan_out` (one read of all shards), `pool`, `remote`, `merge`;
 //! - other reads: `read`, `versions`, `facet`, `counts`;
 //! - what is recorded about a request: `seen`, `explain`, `warnings`, `unindexed`.
 //!
@@ -49,7 +48,6 @@ pub mod route;
 mod scope;
 pub mod seen;
 pub mod several;
-mod stored_payloads;
 pub mod strict;
 pub mod tenant;
 mod throttle;
@@ -74,7 +72,6 @@ pub use seen::{
     CallTrace, Identity, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace,
     with_trace_or,
 };
-pub use stored_payloads::StoredPayloads;
 pub use strict::{RateExceeded, RetryLater, Violation};
 pub use tenant::Tenant;
 pub use unindexed::UnindexedField;

@@ -40,10 +40,11 @@ impl Engine {
     ) -> Result<Vec<Record>, Error> {
         let (scope, read) = (&scope.into(), &RecordsRead { ids, with_payload, with_vectors });
         self.read_from(&scope.collection, Accepts::Several, scope.reach(1), options, |route| async move {
-            let route = route.read_by(scope.selector(0))?;
+            let mut route = route.read_by(scope.selector(0))?;
+            route.context.payload_form = scope.payload_form;
             route.check_shown(&read.with_vectors)?;
             self.admit_retrieve(&route, read.ids.len(), options)?;
-            let route = self.lazy_barrier(route, options).await?.for_response(scope.stored_payloads.as_ref());
+            let route = self.lazy_barrier(route, options).await?;
             match scope.shows_versions {
                 true => Box::pin(self.gather_one(&route, WithVersions(read.clone()), options)).await,
                 false => self.gather_one(&route, read.clone(), options).await,
@@ -67,7 +68,7 @@ impl Engine {
             if let Some(order) = &request.order_by {
                 route.check_indexed(&order.key, |key| Error::NoRangeIndex { key })?;
             }
-            let route = self.lazy_barrier(route, options).await?.for_response(scope.stored_payloads.as_ref());
+            let route = self.lazy_barrier(route, options).await?;
             self.gather_one(&route, Scroll::new(request.clone()), options).await
         })
         .await

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 
 use quiver_control::ShardRoute;
 use quiver_model::collection::{ShardKey, ShardKeySelector};
+use quiver_model::payload::PayloadForm;
 use quiver_model::write::Precondition;
 
 use crate::route::CollectionRoute;
-use crate::{Error, Reach, StoredPayloads};
+use crate::{Error, Reach};
 
 /// A collection's name or alias, for reads also a list of these, and the shard keys and the precondition of each request of the call.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,7 +24,7 @@ pub struct Scope {
     pub(crate) shows_versions: bool,
     /// Whether a scroll or a count is meant to cover all tenants.
     pub(crate) covers_all_tenants: bool,
-    pub(crate) stored_payloads: Option<StoredPayloads>,
+    pub(crate) payload_form: PayloadForm,
     /// As `selectors`, for writes.
     preconditions: Vec<Option<Precondition>>,
 }
@@ -43,7 +44,7 @@ impl Scope {
             has_errors_per_query: false,
             shows_versions: false,
             covers_all_tenants: false,
-            stored_payloads: None,
+            payload_form: PayloadForm::Parsed,
             preconditions: Vec::new(),
         }
     }
@@ -69,9 +70,9 @@ impl Scope {
         Scope { covers_all_tenants, ..self }
     }
 
-    /// Lets a retrieval, a scroll or a single query put payloads into `table` instead of into its points.
-    pub fn with_stored_payloads(self, table: &StoredPayloads) -> Scope {
-        Scope { stored_payloads: Some(table.clone()), ..self }
+    /// Lets a read return payloads as their stored JSON text, for a caller that does not look into them.
+    pub fn with_payload_text(self) -> Scope {
+        Scope { payload_form: PayloadForm::Text, ..self }
     }
 
     /// With a precondition, or none, for each write.
@@ -151,6 +152,7 @@ impl CollectionRoute {
     pub(crate) fn listed_by(&self, scope: &Scope) -> Result<CollectionRoute, Error> {
         let mut route = self.read_by(scope.selector(0))?;
         route.context.covers_all_tenants = scope.covers_all_tenants;
+        route.context.payload_form = scope.payload_form;
         Ok(route)
     }
 

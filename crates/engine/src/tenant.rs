@@ -12,9 +12,11 @@ use std::sync::Arc;
 
 use quiver_model::collection::StrictModeConfig;
 use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
+use quiver_model::payload::{ResultPayload, parse_keys};
 use quiver_model::write::UpsertMode;
 use quiver_model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
-use quiver_payload::filter::{PointView, matches};
+use quiver_payload::filter::{CompiledFilter, PointView};
+use quiver_storage::{DAMAGED_POINTS_ADVICE, StorageError, count_damage};
 use serde_json::{Map, Value};
 
 use crate::{Error, Forbidden};
@@ -42,6 +44,12 @@ pub(crate) fn having(fields: &[(Path, Value)]) -> Option<Filter> {
         Some(Condition::Field(FieldCondition { key: key.clone(), predicates: vec![Predicate::Match(operand)] }))
     };
     Some(Filter { must: fields.iter().map(condition).collect::<Option<_>>()?, ..Filter::default() })
+}
+
+fn corrupted(error: serde_json::Error) -> StorageError {
+    count_damage(1);
+    let what = format!("a payload cannot be parsed: {error}");
+    StorageError::Damaged { path: "kvdb".into(), what, advice: DAMAGED_POINTS_ADVICE }
 }
 
 impl Tenant {
@@ -76,14 +84,24 @@ impl Tenant {
         filter.unwrap_or_default().merged(self.filter.clone())
     }
 
-    /// The wanted part of a record that was read with its whole payload; `None`: it is not the tenant's.
-    pub(crate) fn shown(&self, mut record: Record, wanted: &PayloadSelector) -> Option<Record> {
-        let payload = record.payload.take().unwrap_or_default();
-        if !matches(&self.filter, &PointView { id: &record.id, payload: &payload, has_vector: &|_| false }) {
-            return None;
+    /// Returns the wanted parts of those records that are the tenant's. They must have been read with their whole payloads.
+    pub(crate) fn shown(&self, records: Vec<Record>, wanted: &PayloadSelector) -> Result<Vec<Record>, Error> {
+        let (filter, mut shown) = (CompiledFilter::new(&self.filter), Vec::with_capacity(records.len()));
+        for mut record in records {
+            let Some(whole) = record.payload.take() else { continue };
+            let payload = match &whole {
+                ResultPayload::Parsed(payload) => payload,
+                ResultPayload::Text(json) => &parse_keys(json.as_bytes(), filter.payload_keys()).map_err(corrupted)?,
+            };
+            if filter.matches(&PointView { id: &record.id, payload, has_vector: &|_| false }) {
+                record.payload = match wanted {
+                    PayloadSelector::All => Some(whole),
+                    part => part.select(whole.into_parsed()).map(ResultPayload::Parsed),
+                };
+                shown.push(record);
+            }
         }
-        record.payload = wanted.select(payload);
-        Some(record)
+        Ok(shown)
     }
 
     /// The change, for the tenant's points only. Fails if they, or new ones, could then be another tenant's.

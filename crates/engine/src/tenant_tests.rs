@@ -1,5 +1,6 @@
 //! Which points a tenant sees, and which changes it may make.
 
+use quiver_model::payload::PayloadJson;
 use quiver_model::write::UpsertMode;
 use quiver_model::{NamedVectors, Point, PointId, PointSelector};
 use serde_json::json;
@@ -32,18 +33,21 @@ fn a_tenant_is_told_by_strings_integers_and_booleans() {
 
 #[test]
 fn records_of_others_are_not_shown_whatever_part_is_wanted() {
-    let shown = |value: Value, wanted: PayloadSelector| {
-        let record = Record {
-            id: PointId::Num(1),
-            payload: Some(payload(value)),
-            vectors: None,
-            order_value: None,
-            shard_key: None,
-            collection: None,
-            version: None,
-        };
-        tenant().shown(record, &wanted).map(|record| record.payload)
+    let read = |payload, wanted: &PayloadSelector| {
+        let (vectors, order_value, shard_key, collection, version) = Default::default();
+        let record = Record { id: PointId::Num(1), payload, vectors, order_value, shard_key, collection, version };
+        Ok::<_, Error>(
+            tenant().shown(vec![record], wanted)?.pop().map(|one| one.payload.map(ResultPayload::into_parsed)),
+        )
     };
+    let text = |json: &str| PayloadJson::new(json.as_bytes()).map(ResultPayload::Text);
+    let shown = |value: Value, wanted: PayloadSelector| {
+        let shown = read(text(&value.to_string()), &wanted).unwrap();
+        assert_eq!(shown, read(Some(payload(value).into()), &wanted).unwrap());
+        shown
+    };
+    let corrupted = read(text(r#"{"team":7e999}"#), &PayloadSelector::All);
+    assert!(matches!(corrupted, Err(Error::Storage { source }) if source.is_damage()));
     let own = json!({"user": {"id": ["a", "b"]}, "team": 7, "x": 1});
     assert_eq!(shown(own.clone(), PayloadSelector::All), Some(Some(payload(own.clone()))));
     assert_eq!(shown(own.clone(), PayloadSelector::Include(vec![path("x")])), Some(Some(payload(json!({"x": 1})))));

@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::collection::ShardKey;
 use super::highlight::Highlight;
 use super::ids::{PointId, PointVersion};
-use super::payload::Payload;
+use super::payload::{Payload, ResultPayload};
 use super::query::OrderValue;
 use super::vector::{NamedVectors, Vector};
 
@@ -25,7 +25,7 @@ pub struct Point {
 pub struct Record {
     pub id: PointId,
     /// `None` when the selector asked for no payload.
-    pub payload: Option<Payload>,
+    pub payload: Option<ResultPayload>,
     /// `None` when the selector asked for no vectors.
     pub vectors: Option<NamedVectors>,
     /// The value it was ordered by, with `order_by`.
@@ -46,9 +46,11 @@ const NODE_MEMBERS: usize = 11;
 impl Record {
     /// About how much memory its payload and vectors take, and the text of its id.
     pub fn memory_bytes(&self) -> usize {
-        self.id.as_text().map_or(0, str::len)
-            + self.payload.as_ref().map_or(0, payload_bytes)
-            + self.vectors.as_ref().map_or(0, vectors_bytes)
+        let payload = self.payload.as_ref().map_or(0, |payload| match payload {
+            ResultPayload::Parsed(payload) => payload_bytes(payload),
+            ResultPayload::Text(json) => json.as_bytes().len(),
+        });
+        self.id.as_text().map_or(0, str::len) + payload + self.vectors.as_ref().map_or(0, vectors_bytes)
     }
 }
 
@@ -98,7 +100,7 @@ pub struct ScoredPoint {
     pub version: PointVersion,
     /// The score that clients are shown, not the internal distance.
     pub score: f32,
-    pub payload: Option<Payload>,
+    pub payload: Option<ResultPayload>,
     pub vectors: Option<NamedVectors>,
     /// The value it was ordered by, with `order_by`.
     pub order_value: Option<OrderValue>,
@@ -134,7 +136,7 @@ mod tests {
     fn the_memory_of_a_record_is_that_of_its_payload_and_vectors() {
         let record = |payload: Option<Value>, vector: Option<Vector>| Record {
             id: PointId::Num(1),
-            payload: payload.map(|payload| Payload(payload.as_object().unwrap().clone())),
+            payload: payload.map(|payload| Payload(payload.as_object().unwrap().clone()).into()),
             vectors: vector.map(|vector| NamedVectors::from([(String::new(), vector)])),
             order_value: None,
             shard_key: None,

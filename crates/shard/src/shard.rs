@@ -8,11 +8,11 @@ use quiver_core::index::gpu::Gpu;
 use quiver_core::index::{IndexMemory, SparseCounts, Stop, Stopped, Tuning, VectorSettings};
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::FieldIndexKind;
-use quiver_model::payload::PayloadJson;
+use quiver_model::payload::PayloadForm;
 use quiver_model::query::{FacetHit, OrderBy, OrderValue, SearchOptions};
 use quiver_model::vector::Incarnation;
 use quiver_model::{
-    Condition, Filter, Path, PayloadSelector, Point, PointId, PointOp, PointVersion, Record, VectorName, VectorSelector,
+    Condition, Filter, Path, PayloadSelector, Point, PointId, PointOp, PointVersion, VectorName, VectorSelector,
 };
 use quiver_paging::checkpoint::{CheckpointError, Join};
 use quiver_payload::index::TextStats;
@@ -24,8 +24,8 @@ use crate::read::{FieldStatus, Reader};
 use crate::state::State;
 use crate::{
     Entry, Fence, FieldSettings, Found, FoundBy, Full, GraphPart, Inspected, Interval, Moment, Nearest, Outcome,
-    PointDigest, PointsView, RandomSample, Rank, ReadCache, ReadError, RecallHistory, ShardMemory, ShardSettings,
-    ShardStatus, ShardSummary, Spellings, TextSearch, ValueStats, VectorCounts,
+    PointDigest, PointsView, RandomSample, Rank, ReadCache, ReadError, RecallHistory, Record, ShardMemory,
+    ShardSettings, ShardStatus, ShardSummary, Spellings, TextSearch, ValueStats, VectorCounts,
 };
 
 /// One replica of one shard. Shared through `Arc`; all methods take `&self`.
@@ -124,10 +124,9 @@ forward! {
     /// until it returns false.
     fn get_found(ids: &[PointId], found: Option<FoundBy<'_>>, selectors: (&PayloadSelector, &VectorSelector),
         stop: &Stop, show: &mut dyn FnMut(Vec<Record>) -> bool) -> Result<(), ReadError>;
-    /// Returns the payloads of those of `ids` that exist, as they are stored. It returns `None` if the points may have changed since
-    /// they were `found`, because only [`Shard::get_found`] can test their filter again.
-    fn stored_payloads(ids: &[PointId], found: Option<FoundBy<'_>>)
-        -> Result<Option<Vec<(PointId, PayloadJson)>>, StorageError>;
+    /// Like [`Shard::get_found`], but can return payloads as their stored text.
+    fn fetch(ids: &[PointId], found: Option<FoundBy<'_>>, wanted: (&PayloadSelector, PayloadForm, &VectorSelector),
+        stop: &Stop, show: &mut dyn FnMut(Vec<quiver_model::Record>) -> bool) -> Result<(), ReadError>;
     /// The versions of those of `ids` that exist.
     fn versions_of(ids: &[PointId]) -> Vec<(PointId, PointVersion)>;
     /// The existing ones of `ids`, in their order.

@@ -11,7 +11,7 @@ use quiver_model::vector::normalize_rows;
 use quiver_model::write::{PointVectors, UpsertMode};
 use quiver_model::{
     Condition, Filter, Metric, MultiVector, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp,
-    PointSelector, Record, SparseVector, Vector, VectorSelector,
+    PointSelector, SparseVector, Vector, VectorSelector,
 };
 use quiver_storage::{DbSettings, PointDb, PointHead};
 use serde_json::json;
@@ -785,7 +785,7 @@ fn points_that_do_not_pass_are_left_out_also_while_others_change() {
     let (blue, nothing) = (color_is("blue"), PayloadSelector::Include(Vec::new()));
     let found = |by: Option<FoundBy<'_>>, with_payload: &PayloadSelector| {
         let mut shown = Vec::new();
-        let mut show = |records: Vec<Record>| {
+        let mut show = |records: Vec<crate::Record>| {
             shown.extend(records.into_iter().map(|record| record.id));
             true
         };

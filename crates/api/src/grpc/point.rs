@@ -1,6 +1,7 @@
 //! Conversion of ids, points and selectors (docs/protocol.md, "Point ids", "Vectors" and "Selectors").
 
 use quiver_model::highlight::Highlight;
+use quiver_model::payload::ResultPayload;
 use quiver_model::point::{PrefetchResult, PrefetchResults};
 use quiver_model::write::PointVectors;
 use quiver_model::{PayloadSelector, Point, PointId, PointSelector, Record, ScoredPoint, VectorSelector};
@@ -160,7 +161,7 @@ pub(super) fn consistency_from_wire(
 pub(super) fn wire_from_record(record: Record) -> pb::RetrievedPoint {
     pb::RetrievedPoint {
         id: Some(wire_from_id(record.id)),
-        payload: wire_from_payload(record.payload),
+        payload: wire_from_payload(record.payload.map(ResultPayload::into_parsed)),
         vectors: record.vectors.map(wire_from_vectors),
         shard_key: record.shard_key.map(wire_from_key),
         order_value: record.order_value.map(wire_from_order_value),
@@ -173,7 +174,7 @@ pub(super) fn wire_from_record(record: Record) -> pb::RetrievedPoint {
 pub(super) fn wire_from_hit(hit: ScoredPoint) -> pb::ScoredPoint {
     pb::ScoredPoint {
         id: Some(wire_from_id(hit.id)),
-        payload: wire_from_payload(hit.payload),
+        payload: wire_from_payload(hit.payload.map(ResultPayload::into_parsed)),
         score: hit.score,
         version: hit.version,
         vectors: hit.vectors.map(wire_from_vectors),
@@ -313,7 +314,7 @@ mod tests {
             version: 9,
             prefetch: Vec::new(),
             score: 0.5,
-            payload: Some(payload),
+            payload: Some(payload.into()),
             vectors: None,
             order_value: None,
             shard_key: None,

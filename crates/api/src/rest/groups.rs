@@ -312,11 +312,11 @@ pub(super) async fn groups<B: GroupsBody>(BodyCall { call, body }: BodyCall<Stri
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
     let convert = |errors: &mut ValidationErrors| groups_request(errors, At::Root.field(B::PLACE), body, grouping);
     let request = call.converted(convert).await?;
-    let groups = call.service.query_groups(scope, request, options).await?;
+    let groups = call.service.query_groups(scope.with_payload_text(), request, options).await?;
     let groups = groups.into_iter().map(|Group { id, hits, lookup }| GroupOut {
         id: GroupIdOut(id),
-        hits: hits.into_iter().map(ScoredPointOut::new).collect(),
-        lookup: lookup.map(RecordOut::new),
+        hits: hits.into_iter().map(ScoredPointOut).collect(),
+        lookup: lookup.map(RecordOut),
     });
     call.answer(GroupsOut { groups: groups.collect() })
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use quiver_model::collection::ShardKeySelector;
 use quiver_model::query::ScrollRequest;
 use quiver_model::{PayloadSelector, PointId, ScoredPoint, VectorSelector};
-use quiver_service::{Error, HitsAndTotal, Scope, StoredPayloads};
+use quiver_service::{Error, HitsAndTotal, Scope};
 use schemars::JsonSchema;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -35,11 +35,11 @@ pub(super) async fn retrieve_one(call: Call<(String, String)>) -> Envelope<Recor
     let options = call.read_options()?;
     let (collection, id) = &call.path;
     let id: PointId = id.parse().map_err(ApiError::wrong_input)?;
-    let service = &call.service;
+    let scope = Scope::from(collection).with_payload_text();
     let found =
-        service.retrieve(collection, vec![id.clone()], PayloadSelector::All, VectorSelector::All, options).await?;
+        call.service.retrieve(scope, vec![id.clone()], PayloadSelector::All, VectorSelector::All, options).await?;
     match found.into_iter().next() {
-        Some(record) => call.answer(RecordOut::new(record)),
+        Some(record) => call.answer(RecordOut(record)),
         None => Err(ApiError::not_found(format_args!("Point with id {id} does not exists!"))),
     }
 }
@@ -64,11 +64,9 @@ pub(super) async fn retrieve(BodyCall { call, body }: BodyCall<String, Retrieve>
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key)).with_versions(with_version);
     let with_payload = from_body(|errors| selectors::payload(errors, body.with_payload, PayloadSelector::All))?;
     let with_vectors = selectors::vectors(body.with_vector);
-    let (service, stored) = (&call.service, StoredPayloads::default());
-    let records = service
-        .retrieve(scope.with_stored_payloads(&stored), ids(body.ids), with_payload, with_vectors, options)
-        .await?;
-    call.answer(RecordOut::all(records, &stored))
+    let records =
+        call.service.retrieve(scope.with_payload_text(), ids(body.ids), with_payload, with_vectors, options).await?;
+    call.answer(records.into_iter().map(RecordOut).collect())
 }
 
 #[derive(Deserialize, JsonSchema)]
@@ -118,9 +116,8 @@ pub(super) async fn scroll(BodyCall { call, mut body }: BodyCall<String, Scroll>
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
     let scope = scope.with_all_tenants(headers::is_on(None, &call.headers, headers::ALL_TENANTS)?);
     let request = call.converted(|errors| body.convert(errors)).await?;
-    let stored = StoredPayloads::default();
-    let page = call.service.scroll(scope.with_stored_payloads(&stored), request, options).await?;
-    let points = RecordOut::all(page.points, &stored);
+    let page = call.service.scroll(scope.with_payload_text(), request, options).await?;
+    let points = page.points.into_iter().map(RecordOut).collect();
     call.answer(Page { points, next_page_offset: page.next_offset.map(IdOut) })
 }
 
@@ -280,7 +277,7 @@ impl From<QueryError> for Hits {
 }
 
 fn hits(points: Vec<ScoredPoint>) -> Vec<ScoredPointOut> {
-    points.into_iter().map(ScoredPointOut::new).collect()
+    points.into_iter().map(ScoredPointOut).collect()
 }
 
 pub(super) async fn query(BodyCall { call, mut body }: BodyCall<String, QueryBody>) -> Envelope<Hits> {
@@ -326,11 +323,9 @@ async fn run(call: &Call<String>, scope: Scope, body: QueryBody, place: &'static
     let options = call.read_options()?;
     let with_total = headers::is_on(body.with_total, &call.headers, headers::WITH_TOTAL)?;
     let request = call.converted(move |errors| body.convert(errors, At::Root.field(place))).await?;
-    let stored = StoredPayloads::default();
-    let scope = scope.with_stored_payloads(&stored);
+    let scope = scope.with_payload_text();
     let mut found = call.service.query_with_totals(scope, vec![request], &[with_total], options).await?;
-    let (points, total) = found.pop().unwrap_or_default();
-    Ok(Hits { points: ScoredPointOut::all(points, &stored), total, error: None })
+    Ok(found.pop().unwrap_or_default().into())
 }
 
 async fn run_batch(
@@ -348,7 +343,7 @@ async fn run_batch(
         checks::each(bodies, |i, body| body.convert(errors, at.item(i).field(place)))
     };
     let requests = call.converted(convert).await?;
-    Ok(call.service.query_outcomes(scope, requests, &with_totals, options).await?)
+    Ok(call.service.query_outcomes(scope.with_payload_text(), requests, &with_totals, options).await?)
 }
 
 #[cfg(test)]

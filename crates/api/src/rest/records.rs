@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use quiver_model::highlight::Highlight;
-use quiver_model::payload::PayloadJson;
+use quiver_model::payload::ResultPayload;
 use quiver_model::point::PrefetchResult;
 use quiver_model::query::OrderValue;
-use quiver_model::{NamedVectors, Payload, PointId, Record, ScoredPoint, Vector};
-use quiver_service::{StoredPayloads, WriteAck, WriteStatus};
+use quiver_model::{NamedVectors, PointId, Record, ScoredPoint, Vector};
+use quiver_service::{WriteAck, WriteStatus};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::ser::{SerializeMap, SerializeStruct};
 use serde::{Serialize, Serializer};
@@ -101,28 +101,14 @@ fn selected_schemas(schemas: &mut SchemaGenerator) -> [(&'static str, Schema); 5
     ]
 }
 
-/// A point, with the selected members. If it has no payload of its own, the second field may have that.
-pub(super) struct RecordOut(Record, Option<PayloadJson>);
-
-impl RecordOut {
-    pub(super) fn new(record: Record) -> RecordOut {
-        RecordOut(record, None)
-    }
-
-    pub(super) fn all(records: Vec<Record>, stored: &StoredPayloads) -> Vec<RecordOut> {
-        records
-            .into_iter()
-            .map(|record| (stored.get(&record.id), record))
-            .map(|(json, record)| RecordOut(record, json))
-            .collect()
-    }
-}
+/// A point, with the selected members.
+pub(super) struct RecordOut(pub Record);
 
 impl Serialize for RecordOut {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let mut out = serializer.serialize_struct("Record", 4)?;
         out.serialize_field("id", &IdOut(self.0.id.clone()))?;
-        serialize_selected::<S>(&mut out, (&self.0.payload, &self.1), &self.0.vectors)?;
+        serialize_selected::<S>(&mut out, &self.0.payload, &self.0.vectors)?;
         serialize_if_given::<S>(&mut out, "shard_key", self.0.shard_key.clone().map(KeyOut))?;
         serialize_order_value::<S>(&mut out, self.0.order_value)?;
         serialize_if_given::<S>(&mut out, "collection", self.0.collection.as_deref())?;
@@ -142,18 +128,8 @@ pub(super) fn finite(score: f32) -> f32 {
     score.clamp(f32::MIN, f32::MAX)
 }
 
-/// A hit, with the selected members. If it has no payload of its own, the second field may have that.
-pub(super) struct ScoredPointOut(ScoredPoint, Option<PayloadJson>);
-
-impl ScoredPointOut {
-    pub(super) fn new(hit: ScoredPoint) -> ScoredPointOut {
-        ScoredPointOut(hit, None)
-    }
-
-    pub(super) fn all(hits: Vec<ScoredPoint>, stored: &StoredPayloads) -> Vec<ScoredPointOut> {
-        hits.into_iter().map(|hit| (stored.get(&hit.id), hit)).map(|(json, hit)| ScoredPointOut(hit, json)).collect()
-    }
-}
+/// A hit, with the selected members.
+pub(super) struct ScoredPointOut(pub ScoredPoint);
 
 impl Serialize for ScoredPointOut {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
@@ -161,7 +137,7 @@ impl Serialize for ScoredPointOut {
         out.serialize_field("id", &IdOut(self.0.id.clone()))?;
         out.serialize_field("version", &self.0.version)?;
         out.serialize_field("score", &finite(self.0.score))?;
-        serialize_selected::<S>(&mut out, (&self.0.payload, &self.1), &self.0.vectors)?;
+        serialize_selected::<S>(&mut out, &self.0.payload, &self.0.vectors)?;
         serialize_if_given::<S>(&mut out, "shard_key", self.0.shard_key.clone().map(KeyOut))?;
         serialize_order_value::<S>(&mut out, self.0.order_value)?;
         serialize_if_given::<S>(&mut out, "collection", self.0.collection.as_deref())?;
@@ -219,14 +195,10 @@ fn serialize_order_value<S: Serializer>(
 
 fn serialize_selected<S: Serializer>(
     out: &mut S::SerializeStruct,
-    payload: (&Option<Payload>, &Option<PayloadJson>),
+    payload: &Option<ResultPayload>,
     vectors: &Option<NamedVectors>,
 ) -> Result<(), S::Error> {
-    match payload {
-        (Some(payload), _) => out.serialize_field("payload", &payload.0)?,
-        (None, Some(json)) => out.serialize_field("payload", json)?,
-        (None, None) => out.skip_field("payload")?,
-    }
+    serialize_if_given::<S>(out, "payload", payload.as_ref())?;
     match vectors {
         Some(vectors) => out.serialize_field("vector", &VectorsOut(vectors)),
         None => out.skip_field("vector"),

@@ -10,6 +10,7 @@ use quiver_control::{ReadKind, ShardRoute};
 use quiver_core::index::Stop;
 use quiver_core::memory::RequestMemory;
 use quiver_model::datetime::Timestamp;
+use quiver_model::payload::PayloadForm;
 use quiver_model::{Filter, PayloadSelector, PointId, PointVersion, Record, VectorSelector};
 use quiver_payload::filter::{needs_payload, needs_vectors};
 use quiver_shard::{FoundBy, Moment, NO_VERSION, ReadError, Shard};
@@ -132,11 +133,11 @@ impl FetchedPoints {
     pub(super) fn add(&mut self, place: usize, records: Vec<Record>) -> Result<(), Error> {
         let (label, tenant, repeats, mut bytes) = (self.label(place), &self.tenant, &self.repeats, 0);
         self.records.reserve(records.len());
-        let seen = records.into_iter().filter_map(|record| match tenant {
-            Some((tenant, wanted)) => tenant.shown(record, wanted),
-            None => Some(record),
-        });
-        self.records.extend(seen.map(|record| {
+        let seen = match tenant {
+            Some((tenant, wanted)) => tenant.shown(records, wanted)?,
+            None => records,
+        };
+        self.records.extend(seen.into_iter().map(|record| {
             let at = (place, record.id.clone());
             bytes += record.memory_bytes() * (1 + repeats.get(&at).copied().unwrap_or(0));
             (at, Record { shard_key: label.key.clone(), collection: label.collection.clone(), ..record })
@@ -152,15 +153,10 @@ impl FetchedPoints {
                 let shard = running.shard();
                 // The state of another replica, which may have replaced it meanwhile, has moments of its own.
                 let since = searched.filter(|one| Arc::ptr_eq(&one.shard, &shard)).map(|one| one.moment);
-                let (mut get, since) = match shard.unexpired(now).and_then(|unexpired| get.without_expired(&unexpired))
-                {
+                let (get, since) = match shard.unexpired(now).and_then(|unexpired| get.without_expired(&unexpired)) {
                     Some(narrowed) => (narrowed, None),
                     None => (get, since),
                 };
-                self.fetch_as_stored(place, &shard, &mut get, since, context)?;
-                if get.ids.is_empty() {
-                    continue;
-                }
                 let mut added = Ok(());
                 let fetched = get.read(&shard, since, stop, &mut |records| {
                     added = self.add(place, records);
@@ -172,41 +168,6 @@ impl FetchedPoints {
         }
         Ok(())
     }
-
-    /// Puts payloads into the request's table without parsing them, for as long as that is possible. It removes their IDs from `get`.
-    fn fetch_as_stored(
-        &mut self,
-        place: usize,
-        shard: &Shard,
-        get: &mut Get,
-        since: Option<Moment>,
-        FetchContext { what, route, stop, .. }: FetchContext<'_>,
-    ) -> Result<(), Error> {
-        /// The memory of this many payloads is counted at a time.
-        const POINTS_MAX: usize = 64;
-        let Some(table) = &route.context.stored_payloads else { return Ok(()) };
-        if get.with_payload != PayloadSelector::All || get.with_vectors != VectorSelector::None {
-            return Ok(());
-        }
-        let found = get.filter.as_deref().map(|filter| FoundBy { filter, since });
-        let mut done = 0;
-        for ids in get.ids.chunks(POINTS_MAX) {
-            let read = stop.poll().map_err(ReadError::from).and_then(|()| Ok(shard.stored_payloads(ids, found)?));
-            let Some(payloads) = read.map_err(|error| from_read(error, what))? else { break };
-            let (mut records, mut bytes) = (Vec::with_capacity(payloads.len()), 0);
-            for (id, json) in &payloads {
-                bytes += json.as_bytes().len() * (1 + self.repeats.get(&(place, id.clone())).copied().unwrap_or(0));
-                let (payload, vectors, order_value, shard_key, version, collection) = Default::default();
-                records.push(Record { id: id.clone(), payload, vectors, order_value, shard_key, version, collection });
-            }
-            self.memory.add_answer(bytes)?;
-            self.add(place, records)?;
-            table.extend(payloads);
-            done += ids.len();
-        }
-        get.ids.drain(..done);
-        Ok(())
-    }
 }
 
 /// Points of one shard by their ids.
@@ -214,6 +175,9 @@ impl FetchedPoints {
 pub struct Get {
     ids: Vec<PointId>,
     with_payload: PayloadSelector,
+    /// It applies to the shards of this node only.
+    #[serde(skip)]
+    payload_form: PayloadForm,
     with_vectors: VectorSelector,
     /// See [`Fetch::filter`]. It comes last in a message, which has one `Get`: nodes of the first version do not look there, and send
     /// none.
@@ -242,12 +206,12 @@ impl ShardRead for Get {
     fn without_expired(&self, unexpired: &Filter) -> Option<Get> {
         let filter = Some(Arc::new(and_unexpired(self.filter.as_deref(), unexpired)));
         let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
-        Some(Get { ids: self.ids.clone(), with_payload, with_vectors, filter })
+        Some(Get { ids: self.ids.clone(), with_payload, with_vectors, filter, ..*self })
     }
 }
 
 impl Get {
-    /// As [`Shard::get_found`]. `since`: a moment of this shard before the points were found, if one is known.
+    /// As [`Shard::fetch`]. `since`: a moment of this shard before the points were found, if one is known.
     fn read(
         &self,
         shard: &Shard,
@@ -256,7 +220,7 @@ impl Get {
         show: &mut dyn FnMut(Vec<Record>) -> bool,
     ) -> Result<(), ReadError> {
         let found = self.filter.as_deref().map(|filter| FoundBy { filter, since });
-        shard.get_found(&self.ids, found, (&self.with_payload, &self.with_vectors), stop, show)
+        shard.fetch(&self.ids, found, (&self.with_payload, self.payload_form, &self.with_vectors), stop, show)
     }
 
     /// Leaves up to `points_max` points to a read of their own. `None`: there are no more.
@@ -264,7 +228,7 @@ impl Get {
         let ids = self.ids.split_off(self.ids.len().saturating_sub(points_max));
         let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
         let filter = self.filter.clone();
-        (!ids.is_empty()).then_some(Get { ids, with_payload, with_vectors, filter })
+        (!ids.is_empty()).then_some(Get { ids, with_payload, with_vectors, filter, ..*self })
     }
 }
 
@@ -309,11 +273,14 @@ impl Fetch {
         // Ids pass as they did.
         let shows_more = self.with_payload != PayloadSelector::None || self.with_vectors != VectorSelector::None;
         let filter = self.filter.filter(|filter| shows_more && (needs_payload(filter) || needs_vectors(filter)));
+        let is_whole = self.with_payload == PayloadSelector::All;
+        let payload_form = if is_whole { route.context.payload_form } else { PayloadForm::Parsed };
         let with_payload = if route.tenant.is_some() { PayloadSelector::All } else { self.with_payload };
         let with_vectors = self.with_vectors;
         let get = |ids| Get {
             ids,
             with_payload: with_payload.clone(),
+            payload_form,
             with_vectors: with_vectors.clone(),
             filter: filter.clone(),
         };
@@ -324,7 +291,18 @@ impl Fetch {
 
 #[cfg(test)]
 mod tests {
+    use quiver_model::payload::{PayloadJson, ResultPayload};
+
     use super::*;
+
+    #[test]
+    fn records_have_the_same_bytes_between_nodes_in_both_forms() {
+        let sent = b"\x00\x07\x01\x07{\"a\":1}\x00\x00\x00";
+        let parsed: Record = postcard::from_bytes(sent).unwrap();
+        let text = Record { payload: PayloadJson::new(br#"{"a":1}"#).map(ResultPayload::Text), ..parsed.clone() };
+        assert!(matches!(parsed.payload, Some(ResultPayload::Parsed(_))));
+        assert_eq!([parsed, text].map(|record| postcard::to_stdvec(&record).unwrap()), [sent; 2]);
+    }
 
     /// Nodes of the first version know three fields.
     #[test]

@@ -68,7 +68,8 @@ impl Engine {
         mut request: GroupsRequest,
         options: ReadOptions,
     ) -> Result<Vec<Group>, Error> {
-        let route = route.read_by(scope.selector(0))?;
+        let mut route = route.read_by(scope.selector(0))?;
+        route.context.payload_form = scope.payload_form;
         self.interpret_texts(&route.collection.config, &mut request.root, 0)?;
         if has_rerank(&request.root) {
             // Groups are filled by several searches, and each would be reranked.
@@ -400,7 +401,7 @@ impl FetchRead for KeysRead {
         // With `order_by` a point may occur more than once.
         let mut known: HashMap<(usize, PointId), Vec<GroupId>> = HashMap::new();
         let groups = |hit: &ScoredHit| {
-            let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?;
+            let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?.parsed();
             Some(groups_of(&self.path, &payload.0)).filter(|groups| !groups.is_empty())
         };
         let keyed = self.hits.iter().filter_map(|hit| {

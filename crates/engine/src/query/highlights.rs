@@ -9,7 +9,7 @@ use quiver_model::field_index::FieldIndexKind;
 use quiver_model::filter::{Match, Predicate};
 use quiver_model::highlight::HighlightRequest;
 use quiver_model::inference::{Inference, Input, is_bm25};
-use quiver_model::payload::Segment;
+use quiver_model::payload::{ResultPayload, Segment};
 use quiver_model::query::{QueryLevel, Ranking, Target};
 use quiver_model::{Condition, Filter, Path, PayloadSelector, QueryRequest, ScoredPoint, Vector};
 use quiver_payload::filter::{ValueTest, without_last_each};
@@ -133,14 +133,15 @@ impl Highlighting {
         let patterns = Vec::from_iter(tests.iter().filter_map(ValueTest::pattern));
         for payload in hits.iter().filter_map(|hit| hit.payload.as_ref()) {
             stop.poll()?;
-            highlighter.learn_spellings(&field.strings(&payload.0).join("\n"));
+            highlighter.learn_spellings(&field.strings(&payload.parsed().0).join("\n"));
         }
         for hit in hits {
             stop.poll()?;
-            let texts = hit.payload.as_ref().map(|payload| field.strings(&payload.0));
+            let payload = hit.payload.take().map(ResultPayload::into_parsed);
+            let texts = payload.as_ref().map(|payload| field.strings(&payload.0));
             let texts = texts.filter(|texts| !matches!(texts.as_slice(), [] | [""]));
             hit.highlight = texts.map(|texts| Box::new(highlighter.highlight_with(&texts, &patterns, chars_max)));
-            hit.payload = hit.payload.take().and_then(|payload| self.with_payload.select(payload));
+            hit.payload = payload.and_then(|payload| self.with_payload.select(payload)).map(ResultPayload::Parsed);
         }
         Ok(())
     }

@@ -143,7 +143,7 @@ impl Engine {
         (scope, at_once): (&Scope, usize),
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
-        let route = self.lazy_barrier(route.read_by(selector)?, options).await?;
+        let mut route = self.lazy_barrier(route.read_by(selector)?, options).await?;
         let mut highlights = highlights::take(&route, &mut requests)?;
         for (place, request) in requests.iter_mut().enumerate() {
             let texts = words::filtered_texts(&mut request.root);
@@ -156,18 +156,20 @@ impl Engine {
         for (place, highlighting) in &mut highlights {
             highlighting.add_corrections_of(&plans[*place].root);
         }
-        let stored_payloads = scope.stored_payloads.as_ref().filter(|_| highlights.is_empty());
+        if highlights.is_empty() {
+            route.context.payload_form = scope.payload_form;
+        }
         let results = if plans.iter().all(|plan| plan.root.is_plain()) {
             let reads = plain_reads(&route, plans, scope.has_ids_once);
             let has_company =
                 reads.len() == 1 && route.local().count() == route.shards.len() && self.shared.cohorts.join().await;
-            let results = self.gather(&route.clone().for_response(stored_payloads), reads, options).await?;
+            let results = self.gather(&route, reads, options).await?;
             if has_company {
                 yield_to_others().await;
             }
             results
         } else {
-            Box::pin(self.run_trees(&route, plans, at_once, stored_payloads, options)).await?
+            Box::pin(self.run_trees(&route, plans, at_once, options)).await?
         };
         if highlights.is_empty() {
             Ok(results)

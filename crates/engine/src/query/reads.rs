@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use quiver_control::ReadKind;
 use quiver_core::index::{QuantizationParams, Stop};
+use quiver_model::payload::PayloadForm;
 use quiver_model::query::{Direction, OrderBy, OrderValue, SearchOptions};
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Record, ScoredPoint, Vector};
 use quiver_shard::{Among, FoundBy, Hit, Nearest, RandomSample, Rank, ReadError, Scoring, Shard, TextSearch};
@@ -70,7 +71,7 @@ impl LevelRead {
         let Some(ResultFields { with_payload, with_vectors }) = &self.fields else { return Ok(Part::Hits(hits)) };
         let (ids, mut records): (Vec<PointId>, _) = (hits.iter().map(|hit| hit.id.clone()).collect(), Vec::new());
         let found_by = query.filter.map(|filter| FoundBy { filter, since });
-        shard.get_found(&ids, found_by, (with_payload, with_vectors), stop, &mut |some| {
+        shard.fetch(&ids, found_by, (with_payload, PayloadForm::Parsed, with_vectors), stop, &mut |some| {
             records.extend(some);
             true
         })?;

@@ -111,7 +111,7 @@ impl FetchRead for PassagesRead {
 
     fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
         let with_passage = |hit: &ScoredHit| {
-            let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?;
+            let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?.parsed();
             let mut parts = Vec::from_iter(self.fields.iter().flat_map(|field| field.strings(&payload.0)));
             // A title is often the heading, too.
             parts.dedup_by(|part, before| self.fields.len() > 1 && part == before);

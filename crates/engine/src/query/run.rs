@@ -17,7 +17,7 @@ use super::result_fields::ResultFieldsRead;
 use super::{QueryPlan, fusion, prefetch_scores};
 use crate::merge::{Page, ScoredHit};
 use crate::route::CollectionRoute;
-use crate::{Engine, Error, ReadOptions, StoredPayloads};
+use crate::{Engine, Error, ReadOptions};
 
 type Running<'a> = Pin<Box<dyn Future<Output = Result<Vec<ScoredHit>, Error>> + Send + 'a>>;
 
@@ -28,12 +28,10 @@ impl Engine {
         route: &CollectionRoute,
         plans: Vec<QueryPlan>,
         at_once: usize,
-        stored_payloads: Option<&StoredPayloads>,
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
         let count = plans.len();
-        let running =
-            plans.into_iter().map(|plan| self.run_tree(route.for_one_of(count), plan, stored_payloads, options));
+        let running = plans.into_iter().map(|plan| self.run_tree(route.for_one_of(count), plan, options));
         run_parts(running.collect(), at_once).await
     }
 
@@ -41,11 +39,9 @@ impl Engine {
         &self,
         route: CollectionRoute,
         QueryPlan { root, page, fields }: QueryPlan,
-        stored_payloads: Option<&StoredPayloads>,
         options: ReadOptions,
     ) -> Result<Vec<ScoredPoint>, Error> {
         let hits = page.cut(self.run_level(&route, &root, page, options).await?);
-        let route = route.for_response(stored_payloads);
         self.gather_one(&route, ResultFieldsRead { hits, filter: root.passed(), fields }, options).await
     }
 

@@ -24,6 +24,12 @@ impl PayloadJson {
     }
 }
 
+impl PartialEq for PayloadJson {
+    fn eq(&self, other: &PayloadJson) -> bool {
+        self.as_bytes() == other.as_bytes()
+    }
+}
+
 impl Serialize for PayloadJson {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         self.0.serialize(serializer)

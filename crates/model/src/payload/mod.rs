@@ -4,11 +4,13 @@ mod edit;
 mod json;
 mod partial;
 mod path;
+mod result;
 mod select;
 
 pub use json::PayloadJson;
 pub use partial::parse_keys;
 pub use path::{Path, PathError, Segment};
+pub use result::{PayloadForm, ResultPayload};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};

@@ -437,7 +437,7 @@ async fn many_points_are_fetched_from_other_nodes_in_turns() {
     for member in &members {
         let (page, trace) = with_trace(member.service.scroll("c", request.clone(), READ)).await;
         let shown = page.unwrap().points.into_iter().map(|record| (record.id, record.payload));
-        assert!(shown.eq((0..3_000).map(|id| (PointId::Num(id), Some(payload(json!({"n": id})))))));
+        assert!(shown.eq((0..3_000).map(|id| (PointId::Num(id), Some(payload(json!({"n": id})).into())))));
         let answers = trace.plan.stages.iter().map(|stage| stage.shards.len());
         assert_eq!(answers.collect::<Vec<_>>(), [4, 4], "the plan has each shard once");
     }

@@ -317,7 +317,7 @@ async fn a_node_that_is_alone_mends_damaged_payloads_when_it_starts() {
     let ids: Vec<u64> = (0..30).collect();
     for is_marked in [true, false] {
         let records = fixture.records(&ids).await;
-        assert!(records.iter().zip(&ids).all(|(record, id)| record.payload == Some(long(*id).payload)));
+        assert!(records.iter().zip(&ids).all(|(record, id)| record.payload == Some(long(*id).payload.into())));
         assert_eq!((records.len(), marker.exists()), (30, is_marked));
         fixture = fixture.reopen().await;
     }

@@ -130,7 +130,7 @@ async fn ordered_pages_are_merged_over_shards() {
         assert_eq!(fixture.ordered(all).await.len(), 120);
         let with_payload = ScrollRequest { with_payload: PayloadSelector::All, ..order("n", Direction::Asc, None) };
         let page = fixture.service.scroll("c", with_payload, READ).await.unwrap();
-        assert_eq!(page.points[2].payload.as_ref().unwrap().0["n"], json!(1));
+        assert_eq!(page.points[2].payload.as_ref().unwrap().parsed().0["n"], json!(1));
     }
 }
 

@@ -101,7 +101,7 @@ async fn every_acknowledged_write_survives_a_crash() {
     let crashed = fixture.crashed().await;
     assert_eq!(crashed.service.collections(), ["c"]);
     assert_eq!(crashed.ids().await, (0..30).filter(|id| *id != 7).collect::<Vec<_>>());
-    assert!(crashed.records(&[0, 29]).await.iter().all(|record| record.payload == Some(Payload::default())));
+    assert!(crashed.records(&[0, 29]).await.iter().all(|record| record.payload == Some(Payload::default().into())));
     // And it accepts writes.
     crashed.upsert(vec![point(7, &[70.0])]).await;
     assert_eq!(crashed.reopen().await.ids().await.len(), 30);

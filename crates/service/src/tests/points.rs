@@ -14,7 +14,7 @@ async fn a_waited_upsert_is_found_at_once_by_every_read() {
         assert_eq!(fixture.service.count("c", None, READ).await.unwrap(), 20);
         let record = fixture.records(&[7]).await.remove(0);
         assert_eq!(
-            (record.payload.unwrap(), record.vectors.unwrap()),
+            (record.payload.unwrap().into_parsed(), record.vectors.unwrap()),
             (payload(json!({"n": 7})), points[7].vectors.clone())
         );
         let hits = fixture.query(first(3, near(&[1.0, 0.5]))).await;
@@ -86,11 +86,11 @@ async fn unknown_ids_are_reported_after_the_rest_was_applied() {
     let result = fixture.service.write("c", set(&[3, 77, 4, 66], 1), WAIT).await;
     assert!(matches!(result, Err(Error::PointNotFound { id: PointId::Num(77) })), "{result:?}");
     for record in fixture.records(&[3, 4]).await {
-        assert_eq!(record.payload.unwrap().0["s"], json!(1));
+        assert_eq!(record.payload.unwrap().into_parsed().0["s"], json!(1));
     }
     let ack = fixture.service.write("c", set(&[3, 77], 2), NO_WAIT).await.unwrap();
     assert_eq!(ack.status, WriteStatus::Acknowledged);
-    assert_eq!(fixture.records(&[3]).await[0].payload.as_ref().unwrap().0["s"], json!(2));
+    assert_eq!(fixture.records(&[3]).await[0].payload.as_ref().unwrap().parsed().0["s"], json!(2));
 
     let select = || by_ids(&[5, 99]);
     let moved = PointVectors { id: PointId::Num(5), vectors: vectors(&[("", &[50.0])]) };
@@ -107,7 +107,7 @@ async fn unknown_ids_are_reported_after_the_rest_was_applied() {
         assert!(matches!(result, Err(Error::PointNotFound { id: PointId::Num(99) })), "{op:?}: {result:?}");
     }
     let record = fixture.records(&[5]).await.remove(0);
-    assert_eq!((record.payload, record.vectors), (Some(Payload::default()), Some(NamedVectors::new())));
+    assert_eq!((record.payload, record.vectors), (Some(Payload::default().into()), Some(NamedVectors::new())));
     // Deleting missing points is no error, nor is a filter that matches nothing.
     fixture.service.write("c", PointOp::Delete { select: by_ids(&[5, 99]) }, WAIT).await.unwrap();
     let nothing = PointSelector::Filter(has_id(&[1_000]));

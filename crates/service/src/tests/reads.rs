@@ -91,7 +91,10 @@ async fn a_query_without_a_ranking_returns_ids_in_order() {
     let request = QueryRequest { root, offset: 2, with_payload: PayloadSelector::All, ..near(&[]) };
     let hits = fixture.query(request).await;
     assert_eq!(shown(&hits), [(5, 1.0), (7, 1.0), (9, 1.0)]);
-    assert!(hits.iter().all(|hit| hit.version == 0 && hit.payload == Some(payload(json!({"n": num(hit.id.clone())})))));
+    assert!(
+        hits.iter()
+            .all(|hit| hit.version == 0 && hit.payload == Some(payload(json!({"n": num(hit.id.clone())})).into()))
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -231,21 +234,6 @@ async fn hits_have_the_selected_payload_and_vectors() {
         QueryRequest { with_payload: PayloadSelector::All, with_vectors: VectorSelector::All, ..near(&[1.0]) };
     let hits = fixture.query(request).await;
     assert_eq!(shown(&hits), [(2, 2.0), (1, 1.0)]);
-    assert_eq!(hits[0].payload, Some(payload(json!({"n": 2}))));
+    assert_eq!(hits[0].payload, Some(payload(json!({"n": 2})).into()));
     assert_eq!(hits[1].vectors, Some(vectors(&[("", &[1.0])])));
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn whole_payloads_reach_a_caller_unparsed_if_it_has_a_table_for_them() {
-    let fixture = Fixture::with(1, 2, Metric::Dot).await;
-    let parsed = payload(serde_json::json!({"a": [1, "b"]}));
-    fixture.upsert(vec![quiver_model::Point { payload: parsed.clone(), ..point(7, &[1.0, 2.0]) }]).await;
-    let retrieve = async |with_vectors| {
-        let (table, id) = (crate::StoredPayloads::default(), PointId::Num(7));
-        let scope = crate::Scope::from("c").with_stored_payloads(&table);
-        let records = fixture.service.retrieve(scope, vec![id.clone()], PayloadSelector::All, with_vectors, READ).await;
-        (records.unwrap().remove(0).payload, table.get(&id).map(|json| json.as_bytes().to_vec()))
-    };
-    assert_eq!(retrieve(VectorSelector::None).await, (None, Some(br#"{"a":[1,"b"]}"#.to_vec())));
-    assert_eq!(retrieve(VectorSelector::All).await, (Some(parsed), None));
 }

@@ -42,7 +42,7 @@ async fn a_page_of_payloads_comes_with_the_hits() {
     let found = members[0].service.for_caller(caller).await.unwrap().query("c", request, READ).await.unwrap();
     assert_eq!(
         (found.len(), &found[0].id, &found[0].payload),
-        (10, &PointId::Num(98), &Some(payload(json!({"n": 98}))))
+        (10, &PointId::Num(98), &Some(payload(json!({"n": 98})).into()))
     );
     shut_down(&members).await;
 }

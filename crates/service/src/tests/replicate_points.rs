@@ -68,7 +68,7 @@ async fn all(service: &Service, name: &str) -> BTreeMap<u64, Record> {
 }
 
 fn version(record: &Record) -> u64 {
-    record.payload.as_ref().unwrap().0["version"].as_u64().unwrap()
+    record.payload.as_ref().unwrap().parsed().0["version"].as_u64().unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,7 +34,7 @@ fn tagged(id: u64, tag: u64) -> Point {
 }
 
 fn tag_of(record: &Record) -> u64 {
-    record.payload.as_ref().and_then(|payload| payload.0["tag"].as_u64()).unwrap()
+    record.payload.as_ref().and_then(|payload| payload.parsed().0["tag"].as_u64()).unwrap()
 }
 
 fn is(key: &str, value: u64) -> Condition {

@@ -134,7 +134,7 @@ async fn a_recovered_collection_has_the_points_of_the_snapshot() {
         assert_eq!(fixture.service.collections(), ["c", "new"]);
         assert_eq!(fixture.count("new").await, 300);
         let records = fixture.records(&[7]).await;
-        assert_eq!(records[0].payload, Some(payload(json!({"n": 7}))));
+        assert_eq!(records[0].payload, Some(payload(json!({"n": 7})).into()));
         assert_eq!(fixture.parts(), Vec::<PathBuf>::new());
     }
 }

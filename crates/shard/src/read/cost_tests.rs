@@ -6,10 +6,12 @@ use std::sync::Arc;
 
 use quiver_core::index::{IndexParams, QuantizationParams, Stop, Tuning, VectorSettings, VectorStorage};
 use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
+use quiver_model::payload::{PayloadForm, ResultPayload};
 use quiver_model::query::{Direction, SearchOptions};
 use quiver_model::write::{PointVectors, UpsertMode};
 use quiver_model::{
-    Condition, Filter, Metric, NamedVectors, Payload, Point, PointId, PointOp, PointSelector, ShardId, Vector,
+    Condition, Filter, Metric, NamedVectors, Payload, PayloadSelector, Point, PointId, PointOp, PointSelector, ShardId,
+    Vector, VectorSelector,
 };
 use quiver_storage::PointDb;
 use serde_json::json;
@@ -267,14 +269,25 @@ fn a_scan_finds_a_point_that_gets_another_slot_meanwhile() {
 }
 
 #[test]
-fn stored_payloads_are_not_returned_for_a_filter_that_points_may_no_longer_match() {
+fn payloads_stay_text_when_their_filter_is_tested_again() {
     let fixture = Fixture::new(Some(Metric::Euclid));
-    let (shard, filter, ids) = (fixture.replica.shard(), from_source("file 0"), [1, POINTS].map(PointId::Num));
+    let (shard, filter, ids) = (fixture.replica.shard(), from_source("file 0"), [1, 2, POINTS].map(PointId::Num));
     let found = Some(FoundBy { filter: &filter, since: shard.moment() });
-    assert_eq!(shard.stored_payloads(&ids, found).unwrap().map(|payloads| payloads.len()), Some(1));
+    let fetch = |found| {
+        let (wanted, mut records) = ((&PayloadSelector::All, PayloadForm::Text, &VectorSelector::None), Vec::new());
+        let mut show = |some| {
+            records = some;
+            true
+        };
+        shard.fetch(&ids, found, wanted, &Stop::new(), &mut show).unwrap();
+        assert!(records.iter().all(|record| matches!(record.payload, Some(ResultPayload::Text(_)))));
+        records
+    };
+    let before = fetch(found);
+    assert_eq!(before.len(), 2);
     fixture.apply(&PointOp::ClearPayload { select: PointSelector::Ids(vec![PointId::Num(1)]) });
-    assert!(shard.stored_payloads(&ids, found).unwrap().is_none());
-    assert_eq!(shard.stored_payloads(&ids, None).unwrap().unwrap()[0].1.as_bytes(), b"{}");
+    assert_eq!(fetch(found), before[1..]);
+    assert_eq!(fetch(None)[0].memory_bytes(), "{}".len());
 }
 
 #[test]

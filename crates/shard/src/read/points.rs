@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{Ordering, fence};
 
 use quiver_core::index::Stop;
-use quiver_model::payload::{PayloadJson, parse_keys};
+use quiver_model::payload::{PayloadForm, ResultPayload, parse_keys};
 use quiver_model::vector::split_stored_name;
 use quiver_model::{
-    Filter, NamedVectors, Payload, PayloadSelector, Point, PointId, PointVersion, Record, Slot, VectorName,
-    VectorSelector,
+    Filter, NamedVectors, PayloadSelector, Point, PointId, PointVersion, Record, Slot, VectorName, VectorSelector,
 };
 use quiver_paging::slots::{Pin, PointLocation};
 use quiver_payload::filter::CompiledFilter;
@@ -26,63 +25,32 @@ pub struct FoundBy<'a> {
     pub since: Option<Moment>,
 }
 
-/// Whether a point with this payload passes the filter by which it was found.
-type Passes<'a> = &'a dyn Fn(&PointId, &Payload) -> bool;
+/// What a read returns of each point.
+type Wanted<'a> = (&'a PayloadSelector, PayloadForm, &'a VectorSelector);
 
 /// Points read between two looks at the stop flag.
 const GET_POINTS_MAX: usize = 64;
 
 impl Reader {
-    pub(crate) fn get(
-        &self,
-        ids: &[PointId],
-        with_payload: &PayloadSelector,
-        with_vectors: &VectorSelector,
-    ) -> Result<Vec<Record>, StorageError> {
-        self.get_some(ids, None, with_payload, with_vectors)
-    }
-
-    pub(crate) fn get_found(
+    pub(crate) fn fetch(
         &self,
         ids: &[PointId],
         found: Option<FoundBy<'_>>,
-        (with_payload, with_vectors): (&PayloadSelector, &VectorSelector),
+        wanted: Wanted<'_>,
         stop: &Stop,
         show: &mut dyn FnMut(Vec<Record>) -> bool,
     ) -> Result<(), ReadError> {
         // Prepared only if points may have changed, and once for all of them: a filter may have a million values.
         let texts = LazyCell::new(|| self.state.text_fields());
         let condition = LazyCell::new(|| found.map(|found| CompiledFilter::with_texts(found.filter, &texts)));
-        let passes = |id: &PointId, payload: &Payload| {
-            (*condition).as_ref().is_none_or(|condition| self.holds_for(condition, id, payload))
-        };
-        let found = found.map(|found| (found.since, &passes as Passes<'_>));
+        let since = found.and_then(|found| found.since);
         for ids in ids.chunks(GET_POINTS_MAX) {
             stop.poll()?;
-            if !show(self.get_some(ids, found, with_payload, with_vectors)?) {
+            if !show(self.get_some(ids, since, || (*condition).as_ref(), wanted)?) {
                 break;
             }
         }
         Ok(())
-    }
-
-    pub(crate) fn stored_payloads(
-        &self,
-        ids: &[PointId],
-        found: Option<FoundBy<'_>>,
-    ) -> Result<Option<Vec<(PointId, PayloadJson)>>, StorageError> {
-        self.state.check_not_lost(ids)?;
-        let is_unchanged = || found.is_none_or(|found| found.since.is_some() && found.since == self.state.moment());
-        if !is_unchanged() {
-            return Ok(None);
-        }
-        let since = self.state.moment();
-        let points = self.locations_of(ids);
-        let payloads = self.cached_payloads(&points, since)?;
-        // The reads above must not be reordered after this.
-        fence(Ordering::Acquire);
-        let present = points.into_iter().zip(payloads).filter_map(|((id, _), json)| Some((id, json?)));
-        Ok(is_unchanged().then(|| present.collect()))
     }
 
     fn locations_of(&self, ids: &[PointId]) -> Vec<(PointId, PointLocation)> {
@@ -90,20 +58,19 @@ impl Reader {
         ids.iter().filter_map(|id| known.get(id).map(|location| (id.clone(), location))).collect()
     }
 
-    /// `found`: since when points may have changed, and whether they still pass.
-    fn get_some(
+    /// `condition` returns the filter by which the points were found. It is tested if they may have changed `since` then.
+    pub(super) fn get_some<'a, 'f: 'a>(
         &self,
         ids: &[PointId],
-        found: Option<(Option<Moment>, Passes<'_>)>,
-        with_payload: &PayloadSelector,
-        with_vectors: &VectorSelector,
+        since: Option<Moment>,
+        condition: impl Fn() -> Option<&'a CompiledFilter<'f>>,
+        wanted @ (with_payload, _, with_vectors): Wanted<'_>,
     ) -> Result<Vec<Record>, StorageError> {
         self.state.check_not_lost(ids)?;
-        let passes = found.map(|(_, passes)| passes);
         let before = self.state.moment();
         // Then all of them pass, if nothing changes while they are read.
-        let is_known = before.is_some() && found.is_some_and(|(since, _)| since == before);
-        let records = self.get_fast(ids, passes.filter(|_| !is_known), with_payload, with_vectors)?;
+        let is_known = before.is_some() && since == before;
+        let records = self.get_fast(ids, if is_known { None } else { condition() }, wanted)?;
         // The reads above must not be reordered after this.
         fence(Ordering::Acquire);
         let is_unchanged = before.is_some() && self.state.moment() == before;
@@ -112,12 +79,12 @@ impl Reader {
         }
         if *with_vectors == VectorSelector::None {
             // A payload is of one moment by itself.
-            let checked = if is_known { self.get_fast(ids, passes, with_payload, with_vectors)? } else { records };
+            let checked = if is_known { self.get_fast(ids, condition(), wanted)? } else { records };
             if let Some(records) = checked {
                 return Ok(records);
             }
         }
-        self.get_stored(ids, passes, with_payload, with_vectors)
+        self.get_stored(ids, condition(), with_payload, with_vectors)
     }
 
     /// Reads payloads from the store and vectors from the index: consistent if nothing has changed meanwhile. `None` if
@@ -125,27 +92,36 @@ impl Reader {
     fn get_fast(
         &self,
         ids: &[PointId],
-        passes: Option<Passes<'_>>,
-        with_payload: &PayloadSelector,
-        with_vectors: &VectorSelector,
+        condition: Option<&CompiledFilter<'_>>,
+        (with_payload, form, with_vectors): Wanted<'_>,
     ) -> Result<Option<Vec<Record>>, StorageError> {
         let (pin, since) = (self.state.slots.pin(), self.state.moment());
         let points = self.locations_of(ids);
-        let payloads: Vec<Option<Option<Payload>>> = match (with_payload, passes) {
+        let keeps_text = form == PayloadForm::Text && *with_payload == PayloadSelector::All;
+        let payloads: Vec<Option<Option<ResultPayload>>> = match (with_payload, condition) {
             (PayloadSelector::None, None) => vec![Some(None); points.len()],
             _ => {
-                let keys = match (with_payload, passes) {
+                let keys = match (with_payload, condition) {
                     (PayloadSelector::Include(paths), None) => Some(paths.iter().map(|path| &*path.first).collect()),
+                    (_, Some(condition)) if keeps_text => condition.payload_keys().cloned(),
                     _ => None,
                 };
-                let parse =
-                    |json: Option<PayloadJson>| json.map(|json| parse_keys(json.as_bytes(), keys.as_ref())).transpose();
-                let parsed: Result<Vec<_>, _> = self.cached_payloads(&points, since)?.into_iter().map(parse).collect();
-                let Ok(parsed) = parsed else { return Ok(None) };
-                let stored = points.iter().map(|(id, _)| id).zip(parsed);
-                let is_shown = |id, payload: &Payload| passes.is_none_or(|passes| passes(id, payload));
-                let passing = stored.map(|(id, payload)| payload.filter(|payload| is_shown(id, payload)));
-                passing.map(|payload| payload.map(|payload| with_payload.select(payload))).collect()
+                let mut payloads = Vec::with_capacity(points.len());
+                for ((id, _), json) in points.iter().zip(self.cached_payloads(&points, since)?) {
+                    payloads.push(match json {
+                        Some(json) if keeps_text && condition.is_none() => Some(Some(ResultPayload::Text(json))),
+                        Some(json) => {
+                            let Ok(parsed) = parse_keys(json.as_bytes(), keys.as_ref()) else { return Ok(None) };
+                            let passes = condition.is_none_or(|condition| self.holds_for(condition, id, &parsed));
+                            passes.then(|| match keeps_text {
+                                true => Some(ResultPayload::Text(json)),
+                                false => with_payload.select(parsed).map(ResultPayload::Parsed),
+                            })
+                        }
+                        None => None,
+                    });
+                }
+                payloads
             }
         };
         // Those without a payload have been deleted meanwhile, or do not pass.
@@ -165,7 +141,7 @@ impl Reader {
     pub(super) fn get_stored(
         &self,
         ids: &[PointId],
-        passes: Option<Passes<'_>>,
+        condition: Option<&CompiledFilter<'_>>,
         with_payload: &PayloadSelector,
         with_vectors: &VectorSelector,
     ) -> Result<Vec<Record>, StorageError> {
@@ -174,7 +150,7 @@ impl Reader {
         let mut records = Vec::with_capacity(ids.len());
         for id in ids {
             let Some((payload, stored)) = view.point(id)? else { continue };
-            if passes.is_some_and(|passes| !passes(id, &payload)) {
+            if condition.is_some_and(|condition| !self.holds_for(condition, id, &payload)) {
                 continue;
             }
             let shown = stored.into_iter().filter(|(stored, _)| columns.contains(stored));
@@ -183,7 +159,7 @@ impl Reader {
                 VectorSelector::None => None,
                 select => Some(named.filter(|(name, _)| is_chosen(select, name)).collect()),
             };
-            records.push(new_record(id.clone(), with_payload.select(payload), vectors));
+            records.push(new_record(id.clone(), with_payload.select(payload).map(ResultPayload::Parsed), vectors));
         }
         Ok(records)
     }
@@ -240,7 +216,7 @@ impl Reader {
     }
 }
 
-fn new_record(id: PointId, payload: Option<Payload>, vectors: Option<NamedVectors>) -> Record {
+fn new_record(id: PointId, payload: Option<ResultPayload>, vectors: Option<NamedVectors>) -> Record {
     Record { id, payload, vectors, order_value: None, shard_key: None, collection: None, version: None }
 }
 

@@ -224,12 +224,15 @@ async fn grouped_hits_have_the_selected_fields_and_groups_their_lookup() {
         let groups = fixture.service.query_groups("c", request.clone(), READ).await.unwrap();
         assert_eq!(members_of(&groups), [(text(known), vec![10]), (number(7), vec![8]), (text("c"), vec![8])]);
         let hit = &groups[1].hits[0];
-        assert_eq!((hit.score, hit.payload.clone().unwrap().0), (8.0, json!({"n": 8}).as_object().unwrap().clone()));
+        assert_eq!(
+            (hit.score, hit.payload.clone().unwrap().into_parsed().0),
+            (8.0, json!({"n": 8}).as_object().unwrap().clone())
+        );
         assert_eq!(hit.vectors, Some([(String::new(), dense([8.0, 0.0]))].into()));
         let name = |group: &Group| {
             let record = group.lookup.as_ref()?;
             assert!(record.vectors.is_none());
-            Some(record.payload.as_ref().unwrap().0["name"].as_str().unwrap().to_owned())
+            Some(record.payload.as_ref().unwrap().parsed().0["name"].as_str().unwrap().to_owned())
         };
         let names: Vec<Option<String>> = groups.iter().map(name).collect();
         assert_eq!(names, [Some("text".to_owned()), Some("seven".to_owned()), None]);

@@ -267,7 +267,7 @@ async fn hits_of_prefetched_queries_have_payload_and_vectors() {
     let of_point = line(4).into_iter().find(|point| point.id == hits[0].id).unwrap();
     assert_eq!(
         (hits[0].payload.as_ref(), hits[0].vectors.as_ref()),
-        (Some(&of_point.payload), Some(&of_point.vectors))
+        (Some(&of_point.payload.into()), Some(&of_point.vectors))
     );
 }
 

@@ -1,15 +1,17 @@
 //! Tests of points that have equal ids under several shard keys.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quiver_model::PointSelector;
 use quiver_model::collection::{CollectionConfigDiff, ShardKey, ShardKeySelector, ShardingMethod, StrictModeConfig};
 use quiver_model::formula::{Expression, Formula, Variable};
+use quiver_model::payload::ResultPayload;
 use quiver_model::query::{Direction, Fusion, GroupId, GroupsRequest, Mmr, OrderBy, ScrollRequest};
 
 use super::*;
 use crate::tests::{WAIT, config, scroll_all, upsert};
-use crate::{NewShardKey, Scope};
+use crate::{Caller, CollectionMode, CollectionRights, Need, NewShardKey, Rights, Scope, Tenant};
 
 fn key(name: &str) -> ShardKey {
     ShardKey::Keyword(name.to_owned())
@@ -69,7 +71,8 @@ impl Fixture {
 
 /// Key and id of a hit, whose payload must be its own.
 fn own(hit: &ScoredPoint) -> (String, u64) {
-    let name = hit.payload.as_ref().unwrap().0["key"].as_str().unwrap();
+    let payload = hit.payload.as_ref().unwrap().parsed();
+    let name = payload.0["key"].as_str().unwrap();
     assert_eq!(hit.shard_key, Some(key(name)), "{hit:?}");
     (name.to_owned(), num(hit.id.clone()))
 }
@@ -191,4 +194,39 @@ async fn a_change_by_filter_takes_tokens_for_the_points_of_its_key() {
     let all = PointOp::Delete { select: PointSelector::Filter(Filter::default()) };
     fixture.service.write(scope, all, WAIT).await.unwrap();
     assert_eq!(fixture.service.count("k", None, READ).await.unwrap(), 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn equal_ids_get_their_own_payloads_as_text_if_that_is_asked_for() {
+    let fixture = with_keys().await;
+    fixture.put("c", vec![keyed("c", 2, 1.0, 2)]).await;
+    let tenant = Tenant::new(vec![("key".parse().unwrap(), json!("b"))]).map(Arc::new);
+    let rights = CollectionRights { collection: "k".to_owned(), mode: CollectionMode::Read, tenant };
+    let caller = Caller::new(Rights::Collections([rights].into()), Need::ReadPoints, None).unwrap();
+    let (all, tenant) = (&fixture.service, &fixture.service.for_caller(caller).await.unwrap());
+    let (whole, vectors) = (|| PayloadSelector::All, || VectorSelector::All);
+    // A search returns an ID once per shard key, and a retrieval once per collection.
+    for (service, name, hit_count, record_count) in [(all, "k", 2, 1), (all, "c|k", 3, 2), (tenant, "k", 1, 1)] {
+        for (scope, is_text) in [(Scope::from(name), false), (Scope::from(name).with_payload_text(), true)] {
+            let filter = Some(must(has_id([2])));
+            let root = QueryLevel { filter: filter.clone(), ..upwards() };
+            let query = QueryRequest { with_payload: whole(), with_vectors: vectors(), ..request(root.clone(), 0) };
+            let mut hits = service.query(scope.clone(), query, READ).await.unwrap();
+            assert_eq!(hits.len(), hit_count);
+            let (group_by, with_payload, with_vectors) = ("key".parse().unwrap(), whole(), vectors());
+            let groups = GroupsRequest { root, group_by, group_size: 1, with_payload, with_vectors, with_lookup: None };
+            hits.extend(service.query_groups(scope.clone(), groups, READ).await.unwrap().remove(0).hits);
+            let page = ScrollRequest { filter, with_payload: whole(), ..scroll_all() };
+            let mut records = service.scroll(scope.clone(), page, READ).await.unwrap().points;
+            records.extend(service.retrieve(scope, vec![PointId::Num(2)], whole(), vectors(), READ).await.unwrap());
+            assert_eq!(records.len(), 2 * record_count);
+            let hits = hits.into_iter().map(|hit| (hit.shard_key, hit.payload));
+            for (shard_key, payload) in hits.chain(records.into_iter().map(|one| (one.shard_key, one.payload))) {
+                assert_eq!(matches!(payload, Some(ResultPayload::Text(_))), is_text, "{name}");
+                let owner = key(payload.unwrap().parsed().0["key"].as_str().unwrap());
+                assert_eq!(owner, shard_key.unwrap_or(key("c")));
+                assert!(owner == key("b") || !std::ptr::eq(service, tenant));
+            }
+        }
+    }
 }
