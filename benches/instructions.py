@@ -8,9 +8,12 @@ that timings would hide. They include neither the kernel nor waiting for memory.
 The data is generated from a fixed seed, and one request is in flight.
 """
 
+import base64
 import contextlib
 import functools
+import hmac
 import itertools
+import json
 import pathlib
 import re
 import shutil
@@ -98,7 +101,46 @@ def measure(binary: pathlib.Path, generator: pathlib.Path, keep: pathlib.Path | 
         rounds = [{name: run_pass([server], search) for name, search in cases.items()} for _ in range(ROUNDS)]
         for name in cases:
             figures |= count(name, [passes[name] for passes in rounds], keep)
-    return figures | measure_writes(binary, 1, keep) | measure_writes(binary, 3, keep)
+    return figures | measure_tenants(binary, queries, keep) | measure_writes(binary, 1, keep) | measure_writes(binary, 3, keep)
+
+
+def token(claims: object, key: str) -> str:
+    def encode(data: bytes) -> bytes:
+        return base64.urlsafe_b64encode(data).rstrip(b"=")
+
+    signed = b".".join(encode(json.dumps(part).encode()) for part in ({"alg": "HS256", "typ": "JWT"}, claims))
+    return (signed + b"." + encode(hmac.digest(key.encode(), signed, "sha256"))).decode()
+
+
+def measure_tenants(binary: pathlib.Path, vectors: np.ndarray, keep: pathlib.Path | None) -> Figures:
+    """Searches with a tenant token and with a shard key. There are few points, so that the cost of the ten payloads stands out."""
+    figures: Figures = {}
+    key = "k" * 32
+    settings = {"SERVICE__API_KEY": key, "SERVICE__JWT_RBAC": "true", "STORAGE__PERFORMANCE__RECALL_SAMPLE": 0}
+    tenant = token({"access": [{"collection": "auto", "access": "r", "payload": {"tenant": "t0"}}]}, key)
+    batch = {"ids": list(range(QUERIES)), "vectors": vectors.tolist(), "payloads": list(workloads.payloads(QUERIES))}
+    with Node(binary, settings=settings) as server:
+        server.wrap(VALGRIND)
+        server.restart("term")
+        control(server, "instrumentation", "on")
+        rest = Rest(server)
+
+        def send(path: str, shard_key: str | None) -> int:
+            for vector in vectors.tolist():
+                rest.call("POST", f"{path}/points/query", {"query": vector, "with_payload": True, "shard_key": shard_key})
+            return QUERIES
+
+        for name, sharding, shard_key, credential in ("tenant token", "auto", None, tenant), ("shard key", "custom", "a", key):
+            path, rest.headers["api-key"] = f"/collections/{sharding}", key
+            rest.call("PUT", path, {"vectors": {"size": DIMENSIONS, "distance": "Dot"}, "sharding_method": sharding})
+            if shard_key:
+                rest.call("PUT", f"{path}/shards", {"shard_key": shard_key})
+            rest.call("PUT", f"{path}/index?wait=true", {"field_name": "tenant", "field_schema": "keyword"})
+            rest.call("PUT", f"{path}/points?wait=true", {"batch": batch, "shard_key": shard_key})
+            rest.headers["api-key"] = credential
+            passes = [run_pass([server], functools.partial(send, path, shard_key)) for _ in range(ROUNDS)]
+            figures |= count(f"REST, payloads, {name}", passes, keep)
+    return figures
 
 
 def try_upsert(client: Rest, point: object) -> bool:
