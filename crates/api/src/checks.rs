@@ -18,7 +18,7 @@ use quiver_model::collection::{
 use quiver_model::datetime::Timestamp;
 use quiver_model::filter::{FieldCondition, MinShould, Predicate};
 use quiver_model::geo::{GeoError, GeoPoint, GeoPolygon, GeoRadius};
-use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
+use quiver_model::payload::{PAYLOAD_DEPTH_MAX, Segment, depth_of};
 use quiver_model::{Condition, Filter, MultiVector, NamedVectors, Path, Payload, SparseVector, Vector};
 use quiver_service::{PointCopy, SHARDS_PER_COLLECTION_MAX};
 use serde_json::{Map, Value};
@@ -400,7 +400,22 @@ pub fn payload(errors: &mut ValidationErrors, members: Map<String, Value>, key: 
         let text = format!("a payload may be {PAYLOAD_DEPTH_MAX} levels deep, this one is {depth}");
         return errors.add(ApiError::wrong_input(text));
     }
+    let is_in_path =
+        key.is_some_and(|key| key.rest.iter().any(|step| matches!(step, Segment::Key(key) if key == RESERVED_KEY)));
+    if is_in_path || has_reserved_key(&members) {
+        return errors.add(ApiError::wrong_input(format_args!("a payload cannot have the key `{RESERVED_KEY}`")));
+    }
     Ok(Payload(members))
+}
+
+/// serde_json gives this key a special meaning, so an object that has it could not be read back from the log.
+const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+
+fn has_reserved_key(members: &Map<String, Value>) -> bool {
+    fn is_in(value: &Value) -> bool {
+        value.as_object().is_some_and(has_reserved_key) || value.as_array().is_some_and(|items| items.iter().any(is_in))
+    }
+    members.iter().any(|(key, value)| key == RESERVED_KEY || is_in(value))
 }
 
 /// The nesting `depth` of a filter; the outermost has 1.
