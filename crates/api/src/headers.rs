@@ -4,9 +4,8 @@
 use axum::http::HeaderMap;
 use quiver_model::collection::AliasAction;
 use quiver_model::datetime::Timestamp;
-use quiver_service::{Error, InitFrom, OFFLOAD_AFTER_SETTING, Service};
+use quiver_service::{Error, InitFrom, Service};
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::status::ApiError;
 
@@ -88,15 +87,15 @@ pub(crate) fn is_cold(member: Option<bool>, headers: &HeaderMap, service: &Servi
     Ok(is_on(member, headers, COLD)? && service.has_archive())
 }
 
-/// Returns the idle time of a collection, by its member or else by its header, as an entry of the `other` settings.
+/// Returns the idle time of a collection, by its member or else by its header.
 pub(crate) fn offload_after(
     member: Option<u64>,
     headers: &HeaderMap,
     service: &Service,
-) -> Result<Option<(String, Value)>, ApiError> {
+) -> Result<Option<u64>, ApiError> {
     match member.or(json(headers, OFFLOAD_AFTER)?) {
         Some(1..) if !service.has_archive() => Err(Error::NoArchive.into()),
-        seconds => Ok(seconds.map(|seconds| (OFFLOAD_AFTER_SETTING.to_owned(), seconds.into()))),
+        seconds => Ok(seconds),
     }
 }
 

@@ -314,14 +314,6 @@ impl ColdCommand {
     }
 }
 
-/// The name of a collection's idle time among the `other` settings of its [`CollectionConfig`].
-pub const OFFLOAD_AFTER_SETTING: &str = "offload_after_s";
-
-/// Returns the idle time in seconds that a collection has set for itself. 0 means that it is never offloaded.
-pub fn offload_after_s(config: &CollectionConfig) -> Option<u64> {
-    config.other.get(OFFLOAD_AFTER_SETTING)?.as_u64()
-}
-
 /// Returns why a collection with these settings cannot use the images of `source`.
 pub fn fork_misfit(config: &CollectionConfig, source: &CollectionConfig) -> Option<String> {
     let is_custom = |of: &CollectionConfig| of.sharding_method == Some(ShardingMethod::Custom);

@@ -25,8 +25,8 @@ mod state;
 mod ttl_start;
 
 pub use cold::{
-    ArchiveDirectory, ColdCommand, ColdPart, ColdParts, ColdShard, ColdTotals, Counts, Image, ImageName,
-    OFFLOAD_AFTER_SETTING, Offload, Origin, PartKey, Woken, fork_misfit, offload_after_s,
+    ArchiveDirectory, ColdCommand, ColdPart, ColdParts, ColdShard, ColdTotals, Counts, Image, ImageName, Offload,
+    Origin, PartKey, Woken, fork_misfit,
 };
 pub use collection::{Collection, ShardPlace};
 pub use command::{ChangeError, MetaChange, MetaCommand, MetaOutcome};

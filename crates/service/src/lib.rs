@@ -34,7 +34,7 @@ pub use quiver_backup::{
     RestoredKeys, S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription,
     SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
-pub use quiver_cluster::{ColdTotals, NodeState, OFFLOAD_AFTER_SETTING, expiry_rules, offload_after_s};
+pub use quiver_cluster::{ColdTotals, NodeState, expiry_rules};
 pub use quiver_control::{
     ClusterSettings, GpuReport, NodeSettings, NodeStatus, OpenError, Overload, PeerListener, Pod, RecallSettings,
 };

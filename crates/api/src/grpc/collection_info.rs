@@ -12,7 +12,7 @@ use quiver_model::collection::{
 };
 use quiver_model::datetime::Timestamp;
 use quiver_model::{Metric, VectorName};
-use quiver_service::{ColdTotals, CollectionReport, CollectionStatus, expiry_rules, offload_after_s};
+use quiver_service::{ColdTotals, CollectionReport, CollectionStatus, expiry_rules};
 
 use super::fields::wire_from_field;
 use super::pb::{self, max_optimization_threads, vectors_config};
@@ -46,7 +46,7 @@ pub(super) fn wire_from_report(report: CollectionReport, cold: Option<ColdTotals
             strict_mode_config: config.strict_mode.clone().map(wire_from_strict_mode),
             metadata: wire_from_payload(metadata),
             expiry_config: config.expiry.as_ref().map(|expiry| wire_from_expiry(expiry.into())),
-            offload_after_s: offload_after_s(&config),
+            offload_after_s: config.offload_after_s(),
             rescoring_strategy: config.shown_rescoring_strategy().map(|strategy| match strategy {
                 RescoringStrategy::Auto => pb::RescoringStrategy::RescoringAuto as i32,
                 RescoringStrategy::BySegment => pb::RescoringStrategy::RescoringBySegment as i32,

@@ -87,7 +87,7 @@ impl Collections for CollectionsRpc {
             }
             Some(source) => checked(|errors| config::create_for(errors, wire, call.times, Some(&source.config)))?,
         };
-        create.config.other.extend(offload_after);
+        create.config.set_offload_after_s(offload_after);
         let (name, config, deadline) = (create.name, create.config, create.deadline);
         let made = match source {
             None => service.create_collection(name, config, deadline).await,
@@ -107,7 +107,7 @@ impl Collections for CollectionsRpc {
         let offload_after =
             headers::offload_after(wire.offload_after_s, metadata.as_ref(), &service).map_err(grpc_status)?;
         let mut update = checked(|errors| config::update(errors, wire, call.times))?;
-        update.diff.other.extend(offload_after);
+        update.diff.set_offload_after_s(offload_after);
         let ttl_since = update.ttl_since.or(headers::ttl_since(metadata.as_ref()).map_err(grpc_status)?);
         service
             .update_collection_since(&update.collection, update.diff, ttl_since, update.deadline)

@@ -67,7 +67,7 @@ pub(super) async fn create(BodyCall { call, mut body }: BodyCall<String, CreateC
         None => from_body(|errors| body.convert_with_defaults(errors, call.service.collection_defaults()))?,
         Some(source) => from_body(|errors| body.convert_for(errors, Some(&source.config)))?,
     };
-    config.other.extend(offload_after);
+    config.set_offload_after_s(offload_after);
     match source {
         None => call.service.create_collection(name, config, deadline).await?,
         Some(source) => source.copy_to(&call.service, name, config, deadline).await?,
@@ -80,7 +80,7 @@ pub(super) async fn update(BodyCall { call, mut body }: BodyCall<String, UpdateC
     let deadline = call.deadline()?;
     let offload_after = headers::offload_after(body.offload_after_s, &call.headers, &call.service)?;
     let mut diff = from_body(|errors| body.convert(errors))?;
-    diff.other.extend(offload_after);
+    diff.set_offload_after_s(offload_after);
     call.service.update_collection_since(&call.path, diff, headers::ttl_since(&call.headers)?, deadline).await?;
     answer(call.started, true)
 }

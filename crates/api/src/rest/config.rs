@@ -8,7 +8,7 @@ use quiver_model::collection::{
     SparseVectorParams, StrictModeConfig, VectorParams, VectorParamsDiff, VectorsConfig, WalConfigDiff,
 };
 use quiver_model::{Metric, Payload, VectorName};
-use quiver_service::{CollectionDefaults, CollectionReport, CollectionStatus, expiry_rules, offload_after_s};
+use quiver_service::{CollectionDefaults, CollectionReport, CollectionStatus, expiry_rules};
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -396,7 +396,7 @@ impl ConfigOut {
             metadata: config.metadata.clone(),
             expiry_config: config.expiry.as_ref().map(ExpiryConfig::from),
             rescoring_strategy: config.shown_rescoring_strategy(),
-            offload_after_s: offload_after_s(config),
+            offload_after_s: config.offload_after_s(),
         }
     }
 

@@ -44,7 +44,6 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::SnapshotError;
-use super::lineage::LINEAGE_SETTING;
 use super::ranges::Ranges;
 
 const MAGIC: &[u8; 7] = b"QVRSNAP";
@@ -170,7 +169,7 @@ impl CollectionHeader {
     fn of_shards(collection: &Collection, shards: Vec<ShardHeader>) -> CollectionHeader {
         let mut config = collection.config.clone();
         config.dropped_vectors.clear();
-        config.other.remove(LINEAGE_SETTING);
+        config.remove_lineage();
         CollectionHeader { name: collection.name.clone(), config, shards }
     }
 

@@ -6,17 +6,12 @@
 use std::time::{Duration, SystemTime};
 
 use quiver_cluster::{Collection, MetaCommand};
-use quiver_model::collection::CollectionConfigDiff;
+use quiver_model::collection::{CollectionConfigDiff, LineageRecord};
 use quiver_model::datetime::Timestamp;
-use serde_json::{Map, Value, json};
 use uuid::Uuid;
 
 use super::store::SUFFIX;
 use crate::{Error, Snapshots};
-
-/// The name of that record among the `other` settings of a collection. Copies and forks inherit all settings, so the record says
-/// which collection it is for.
-pub(super) const LINEAGE_SETTING: &str = "lineage";
 
 /// The UUID version of IDs that contain a lineage. Earlier releases used random IDs, which have version 4.
 const ID_VERSION: u64 = 8;
@@ -27,9 +22,8 @@ pub(super) struct Lineage(u64);
 
 impl Lineage {
     pub(super) fn of(collection: &Collection) -> Lineage {
-        let recorded = |field: &str| collection.config.other.get(LINEAGE_SETTING)?.get(field)?.as_u64();
-        let own = collection.created_at.0.cast_unsigned();
-        Lineage(recorded("since").filter(|_| recorded("for") == Some(own)).unwrap_or(own))
+        let record = collection.config.lineage().filter(|record| record.owner == collection.created_at);
+        Lineage(record.map_or(collection.created_at.0.cast_unsigned(), |record| record.since))
     }
 
     /// Returns a unique ID for a new snapshot.
@@ -54,21 +48,21 @@ impl Lineage {
 }
 
 impl Snapshots {
-    /// Returns the settings with which a collection that was created at this time keeps the snapshots of the collection `replaced`.
-    pub(crate) fn lineage_settings(&self, replaced: &str, created_at: Timestamp) -> Map<String, Value> {
+    /// Returns the record with which a collection that was created at this time keeps the snapshots of the collection `replaced`.
+    pub(crate) fn lineage_record(&self, replaced: &str, created_at: Timestamp) -> Option<LineageRecord> {
         let lineage = self.control.state().collection(replaced).map(|collection| Lineage::of(collection));
-        let setting = |Lineage(since)| (LINEAGE_SETTING.to_owned(), json!({"for": created_at.0, "since": since}));
-        lineage.map(setting).into_iter().collect()
+        lineage.map(|Lineage(since)| LineageRecord { owner: created_at, since })
     }
 
     /// Proposes a command that completes a recovery. If it replaces a collection, the new one keeps its snapshots.
     pub(super) async fn change_keeping_lineage(&self, command: &MetaCommand) -> Result<(), Error> {
         if let MetaCommand::ReplaceCollection { from, to } = command {
             let created_at = self.engine.collection_now(from).await?.created_at;
-            let other = self.lineage_settings(to, created_at);
+            let record = self.lineage_record(to, created_at);
             // The first version cannot store the setting, which must not prevent a recovery.
-            if !other.is_empty() && self.control.check_after_first_version("a lineage is stored").await.is_ok() {
-                let diff = CollectionConfigDiff { other, ..CollectionConfigDiff::default() };
+            if record.is_some() && self.control.check_after_first_version("a lineage is stored").await.is_ok() {
+                let mut diff = CollectionConfigDiff::default();
+                diff.set_lineage(record);
                 self.control.change_meta(&MetaCommand::UpdateCollection { name: from.clone(), diff }).await?;
             }
         }

@@ -8,7 +8,6 @@ use quiver_model::datetime::Timestamp;
 use serde_json::{Map, Value};
 
 use super::format::{CollectionHeader, KeyHeader};
-use super::lineage::LINEAGE_SETTING;
 use crate::Snapshots;
 
 impl Snapshots {
@@ -78,7 +77,7 @@ pub(crate) fn keep_replicas<'a>(
 fn by_name(config: &CollectionConfig) -> Map<String, Value> {
     let mut config = config.clone();
     config.dropped_vectors.clear();
-    config.other.remove(LINEAGE_SETTING);
+    config.remove_lineage();
     if let Some(expiry) = &mut config.expiry {
         expiry.since = Timestamp(0);
     }

@@ -7,6 +7,7 @@
 mod conversion;
 mod expiry;
 mod name;
+mod other;
 mod quantization;
 mod sharding;
 mod strict;
@@ -25,6 +26,7 @@ use super::vector::{Incarnation, VectorName, stored_name};
 pub use conversion::Conversion;
 pub use expiry::{Expiry, WRITTEN_AT_KEY, note_written_at};
 pub use name::{CollectionName, NAME_SEPARATOR, NAMES_MAX, NameError};
+pub use other::LineageRecord;
 pub use quantization::{
     BinaryEncoding, BinaryQuantization, BinaryQueryEncoding, CompressionRatio, Disabled, ProductQuantization,
     QuantizationChange, QuantizationConfig, ScalarQuantization, ScalarType, TurboBits, TurboQuantization,
@@ -81,7 +83,7 @@ pub struct CollectionConfig {
     /// Echoed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rescoring_strategy: Option<RescoringStrategy>,
-    /// Settings that only later versions know.
+    /// The settings that have methods instead of fields, and those that only later versions know.
     #[serde(flatten)]
     pub other: Map<String, Value>,
 }
@@ -117,7 +119,7 @@ pub struct CollectionConfigDiff {
     /// Echoed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rescoring_strategy: Option<RescoringStrategy>,
-    /// Settings that only later versions know.
+    /// The settings that have methods instead of fields, and those that only later versions know.
     #[serde(flatten)]
     pub other: Map<String, Value>,
 }

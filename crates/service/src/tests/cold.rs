@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quiver_backup::backups::{BackupScheduleDiff, Existing, Restore};
-use quiver_cluster::{ColdCommand, OFFLOAD_AFTER_SETTING};
+use quiver_cluster::ColdCommand;
 use quiver_control::own_time;
 use quiver_model::collection::{
     CollectionConfigDiff, NewVector, ShardKey, ShardKeySelector, ShardingMethod, StrictModeConfig, VectorParams,
@@ -397,7 +397,7 @@ async fn idle_shards_become_cold_by_themselves_but_not_those_in_use_or_exempt() 
     let options = StartOptions { offload_after: Duration::from_secs(2), ..StartOptions::default() };
     let service = Service::start(archived_in(folder.path(), archive.path()), options).await.unwrap();
     let mut exempt = config(1, &[("", 2, Metric::Dot)]);
-    exempt.other.insert(OFFLOAD_AFTER_SETTING.to_owned(), 0.into());
+    exempt.set_offload_after_s(Some(0));
     service.create_collection(name_of("exempt"), exempt, None).await.unwrap();
     for name in ["used", "idle"] {
         service.create_collection(name_of(name), config(1, &[("", 2, Metric::Dot)]), None).await.unwrap();

@@ -234,7 +234,7 @@ async fn settings_are_recovered(datatype: Datatype, format: u8) {
     fixture.recover("c", &path).await.unwrap();
     let after = (fixture.service.engine.collection("c").unwrap(), fixture.records(&[3, 4]).await);
     let mut recovered = after.0.config.clone();
-    assert!(recovered.other.remove("lineage").is_some());
+    assert!(recovered.remove_lineage());
     assert_eq!(recovered, before.0.config);
     assert_eq!(after.1, before.1);
     assert!(after.0.created_index > before.0.created_index);
@@ -747,7 +747,7 @@ async fn a_full_snapshot_has_all_collections_and_aliases() {
             let (ours, theirs) =
                 (fixture.service.engine.collection(name).unwrap(), other.service.engine.collection(name).unwrap());
             let mut recovered = theirs.config.clone();
-            recovered.other.remove("lineage");
+            recovered.remove_lineage();
             assert_eq!(ours.config, recovered);
         }
     };

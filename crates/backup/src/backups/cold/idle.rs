@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use quiver_cluster::{COLD_DATA_FORMAT, Collection, PartKey, offload_after_s};
+use quiver_cluster::{COLD_DATA_FORMAT, Collection, PartKey};
 use quiver_control::ACTIVE_SHARDS_MAX;
 use quiver_model::ShardId;
 use quiver_model::collection::CollectionName;
@@ -99,7 +99,7 @@ impl Backups {
         let control = &self.control;
         let (state, replicas, is_short) = (control.state(), control.replicas(), control.is_short_of_room());
         let idle_time =
-            |collection: &Collection| offload_after_s(&collection.config).map_or(default, Duration::from_secs);
+            |collection: &Collection| collection.config.offload_after_s().map_or(default, Duration::from_secs);
         let eligible = state.collections().filter(|one| !idle_time(one).is_zero() && one.resharding.is_none());
         let mut candidates = Vec::new();
         for collection in eligible.filter(|one| !CollectionName::is_restoring(&one.name)) {

@@ -56,7 +56,7 @@ impl Backups {
             keep_replicas(&now, present, &mut config, key_factors(&mut parts));
         }
         let created_at = own_time();
-        config.other.extend(self.snapshots.lineage_settings(&name, created_at));
+        config.set_lineage(self.snapshots.lineage_record(&name, created_at));
         control.change_cold(&ColdCommand::Restore { name, config, created_at, parts, replaces }).await?;
         Ok(control.reconcile_all_nodes().await?)
     }
