@@ -78,6 +78,7 @@ fn by_name(config: &CollectionConfig) -> Map<String, Value> {
     let mut config = config.clone();
     config.dropped_vectors.clear();
     config.remove_lineage();
+    config.set_corrected_ttl_start(Some([Timestamp(0); 2]));
     if let Some(expiry) = &mut config.expiry {
         expiry.since = Timestamp(0);
     }
@@ -85,4 +86,17 @@ fn by_name(config: &CollectionConfig) -> Map<String, Value> {
     let indexes = settings.remove("field_indexes").unwrap_or_default();
     settings.insert("payload_schema".to_owned(), indexes);
     settings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_corrected_ttl_start_is_not_a_changed_setting() {
+        let mut config = CollectionConfig::new(Default::default());
+        let before = by_name(&config);
+        config.set_corrected_ttl_start(Some([Timestamp(2), Timestamp(1)]));
+        assert_eq!(by_name(&config), before);
+    }
 }
