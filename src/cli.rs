@@ -20,14 +20,7 @@ pub(crate) struct Cli {
 #[derive(Subcommand)]
 pub(crate) enum Command {
     /// Run the server
-    Serve {
-        #[command(flatten)]
-        flags: Flags,
-        /// Continue from restored or copied data as a separate cluster, which cannot affect the original. Give all nodes the same new name,
-        /// and list all of them in --bootstrap
-        #[arg(long, value_name = "NAME")]
-        timeline: Option<String>,
-    },
+    Serve(Flags),
     /// Import documents, tables and vectors from files
     Import(import::Flags),
     /// Search a collection for the passages that answer a question

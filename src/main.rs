@@ -23,7 +23,7 @@ const CONSOLE: &[u8] = include_bytes!(env!("QUIVER_CONSOLE"));
 
 fn main() {
     match Cli::parse().command {
-        Command::Serve { flags, timeline } => end(serve(&flags, timeline), Failure::exit_code),
+        Command::Serve(flags) => end(serve(&flags), Failure::exit_code),
         Command::Import(flags) => end(import::run_isolated(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Search(flags) => end(search::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Export(flags) => end(export::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
@@ -40,12 +40,9 @@ fn main() {
     }
 }
 
-fn serve(flags: &Flags, timeline: Option<String>) -> Result<(), Failure> {
+fn serve(flags: &Flags) -> Result<(), Failure> {
     let commit = COMMIT.filter(|commit| !commit.is_empty());
-    // The released `Flags` cannot get another field.
-    let timeline = timeline.map(|name| ("QUIVER__STORAGE__TIMELINE".to_owned(), name));
-    let (config, extensions) = config::load_extended(flags, environment().chain(timeline))?;
-    server::run_extended(config, &extensions, flags.recovery(), Build { commit, console: CONSOLE })
+    server::run(config::load(flags, environment())?, flags.recovery(), Build { commit, console: CONSOLE })
 }
 
 /// Prints the script once it is complete: its generator would panic if it could not write.

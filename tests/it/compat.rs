@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use clap::CommandFactory;
-use quiver::server::config::{Config, Extensions};
+use quiver_server::config::Config;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -381,9 +381,7 @@ fn current_names() -> Names {
     let document = fs::read_to_string(fixture("../../docs/openapi.json")).unwrap();
     api_names(&serde_json::from_str(&document).unwrap(), &mut names);
     flag_names(&cli::Cli::command(), "quiver", &mut names);
-    for settings in [json!(Config::default()), json!(Extensions::default())] {
-        setting_names(&settings, "", names.entry("settings".to_owned()).or_default());
-    }
+    setting_names(&json!(Config::default()), "", names.entry("settings".to_owned()).or_default());
     metric_names(&mut names);
     names
 }

@@ -31,4 +31,4 @@ mod warnings;
 
 pub use exit::{exit, fail};
 pub use failure::Failure;
-pub use serve::{Build, run, run_extended};
+pub use serve::{Build, run};

@@ -96,12 +96,14 @@ mod tests {
                 [
                     tracing::enabled!(target: "quiver_raft::group", tracing::Level::DEBUG),
                     tracing::enabled!(target: "quiver_backup::scrub", tracing::Level::DEBUG),
-                    tracing::enabled!(target: "quiver::server::serve", tracing::Level::DEBUG),
+                    tracing::enabled!(target: "quiver_server::serve", tracing::Level::DEBUG),
                 ]
             })
         };
         assert_eq!(enabled("info,quiver::raft=debug"), [true, false, false]);
         assert_eq!(enabled("quiver::service::scrub,quiver::server=debug"), [false, true, true]);
+        // The supervisors of database directories use this path to learn the ports.
+        assert_eq!(enabled("off,quiver::server::serve=debug"), [false, false, true]);
         assert_eq!(enabled("quiver=debug,quiver::raft::group=warn"), [false, true, true]);
     }
 

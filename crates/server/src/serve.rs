@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::audit_files::AuditFiles;
-use super::config::{Config, Extensions, Listen};
+use super::config::{Config, Listen};
 use super::encryption::Encryption;
 use super::listen::{Listener, listen, serve_rest};
 use super::metrics::Exporter;
@@ -47,18 +47,8 @@ pub struct Build {
     pub console: &'static [u8],
 }
 
-/// Calls [`run_extended`] with the default extensions.
-pub fn run(config: Config, recovery: StartupRecovery, build: Build) -> Result<(), Failure> {
-    run_extended(config, &Extensions::default(), recovery, build)
-}
-
 /// Recovers the given snapshots, serves until SIGTERM or SIGINT, then shuts down and returns.
-pub fn run_extended(
-    config: Config,
-    extensions: &Extensions,
-    recovery: StartupRecovery,
-    build: Build,
-) -> Result<(), Failure> {
+pub fn run(config: Config, recovery: StartupRecovery, build: Build) -> Result<(), Failure> {
     logs::install(&config);
     if let Some(simd) = config.storage.performance.simd {
         simd.pin()
@@ -67,7 +57,7 @@ pub fn run_extended(
     tracing::info!(simd = %Simd::in_use(), "selected the SIMD instructions for distance computations");
     // Clients have threads of their own: however many calls there are, no message of a Raft group waits behind them.
     let (clients, nodes) = (runtime("serve", config.service.max_workers)?, runtime("raft", 0)?);
-    let outcome = nodes.block_on(serve(config, extensions, recovery, build, clients.handle()));
+    let outcome = nodes.block_on(serve(config, recovery, build, clients.handle()));
     // Requests that outlived the shutdown timeout must not block the exit.
     clients.shutdown_background();
     nodes.shutdown_background();
@@ -85,17 +75,11 @@ fn runtime(thread_name: &str, threads: usize) -> Result<Runtime, Failure> {
 }
 
 /// `clients`: where their calls run.
-async fn serve(
-    config: Config,
-    extensions: &Extensions,
-    recovery: StartupRecovery,
-    build: Build,
-    clients: &Handle,
-) -> Result<(), Failure> {
+async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients: &Handle) -> Result<(), Failure> {
     let mut signals = Signals::install()?;
     let exporter = Exporter::install()?;
     warn_of_risks(&config);
-    warn_of_ignored(&config, extensions);
+    warn_of_ignored(&config);
     warn_of_keys(&config.service);
     warn_of_other_data(&config.storage.storage_path);
     let memory = memory::of_process(&config.storage);
@@ -121,13 +105,12 @@ async fn serve(
     let rest = task::spawn_on(serve_rest(rest, router.clone(), until(stopped.clone())), clients);
     let opening = async {
         let settings = service_settings(&config, &memory, models::load(&config).await?);
-        let storage = &extensions.storage;
+        let storage = &config.storage;
         let index_bytes =
             storage.auto_index_mb.map_or(settings.node.block_cache_bytes as u64, |mib| u64::from(mib) << 20);
         let (collection_defaults, offload_after) =
             (storage.collection_defaults(), Duration::from_secs(storage.offload_after_s));
-        let (timeline, archive) =
-            (storage.timeline.clone().filter(|name| !name.is_empty()), archive_options(&config, extensions));
+        let (timeline, archive) = (storage.timeline.clone().filter(|name| !name.is_empty()), archive_options(&config));
         let options = StartOptions { cluster, pod, collection_defaults, offload_after, timeline, archive };
         let service = Service::start(settings, options).await?;
         service.allow_automatic_indexes(index_bytes, storage.auto_index_min_points);

@@ -12,7 +12,7 @@ use quiver_service::{
     ScrubSettings, ServiceSettings, SnapshotPlace, UrlRules,
 };
 
-use super::config::{Backups, Config, Extensions, Gpu, Performance, S3, SnapshotsStorage, Storage, Tls};
+use super::config::{Backups, Config, Gpu, Performance, S3, SnapshotsStorage, Storage, Tls};
 
 /// Longest wait for a driver that computes on the processor.
 const EMULATED_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -110,8 +110,8 @@ fn backup_settings(config: &Config) -> Option<BackupSettings> {
     Some(BackupSettings { place, interval: Duration::from_secs(archive_interval_s), schedule })
 }
 
-pub(super) fn archive_options(config: &Config, extensions: &Extensions) -> ArchiveOptions {
-    let (prefix, previous) = (extensions.backups.prefix.clone(), &extensions.backups.previous);
+pub(super) fn archive_options(config: &Config) -> ArchiveOptions {
+    let (prefix, previous) = (config.backups.prefix.clone(), &config.backups.previous);
     let bucket = s3_settings(&previous.s3_config, &config.tls).map(BackupPlace::S3);
     let place = bucket.or_else(|| previous.path.clone().map(BackupPlace::Folder));
     ArchiveOptions { prefix, previous: place.map(|place| (place, previous.prefix.clone())) }

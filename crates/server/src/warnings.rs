@@ -4,7 +4,7 @@ use std::path::Path;
 
 use axum::http::HeaderValue;
 
-use super::config::{Audit, Backups, Config, Extensions, Gpu, Listen, S3, SnapshotsStorage};
+use super::config::{Audit, Backups, Config, Gpu, Listen, S3, SnapshotsStorage};
 use super::logs;
 use super::variables::misnamed;
 
@@ -38,7 +38,7 @@ pub(super) fn warn_of_risks(config: &Config) {
     }
 }
 
-pub(super) fn warn_of_ignored(config: &Config, extensions: &Extensions) {
+pub(super) fn warn_of_ignored(config: &Config) {
     let (gpu, defaults) = (&config.gpu, Gpu::default());
     for (setting, is_given) in [
         ("gpu.force_half_precision", gpu.force_half_precision != defaults.force_half_precision),
@@ -51,7 +51,7 @@ pub(super) fn warn_of_ignored(config: &Config, extensions: &Extensions) {
     if logs::directives(&config.log_level).is_none() {
         tracing::warn!(log_level = config.log_level.as_str(), "unknown log level; using `info`");
     }
-    for (setting, is_given, needed) in unused(config, extensions) {
+    for (setting, is_given, needed) in unused(config) {
         if is_given {
             tracing::warn!(setting, "this setting has no effect without {needed}");
         }
@@ -75,7 +75,7 @@ pub(super) fn warn_of_ignored(config: &Config, extensions: &Extensions) {
 }
 
 /// Settings that need another one, whether they are there without it, and what they need.
-fn unused(config: &Config, extensions: &Extensions) -> [(&'static str, bool, &'static str); 9] {
+fn unused(config: &Config) -> [(&'static str, bool, &'static str); 9] {
     let Config { audit, service, storage, backups, cluster, tls, gpu, .. } = config;
     let (p2p, snapshots) = (&cluster.p2p, &storage.snapshots_config);
     let has_audit_settings = *audit != Audit { enabled: audit.enabled, ..Audit::default() };
@@ -85,11 +85,7 @@ fn unused(config: &Config, extensions: &Extensions) -> [(&'static str, bool, &'s
     [
         ("audit", !audit.enabled && has_audit_settings, "`audit.enabled: true`"),
         ("backups", has_no_backups && without_place != Backups::default(), "`backups.path`, or a bucket"),
-        (
-            "storage.offload_after_s",
-            has_no_backups && extensions.storage.offload_after_s > 0,
-            "`backups.path`, or a bucket",
-        ),
+        ("storage.offload_after_s", has_no_backups && storage.offload_after_s > 0, "`backups.path`, or a bucket"),
         ("backups.s3_config", has_no_backups && backups.s3_config != S3::default(), "the name of a `bucket`"),
         (
             "storage.snapshots_config.s3_config",

@@ -5,7 +5,7 @@ use quiver_service::AllowedHost;
 use quiver_tls::is_http;
 use tracing_subscriber::EnvFilter;
 
-use super::{Backups, Config, Extensions, Listen, S3, SnapshotsStorage, peer_address};
+use super::{Backups, Config, Listen, S3, SnapshotsStorage, peer_address};
 use crate::issuer_keys::{self, KeySource};
 
 /// Checks everything that the types do not. The error has the key and the reason.
@@ -100,7 +100,11 @@ pub(super) fn check(config: &Config) -> Result<(), (&'static str, String)> {
     if let Err(error) = EnvFilter::try_new(&config.log_level) {
         return Err(("log_level", error.to_string()));
     }
-    Ok(())
+    let timeline = storage.timeline.as_deref().unwrap_or_default();
+    if timeline.len() > 40 || !timeline.chars().all(|one| one.is_ascii_alphanumeric() || "-_".contains(one)) {
+        return Err(("storage.timeline", "it may have up to 40 letters, digits, hyphens and underscores".into()));
+    }
+    storage.check_collection_defaults()
 }
 
 fn check_tokens(service: &Listen) -> Result<(), (&'static str, String)> {
@@ -234,16 +238,8 @@ fn check_backups(backups: &Backups) -> Result<(), (&'static str, String)> {
     if backups.path.is_some() && backups.s3_config.bucket().is_some() {
         return Err(("backups.path", "backups are in the bucket of backups.s3_config".to_owned()));
     }
-    check_s3(&backups.s3_config, ["backups.s3_config.access_key", "backups.s3_config.endpoint_url"])
-}
-
-/// Checks the settings that `Config` does not have.
-pub(super) fn check_extensions(config: &Config, extensions: &Extensions) -> Result<(), (&'static str, String)> {
-    let timeline = extensions.storage.timeline.as_deref().unwrap_or_default();
-    if timeline.len() > 40 || !timeline.chars().all(|one| one.is_ascii_alphanumeric() || "-_".contains(one)) {
-        return Err(("storage.timeline", "it may have up to 40 letters, digits, hyphens and underscores".into()));
-    }
-    let (backups, prefix, previous) = (&config.backups, &extensions.backups.prefix, &extensions.backups.previous);
+    check_s3(&backups.s3_config, ["backups.s3_config.access_key", "backups.s3_config.endpoint_url"])?;
+    let Backups { prefix, previous, .. } = backups;
     for (key, prefix) in [("backups.prefix", prefix), ("backups.previous.prefix", &previous.prefix)] {
         if prefix.split('/').any(|name| name == "." || name == "..") {
             return Err((key, "it must not contain `.` or `..` as a directory".into()));
@@ -263,11 +259,7 @@ pub(super) fn check_extensions(config: &Config, extensions: &Extensions) -> Resu
         _ => None,
     };
     why.map_or(Ok(()), |why| Err(("backups.previous", why.to_owned())))?;
-    check_s3(
-        &previous.s3_config,
-        ["backups.previous.s3_config.access_key", "backups.previous.s3_config.endpoint_url"],
-    )?;
-    extensions.storage.check_collection_defaults()
+    check_s3(&previous.s3_config, ["backups.previous.s3_config.access_key", "backups.previous.s3_config.endpoint_url"])
 }
 
 /// `keys`: the names of `access_key` and `endpoint_url`.

@@ -10,12 +10,12 @@ use quiver_model::collection::{
 use quiver_service::CollectionDefaults;
 use serde::{Deserialize, Serialize};
 
-use super::StorageExtensions;
+use super::Storage;
 
 /// `storage.collection`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Collection {
+pub struct Collection {
     shard_number: Option<u32>,
     replication_factor: Option<u32>,
     write_consistency_factor: Option<u32>,
@@ -33,7 +33,7 @@ struct Vectors {
 /// `storage.hnsw_index`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct HnswIndex {
+pub struct HnswIndex {
     m: Option<u64>,
     ef_construct: Option<u64>,
     full_scan_threshold_kb: Option<u64>,
@@ -45,7 +45,7 @@ pub(super) struct HnswIndex {
 /// `storage.optimizers`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Optimizers {
+pub struct Optimizers {
     indexing_threshold_kb: Option<u64>,
     deleted_threshold: Option<f64>,
     vacuum_min_vector_number: Option<u64>,
@@ -56,7 +56,7 @@ pub(super) struct Optimizers {
     max_optimization_threads: Option<u64>,
 }
 
-impl StorageExtensions {
+impl Storage {
     pub(crate) fn collection_defaults(&self) -> CollectionDefaults {
         let (collection, hnsw, optimizers) = (&self.collection, &self.hnsw_index, &self.optimizers);
         CollectionDefaults {

@@ -65,6 +65,10 @@ pub struct Flags {
     /// be restored already exists
     #[arg(short, long)]
     pub force_snapshot: bool,
+    /// Continue from restored or copied data as a separate cluster, which cannot affect the original. Give all nodes the same new name,
+    /// and list all of them in --bootstrap
+    #[arg(long, value_name = "NAME")]
+    pub timeline: Option<String>,
 }
 
 impl Flags {
@@ -79,7 +83,7 @@ impl Flags {
 }
 
 /// Parses `FILE:NAME`; a collection's name has no colon.
-fn collection_snapshot(text: &str) -> Result<(PathBuf, CollectionName), String> {
+pub fn collection_snapshot(text: &str) -> Result<(PathBuf, CollectionName), String> {
     let (path, name) = text.rsplit_once(':').ok_or("expected FILE:NAME")?;
     let name = CollectionName::new(name).map_err(|error| error.to_string())?;
     Ok((PathBuf::from(path), name))
@@ -94,6 +98,7 @@ pub(super) fn flag_values(flags: &Flags) -> Vec<(String, Value)> {
         ("service.grpc_port", flags.grpc_port.map(Value::from)),
         ("storage.storage_path", flags.storage_path.as_ref().map(path)),
         ("storage.snapshots_path", flags.snapshots_path.as_ref().map(path)),
+        ("storage.timeline", flags.timeline.clone().map(Value::from)),
         ("cluster.enabled", flags.cluster.then(|| Value::from(true))),
         ("cluster.p2p.port", flags.peer_port.map(Value::from)),
         ("cluster.uri", flags.uri.clone().map(Value::from)),
@@ -116,6 +121,6 @@ pub(super) fn flag_values(flags: &Flags) -> Vec<(String, Value)> {
     .collect()
 }
 
-fn ip_address(text: &str) -> Result<IpAddr, &'static str> {
+pub fn ip_address(text: &str) -> Result<IpAddr, &'static str> {
     text.parse().map_err(|_| "expected an IP address, such as 127.0.0.1 for this machine alone, or 0.0.0.0 for all")
 }

@@ -11,10 +11,10 @@ use figment::{Figment, Metadata, Profile, Provider};
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::check::{check, check_extensions};
+use super::Config;
+use super::check::check;
 use super::flags::{Flags, flag_values};
-use super::names::{nearest, variable};
-use super::{Config, Extensions};
+use super::names::{names_in, nearest, variable};
 
 /// Prefix of environment variables that hold settings; a double underscore separates the levels.
 pub(super) const ENV_PREFIX: &str = "QUIVER__";
@@ -38,16 +38,8 @@ pub enum ConfigError {
     Invalid { key: String, from: String, why: String },
 }
 
-/// Like [`load_extended`], but returns only the [`Config`].
-pub fn load(flags: &Flags, environment: impl IntoIterator<Item = (String, String)>) -> Result<Config, ConfigError> {
-    load_extended(flags, environment).map(|(config, _)| config)
-}
-
 /// Reads and checks all settings.
-pub fn load_extended(
-    flags: &Flags,
-    environment: impl IntoIterator<Item = (String, String)>,
-) -> Result<(Config, Extensions), ConfigError> {
+pub fn load(flags: &Flags, environment: impl IntoIterator<Item = (String, String)>) -> Result<Config, ConfigError> {
     let mut figment = defaults();
     if let Some(path) = &flags.config {
         let settings = file(path, &figment)?;
@@ -57,32 +49,29 @@ pub fn load_extended(
     figment = figment
         .merge(Settings { from: ENVIRONMENT.to_owned(), values: nested(environment) })
         .merge(Settings { from: "the command line".to_owned(), values: nested(flag_values(flags)) });
-    let (config, extensions) = extract(&figment).map_err(|error| config_error(*error, &figment))?;
-    check(&config).and_then(|()| check_extensions(&config, &extensions)).map_err(|(key, why)| {
-        let from = origin(&figment, key);
-        ConfigError::Invalid { key: key.into(), from, why }
-    })?;
-    Ok((config, extensions))
+    extract(&figment)
 }
 
 /// Returns every setting with its default.
 pub(super) fn defaults() -> Figment {
-    Figment::from(Serialized::defaults(Config::default())).merge(Serialized::defaults(Extensions::default()))
+    Figment::from(Serialized::defaults(Config::default()))
 }
 
-/// `Config` rejects unknown keys, so it is read without those of `Extensions`, which ignores them.
-fn extract(figment: &Figment) -> Result<(Config, Extensions), Box<figment::Error>> {
-    let mut values = figment.find_value("")?;
-    let extensions = Value::serialize(Extensions::default())?.into_dict().unwrap_or_default();
-    for (name, added) in extensions {
-        if let (Value::Dict(_, sections), Value::Dict(_, added)) = (&mut values, added)
-            && let Some(Value::Dict(_, section)) = sections.get_mut(&name)
+fn extract(figment: &Figment) -> Result<Config, ConfigError> {
+    let invalid = |key: &str, why| ConfigError::Invalid { key: key.into(), from: origin(figment, key), why };
+    // A setting without a default has no known type, so its environment variable is still text.
+    let config = figment.extract_lossy().map_err(|error| config_error(error, figment))?;
+    // That conversion also takes `yes` or 1 for true, which settings with a default do not allow.
+    let [defaults, given] = [&defaults(), figment].map(|values| values.find_value("").unwrap_or(Dict::new().into()));
+    for key in defaults.as_dict().into_iter().flat_map(names_in) {
+        if let (Some(Value::Bool(..)), Some(found)) = (defaults.find_ref(&key), given.find_ref(&key))
+            && found.to_bool().is_none()
         {
-            section.retain(|key, _| !added.contains_key(key));
+            return Err(invalid(&key, format!("expected true or false, found {}", type_of(&found.to_actual()))));
         }
     }
-    // A setting without a default has no known type, so its environment variable is still text.
-    Ok((values.deserialize()?, figment.extract_lossy()?))
+    check(&config).map_err(|(key, why)| invalid(key, why))?;
+    Ok(config)
 }
 
 /// The settings in a file, which may have none.
@@ -256,7 +245,7 @@ pub(super) fn device_numbers<'de, D: Deserializer<'de>>(input: D) -> Result<Opti
 }
 
 /// A number without a default, or its text, as environment variables have it.
-pub(super) fn optional_number<'de, D: Deserializer<'de>, N: TryFrom<u128>>(input: D) -> Result<Option<N>, D::Error> {
+pub fn optional_number<'de, D: Deserializer<'de>, N: TryFrom<u128>>(input: D) -> Result<Option<N>, D::Error> {
     let number = match <Value as Deserialize>::deserialize(input)? {
         Value::Empty(..) => return Ok(None),
         Value::String(_, text) => text.trim().parse().ok(),
@@ -284,10 +273,7 @@ fn metadata_name(metadata: &Metadata) -> String {
 /// Converts the first of figment's errors.
 fn config_error(error: figment::Error, figment: &Figment) -> ConfigError {
     let path = error.path.join(".");
-    let from = match &error.metadata {
-        Some(metadata) => metadata_name(metadata),
-        None => origin(figment, &path),
-    };
+    let from = origin(figment, &path);
     match error.kind {
         Kind::UnknownField(field, known) => {
             let key = if path.is_empty() || path.ends_with(&field) { path } else { format!("{path}.{field}") };

@@ -6,7 +6,6 @@
 
 mod check;
 mod collection_defaults;
-mod extensions;
 mod flags;
 mod inference;
 mod load;
@@ -22,13 +21,13 @@ use serde::{Deserialize, Serialize};
 
 use super::issuer_keys::KeySource;
 
-pub use extensions::{Extensions, StorageExtensions};
-pub use flags::Flags;
+pub use collection_defaults::{Collection, HnswIndex, Optimizers};
+pub use flags::{Flags, collection_snapshot, ip_address};
 pub use inference::Inference;
-pub use load::{ConfigError, load, load_extended};
+pub use load::{ConfigError, load, optional_number};
 pub(super) use names::{nearest, variable};
 
-/// The settings of the server, except for its [`Extensions`].
+/// The settings of the server.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
@@ -266,6 +265,18 @@ pub struct Storage {
     pub scrub_mb_per_s: u64,
     /// The threads.
     pub performance: Performance,
+    /// The size in MiB of all automatic payload indexes of the node. 0 turns them off, and the default is the block cache's size.
+    pub auto_index_mb: Option<u32>,
+    /// A shard with fewer points builds no automatic payload index.
+    pub auto_index_min_points: u64,
+    /// The idle time in seconds after which shards move to the archive of `backups`. 0 means never.
+    pub offload_after_s: u64,
+    /// The name of the timeline that restored or copied data begins.
+    pub timeline: Option<String>,
+    /// This section and the next two are the defaults of new collections.
+    pub collection: Collection,
+    pub hnsw_index: HnswIndex,
+    pub optimizers: Optimizers,
 }
 
 /// `storage.quotas`.
@@ -308,6 +319,18 @@ pub struct Backups {
     pub keep: u32,
     /// Days for which any moment can be restored.
     pub history_days: u32,
+    /// The directory of the archive inside the folder or bucket.
+    pub prefix: String,
+    pub previous: PreviousArchive,
+}
+
+/// `backups.previous`, from which the archive is moved.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct PreviousArchive {
+    pub path: Option<PathBuf>,
+    pub s3_config: S3,
+    pub prefix: String,
 }
 
 /// `storage.snapshots_config.snapshots_storage`.
@@ -530,6 +553,13 @@ impl Default for Storage {
             scrub_interval_s: 7 * 86_400,
             scrub_mb_per_s: 16,
             performance: Performance::default(),
+            auto_index_mb: None,
+            auto_index_min_points: 2_000,
+            offload_after_s: 0,
+            timeline: None,
+            collection: Collection::default(),
+            hnsw_index: HnswIndex::default(),
+            optimizers: Optimizers::default(),
         }
     }
 }
@@ -559,6 +589,8 @@ impl Default for Backups {
             every_hours: 24,
             keep: 14,
             history_days: 7,
+            prefix: String::new(),
+            previous: PreviousArchive::default(),
         }
     }
 }

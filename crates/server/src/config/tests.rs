@@ -87,9 +87,11 @@ fn every_flag_sets_its_setting() {
         uri: Some("http://a:1".into()),
         bootstrap: vec!["http://b:2".into(), "http://c:3".into()],
         zone: Some("z".into()),
+        timeline: Some("t".into()),
         ..Flags::default()
     };
     let mut want = Config::default();
+    want.storage.timeline = Some("t".into());
     want.service.host = IpAddr::from([0, 0, 0, 0]);
     (want.service.http_port, want.service.grpc_port) = (0, 0);
     want.storage.storage_path = "s".into();
@@ -503,14 +505,11 @@ fn numbers_without_a_default_are_read_from_the_environment() {
 }
 
 #[test]
-fn extensions_are_read_and_checked_like_other_settings() {
+fn the_limits_of_automatic_indexes_are_read_and_checked() {
     let variables = [("AUTO_INDEX_MB", "0"), ("AUTO_INDEX_MIN_POINTS", "5"), ("MEMTABLE_MB", "8")];
     let variables = variables.map(|(name, value)| (format!("QUIVER__STORAGE__{name}"), value.to_owned()));
-    let (config, Extensions { storage, .. }) = load_extended(&Flags::default(), variables).unwrap();
-    assert_eq!(
-        (config.storage.memtable_mb, storage.auto_index_mb, storage.auto_index_min_points),
-        (Some(8), Some(0), 5)
-    );
+    let Config { storage, .. } = load(&Flags::default(), variables).unwrap();
+    assert_eq!((storage.memtable_mb, storage.auto_index_mb, storage.auto_index_min_points), (Some(8), Some(0), 5));
     let error = |yaml| load_from(yaml, "", Flags::default()).unwrap_err();
     assert!(
         error("storage: {auto_index_min_points: few}").starts_with("setting `storage.auto_index_min_points` in FILE")
@@ -522,7 +521,7 @@ fn extensions_are_read_and_checked_like_other_settings() {
 fn collection_defaults_are_read_and_checked() {
     let variables = [("COLLECTION__REPLICATION_FACTOR", "3"), ("HNSW_INDEX__ON_DISK", "true")];
     let variables = variables.map(|(name, value)| (format!("QUIVER__STORAGE__{name}"), value.to_owned()));
-    let defaults = load_extended(&Flags::default(), variables).unwrap().1.storage.collection_defaults();
+    let defaults = load(&Flags::default(), variables).unwrap().storage.collection_defaults();
     assert_eq!((defaults.replication_factor, defaults.hnsw.on_disk, defaults.hnsw.m), (Some(3), Some(true), None));
     for (yaml, want) in [
         ("collection: {replication_factor: 0}", "setting `storage.collection` in FILE is invalid"),
