@@ -20,3 +20,7 @@ pub mod tls;
 
 #[cfg(any(test, feature = "testing"))]
 pub mod fuzzing;
+
+mod embedded;
+
+pub use embedded::{Error, Server, Settings};

@@ -40,5 +40,6 @@ pub fn run_extended(
     recovery: StartupRecovery,
     build: Build,
 ) -> Result<(), Failure> {
-    Ok(quiver_server::run(config::join(config, extensions.clone()), recovery, build)?)
+    quiver_server::run(config::join(config, extensions.clone()), recovery, build)?;
+    Ok(())
 }

@@ -19,6 +19,7 @@ mod compat;
 mod connections;
 mod console;
 mod disk_space;
+mod embedded;
 mod explain;
 mod full_disk;
 mod gpu;

@@ -23,6 +23,7 @@ mod models;
 mod node_id;
 mod open_files;
 mod pod;
+mod resources;
 mod serve;
 mod settings;
 mod traces;
@@ -31,4 +32,5 @@ mod warnings;
 
 pub use exit::{exit, fail};
 pub use failure::Failure;
-pub use serve::{Build, run};
+pub use resources::STACK_BYTES;
+pub use serve::{Build, run, run_embedded};

@@ -41,11 +41,6 @@ pub(super) fn install(config: &Config) {
         LogFormat::Json => fmt().with_env_filter(filter).json().flatten_event(true).try_init(),
     };
     panic::set_hook(Box::new(|panic| {
-        // Before the stack unwinds: that would release the locks of an index that is half changed.
-        if let Some(damaged) = panic.payload().downcast_ref::<DamagedFile>() {
-            let failure = Failure::IndexFile(damaged.clone());
-            fail(&failure, failure.exit_code());
-        }
         let message = panic.payload_as_str().unwrap_or("no message");
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let thread = std::thread::current();
@@ -56,6 +51,20 @@ pub(super) fn install(config: &Config) {
             backtrace = %Backtrace::force_capture(),
             "panicked at {place}: {message}",
         );
+    }));
+    exit_on_damaged_files();
+}
+
+/// Extends the current panic hook, so that a damaged index file ends the process.
+pub(super) fn exit_on_damaged_files() {
+    let previous = panic::take_hook();
+    panic::set_hook(Box::new(move |panic| {
+        // Before the stack unwinds: that would release the locks of an index that is half changed.
+        if let Some(damaged) = panic.payload().downcast_ref::<DamagedFile>() {
+            let failure = Failure::IndexFile(damaged.clone());
+            fail(&failure, failure.exit_code());
+        }
+        previous(panic);
     }));
 }
 

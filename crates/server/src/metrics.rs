@@ -1,7 +1,9 @@
 //! The metrics recorder behind `/metrics`, and the operating system's metrics of this process.
 
+use std::sync::LazyLock;
+
 use metrics::{counter, describe_counter, describe_gauge, gauge};
-use metrics_exporter_prometheus::{BuildError, PrometheusBuilder, PrometheusHandle};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use metrics_process::Collector;
 use quiver_core::memory::kib_line;
 
@@ -12,13 +14,19 @@ pub(super) struct Exporter {
 }
 
 impl Exporter {
-    /// Installs the process's recorder. Called once per process.
-    pub(super) fn install() -> Result<Exporter, BuildError> {
-        let recorded = PrometheusBuilder::new().install_recorder()?;
+    /// Installs the recorder that all servers of the process share, unless the program has its own.
+    pub(super) fn install() -> Exporter {
+        static RECORDED: LazyLock<PrometheusHandle> = LazyLock::new(|| {
+            PrometheusBuilder::new().install_recorder().unwrap_or_else(|_| {
+                tracing::info!("the program has its own metrics recorder, so /metrics is incomplete");
+                PrometheusBuilder::new().build_recorder().handle()
+            })
+        });
+        let recorded = RECORDED.clone();
         let process = Collector::default();
         process.describe();
         describe_process();
-        Ok(Exporter { recorded, process })
+        Exporter { recorded, process }
     }
 
     /// All metrics in Prometheus' text format, with current values of the process's metrics.

@@ -1,8 +1,8 @@
 //! Runs the server: start, serve, shut down.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
@@ -15,13 +15,11 @@ use quiver_api::grpc::{self, GrpcSettings};
 use quiver_api::responses::Responses;
 use quiver_api::rest::{self, Console, Hosts, RestSettings};
 use quiver_api::tokens::Issuer;
-use quiver_core::distance::Simd;
 use quiver_peer::PeerTls;
 use quiver_runtime::task;
 use quiver_service::{ClusterSettings, PeerListener, Service, StartOptions, StartupRecovery};
-use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
 use super::audit_files::AuditFiles;
@@ -30,13 +28,11 @@ use super::encryption::Encryption;
 use super::listen::{Listener, listen, serve_rest};
 use super::metrics::Exporter;
 use super::pod::{self, JoinAdvice};
+use super::resources::Resources;
 use super::settings::{archive_options, scrub_settings, service_settings};
 use super::traces::TraceExport;
 use super::warnings::{warn_of_ignored, warn_of_keys, warn_of_other_data, warn_of_risks};
 use super::{Failure, disk, issuer_keys, logs, memory, models, node_id, open_files};
-
-/// Requests may be nested 64 levels deep, which needs more than tokio's default of 2 MiB in debug builds.
-const STACK_BYTES: usize = 8 << 20;
 
 /// What only the program has, so that a change of it does not compile the library anew.
 #[derive(Clone, Copy)]
@@ -50,39 +46,47 @@ pub struct Build {
 /// Recovers the given snapshots, serves until SIGTERM or SIGINT, then shuts down and returns.
 pub fn run(config: Config, recovery: StartupRecovery, build: Build) -> Result<(), Failure> {
     logs::install(&config);
-    if let Some(simd) = config.storage.performance.simd {
-        simd.pin()
-            .map_err(|why| Failure::System { what: "storage.performance.simd", source: std::io::Error::other(why) })?;
-    }
-    tracing::info!(simd = %Simd::in_use(), "selected the SIMD instructions for distance computations");
-    // Clients have threads of their own: however many calls there are, no message of a Raft group waits behind them.
-    let (clients, nodes) = (runtime("serve", config.service.max_workers)?, runtime("raft", 0)?);
-    let outcome = nodes.block_on(serve(config, recovery, build, clients.handle()));
-    // Requests that outlived the shutdown timeout must not block the exit.
-    clients.shutdown_background();
-    nodes.shutdown_background();
+    let resources = Resources::new(&config)?;
+    let outcome = resources.nodes.block_on(async {
+        let mut signals = Signals::install()?;
+        serve(config, recovery, build, &resources, async || signals.next().await, |_, _| ()).await
+    });
+    resources.abandon();
     outcome
 }
 
-/// A runtime with so many threads; 0: one per core.
-fn runtime(thread_name: &str, threads: usize) -> Result<Runtime, Failure> {
-    let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    if threads > 0 {
-        runtime.worker_threads(threads);
-    }
-    let built = runtime.thread_name(thread_name).thread_stack_size(STACK_BYTES).enable_all().build();
-    built.map_err(|source| Failure::System { what: "cannot create threads", source })
+/// Serves until `stop` has a message, and closes that channel when it no longer serves. Returns once the ports and the data directory
+/// are free. It needs a thread outside any runtime, with a stack of [`STACK_BYTES`](crate::STACK_BYTES).
+pub fn run_embedded(
+    config: Config,
+    mut stop: mpsc::Receiver<()>,
+    on_ready: impl FnOnce(SocketAddr, SocketAddr),
+) -> Result<(), Failure> {
+    static HOOK: Once = Once::new();
+    HOOK.call_once(logs::exit_on_damaged_files);
+    let (resources, build) = (Resources::new(&config)?, Build { commit: None, console: &[] });
+    let stop_requested = async move || _ = stop.recv().await;
+    let serving = serve(config, StartupRecovery::default(), build, &resources, stop_requested, on_ready);
+    let outcome = resources.nodes.block_on(serving);
+    let released = resources.release(outcome.is_err());
+    outcome.and(released)
 }
 
-/// `clients`: where their calls run.
-async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients: &Handle) -> Result<(), Failure> {
-    let mut signals = Signals::install()?;
-    let exporter = Exporter::install()?;
+/// Serves until `stop_requested` returns, which must be cancel safe. `on_ready` gets the REST and the gRPC address.
+async fn serve(
+    config: Config,
+    recovery: StartupRecovery,
+    build: Build,
+    resources: &Resources,
+    mut stop_requested: impl AsyncFnMut(),
+    on_ready: impl FnOnce(SocketAddr, SocketAddr),
+) -> Result<(), Failure> {
+    let (clients, memory) = (resources.clients.handle(), Arc::clone(&resources.memory));
+    let exporter = Exporter::install();
     warn_of_risks(&config);
     warn_of_ignored(&config);
     warn_of_keys(&config.service);
     warn_of_other_data(&config.storage.storage_path);
-    let memory = memory::of_process(&config.storage);
     task::spawn(memory::watch(Arc::clone(&memory)));
     let encryption = Encryption::start(&config).await?;
     let (served, spare) = open_files::connections_max(config.service.max_connections);
@@ -118,11 +122,12 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
     };
     let service = tokio::select! {
         opened = opening => opened?,
-        () = signals.next() => {
+        () = stop_requested() => {
             tracing::info!("stopped during the recovery of the data");
             return Ok(());
         }
     };
+    resources.service.get_or_init(|| service.clone());
     tokio::select! {
         recovered = service.recover_at_start(&recovery) => {
             if let Err(source) = recovered {
@@ -130,7 +135,7 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
                 return Err(Failure::Recover { source });
             }
         }
-        () = signals.next() => {
+        () = stop_requested() => {
             tracing::info!("stopped during the recovery of the snapshots");
             return service.shutdown().await.map_err(Failure::Close);
         }
@@ -173,12 +178,13 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
         service.wait_until_open().await;
         router.store(Arc::new(api));
         tracing::info!(rest = %rest_address, grpc = %grpc_address, "ready");
+        on_ready(rest_address, grpc_address);
         std::future::pending().await
     };
 
     let failed = tokio::select! {
         never = announce_readiness => never,
-        () = signals.next() => None,
+        () = stop_requested() => None,
         ended = &mut grpc => Some(ended),
         // The storage has failed or is damaged: nothing more may be answered, so there is no graceful shutdown.
         reason = service.wait_for_failure() => return Err(Failure::Open(reason)),
@@ -208,7 +214,7 @@ async fn serve(config: Config, recovery: StartupRecovery, build: Build, clients:
     };
     tokio::select! {
         closed = drain => closed?,
-        () = signals.next() => return Err(Failure::SecondSignal),
+        () = stop_requested() => return Err(Failure::SecondSignal),
     }
     tracing::info!("stopped");
     match failed {

@@ -52,6 +52,31 @@ pub fn load(flags: &Flags, environment: impl IntoIterator<Item = (String, String
     extract(&figment)
 }
 
+/// Settings that a program gives to its embedded server.
+#[derive(Clone)]
+pub enum Source {
+    /// The text of a configuration file.
+    Yaml(String),
+    /// The name of a setting, and its value as an environment variable would have it.
+    Value(String, String),
+}
+
+/// Reads and checks these settings alone. Later ones override earlier ones.
+pub fn load_sources(sources: &[Source]) -> Result<Config, ConfigError> {
+    let (mut figment, defaults) = (defaults(), defaults());
+    for source in sources {
+        let from = "the program's configuration".to_owned();
+        figment = figment.merge(match source {
+            Source::Yaml(text) => yaml(text, from, &defaults)?,
+            Source::Value(key, text) => {
+                let value = typed(text, defaults.find_value(key).ok().as_ref());
+                checked(nested(vec![(key.clone(), value)]), from, &defaults)?
+            }
+        });
+    }
+    extract(&figment)
+}
+
 /// Returns every setting with its default.
 pub(super) fn defaults() -> Figment {
     Figment::from(Serialized::defaults(Config::default()))
@@ -78,11 +103,18 @@ fn extract(figment: &Figment) -> Result<Config, ConfigError> {
 fn file(path: &Path, defaults: &Figment) -> Result<Settings, ConfigError> {
     let unreadable = |why: std::io::Error| ConfigError::Unreadable { path: path.into(), why: why.to_string() };
     let text = std::fs::read_to_string(path).map_err(unreadable)?;
-    let from = path.display().to_string();
+    yaml(&text, path.display().to_string(), defaults)
+}
+
+fn yaml(text: &str, from: String, defaults: &Figment) -> Result<Settings, ConfigError> {
     // YAML would parse it as null.
     let is_empty = text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#'));
-    let Sections(sections) = Yaml::from_str(if is_empty { "{}" } else { &text })
+    let Sections(sections) = Yaml::from_str(if is_empty { "{}" } else { text })
         .map_err(|error| ConfigError::Syntax { from: from.clone(), why: error.to_string() })?;
+    checked(sections, from, defaults)
+}
+
+fn checked(sections: Dict, from: String, defaults: &Figment) -> Result<Settings, ConfigError> {
     match checked_sections(sections, "", defaults) {
         Ok(values) => Ok(Settings { from, values }),
         Err((key, found)) => Err(ConfigError::Invalid { key, from, why: format!("expected a section, found {found}") }),

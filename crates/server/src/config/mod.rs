@@ -24,7 +24,7 @@ use super::issuer_keys::KeySource;
 pub use collection_defaults::{Collection, HnswIndex, Optimizers};
 pub use flags::{Flags, collection_snapshot, ip_address};
 pub use inference::Inference;
-pub use load::{ConfigError, load, optional_number};
+pub use load::{ConfigError, Source, load, load_sources, optional_number};
 pub(super) use names::{nearest, variable};
 
 /// The settings of the server.
