@@ -7,11 +7,11 @@ use std::hint::black_box;
 use std::sync::Arc;
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use quiver::distance::{CodeBits, CodeDistances, CodeTerms, Distances};
-use quiver::index::{
+use quiver_core::distance::{CodeBits, CodeDistances, CodeTerms, Distances};
+use quiver_core::index::{
     Bitmap, DenseIndex, IndexParams, QuantizationParams, Scratch, SearchParams, Slots, Stop, Tuning, VectorStorage,
 };
-use quiver::model::{Metric, PointId, Slot};
+use quiver_model::{Metric, PointId, Slot};
 use simsimd::SpatialSimilarity;
 
 /// About as many as a graph search compares per step.

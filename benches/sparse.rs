@@ -10,8 +10,8 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Instant;
 
-use quiver::index::{Scratch, Slots, SparseIndex, SparseParams, Stop};
-use quiver::model::{PointId, SparseVector};
+use quiver_core::index::{Scratch, Slots, SparseIndex, SparseParams, Stop};
+use quiver_model::{PointId, SparseVector};
 
 const TERMS: usize = 30_000;
 const QUERIES: usize = 200;

@@ -1,5 +1,7 @@
 //! The released API of the REST and gRPC layer.
 
+mod listeners;
+
 pub mod auth {
     pub use quiver_api::auth::{Denied, Keys, presented_key};
 }
@@ -16,12 +18,13 @@ pub mod connections {
     pub use quiver_api::connections::{CallUnderWay, ConnectionLimit, ConnectionState, admit};
 }
 pub mod grpc {
+    pub use super::listeners::serve;
     #[cfg(any(test, feature = "testing"))]
     pub use quiver_api::grpc::fuzzing;
-    pub use quiver_api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, ServeError, grpc_status, serve};
+    pub use quiver_api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, ServeError, grpc_status};
     pub mod pb;
     pub mod codec {
-        pub use quiver_api::grpc::codec::{Codec, Inspect, StrictDecoder, inspected};
+        pub use quiver_proto::codec::{Codec, Inspect, StrictDecoder, inspected};
     }
 }
 pub mod inference {
@@ -47,9 +50,10 @@ pub mod responses {
     pub use quiver_api::responses::Responses;
 }
 pub mod rest {
+    pub use super::listeners::router;
     #[cfg(any(test, feature = "testing"))]
     pub use quiver_api::rest::fuzzing;
-    pub use quiver_api::rest::{AuditReader, Console, Hosts, RestSettings, TakeLine, router};
+    pub use quiver_api::rest::{AuditReader, Console, Hosts, RestSettings, TakeLine};
 }
 pub mod status {
     pub use quiver_api::status::{ApiError, Failure, Kind, PROTOCOL_VERSION, RetryAfterS, TITLE};

@@ -21,12 +21,14 @@ macro_rules! part_of {
 }
 
 pub mod config;
+mod failure;
 mod flags;
 
 use config::{Config, Extensions};
 use quiver_service::StartupRecovery;
 
-pub use quiver_server::{Build, Failure, exit, fail};
+pub use failure::Failure;
+pub use quiver_server::{Build, exit, fail};
 
 /// Calls [`run_extended`] with the default extensions.
 pub fn run(config: Config, recovery: StartupRecovery, build: Build) -> Result<(), Failure> {
@@ -40,6 +42,5 @@ pub fn run_extended(
     recovery: StartupRecovery,
     build: Build,
 ) -> Result<(), Failure> {
-    quiver_server::run(config::join(config, extensions.clone()), recovery, build)?;
-    Ok(())
+    Ok(quiver_server::run(config::join(config, extensions.clone()), recovery, build)?)
 }

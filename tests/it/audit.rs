@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quiver::api::grpc::pb;
-use quiver::api::grpc::pb::points_client::PointsClient;
-use quiver::api::rest::AuditReader;
+use quiver_api::rest::AuditReader;
+use quiver_proto::qdrant as pb;
+use quiver_proto::qdrant::points_client::PointsClient;
 use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quiver::service::{BackupPlace, BackupSchedule, BackupSettings};
+use quiver_service::{BackupPlace, BackupSchedule, BackupSettings};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -12,6 +12,8 @@ use crate::rest::Api;
 /// An API that keeps backups in this folder, with the collection `c` of 40 points.
 async fn with_points(archive: &TempDir) -> Api {
     let settings = BackupSettings {
+        prefix: String::new(),
+        previous: None,
         place: BackupPlace::Folder(archive.path().to_owned()),
         interval: Duration::from_secs(3_600),
         schedule: BackupSchedule { every_hours: 24, keep: 14, history_days: 7 },

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::stream;
-use quiver::api::grpc::pb;
-use quiver::api::grpc::pb::collections_client::CollectionsClient;
+use quiver_proto::qdrant as pb;
+use quiver_proto::qdrant::collections_client::CollectionsClient;
 use reqwest::blocking::{Body, Client};
 use serde_json::json;
 use tokio::runtime::Runtime;

@@ -7,8 +7,8 @@ use axum::http::Request;
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use quiver::api::auth::Keys;
-use quiver::api::rest::Console;
+use quiver_api::auth::Keys;
+use quiver_api::rest::Console;
 
 use crate::process::Server;
 use crate::rest::Api;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quiver::api::auth::Keys;
-use quiver::api::grpc::pb;
-use quiver::api::responses::Responses;
+use quiver_api::auth::Keys;
+use quiver_api::responses::Responses;
+use quiver_proto::qdrant as pb;
 use serde_json::{Value, json};
 use tonic::Request;
 

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quiver::model::collection::{CollectionName, VectorParams, VectorsConfig};
-use quiver::model::write::UpsertMode;
-use quiver::model::{
+use quiver_model::collection::{CollectionName, VectorParams, VectorsConfig};
+use quiver_model::write::UpsertMode;
+use quiver_model::{
     CollectionConfig, Metric, NamedVectors, Payload, Point, PointId, PointOp, PointSelector, ShardId, Vector,
 };
-use quiver::raft::{Committed, Node, Position, ProposeError, Settings, StateMachine};
-use quiver::service::{Error, Service, ServiceSettings, SnapshotsOf, WriteOptions};
-use quiver::storage::{DbSettings, LogDb, PointDb, PointHead, ShardStore, StorageError};
+use quiver_raft::{Committed, Node, Position, ProposeError, Settings, StateMachine};
+use quiver_service::{BackupError, EngineError, Service, ServiceSettings, SnapshotsOf, WriteOptions};
+use quiver_storage::{DbSettings, LogDb, PointDb, PointHead, ShardStore, StorageError};
 
 use crate::process::{self, Server};
 use crate::tidy::all_files;
@@ -358,14 +358,14 @@ async fn points_and_collections_are_deleted_below_the_disk_reserve() {
     let margin = 24 << 20;
     let ballast = device.fill_up(RESERVE_BYTES - margin);
     let refused = service.write("c", upsert(100..101), WAIT).await;
-    assert!(matches!(refused, Err(Error::OutOfDisk { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(EngineError::OutOfDisk { .. })), "{refused:?}");
     delete(0..50).await.unwrap();
     assert_eq!(service.collection_report("c").await.unwrap().point_count, 50);
     std::fs::remove_file(ballast).unwrap();
 
     let ballast = device.fill_up(RESERVE_BYTES / 2 - margin);
     let refused = delete(50..60).await;
-    assert!(matches!(refused, Err(Error::OutOfDisk { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(EngineError::OutOfDisk { .. })), "{refused:?}");
     std::fs::remove_file(ballast).unwrap();
 
     device.fill_up(RESERVE_BYTES - margin);
@@ -382,8 +382,8 @@ async fn a_snapshot_that_does_not_fit_on_the_disk_leaves_no_files() {
         let of = SnapshotsOf::Collection("c".to_owned());
         // The vectors have 6.4 MB. With a reserve, the disk counts as full before it is.
         let ballast = device.fill_up(if reserve_bytes > 0 { reserve_bytes } else { 1 << 20 });
-        let full = |outcome: Result<_, Error>| match outcome {
-            Err(Error::OutOfDisk { .. }) => {}
+        let full = |outcome: Result<_, BackupError>| match outcome {
+            Err(BackupError::Engine(EngineError::OutOfDisk { .. })) => {}
             Err(other) => panic!("{other}"),
             Ok(_) => panic!("it fits"),
         };

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quiver::api::auth::Keys;
-use quiver::api::grpc::pb::collections_client::CollectionsClient;
-use quiver::api::grpc::pb::points_client::PointsClient;
-use quiver::api::grpc::pb::{self, point_id::PointIdOptions, points_update_operation as batch};
-use quiver::api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, serve};
-use quiver::api::responses::Responses;
-use quiver::service::{Service, ServiceSettings};
+use quiver_api::auth::Keys;
+use quiver_api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, serve};
+use quiver_api::responses::Responses;
+use quiver_proto::qdrant::collections_client::CollectionsClient;
+use quiver_proto::qdrant::points_client::PointsClient;
+use quiver_proto::qdrant::{self as pb, point_id::PointIdOptions, points_update_operation as batch};
+use quiver_service::{Service, ServiceSettings};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;

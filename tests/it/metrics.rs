@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body;
 use axum::http::Request;
-use quiver::api::grpc::pb;
+use quiver_proto::qdrant as pb;
 use serde_json::{Value, json};
 use tonic::Code;
 use tower::ServiceExt;

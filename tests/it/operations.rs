@@ -6,15 +6,15 @@ use std::time::{Duration, SystemTime};
 use axum::Router;
 use axum::body::Body;
 use axum::http::Request;
-use quiver::api::auth::Keys;
-use quiver::api::grpc::pb::collections_client::CollectionsClient;
-use quiver::api::grpc::pb::points_client::PointsClient;
-use quiver::api::grpc::pb::qdrant_client::QdrantClient;
-use quiver::api::grpc::pb::{self, point_id::PointIdOptions};
-use quiver::api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, serve};
-use quiver::api::responses::Responses;
-use quiver::api::rest::{self, RestSettings};
-use quiver::service::{RecallSettings, Service, ServiceSettings};
+use quiver_api::auth::Keys;
+use quiver_api::grpc::{GrpcSettings, MESSAGE_BYTES_MAX, serve};
+use quiver_api::responses::Responses;
+use quiver_api::rest::{self, RestSettings};
+use quiver_proto::qdrant::collections_client::CollectionsClient;
+use quiver_proto::qdrant::points_client::PointsClient;
+use quiver_proto::qdrant::qdrant_client::QdrantClient;
+use quiver_proto::qdrant::{self as pb, point_id::PointIdOptions};
+use quiver_service::{RecallSettings, Service, ServiceSettings};
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
@@ -556,7 +556,7 @@ async fn shard_keys_are_created_listed_and_deleted_over_both_transports() {
     let mut node = Node::with_shard_keys().await;
     let keys = json!({"shard_keys": [{"key": 7}, {"key": "a"}, {"key": "b"}]});
     assert_eq!(node.get("/collections/c/shards").await.result(), keys);
-    let list = pb::ListShardKeysRequest { collection_name: "c".to_owned() };
+    let list = pb::ListShardKeysRequest { collection_name: "c".to_owned(), with_shards: None };
     let listed = node.collections.list_shard_keys(list.clone()).await.unwrap().into_inner().shard_keys;
     assert_eq!(
         listed.iter().map(|one| one.key.clone().unwrap()).skip(1).collect::<Vec<_>>(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::{Request, header};
-use quiver::api::auth::Keys;
+use quiver_api::auth::Keys;
 use serde_json::{Value, json};
 
 use crate::rest::{Answer, Api};

@@ -335,23 +335,29 @@ fn a_crate_depends_only_on_crates_before_it() {
     assert_none(&complaints);
 }
 
-/// Private fields keep the layers apart, except for one released method and what it exposes.
+/// Private fields keep the layers apart, except for two functions that the released Rust API needs.
 #[test]
 fn handlers_reach_the_data_only_through_the_service() {
     let below = ["storage", "cluster", "raft", "peer", "control", "engine", "admin", "backup"];
     let mut used = dependencies("crates/api/Cargo.toml");
     used.retain(|name| name.strip_prefix("quiver_").is_some_and(|name| below.contains(&name)));
     let mut complaints: Vec<String> = used.iter().map(|name| format!("api must not depend on {name}")).collect();
-    let forwarders = ["crates/control/src/released.rs", "crates/service/src/released/engine.rs"];
-    for source in shipped_sources().iter().filter(|source| !forwarders.contains(&source.path.as_str())) {
-        let lines = source.shipped.lines().enumerate().filter(|(_, line)| !line.starts_with("pub use "));
-        for (number, line) in lines {
-            if line.contains(".engine()") || has_word(line, "Service::engine") || has_word(line, "ReleasedFields") {
-                complaints.push(format!("{}:{}: this deprecated path bypasses authorization", source.path, number + 1));
+    for source in sources("crates").iter().filter(|source| source.path != "crates/control/src/components.rs") {
+        for (number, line) in source.shipped.lines().enumerate() {
+            if [".unguarded_parts", "::unguarded_parts", "Components::of"].iter().any(|call| line.contains(call)) {
+                complaints.push(format!("{}:{}: this bypasses authorization", source.path, number + 1));
             }
         }
     }
     assert_none(&complaints);
+}
+
+/// Cargo already keeps the crates from depending on the library `quiver`, because that would be a cycle.
+#[test]
+fn the_program_does_not_use_the_released_api() {
+    for file in ["src/main.rs", "src/cli.rs"] {
+        assert!(!names_crate(&Source::read(&root(), Path::new(file)).code, "quiver"), "{file} uses the library");
+    }
 }
 
 /// Otherwise the benchmark could share code, and its cost, with the server that it measures.

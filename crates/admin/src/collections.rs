@@ -59,18 +59,10 @@ impl Admin {
     }
 
     /// Changes settings. Accepts an alias, as every method below does.
-    pub async fn update_collection(
-        &self,
-        name: &str,
-        diff: CollectionConfigDiff,
-        deadline: Option<Instant>,
-    ) -> Result<(), Error> {
-        self.update_collection_since(name, diff, None, deadline).await
-    }
-
-    /// Like [`Admin::update_collection`]. If the change turns a TTL on, the TTL counts as if it had been on since `ttl_since`, so
+    ///
+    /// If the change turns a TTL on, the TTL counts as if it had been on since `ttl_since`, so
     /// points that were copied from another collection keep their ages.
-    pub async fn update_collection_since(
+    pub async fn update_collection(
         &self,
         name: &str,
         mut diff: CollectionConfigDiff,

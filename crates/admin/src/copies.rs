@@ -47,19 +47,10 @@ impl Admin {
     /// Makes a collection with these settings of the points of another one, which is read and written meanwhile.
     ///
     /// Cancel safe: the copy goes on, also over restarts.
-    pub async fn copy_collection(
-        &self,
-        from: InitFrom,
-        to: CollectionName,
-        config: CollectionConfig,
-        deadline: Option<Instant>,
-    ) -> Result<(), Error> {
-        self.copy_collection_based_on(None, from, to, config, deadline).await
-    }
-
-    /// Like [`Admin::copy_collection`], for settings that were derived from `base`, which the source had. If the source has other
+    ///
+    /// `base` has the settings of the source from which `config` was derived. If the source has other
     /// settings by now, a copy in place would undo that change, so it fails and can be retried.
-    pub async fn copy_collection_based_on(
+    pub async fn copy_collection(
         &self,
         base: Option<&CollectionConfig>,
         from: InitFrom,

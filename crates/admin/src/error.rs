@@ -1,4 +1,4 @@
-//! The errors of administration. `crates/api/src/status.rs` has the texts for clients; those here are for logs.
+//! The errors of administration. `crates/api/src/status/` has the texts for clients; those here are for logs.
 
 use std::fmt;
 

@@ -39,17 +39,8 @@ pub struct ShardKeyReport {
 
 impl Admin {
     /// Creates a key with empty shards; they can be written to when this returns.
+    /// With `is_cold`, a key without a placement is cold until its first use.
     pub async fn create_shard_key(
-        &self,
-        collection: &str,
-        new: NewShardKey,
-        deadline: Option<Instant>,
-    ) -> Result<(), Error> {
-        self.create_shard_key_as(collection, new, false, deadline).await
-    }
-
-    /// Like [`Admin::create_shard_key`]. With `is_cold`, a key without a placement is cold until its first use.
-    pub async fn create_shard_key_as(
         &self,
         collection: &str,
         new: NewShardKey,

@@ -1,7 +1,7 @@
 //! What REST and gRPC share of batches in which a query fails by itself (docs/protocol.md, "Batch queries").
 
 use quiver_model::PointId;
-use quiver_service::Error;
+use quiver_service::EngineError;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -27,10 +27,10 @@ pub(crate) struct QueryError {
     pub(crate) point_id: Option<PointId>,
 }
 
-impl From<Error> for QueryError {
-    fn from(error: Error) -> QueryError {
+impl From<EngineError> for QueryError {
+    fn from(error: EngineError) -> QueryError {
         let point_id = match &error {
-            Error::PointNotFound { id } | Error::TextNotFound { id } => Some(id.clone()),
+            EngineError::PointNotFound { id } | EngineError::TextNotFound { id } => Some(id.clone()),
             _ => None,
         };
         let ApiError { kind, text, .. } = error.into();

@@ -5,8 +5,10 @@ use std::time::Instant;
 
 use quiver_model::CollectionConfig;
 use quiver_model::collection::CollectionName;
-use quiver_service::{Error, InitFrom, Service};
+use quiver_service::{AdminError, BackupError, ChangeError, EngineError, InitFrom, Service};
 use serde_json::json;
+
+use crate::status::{ApiError, ServiceError};
 
 /// The collection that a request copies or forks.
 pub(crate) struct Source {
@@ -22,7 +24,7 @@ impl Source {
         service: &Service,
         from: Option<InitFrom>,
         is_fork: bool,
-    ) -> Result<Option<Source>, Error> {
+    ) -> Result<Option<Source>, AdminError> {
         let Some(from) = from else { return Ok(None) };
         let config = service.collection_config(&from.collection).await?;
         Ok(Some(Source { from, is_fork, config }))
@@ -35,30 +37,38 @@ impl Source {
         name: CollectionName,
         config: CollectionConfig,
         deadline: Option<Instant>,
-    ) -> Result<(), Error> {
-        let source = &self.from.collection;
+    ) -> Result<(), ApiError> {
         let dropped = dropped_settings(&self.config, &config);
-        let result = match self.is_fork {
-            true => service.fork_collection(source, name, config, deadline).await,
-            false => self.copy_or_fork(service, name, config, deadline).await,
-        };
-        // Inherited settings can become outdated, as when a resharding ends. That is not the client's mistake.
-        let was_changed = match &result {
-            Err(Error::CopyMisfit { .. }) => service.collection_config(source).await? != self.config,
-            // The collection of an alias has been renamed.
-            Err(Error::CollectionNotFound { name }) => name != source,
-            _ => false,
-        };
-        if was_changed {
-            return Err(Error::Unavailable { why: format!("collection {source} was changed concurrently; try again") });
+        match self.is_fork {
+            true => {
+                self.check(service, service.fork_collection(&self.from.collection, name, config, deadline).await)
+                    .await?
+            }
+            false => self.copy_or_fork(service, name, config, deadline).await?,
         }
-        if result.is_ok() && !dropped.is_empty() {
+        if !dropped.is_empty() {
             service.warn(format!(
                 "a vector or `metadata` in the request replaces that of the source, so these were left out: {}",
                 dropped.join(", ")
             ));
         }
-        result
+        Ok(())
+    }
+
+    /// Asks for a retry if the inherited settings have become outdated, as when a resharding ends. That is not the client's mistake.
+    async fn check(&self, service: &Service, result: Result<(), impl ServiceError>) -> Result<(), ApiError> {
+        let Err(error) = result else { return Ok(()) };
+        let source = &self.from.collection;
+        let was_changed = match error.of_engine() {
+            Some(EngineError::Refused(ChangeError::CopyMisfit { .. })) => {
+                service.collection_config(source).await? != self.config
+            }
+            // The collection of an alias has been renamed.
+            Some(EngineError::CollectionNotFound { name }) => name != source,
+            _ => false,
+        };
+        let why = format!("collection {source} was changed concurrently; try again");
+        Err(if was_changed { EngineError::Unavailable { why }.into() } else { error.into() })
     }
 
     /// Makes a copy. That needs all shards to be active, so a collection with too many is forked if its new name and settings allow it.
@@ -68,21 +78,21 @@ impl Source {
         name: CollectionName,
         config: CollectionConfig,
         deadline: Option<Instant>,
-    ) -> Result<(), Error> {
-        let copy = service.copy_collection_based_on(
-            Some(&self.config),
-            self.from.clone(),
-            name.clone(),
-            config.clone(),
-            deadline,
-        );
+    ) -> Result<(), ApiError> {
+        let copy =
+            service.copy_collection(Some(&self.config), self.from.clone(), name.clone(), config.clone(), deadline);
         let refusal = match copy.await {
-            Err(refusal @ Error::Unimplemented { .. }) => refusal,
-            result => return result,
+            Err(AdminError::Engine(refusal @ EngineError::Unimplemented { .. })) => refusal,
+            result => return self.check(service, result).await,
         };
         match service.fork_collection(&self.from.collection, name, config, deadline).await {
-            Err(Error::NoArchive | Error::CopyMisfit { .. } | Error::CollectionExists { .. }) => return Err(refusal),
-            result => result?,
+            Err(
+                BackupError::NoArchive
+                | BackupError::Engine(EngineError::Refused(
+                    ChangeError::CopyMisfit { .. } | ChangeError::CollectionExists { .. },
+                )),
+            ) => return Err(refusal.into()),
+            result => self.check(service, result).await?,
         }
         service.warn(
             "the source has too many shards for a copy, so it was forked; writes during this request may be missing"

@@ -4,7 +4,7 @@
 use axum::http::HeaderMap;
 use quiver_model::collection::AliasAction;
 use quiver_model::datetime::Timestamp;
-use quiver_service::{Error, InitFrom, Service};
+use quiver_service::{BackupError, InitFrom, Service};
 use serde::de::DeserializeOwned;
 
 use crate::status::ApiError;
@@ -94,7 +94,7 @@ pub(crate) fn offload_after(
     service: &Service,
 ) -> Result<Option<u64>, ApiError> {
     match member.or(json(headers, OFFLOAD_AFTER)?) {
-        Some(1..) if !service.has_archive() => Err(Error::NoArchive.into()),
+        Some(1..) if !service.has_archive() => Err(BackupError::NoArchive.into()),
         seconds => Ok(seconds),
     }
 }

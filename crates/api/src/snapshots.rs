@@ -1,7 +1,7 @@
 //! What REST and gRPC share of the work on snapshots (docs/protocol.md, "Snapshots").
 
 use quiver_runtime::task;
-use quiver_service::{Error, Service, SnapshotDescription, SnapshotsOf, forwarding_warnings};
+use quiver_service::{BackupError, Service, SnapshotDescription, SnapshotsOf, forwarding_warnings};
 
 use crate::status::ApiError;
 
@@ -9,7 +9,7 @@ use crate::status::ApiError;
 pub(crate) async fn run<T, F>(of: SnapshotsOf, wait: bool, what: &'static str, work: F) -> Result<Option<T>, ApiError>
 where
     T: Send + 'static,
-    F: Future<Output = Result<T, Error>> + Send + 'static,
+    F: Future<Output = Result<T, BackupError>> + Send + 'static,
 {
     let work = forwarding_warnings(work);
     let task = task::spawn(async move {

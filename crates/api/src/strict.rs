@@ -120,7 +120,7 @@ pub(crate) fn rate_text(exceeded: RateExceeded) -> String {
 
 #[cfg(test)]
 mod tests {
-    use quiver_service::Error;
+    use quiver_service::EngineError;
 
     use super::*;
     use crate::status::ApiError;
@@ -205,7 +205,7 @@ mod tests {
             ),
         ];
         for (violation, want) in cases {
-            let error = ApiError::from(Error::Strict(violation));
+            let error = ApiError::from(EngineError::Strict(violation));
             assert_eq!((error.http_status(), error.text), (400, format!("Bad request: {want}")));
         }
     }
@@ -213,12 +213,12 @@ mod tests {
     #[test]
     fn a_rate_limit_has_a_retry_delay_unless_the_request_exceeds_the_capacity() {
         let retry = Some(RetryLater { available_tokens: 2.46, after_s: 37 });
-        let error = ApiError::from(Error::RateExceeded(RateExceeded { is_write: false, cost: 4, retry }));
+        let error = ApiError::from(EngineError::RateExceeded(RateExceeded { is_write: false, cost: 4, retry }));
         assert_eq!((error.http_status(), error.retry_after_s), (429, Some(37)));
         let want = "Rate limiting exceeded: Read rate limit exceeded: Operation requires 4 tokens but only 2.5 were \
                     available. Retry after 37s";
         assert_eq!(error.text, want);
-        let error = ApiError::from(Error::RateExceeded(RateExceeded { is_write: true, cost: 4, retry: None }));
+        let error = ApiError::from(EngineError::RateExceeded(RateExceeded { is_write: true, cost: 4, retry: None }));
         assert_eq!((error.http_status(), error.retry_after_s), (429, None));
         let want = "Rate limiting exceeded: Write rate limit exceeded, request larger than rate limiter capacity, \
                     please try to split your request";

@@ -1,4 +1,4 @@
-//! Errors of the engine, as branches that callers take. `crates/api/src/status.rs` has the texts for clients; those here are for logs.
+//! Errors of the engine, as branches that callers take. `crates/api/src/status/` has the texts for clients; those here are for logs.
 
 use std::sync::Arc;
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use quiver_api::grpc;
 use quiver_core::index::DamagedFile;
 use quiver_raft::StartError;
-use quiver_service::{self as service, OpenError};
+use quiver_service::{BackupError, ChangeError, EngineError, OpenError};
 use quiver_storage::StorageError;
 use quiver_tls::TlsError;
 
@@ -42,9 +42,6 @@ pub enum Failure {
         /// The system's error.
         source: io::Error,
     },
-    /// The metrics recorder could not be installed.
-    #[error("cannot install the metrics recorder: {0}")]
-    Metrics(#[from] metrics_exporter_prometheus::BuildError),
     /// The data folder is in use, unusable or damaged.
     #[error(transparent)]
     Open(#[from] OpenError),
@@ -55,21 +52,21 @@ pub enum Failure {
     #[error("cannot recover from the snapshot: {source}{}", hint(.source))]
     Recover {
         /// What went wrong.
-        source: service::Error,
+        source: BackupError,
     },
     /// The gRPC listener failed.
     #[error(transparent)]
     Grpc(#[from] grpc::ServeError),
     /// Not everything could be flushed. Acknowledged writes are in the log.
     #[error("the shutdown was incomplete: {0}; all acknowledged writes are recovered at the next start")]
-    Close(service::Error),
+    Close(EngineError),
     /// A second signal arrived during the shutdown.
     #[error("stopped immediately by a second signal; all acknowledged writes are recovered at the next start")]
     SecondSignal,
 }
 
 /// What to do where a socket cannot be bound.
-fn address_hint(transport: &str, error: &io::Error) -> String {
+pub fn address_hint(transport: &str, error: &io::Error) -> String {
     let port = match transport {
         "REST" => "service.http_port",
         "gRPC" => "service.grpc_port",
@@ -83,11 +80,11 @@ fn address_hint(transport: &str, error: &io::Error) -> String {
     }
 }
 
-fn hint(error: &service::Error) -> &'static str {
+fn hint(error: &BackupError) -> &'static str {
     match error {
-        service::Error::CollectionExists { .. } | service::Error::NameTaken { .. } => {
-            "; --force-snapshot replaces existing collections"
-        }
+        BackupError::Engine(EngineError::Refused(
+            ChangeError::CollectionExists { .. } | ChangeError::NameTaken { .. },
+        )) => "; --force-snapshot replaces existing collections",
         _ => "",
     }
 }
@@ -97,16 +94,10 @@ impl Failure {
     /// server again after it: only for what does not mend itself.
     pub fn exit_code(&self) -> u8 {
         match self {
-            Failure::System { .. } | Failure::Metrics(_) | Failure::Grpc(_) | Failure::Close(_) => 1,
+            Failure::System { .. } | Failure::Grpc(_) | Failure::Close(_) => 1,
             Failure::Config(_) => 2,
             Failure::Bind { .. } => 3,
-            Failure::Open(error) => match error {
-                OpenError::Thread(_) | OpenError::Join(_) | OpenError::NotAdmitted { .. } => 1,
-                OpenError::OwnData | OpenError::NoFounder => 2,
-                OpenError::InUse { .. } => 4,
-                OpenError::Storage(error) | OpenError::Group(StartError::Storage(error)) if needs_operator(error) => 5,
-                OpenError::Folder { .. } | OpenError::Storage(_) | OpenError::Group(_) => 6,
-            },
+            Failure::Open(error) => exit_code_of(error),
             Failure::IndexFile(_) => 6,
             Failure::Recover { .. } => 7,
             // The clock may be wrong, or a file half written.
@@ -115,6 +106,17 @@ impl Failure {
             Failure::Models(_) => 9,
             Failure::SecondSignal => 130,
         }
+    }
+}
+
+/// Returns the exit code for data that cannot be opened.
+pub fn exit_code_of(error: &OpenError) -> u8 {
+    match error {
+        OpenError::Thread(_) | OpenError::Join(_) | OpenError::NotAdmitted { .. } => 1,
+        OpenError::OwnData | OpenError::NoFounder => 2,
+        OpenError::InUse { .. } => 4,
+        OpenError::Storage(error) | OpenError::Group(StartError::Storage(error)) if needs_operator(error) => 5,
+        OpenError::Folder { .. } | OpenError::Storage(_) | OpenError::Group(_) => 6,
     }
 }
 

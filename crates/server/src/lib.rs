@@ -13,7 +13,7 @@ pub mod config;
 mod disk;
 mod encryption;
 mod exit;
-mod failure;
+pub mod failure;
 mod issuer_keys;
 mod listen;
 mod logs;

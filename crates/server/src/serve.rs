@@ -17,7 +17,7 @@ use quiver_api::rest::{self, Console, Hosts, RestSettings};
 use quiver_api::tokens::Issuer;
 use quiver_peer::PeerTls;
 use quiver_runtime::task;
-use quiver_service::{ClusterSettings, PeerListener, Service, StartOptions, StartupRecovery};
+use quiver_service::{ClusterSettings, PeerListener, Service, StartupRecovery};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
@@ -29,7 +29,7 @@ use super::listen::{Listener, listen, serve_rest};
 use super::metrics::Exporter;
 use super::pod::{self, JoinAdvice};
 use super::resources::Resources;
-use super::settings::{archive_options, scrub_settings, service_settings};
+use super::settings::{scrub_settings, service_settings};
 use super::traces::TraceExport;
 use super::warnings::{warn_of_ignored, warn_of_keys, warn_of_other_data, warn_of_risks};
 use super::{Failure, disk, issuer_keys, logs, memory, models, node_id, open_files};
@@ -108,15 +108,11 @@ async fn serve(
     let router = Arc::new(ArcSwap::from_pointee(starting(waiting, advice)));
     let rest = task::spawn_on(serve_rest(rest, router.clone(), until(stopped.clone())), clients);
     let opening = async {
-        let settings = service_settings(&config, &memory, models::load(&config).await?);
+        let settings = service_settings(&config, &memory, models::load(&config).await?, pod);
         let storage = &config.storage;
         let index_bytes =
             storage.auto_index_mb.map_or(settings.node.block_cache_bytes as u64, |mib| u64::from(mib) << 20);
-        let (collection_defaults, offload_after) =
-            (storage.collection_defaults(), Duration::from_secs(storage.offload_after_s));
-        let (timeline, archive) = (storage.timeline.clone().filter(|name| !name.is_empty()), archive_options(&config));
-        let options = StartOptions { cluster, pod, collection_defaults, offload_after, timeline, archive };
-        let service = Service::start(settings, options).await?;
+        let service = Service::start(settings, cluster).await?;
         service.allow_automatic_indexes(index_bytes, storage.auto_index_min_points);
         Ok::<_, Failure>(service)
     };

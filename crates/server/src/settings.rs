@@ -1,6 +1,7 @@
 //! The settings of the service, from the configuration.
 
 use std::num::NonZero;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use quiver_core::index::gpu::GpuSettings;
 use quiver_core::memory::Memory;
 use quiver_inference::Models;
 use quiver_service::{
-    AllowedHost, ArchiveOptions, BackupPlace, BackupSchedule, BackupSettings, NodeSettings, RecallSettings, S3Settings,
+    AllowedHost, BackupPlace, BackupSchedule, BackupSettings, NodeSettings, Pod, RecallSettings, S3Settings,
     ScrubSettings, ServiceSettings, SnapshotPlace, UrlRules,
 };
 
@@ -23,7 +24,12 @@ pub(super) fn scrub_settings(storage: &Storage) -> Option<ScrubSettings> {
     (!interval.is_zero()).then_some(ScrubSettings { interval, bytes_per_s: storage.scrub_mb_per_s << 20 })
 }
 
-pub(super) fn service_settings(config: &Config, memory: &Arc<Memory>, models: Models) -> ServiceSettings {
+pub(super) fn service_settings(
+    config: &Config,
+    memory: &Arc<Memory>,
+    models: Models,
+    pod: Option<Pod>,
+) -> ServiceSettings {
     let storage = &config.storage;
     ServiceSettings {
         node: NodeSettings {
@@ -46,6 +52,10 @@ pub(super) fn service_settings(config: &Config, memory: &Arc<Memory>, models: Mo
         search_queue_max: storage.performance.max_search_queue,
         search_wait_max: Duration::from_secs(storage.performance.max_search_wait_s),
         models: Arc::new(models),
+        pod,
+        collection_defaults: storage.collection_defaults(),
+        offload_after: Duration::from_secs(storage.offload_after_s),
+        timeline: storage.timeline.clone().filter(|name| !name.is_empty()),
     }
 }
 
@@ -102,19 +112,18 @@ fn s3_settings(s3: &S3, tls: &Tls) -> Option<S3Settings> {
 
 /// None if there is no place for backups.
 fn backup_settings(config: &Config) -> Option<BackupSettings> {
-    let backups = &config.backups;
-    let bucket = s3_settings(&backups.s3_config, &config.tls).map(BackupPlace::S3);
-    let place = bucket.or_else(|| backups.path.clone().map(BackupPlace::Folder))?;
-    let Backups { archive_interval_s, every_hours, keep, history_days, .. } = *backups;
-    let schedule = BackupSchedule { every_hours, keep, history_days };
-    Some(BackupSettings { place, interval: Duration::from_secs(archive_interval_s), schedule })
-}
-
-pub(super) fn archive_options(config: &Config) -> ArchiveOptions {
-    let (prefix, previous) = (config.backups.prefix.clone(), &config.backups.previous);
-    let bucket = s3_settings(&previous.s3_config, &config.tls).map(BackupPlace::S3);
-    let place = bucket.or_else(|| previous.path.clone().map(BackupPlace::Folder));
-    ArchiveOptions { prefix, previous: place.map(|place| (place, previous.prefix.clone())) }
+    let Backups { path, s3_config, prefix, previous, .. } = &config.backups;
+    let Backups { archive_interval_s, every_hours, keep, history_days, .. } = config.backups;
+    let place = |bucket: &S3, path: Option<PathBuf>| {
+        s3_settings(bucket, &config.tls).map(BackupPlace::S3).or(path.map(BackupPlace::Folder))
+    };
+    Some(BackupSettings {
+        place: place(s3_config, path.clone())?,
+        interval: Duration::from_secs(archive_interval_s),
+        schedule: BackupSchedule { every_hours, keep, history_days },
+        prefix: prefix.clone(),
+        previous: place(&previous.s3_config, previous.path.clone()).map(|place| (place, previous.prefix.clone())),
+    })
 }
 
 fn url_recovery(config: &Config) -> Option<UrlRules> {

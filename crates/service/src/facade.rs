@@ -26,16 +26,14 @@ use quiver_model::{
 use crate::*;
 
 /// Defines methods of [`Service`] that call the methods of the same names on one of its parts. `[scope]` stands for a first parameter
-/// of the type `impl Into<Scope>`. The results of `try` and `async` methods are converted to the released types.
+/// of the type `impl Into<Scope>`.
 ///
 /// Each future is boxed in a function that is not generic. Otherwise the crate that calls a method would compile all the async code
 /// behind it, and would prove that code to be `Send` once for every request handler.
 macro_rules! delegate {
-    ($(#[$attribute:meta])? $part:ident = self.$get:ident();
+    ($part:ident = self.$get:ident();
      $(fn $sync_name:ident($($sync_arg:ident: $sync_type:ty),*) $(-> $sync_result:ty)?;)*
-     $(try fn $try_name:ident($($try_arg:ident: $try_type:ty),*) -> $try_result:ty;)*
      $(async fn $name:ident($([$scope:ident])? $($arg:ident: $type:ty),*) -> $result:ty;)*) => {
-        $(#[$attribute])?
         impl Service {
             $(
                 #[doc = concat!("See [`", stringify!($part), "::", stringify!($sync_name), "`].")]
@@ -44,17 +42,11 @@ macro_rules! delegate {
                 }
             )*
             $(
-                #[doc = concat!("See [`", stringify!($part), "::", stringify!($try_name), "`].")]
-                pub fn $try_name(&self, $($try_arg: $try_type),*) -> $try_result {
-                    Ok(self.$get().$try_name($($try_arg),*)?.into())
-                }
-            )*
-            $(
                 #[doc = concat!("See [`", stringify!($part), "::", stringify!($name), "`].")]
                 #[allow(clippy::needless_lifetimes)]
                 pub async fn $name<'a>(&'a self, $($scope: impl Into<Scope>,)? $($arg: $type),*) -> $result {
                     fn boxed<'a>(service: &'a Service, $($scope: Scope,)? $($arg: $type),*) -> BoxFuture<'a, $result> {
-                        Box::pin(async move { service.$get().$name($($scope,)? $($arg),*).await.map_err(Error::from) })
+                        Box::pin(async move { service.$get().$name($($scope,)? $($arg),*).await })
                     }
                     boxed(self, $($scope.into(),)? $($arg),*).await
                 }
@@ -71,7 +63,7 @@ impl Service {
         scope: impl Into<Scope>,
         request: QueryRequest,
         options: ReadOptions,
-    ) -> Result<Vec<ScoredPoint>, Error> {
+    ) -> Result<Vec<ScoredPoint>, EngineError> {
         let scope = scope.into().with_errors_per_query(false);
         let mut results = self.engine.query(&scope, std::slice::from_ref(&request), &[], options).await?;
         let (hits, _) = results.pop().transpose()?.unwrap_or_default();
@@ -84,7 +76,7 @@ impl Service {
         scope: impl Into<Scope>,
         requests: Vec<QueryRequest>,
         options: ReadOptions,
-    ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
+    ) -> Result<Vec<Vec<ScoredPoint>>, EngineError> {
         let scope = scope.into().with_errors_per_query(false);
         let results = self.engine.query(&scope, &requests, &[], options).await?;
         results.into_iter().map(|result| Ok(result?.0)).collect()
@@ -97,9 +89,8 @@ impl Service {
         requests: Vec<QueryRequest>,
         with_totals: &[bool],
         options: ReadOptions,
-    ) -> Result<Vec<HitsAndTotal>, Error> {
-        let results = self.engine.query(&scope, &requests, with_totals, options).await?;
-        results.into_iter().map(|result| result.map_err(Error::from)).collect()
+    ) -> Result<Vec<HitsAndTotal>, EngineError> {
+        self.engine.query(&scope, &requests, with_totals, options).await?.into_iter().collect()
     }
 
     /// As [`Service::query_with_totals`], but a request fails on its own [if the scope allows it](Scope::with_errors_per_query).
@@ -109,34 +100,8 @@ impl Service {
         requests: Vec<QueryRequest>,
         with_totals: &[bool],
         options: ReadOptions,
-    ) -> Result<Vec<Result<HitsAndTotal, Error>>, Error> {
-        let results = self.engine.query(&scope, &requests, with_totals, options).await?;
-        Ok(results.into_iter().map(|result| result.map_err(Error::from)).collect())
-    }
-}
-
-impl Service {
-    /// See [`Engine::models`].
-    #[allow(clippy::needless_lifetimes)]
-    pub async fn models<'a>(&'a self) -> Vec<Description> {
-        self.engine.models().await
-    }
-
-    /// See [`Backups::backup_task`].
-    pub fn backup_task(&self) -> Result<Option<BackupTask>, Error> {
-        Ok(self.backups().backup_task()?.map(BackupTask::from))
-    }
-
-    /// Like [`Service::backup_task`], but also returns the deleted shard keys that the task has skipped.
-    #[doc(hidden)]
-    pub fn backup_task_with_skipped_keys(&self) -> Result<Option<(Vec<ShardKey>, BackupTask)>, Error> {
-        Ok(self.backups().backup_task()?.map(|mut task| (std::mem::take(&mut task.skipped_keys), task.into())))
-    }
-
-    /// See [`Backups::has_unchecked_history`].
-    #[doc(hidden)]
-    pub fn has_unchecked_history(&self) -> bool {
-        self.backups().has_unchecked_history()
+    ) -> Result<Vec<Result<HitsAndTotal, EngineError>>, EngineError> {
+        self.engine.query(&scope, &requests, with_totals, options).await
     }
 }
 
@@ -149,27 +114,28 @@ delegate! {
     fn search_thread_count() -> usize;
     fn memory() -> &Arc<Memory>;
     fn warn(text: String);
-    try fn unindexed_fields() -> Result<Vec<UnindexedField>, Error>;
-    try fn forget_unindexed_fields() -> Result<(), Error>;
-    try fn warnings() -> Result<Vec<Warning>, Error>;
-    try fn forget_warnings() -> Result<(), Error>;
-    async fn check_access(name: &'a str) -> Result<(), Error>;
+    fn unindexed_fields() -> Result<Vec<UnindexedField>, EngineError>;
+    fn forget_unindexed_fields() -> Result<(), EngineError>;
+    fn warnings() -> Result<Vec<Warning>, EngineError>;
+    fn forget_warnings() -> Result<(), EngineError>;
+    async fn models() -> Vec<Description>;
+    async fn check_access(name: &'a str) -> Result<(), EngineError>;
     async fn count_values([scope] request: CountRequest, options: ReadOptions)
-        -> Result<Counted, Error>;
+        -> Result<Counted, EngineError>;
     async fn facet([scope] request: FacetRequest, with_total: bool, options: ReadOptions)
-        -> Result<(Vec<FacetHit>, Option<u64>), Error>;
-    async fn count_tokens(model: String, texts: Vec<String>) -> Result<Vec<usize>, Error>;
+        -> Result<(Vec<FacetHit>, Option<u64>), EngineError>;
+    async fn count_tokens(model: String, texts: Vec<String>) -> Result<Vec<usize>, EngineError>;
     async fn query_groups([scope] request: GroupsRequest, options: ReadOptions)
-        -> Result<Vec<Group>, Error>;
-    async fn matrix([scope] request: MatrixRequest, options: ReadOptions) -> Result<Matrix, Error>;
+        -> Result<Vec<Group>, EngineError>;
+    async fn matrix([scope] request: MatrixRequest, options: ReadOptions) -> Result<Matrix, EngineError>;
     async fn retrieve(
         [scope] ids: Vec<PointId>, with_payload: PayloadSelector, with_vectors: VectorSelector, options: ReadOptions
-    ) -> Result<Vec<Record>, Error>;
-    async fn scroll([scope] request: ScrollRequest, options: ReadOptions) -> Result<ScrollPage, Error>;
-    async fn count([scope] filter: Option<Filter>, options: ReadOptions) -> Result<u64, Error>;
-    async fn write([scope] op: PointOp, options: WriteOptions) -> Result<WriteAck, Error>;
+    ) -> Result<Vec<Record>, EngineError>;
+    async fn scroll([scope] request: ScrollRequest, options: ReadOptions) -> Result<ScrollPage, EngineError>;
+    async fn count([scope] filter: Option<Filter>, options: ReadOptions) -> Result<u64, EngineError>;
+    async fn write([scope] op: PointOp, options: WriteOptions) -> Result<WriteAck, EngineError>;
     async fn write_batch([scope] ops: Vec<PointOp>, options: WriteOptions)
-        -> Result<Vec<WriteAck>, Error>;
+        -> Result<Vec<WriteAck>, EngineError>;
 }
 
 delegate! {
@@ -180,110 +146,98 @@ delegate! {
     fn node_memory() -> NodeMemory;
     fn is_of_cluster() -> bool;
     fn cluster_report() -> Option<ClusterReport>;
-    try fn resharding(collection: &str) -> Result<Option<ReshardingReport>, Error>;
+    fn cold_totals(name: &str) -> Option<ColdTotals>;
+    fn resharding(collection: &str) -> Result<Option<ReshardingReport>, AdminError>;
     async fn create_collection(name: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
-        -> Result<(), Error>;
-    async fn update_collection(name: &'a str, diff: CollectionConfigDiff, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn update_collection_since(name: &'a str, diff: CollectionConfigDiff, ttl_since: Option<Timestamp>, deadline: Option<Instant>)
-        -> Result<(), Error>;
-    async fn delete_collection(name: &'a str, deadline: Option<Instant>) -> Result<bool, Error>;
-    async fn collection_exists(name: &'a str) -> Result<bool, Error>;
-    async fn update_aliases(actions: Vec<AliasAction>, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn collection_aliases(name: &'a str) -> Result<Vec<Alias>, Error>;
-    async fn collection_config(name: &'a str) -> Result<CollectionConfig, Error>;
-    async fn copy_collection(from: InitFrom, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
-        -> Result<(), Error>;
-    async fn copy_collection_based_on(
+        -> Result<(), AdminError>;
+    async fn update_collection(name: &'a str, diff: CollectionConfigDiff, ttl_since: Option<Timestamp>, deadline: Option<Instant>)
+        -> Result<(), AdminError>;
+    async fn delete_collection(name: &'a str, deadline: Option<Instant>) -> Result<bool, AdminError>;
+    async fn collection_exists(name: &'a str) -> Result<bool, AdminError>;
+    async fn update_aliases(actions: Vec<AliasAction>, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn collection_aliases(name: &'a str) -> Result<Vec<Alias>, AdminError>;
+    async fn collection_config(name: &'a str) -> Result<CollectionConfig, AdminError>;
+    async fn copy_collection(
         base: Option<&'a CollectionConfig>, from: InitFrom, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>
-    ) -> Result<(), Error>;
+    ) -> Result<(), AdminError>;
     async fn create_field_index(collection: &'a str, path: Path, schema: FieldIndexSchema, options: WriteOptions)
-        -> Result<WriteAck, Error>;
-    async fn delete_field_index(collection: &'a str, path: Path, options: WriteOptions) -> Result<WriteAck, Error>;
-    async fn memory_usage(name: &'a str, deadline: Option<Instant>) -> Result<MemoryUsage, Error>;
-    async fn shard_layouts(collection: &'a str) -> Result<Vec<ShardLayout>, Error>;
+        -> Result<WriteAck, AdminError>;
+    async fn delete_field_index(collection: &'a str, path: Path, options: WriteOptions) -> Result<WriteAck, AdminError>;
+    async fn memory_usage(name: &'a str, deadline: Option<Instant>) -> Result<MemoryUsage, AdminError>;
+    async fn shard_layouts(collection: &'a str) -> Result<Vec<ShardLayout>, AdminError>;
     async fn move_replica(collection: &'a str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
-        -> Result<(), Error>;
+        -> Result<(), AdminError>;
     async fn add_replica(collection: &'a str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
-        -> Result<(), Error>;
-    async fn drop_replica(collection: &'a str, number: u64, node: NodeId, deadline: Option<Instant>) -> Result<(), Error>;
+        -> Result<(), AdminError>;
+    async fn drop_replica(collection: &'a str, number: u64, node: NodeId, deadline: Option<Instant>) -> Result<(), AdminError>;
     async fn abort_transfer(collection: &'a str, number: u64, from_to: (NodeId, NodeId), deadline: Option<Instant>)
-        -> Result<(), Error>;
-    async fn check_transfer(collection: &'a str, number: u64, from_to: (NodeId, NodeId)) -> Result<(), Error>;
-    async fn drain_node(id: NodeId, drains: bool, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn remove_node(id: NodeId, is_forced: bool, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn rebalance(deadline: Option<Instant>) -> Result<(), Error>;
-    async fn wait_until_reconciled(deadline: Option<Instant>) -> Result<(), Error>;
-    async fn transfer_leadership() -> Result<usize, Error>;
-    async fn recall_report(name: &'a str) -> Result<RecallReport, Error>;
-    async fn replicate_points(collection: &'a str, copy: PointCopy, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn collection_report(name: &'a str) -> Result<CollectionReport, Error>;
+        -> Result<(), AdminError>;
+    async fn check_transfer(collection: &'a str, number: u64, from_to: (NodeId, NodeId)) -> Result<(), AdminError>;
+    async fn drain_node(id: NodeId, drains: bool, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn remove_node(id: NodeId, is_forced: bool, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn rebalance(deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn wait_until_reconciled(deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn transfer_leadership() -> Result<usize, AdminError>;
+    async fn recall_report(name: &'a str) -> Result<RecallReport, AdminError>;
+    async fn replicate_points(collection: &'a str, copy: PointCopy, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn collection_report(name: &'a str) -> Result<CollectionReport, AdminError>;
     async fn start_resharding(collection: &'a str, key: Option<ShardKey>, count: ShardCount, deadline: Option<Instant>)
-        -> Result<(), Error>;
-    async fn abort_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn finish_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn create_shard_key(collection: &'a str, new: NewShardKey, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn create_shard_key_as(collection: &'a str, new: NewShardKey, is_cold: bool, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn delete_shard_key(collection: &'a str, key: ShardKey, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn shard_keys(collection: &'a str) -> Result<Vec<ShardKey>, Error>;
-    async fn shard_key_reports(collection: &'a str) -> Result<Vec<ShardKeyReport>, Error>;
-    async fn cluster_telemetry(deadline: Option<Instant>) -> Result<ClusterTelemetry, Error>;
+        -> Result<(), AdminError>;
+    async fn abort_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn finish_resharding(collection: &'a str, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn create_shard_key(collection: &'a str, new: NewShardKey, is_cold: bool, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn delete_shard_key(collection: &'a str, key: ShardKey, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn shard_keys(collection: &'a str) -> Result<Vec<ShardKey>, AdminError>;
+    async fn shard_key_reports(collection: &'a str) -> Result<Vec<ShardKeyReport>, AdminError>;
+    async fn wake(name: &'a str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), AdminError>;
+    async fn cluster_telemetry(deadline: Option<Instant>) -> Result<ClusterTelemetry, AdminError>;
     async fn create_vector(collection: &'a str, name: VectorName, vector: NewVector, options: WriteOptions)
-        -> Result<WriteAck, Error>;
-    async fn delete_vector(collection: &'a str, name: VectorName, options: WriteOptions) -> Result<WriteAck, Error>;
+        -> Result<WriteAck, AdminError>;
+    async fn delete_vector(collection: &'a str, name: VectorName, options: WriteOptions) -> Result<WriteAck, AdminError>;
 }
 
 delegate! {
     Snapshots = self.snapshotter();
 
-    try fn locate_copy(server_url: &str, api_key: Option<&str>, collection: &str, number: u64) -> Result<OtherCopy, Error>;
-    try fn locate_snapshot(location: &str, api_key: Option<&str>) -> Result<SnapshotSource, Error>;
-    try fn receive_snapshot() -> Result<Receiving, Error>;
-    async fn create_snapshot(of: &'a SnapshotsOf) -> Result<SnapshotDescription, Error>;
-    async fn stream_shard_snapshot(collection: &'a str, number: u64) -> Result<SnapshotBody, Error>;
-    async fn recover_from_copy(collection: &'a str, number: u64, copy: OtherCopy) -> Result<bool, Error>;
+    fn locate_copy(server_url: &str, api_key: Option<&str>, collection: &str, number: u64) -> Result<OtherCopy, BackupError>;
+    fn locate_snapshot(location: &str, api_key: Option<&str>) -> Result<SnapshotSource, BackupError>;
+    fn receive_snapshot() -> Result<Receiving, BackupError>;
+    async fn create_snapshot(of: &'a SnapshotsOf) -> Result<SnapshotDescription, BackupError>;
+    async fn stream_shard_snapshot(collection: &'a str, number: u64) -> Result<SnapshotBody, BackupError>;
+    async fn recover_from_copy(collection: &'a str, number: u64, copy: OtherCopy) -> Result<bool, BackupError>;
     async fn recover_partial_snapshot(collection: &'a str, number: u64, source: SnapshotSource, checksum: Option<String>)
-        -> Result<(), Error>;
-    async fn snapshots(of: &'a SnapshotsOf) -> Result<Vec<SnapshotDescription>, Error>;
-    async fn delete_snapshot(of: &'a SnapshotsOf, name: &'a str) -> Result<bool, Error>;
-    async fn open_snapshot(of: &'a SnapshotsOf, name: &'a str) -> Result<Option<SnapshotBody>, Error>;
-    async fn check_snapshots_of(of: &'a SnapshotsOf) -> Result<(), Error>;
-    async fn shard_manifest(collection: &'a str, number: u64) -> Result<ShardManifest, Error>;
+        -> Result<(), BackupError>;
+    async fn snapshots(of: &'a SnapshotsOf) -> Result<Vec<SnapshotDescription>, BackupError>;
+    async fn delete_snapshot(of: &'a SnapshotsOf, name: &'a str) -> Result<bool, BackupError>;
+    async fn open_snapshot(of: &'a SnapshotsOf, name: &'a str) -> Result<Option<SnapshotBody>, BackupError>;
+    async fn check_snapshots_of(of: &'a SnapshotsOf) -> Result<(), BackupError>;
+    async fn shard_manifest(collection: &'a str, number: u64) -> Result<ShardManifest, BackupError>;
     async fn stream_partial_snapshot(collection: &'a str, number: u64, manifest: ShardManifest)
-        -> Result<Option<SnapshotBody>, Error>;
-    async fn check_shard(collection: &'a str, number: u64) -> Result<(), Error>;
+        -> Result<Option<SnapshotBody>, BackupError>;
+    async fn check_shard(collection: &'a str, number: u64) -> Result<(), BackupError>;
     async fn recover_collection(name: CollectionName, source: SnapshotSource, checksum: Option<String>)
-        -> Result<(), Error>;
+        -> Result<(), BackupError>;
     async fn recover_shard(collection: &'a str, number: u64, source: SnapshotSource, checksum: Option<String>)
-        -> Result<(), Error>;
-    async fn recover_at_start(recovery: &'a StartupRecovery) -> Result<(), Error>;
+        -> Result<(), BackupError>;
+    async fn recover_at_start(recovery: &'a StartupRecovery) -> Result<(), BackupError>;
 }
 
 delegate! {
     Backups = self.backups();
 
     fn has_archive() -> bool;
-    try fn create_backup() -> Result<BegunTask<Backup>, Error>;
-    try fn restore(restore: Restore) -> Result<BegunTask<()>, Error>;
-    try fn verify_backup(cluster: Option<String>, at: Option<Timestamp>) -> Result<BegunTask<Backup>, Error>;
-    async fn archived_clusters() -> Result<Vec<ArchivedCluster>, Error>;
-    async fn backup_schedule() -> Result<BackupSchedule, Error>;
-    async fn set_backup_schedule(diff: BackupScheduleDiff) -> Result<BackupSchedule, Error>;
-}
-
-delegate! {
-    #[doc(hidden)]
-    Admin = self.admin();
-    fn cold_totals(name: &str) -> Option<ColdTotals>;
-    async fn wake(name: &'a str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), Error>;
-}
-
-delegate! {
-    #[doc(hidden)]
-    Backups = self.backups();
-    try fn restore_keys(restore: Restore, keys: crate::RestoredKeys, is_fork: bool) -> Result<BegunTask<()>, Error>;
-    try fn fork_backup(restore: Restore) -> Result<BegunTask<()>, Error>;
+    fn has_unchecked_history() -> bool;
+    fn backup_task() -> Result<Option<BackupTask>, BackupError>;
+    fn create_backup() -> Result<BegunTask<Backup>, BackupError>;
+    fn restore(restore: Restore) -> Result<BegunTask<()>, BackupError>;
+    fn restore_keys(restore: Restore, keys: RestoredKeys, is_fork: bool) -> Result<BegunTask<()>, BackupError>;
+    fn fork_backup(restore: Restore) -> Result<BegunTask<()>, BackupError>;
+    fn verify_backup(cluster: Option<String>, at: Option<Timestamp>) -> Result<BegunTask<Backup>, BackupError>;
     async fn fork_collection(from: &'a str, to: CollectionName, config: CollectionConfig, deadline: Option<Instant>)
-        -> Result<(), Error>;
-    async fn offload(name: &'a str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), Error>;
-    async fn check_images() -> Result<ImageCheck, Error>;
+        -> Result<(), BackupError>;
+    async fn offload(name: &'a str, keys: Option<Vec<ShardKey>>, deadline: Option<Instant>) -> Result<(), BackupError>;
+    async fn check_images() -> Result<ImageCheck, BackupError>;
+    async fn archived_clusters() -> Result<Vec<ArchivedCluster>, BackupError>;
+    async fn backup_schedule() -> Result<BackupSchedule, BackupError>;
+    async fn set_backup_schedule(diff: BackupScheduleDiff) -> Result<BackupSchedule, BackupError>;
 }

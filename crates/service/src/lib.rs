@@ -7,7 +7,6 @@ mod collection_defaults;
 mod facade;
 mod figures;
 mod peer_requests;
-mod released;
 mod service;
 mod settings;
 #[cfg(any(test, feature = "testing"))]
@@ -17,32 +16,32 @@ mod tests;
 
 pub use collection_defaults::CollectionDefaults;
 pub use figures::{CollectionStats, LocalStats};
-pub use quiver_backup::backups::ArchiveOptions;
-pub use released::{BackupTask, BegunTask, Error, Receiving};
-pub use service::{Service, StartOptions};
+pub use service::Service;
 pub use settings::ServiceSettings;
 
 pub use quiver_admin::{
     Alias, ClusterReport, ClusterTelemetry, CollectionReport, CollectionStatus, CollectionTelemetry, CopyReport,
-    FieldReport, InitFrom, LocalReplica, MemoryUsage, MissedShards, NewShardKey, NodeMemory, NodeReport, PointCopy,
-    RecallReport, ReplicaReport, ReplicaState, ReshardingReport, ShardCount, ShardKeyReport, ShardLayout, ShardReport,
-    StuckReplicas, TransferReport, VectorRecall,
+    Error as AdminError, FieldReport, InitFrom, LocalReplica, MemoryUsage, MissedShards, NewShardKey, NodeMemory,
+    NodeReport, PointCopy, RecallReport, ReplicaReport, ReplicaState, ReshardingReport, ShardCount, ShardKeyReport,
+    ShardLayout, ShardReport, StuckReplicas, TransferReport, VectorRecall,
 };
 pub use quiver_backup::{
     AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,
-    BackupScheduleDiff, BackupSettings, Existing, Gap, ImageCheck, MissingImage, OtherCopy, OwnArchive, Restore,
-    RestoredKeys, S3Settings, ScrubSettings, ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription,
-    SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
+    BackupScheduleDiff, BackupSettings, BackupTask, BegunTask, Error as BackupError, Existing, Gap, ImageCheck,
+    MissingImage, OtherCopy, OwnArchive, Receiving, Restore, RestoredKeys, S3Settings, ScrubSettings, ShardManifest,
+    SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery,
+    UrlRules,
 };
-pub use quiver_cluster::{ColdTotals, NodeState, expiry_rules};
+pub use quiver_cluster::{ChangeError, ColdTotals, NodeState, expiry_rules};
 pub use quiver_control::{
     ClusterSettings, GpuReport, NodeSettings, NodeStatus, OpenError, Overload, PeerListener, Pod, RecallSettings,
 };
 pub use quiver_engine::{
     Bucket, CallPlan, CallTrace, Caller, CollectionMode, CollectionRights, Consistency, CountRequest, Counted,
-    FieldStats, Forbidden, FormulaError, HitsAndTotal, Identity, Need, Outline, PartPlan, RateExceeded, ReadOptions,
-    RequiredPoint, RetryLater, Rights, SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage, ShardAnswer, Stage, StatsRequest,
-    Tenant, UnindexedField, Violation, WOKEN_SHARDS, Warning, WriteAck, WriteOptions, WriteStatus, forwarding_warnings,
-    note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace, with_trace_or,
+    Error as EngineError, FieldStats, Forbidden, FormulaError, HitsAndTotal, Identity, Need, Outline, PartPlan,
+    RateExceeded, ReadOptions, RequiredPoint, RetryLater, Rights, SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage,
+    ShardAnswer, Stage, StatsRequest, Tenant, UnindexedField, Violation, WOKEN_SHARDS, Warning, WriteAck, WriteOptions,
+    WriteStatus, forwarding_warnings, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far,
+    with_trace, with_trace_or,
 };
 pub use quiver_raft::NoRoom;

@@ -1,8 +1,8 @@
 //! Opens and shuts down the parts of a node.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Instant;
 
 use futures::future::BoxFuture;
 use quiver_admin::Admin;
@@ -15,8 +15,7 @@ use quiver_engine::pool::SearchPool;
 
 use crate::peer_requests::PeerRequestHandler;
 use crate::{
-    ArchiveOptions, Caller, ClusterSettings, CollectionDefaults, Error, GpuReport, OpenError, Pod, ScrubSettings,
-    ServiceSettings,
+    Caller, ClusterSettings, CollectionDefaults, EngineError, GpuReport, OpenError, ScrubSettings, ServiceSettings,
 };
 
 /// The database, as one caller may use it. It is cheap to clone.
@@ -25,11 +24,9 @@ pub struct Service {
     pub(crate) parts: Arc<Parts>,
     /// The engine with the rights of the caller.
     pub(crate) engine: Engine,
-    /// What the deprecated [`Service::engine`] returns. It is created on first use.
-    pub(crate) released: OnceLock<Arc<crate::released::Engine>>,
 }
 
-quiver_runtime::prove_send_and_sync!(Service { parts, engine, released });
+quiver_runtime::prove_send_and_sync!(Service { parts, engine });
 
 /// The parts of a node, with full rights. Background tasks hold weak references to them, and so end when the service is dropped.
 pub(crate) struct Parts {
@@ -40,23 +37,6 @@ pub(crate) struct Parts {
     pub(crate) engine: Engine,
     pub(crate) control: Arc<ControlPlane>,
     collection_defaults: CollectionDefaults,
-}
-
-/// What [`Service::start`] takes besides the released settings, which cannot get new fields.
-#[derive(Debug, Default)]
-pub struct StartOptions {
-    /// The node's cluster, if it belongs to one.
-    pub cluster: Option<ClusterSettings>,
-    /// The node's pod, if the Helm chart has started it.
-    pub pod: Option<Pod>,
-    /// The defaults of collections that are created through the REST and gRPC APIs.
-    pub collection_defaults: CollectionDefaults,
-    /// The idle time after which shards become cold, unless their collection sets its own. Zero means never.
-    pub offload_after: Duration,
-    /// The timeline that restored or copied data begins, unless it has done so before.
-    pub timeline: Option<String>,
-    /// More settings of the archive.
-    pub archive: ArchiveOptions,
 }
 
 impl Service {
@@ -72,16 +52,15 @@ impl Service {
     }
 
     async fn open_in(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
-        let service = Service::start(settings, StartOptions { cluster, ..StartOptions::default() }).await?;
+        let service = Service::start(settings, cluster).await?;
         service.wait_until_open().await;
         Ok(service)
     }
 
     /// Like [`Service::open`] or [`Service::open_in_cluster`], but returns while the shards are still opening. A request waits for
     /// those that it needs.
-    #[doc(hidden)]
-    pub async fn start(settings: ServiceSettings, options: StartOptions) -> Result<Service, OpenError> {
-        let StartOptions { cluster, pod, collection_defaults, offload_after, timeline, archive } = options;
+    pub async fn start(settings: ServiceSettings, cluster: Option<ClusterSettings>) -> Result<Service, OpenError> {
+        let ServiceSettings { pod, collection_defaults, offload_after, timeline, .. } = settings;
         let disk_reserve_bytes = settings.node.disk_reserve_bytes;
         let peer_requests: Arc<PeerRequestHandler> = Arc::default();
         let has_archive = settings.backups.is_some();
@@ -97,7 +76,7 @@ impl Service {
         let snapshots = Snapshots::new(engine.clone(), Arc::clone(&control), store);
         let parts = Arc::new(Parts {
             admin: Admin::new(engine.clone(), Arc::clone(&control)),
-            backups: Arc::new(Backups::open(&snapshots, settings.backups, &archive)?),
+            backups: Arc::new(Backups::open(&snapshots, settings.backups)?),
             scrubber: Arc::new(Scrubber::new(&snapshots)),
             snapshots,
             engine: engine.clone(),
@@ -111,43 +90,43 @@ impl Service {
         if let Err(error) = parts.snapshots.remove_unfinished_recoveries().await {
             tracing::warn!(%error, "cannot delete the leftovers of an interrupted snapshot recovery; the next start retries");
         }
-        Ok(Service { parts, engine, released: OnceLock::new() })
+        Ok(Service { parts, engine })
     }
 
     /// Waits until every stored shard runs or has failed to start.
-    #[doc(hidden)]
     pub async fn wait_until_open(&self) {
         self.parts.control.wait_until_open().await;
     }
 
     /// Returns the number of shards that have been opened, and the number of those that are opening.
-    #[doc(hidden)]
     pub fn opening_progress(&self) -> (usize, usize) {
         self.parts.control.replicas().opening_progress()
     }
 
     /// Returns the service with the rights of this caller. Fails if the caller's token is no longer valid.
-    pub async fn for_caller(&self, caller: Caller) -> Result<Service, Error> {
+    pub async fn for_caller(&self, caller: Caller) -> Result<Service, EngineError> {
         let engine = self.engine.for_caller(caller).await?;
-        Ok(Service { parts: Arc::clone(&self.parts), engine, released: OnceLock::new() })
+        Ok(Service { parts: Arc::clone(&self.parts), engine })
     }
 
     /// Lets shards with at least `points_min` points build payload indexes by themselves, up to `bytes_max` on this node.
-    #[doc(hidden)]
     pub fn allow_automatic_indexes(&self, bytes_max: u64, points_min: u64) {
         self.parts.control.allow_automatic_indexes(bytes_max, points_min);
     }
 
     /// Returns the settings that a new collection gets if its request leaves them out.
-    #[doc(hidden)]
     pub fn collection_defaults(&self) -> &CollectionDefaults {
         &self.parts.collection_defaults
     }
 
     /// Returns the machines of the nodes that respond and know theirs.
-    #[doc(hidden)]
     pub fn machines(&self) -> BoxFuture<'_, BTreeMap<NodeId, String>> {
         Box::pin(self.parts.control.machines())
+    }
+
+    /// Returns the engine and the control plane, which bypass authorization. No code of the server may call this.
+    pub fn unguarded_parts(&self) -> (&Engine, &Arc<ControlPlane>) {
+        (&self.engine, &self.parts.control)
     }
 
     pub(crate) fn points(&self) -> &Engine {
@@ -199,8 +178,8 @@ impl Service {
     }
 
     /// Refuses new calls, waits for those under way, flushes all data and writes the indexes' checkpoints.
-    /// Every later call fails with [`Error::Unavailable`].
-    pub async fn shutdown(&self) -> Result<(), Error> {
+    /// Every later call fails with [`EngineError::Unavailable`].
+    pub async fn shutdown(&self) -> Result<(), EngineError> {
         let until = Instant::now() + DRAIN_MAX;
         // The archive gets the logs while this node still leads them.
         self.parts.control.close_gate().await;

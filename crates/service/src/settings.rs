@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use quiver_backup::backups::BackupSettings;
 use quiver_backup::snapshots::{SnapshotPlace, UrlRules};
-use quiver_control::NodeSettings;
+use quiver_control::{NodeSettings, Pod};
 use quiver_core::memory::Memory;
 use quiver_inference::Models;
+
+use crate::CollectionDefaults;
 
 /// Settings of the service, validated by the caller.
 #[derive(Clone, Debug)]
@@ -31,6 +33,14 @@ pub struct ServiceSettings {
     pub search_wait_max: Duration,
     /// What computes vectors of texts and images, and reranks.
     pub models: Arc<Models>,
+    /// The node's pod, if the Helm chart has started it.
+    pub pod: Option<Pod>,
+    /// The defaults of collections that are created through the REST and gRPC APIs.
+    pub collection_defaults: CollectionDefaults,
+    /// The idle time after which shards become cold, unless their collection sets its own. Zero means never.
+    pub offload_after: Duration,
+    /// The timeline that restored or copied data begins, unless it has done so before.
+    pub timeline: Option<String>,
 }
 
 impl ServiceSettings {
@@ -58,6 +68,10 @@ impl ServiceSettings {
             search_queue_max: 64,
             search_wait_max: Duration::from_secs(60),
             models: Arc::default(),
+            pod: None,
+            collection_defaults: CollectionDefaults::default(),
+            offload_after: Duration::ZERO,
+            timeline: None,
         }
     }
 }

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quiver_service::{Error, Overload, Service, WriteOptions};
+use quiver_service::{EngineError, Overload, Service, WriteOptions};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Extensions, Request, Status};
 
 use super::status::{failed, grpc_status};
-use crate::status::ApiError;
+use crate::status::{ApiError, ServiceError};
 
 /// The calls of all connections.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ impl Calls {
     pub(super) fn begin(&self) -> Result<Call, Status> {
         match self.permits.clone().try_acquire_owned() {
             Ok(permit) => Ok(Call { times: Times::from_now(self.timeout), timeout: self.timeout, _permit: permit }),
-            Err(_) => Err(failed(Error::Overloaded(Overload::Calls))),
+            Err(_) => Err(failed(EngineError::Overloaded(Overload::Calls))),
         }
     }
 }
@@ -78,7 +78,7 @@ impl Call {
     pub(super) async fn with_timeout<T>(
         &self,
         options: WriteOptions,
-        write: impl Future<Output = Result<T, Error>>,
+        write: impl Future<Output = Result<T, impl ServiceError>>,
     ) -> Result<T, Status> {
         let own = options.deadline.map_or(Duration::ZERO, |deadline| deadline.duration_since(self.times.started));
         let timeout = self.timeout.saturating_add(own);
@@ -135,10 +135,10 @@ mod tests {
     async fn a_write_times_out_after_the_servers_timeout() {
         let call = Calls::new(1, Duration::ZERO).begin().unwrap();
         let options = WriteOptions { wait: true, deadline: None };
-        let never = std::future::pending::<Result<(), Error>>();
+        let never = std::future::pending::<Result<(), EngineError>>();
         let status = call.with_timeout(options, never).await.unwrap_err();
         assert_eq!(status.code(), Code::DeadlineExceeded);
         assert_eq!(status.message(), "Timeout: the write was not confirmed within 0 s");
-        assert_eq!(call.with_timeout(options, std::future::ready(Ok(3))).await.unwrap(), 3);
+        assert_eq!(call.with_timeout(options, std::future::ready(Ok::<_, EngineError>(3))).await.unwrap(), 3);
     }
 }

@@ -89,11 +89,10 @@ impl Collections for CollectionsRpc {
         };
         create.config.set_offload_after_s(offload_after);
         let (name, config, deadline) = (create.name, create.config, create.deadline);
-        let made = match source {
-            None => service.create_collection(name, config, deadline).await,
-            Some(source) => source.copy_to(&service, name, config, deadline).await,
-        };
-        made.map_err(failed)?;
+        match source {
+            Some(source) => source.copy_to(&service, name, config, deadline).await.map_err(grpc_status)?,
+            None => service.create_collection(name, config, deadline).await.map_err(failed)?,
+        }
         Ok(operation_response(true, &call))
     }
 
@@ -109,10 +108,7 @@ impl Collections for CollectionsRpc {
         let mut update = checked(|errors| config::update(errors, wire, call.times))?;
         update.diff.set_offload_after_s(offload_after);
         let ttl_since = update.ttl_since.or(headers::ttl_since(metadata.as_ref()).map_err(grpc_status)?);
-        service
-            .update_collection_since(&update.collection, update.diff, ttl_since, update.deadline)
-            .await
-            .map_err(failed)?;
+        service.update_collection(&update.collection, update.diff, ttl_since, update.deadline).await.map_err(failed)?;
         Ok(operation_response(true, &call))
     }
 
@@ -194,7 +190,7 @@ impl Collections for CollectionsRpc {
                 let at = At::Root.field("create_shard_key");
                 let is_cold = headers::is_cold(wire_key.cold, metadata.as_ref(), &service).map_err(grpc_status)?;
                 let new = checked(|errors| shards::shard_key(errors, at, Some(wire_key)))?;
-                service.create_shard_key_as(name, new, is_cold, deadline).await.map_err(failed)?;
+                service.create_shard_key(name, new, is_cold, deadline).await.map_err(failed)?;
             }
             Operation::DeleteShardKey(wire_key) => {
                 let at = At::Root.field("delete_shard_key");
@@ -240,7 +236,7 @@ impl Collections for CollectionsRpc {
         let cold = wire.request.as_ref().and_then(|key| key.cold);
         let is_cold = headers::is_cold(cold, metadata.as_ref(), &service).map_err(grpc_status)?;
         let new = checked(|errors| shards::shard_key(errors, At::Root.field("request"), wire.request))?;
-        service.create_shard_key_as(&wire.collection_name, new, is_cold, deadline).await.map_err(failed)?;
+        service.create_shard_key(&wire.collection_name, new, is_cold, deadline).await.map_err(failed)?;
         Ok(Response::new(pb::CreateShardKeyResponse { result: true, time: call.elapsed_s() }))
     }
 

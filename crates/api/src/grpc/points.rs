@@ -2,7 +2,7 @@
 
 use prost::Message;
 use quiver_model::{PointOp, ScoredPoint};
-use quiver_service::{Bucket, Error, FieldStats, HitsAndTotal, Service};
+use quiver_service::{Bucket, EngineError, FieldStats, HitsAndTotal, Service};
 use tonic::{Request, Response, Status};
 
 use super::call::{Call, Calls, Times};
@@ -327,7 +327,7 @@ fn wire_from_lists(lists: Vec<Vec<ScoredPoint>>) -> Vec<pb::BatchResult> {
     lists.into_iter().map(|hits| pb::BatchResult { result: wire_from_hits(hits), total: None, error: None }).collect()
 }
 
-fn wire_from_outcome(outcome: Result<HitsAndTotal, Error>) -> pb::BatchResult {
+fn wire_from_outcome(outcome: Result<HitsAndTotal, EngineError>) -> pb::BatchResult {
     match outcome.map_err(QueryError::from) {
         Ok((hits, total)) => pb::BatchResult { result: wire_from_hits(hits), total, error: None },
         Err(QueryError { code, message, point_id }) => {

@@ -1,6 +1,6 @@
 //! Errors as gRPC statuses (docs/protocol.md, "Status codes"). The texts are those of `api::status`.
 
-use quiver_service as service;
+use quiver_service::EngineError;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 
@@ -8,7 +8,7 @@ use super::call::Times;
 use super::pb;
 use crate::checks::{self, At, Checked, GRPC_BODY, ValidationErrors};
 use crate::offload;
-use crate::status::{ApiError, Kind};
+use crate::status::{ApiError, Kind, ServiceError};
 
 /// Trailing metadata of a refused call: seconds to wait before a retry.
 const RETRY_AFTER: &str = "retry-after";
@@ -45,8 +45,8 @@ pub fn grpc_status(error: ApiError) -> Status {
 }
 
 /// The gRPC status of an error of the service.
-pub(super) fn failed(error: service::Error) -> Status {
-    if let service::Error::CollectionNotFound { name } = &error
+pub(super) fn failed(error: impl ServiceError) -> Status {
+    if let Some(EngineError::CollectionNotFound { name }) = error.of_engine()
         && let Err(invalid) = checked(|errors| checks::known_name(errors, At::Root.field("collection_name"), name))
     {
         return invalid;
@@ -86,7 +86,7 @@ pub(super) fn usage() -> Option<pb::Usage> {
 
 #[cfg(test)]
 mod tests {
-    use quiver_service::{Error, Overload};
+    use quiver_service::{EngineError, Overload};
 
     use super::*;
 
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn a_refused_request_has_a_retry_delay() {
-        let status = grpc_status(Error::Overloaded(Overload::Index).into());
+        let status = grpc_status(EngineError::Overloaded(Overload::Index).into());
         assert_eq!(status.code(), Code::ResourceExhausted);
         assert_eq!(status.metadata().get("retry-after").unwrap(), "5");
     }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use quiver_model::collection::ShardKey;
 use quiver_service::{
     ArchivedCluster, ArchivedCollection, Backup, BackupSchedule, BackupScheduleDiff, BackupTask, BegunTask, Existing,
     Gap, Restore, RestoredKeys,
@@ -124,9 +123,9 @@ impl From<ArchivedCollection> for ReachOut {
     }
 }
 
-impl From<(Vec<ShardKey>, BackupTask)> for TaskOut {
-    fn from((skipped, task): (Vec<ShardKey>, BackupTask)) -> TaskOut {
-        let BackupTask { id, what, done, total, put_back, outcome } = task;
+impl From<BackupTask> for TaskOut {
+    fn from(task: BackupTask) -> TaskOut {
+        let BackupTask { id, what, done, total, put_back, skipped_keys: skipped, outcome } = task;
         let is_over = outcome.is_some();
         let error = outcome.and_then(Result::err).map(|error| ApiError::from(error).text);
         let skipped_shard_keys = (!skipped.is_empty()).then(|| skipped.into_iter().map(KeyOut).collect());
@@ -148,7 +147,7 @@ pub(super) async fn list(call: Call<()>) -> Envelope<Vec<ArchiveOut>> {
 }
 
 pub(super) async fn task(call: Call<()>) -> Envelope<Option<TaskOut>> {
-    answer(call.started, call.service.backup_task_with_skipped_keys()?.map(TaskOut::from))
+    answer(call.started, call.service.backup_task()?.map(TaskOut::from))
 }
 
 pub(super) async fn schedule(BodyCall { call, body }: BodyCall<(), Schedule>) -> Envelope<Schedule> {

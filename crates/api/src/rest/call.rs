@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, Method, header};
 use futures::StreamExt;
 use quiver_core::memory::RequestMemory;
 use quiver_runtime::task;
-use quiver_service::{Consistency, Error, Overload, ReadOptions, Service, WriteOptions, plan_so_far};
+use quiver_service::{Consistency, EngineError, Overload, ReadOptions, Service, WriteOptions, plan_so_far};
 use schemars::{JsonSchema, json_schema};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -239,7 +239,7 @@ impl<P: DeserializeOwned + Send> Head<P> {
                 let call = Call { service, rest, started, path, params, headers, memory, _permit: permit };
                 call.check_known(&unknown_params).map(|()| call)
             }
-            Err(_) => Err(Error::Overloaded(Overload::Calls).into()),
+            Err(_) => Err(EngineError::Overloaded(Overload::Calls).into()),
         }
     }
 }

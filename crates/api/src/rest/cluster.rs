@@ -418,7 +418,7 @@ async fn create(call: &Call<String>, body: CreateShardKey, at: At<'_>) -> Envelo
     let deadline = call.deadline()?;
     let new = from_body(|errors| body.convert(errors, at))?;
     let is_cold = headers::is_cold(None, &call.headers, &call.service)?;
-    call.service.create_shard_key_as(&call.path, new, is_cold, deadline).await?;
+    call.service.create_shard_key(&call.path, new, is_cold, deadline).await?;
     answer(call.started, true)
 }
 

@@ -81,7 +81,7 @@ pub(super) async fn update(BodyCall { call, mut body }: BodyCall<String, UpdateC
     let offload_after = headers::offload_after(body.offload_after_s, &call.headers, &call.service)?;
     let mut diff = from_body(|errors| body.convert(errors))?;
     diff.set_offload_after_s(offload_after);
-    call.service.update_collection_since(&call.path, diff, headers::ttl_since(&call.headers)?, deadline).await?;
+    call.service.update_collection(&call.path, diff, headers::ttl_since(&call.headers)?, deadline).await?;
     answer(call.started, true)
 }
 

@@ -7,7 +7,7 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::IntoResponse;
 use quiver_model::CollectionConfig;
-use quiver_service::{CollectionReport, CollectionStatus, Error};
+use quiver_service::{AdminError, CollectionReport, CollectionStatus, EngineError};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -218,7 +218,7 @@ pub(super) async fn telemetry(call: Call<()>) -> Envelope<Telemetry> {
         let mut report = match service.collection_report(name).await {
             Ok(report) => report,
             // Deleted since it was listed.
-            Err(Error::CollectionNotFound { .. }) => continue,
+            Err(AdminError::Engine(EngineError::CollectionNotFound { .. })) => continue,
             Err(error) => return Err(error.into()),
         };
         if is_anonymous {

@@ -5,7 +5,7 @@ use std::fmt;
 use quiver_model::collection::ShardKeySelector;
 use quiver_model::query::ScrollRequest;
 use quiver_model::{PayloadSelector, PointId, ScoredPoint, VectorSelector};
-use quiver_service::{Error, HitsAndTotal, Scope};
+use quiver_service::{EngineError, HitsAndTotal, Scope};
 use schemars::JsonSchema;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
 use serde::de::{DeserializeOwned, Deserializer, MapAccess, SeqAccess, Visitor};
@@ -333,7 +333,7 @@ async fn run_batch(
     scope: Scope,
     bodies: Vec<QueryBody>,
     place: &'static str,
-) -> Result<Vec<Result<HitsAndTotal, Error>>, ApiError> {
+) -> Result<Vec<Result<HitsAndTotal, EngineError>>, ApiError> {
     let options = call.read_options()?;
     let by_header = headers::is_on(None, &call.headers, headers::WITH_TOTAL)?;
     let with_totals: Vec<bool> = bodies.iter().map(|body| body.with_total.unwrap_or(by_header)).collect();

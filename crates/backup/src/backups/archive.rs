@@ -35,7 +35,7 @@ use quiver_storage::LogRecord;
 use serde::{Deserialize, Serialize};
 
 use super::plan::END_OF_TIME;
-use super::{ArchiveOptions, BackupPlace, BackupSchedule, blocking, failed};
+use super::{BackupPlace, BackupSchedule, blocking, failed};
 use crate::Error;
 use crate::objects::{found, upload_file};
 use crate::place::Place;
@@ -156,7 +156,11 @@ pub struct Archive {
 
 impl Archive {
     /// Neither looks for the folder nor contacts the bucket.
-    pub(super) fn open(place: &BackupPlace, options: &ArchiveOptions) -> io::Result<Archive> {
+    pub(super) fn open(
+        place: &BackupPlace,
+        prefix: &str,
+        previous: Option<&(BackupPlace, String)>,
+    ) -> io::Result<Archive> {
         let open = |place: &BackupPlace, prefix: &str| {
             let names: Vec<String> = prefix.split('/').filter(|name| !name.is_empty()).map(str::to_owned).collect();
             let place = match place {
@@ -165,8 +169,8 @@ impl Archive {
             };
             io::Result::Ok(if names.is_empty() { place } else { place.within(&names) })
         };
-        let previous = options.previous.as_ref().map(|(place, prefix)| open(place, prefix)).transpose()?;
-        Ok(Archive { configured: open(place, &options.prefix)?, previous, is_in_previous: Arc::default() })
+        let previous = previous.map(|(place, prefix)| open(place, prefix)).transpose()?;
+        Ok(Archive { configured: open(place, prefix)?, previous, is_in_previous: Arc::default() })
     }
 
     /// Returns the place that has the cluster's directory.
@@ -634,7 +638,7 @@ mod tests {
     async fn objects_are_found_again_and_damage_is_noticed() {
         let folder = tempfile::tempdir().unwrap();
         let place = folder.path().join("archive");
-        let archive = Archive::open(&BackupPlace::Folder(place.clone()), &ArchiveOptions::default()).unwrap();
+        let archive = Archive::open(&BackupPlace::Folder(place.clone()), "", None).unwrap();
         let unmounted = archive.put_segment(CLUSTER, GROUP, Timestamp(4), &records(0..5)).await;
         assert!(unmounted.is_err() && !place.exists(), "{unmounted:?}");
         std::fs::create_dir(&place).unwrap();
@@ -672,8 +676,7 @@ mod tests {
     #[tokio::test]
     async fn the_clock_of_the_archive_tells_which_one_was_wrong() {
         let folder = tempfile::tempdir().unwrap();
-        let archive =
-            Archive::open(&BackupPlace::Folder(folder.path().to_owned()), &ArchiveOptions::default()).unwrap();
+        let archive = Archive::open(&BackupPlace::Folder(folder.path().to_owned()), "", None).unwrap();
         let (hour, present): (i64, i64) = (3_600_000_000, own_time().0);
         // A clock that is right, one that is days behind, one that is days ahead, and a right one again.
         let times = [present - 3, present - 50 * hour, present + 50 * hour, present - 1];
@@ -700,8 +703,7 @@ mod tests {
     #[tokio::test]
     async fn what_an_upload_has_left_whose_process_ended_is_deleted() {
         let folder = tempfile::tempdir().unwrap();
-        let archive =
-            Archive::open(&BackupPlace::Folder(folder.path().to_owned()), &ArchiveOptions::default()).unwrap();
+        let archive = Archive::open(&BackupPlace::Folder(folder.path().to_owned()), "", None).unwrap();
         let segment = archive.put_segment(CLUSTER, GROUP, Timestamp(4), &records(0..5)).await.unwrap();
         let at = Timestamp(11);
         let state = State { index: 6, at, named_at: at, is_backdated: false, size: 0 };
@@ -725,8 +727,7 @@ mod tests {
     async fn a_state_is_fetched_in_parts() {
         let folder = tempfile::tempdir().unwrap();
         let whole = [vec![1; 10 << 20], vec![2; 5]].concat();
-        let archive =
-            Archive::open(&BackupPlace::S3(bucket_of(whole.clone()).await), &ArchiveOptions::default()).unwrap();
+        let archive = Archive::open(&BackupPlace::S3(bucket_of(whole.clone()).await), "", None).unwrap();
         let at = Timestamp(11);
         let state = State { index: 6, at, named_at: at, is_backdated: false, size: whole.len() as u64 };
         let file = folder.path().join("state");
@@ -758,15 +759,14 @@ mod tests {
             }
         };
         let bucket = bucket_with(Router::new().fallback(answer)).await;
-        let archive = Archive::open(&BackupPlace::S3(bucket), &ArchiveOptions::default()).unwrap();
+        let archive = Archive::open(&BackupPlace::S3(bucket), "", None).unwrap();
         assert_eq!(archive.backups(CLUSTER).await.unwrap(), [kept]);
     }
 
     #[tokio::test]
     async fn backups_are_listed_by_time() {
         let folder = tempfile::tempdir().unwrap();
-        let archive =
-            Archive::open(&BackupPlace::Folder(folder.path().to_owned()), &ArchiveOptions::default()).unwrap();
+        let archive = Archive::open(&BackupPlace::Folder(folder.path().to_owned()), "", None).unwrap();
         let group = BackedUpGroup { index: 3, digest: Some("ab".to_owned()) };
         let backup = |at| Backup {
             at: Timestamp(at),

@@ -77,11 +77,6 @@ pub struct BackupSettings {
     pub interval: Duration,
     /// Unless another one was set over the API.
     pub schedule: BackupSchedule,
-}
-
-/// The settings of the archive that the released [`BackupSettings`] cannot have.
-#[derive(Clone, Debug, Default)]
-pub struct ArchiveOptions {
     /// The path of the archive within its place.
     pub prefix: String,
     /// The place and the prefix from which the archive is moved.
@@ -161,13 +156,14 @@ pub struct Archiving {
 }
 
 impl Archiving {
-    pub(crate) fn open(settings: BackupSettings, options: &ArchiveOptions) -> Result<Archiving, OpenError> {
+    pub(crate) fn open(settings: BackupSettings) -> Result<Archiving, OpenError> {
         let path = match &settings.place {
             BackupPlace::Folder(path) => path.clone(),
             BackupPlace::S3(bucket) => PathBuf::from(format!("s3://{}", bucket.bucket)),
         };
         Ok(Archiving {
-            archive: Archive::open(&settings.place, options).map_err(|source| OpenError::Folder { path, source })?,
+            archive: Archive::open(&settings.place, &settings.prefix, settings.previous.as_ref())
+                .map_err(|source| OpenError::Folder { path, source })?,
             interval: settings.interval,
             schedule: settings.schedule,
             schedule_change: tokio::sync::Mutex::default(),
@@ -217,12 +213,8 @@ pub struct Backups {
 
 impl Backups {
     /// Opens the archive that the settings name. Without one, all operations fail with [`Error::NoArchive`].
-    pub fn open(
-        snapshots: &Snapshots,
-        settings: Option<BackupSettings>,
-        options: &ArchiveOptions,
-    ) -> Result<Backups, OpenError> {
-        let state = settings.map(|settings| Archiving::open(settings, options)).transpose()?.map(Arc::new);
+    pub fn open(snapshots: &Snapshots, settings: Option<BackupSettings>) -> Result<Backups, OpenError> {
+        let state = settings.map(Archiving::open).transpose()?.map(Arc::new);
         let (engine, control) = (snapshots.engine.clone(), Arc::clone(&snapshots.control));
         Ok(Backups { state, snapshots: snapshots.clone(), engine, control })
     }

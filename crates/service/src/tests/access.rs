@@ -10,7 +10,7 @@ use quiver_model::collection::AliasAction;
 use serde_json::json;
 
 use super::{Fixture, READ};
-use crate::Error;
+use crate::EngineError;
 
 fn rights(collection: &str, mode: CollectionMode, tenant: Option<&str>) -> CollectionRights {
     let tenant = tenant.map(|name| Arc::new(Tenant::new(vec![("t".parse().unwrap(), json!(name))]).unwrap()));
@@ -57,7 +57,7 @@ async fn collections_are_found_by_those_who_have_a_right_to_them() {
         for name in ["d", "of_d", "nowhere"] {
             let refused = reader.count(name, None, READ).await.unwrap_err();
             let want = Forbidden::Collection { name: name.to_owned() };
-            assert!(matches!(refused, Error::Forbidden(ref why) if *why == want), "{refused:?}");
+            assert!(matches!(refused, EngineError::Forbidden(ref why) if *why == want), "{refused:?}");
             assert!(reader.collection_exists(name).await.is_err());
         }
         let lister = fixture.service.for_caller(caller(AnyRight)).await.unwrap();

@@ -25,18 +25,26 @@ use tokio::runtime::Handle;
 use super::cluster::{Member, cluster_settings, shut_down, until_replicated};
 use super::snapshots::local_graph;
 use super::{READ, WAIT, by_ids, config, copy, name_of, payload, point, scroll_all, upsert};
-use crate::{BegunTask, Error, NewShardKey, Scope, Service, ServiceSettings, ShardCount};
+use crate::{
+    BackupError, BegunTask, ChangeError, EngineError, NewShardKey, Scope, Service, ServiceSettings, ShardCount,
+};
 
 /// Settings of a node in this folder, with an archive in another one.
 pub(super) fn archived_in(folder: &Path, archive: &Path) -> ServiceSettings {
     let place = BackupPlace::Folder(archive.to_owned());
     let schedule = BackupSchedule { every_hours: 0, keep: 10, history_days: 1 };
-    let backups = Some(BackupSettings { place, interval: Duration::from_secs(3_600), schedule });
+    let backups = Some(BackupSettings {
+        place,
+        interval: Duration::from_secs(3_600),
+        schedule,
+        prefix: String::new(),
+        previous: None,
+    });
     ServiceSettings { backups, ..ServiceSettings::small(folder) }
 }
 
-pub(super) async fn done<T>(task: Result<impl Into<BegunTask<T>>, impl Into<Error>>) -> Result<T, Error> {
-    task.map_err(Into::into)?.into().outcome.await.unwrap()
+pub(super) async fn done<T>(task: Result<BegunTask<T>, BackupError>) -> Result<T, BackupError> {
+    task?.outcome.await.unwrap()
 }
 
 pub(super) fn to(at: Option<Timestamp>, name: &str) -> Restore {
@@ -128,12 +136,12 @@ async fn a_collection_is_restored_as_it_was_at_any_moment() {
         assert_eq!(contents(&service, "copy").await, *wanted, "{at:?}");
     }
     let missing = done(service.restore(to(None, "copy"))).await;
-    assert!(matches!(missing, Err(Error::NotThere { until: Some(_), .. })), "{missing:?}");
+    assert!(matches!(missing, Err(BackupError::NotThere { until: Some(_), .. })), "{missing:?}");
     let (last, wanted) = moments.last().unwrap();
     done(service.restore(to(Some(*last), "c"))).await.unwrap();
     assert_eq!(contents(&service, "c").await, *wanted);
     let taken = Restore { existing: Existing::Kept, ..to(Some(*last), "c") };
-    assert!(matches!(done(service.restore(taken)).await, Err(Error::RestoredExists { .. })));
+    assert!(matches!(done(service.restore(taken)).await, Err(BackupError::RestoredExists { .. })));
     service.shutdown().await.unwrap();
 }
 
@@ -162,10 +170,16 @@ async fn points_that_are_missing_are_put_back_and_no_others_change() {
     }
     service.delete_collection("c", None).await.unwrap();
     let refused = done(service.restore(complete())).await;
-    assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("without `missing`")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(BackupError::BackupMissing { why }) if why.contains("without `missing`")),
+        "{refused:?}"
+    );
     service.create_collection(name_of("c"), config(1, &[("", 3, Metric::Dot)]), None).await.unwrap();
     let refused = done(service.restore(complete())).await;
-    assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("different vectors")), "{refused:?}");
+    assert!(
+        matches!(&refused, Err(BackupError::BackupMissing { why }) if why.contains("different vectors")),
+        "{refused:?}"
+    );
     service.shutdown().await.unwrap();
 }
 
@@ -199,7 +213,7 @@ async fn points_are_put_back_below_their_shard_keys() {
     for number in [1, 2] {
         let key = ShardKey::Number(number);
         let new = NewShardKey { key, shard_count: None, replication_factor: None, placement: Vec::new() };
-        service.create_shard_key("c", new, None).await.unwrap();
+        service.create_shard_key("c", new, false, None).await.unwrap();
         service.write(below(number), upsert(points(0..20, number as f32)), WAIT).await.unwrap();
     }
     let (at, before) = moment(&service).await;
@@ -283,9 +297,12 @@ async fn a_collection_that_was_created_during_the_restore_is_not_replaced_unaske
                 replaces,
                 Box::new(move |_| create().map_err(|error| panic!("{error}"))),
             )
-            .await
-            .map_err(Error::from);
-        assert!(matches!(restored, Err(Error::CollectionExists { .. })) != replaces, "{restored:?}");
+            .await;
+        assert!(
+            matches!(restored, Err(BackupError::Engine(EngineError::Refused(ChangeError::CollectionExists { .. }))))
+                != replaces,
+            "{restored:?}"
+        );
         assert_eq!(service.collections(), ["c", "d"]);
         assert_eq!(service.engine.collection("d").unwrap().shards.len(), if replaces { 2 } else { 1 });
         service.delete_collection("d", None).await.unwrap();
@@ -299,7 +316,7 @@ async fn a_backup_costs_what_was_written_since_the_last_one_and_damage_is_notice
     let service = Service::open(archived_in(folder.path(), archive.path())).await.unwrap();
     service.create_collection(name_of("c"), config(2, &[("", 2, Metric::Dot)]), None).await.unwrap();
     let nothing = done(service.verify_backup(None, None)).await;
-    assert!(matches!(nothing, Err(Error::BackupMissing { .. })), "{nothing:?}");
+    assert!(matches!(nothing, Err(BackupError::BackupMissing { .. })), "{nothing:?}");
     for start in (0..2_000).step_by(500) {
         service.write("c", upsert(points(start..start + 500, 1.0)), WAIT).await.unwrap();
     }
@@ -334,7 +351,7 @@ async fn a_backup_costs_what_was_written_since_the_last_one_and_damage_is_notice
     bytes[middle] ^= 1;
     std::fs::write(&largest, bytes).unwrap();
     let damaged = done(service.verify_backup(None, Some(first.at))).await;
-    assert!(matches!(damaged, Err(Error::BackupFailed { .. })), "{damaged:?}");
+    assert!(matches!(damaged, Err(BackupError::BackupFailed { .. })), "{damaged:?}");
     done(service.restore(to(Some(first.at), "copy"))).await.unwrap_err();
     assert_eq!(contents(&service, "copy").await, wanted, "it is not replaced by a part");
     assert!(service.backup_task().unwrap().unwrap().outcome.unwrap().is_err());
@@ -484,7 +501,7 @@ async fn a_collection_with_a_lost_shard_is_restored_and_stops_no_backup_of_other
     done(service.restore(to(Some(at), "copy"))).await.unwrap();
     assert_eq!(contents(service, "copy").await, wanted);
     let present = done(service.restore(to(None, "copy"))).await;
-    let Err(Error::ArchiveBehind { until, .. }) = present else { panic!("{present:?}") };
+    let Err(BackupError::ArchiveBehind { until, .. }) = present else { panic!("{present:?}") };
     assert!(until > at);
     let in_archive = Restore { cluster: Some(service.backups().archive_name()), ..to(None, "copy") };
     for restore in [to(Some(until), "copy"), in_archive] {
@@ -493,7 +510,7 @@ async fn a_collection_with_a_lost_shard_is_restored_and_stops_no_backup_of_other
     }
 
     let refused = done(service.backups().begin_backup(true)).await;
-    assert!(matches!(refused, Err(Error::BackupFailed { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(BackupError::BackupFailed { .. })), "{refused:?}");
     let incomplete = done(service.create_backup()).await.unwrap();
     assert!(incomplete.collections.keys().eq(["copy", "d"]) && incomplete.missing.keys().eq(["c"]), "{incomplete:?}");
     assert_eq!(done(service.verify_backup(None, None)).await.unwrap(), incomplete);
@@ -565,8 +582,8 @@ async fn a_damaged_backup_stops_no_restore_and_what_it_needs_is_kept() {
     done(service.restore(to(Some(at), "copy"))).await.unwrap();
     assert_eq!(contents(&service, "copy").await, wanted);
     assert_eq!(done(service.verify_backup(None, None)).await.unwrap(), second);
-    let refused = service.backups().clean_archive(own_time()).await.map_err(Error::from);
-    assert!(matches!(&refused, Err(Error::BackupFailed { why }) if why.contains("damaged")), "{refused:?}");
+    let refused = service.backups().clean_archive(own_time()).await;
+    assert!(matches!(&refused, Err(BackupError::BackupFailed { why }) if why.contains("damaged")), "{refused:?}");
     std::fs::remove_file(damaged).unwrap();
     service.backups().clean_archive(own_time()).await.unwrap();
     service.shutdown().await.unwrap();
@@ -579,7 +596,7 @@ async fn what_others_have_deleted_from_the_archive_is_archived_anew() {
     done(service.create_backup()).await.unwrap();
     files(archive.path()).into_iter().for_each(|path| std::fs::remove_file(path).unwrap());
     let lacking = done(service.create_backup()).await;
-    assert!(matches!(lacking, Err(Error::BackupFailed { .. })), "{lacking:?}");
+    assert!(matches!(lacking, Err(BackupError::BackupFailed { .. })), "{lacking:?}");
     service.backups().check_archived_groups().await.unwrap();
     let made = done(service.create_backup()).await.unwrap();
     assert!(made.is_complete(), "{made:?}");
@@ -595,7 +612,7 @@ async fn a_shard_of_which_a_lost_cluster_has_archived_nothing_is_not_taken_for_e
     let (cluster, shard) = (service.backups().archive_name(), service.engine.collection("c").unwrap().shards[1]);
     std::fs::remove_dir_all(archive.path().join(&cluster).join(shard.to_string())).unwrap();
     let refused = done(service.restore(Restore { cluster: Some(cluster), ..to(None, "copy") })).await;
-    assert!(matches!(&refused, Err(Error::BackupMissing { why }) if why.contains("no data for")), "{refused:?}");
+    assert!(matches!(&refused, Err(BackupError::BackupMissing { why }) if why.contains("no data for")), "{refused:?}");
     service.shutdown().await.unwrap();
 }
 
@@ -629,7 +646,7 @@ async fn a_folder_that_is_not_mounted_is_not_created() {
     let service = filled(archived_in(folder.path(), &archive)).await;
     let failed = done(service.create_backup()).await;
     assert!(
-        matches!(&failed, Err(Error::BackupFailed { why }) if why.contains("does not exist: mount or create it")),
+        matches!(&failed, Err(BackupError::BackupFailed { why }) if why.contains("does not exist: mount or create it")),
         "{failed:?}"
     );
     assert!(!archive.exists());
@@ -664,8 +681,8 @@ async fn old_backups_are_deleted_and_the_schedule_can_be_changed() {
     let schedule = service.set_backup_schedule(diff).await.unwrap();
     assert_eq!(schedule, BackupSchedule { every_hours: 0, keep: 1, history_days: 0 });
     let (later, kept) = (Timestamp(own_time().0 + 25 * 3_600_000_000), size(archive.path()));
-    let refused = service.backups().clean_archive(later).await.map_err(Error::from);
-    assert!(matches!(&refused, Err(Error::BackupFailed { why }) if why.contains("clock")), "{refused:?}");
+    let refused = service.backups().clean_archive(later).await;
+    assert!(matches!(&refused, Err(BackupError::BackupFailed { why }) if why.contains("clock")), "{refused:?}");
     assert_eq!(size(archive.path()), kept, "a clock that is ahead deletes nothing");
     service.backups().delete_unneeded(later).await.unwrap();
     assert!(size(archive.path()) < before * 3 / 4, "the log of `d` is gone");
@@ -705,7 +722,7 @@ async fn moments_before_there_was_an_archive_are_refused() {
     drop(service);
     let service = Service::open(archived_in(folder.path(), archive.path())).await.unwrap();
     let refused = done(service.restore(to(Some(at), "copy"))).await;
-    assert!(matches!(refused, Err(Error::NotArchived(_))), "{refused:?}");
+    assert!(matches!(refused, Err(BackupError::NotArchived(_))), "{refused:?}");
     done(service.restore(to(None, "copy"))).await.unwrap();
     assert_eq!(contents(&service, "copy").await, wanted);
     let own = service.archived_clusters().await.unwrap().remove(0).own.unwrap();
@@ -745,7 +762,7 @@ async fn older_data_do_not_continue_an_archive() {
 async fn without_an_archive_there_are_no_backups() {
     let folder = tempfile::tempdir().unwrap();
     let service = Service::open(ServiceSettings::small(folder.path())).await.unwrap();
-    assert!(matches!(done(service.create_backup()).await, Err(Error::NoArchive)));
-    assert!(matches!(service.archived_clusters().await, Err(Error::NoArchive)));
+    assert!(matches!(done(service.create_backup()).await, Err(BackupError::NoArchive)));
+    assert!(matches!(service.archived_clusters().await, Err(BackupError::NoArchive)));
     service.shutdown().await.unwrap();
 }

@@ -8,7 +8,7 @@ use quiver_shard::lower_capacity;
 use serde_json::json;
 
 use super::{Fixture, READ, WAIT, by_ids, config, payload, scroll_all, upsert};
-use crate::{Error, WriteAck};
+use crate::{AdminError, EngineError, WriteAck};
 
 /// Half of them hold about 256 texts of 64 bytes.
 const ROWS: u64 = 4_096;
@@ -32,11 +32,11 @@ fn points(ids: std::ops::Range<u64>) -> PointOp {
     upsert(ids.map(|id| point(PointId::Num(id), id)).collect())
 }
 
-async fn write(fixture: &Fixture, op: PointOp) -> Result<WriteAck, Error> {
-    fixture.service.write("c", op, WAIT).await
+async fn write(fixture: &Fixture, op: PointOp) -> Result<WriteAck, AdminError> {
+    Ok(fixture.service.write("c", op, WAIT).await?)
 }
 
-async fn index(fixture: &Fixture, kind: FieldIndexKind) -> Result<WriteAck, Error> {
+async fn index(fixture: &Fixture, kind: FieldIndexKind) -> Result<WriteAck, AdminError> {
     let schema = FieldIndexSchema { kind, is_object: false, placement: PlacementParams::default() };
     fixture.service.create_field_index("c", "url".parse().unwrap(), schema, WAIT).await
 }
@@ -53,8 +53,11 @@ async fn count(fixture: &Fixture, matching: Match) -> usize {
 }
 
 #[track_caller]
-fn check_refused(result: Result<WriteAck, Error>, want: &str) {
-    assert!(matches!(&result, Err(Error::ShardFull { why }) if why.contains(want)), "{result:?}");
+fn check_refused(result: Result<WriteAck, AdminError>, want: &str) {
+    assert!(
+        matches!(&result, Err(AdminError::Engine(EngineError::ShardFull { why })) if why.contains(want)),
+        "{result:?}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -86,11 +86,11 @@ async fn a_collection_that_was_closed_is_not_opened_by_the_next_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn new_settings_of_a_closed_collection_are_followed_also_after_a_crash() {
     let fixture = Fixture::with(2, 2, Metric::Dot).await;
-    fixture.service.update_collection("c", indexing_threshold(0), None).await.unwrap();
+    fixture.service.update_collection("c", indexing_threshold(0), None, None).await.unwrap();
     fixture.upsert((0..10).map(|id| point(id, &[id as f32, 1.0])).collect()).await;
     fixture.close().await;
     fixture.service.fields().points.flush().unwrap();
-    fixture.service.update_collection("c", indexing_threshold(1_000), None).await.unwrap();
+    fixture.service.update_collection("c", indexing_threshold(1_000), None, None).await.unwrap();
     for fixture in [&fixture.crashed().await, &fixture] {
         let until = Instant::now() + Duration::from_secs(30);
         while fixture.service.collection_report("c").await.unwrap().indexed_vector_count < 10 {

@@ -26,10 +26,10 @@ use tokio::sync::watch;
 
 use super::{READ, WAIT, config, copy, name_of, near, payload, point, scroll_all, upsert};
 use crate::{
-    Bucket, Caller, ClusterSettings, CollectionMode, CollectionRights, CollectionStatus, Consistency, CountRequest,
-    Counted, Error, FieldStats, MissedShards, Need, NewShardKey, NoRoom, NodeReport, NodeState, PeerListener,
-    ReadOptions, ReplicaReport, ReplicaState, Rights, Scope, Service, ServiceSettings, SnapshotsOf, StatsRequest,
-    Tenant, Violation, WriteOptions, WriteStatus, with_trace,
+    AdminError, Bucket, Caller, ClusterSettings, CollectionMode, CollectionRights, CollectionStatus, Consistency,
+    CountRequest, Counted, EngineError, FieldStats, MissedShards, Need, NewShardKey, NoRoom, NodeReport, NodeState,
+    PeerListener, ReadOptions, ReplicaReport, ReplicaState, Rights, Scope, Service, ServiceSettings, SnapshotsOf,
+    StatsRequest, Tenant, Violation, WriteOptions, WriteStatus, with_trace,
 };
 
 pub(super) struct Member {
@@ -177,7 +177,7 @@ async fn a_plan_tells_what_a_read_waited_for_in_vain() {
     assert!(tokio::time::timeout(4 * SOON, members[0].upsert(2)).await.is_err());
     let options = ReadOptions { deadline: Some(Instant::now() + SOON), ..READ };
     let (counted, trace) = with_trace(members[0].service.count("c", None, options)).await;
-    assert!(matches!(counted, Err(Error::Timeout { .. })), "{counted:?}");
+    assert!(matches!(counted, Err(EngineError::Timeout { .. })), "{counted:?}");
     let [stage] = trace.plan.stages.as_slice() else { panic!("{trace:?}") };
     // A follower that lags asks other replicas.
     let is_wait = ["waiting for earlier writes", "count"].contains(&stage.what);
@@ -223,7 +223,7 @@ async fn a_field_index_is_complete_once_every_replica_has_built_it() {
     assert!(tokio::time::timeout(Duration::from_millis(200), &mut waiting).await.is_err(), "answered without an index");
     // Reads do not wait for an index that is not being built.
     let missing = ask(&members[1], &"m".parse().unwrap()).await;
-    assert!(matches!(missing, Err(Error::NoFacetIndex { .. })), "{missing:?}");
+    assert!(matches!(missing, Err(EngineError::NoFacetIndex { .. })), "{missing:?}");
     drop(stalled);
     while !waiting.is_finished() {
         // An index thread that found the index locked is asleep.
@@ -280,9 +280,9 @@ async fn a_tenants_limits_count_its_points_on_all_nodes() {
     }
     for member in &members {
         let refused = write(member, 6, points.clone()).await;
-        assert!(matches!(refused, Err(Error::Strict(Violation::Points { limit: 6 }))), "{refused:?}");
+        assert!(matches!(refused, Err(EngineError::Strict(Violation::Points { limit: 6 }))), "{refused:?}");
         let refused = write(member, 6, payloads.clone()).await;
-        assert!(matches!(refused, Err(Error::Strict(Violation::PayloadBytes { limit: 42 }))), "{refused:?}");
+        assert!(matches!(refused, Err(EngineError::Strict(Violation::PayloadBytes { limit: 42 }))), "{refused:?}");
     }
 }
 
@@ -344,8 +344,11 @@ async fn a_partitioned_node_answers_reads_without_consistency() {
     let reader = left.service.for_caller(caller).await.unwrap();
     reader.check_access("c").await.unwrap();
     let (unknown, exists) = tokio::join!(reader.check_access("another"), left.service.collection_exists("c"));
-    assert!(matches!(unknown, Err(Error::Unavailable { .. })), "{unknown:?}");
-    assert!(matches!(exists, Err(Error::Unavailable { .. })), "it may have been deleted by now: {exists:?}");
+    assert!(matches!(unknown, Err(EngineError::Unavailable { .. })), "{unknown:?}");
+    assert!(
+        matches!(exists, Err(AdminError::Engine(EngineError::Unavailable { .. }))),
+        "it may have been deleted by now: {exists:?}"
+    );
     let soon = ReadOptions { deadline: Some(Instant::now() + Duration::from_secs(1)), ..READ };
     assert!(left.service.count("c", None, soon).await.is_err());
     let stored = left.service.snapshots(&SnapshotsOf::Collection("c".to_owned())).await;
@@ -416,7 +419,7 @@ async fn every_node_serves_reads_and_writes_of_all_shards() {
     let owner = |id: u64| layouts[quiver_cluster::shard_of(&PointId::Num(id), 4)].replicas[0].node;
     let options = ReadOptions { deadline: Some(Instant::now() + Duration::from_secs(3)), ..READ };
     let count = members[0].service.count("c", None, options).await;
-    assert!(matches!(count, Err(Error::Unavailable { .. } | Error::Timeout { .. })), "{count:?}");
+    assert!(matches!(count, Err(EngineError::Unavailable { .. } | EngineError::Timeout { .. })), "{count:?}");
     let late = WriteOptions { wait: true, deadline: Some(Instant::now() + Duration::from_secs(3)) };
     let kept = (0..60).find(|id| owner(*id) != gone).unwrap();
     let lost = (0..60).find(|id| owner(*id) == gone).unwrap();
@@ -477,7 +480,7 @@ async fn shards_of_a_key_follow_its_placement() {
         replication_factor: Some(2),
         placement: placement.to_vec(),
     };
-    members[1].service.create_shard_key("c", new("a", &ids[1..]), None).await.unwrap();
+    members[1].service.create_shard_key("c", new("a", &ids[1..]), false, None).await.unwrap();
     for layout in members[0].service.shard_layouts("c").await.unwrap() {
         let holders: std::collections::BTreeSet<u64> = layout.replicas.iter().map(|replica| replica.node).collect();
         assert_eq!(holders, ids[1..].iter().copied().collect());
@@ -487,8 +490,8 @@ async fn shards_of_a_key_follow_its_placement() {
     assert!(members[2].has(1).await);
     let held = members.iter().map(|member| member.service.collection_stats()[0].held.is_some());
     assert_eq!(held.collect::<Vec<_>>(), [false, true, true]);
-    let unknown = members[0].service.create_shard_key("c", new("b", &[ids[0], 5]), None).await;
-    assert!(matches!(unknown, Err(Error::UnknownNodes { nodes, .. }) if nodes == [5]));
+    let unknown = members[0].service.create_shard_key("c", new("b", &[ids[0], 5]), false, None).await;
+    assert!(matches!(unknown, Err(AdminError::UnknownNodes { nodes, .. }) if nodes == [5]));
     shut_down(&members).await;
 }
 
@@ -503,7 +506,7 @@ async fn a_lost_shard_leaves_the_others_in_use() {
     for (name, holder) in [("a", 0), ("b", 2)] {
         let placement = vec![members[holder].service.node_id()];
         let new = NewShardKey { key: key(name), shard_count: None, replication_factor: None, placement };
-        members[0].service.create_shard_key("c", new, None).await.unwrap();
+        members[0].service.create_shard_key("c", new, false, None).await.unwrap();
     }
     let Member { service, folder, address } = members.pop().unwrap();
     let lost = service.node_id();
@@ -554,7 +557,7 @@ async fn no_replica_is_moved_to_a_node_that_would_not_keep_it() {
     let is_refused = async |to: u64| {
         let moved = service.move_replica("c", 0, (holder, to), None).await;
         let added = service.add_replica("c", 0, (holder, to), None).await;
-        [moved, added].iter().all(|one| matches!(one, Err(Error::NodeTakesNoReplicas { id, .. }) if *id == to))
+        [moved, added].iter().all(|one| matches!(one, Err(AdminError::NodeTakesNoReplicas { id, .. }) if *id == to))
     };
     service.drain_node(drained, true, None).await.unwrap();
     assert!(is_refused(drained).await);
@@ -723,7 +726,7 @@ async fn shard_keys_and_snapshots_are_made_where_a_new_collection_is_not_known_y
         create(&keyed, custom.clone()).await;
         let key = ShardKey::Number(1);
         let new = NewShardKey { key, shard_count: None, replication_factor: None, placement: Vec::new() };
-        members[1].service.create_shard_key(&keyed, new, None).await.unwrap();
+        members[1].service.create_shard_key(&keyed, new, false, None).await.unwrap();
         create(&name, plain.clone()).await;
         let of = SnapshotsOf::Collection(name.clone());
         let (known, listed, made) = tokio::join!(
@@ -807,7 +810,7 @@ async fn a_removed_node_that_starts_again_says_why_it_cannot_join() {
         match removed {
             Ok(()) => break (members, folder, address),
             // The leader has dropped the node before it learned of its removal. Such a node starts, and logs the reason later.
-            Err(Error::OutcomeUnknown { .. }) => shut_down(&members).await,
+            Err(AdminError::Engine(EngineError::OutcomeUnknown { .. })) => shut_down(&members).await,
             Err(error) => panic!("{error}"),
         }
     };

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 use super::cluster::open;
 use super::snapshots::{files_below, local_graph, of, shard_of, shards_in};
 use super::{READ, WAIT, config, name_of, num, payload, point, upsert};
-use crate::{Error, NewShardKey, Scope, Service};
+use crate::{BackupError, EngineError, NewShardKey, Scope, Service};
 
 struct Nodes {
     services: Vec<Service>,
@@ -220,7 +220,7 @@ async fn a_recovered_collection_keeps_its_replication_factors() {
     let key = |name: &str| ShardKey::Keyword(name.to_owned());
     for (name, replication_factor) in [("a", None), ("b", Some(3))] {
         let new = NewShardKey { key: key(name), shard_count: Some(2), replication_factor, placement: Vec::new() };
-        nodes.services[1].create_shard_key("c", new, None).await.unwrap();
+        nodes.services[1].create_shard_key("c", new, false, None).await.unwrap();
         let scope = Scope::keyed("c", Some(ShardKeySelector::Keys(vec![key(name)])));
         nodes.services[2].write(scope, upsert(small(0..50)), WAIT).await.unwrap();
     }
@@ -320,7 +320,7 @@ async fn abandoned_snapshots_leave_no_files() {
     nodes.sender(asked).await;
     nodes.services[(asked + 1) % 3].delete_collection("c", None).await.unwrap();
     let made = making.await.unwrap();
-    assert!(matches!(made, Err(Error::Unavailable { .. })), "{made:?}");
+    assert!(matches!(made, Err(BackupError::Engine(EngineError::Unavailable { .. }))), "{made:?}");
     nodes.until_quiet(asked).await;
     assert_eq!(files_below(&nodes.snapshots(asked).join("c")), Vec::<PathBuf>::new());
     nodes.stop().await;

@@ -21,8 +21,8 @@ use super::backups::{archived_in, contents, done, files, filled, moment, points,
 use super::cluster::shut_down;
 use super::{READ, WAIT, by_ids, config, name_of, near, point, upsert};
 use crate::{
-    CollectionStatus, Error, NewShardKey, Scope, Service, ServiceSettings, ShardCount, SnapshotsOf, StartOptions,
-    Violation,
+    AdminError, BackupError, ChangeError, CollectionStatus, EngineError, NewShardKey, Scope, Service, ServiceSettings,
+    ShardCount, SnapshotsOf, Violation,
 };
 
 const DAY_MICROS: i64 = 24 * 3_600 * 1_000_000;
@@ -55,7 +55,7 @@ impl Node {
                 replication_factor: None,
                 placement: Vec::new(),
             };
-            node.service.create_shard_key("c", new, None).await.unwrap();
+            node.service.create_shard_key("c", new, false, None).await.unwrap();
         }
         for number in 0..3 {
             node.service.write(of_key("c", number), upsert(points(0..5, number as f32)), WAIT).await.unwrap();
@@ -96,8 +96,8 @@ fn cold_shards(service: &Service, name: &str) -> u64 {
     service.cold_totals(name).map_or(0, |totals| totals.shards)
 }
 
-async fn fork(service: &Service, from: &str, name: &str) -> Result<(), Error> {
-    service.fork_collection(from, name_of(name), service.collection_config(from).await?, None).await
+async fn fork(service: &Service, from: &str, name: &str) -> Result<(), BackupError> {
+    service.fork_collection(from, name_of(name), service.collection_config(from).await.unwrap(), None).await
 }
 
 async fn versioned(service: &Service, id: u64) -> Record {
@@ -150,7 +150,7 @@ async fn a_cold_collection_leaves_the_node_and_wakes_with_its_points_graphs_and_
     assert_eq!(node.images().len(), 3);
     assert!(versioned(&node.service, 3).await.version > old.version);
     let stale = node.service.write(unchanged(), upsert(vec![point(3, &[0.0, 0.0])]), WAIT).await;
-    assert!(matches!(stale, Err(Error::PreconditionFailed)), "{stale:?}");
+    assert!(matches!(stale, Err(EngineError::PreconditionFailed)), "{stale:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -179,16 +179,16 @@ async fn reports_backups_and_changes_of_settings_wake_nothing() {
     service.delete_field_index("c", path, WAIT).await.unwrap();
     let limit = StrictModeConfig { enabled: Some(true), max_points_count: Some(15), ..StrictModeConfig::default() };
     service
-        .update_collection("c", CollectionConfigDiff { strict_mode: Some(limit), ..Default::default() }, None)
+        .update_collection("c", CollectionConfigDiff { strict_mode: Some(limit), ..Default::default() }, None, None)
         .await
         .unwrap();
     let mut without_vector = point(9, &[]);
     without_vector.vectors.clear();
     let refused = service.write(of_key("c", 1), upsert(vec![without_vector]), WAIT).await;
-    assert!(matches!(refused, Err(Error::Strict(Violation::Points { limit: 15 }))), "{refused:?}");
+    assert!(matches!(refused, Err(EngineError::Strict(Violation::Points { limit: 15 }))), "{refused:?}");
     assert!(matches!(
         service.write("c", PointOp::Delete { select: by_ids(&[1]) }, WAIT).await,
-        Err(Error::ShardKeyNeeded)
+        Err(EngineError::ShardKeyNeeded)
     ));
     assert_eq!(cold_shards(service, "c"), 2);
 
@@ -208,11 +208,14 @@ async fn a_request_wakes_only_its_keys_and_not_too_many() {
         replication_factor: None,
         placement: Vec::new(),
     };
-    service.create_shard_key("c", new(3, 254), None).await.unwrap();
-    service.create_shard_key("c", new(4, 1), None).await.unwrap();
-    assert!(matches!(service.create_shard_key("c", new(4, 1), None).await, Err(Error::ShardKeyExists { .. })));
+    service.create_shard_key("c", new(3, 254), false, None).await.unwrap();
+    service.create_shard_key("c", new(4, 1), false, None).await.unwrap();
+    assert!(matches!(
+        service.create_shard_key("c", new(4, 1), false, None).await,
+        Err(AdminError::Engine(EngineError::Refused(ChangeError::ShardKeyExists { .. })))
+    ));
     let all = service.count("c", None, READ).await;
-    assert!(matches!(all, Err(Error::Strict(Violation::Above { value: 258, limit: 256, .. }))), "{all:?}");
+    assert!(matches!(all, Err(EngineError::Strict(Violation::Above { value: 258, limit: 256, .. }))), "{all:?}");
 
     let or_first = |target| {
         Some(ShardKeySelector::WithFallback { target: ShardKey::Number(target), fallback: ShardKey::Number(0) })
@@ -220,7 +223,7 @@ async fn a_request_wakes_only_its_keys_and_not_too_many() {
     assert_eq!(service.count(Scope::keyed("c", or_first(4)), None, READ).await.unwrap(), 0);
     assert_eq!(cold_shards(service, "c"), 257);
     assert_eq!(service.count(Scope::keyed("c", or_first(5)), None, READ).await.unwrap(), 5);
-    assert!(matches!(service.count(of_key("c", 5), None, READ).await, Err(Error::ShardKeyNotFound { .. })));
+    assert!(matches!(service.count(of_key("c", 5), None, READ).await, Err(EngineError::ShardKeyNotFound { .. })));
     service.delete_shard_key("c", ShardKey::Number(3), None).await.unwrap();
     assert_eq!((cold_shards(service, "c"), service.count("c", None, READ).await.unwrap()), (2, 15));
 }
@@ -309,9 +312,15 @@ async fn a_fork_shares_images_and_is_independent_even_after_cleaning() {
     let shared = node.images();
     fork(service, "c", "two").await.unwrap();
     assert_eq!((node.images(), shared.len()), (shared.clone(), 2));
-    assert!(matches!(fork(service, "c", "two").await, Err(Error::CollectionExists { .. })));
+    assert!(matches!(
+        fork(service, "c", "two").await,
+        Err(BackupError::Engine(EngineError::Refused(ChangeError::CollectionExists { .. })))
+    ));
     let resharded = service.fork_collection("c", name_of("three"), config(3, &[("", 2, Metric::Dot)]), None).await;
-    assert!(matches!(resharded, Err(Error::CopyMisfit { .. })), "{resharded:?}");
+    assert!(
+        matches!(resharded, Err(BackupError::Engine(EngineError::Refused(ChangeError::CopyMisfit { .. })))),
+        "{resharded:?}"
+    );
 
     service.write("c", upsert(points(0..20, 5.0)), WAIT).await.unwrap();
     service.write("one", PointOp::Delete { select: by_ids(&[0, 1]) }, WAIT).await.unwrap();
@@ -386,7 +395,7 @@ async fn a_fork_of_a_backup_rebuilds_no_graph() {
     // Nothing can be linked from here on.
     let mut diff = CollectionConfigDiff::default();
     diff.optimizers.indexing_threshold = Some(0);
-    service.update_collection("fork", diff, None).await.unwrap();
+    service.update_collection("fork", diff, None, None).await.unwrap();
     assert_eq!((cold_shards(&service, "fork"), contents(&service, "fork").await), (2, want));
     assert_eq!(service.collection_report("fork").await.unwrap().indexed_vector_count, 4_600);
 }
@@ -394,8 +403,9 @@ async fn a_fork_of_a_backup_rebuilds_no_graph() {
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_shards_become_cold_by_themselves_but_not_those_in_use_or_exempt() {
     let (folder, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let options = StartOptions { offload_after: Duration::from_secs(2), ..StartOptions::default() };
-    let service = Service::start(archived_in(folder.path(), archive.path()), options).await.unwrap();
+    let settings =
+        ServiceSettings { offload_after: Duration::from_secs(2), ..archived_in(folder.path(), archive.path()) };
+    let service = Service::open(settings).await.unwrap();
     let mut exempt = config(1, &[("", 2, Metric::Dot)]);
     exempt.set_offload_after_s(Some(0));
     service.create_collection(name_of("exempt"), exempt, None).await.unwrap();
@@ -420,8 +430,8 @@ async fn a_node_that_is_short_of_disk_space_does_not_wait_for_the_idle_time() {
     let (folder, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut settings: ServiceSettings = archived_in(folder.path(), archive.path());
     settings.node.disk_reserve_bytes = quiver_storage::free_bytes(folder.path()).unwrap() / 3 * 2;
-    let options = StartOptions { offload_after: Duration::from_secs(86_400), ..StartOptions::default() };
-    let service = Service::start(settings, options).await.unwrap();
+    settings.offload_after = Duration::from_secs(86_400);
+    let service = Service::open(settings).await.unwrap();
     service.create_collection(name_of("c"), config(1, &[("", 2, Metric::Dot)]), None).await.unwrap();
     until("the collection is cold", || cold_shards(&service, "c") == 1).await;
 }
@@ -450,7 +460,7 @@ async fn no_write_is_lost_and_no_read_is_stale_while_a_cluster_offloads_wakes_an
             let service = &members[round % 3].service;
             match service.offload("c", None, None).await {
                 Ok(()) => offloads += 1,
-                Err(Error::Unavailable { .. }) => interruptions += 1,
+                Err(BackupError::Engine(EngineError::Unavailable { .. })) => interruptions += 1,
                 Err(error) => panic!("{error}"),
             }
             if round % 5 == 0 {

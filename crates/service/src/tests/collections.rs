@@ -10,7 +10,10 @@ async fn collections_and_aliases() {
     fixture.create("a", config(2, &[])).await;
     assert_eq!(service.collections(), ["a", "b"]);
     let again = service.create_collection(name_of("a"), config(1, &[]), None).await;
-    assert!(matches!(again, Err(Error::CollectionExists { ref name }) if name == "a"), "{again:?}");
+    assert!(
+        matches!(again, Err(AdminError::Engine(EngineError::Refused(ChangeError::CollectionExists { ref name }))) if name == "a"),
+        "{again:?}"
+    );
     let create =
         |alias: &str, collection: &str| AliasAction::Create { alias: alias.into(), collection: collection.into() };
     service.update_aliases(vec![create("x", "a"), create("y", "b")], None).await.unwrap();
@@ -19,11 +22,20 @@ async fn collections_and_aliases() {
     let alias = |alias: &str, collection: &str| Alias { alias: alias.into(), collection: collection.into() };
     assert_eq!(service.aliases(), [alias("x", "a"), alias("y", "b")]);
     assert_eq!(service.collection_aliases("y").await.unwrap(), [alias("y", "b")]);
-    assert!(matches!(service.collection_aliases("z").await, Err(Error::CollectionNotFound { .. })));
+    assert!(matches!(
+        service.collection_aliases("z").await,
+        Err(AdminError::Engine(EngineError::CollectionNotFound { .. }))
+    ));
     let taken = service.create_collection(name_of("x"), config(1, &[]), None).await;
-    assert!(matches!(taken, Err(Error::NameTaken { ref name }) if name == "x"), "{taken:?}");
+    assert!(
+        matches!(taken, Err(AdminError::Engine(EngineError::Refused(ChangeError::NameTaken { ref name }))) if name == "x"),
+        "{taken:?}"
+    );
     let failed = service.update_aliases(vec![create("z", "a"), create("w", "nope")], None).await;
-    assert!(matches!(failed, Err(Error::CollectionNotFound { ref name }) if name == "nope"), "{failed:?}");
+    assert!(
+        matches!(failed, Err(AdminError::Engine(EngineError::CollectionNotFound { ref name })) if name == "nope"),
+        "{failed:?}"
+    );
     assert!(!exists("z").await);
 
     service.write("y", upsert(vec![point(1, &[1.0])]), WAIT).await.unwrap();
@@ -31,13 +43,16 @@ async fn collections_and_aliases() {
     assert!(service.delete_collection("b", None).await.unwrap());
     assert!(!service.delete_collection("b", None).await.unwrap());
     assert_eq!(service.aliases(), [alias("x", "a")]);
-    assert!(matches!(service.count("y", None, READ).await, Err(Error::CollectionNotFound { .. })));
-    assert!(matches!(service.collection_report("b").await, Err(Error::CollectionNotFound { .. })));
+    assert!(matches!(service.count("y", None, READ).await, Err(EngineError::CollectionNotFound { .. })));
+    assert!(matches!(
+        service.collection_report("b").await,
+        Err(AdminError::Engine(EngineError::CollectionNotFound { .. }))
+    ));
     // The same name again is a new, empty collection.
     fixture.create("b", config(1, &[("", 1, Metric::Dot)])).await;
     assert_eq!(service.count("b", None, READ).await.unwrap(), 0);
     let many = service.create_collection(name_of("many"), config(1_000_000, &[]), None).await;
-    assert!(matches!(many, Err(Error::Unimplemented { .. })), "{many:?}");
+    assert!(matches!(many, Err(AdminError::Engine(EngineError::Unimplemented { .. }))), "{many:?}");
 }
 
 /// Makes the alias `x` lead to this collection.
@@ -75,11 +90,14 @@ async fn a_write_by_an_alias_fails_by_that_name_when_its_collection_is_deleted_u
     let (route, plan) = plan_write(targets, upsert(vec![point(1, &[1.0])]), None).unwrap().remove(0);
     lead_to(service, "d").await;
     service.delete_collection("c", None).await.unwrap();
-    let moved = service.engine.apply("x", &route, &plan, WAIT).await.map_err(Error::from);
-    assert!(matches!(moved, Err(Error::Unavailable { ref why }) if why.starts_with("x now refers to")), "{moved:?}");
+    let moved = service.engine.apply("x", &route, &plan, WAIT).await;
+    assert!(
+        matches!(moved, Err(EngineError::Unavailable { ref why }) if why.starts_with("x now refers to")),
+        "{moved:?}"
+    );
     service.delete_collection("d", None).await.unwrap();
-    let missing = service.engine.apply("x", &route, &plan, WAIT).await.map_err(Error::from);
-    assert!(matches!(missing, Err(Error::CollectionNotFound { ref name }) if name == "x"), "{missing:?}");
+    let missing = service.engine.apply("x", &route, &plan, WAIT).await;
+    assert!(matches!(missing, Err(EngineError::CollectionNotFound { ref name }) if name == "x"), "{missing:?}");
 }
 
 /// The header `quiver-applied-index` is about the shards that the answer comes from.
@@ -181,7 +199,7 @@ async fn quantized_hits_are_rescored_by_vectors_unless_switched_off() {
         quantization: Some(QuantizationChange::Disabled(Disabled::Disabled)),
         ..Default::default()
     };
-    fixture.service.update_collection("c", off, None).await.unwrap();
+    fixture.service.update_collection("c", off, None, None).await.unwrap();
     assert!(is_exact(&fixture.query(ask(estimates())).await));
 }
 
@@ -202,13 +220,16 @@ async fn a_collection_report_is_exact_and_shows_updates() {
         ..Default::default()
     };
     let diff = CollectionConfigDiff { vectors: [(String::new(), on_disk.clone())].into(), ..Default::default() };
-    fixture.service.update_collection("c", diff, None).await.unwrap();
+    fixture.service.update_collection("c", diff, None, None).await.unwrap();
     let report = fixture.service.collection_report("c").await.unwrap();
     assert_eq!(report.config.vectors.by_name[""].hnsw.unwrap().m, Some(32));
     assert!(report.warnings.is_empty(), "{:?}", report.warnings);
     let unknown = CollectionConfigDiff { vectors: [("x".to_owned(), on_disk)].into(), ..Default::default() };
-    let refused = fixture.service.update_collection("c", unknown, None).await;
-    assert!(matches!(refused, Err(Error::VectorNameUnknown { ref name }) if name == "x"), "{refused:?}");
+    let refused = fixture.service.update_collection("c", unknown, None, None).await;
+    assert!(
+        matches!(refused, Err(AdminError::Engine(EngineError::VectorNameUnknown { ref name })) if name == "x"),
+        "{refused:?}"
+    );
     assert_eq!(fixture.ids().await.len(), 98);
 }
 
@@ -235,7 +256,7 @@ async fn a_collection_does_not_look_failed_while_its_node_is_overloaded() {
     let mut waiting = std::pin::pin!(fixture.service.engine.pool().run("waiting", None, |_| Ok(())));
     assert!(futures::poll!(&mut waiting).is_pending());
     let report = fixture.service.collection_report("c").await;
-    assert!(matches!(report, Err(Error::Overloaded(Overload::Searches))), "{report:?}");
+    assert!(matches!(report, Err(AdminError::Engine(EngineError::Overloaded(Overload::Searches)))), "{report:?}");
 }
 
 /// Nor while its shards move.

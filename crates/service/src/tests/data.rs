@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::cluster::{Member, cluster_settings, open, shut_down, three, until_replicated};
 use super::{Fixture, READ, WAIT, config, name_of, payload, point, upsert};
-use crate::{Error, OpenError, ReplicaState, ScrubSettings, Service, ServiceSettings, ShardLayout};
+use crate::{EngineError, OpenError, ReplicaState, ScrubSettings, Service, ServiceSettings, ShardLayout};
 
 /// Three nodes with a collection of `shard_count` shards, each with `factor` replicas, and thirty points.
 async fn filled(shard_count: u32, factor: u32) -> Vec<Member> {
@@ -284,7 +284,7 @@ async fn a_node_whose_log_cannot_be_synced_reports_a_fatal_error() {
     assert!(tokio::time::timeout(Duration::from_millis(1_500), &mut broken).await.is_err(), "all is well");
     fixture.service.fields().node.fail_next_sync();
     let written = fixture.service.write("c", upsert(vec![point(1, &[1.0, 1.0])]), WAIT).await;
-    assert!(matches!(written, Err(Error::OutcomeUnknown { .. })), "{written:?}");
+    assert!(matches!(written, Err(EngineError::OutcomeUnknown { .. })), "{written:?}");
     let reason = tokio::time::timeout(Duration::from_secs(10), broken).await.unwrap();
     assert!(matches!(reason, OpenError::Storage(StorageError::Failed { .. })), "{reason}");
 }

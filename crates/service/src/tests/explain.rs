@@ -7,7 +7,7 @@ use quiver_engine::explain::PartPlan;
 use quiver_model::Metric;
 
 use super::{Fixture, READ, WAIT, near, point, upsert};
-use crate::{CallTrace, Error, ReadOptions, with_trace};
+use crate::{CallTrace, EngineError, ReadOptions, with_trace};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_call_is_told_in_stages_and_shards() {
@@ -52,7 +52,7 @@ async fn what_times_out_or_is_given_up_is_told_too() {
     };
     let stalled = fixture.service.stall_searches(2);
     let (counted, trace) = count().await;
-    assert!(matches!(counted, Err(Error::Timeout { .. })), "{counted:?}");
+    assert!(matches!(counted, Err(EngineError::Timeout { .. })), "{counted:?}");
     check(trace, "count");
     drop(stalled);
 

@@ -11,7 +11,7 @@ use quiver_model::{
 use serde_json::json;
 
 use super::{Fixture, NO_WAIT, READ, WAIT, by_ids, num, payload, scroll_all, upsert};
-use crate::{Error, WriteStatus};
+use crate::{AdminError, EngineError, WriteStatus};
 
 fn schema(kind: FieldIndexKind) -> FieldIndexSchema {
     FieldIndexSchema { kind, is_object: false, placement: PlacementParams::default() }
@@ -61,7 +61,7 @@ impl Fixture {
         page.points.iter().map(|record| (record.order_value.unwrap(), num(record.id.clone()))).collect()
     }
 
-    async fn facet(&self, request: FacetRequest) -> Result<Vec<(FacetValue, u64)>, Error> {
+    async fn facet(&self, request: FacetRequest) -> Result<Vec<(FacetValue, u64)>, EngineError> {
         let (hits, _) = self.service.facet("c", request, false, READ).await?;
         Ok(hits.into_iter().map(|hit| (hit.value, hit.count)).collect())
     }
@@ -92,7 +92,7 @@ async fn an_index_created_with_wait_is_complete_and_counts_its_points() {
         assert_eq!(fixture.points_of("n").await, None);
         fixture.service.delete_field_index("c", path("unknown"), NO_WAIT).await.unwrap();
         let missing = fixture.service.create_field_index("none", path("n"), schema(integer()), WAIT).await;
-        assert!(matches!(missing, Err(Error::CollectionNotFound { .. })));
+        assert!(matches!(missing, Err(AdminError::Engine(EngineError::CollectionNotFound { .. }))));
     }
 }
 
@@ -113,7 +113,7 @@ async fn ordered_pages_are_merged_over_shards() {
     for shard_number in [1, 3] {
         let fixture = filled(shard_number).await;
         let missing = fixture.service.scroll("c", order("n", Direction::Asc, None), READ).await;
-        assert!(matches!(missing, Err(Error::NoRangeIndex { .. })));
+        assert!(matches!(missing, Err(EngineError::NoRangeIndex { .. })));
         fixture.index("n", integer()).await;
         fixture.index("several", integer()).await;
         let pairs = |expected: [(i64, u64); 5]| expected.map(|(value, id)| (OrderValue::Integer(value), id)).to_vec();
@@ -139,7 +139,7 @@ async fn facets_are_merged_over_shards_before_the_limit() {
     for shard_number in [1, 4] {
         let fixture = filled(shard_number).await;
         let request = |limit, filter| FacetRequest { key: path("colour"), limit, filter };
-        assert!(matches!(fixture.facet(request(10, None)).await, Err(Error::NoFacetIndex { .. })));
+        assert!(matches!(fixture.facet(request(10, None)).await, Err(EngineError::NoFacetIndex { .. })));
         fixture.index("colour", keyword()).await;
         let text = |text: &str| FacetValue::Text(text.to_owned());
         let all = fixture.facet(request(10, None)).await.unwrap();
@@ -148,7 +148,7 @@ async fn facets_are_merged_over_shards_before_the_limit() {
         let blue = fixture.facet(request(10, Some(colour_is("blue")))).await.unwrap();
         assert_eq!(blue, [(text("blue"), 15)]);
         fixture.index("colour", FieldIndexKind::Text(TextParams::default())).await;
-        assert!(matches!(fixture.facet(request(10, None)).await, Err(Error::NoFacetIndex { .. })));
+        assert!(matches!(fixture.facet(request(10, None)).await, Err(EngineError::NoFacetIndex { .. })));
     }
 }
 

@@ -48,9 +48,9 @@ async fn without_memory_new_points_need_the_places_of_deleted_ones() {
 
     memory.record(1_000);
     let refused = index("m").await;
-    assert!(matches!(refused, Err(Error::OutOfMemory)), "{refused:?}");
+    assert!(matches!(refused, Err(AdminError::Engine(EngineError::OutOfMemory))), "{refused:?}");
     index("n").await.unwrap();
-    let is_refused = |result: &Result<WriteAck, Error>| matches!(result, Err(Error::OutOfMemory));
+    let is_refused = |result: &Result<WriteAck, EngineError>| matches!(result, Err(EngineError::OutOfMemory));
     let cleared = PointOp::ClearPayload { select: PointSelector::Filter(Filter::default()) };
     for op in [points(10..12), points(3..4), cleared] {
         let result = write(op).await;
@@ -137,8 +137,8 @@ async fn a_shard_that_cannot_be_opened_fails_its_collection_and_no_other() {
     std::fs::write(&folder, b"in the way").unwrap();
     let broken = fixture.reopen().await;
     assert_eq!(broken.service.collection_report("c").await.unwrap().status, CollectionStatus::Red);
-    assert!(matches!(broken.service.count("c", None, READ).await, Err(Error::Storage { .. })));
-    assert!(matches!(broken.service.write("c", upsert(vec![]), WAIT).await, Err(Error::Storage { .. })));
+    assert!(matches!(broken.service.count("c", None, READ).await, Err(EngineError::Storage { .. })));
+    assert!(matches!(broken.service.write("c", upsert(vec![]), WAIT).await, Err(EngineError::Storage { .. })));
     assert_eq!(broken.service.count("d", None, READ).await.unwrap(), 0);
     // Once the folder is restored, all data are back.
     broken.service.shutdown().await.unwrap();
@@ -151,7 +151,7 @@ async fn a_collection_that_cannot_be_created_is_removed_again() {
     let fixture = Fixture::new().await;
     std::fs::write(fixture.folder.path().join("index"), b"in the way").unwrap();
     let result = fixture.service.create_collection(name_of("c"), config(2, &[]), None).await;
-    assert!(matches!(result, Err(Error::Storage { .. })), "{result:?}");
+    assert!(matches!(result, Err(AdminError::Engine(EngineError::Storage { .. }))), "{result:?}");
     assert!(fixture.service.collections().is_empty());
     std::fs::remove_file(fixture.folder.path().join("index")).unwrap();
     fixture.create("c", config(2, &[("", 1, Metric::Dot)])).await;
@@ -186,22 +186,27 @@ async fn after_a_shutdown_every_call_is_refused() {
         fixture.service.write("c", upsert(vec![point(1, &[1.0])]), WAIT).await.map(|_| ()),
         fixture.service.count("c", None, READ).await.map(|_| ()),
         fixture.service.query("c", near(&[1.0]), READ).await.map(|_| ()),
-        fixture.service.create_collection(name_of("d"), config(1, &[]), None).await,
-        fixture.service.delete_collection("c", None).await.map(|_| ()),
+        fixture.service.create_collection(name_of("d"), config(1, &[]), None).await.map_err(of_engine),
+        fixture.service.delete_collection("c", None).await.map(|_| ()).map_err(of_engine),
     ];
-    assert!(refused.iter().all(|result| matches!(result, Err(Error::Unavailable { .. }))), "{refused:?}");
+    assert!(refused.iter().all(|result| matches!(result, Err(EngineError::Unavailable { .. }))), "{refused:?}");
+}
+
+fn of_engine(error: AdminError) -> EngineError {
+    let AdminError::Engine(error) = error else { panic!("{error:?}") };
+    error
 }
 
 /// Errors that a call may get while its collection is created and deleted.
-fn is_clear(error: &Error) -> bool {
+fn is_clear(error: &EngineError) -> bool {
     matches!(
         error,
-        Error::CollectionNotFound { .. }
-            | Error::CollectionExists { .. }
-            | Error::Unavailable { .. }
-            | Error::OutcomeUnknown { .. }
-            | Error::PointNotFound { .. }
-            | Error::Overloaded { .. }
+        EngineError::CollectionNotFound { .. }
+            | EngineError::Refused(ChangeError::CollectionExists { .. })
+            | EngineError::Unavailable { .. }
+            | EngineError::OutcomeUnknown { .. }
+            | EngineError::PointNotFound { .. }
+            | EngineError::Overloaded { .. }
     )
 }
 
@@ -220,7 +225,7 @@ async fn concurrent_creates_deletes_writes_and_searches_of_one_name_are_safe() {
                 failures.extend(written.err());
                 failures.extend(service.query("c", near(&[1.0]), READ).await.err());
                 failures.extend(service.scroll("c", scroll_all(), READ).await.err());
-                failures.extend(service.collection_report("c").await.err());
+                failures.extend(service.collection_report("c").await.err().map(of_engine));
                 failures.retain(|error| !is_clear(error));
                 // Refusals are immediate; the other tasks need time to run.
                 tokio::task::yield_now().await;
@@ -244,13 +249,13 @@ async fn concurrent_creates_deletes_writes_and_searches_of_one_name_are_safe() {
     }
     let mut failures = Vec::new();
     for change in changes {
-        failures.extend(change.await.unwrap());
+        failures.extend(change.await.unwrap().into_iter().map(of_engine));
     }
     is_over.store(true, Ordering::Relaxed);
     for call in calls {
         failures.extend(call.await.unwrap());
     }
-    let strange: Vec<&Error> = failures.iter().filter(|error| !is_clear(error)).collect();
+    let strange: Vec<&EngineError> = failures.iter().filter(|error| !is_clear(error)).collect();
     assert!(strange.is_empty(), "{strange:?}");
     // The name is usable afterwards.
     fixture.service.delete_collection("c", None).await.unwrap();

@@ -18,7 +18,6 @@ mod partial_snapshots;
 mod points;
 mod query;
 mod reads;
-mod released;
 mod remote_reads;
 mod replicate_points;
 mod resharding;
@@ -56,15 +55,14 @@ use quiver_raft::ArchivedEntry;
 use serde_json::json;
 
 use crate::{
-    Alias, CollectionStatus, Consistency, Error, OpenError, Overload, ReadOptions, Service, ServiceSettings, WriteAck,
-    WriteOptions, WriteStatus, with_trace,
+    AdminError, Alias, ChangeError, CollectionStatus, Consistency, EngineError, OpenError, Overload, ReadOptions,
+    Service, ServiceSettings, WriteAck, WriteOptions, WriteStatus, with_trace,
 };
 
 impl Service {
     /// Returns the private fields of the control plane, for tests that inspect them or inject faults.
-    #[allow(deprecated)]
-    fn fields(&self) -> &quiver_control::ReleasedFields {
-        &self.engine().control
+    fn fields(&self) -> quiver_control::Components {
+        quiver_control::Components::of(&self.parts.control)
     }
 }
 

@@ -26,7 +26,7 @@ use uuid::Uuid;
 
 use super::snapshots::{of, shard_of, shards_in};
 use super::{Fixture, READ, WAIT, by_ids, config, first, near, payload, point, scroll_all};
-use crate::{Error, Service, ServiceSettings};
+use crate::{BackupError, EngineError, Service, ServiceSettings};
 
 const SHARDS: u64 = 2;
 
@@ -48,7 +48,7 @@ async fn made(source: &Fixture, shard: u64, manifest: ShardManifest) -> Option<V
     Some(made.chunks.map(Result::unwrap).concat().await)
 }
 
-async fn recover(copy: &Fixture, shard: u64, file: &[u8]) -> Result<(), Error> {
+async fn recover(copy: &Fixture, shard: u64, file: &[u8]) -> Result<(), BackupError> {
     let source = copy.send(file).await;
     copy.service.recover_partial_snapshot("c", shard, source, None).await
 }
@@ -229,7 +229,7 @@ async fn a_copy_that_has_changed_elsewhere_is_left_as_it_is() {
     copy.upsert(vec![point(0, &[3.0]), point(99, &[3.0])]).await;
     let before = contents(&copy).await;
     match recover(&copy, 0, &file).await {
-        Err(Error::SnapshotMismatch { why }) => assert!(why.ends_with("get a new manifest"), "{why}"),
+        Err(BackupError::SnapshotMismatch { why }) => assert!(why.ends_with("get a new manifest"), "{why}"),
         other => panic!("{other:?}"),
     }
     assert_eq!(contents(&copy).await, before);
@@ -246,8 +246,8 @@ async fn other_files_and_manifests_are_refused() {
     let before = contents(&fixture).await;
     let partial = made(&fixture, 0, ShardManifest::new()).await.unwrap();
     let path = fixture.snapshot(&shard_of("c", 0)).await;
-    let refused = |what: &str, outcome: Result<(), Error>| match outcome {
-        Err(Error::SnapshotMismatch { .. }) => {}
+    let refused = |what: &str, outcome: Result<(), BackupError>| match outcome {
+        Err(BackupError::SnapshotMismatch { .. }) => {}
         other => panic!("{what}: {other:?}"),
     };
     refused("a whole shard", recover(&fixture, 0, &std::fs::read(&path).unwrap()).await);
@@ -262,22 +262,22 @@ async fn other_files_and_manifests_are_refused() {
 
     for cut in [0, 20, partial.len() / 2, partial.len() - 1] {
         let outcome = recover(&fixture, 0, &partial[..cut]).await;
-        assert!(matches!(outcome, Err(Error::SnapshotDamaged { .. })), "cut at {cut}: {outcome:?}");
+        assert!(matches!(outcome, Err(BackupError::SnapshotDamaged { .. })), "cut at {cut}: {outcome:?}");
     }
     let (source, wrong) = (fixture.send(&partial).await, Some("00".repeat(32)));
     let outcome = fixture.service.recover_partial_snapshot("c", 0, source, wrong).await;
-    assert!(matches!(outcome, Err(Error::ChecksumMismatch { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(BackupError::ChecksumMismatch { .. })), "{outcome:?}");
     let outcome = recover(&fixture, 2, &partial).await;
-    assert!(matches!(outcome, Err(Error::ShardNotFound { number: 2 })), "{outcome:?}");
+    assert!(matches!(outcome, Err(BackupError::Engine(EngineError::ShardNotFound { number: 2 }))), "{outcome:?}");
 
     let foreign = ShardManifest::from([("a segment".to_owned(), "7".to_owned())]);
     let large = (0..10_000).map(|start| (start.to_string(), String::new())).collect();
     for manifest in [foreign, large] {
         let outcome = fixture.service.stream_partial_snapshot("c", 0, manifest).await.map(|_| ());
-        assert!(matches!(outcome, Err(Error::SnapshotDamaged { .. })), "{outcome:?}");
+        assert!(matches!(outcome, Err(BackupError::SnapshotDamaged { .. })), "{outcome:?}");
     }
     let outcome = fixture.service.stream_partial_snapshot("c", 2, ShardManifest::new()).await.map(|_| ());
-    assert!(matches!(outcome, Err(Error::ShardNotFound { number: 2 })), "{outcome:?}");
+    assert!(matches!(outcome, Err(BackupError::Engine(EngineError::ShardNotFound { number: 2 }))), "{outcome:?}");
     assert_eq!(contents(&fixture).await, before);
     recover(&fixture, 0, &partial).await.unwrap();
     assert_eq!(contents(&fixture).await, before);
@@ -367,7 +367,10 @@ async fn a_copy_is_brought_up_to_date_from_an_allowed_server() {
         copy.service.recover_from_copy("c", shard, other).await
     };
     let outcome = from("wrong", 0).await;
-    assert!(matches!(outcome, Err(Error::SnapshotDownload { ref why, .. }) if why.contains("401")), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(BackupError::SnapshotDownload { ref why, .. }) if why.contains("401")),
+        "{outcome:?}"
+    );
     for differs in [true, false] {
         for shard in 0..2 {
             assert_eq!(from("sesame", shard).await.unwrap(), differs);
@@ -376,6 +379,6 @@ async fn a_copy_is_brought_up_to_date_from_an_allowed_server() {
     }
     for (service, url) in [(&copy.service, "http://127.0.0.2:1"), (&source.service, url.as_str())] {
         let refused = service.locate_copy(url, None, "c", 0);
-        assert!(matches!(refused, Err(Error::UrlRefused { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(BackupError::UrlRefused { .. })), "{refused:?}");
     }
 }

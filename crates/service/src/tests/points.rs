@@ -28,24 +28,24 @@ async fn one_invalid_point_or_operation_refuses_the_whole_request() {
     let fixture = Fixture::with(2, 2, Metric::Dot).await;
     for wait in [WAIT, NO_WAIT] {
         let write = async |points| match fixture.service.write("c", upsert(points), wait).await {
-            Err(Error::InPoint { id: PointId::Num(2), source }) => *source,
+            Err(EngineError::InPoint { id: PointId::Num(2), source }) => *source,
             other => panic!("{other:?}"),
         };
         let bad = write(vec![point(1, &[1.0, 2.0]), point(2, &[1.0])]).await;
-        assert!(matches!(bad, Error::WrongDim { want: 2, got: 1 }), "{bad:?}");
+        assert!(matches!(bad, EngineError::WrongDim { want: 2, got: 1 }), "{bad:?}");
         let bad = write(vec![point(1, &[1.0, 2.0]), point(2, &[1.0, f32::NAN])]).await;
-        assert!(matches!(bad, Error::NotFinite { .. }), "{bad:?}");
+        assert!(matches!(bad, EngineError::NotFinite { .. }), "{bad:?}");
         let strange = Point { vectors: vectors(&[("x", &[1.0])]), ..point(2, &[]) };
         let bad = write(vec![point(1, &[1.0, 2.0]), strange]).await;
-        assert!(matches!(bad, Error::VectorNameUnknown { ref name } if name == "x"), "{bad:?}");
+        assert!(matches!(bad, EngineError::VectorNameUnknown { ref name } if name == "x"), "{bad:?}");
         let ops =
             vec![upsert(vec![point(1, &[1.0, 2.0])]), upsert(vec![point(2, &[])]), upsert(vec![point(3, &[0.0])])];
         let bad = fixture.service.write_batch("c", ops, wait).await;
-        assert!(matches!(bad, Err(Error::WrongDim { .. })), "{bad:?}");
+        assert!(matches!(bad, Err(EngineError::WrongDim { .. })), "{bad:?}");
     }
     assert!(fixture.ids().await.is_empty());
     let missing = fixture.service.write("nope", upsert(vec![]), WAIT).await;
-    assert!(matches!(missing, Err(Error::CollectionNotFound { ref name }) if name == "nope"), "{missing:?}");
+    assert!(matches!(missing, Err(EngineError::CollectionNotFound { ref name }) if name == "nope"), "{missing:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,7 +84,7 @@ async fn unknown_ids_are_reported_after_the_rest_was_applied() {
     let set =
         |ids: &[u64], n: u64| PointOp::SetPayload { select: by_ids(ids), payload: payload(json!({"s": n})), key: None };
     let result = fixture.service.write("c", set(&[3, 77, 4, 66], 1), WAIT).await;
-    assert!(matches!(result, Err(Error::PointNotFound { id: PointId::Num(77) })), "{result:?}");
+    assert!(matches!(result, Err(EngineError::PointNotFound { id: PointId::Num(77) })), "{result:?}");
     for record in fixture.records(&[3, 4]).await {
         assert_eq!(record.payload.unwrap().into_parsed().0["s"], json!(1));
     }
@@ -104,7 +104,7 @@ async fn unknown_ids_are_reported_after_the_rest_was_applied() {
     ];
     for op in ops {
         let result = fixture.service.write("c", op.clone(), WAIT).await;
-        assert!(matches!(result, Err(Error::PointNotFound { id: PointId::Num(99) })), "{op:?}: {result:?}");
+        assert!(matches!(result, Err(EngineError::PointNotFound { id: PointId::Num(99) })), "{op:?}: {result:?}");
     }
     let record = fixture.records(&[5]).await.remove(0);
     assert_eq!((record.payload, record.vectors), (Some(Payload::default().into()), Some(NamedVectors::new())));
@@ -140,7 +140,7 @@ async fn a_batch_is_applied_in_order_up_to_the_first_failure() {
         upsert(vec![point(3, &[3.0])]),
     ];
     let result = fixture.service.write_batch("c", ops.clone(), WAIT).await;
-    assert!(matches!(result, Err(Error::PointNotFound { id: PointId::Num(1) })), "{result:?}");
+    assert!(matches!(result, Err(EngineError::PointNotFound { id: PointId::Num(1) })), "{result:?}");
     assert_eq!(fixture.ids().await, [2]);
     let acks = fixture.service.write_batch("c", ops, NO_WAIT).await.unwrap();
     assert_eq!(acks.len(), 4);
@@ -168,5 +168,5 @@ async fn past_the_deadline_a_write_is_a_wait_timeout_and_a_read_a_timeout() {
     }
     assert!(fixture.ids().await.is_empty(), "proposed after the deadline");
     let result = fixture.service.scroll("c", scroll_all(), ReadOptions { deadline: past, ..READ }).await;
-    assert!(matches!(result, Err(Error::Timeout { .. })), "{result:?}");
+    assert!(matches!(result, Err(EngineError::Timeout { .. })), "{result:?}");
 }

@@ -101,12 +101,12 @@ async fn a_query_without_a_ranking_returns_ids_in_order() {
 async fn a_query_by_an_invalid_vector_is_refused() {
     let fixture = Fixture::with(2, 2, Metric::Cosine).await;
     let query = |request| fixture.service.query("c", request, READ);
-    assert!(matches!(query(near(&[1.0])).await, Err(Error::WrongDim { want: 2, got: 1 })));
-    assert!(matches!(query(near(&[1.0, f32::INFINITY])).await, Err(Error::NotFinite { .. })));
+    assert!(matches!(query(near(&[1.0])).await, Err(EngineError::WrongDim { want: 2, got: 1 })));
+    assert!(matches!(query(near(&[1.0, f32::INFINITY])).await, Err(EngineError::NotFinite { .. })));
     let mut other = near(&[1.0, 2.0]);
     other.root.ranking = Ranking::Nearest(Target::Vector(Vector::Dense(vec![1.0])));
     other.root.using = "x".into();
-    assert!(matches!(query(other).await, Err(Error::VectorNameUnknown { name }) if name == "x"));
+    assert!(matches!(query(other).await, Err(EngineError::VectorNameUnknown { name }) if name == "x"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -150,17 +150,20 @@ async fn a_point_searched_by_is_looked_up_and_excluded() {
         );
 
         let failure = async |request| fixture.service.query("c", request, READ).await.unwrap_err();
-        assert!(matches!(failure(request(9, "a", None)).await, Error::PointNotFound { id: PointId::Num(9) }));
+        assert!(matches!(failure(request(9, "a", None)).await, EngineError::PointNotFound { id: PointId::Num(9) }));
         let lacks = failure(request(4, "b", None)).await;
-        assert!(matches!(&lacks, Error::VectorNotFound { id: PointId::Num(4), name } if name == "b"), "{lacks:?}");
         assert!(
-            matches!(failure(request(2, "b", Some(("no", None)))).await, Error::LookupNotFound { name } if name == "no")
+            matches!(&lacks, EngineError::VectorNotFound { id: PointId::Num(4), name } if name == "b"),
+            "{lacks:?}"
         );
         assert!(
-            matches!(failure(request(2, "b", Some(("other", None)))).await, Error::VectorNameUnknown { name } if name == "b")
+            matches!(failure(request(2, "b", Some(("no", None)))).await, EngineError::LookupNotFound { name } if name == "no")
+        );
+        assert!(
+            matches!(failure(request(2, "b", Some(("other", None)))).await, EngineError::VectorNameUnknown { name } if name == "b")
         );
         let wide = failure(request(2, "b", Some(("other", Some("wide"))))).await;
-        assert!(matches!(wide, Error::WrongDim { want: 1, got: 2 }), "{wide:?}");
+        assert!(matches!(wide, EngineError::WrongDim { want: 1, got: 2 }), "{wide:?}");
     }
 }
 
@@ -178,7 +181,7 @@ async fn a_batch_of_queries_keeps_its_order_and_one_invalid_query_fails_it() {
     let answers = fixture.service.query_batch("c", mixed, READ).await.unwrap();
     assert_eq!(answers.iter().map(|hits| num(hits[0].id.clone())).collect::<Vec<_>>(), [3, 6, 4, 6]);
     let bad = vec![requests[0].clone(), near(&[1.0, 2.0])];
-    assert!(matches!(fixture.service.query_batch("c", bad, READ).await, Err(Error::WrongDim { .. })));
+    assert!(matches!(fixture.service.query_batch("c", bad, READ).await, Err(EngineError::WrongDim { .. })));
     assert!(fixture.service.query_batch("c", vec![], READ).await.unwrap().is_empty());
 }
 

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::cluster::open;
 use super::{Fixture, READ, WAIT, config, name_of, num, payload, point, scroll_all, upsert};
-use crate::{Error, NewShardKey, PointCopy, Scope, Service, ShardCount};
+use crate::{AdminError, EngineError, NewShardKey, PointCopy, Scope, Service, ShardCount};
 
 fn key(name: &str) -> ShardKey {
     ShardKey::Keyword(name.to_owned())
@@ -47,11 +47,11 @@ async fn with_keys(service: &Service, replicas: u32) {
     for (name, count) in [("a", 2), ("b", 3)] {
         let new =
             NewShardKey { key: key(name), shard_count: Some(count), replication_factor: None, placement: Vec::new() };
-        service.create_shard_key("c", new, None).await.unwrap();
+        service.create_shard_key("c", new, false, None).await.unwrap();
     }
 }
 
-async fn replicate(service: &Service, from: &str, to: &str, filter: Option<Filter>) -> Result<(), Error> {
+async fn replicate(service: &Service, from: &str, to: &str, filter: Option<Filter>) -> Result<(), AdminError> {
     service.replicate_points("c", PointCopy { from: key(from), to: key(to), filter }, None).await
 }
 
@@ -96,7 +96,7 @@ async fn matching_points_are_copied_and_existing_ones_are_not_replaced() {
     assert_eq!(service.count(of("b"), None, READ).await.unwrap(), 901);
 
     let unknown = |outcome| match outcome {
-        Err(Error::ShardKeyNotFound { key }) => key.to_string(),
+        Err(AdminError::Engine(EngineError::ShardKeyNotFound { key })) => key.to_string(),
         other => panic!("{other:?}"),
     };
     assert_eq!(unknown(replicate(service, "z", "b", None).await), key("z").to_string());
@@ -105,9 +105,9 @@ async fn matching_points_are_copied_and_existing_ones_are_not_replaced() {
     let copy = || PointCopy { from: key("a"), to: key("b"), filter: None };
     assert_eq!(unknown(service.replicate_points("auto", copy(), None).await), key("a").to_string());
     let missing = service.replicate_points("d", copy(), None).await;
-    assert!(matches!(missing, Err(Error::CollectionNotFound { .. })), "{missing:?}");
+    assert!(matches!(missing, Err(AdminError::Engine(EngineError::CollectionNotFound { .. }))), "{missing:?}");
     let late = service.replicate_points("c", copy(), Some(Instant::now())).await;
-    assert!(matches!(late, Err(Error::Timeout { .. })), "{late:?}");
+    assert!(matches!(late, Err(AdminError::Engine(EngineError::Timeout { .. }))), "{late:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::cluster::open;
 use super::{Fixture, READ, WAIT, config, name_of, point, upsert};
 use crate::testing::stall_shard;
-use crate::{Error, NewShardKey, Scope, Service, ShardCount};
+use crate::{AdminError, ChangeError, EngineError, NewShardKey, Scope, Service, ShardCount};
 
 const CLIENTS: u64 = 4;
 const IDS: u64 = 60;
@@ -153,22 +153,28 @@ async fn an_aborted_resharding_changes_nothing() {
         let again = fixture.service.start_resharding("c", None, ShardCount::Up, None).await;
         match fixture.service.abort_resharding("c", None).await {
             // The resharding had ended already.
-            Err(Error::NoResharding) => continue,
+            Err(AdminError::NoResharding) => continue,
             given_up => given_up.unwrap(),
         }
-        assert!(matches!(again, Err(Error::ReshardingUnderWay { .. })), "{again:?}");
+        assert!(
+            matches!(again, Err(AdminError::Engine(EngineError::Refused(ChangeError::ReshardingUnderWay { .. })))),
+            "{again:?}"
+        );
         fixture.upsert(vec![tagged(1_000 + turn, 2)]).await;
         assert_eq!(fixture.service.resharding("c").unwrap(), None);
     }
-    assert!(matches!(fixture.service.abort_resharding("c", None).await, Err(Error::NoResharding)));
-    assert!(matches!(fixture.service.finish_resharding("c", None).await, Err(Error::NoResharding)));
+    assert!(matches!(fixture.service.abort_resharding("c", None).await, Err(AdminError::NoResharding)));
+    assert!(matches!(fixture.service.finish_resharding("c", None).await, Err(AdminError::NoResharding)));
     let wrong = |count| fixture.service.start_resharding("c", None, count, None);
     let shards = fixture.service.collection_report("c").await.unwrap().shard_count as u32;
-    assert!(matches!(wrong(ShardCount::To(shards)).await, Err(Error::ShardCountUnchanged { .. })));
-    assert!(matches!(wrong(ShardCount::To(0)).await, Err(Error::NoShardsLeft)));
-    assert!(matches!(wrong(ShardCount::To(1_000)).await, Err(Error::Unimplemented { .. })));
+    assert!(matches!(
+        wrong(ShardCount::To(shards)).await,
+        Err(AdminError::Engine(EngineError::Refused(ChangeError::ShardCountUnchanged { .. })))
+    ));
+    assert!(matches!(wrong(ShardCount::To(0)).await, Err(AdminError::NoShardsLeft)));
+    assert!(matches!(wrong(ShardCount::To(1_000)).await, Err(AdminError::Engine(EngineError::Unimplemented { .. }))));
     let missing = fixture.service.start_resharding("d", None, ShardCount::Up, None).await;
-    assert!(matches!(missing, Err(Error::CollectionNotFound { .. })));
+    assert!(matches!(missing, Err(AdminError::Engine(EngineError::CollectionNotFound { .. }))));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,7 +206,7 @@ async fn a_parent_is_unfenced_while_a_child_does_not_answer() {
     assert_eq!((parent.shard().fenced(), now), (None, Some((id, 1))));
     drop(stalled);
     match service.finish_resharding("c", None).await {
-        Ok(()) | Err(Error::NoResharding) => {}
+        Ok(()) | Err(AdminError::NoResharding) => {}
         Err(error) => panic!("{error}"),
     }
     assert_eq!(service.collection_report("c").await.unwrap().shard_count, 2);
@@ -246,9 +252,9 @@ async fn a_write_that_failed_before_its_shard_was_replaced_is_sent_to_the_childr
     // A shard that has not moved is not tried again.
     let route = service.engine.route("c").await.unwrap();
     let known = (&service.parts.control.state(), Instant::now());
-    let why = quiver_engine::Error::Unavailable { why: "the shard is not reached".to_owned() };
+    let why = EngineError::Unavailable { why: "the shard is not reached".to_owned() };
     let again = service.engine.locate_moved(&route.collection, &route.shards[0], known, why).await;
-    assert!(matches!(again, Err(quiver_engine::Error::Unavailable { .. })));
+    assert!(matches!(again, Err(EngineError::Unavailable { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -274,14 +280,17 @@ async fn resharding_one_key_leaves_the_others_alone() {
     let key = |text: &str| ShardKey::Keyword(text.to_owned());
     for name in ["a", "b"] {
         let new = NewShardKey { key: key(name), shard_count: None, replication_factor: None, placement: Vec::new() };
-        service.create_shard_key("c", new, None).await.unwrap();
+        service.create_shard_key("c", new, false, None).await.unwrap();
         let scope = Scope::keyed("c", Some(ShardKeySelector::Keys(vec![key(name)])));
         service.write(scope, upsert((0..100).map(|id| tagged(id, 1)).collect()), WAIT).await.unwrap();
     }
     let no_key = service.start_resharding("c", None, ShardCount::Up, None).await;
-    assert!(matches!(no_key, Err(Error::ReshardingKey { is_custom: true })), "{no_key:?}");
+    assert!(
+        matches!(no_key, Err(AdminError::Engine(EngineError::Refused(ChangeError::ReshardingKey { is_custom: true })))),
+        "{no_key:?}"
+    );
     let unknown = service.start_resharding("c", Some(key("z")), ShardCount::Up, None).await;
-    assert!(matches!(unknown, Err(Error::ShardKeyNotFound { .. })), "{unknown:?}");
+    assert!(matches!(unknown, Err(AdminError::Engine(EngineError::ShardKeyNotFound { .. }))), "{unknown:?}");
     service.start_resharding("c", Some(key("a")), ShardCount::To(3), None).await.unwrap();
     service.finish_resharding("c", None).await.unwrap();
     let report = service.collection_report("c").await.unwrap();

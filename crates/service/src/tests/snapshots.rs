@@ -27,7 +27,7 @@ use serde_json::json;
 use super::{
     Fixture, READ, WAIT, by_ids, config, first, name_of, near, num, payload, point, scroll_all, shown, upsert,
 };
-use crate::{Error, NewShardKey, Scope, Service, ServiceSettings};
+use crate::{BackupError, ChangeError, EngineError, NewShardKey, Scope, Service, ServiceSettings};
 
 pub(super) fn of(collection: &str) -> SnapshotsOf {
     SnapshotsOf::Collection(collection.to_owned())
@@ -57,11 +57,11 @@ impl Fixture {
         self.service.locate_snapshot(&format!("file://{}", path.display()), None).unwrap()
     }
 
-    pub(super) async fn recover(&self, name: &str, path: &Path) -> Result<(), Error> {
+    pub(super) async fn recover(&self, name: &str, path: &Path) -> Result<(), BackupError> {
         self.service.recover_collection(name_of(name), self.source(path), None).await
     }
 
-    pub(super) async fn recover_shard(&self, name: &str, number: u64, path: &Path) -> Result<(), Error> {
+    pub(super) async fn recover_shard(&self, name: &str, number: u64, path: &Path) -> Result<(), BackupError> {
         self.service.recover_shard(name, number, self.source(path), None).await
     }
 
@@ -258,7 +258,7 @@ async fn a_damaged_snapshot_changes_nothing() {
                 }
             }
         };
-        let is_damage = |outcome| matches!(outcome, Err(Error::SnapshotDamaged { .. }));
+        let is_damage = |outcome| matches!(outcome, Err(BackupError::SnapshotDamaged { .. }));
         let found = || fixture.service.parts.snapshots.store.damaged_files(&mut |_| true);
         assert!(found().is_empty());
         for cut in (0..40).chain([whole.len() / 3, whole.len() / 2, whole.len() - 9, whole.len() - 1]) {
@@ -274,7 +274,9 @@ async fn a_damaged_snapshot_changes_nothing() {
         assert!(is_damage(recover(&[&whole[..], &whole[..]].concat()).await), "twice");
         let mut newer = whole.clone();
         newer[7] = 7;
-        let Err(Error::SnapshotDamaged { why }) = recover(&newer).await else { panic!("a newer format was read") };
+        let Err(BackupError::SnapshotDamaged { why }) = recover(&newer).await else {
+            panic!("a newer format was read")
+        };
         assert_eq!(why, "the snapshot has format 7; this version reads formats 2 to 6");
         // A length of almost 4 GiB is refused without allocating.
         let mut long = whole.clone();
@@ -288,7 +290,7 @@ async fn a_damaged_snapshot_changes_nothing() {
     let path = fixture.snapshot(&of("c")).await;
     let wrong = Some("00".repeat(32));
     let outcome = fixture.service.recover_collection(name_of("c"), fixture.source(&path), wrong).await;
-    assert!(matches!(outcome, Err(Error::ChecksumMismatch { .. })));
+    assert!(matches!(outcome, Err(BackupError::ChecksumMismatch { .. })));
     let name = path.file_name().unwrap().to_str().unwrap();
     let listed = fixture.service.snapshots(&of("c")).await.unwrap();
     let made = listed.into_iter().find(|one| one.name == name).unwrap();
@@ -336,7 +338,7 @@ async fn a_forged_snapshot_changes_nothing() {
     let check = async |what: &str, blocks: &[(u8, Vec<u8>)], why: &str| {
         std::fs::write(&path, forged(blocks)).unwrap();
         match fixture.recover("c", &path).await {
-            Err(Error::SnapshotDamaged { why: got }) => assert!(got.contains(why), "{what}: {got}"),
+            Err(BackupError::SnapshotDamaged { why: got }) => assert!(got.contains(why), "{what}: {got}"),
             other => panic!("{what}: {other:?}"),
         }
     };
@@ -485,16 +487,16 @@ async fn names_and_locations_cannot_leave_the_snapshots_folder() {
     ];
     for outside in &locations {
         let found = service.locate_snapshot(outside, None);
-        assert!(matches!(found, Err(Error::SnapshotOutside { .. })), "{outside}: {found:?}");
+        assert!(matches!(found, Err(BackupError::SnapshotOutside { .. })), "{outside}: {found:?}");
     }
     let folder = path.parent().unwrap().display();
     let missing = [format!("file://{folder}"), format!("{folder}/x.snapshot"), format!("{folder}/x/y.snapshot")];
     for missing in missing.into_iter().chain(["nowhere".to_owned(), name.to_owned()]) {
         let found = service.locate_snapshot(&missing, None);
-        assert!(matches!(found, Err(Error::SnapshotMissing { .. })), "{missing}: {found:?}");
+        assert!(matches!(found, Err(BackupError::SnapshotMissing { .. })), "{missing}: {found:?}");
     }
     let of_host = service.locate_snapshot(&format!("file://c/{name}"), None);
-    assert!(matches!(of_host, Err(Error::SnapshotUrl { .. })), "{of_host:?}");
+    assert!(matches!(of_host, Err(BackupError::SnapshotUrl { .. })), "{of_host:?}");
     let encoded = name.replace('-', "%2D");
     let of_qdrant = format!("file:///qdrant/snapshots/c/{name}");
     for inside in [
@@ -511,8 +513,14 @@ async fn names_and_locations_cannot_leave_the_snapshots_folder() {
     assert!(service.delete_snapshot(&of("c"), name).await.unwrap());
     assert!(service.snapshots(&of("c")).await.unwrap().is_empty());
     assert!(!path.with_extension("snapshot.checksum").exists());
-    assert!(matches!(service.create_snapshot(&of("nowhere")).await, Err(Error::CollectionNotFound { .. })));
-    assert!(matches!(service.snapshots(&shard_of("c", 1)).await, Err(Error::ShardNotFound { number: 1 })));
+    assert!(matches!(
+        service.create_snapshot(&of("nowhere")).await,
+        Err(BackupError::Engine(EngineError::CollectionNotFound { .. }))
+    ));
+    assert!(matches!(
+        service.snapshots(&shard_of("c", 1)).await,
+        Err(BackupError::Engine(EngineError::ShardNotFound { number: 1 }))
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -636,8 +644,8 @@ async fn a_snapshot_of_another_kind_or_shard_is_refused() {
     fixture.upsert(points(0..100)).await;
     let (whole, full) = (fixture.snapshot(&of("c")).await, fixture.snapshot(&SnapshotsOf::Node).await);
     let shard = fixture.snapshot(&shard_of("c", 0)).await;
-    let refused = |what: &str, outcome: Result<(), Error>| match outcome {
-        Err(Error::SnapshotMismatch { .. }) => {}
+    let refused = |what: &str, outcome: Result<(), BackupError>| match outcome {
+        Err(BackupError::SnapshotMismatch { .. }) => {}
         other => panic!("{what}: {other:?}"),
     };
     refused("a shard as a collection", fixture.recover("c", &shard).await);
@@ -652,7 +660,7 @@ async fn a_snapshot_of_another_kind_or_shard_is_refused() {
     let at_start = |path: &Path| StartupRecovery { node: Some(path.to_owned()), replaces: true, ..Default::default() };
     refused("a collection as a node", fixture.service.recover_at_start(&at_start(&whole)).await);
     let outcome = fixture.recover_shard("c", 2, &shard).await;
-    assert!(matches!(outcome, Err(Error::ShardNotFound { number: 2 })));
+    assert!(matches!(outcome, Err(BackupError::Engine(EngineError::ShardNotFound { number: 2 }))));
     // Another collection with the same vectors and shards accepts it.
     fixture.recover_shard("same", 0, &shard).await.unwrap();
     assert_eq!(fixture.count("same").await, shards_in(&shard)[0].1.len() as u64);
@@ -677,7 +685,7 @@ async fn shard_keys_are_recovered() {
     let service = &fixture.service;
     let create = async |key: ShardKey, shard_count| {
         let new = NewShardKey { key, shard_count, replication_factor: None, placement: Vec::new() };
-        service.create_shard_key("c", new, None).await.unwrap();
+        service.create_shard_key("c", new, false, None).await.unwrap();
     };
     let empty = fixture.snapshot(&of("c")).await;
     create(key("b"), None).await;
@@ -709,7 +717,7 @@ async fn shard_keys_are_recovered() {
     assert_eq!(places(&service.engine.collection("copy").unwrap()), places(&before));
     for other in [0, 1, 3] {
         let outcome = fixture.recover_shard("copy", other, &second).await;
-        assert!(matches!(outcome, Err(Error::SnapshotMismatch { .. })), "{other}: {outcome:?}");
+        assert!(matches!(outcome, Err(BackupError::SnapshotMismatch { .. })), "{other}: {outcome:?}");
     }
     fixture.recover("copy", &empty).await.unwrap();
     assert!(service.shard_keys("copy").await.unwrap().is_empty());
@@ -728,7 +736,7 @@ async fn a_full_snapshot_has_all_collections_and_aliases() {
         CollectionConfig { sharding_method: Some(ShardingMethod::Custom), ..config(1, &[("", 2, Metric::Dot)]) };
     fixture.create("k", custom).await;
     let new = NewShardKey { key: key("a"), shard_count: Some(2), replication_factor: None, placement: Vec::new() };
-    fixture.service.create_shard_key("k", new, None).await.unwrap();
+    fixture.service.create_shard_key("k", new, false, None).await.unwrap();
     fixture.service.write(keyed("k", key("a")), upsert(points(0..30)), WAIT).await.unwrap();
     fixture.create("empty", config(1, &[("v", 4, Metric::Cosine)])).await;
     let alias =
@@ -757,7 +765,10 @@ async fn a_full_snapshot_has_all_collections_and_aliases() {
     // Existing collections are not replaced unless asked for, not even in part.
     other.service.delete_collection("c", None).await.unwrap();
     let outcome = other.service.recover_at_start(&recover(false)).await;
-    assert!(matches!(outcome, Err(Error::CollectionExists { .. })), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(BackupError::Engine(EngineError::Refused(ChangeError::CollectionExists { .. })))),
+        "{outcome:?}"
+    );
     assert_eq!(other.service.collections(), ["empty", "k"]);
     // A name that is taken during the recovery.
     other.service.delete_collection("empty", None).await.unwrap();
@@ -770,14 +781,19 @@ async fn a_full_snapshot_has_all_collections_and_aliases() {
         .service
         .snapshotter()
         .recover_all(found, false, Box::new(move |_| create().map_err(|error| panic!("{error}"))))
-        .await
-        .map_err(Error::from);
-    assert!(matches!(outcome, Err(Error::CollectionExists { .. })), "{outcome:?}");
+        .await;
+    assert!(
+        matches!(outcome, Err(BackupError::Engine(EngineError::Refused(ChangeError::CollectionExists { .. })))),
+        "{outcome:?}"
+    );
     assert_eq!(other.service.collections(), ["k"]);
     // No collection can be replaced by an alias.
     other.service.create_collection(name_of("x"), config(1, &[("", 2, Metric::Dot)]), None).await.unwrap();
     let outcome = other.service.recover_at_start(&recover(true)).await;
-    assert!(matches!(outcome, Err(Error::CollectionExists { .. })), "{outcome:?}");
+    assert!(
+        matches!(outcome, Err(BackupError::Engine(EngineError::Refused(ChangeError::CollectionExists { .. })))),
+        "{outcome:?}"
+    );
     assert_eq!(other.service.collections(), ["k", "x"]);
     other.service.delete_collection("x", None).await.unwrap();
     other.service.recover_at_start(&recover(true)).await.unwrap();
@@ -792,9 +808,12 @@ async fn a_full_snapshot_has_all_collections_and_aliases() {
     other.service.recover_at_start(&recover("new", false)).await.unwrap();
     assert_eq!(other.count("new").await, 150);
     let outcome = other.service.recover_at_start(&recover("new", false)).await;
-    assert!(matches!(outcome, Err(Error::CollectionExists { .. })));
+    assert!(matches!(outcome, Err(BackupError::Engine(EngineError::Refused(ChangeError::CollectionExists { .. })))));
     let outcome = other.service.recover_at_start(&recover("x", true)).await;
-    assert!(matches!(outcome, Err(Error::NameTaken { .. })), "an alias is no collection to be replaced");
+    assert!(
+        matches!(outcome, Err(BackupError::Engine(EngineError::Refused(ChangeError::NameTaken { .. })))),
+        "an alias is no collection to be replaced"
+    );
     other.service.recover_at_start(&recover("new", true)).await.unwrap();
     assert_eq!(other.service.collections().len(), 4);
 }
@@ -879,7 +898,10 @@ async fn a_streamed_shard_snapshot_is_not_kept_on_disk() {
         let mut body = fixture.service.stream_shard_snapshot("c", 0).await.unwrap();
         body.chunks.next().await.unwrap().unwrap();
     }
-    assert!(matches!(fixture.service.stream_shard_snapshot("c", 9).await, Err(Error::ShardNotFound { number: 9 })));
+    assert!(matches!(
+        fixture.service.stream_shard_snapshot("c", 9).await,
+        Err(BackupError::Engine(EngineError::ShardNotFound { number: 9 }))
+    ));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -908,7 +930,7 @@ async fn unfinished_files_are_removed() {
     // An upload that is no snapshot.
     let source = fixture.send(b"no snapshot").await;
     let outcome = fixture.service.recover_collection(name_of("c"), source, None).await;
-    assert!(matches!(&outcome, Err(Error::SnapshotDamaged { why }) if why.contains("Qdrant")), "{outcome:?}");
+    assert!(matches!(&outcome, Err(BackupError::SnapshotDamaged { why }) if why.contains("Qdrant")), "{outcome:?}");
     for _ in 0..200 {
         if fixture.parts().is_empty() {
             break;
@@ -988,7 +1010,7 @@ async fn snapshots_are_fetched_from_allowed_hosts_only() {
     fixture.service.recover_shard("c", 0, source, None).await.unwrap();
     assert_eq!(fixture.count("c").await, 100);
     let wrong = recover(&fixture, &url("/good"), key, Some("00".repeat(32))).await;
-    assert!(matches!(wrong, Err(Error::ChecksumMismatch { .. })));
+    assert!(matches!(wrong, Err(BackupError::ChecksumMismatch { .. })));
     for (path, key, why) in [
         ("/good", None, "401"),
         ("/good", Some("other"), "401"),
@@ -998,14 +1020,17 @@ async fn snapshots_are_fetched_from_allowed_hosts_only() {
         ("/declared", None, "more than 1048576 bytes"),
     ] {
         match recover(&fixture, &url(path), key, None).await {
-            Err(Error::SnapshotDownload { why: got, .. }) => assert!(got.contains(why), "{path}: {got}"),
+            Err(BackupError::SnapshotDownload { why: got, .. }) => assert!(got.contains(why), "{path}: {got}"),
             other => panic!("{path}: {other:?}"),
         }
     }
-    assert!(matches!(recover(&fixture, &url("/slow"), None, None).await, Err(Error::Timeout { .. })));
-    assert!(matches!(recover(&fixture, "http://127.0.0.2:1/", None, None).await, Err(Error::UrlRefused { .. })));
+    assert!(matches!(
+        recover(&fixture, &url("/slow"), None, None).await,
+        Err(BackupError::Engine(EngineError::Timeout { .. }))
+    ));
+    assert!(matches!(recover(&fixture, "http://127.0.0.2:1/", None, None).await, Err(BackupError::UrlRefused { .. })));
     let outcome = recover(&fixture, &format!("http://127.0.0.1:{}/", free_port()), None, None).await;
-    assert!(matches!(outcome, Err(Error::SnapshotDownload { .. })), "{outcome:?}");
+    assert!(matches!(outcome, Err(BackupError::SnapshotDownload { .. })), "{outcome:?}");
     assert_eq!(fixture.count("c").await, 100);
     // What was downloaded in part is deleted by another thread, after the answer.
     let parts = || {
@@ -1024,11 +1049,11 @@ async fn snapshots_are_fetched_from_allowed_hosts_only() {
     // A listed name does not allow the loopback address that it resolves to.
     let fixture = open(Some(rules(&["localhost"]))).await;
     let named = format!("http://localhost:{}/good", address.port());
-    assert!(matches!(recover(&fixture, &named, key, None).await, Err(Error::UrlRefused { .. })));
+    assert!(matches!(recover(&fixture, &named, key, None).await, Err(BackupError::UrlRefused { .. })));
     fixture.service.shutdown().await.unwrap();
     drop(fixture);
     let fixture = open(None).await;
-    assert!(matches!(recover(&fixture, &named, key, None).await, Err(Error::UrlRefused { .. })));
+    assert!(matches!(recover(&fixture, &named, key, None).await, Err(BackupError::UrlRefused { .. })));
 }
 
 fn free_port() -> u16 {

@@ -107,7 +107,7 @@ async fn with_an_indexing_threshold_of_zero_vectors_are_scanned() {
     tight.node.tail_vectors_max = 50;
     let mut fixture = Fixture { service: Service::open(tight).await.unwrap(), folder };
     fixture.create("c", config(1, &[("", 2, Metric::Dot)])).await;
-    fixture.service.update_collection("c", indexing_threshold(0), None).await.unwrap();
+    fixture.service.update_collection("c", indexing_threshold(0), None, None).await.unwrap();
     for id in (0..400).step_by(100) {
         fixture.upsert((id..id + 100).map(|id| point(id, &[id as f32, 1.0])).collect()).await;
     }
@@ -120,12 +120,12 @@ async fn with_an_indexing_threshold_of_zero_vectors_are_scanned() {
         assert_eq!(shown(&fixture.query(first(1, near(&[1.0, 0.0]))).await), [(399, 399.0)]);
         fixture = fixture.reopen().await;
     }
-    fixture.service.update_collection("c", indexing_threshold(1_000), None).await.unwrap();
+    fixture.service.update_collection("c", indexing_threshold(1_000), None, None).await.unwrap();
     while fixture.service.collection_report("c").await.unwrap().indexed_vector_count < 400 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     // Indexed vectors stay in the graph.
-    fixture.service.update_collection("c", indexing_threshold(0), None).await.unwrap();
+    fixture.service.update_collection("c", indexing_threshold(0), None, None).await.unwrap();
     fixture.upsert(vec![point(400, &[400.0, 1.0])]).await;
     assert_eq!(fixture.service.collection_report("c").await.unwrap().indexed_vector_count, 400);
     assert_eq!(shown(&fixture.query(first(1, near(&[1.0, 0.0]))).await), [(400, 400.0)]);
@@ -147,7 +147,7 @@ async fn every_replica_stops_and_resumes_indexing() {
         }
         assert_eq!(held(&member.service), (20, 0));
     }
-    members[1].service.update_collection("c", indexing_threshold(1), None).await.unwrap();
+    members[1].service.update_collection("c", indexing_threshold(1), None, None).await.unwrap();
     for member in &members {
         while held(&member.service) != (20, 20) {
             tokio::time::sleep(Duration::from_millis(5)).await;

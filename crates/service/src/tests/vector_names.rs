@@ -14,7 +14,7 @@ use quiver_model::{
 use serde_json::json;
 
 use super::{Fixture, NO_WAIT, READ, WAIT, num, payload, scroll_all, upsert};
-use crate::{Error, SnapshotSource, SnapshotsOf, WriteAck, WriteStatus};
+use crate::{AdminError, ChangeError, EngineError, SnapshotSource, SnapshotsOf, WriteAck, WriteStatus};
 
 fn dense(dim: u64) -> NewVector {
     NewVector::Dense(VectorParams::new(dim, Metric::Dot))
@@ -38,7 +38,7 @@ fn has_vector(name: &str) -> Filter {
 }
 
 impl Fixture {
-    async fn add(&self, name: &str, vector: NewVector) -> Result<WriteAck, Error> {
+    async fn add(&self, name: &str, vector: NewVector) -> Result<WriteAck, AdminError> {
         self.service.create_vector("c", name.to_owned(), vector, WAIT).await
     }
 
@@ -57,7 +57,7 @@ impl Fixture {
         self.service.count("c", Some(has_vector(name)), READ).await.unwrap()
     }
 
-    async fn found(&self, using: &str, query: Vector) -> Result<usize, Error> {
+    async fn found(&self, using: &str, query: Vector) -> Result<usize, EngineError> {
         let level = QueryLevel::new(Ranking::Nearest(Target::Vector(query)), 1_000);
         let root = QueryLevel { using: using.to_owned(), ..level };
         let (with_payload, with_vectors) = (PayloadSelector::None, VectorSelector::None);
@@ -123,7 +123,7 @@ async fn a_vector_is_added_dropped_and_added_again_with_another_size() {
         fixture.remove("v").await;
         assert!(fixture.is_swept().await);
         assert_eq!(fixture.having("v").await, 0);
-        assert!(matches!(fixture.found("v", ones(3)).await, Err(Error::VectorNameUnknown { .. })));
+        assert!(matches!(fixture.found("v", ones(3)).await, Err(EngineError::VectorNameUnknown { .. })));
         let unnamed: NamedVectors = [(String::new(), ones(2))].into();
         assert!(fixture.all().await.into_iter().eq((0..40).map(|id| (id, unnamed.clone()))));
 
@@ -131,7 +131,7 @@ async fn a_vector_is_added_dropped_and_added_again_with_another_size() {
         assert_eq!((fixture.having("v").await, fixture.found("v", ones(5)).await.unwrap()), (0, 0));
         fixture.upsert(vec![point(7, &[("", ones(2)), ("v", ones(5))])]).await;
         let wrong = fixture.service.write("c", upsert(vec![point(8, &[("v", ones(3))])]), WAIT).await;
-        assert!(matches!(wrong, Err(Error::WrongDim { want: 5, got: 3 })), "{wrong:?}");
+        assert!(matches!(wrong, Err(EngineError::WrongDim { want: 5, got: 3 })), "{wrong:?}");
         let want = fixture.all().await;
         assert_eq!(want[7].1, [(String::new(), ones(2)), ("v".to_owned(), ones(5))].into());
         let held = fixture.service.collection_stats().remove(0).held.unwrap();
@@ -169,7 +169,9 @@ async fn adding_the_same_vector_twice_is_fine_and_another_configuration_is_an_er
     fixture.add("s", sparse()).await.unwrap();
     fixture.add("s", sparse()).await.unwrap();
     let clash = async |name: &str, vector| match fixture.add(name, vector).await {
-        Err(Error::VectorExists { name: of, clash }) if of == name => clash,
+        Err(AdminError::Engine(EngineError::Refused(ChangeError::VectorExists { name: of, clash }))) if of == name => {
+            clash
+        }
         other => panic!("{other:?}"),
     };
     assert_eq!(clash("v", dense(4)).await, VectorConflict::OtherDense);
@@ -185,9 +187,9 @@ async fn adding_the_same_vector_twice_is_fine_and_another_configuration_is_an_er
     assert_eq!(ack.status, WriteStatus::Acknowledged);
     fixture.remove("v").await;
     let missing = fixture.service.delete_vector("q", "v".to_owned(), WAIT).await;
-    assert!(matches!(missing, Err(Error::CollectionNotFound { .. })), "{missing:?}");
+    assert!(matches!(missing, Err(AdminError::Engine(EngineError::CollectionNotFound { .. }))), "{missing:?}");
     let missing = fixture.service.create_vector("q", "v".to_owned(), dense(2), WAIT).await;
-    assert!(matches!(missing, Err(Error::CollectionNotFound { .. })), "{missing:?}");
+    assert!(matches!(missing, Err(AdminError::Engine(EngineError::CollectionNotFound { .. }))), "{missing:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -257,7 +259,7 @@ async fn a_collection_with_one_unnamed_vector_shows_a_map_once_another_is_added(
     fixture.service.create_collection(name, config, None).await.unwrap();
     let is_single = async || fixture.service.collection_report("c").await.unwrap().config.vectors.is_single;
     let only = fixture.service.delete_vector("c", String::new(), WAIT).await;
-    assert!(matches!(only, Err(Error::VectorIsOnlyOne)), "{only:?}");
+    assert!(matches!(only, Err(AdminError::Engine(EngineError::Refused(ChangeError::VectorIsOnlyOne)))), "{only:?}");
     fixture.add("s", sparse()).await.unwrap();
     assert!(is_single().await, "sparse vectors are listed separately");
     fixture.upsert(vec![point(1, &[("", ones(2))])]).await;
@@ -289,8 +291,11 @@ async fn concurrent_writes_never_store_a_dropped_vector_under_its_reused_name() 
                     match fixture.service.write("c", op, WAIT).await {
                         Ok(_) => drop(written.fetch_add(1, Ordering::Relaxed)),
                         // Writes at the wrong moment fail with these errors.
-                        Err(Error::InPoint { source, .. })
-                            if matches!(*source, Error::WrongDim { .. } | Error::VectorNameUnknown { .. }) =>
+                        Err(EngineError::InPoint { source, .. })
+                            if matches!(
+                                *source,
+                                EngineError::WrongDim { .. } | EngineError::VectorNameUnknown { .. }
+                            ) =>
                         {
                             tokio::task::yield_now().await;
                         }

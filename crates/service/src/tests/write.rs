@@ -10,7 +10,7 @@ use quiver_model::{CollectionConfig, Metric, PointOp};
 
 use super::{Fixture, READ, WAIT, by_ids, config, point, upsert};
 use crate::testing::stall_shard;
-use crate::{Error, NewShardKey, Scope, WriteOptions, WriteStatus};
+use crate::{EngineError, NewShardKey, Scope, WriteOptions, WriteStatus};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_that_may_still_reach_one_shard_key_is_not_called_failed() {
@@ -19,13 +19,13 @@ async fn a_change_that_may_still_reach_one_shard_key_is_not_called_failed() {
     let keys = [ShardKey::Number(0), ShardKey::Number(1)];
     for key in keys.clone() {
         let new = NewShardKey { key, shard_count: None, replication_factor: None, placement: Vec::new() };
-        fixture.service.create_shard_key("c", new, None).await.unwrap();
+        fixture.service.create_shard_key("c", new, false, None).await.unwrap();
     }
     let below = |keys: &[ShardKey]| Scope::keyed("c", Some(ShardKeySelector::Keys(keys.to_vec())));
     fixture.service.write(below(&keys[1..]), upsert(vec![point(1, &[1.0])]), WAIT).await.unwrap();
     let clear = || PointOp::ClearPayload { select: by_ids(&[1]) };
     let missing = fixture.service.write(below(&keys), clear(), WAIT).await;
-    assert!(matches!(missing, Err(Error::PointNotFound { .. })), "the first key lacks it: {missing:?}");
+    assert!(matches!(missing, Err(EngineError::PointNotFound { .. })), "the first key lacks it: {missing:?}");
     let route = fixture.service.engine.route("c").await.unwrap();
     let _stalled = stall_shard(route.local().nth(1).unwrap());
     let soon = WriteOptions { wait: true, deadline: Some(Instant::now() + Duration::from_millis(500)) };
@@ -41,7 +41,7 @@ async fn shard_keys_with_as_many_shards_share_the_commands_of_a_write() {
     for (key, shard_count) in keys.iter().cloned().zip([2, 1, 2]) {
         let shard_count = Some(shard_count);
         let new = NewShardKey { key, shard_count, replication_factor: None, placement: Vec::new() };
-        fixture.service.create_shard_key("c", new, None).await.unwrap();
+        fixture.service.create_shard_key("c", new, false, None).await.unwrap();
     }
     let (selector, points) = (ShardKeySelector::Keys(keys), || upsert(vec![point(1, &[1.0]), point(2, &[1.0])]));
     let targets = fixture.service.engine.route("c").await.unwrap().written_by(Some(&selector)).unwrap();

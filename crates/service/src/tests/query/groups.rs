@@ -239,7 +239,7 @@ async fn grouped_hits_have_the_selected_fields_and_groups_their_lookup() {
         let unknown = WithLookup { collection: "nope".to_owned(), ..lookup };
         let failure =
             fixture.service.query_groups("c", GroupsRequest { with_lookup: Some(unknown), ..request }, READ).await;
-        assert!(matches!(&failure, Err(Error::LookupNotFound { name }) if name == "nope"), "{failure:?}");
+        assert!(matches!(&failure, Err(EngineError::LookupNotFound { name }) if name == "nope"), "{failure:?}");
     }
 }
 
@@ -253,7 +253,7 @@ async fn points_looked_up_in_another_collection_take_its_tokens() {
         let limits =
             StrictModeConfig { enabled: Some(true), read_rate_limit: Some(tokens), ..StrictModeConfig::default() };
         let diff = CollectionConfigDiff { strict_mode: Some(limits), ..CollectionConfigDiff::default() };
-        fixture.service.update_collection("other", diff, None).await.unwrap();
+        fixture.service.update_collection("other", diff, None, None).await.unwrap();
     };
     let from = LookupFrom { collection: "other".to_owned(), vector: None, shard_keys: None };
     let leaf = |id: u64| QueryLevel { lookup_from: Some(from.clone()), ..nearest(by_id(id)) };
@@ -267,11 +267,11 @@ async fn points_looked_up_in_another_collection_take_its_tokens() {
     let groups = async || fixture.service.query_groups("c", grouped.clone(), READ).await;
 
     allow(1).await;
-    assert!(matches!(fixture.failure(fused()).await, Error::RateExceeded(_)), "two points");
-    assert!(matches!(groups().await, Err(Error::RateExceeded(_))), "two groups");
+    assert!(matches!(fixture.failure(fused()).await, EngineError::RateExceeded(_)), "two points");
+    assert!(matches!(groups().await, Err(EngineError::RateExceeded(_))), "two groups");
     allow(2).await;
     fixture.run(fused()).await;
-    assert!(matches!(groups().await, Err(Error::RateExceeded(_))), "the tokens are gone");
+    assert!(matches!(groups().await, Err(EngineError::RateExceeded(_))), "the tokens are gone");
 }
 
 fn matrix(sample: usize, limit: usize, using: &str) -> MatrixRequest {
@@ -313,6 +313,6 @@ async fn a_matrix_has_the_nearest_others_of_each_sampled_point() {
         let lone = MatrixRequest { filter: Some(must(has_id([2, 5]))), ..matrix(10, 9, "e") };
         assert_eq!(run(lone).await, (vec![], vec![]));
         let unknown = fixture.service.matrix("c", matrix(2, 2, "zz"), READ).await;
-        assert!(matches!(&unknown, Err(Error::VectorNameUnknown { name }) if name == "zz"), "{unknown:?}");
+        assert!(matches!(&unknown, Err(EngineError::VectorNameUnknown { name }) if name == "zz"), "{unknown:?}");
     }
 }

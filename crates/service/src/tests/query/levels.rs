@@ -76,13 +76,16 @@ async fn points_looked_up_in_other_collections_are_not_excluded() {
         check(&fixture.run(upwards().over([leaf("same", None)])).await, &[(3, 3.0), (1, 1.0)]);
 
         let failure = async |level: QueryLevel| fixture.failure(upwards().over([level])).await;
-        assert!(matches!(failure(nearest(by_id(9))).await, Error::PointNotFound { id: PointId::Num(9) }));
+        assert!(matches!(failure(nearest(by_id(9))).await, EngineError::PointNotFound { id: PointId::Num(9) }));
         let lacks = failure(leaf("other", Some("e"))).await;
-        assert!(matches!(&lacks, Error::VectorNotFound { id: PointId::Num(2), name } if name == "e"), "{lacks:?}");
+        assert!(
+            matches!(&lacks, EngineError::VectorNotFound { id: PointId::Num(2), name } if name == "e"),
+            "{lacks:?}"
+        );
         let unknown = failure(leaf("other", Some("zz"))).await;
-        assert!(matches!(&unknown, Error::VectorNameUnknown { name } if name == "zz"), "{unknown:?}");
+        assert!(matches!(&unknown, EngineError::VectorNameUnknown { name } if name == "zz"), "{unknown:?}");
         let missing = failure(leaf("nope", None)).await;
-        assert!(matches!(&missing, Error::LookupNotFound { name } if name == "nope"), "{missing:?}");
+        assert!(matches!(&missing, EngineError::LookupNotFound { name } if name == "nope"), "{missing:?}");
     }
 }
 
@@ -136,9 +139,9 @@ async fn missing_points_are_reported_before_parts_that_do_not_fit() {
         (rrf().using("e"), InvalidLevel::FusionWithUsing),
     ] {
         let failure = fixture.failure(root.clone().over([upwards()])).await;
-        assert!(matches!(failure, Error::InvalidLevel { clash } if clash == want), "{failure:?}");
+        assert!(matches!(failure, EngineError::InvalidLevel { clash } if clash == want), "{failure:?}");
         let failure = fixture.failure(root.over([nearest(by_id(9))])).await;
-        assert!(matches!(failure, Error::PointNotFound { id: PointId::Num(9) }), "{failure:?}");
+        assert!(matches!(failure, EngineError::PointNotFound { id: PointId::Num(9) }), "{failure:?}");
     }
     for (root, want) in [
         (level(Ranking::ById).above(1.0), InvalidLevel::ThresholdWithoutQuery),
@@ -147,7 +150,7 @@ async fn missing_points_are_reported_before_parts_that_do_not_fit() {
     ] {
         for root in [root.clone(), upwards().over([root])] {
             let failure = fixture.failure(root).await;
-            assert!(matches!(failure, Error::InvalidLevel { clash } if clash == want), "{failure:?}");
+            assert!(matches!(failure, EngineError::InvalidLevel { clash } if clash == want), "{failure:?}");
         }
     }
 }
@@ -157,18 +160,18 @@ async fn vectors_of_every_level_are_checked() {
     let fixture = Fixture::new(2, line(2)).await;
     let failure = async |level: QueryLevel| fixture.failure(upwards().over([level])).await;
     let short = nearest(vector(Vector::Dense(vec![1.0])));
-    assert!(matches!(failure(short.clone()).await, Error::WrongDim { want: 2, got: 1 }));
-    assert!(matches!(failure(short.using("zz")).await, Error::VectorNameUnknown { name } if name == "zz"));
-    assert!(matches!(failure(upwards().using("s")).await, Error::SparseMismatch));
+    assert!(matches!(failure(short.clone()).await, EngineError::WrongDim { want: 2, got: 1 }));
+    assert!(matches!(failure(short.using("zz")).await, EngineError::VectorNameUnknown { name } if name == "zz"));
+    assert!(matches!(failure(upwards().using("s")).await, EngineError::SparseMismatch));
     let of_sparse = nearest(vector(sparse(&[(1, 1.0)])));
-    assert!(matches!(failure(of_sparse).await, Error::SparseMismatch));
+    assert!(matches!(failure(of_sparse).await, EngineError::SparseMismatch));
     let nan = nearest(vector(dense([f32::NAN, 0.0])));
-    assert!(matches!(failure(nan).await, Error::NotFinite { .. }));
+    assert!(matches!(failure(nan).await, EngineError::NotFinite { .. }));
     let nan = nearest(vector(sparse(&[(1, f32::INFINITY)]))).using("s");
-    assert!(matches!(failure(nan).await, Error::NotFinite { name } if name == "s"));
+    assert!(matches!(failure(nan).await, EngineError::NotFinite { name } if name == "s"));
     let unequal = Fusion::Rrf { k: 2, weights: Some(vec![1.0]) };
     let unequal = level(Ranking::Fusion(unequal)).over([upwards(), downwards()]);
-    assert!(matches!(fixture.failure(unequal).await, Error::WrongWeightCount { got: 1, expected: 2 }));
+    assert!(matches!(fixture.failure(unequal).await, EngineError::WrongWeightCount { got: 1, expected: 2 }));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -362,12 +365,12 @@ async fn formulas_rescore_the_union_of_the_prefetches() {
         check(&fixture.run(formula(away.clone()).over([upwards().among(must(has_id([2])))])).await, &[(2, 0.0)]);
         let missing = fixture.failure(formula(away).over(all())).await;
         assert!(
-            matches!(&missing, Error::Formula(FormulaError::Missing { variable }) if variable == "place"),
+            matches!(&missing, EngineError::Formula(FormulaError::Missing { variable }) if variable == "place"),
             "{missing:?}"
         );
         let root = Expression::Sqrt(Box::new(score(0)));
         let root = fixture.failure(formula(root).over([downwards()])).await;
-        assert!(matches!(root, Error::Formula(FormulaError::NotFinite { .. })), "{root:?}");
+        assert!(matches!(root, EngineError::Formula(FormulaError::NotFinite { .. })), "{root:?}");
     }
 }
 
@@ -469,7 +472,7 @@ async fn queries_are_ordered_by_a_field() {
         let fused = rrf().over([by("n", Direction::Asc, None).limit(3)]);
         check(&fixture.run(fused).await, &[(5, 0.5), (2, 1.0 / 3.0), (4, 0.25)]);
         let missing = fixture.failure(by("other", Direction::Asc, None)).await;
-        assert!(matches!(&missing, Error::NoRangeIndex { key } if key.to_string() == "other"), "{missing:?}");
+        assert!(matches!(&missing, EngineError::NoRangeIndex { key } if key.to_string() == "other"), "{missing:?}");
     }
 }
 

@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 
 use super::cluster::open as open_member;
 use super::{READ, num, shown};
-use crate::{Error, Service, ServiceSettings};
+use crate::{EngineError, Service, ServiceSettings};
 
 /// This many shards are spread over two nodes.
 const ON_TWO_NODES: u32 = 4;
@@ -107,7 +107,7 @@ impl Fixture {
         }
     }
 
-    async fn hits(&self, request: QueryRequest) -> Result<Vec<ScoredPoint>, Error> {
+    async fn hits(&self, request: QueryRequest) -> Result<Vec<ScoredPoint>, EngineError> {
         self.service.query("c", request, READ).await
     }
 
@@ -124,7 +124,7 @@ impl Fixture {
         self.run(root).await.into_iter().map(|(id, _)| id).collect()
     }
 
-    async fn failure(&self, root: QueryLevel) -> Error {
+    async fn failure(&self, root: QueryLevel) -> EngineError {
         self.hits(request(root, 0)).await.unwrap_err()
     }
 }

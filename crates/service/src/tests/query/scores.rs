@@ -71,13 +71,13 @@ async fn averages_are_made_of_vectors_as_given_and_as_stored() {
     check(&fixture.run(root).await, &[(2, 1.0), (3, 0.0)]);
     let failure =
         fixture.failure(average(vec![vector(dense([1.0, 1.0])), vector(Vector::Dense(vec![1.0]))], vec![])).await;
-    assert!(matches!(failure, Error::WrongDim { want: 2, got: 1 }), "{failure:?}");
+    assert!(matches!(failure, EngineError::WrongDim { want: 2, got: 1 }), "{failure:?}");
     let failure = fixture.failure(average(vec![vector(dense([1.0, 1.0])), vector(sparse(&[]))], vec![])).await;
-    assert!(matches!(failure, Error::SparseMismatch), "{failure:?}");
+    assert!(matches!(failure, EngineError::SparseMismatch), "{failure:?}");
     let failure = fixture.failure(average(vec![vector(dense([1.0, f32::NAN]))], vec![])).await;
-    assert!(matches!(failure, Error::NotFinite { .. }), "{failure:?}");
+    assert!(matches!(failure, EngineError::NotFinite { .. }), "{failure:?}");
     let unknown = average(vec![vector(dense([1.0, 1.0]))], vec![]).using("zz");
-    assert!(matches!(fixture.failure(unknown).await, Error::VectorNameUnknown { .. }));
+    assert!(matches!(fixture.failure(unknown).await, EngineError::VectorNameUnknown { .. }));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,7 @@ async fn with_keys() -> Fixture {
     fixture.service.create_collection(CollectionName::new("k").unwrap(), custom, None).await.unwrap();
     for name in ["a", "b"] {
         let new = NewShardKey { key: key(name), shard_count: None, replication_factor: None, placement: Vec::new() };
-        fixture.service.create_shard_key("k", new, None).await.unwrap();
+        fixture.service.create_shard_key("k", new, false, None).await.unwrap();
     }
     fixture.put_under("a", (1..=3).map(|id| keyed("a", id, id as f32, id)).collect()).await;
     fixture.put_under("b", (1..=3).map(|id| keyed("b", id, id as f32 + 0.5, id + 1)).collect()).await;
@@ -188,7 +188,7 @@ async fn a_change_by_filter_takes_tokens_for_the_points_of_its_key() {
     let fixture = with_keys().await;
     let limits = StrictModeConfig { enabled: Some(true), write_rate_limit: Some(5), ..StrictModeConfig::default() };
     let diff = CollectionConfigDiff { strict_mode: Some(limits), ..CollectionConfigDiff::default() };
-    fixture.service.update_collection("k", diff, None).await.unwrap();
+    fixture.service.update_collection("k", diff, None, None).await.unwrap();
     // There are three under each key.
     let scope = Scope::keyed("k", Some(ShardKeySelector::Keys(vec![key("a")])));
     let all = PointOp::Delete { select: PointSelector::Filter(Filter::default()) };

@@ -125,10 +125,10 @@ async fn the_idf_corpus_is_independent_of_the_filter() {
         for without in [near(&[(1, 1.0)], "s"), upwards()] {
             let name = without.using.clone();
             let failure = fixture.failure(with_corpus(without, IdfCorpus::Global)).await;
-            assert!(matches!(&failure, Error::IdfNotPossible { name: of } if *of == name), "{failure:?}");
+            assert!(matches!(&failure, EngineError::IdfNotPossible { name: of } if *of == name), "{failure:?}");
         }
         let root = upwards().over([with_corpus(upwards(), IdfCorpus::Global)]);
-        assert!(matches!(fixture.failure(root).await, Error::IdfNotPossible { .. }));
+        assert!(matches!(fixture.failure(root).await, EngineError::IdfNotPossible { .. }));
     }
 }
 
@@ -159,8 +159,8 @@ async fn texts_are_ranked_by_bm25() {
         check(&fixture.run(flat).await, &[(1, ln(2.0)), (2, ln(2.0))]);
         assert!(fixture.run(ask("green")).await.is_empty() && fixture.run(ask("")).await.is_empty());
         let failure = fixture.failure(ask("red").using("n")).await;
-        assert!(matches!(&failure, Error::NoScoringIndex { key } if key.to_string() == "n"), "{failure:?}");
-        assert!(matches!(fixture.failure(ask("red").using("")).await, Error::TextFieldNeeded));
+        assert!(matches!(&failure, EngineError::NoScoringIndex { key } if key.to_string() == "n"), "{failure:?}");
+        assert!(matches!(fixture.failure(ask("red").using("")).await, EngineError::TextFieldNeeded));
     }
 }
 

@@ -1,4 +1,4 @@
-//! The route that the deprecated [`Service::engine`](crate::Service::engine) hands out.
+//! The route that the deprecated [`Service::engine`](super::Service::engine) hands out.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use quiver_engine::RequestContext;
 use quiver_engine::route::CollectionRoute;
 use quiver_model::collection::ShardKeySelector;
 
-use crate::{Error, Tenant};
+use super::{Error, Tenant};
 
 /// A [`CollectionRoute`] whose methods return the released error. It repeats the fields, because callers may move them out.
 #[derive(Clone)]

@@ -1,28 +1,28 @@
-//! The fields that version 0.2.0 exposed as `Service::engine().control`. Only that deprecated method and tests may use them.
+//! Access to the private fields of the control plane, for tests and for the deprecated `quiver::service::Service::engine`.
 
 use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::ControlPlane;
 
-macro_rules! released_fields {
+macro_rules! components {
     ($($field:ident: $type:ty,)*) => {
-        /// A control plane together with clones of its formerly public fields.
-        pub struct ReleasedFields {
+        /// A control plane together with clones of its fields.
+        pub struct Components {
             $(pub $field: $type,)*
             /// It is dropped last, because it holds the lock of the data directory.
             control: Arc<ControlPlane>,
         }
 
-        impl ReleasedFields {
-            pub fn of(control: &Arc<ControlPlane>) -> ReleasedFields {
-                ReleasedFields { $($field: Clone::clone(&control.$field),)* control: Arc::clone(control) }
+        impl Components {
+            pub fn of(control: &Arc<ControlPlane>) -> Components {
+                Components { $($field: Clone::clone(&control.$field),)* control: Arc::clone(control) }
             }
         }
     };
 }
 
-released_fields! {
+components! {
     gate: Arc<crate::Gate>,
     meta: Arc<quiver_cluster::Meta>,
     meta_group: quiver_raft::Group,
@@ -37,7 +37,7 @@ released_fields! {
     recall: Option<crate::RecallSettings>,
 }
 
-impl Deref for ReleasedFields {
+impl Deref for Components {
     type Target = Arc<ControlPlane>;
 
     fn deref(&self) -> &Arc<ControlPlane> {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quiver_admin::Error as AdminError;
+use quiver_api::status::ApiError;
 use quiver_backup::Error as BackupError;
 use quiver_cluster::ChangeError;
 use quiver_core::memory::AnswerRefusal;
@@ -16,7 +17,7 @@ use quiver_model::{Path, PointId};
 use quiver_raft::ProposeError;
 use quiver_storage::StorageError;
 
-use crate::{Forbidden, FormulaError, Gap, Overload, RateExceeded, Violation};
+use super::{Forbidden, FormulaError, Gap, Overload, RateExceeded, Violation};
 
 /// Defines [`Error`] and the conversions to it. Each part lists the variants that it has in common with [`Error`], and the match arms
 /// for its other variants after `else`. A new variant of a part gets such an arm, because the lists are frozen.
@@ -45,6 +46,17 @@ macro_rules! released_error {
                 }
             }
         })*
+
+        impl From<Error> for ApiError {
+            fn from(error: Error) -> ApiError {
+                match error {
+                    Error::InPoint { id, source } => ApiError::from(*source).in_point(&id),
+                    $($(Error::$variant $({ $($field),* })? $(($value))? => {
+                        $part::$variant $({ $($field),* })? $(($value))?.into()
+                    })*)*
+                }
+            }
+        }
 
         impl Error {
             /// Converts it back to the error of its part.

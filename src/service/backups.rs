@@ -4,7 +4,7 @@ use quiver_backup::{self as backup, Uuid};
 use quiver_runtime::task;
 use tokio::task::{AbortHandle, JoinHandle};
 
-use crate::{Error, SnapshotSource};
+use super::{Error, SnapshotSource};
 
 /// See [`quiver_backup::BackupTask`].
 #[derive(Clone, Debug)]

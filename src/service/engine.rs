@@ -6,16 +6,18 @@ use std::time::Instant;
 
 use futures::future::{BoxFuture, TryFutureExt};
 use quiver_cluster::{Collection, MetaState};
-use quiver_control::{ReleasedFields, RunningShard, ShardRoute};
+use quiver_control::{Components, RunningShard, ShardRoute};
 use quiver_engine::checks::WritePlan;
 use quiver_engine::query::Level;
 use quiver_engine::write::{Applied, Located, ShardCommands};
 use quiver_model::query::QueryLevel;
 use quiver_model::stop::Stop;
-use quiver_model::{Path, QueryRequest, ScoredPoint, ShardId};
+use quiver_model::{Path, QueryRequest, ShardId};
 
+use super::results::{all_into, hits_and_total};
 use super::route::Route;
-use crate::{Caller, Error, HitsAndTotal, ReadOptions, Scope, Service, Tenant, WriteAck, WriteOptions};
+use super::{Caller, Error, HitsAndTotal, ReadOptions, Scope, Service, Tenant, WriteAck, WriteOptions};
+use crate::model::ScoredPoint;
 
 /// The engine as version 0.2.0 exposed it. It dereferences to [`Service`] for the methods that both have.
 #[derive(Clone)]
@@ -23,14 +25,18 @@ pub struct Engine {
     service: Service,
     pool: SearchPool,
     /// The control plane, which checks no permissions.
-    pub control: Arc<ReleasedFields>,
+    pub control: Arc<Components>,
 }
 
 impl Service {
     /// Reads and writes points with the rights of the caller. A clone of the engine keeps the whole service running.
     #[deprecated(note = "use the methods of `Service`")]
     pub fn engine(&self) -> &Engine {
-        self.released.get_or_init(|| Arc::new(Engine::of(self.clone())))
+        self.engine.get_or_init(|| Arc::new(Engine::of(self.clone())))
+    }
+
+    fn current(&self) -> &quiver_engine::Engine {
+        self.inner.unguarded_parts().0
     }
 }
 
@@ -48,13 +54,13 @@ macro_rules! forward {
      $(try fn $fallible:ident($($b:ident: $b_type:ty),*) -> $fallible_output:ty;)*
      $(async fn $awaited:ident($($c:ident: $c_type:ty),*) -> $awaited_output:ty;)*) => {
         $(pub fn $plain(&self, $($a: $a_type),*) $(-> $plain_output)? {
-            self.engine.$plain($($a),*)
+            self.current().$plain($($a),*)
         })*
         $(pub fn $fallible(&self, $($b: $b_type),*) -> Result<$fallible_output, Error> {
-            Ok(self.engine.$fallible($($b),*)?)
+            Ok(self.current().$fallible($($b),*)?)
         })*
         $(pub async fn $awaited(&self, $($c: $c_type),*) -> Result<$awaited_output, Error> {
-            Ok(self.engine.$awaited($($c),*).await?)
+            Ok(self.current().$awaited($($c),*).await?)
         })*
     };
 }
@@ -62,7 +68,7 @@ macro_rules! forward {
 impl Engine {
     fn of(service: Service) -> Engine {
         let pool = SearchPool(service.clone());
-        Engine { control: Arc::new(ReleasedFields::of(&service.parts.control)), pool, service }
+        Engine { control: Arc::new(Components::of(service.inner.unguarded_parts().1)), pool, service }
     }
 
     pub fn pool(&self) -> &SearchPool {
@@ -82,19 +88,19 @@ impl Engine {
     }
 
     pub async fn route(&self, name: &str) -> Result<Route, Error> {
-        Ok(self.engine.route(name).await?.into())
+        Ok(self.current().route(name).await?.into())
     }
 
     pub async fn barrier(&self, route: Route, options: ReadOptions) -> Result<Route, Error> {
-        Ok(self.engine.barrier(route.inner(), options).await?.into())
+        Ok(self.current().barrier(route.inner(), options).await?.into())
     }
 
     pub fn is_deleted(&self, route: &Route) -> bool {
-        self.engine.is_deleted(&route.inner())
+        self.current().is_deleted(&route.inner())
     }
 
     pub fn admit_field_index(&self, route: &Route, key: &Path) -> Result<(), Error> {
-        Ok(self.engine.admit_field_index(&route.inner(), key)?)
+        Ok(self.current().admit_field_index(&route.inner(), key)?)
     }
 
     pub async fn query_once(
@@ -104,11 +110,17 @@ impl Engine {
         requests: Vec<QueryRequest>,
         options: ReadOptions,
     ) -> Result<Vec<Vec<ScoredPoint>>, Error> {
-        Ok(self.engine.query_once(route.inner(), scope, requests, options).await?)
+        Ok(self
+            .current()
+            .query_once(route.inner(), scope, requests, options)
+            .await?
+            .into_iter()
+            .map(all_into)
+            .collect())
     }
 
     pub async fn resolved(&self, route: &Route, root: QueryLevel, options: ReadOptions) -> Result<Level, Error> {
-        Ok(self.engine.resolved(&route.inner(), root, options).await?)
+        Ok(self.current().resolved(&route.inner(), root, options).await?)
     }
 
     pub async fn apply(
@@ -118,7 +130,7 @@ impl Engine {
         plan: &WritePlan,
         options: WriteOptions,
     ) -> Result<WriteAck, Error> {
-        Ok(self.engine.apply(name, &route.inner(), plan, options).await?)
+        Ok(self.current().apply(name, &route.inner(), plan, options).await?)
     }
 
     pub async fn for_caller(&self, caller: Caller) -> Result<Engine, Error> {
@@ -126,7 +138,7 @@ impl Engine {
     }
 
     pub async fn close(&self, until: Instant) {
-        self.engine.close(until).await;
+        self.current().close(until).await;
     }
 
     pub fn query<'a>(
@@ -136,8 +148,8 @@ impl Engine {
         with_totals: &'a [bool],
         options: ReadOptions,
     ) -> BoxFuture<'a, Result<Vec<Result<HitsAndTotal, Error>>, Error>> {
-        let results = self.engine.query(scope, requests, with_totals, options);
-        Box::pin(async { Ok(results.await?.into_iter().map(|result| Ok(result?)).collect()) })
+        let results = self.current().query(scope, requests, with_totals, options);
+        Box::pin(async { Ok(results.await?.into_iter().map(hits_and_total).collect()) })
     }
 
     pub async fn read<T, F: Future<Output = Result<T, Error>>>(
@@ -149,7 +161,7 @@ impl Engine {
         // An error that the engine does not know is never retried, so it passes through as a result.
         let for_engine = |error: Error| error.to_engine().map_or(Ok(Err(error)), Err);
         let attempt = |route| attempt(Route::from(route)).map_ok_or_else(for_engine, |output| Ok(Ok(output)));
-        self.engine.read(collection, options, attempt).await?
+        self.current().read(collection, options, attempt).await?
     }
 
     pub async fn locate_moved(
@@ -159,7 +171,7 @@ impl Engine {
         known: (&Arc<MetaState>, Instant),
         why: Error,
     ) -> Result<Located, Error> {
-        Ok(self.engine.locate_moved(collection, shard, known, why.to_engine().ok_or(why)?).await?)
+        Ok(self.current().locate_moved(collection, shard, known, why.to_engine().ok_or(why)?).await?)
     }
 }
 
@@ -173,10 +185,10 @@ impl SearchPool {
         T: Send + 'static,
         F: FnOnce(&Stop) -> Result<T, Error> + Send + 'static,
     {
-        self.0.engine.pool().run(what, deadline, |stop| Ok(job(stop))).await?
+        self.0.current().pool().run(what, deadline, |stop| Ok(job(stop))).await?
     }
 
     pub fn is_busy(&self) -> bool {
-        self.0.engine.pool().is_busy()
+        self.0.current().pool().is_busy()
     }
 }
