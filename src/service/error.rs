@@ -127,6 +127,7 @@ released_error! {
     } else {
         EngineError::InPoint { id, source } => Error::InPoint { id, source: Box::new((*source).into()) },
         EngineError::Refused(refusal) => refusal.into(),
+        EngineError::NoRoomToWake { why } => Error::ShardFull { why },
     }
     ChangeError {
         CollectionExists { name: String },

@@ -12,6 +12,7 @@ fn errors_of_the_parts_keep_their_released_variants_and_messages() {
     assert!(matches!(holds, Error::NodeHoldsReplicas { id: 2 }), "{holds:?}");
     assert_eq!(holds.to_string(), "node 2 still holds replicas");
     assert!(matches!(ChangeError::NodeChanged { id: 2 }.into(), Error::Unavailable { .. }));
+    assert!(matches!(quiver_control::Error::NoRoomToWake { why: String::new() }.into(), Error::ShardFull { .. }));
 
     let source = Box::new(quiver_engine::Error::WrongDim { want: 2, got: 3 });
     let in_point = Error::from(quiver_engine::Error::InPoint { id: PointId::Num(7), source });

@@ -29,6 +29,9 @@ pub enum Error {
     /// A shard has reached a limit of its size.
     #[error("{why}")]
     ShardFull { why: String },
+    /// Cold shards cannot be woken, because their collection has too many active shards, or the nodes too little disk space.
+    #[error("{why}")]
+    NoRoomToWake { why: String },
 }
 
 /// What there is too much of, so that a call was refused.

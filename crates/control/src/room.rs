@@ -159,7 +159,7 @@ impl ControlPlane {
             let full = nodes.iter().filter(|node| bytes > 0 && rooms.fit(**node, bytes) == Fit::Full).count();
             if full > 0 && 2 * full >= nodes.len() {
                 let why = format!("too few nodes have the disk space to wake a cold shard of {bytes} bytes");
-                return Err(Error::ShardFull { why });
+                return Err(Error::NoRoomToWake { why });
             }
             Ok(nodes)
         };

@@ -47,7 +47,7 @@ impl ControlPlane {
                 "collection {} cannot have more than {ACTIVE_SHARDS_MAX} active shards; offload some of its shard keys",
                 collection.name
             );
-            return Err(Error::ShardFull { why });
+            return Err(Error::NoRoomToWake { why });
         }
         let mut places = self.plan_founders(state, &groups.concat()).await?.into_iter();
         let parts =

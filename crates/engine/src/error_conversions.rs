@@ -21,6 +21,7 @@ impl From<control::Error> for Error {
             control::Error::Storage(source) => source.into(),
             control::Error::OutOfMemory => Error::OutOfMemory,
             control::Error::ShardFull { why } => Error::ShardFull { why },
+            control::Error::NoRoomToWake { why } => Error::NoRoomToWake { why },
         }
     }
 }

@@ -177,7 +177,7 @@ impl From<EngineError> for ApiError {
                     "Insufficient storage: no memory is left to add or change points. Deletions and reads still work";
                 ApiError::refused("memory", Kind::NoRoom, text.to_owned(), None)
             }
-            E::ShardFull { why } => {
+            E::ShardFull { why } | E::NoRoomToWake { why } => {
                 ApiError::refused("shard", Kind::NoRoom, format!("Insufficient storage: {why}"), None)
             }
             E::FieldBuilding { key } => {
