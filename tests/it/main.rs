@@ -30,6 +30,7 @@ mod memory;
 mod metrics;
 mod operations;
 mod process;
+mod released;
 mod rest;
 mod scrub;
 mod snapshots;
