@@ -98,8 +98,13 @@ def closed_lists(index, path, item):
         yield f"exhaustive {kind} {path} {{{', '.join(sorted(index[member]['name'] for member in members))}}}"
 
 
-def describe(directory, public_api):
-    crate = merged(directory)
+def deprecated_paths(crate):
+    """Returns the paths of the deprecated modules and of the items in them, without methods and fields."""
+    items = dict(exported(crate["index"], crate["index"][crate["root"]], "quiver"))
+    return {path.removeprefix("quiver::") for path in items if items["::".join(path.split("::")[:2])]["deprecation"]}
+
+
+def describe(crate, public_api):
     with tempfile.NamedTemporaryFile("w") as file:
         file.write(json.dumps(crate))
         file.flush()

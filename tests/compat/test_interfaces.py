@@ -5,6 +5,7 @@ import inspect
 import json
 import os
 import pathlib
+import re
 import sys
 
 import pytest
@@ -19,31 +20,48 @@ def released(name):
     return set((HERE / name).read_text().splitlines())
 
 
-def check(name, current):
+def check(name, current, unpromised=frozenset()):
     lost = sorted(released(name) - current)
     added = current - released(name)
     changes = [f"- {line}" + "".join(f"\n+ {now}" for now in difflib.get_close_matches(line, added, 1)) for line in lost]
     if changes:
         pytest.fail(f"These lines of {name} no longer hold. CONTRIBUTING.md says how to keep them.\n" + "\n".join(changes), pytrace=False)
     if os.environ.get("UPDATE_EXPECT"):
-        (HERE / name).write_text("".join(f"{line}\n" for line in sorted(current)))
+        (HERE / name).write_text("".join(f"{line}\n" for line in sorted(current - (added & unpromised))))
 
 
 @pytest.fixture(scope="module")
-def rust():
-    return rust_api.describe(pathlib.Path(os.environ["RUSTDOC_JSON"]), os.environ["PUBLIC_API"])
+def crate():
+    return rust_api.merged(pathlib.Path(os.environ["RUSTDOC_JSON"]))
+
+
+@pytest.fixture(scope="module")
+def rust(crate):
+    return rust_api.describe(crate, os.environ["PUBLIC_API"])
+
+
+def paths_in(text):
+    return set(re.findall(r"\w+(?:::\w+)*", text))
 
 
 def test_new_rust_types_are_non_exhaustive(rust):
     def exhaustive(lines):
         return {line.split()[2] for line in lines if line.startswith(("exhaustive struct", "exhaustive enum"))}
 
-    # The gRPC messages are generated.
-    assert [path for path in exhaustive(rust) - exhaustive(released("rust.txt")) if "::pb::" not in path] == []
+    assert exhaustive(rust) - exhaustive(released("rust.txt")) == set()
 
 
-def test_the_released_rust_api_is_kept(rust):
-    check("rust.txt", rust)
+def test_the_deprecated_modules_export_nothing_new(crate):
+    deprecated = rust_api.deprecated_paths(crate)
+    assert "shard::Shard" in deprecated
+    assert deprecated - paths_in((HERE / "rust.txt").read_text()) == set()
+
+
+def test_the_released_rust_api_is_kept(crate, rust):
+    # The server may add methods to the types of the deprecated modules. A release does not record them, so they are never promised.
+    modules = tuple(f"{path}::" for path in rust_api.deprecated_paths(crate) if "::" not in path)
+    unpromised = {line for line in rust if any(path.startswith(modules) for path in paths_in(line))}
+    check("rust.txt", rust, unpromised)
 
 
 def python_lines(path, value):
