@@ -31,6 +31,7 @@ class Bucket(contextlib.ExitStack):
         #: The method and path of each request.
         self.requests = []
         self.used_at = time.monotonic()
+        self.before_request = lambda method, path: None
         self.is_forbidden = lambda method, path: False
         # Cleaning does nothing unless the modification time of a new object matches the server's clock.
         self.enter_context(mock.patch("moto.s3.models.utcnow", self.now))
@@ -48,6 +49,7 @@ class Bucket(contextlib.ExitStack):
 
     def respond(self, environ, start_response):
         request = environ["REQUEST_METHOD"], environ["PATH_INFO"]
+        self.before_request(*request)
         if self.is_forbidden(*request):
             start_response("403 Forbidden", [])
             return [b"<Error><Code>AccessDenied</Code></Error>"]

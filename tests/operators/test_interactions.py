@@ -44,9 +44,8 @@ def test_an_offload_takes_over_from_a_node_that_was_killed(bucket, site):
         if method != "GET" and "/images/" in path and not killed.is_set():
             killed.set()
             victim.kill()
-        return False
 
-    bucket.is_forbidden = kill_during_upload
+    bucket.before_request = kill_during_upload
     with pytest.raises(OSError):
         victim.offload("c")
     for added, node in enumerate(others, 10):
@@ -117,9 +116,8 @@ def test_a_copy_in_place_does_not_undo_a_concurrent_change(bucket, site):
     def change_during_wake_up(method, path):
         if method == "GET" and "/images/" in path:
             call(node, "PATCH", "/collections/c", {"strict_mode_config": {"enabled": True}})
-        return False
 
-    bucket.is_forbidden = change_during_wake_up
+    bucket.before_request = change_during_wake_up
     eventually(lambda: call(node, "PUT", "/collections/c", {"init_from": {"collection": "c"}, "shard_number": 2}))
     config = call(node, "GET", "/collections/c")["config"]
     assert (config["params"]["shard_number"], config.get("strict_mode_config", {}).get("enabled"), node.ids("c")) == (2, True, TEN)
