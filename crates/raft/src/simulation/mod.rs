@@ -349,10 +349,11 @@ fn check_detected(mutant: Mutant, texts: &[&str]) {
     // These defects need a rare history. Beginning with a seed that had one saves time.
     let first = match mutant {
         Mutant::ForgetsCommands => 22,
-        Mutant::ProposesEarly => 7,
-        Mutant::RetriesWithNewId => 5,
+        Mutant::ProposesEarly | Mutant::RetriesWithNewId => 16,
+        Mutant::TrustsFencedShard => 15,
+        Mutant::AcknowledgesEarly => 6,
         Mutant::GoesOnAlone => 4,
-        Mutant::AcknowledgesEarly | Mutant::SendsNoNotices => 2,
+        Mutant::SendsNoNotices | Mutant::ForgetsVotes | Mutant::IgnoresEndOfLease => 2,
         _ => 0,
     };
     assert!((first..first + 200).any(is_detected), "{mutant:?} was not detected");
