@@ -9,7 +9,7 @@ mkdir -p "$logs"
 export PYTEST_ADDOPTS="-rfEsx --no-fold-skipped --durations=5 ${PYTEST_ADDOPTS:-}"
 
 # These Rust tests build very large indexes, so only scripts/release-check runs them.
-long_rust_tests='(package(quiver-core) and test(/beside_a_large_one_in_any_order|an_index_on_disk_takes|filtered_walk_tests::members_that_lie_far/))'
+long_rust_tests='(package(/quiver-(core|payload)/) and test(/beside_a_large_one_in_any_order|an_index_on_disk_takes|filtered_walk_tests::members_that_lie_far/))'
 
 groups="$(mktemp -d)"
 stop_steps() {
