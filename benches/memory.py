@@ -7,12 +7,11 @@ import argparse
 import contextlib
 import importlib
 import os
-import pathlib
 import shutil
 import time
-from collections.abc import Iterator
 
 from harness import cli, datasets, usage
+from harness.limits import limited
 from harness.report import show
 from harness.servers import BENCH, Node, RequestError, cluster, wait_until
 from harness.workloads import random_vectors
@@ -21,27 +20,6 @@ from harness.workloads import random_vectors
 REST_S = 15
 #: The interval of checkpoints, plus the time to write one.
 CHECKPOINT_DUE_S = 80
-CGROUPS = pathlib.Path("/sys/fs/cgroup")
-
-
-@contextlib.contextmanager
-def limited(node: Node, limit_mb: int) -> Iterator[None]:
-    """Makes a node start in a cgroup with a memory limit, and reports the OOM kills afterwards."""
-    if (CGROUPS / "cgroup.controllers").exists():
-        # In version 2, a cgroup that has processes cannot have children, so the new one goes to the top level.
-        parent, limit, events = CGROUPS, "memory.max", "memory.events"
-        (CGROUPS / "cgroup.subtree_control").write_text("+memory")
-    else:
-        own = pathlib.Path("/proc/self/cgroup").read_text().partition(":memory:/")[2].partition("\n")[0]
-        parent, limit, events = CGROUPS / "memory" / own, "memory.limit_in_bytes", "memory.oom_control"
-    (group := parent / f"quiver-bench-{os.getpid()}").mkdir()
-    try:
-        (group / limit).write_text(str(limit_mb << 20))
-        node.wrap(f"echo $$ >{group}/cgroup.procs && exec")
-        yield
-    finally:
-        show({"OOM kills": usage.counter(group / events, "oom_kill")})
-        group.rmdir()
 
 
 def show_memory(node: Node, when: str, points: int = 0) -> None:
@@ -87,7 +65,7 @@ def load(arguments: argparse.Namespace) -> None:
         show_memory(node, when, data.points)
         search(node, arguments.ef, *data.search_flags())
 
-    with limited(node, arguments.limit_mb) if arguments.limit_mb else contextlib.nullcontext(), node:
+    with limited(node, arguments.limit_mb), node:
         show_memory(node, "empty")
         node.bench("load", *data.load_flags(), *payloads, *arguments.load_flags)
         loaded_at = time.time()

@@ -3,7 +3,6 @@
 import argparse
 import contextlib
 import itertools
-import os
 import pathlib
 import random
 import time
@@ -66,10 +65,7 @@ def recover_snapshot(node: Node) -> Figures:
 
 
 def other_starts(node: Node, queries: Queries, arguments: argparse.Namespace) -> Figures:
-    os.sync()
-    for file in node.files():
-        with open(file, "rb") as opened:
-            os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    node.evict_files()
     figures = {"disk MiB": sum(file.stat().st_size for file in node.files()) / 2**20} | start(node, queries, "cold page cache")
     if arguments.restore:
         figures |= recover_snapshot(node)

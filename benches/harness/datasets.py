@@ -88,6 +88,16 @@ def clustered(points: int) -> Rows:
     return np.concatenate([block(1 + number, block_size) for number in range(-(-points // block_size))])[:points], block(0, QUERIES)
 
 
+def wide_clustered(points: int) -> Rows:
+    """Returns the clusters rotated into 768 dimensions, with noise in all of them, and scaled to length 1."""
+    rng, (base, queries) = np.random.default_rng(21), clustered(points)
+    rotation = np.linalg.qr(rng.standard_normal((768, base.shape[1])))[0].T.astype(np.float32)
+    rows = np.concatenate([queries, base]) @ rotation
+    for block in np.split(rows, range(10_000, len(rows), 10_000)):
+        block[:] = unit(block + 0.02 * rng.standard_normal(block.shape, dtype=np.float32))
+    return rows[QUERIES:], rows[:QUERIES]
+
+
 def embed(texts: list[str], layers: int) -> Rows:
     """Concatenates the model's last layers, each summed over the tokens. The first texts become the queries."""
     hub, onnx, runtime, tokenizers = map(importlib.import_module, ["huggingface_hub", "onnx", "onnxruntime", "tokenizers"])
@@ -161,6 +171,7 @@ SOURCES = {
     "wide-text": DataSet("wide-text", "cosine", 100_000, 1_536, lambda points: manuals(points, 4)),
     "sentences": DataSet("sentences", "cosine", 115_000, 384, sentences),
     "clustered": DataSet("clustered", "euclid", 1_000_000, 128, clustered),
+    "wide-clustered": DataSet("wide-clustered", "cosine", 1_000_000, 768, wide_clustered),
 }
 
 
@@ -177,10 +188,10 @@ def nearest(base: np.ndarray, queries: np.ndarray, metric: str) -> np.ndarray:
 
 
 def prepare(key: str, points: int = 0) -> DataSet:
-    """Returns a data set, or its first points. Only the synthetic one can be larger than its usual size."""
+    """Returns a data set, or its first points. Only the synthetic ones can be larger than their usual size."""
     data = SOURCES[key]
     if points:
-        data = dataclasses.replace(data, points=points if key == "clustered" else min(points, data.points))
+        data = dataclasses.replace(data, points=points if key.endswith("clustered") else min(points, data.points))
     if not (directory := data.path("base").parent).exists():
         print(f"Preparing {data.points:,} points of {data.name}", file=sys.stderr)
         base, queries = (np.ascontiguousarray(rows, "<f4") for rows in data.generate(data.points))

@@ -5,6 +5,7 @@ import gzip
 import hashlib
 import http.client
 import json
+import os
 import pathlib
 import re
 import shlex
@@ -117,6 +118,13 @@ class Node(Server):
 
     def files(self, directory: str = "") -> list[pathlib.Path]:
         return [file for file in (self.storage / directory).rglob("*") if file.is_file()]
+
+    def evict_files(self) -> None:
+        """Removes the node's files from the page cache."""
+        for file in self.files():
+            with open(file, "rb") as opened:
+                os.fsync(opened.fileno())
+                os.posix_fadvise(opened.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def active_replicas(self, path: str) -> int:
         return sum(shard["state"] == "Active" for shard in self.call("GET", f"{path}/cluster")["local_shards"])
