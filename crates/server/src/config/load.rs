@@ -108,7 +108,7 @@ fn file(path: &Path, defaults: &Figment) -> Result<Settings, ConfigError> {
 
 fn yaml(text: &str, from: String, defaults: &Figment) -> Result<Settings, ConfigError> {
     // YAML would parse it as null.
-    let is_empty = text.lines().all(|line| line.trim().is_empty() || line.trim_start().starts_with('#'));
+    let is_empty = text.split(['\n', '\r']).all(|line| line.trim().is_empty() || line.trim_start().starts_with('#'));
     let Sections(sections) = Yaml::from_str(if is_empty { "{}" } else { text })
         .map_err(|error| ConfigError::Syntax { from: from.clone(), why: error.to_string() })?;
     checked(sections, from, defaults)

@@ -37,6 +37,12 @@ fn without_sources_all_settings_have_their_defaults() {
 }
 
 #[test]
+fn a_comment_ends_at_a_carriage_return() {
+    let config = load_from("# Settings\rservice:\r  api_key: secret\r", "", Flags::default()).unwrap();
+    assert_eq!(config.service.api_key.as_deref(), Some("secret"));
+}
+
+#[test]
 fn flags_override_the_environment_which_overrides_the_file() {
     let yaml = "service: {http_port: 1, grpc_port: 2, max_request_size_mb: 3}\nlog_level: debug\n";
     let env = "QUIVER__SERVICE__GRPC_PORT=20 QUIVER__SERVICE__MAX_REQUEST_SIZE_MB=30";
