@@ -24,6 +24,7 @@ use quiver_service::{PointCopy, SHARDS_PER_COLLECTION_MAX};
 use serde_json::{Map, Value};
 
 use crate::inference::{Models, Purpose};
+use crate::reserved_key;
 use crate::status::{ApiError, Failure};
 
 /// Levels of nested filters. Evaluation recurses once per level.
@@ -400,22 +401,11 @@ pub fn payload(errors: &mut ValidationErrors, members: Map<String, Value>, key: 
         let text = format!("a payload may be {PAYLOAD_DEPTH_MAX} levels deep, this one is {depth}");
         return errors.add(ApiError::wrong_input(text));
     }
-    let is_in_path =
-        key.is_some_and(|key| key.rest.iter().any(|step| matches!(step, Segment::Key(key) if key == RESERVED_KEY)));
-    if is_in_path || has_reserved_key(&members) {
-        return errors.add(ApiError::wrong_input(format_args!("a payload cannot have the key `{RESERVED_KEY}`")));
+    if let Some(key) = key {
+        let rest = key.rest.iter().filter_map(|step| if let Segment::Key(name) = step { Some(name) } else { None });
+        rest.chain([&key.first]).try_for_each(|name| reserved_key::check(errors, name))?;
     }
     Ok(Payload(members))
-}
-
-/// serde_json gives this key a special meaning, so an object that has it could not be read back from the log.
-const RESERVED_KEY: &str = "$serde_json::private::RawValue";
-
-fn has_reserved_key(members: &Map<String, Value>) -> bool {
-    fn is_in(value: &Value) -> bool {
-        value.as_object().is_some_and(has_reserved_key) || value.as_array().is_some_and(|items| items.iter().any(is_in))
-    }
-    members.iter().any(|(key, value)| key == RESERVED_KEY || is_in(value))
 }
 
 /// The nesting `depth` of a filter; the outermost has 1.
@@ -566,6 +556,9 @@ pub fn strict_mode(errors: &mut ValidationErrors, at: At<'_>, config: &StrictMod
     if let Some(percent) = config.max_resident_memory_percent {
         checks.push(within(errors, at.field("max_resident_memory_percent"), percent, 1, 100).map(drop));
     }
+    let names = config.multivector_config.iter().flat_map(|limits| limits.keys());
+    let names = names.chain(config.sparse_config.iter().flat_map(|limits| limits.keys()));
+    checks.extend(names.map(|name| reserved_key::check(errors, name)));
     let (rows, lengths) = (at.field("multivector_config"), at.field("sparse_config"));
     let (rows, lengths) = (rows.member(), lengths.member());
     for limit in config.multivector_config.iter().flatten().filter_map(|(_, limits)| limits.max_vectors) {

@@ -7,6 +7,7 @@ use quiver_model::datetime::Timestamp;
 use quiver_service::{BackupError, InitFrom, Service};
 use serde::de::DeserializeOwned;
 
+use crate::reserved_key;
 use crate::status::ApiError;
 
 /// `distinct` and `stats` of a count.
@@ -54,7 +55,7 @@ pub(crate) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
 
 /// The same, of one that has the JSON of its member.
 pub(crate) fn json<T: DeserializeOwned>(headers: &HeaderMap, name: &str) -> Result<Option<T>, ApiError> {
-    let parsed = headers.get(name).map(|value| serde_json::from_slice(value.as_bytes())).transpose();
+    let parsed = headers.get(name).map(|value| reserved_key::parse_json(value.as_bytes())).transpose();
     parsed.map_err(|error| ApiError::malformed(format_args!("Format error in header {name}: {error}")))
 }
 

@@ -17,6 +17,7 @@ mod counts;
 mod expiry;
 mod headers;
 mod preconditions;
+mod reserved_key;
 pub mod offload;
 pub mod grpc;
 pub mod inference;

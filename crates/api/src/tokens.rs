@@ -17,6 +17,7 @@ use serde_json::{Map, Value};
 
 use crate::key_set::CurrentKeys;
 use crate::limiter::Limiter;
+use crate::reserved_key;
 
 /// Clocks of those who make tokens may differ from ours by this much, in seconds.
 const LEEWAY_S: f64 = 30.0;
@@ -266,7 +267,7 @@ fn parts(text: &str) -> Option<Parts<'_>> {
 
 /// A part of a token.
 fn decoded<T: DeserializeOwned>(part: &str) -> Option<T> {
-    serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(part).ok()?).ok()
+    reserved_key::parse_json(&BASE64_URL_SAFE_NO_PAD.decode(part).ok()?).ok()
 }
 
 impl AccessRule {

@@ -8,6 +8,7 @@ use serde_json::{Map, Number, Value};
 use super::pb;
 use super::pb::value::Kind;
 use crate::checks::{self, Checked, ValidationErrors};
+use crate::reserved_key;
 use crate::status::ApiError;
 
 /// Levels of nested messages that every client can decode. An entry of a map is a message, too.
@@ -25,6 +26,7 @@ pub(super) fn object_from_wire(
     errors: &mut ValidationErrors,
     wire: BTreeMap<String, pb::Value>,
 ) -> Checked<Map<String, Value>> {
+    wire.keys().try_for_each(|key| reserved_key::check(errors, key))?;
     wire.into_iter().map(|(key, value)| Ok((key, value_from_wire(errors, value)?))).collect()
 }
 

@@ -25,6 +25,7 @@ use super::schemas::{any_of, schema};
 use super::unknown_fields::{self, Kind, UnknownField};
 use crate::checks::{self, At, Checked, ValidationErrors};
 use crate::plan::{self, PlanOut};
+use crate::reserved_key;
 use crate::status::ApiError;
 use crate::{headers, offload};
 
@@ -384,7 +385,7 @@ pub(super) fn parse<B: DeserializeOwned>(bytes: &[u8]) -> Result<B, ApiError> {
     if UTF_16.iter().any(|mark| bytes.starts_with(mark)) {
         return Err(format_error("the text is UTF-16, and must be UTF-8"));
     }
-    let parsed = serde_json::from_slice(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes));
+    let parsed = reserved_key::parse_json(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes));
     parsed.map_err(|error| format_error(without_type_names(&error.to_string())))
 }
 

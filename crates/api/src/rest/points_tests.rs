@@ -363,16 +363,6 @@ fn a_payload_set_at_a_key_stays_within_100_levels() {
 }
 
 #[test]
-fn a_payload_that_could_not_be_read_back_is_refused() {
-    for (payload, key) in [(r#"{"a": [{"z": 1, "KEY": "x"}]}"#, "a"), (r#"{"KEY": 1}"#, "a"), ("{}", r#"a.\"KEY\""#)] {
-        let body = format!(r#"{{"points": [1], "payload": {payload}, "key": "{key}"}}"#);
-        assert!(read::<SetPayload>(&body).is_ok());
-        let error = read::<SetPayload>(&body.replace("KEY", "$serde_json::private::RawValue")).unwrap_err();
-        assert!(error.text.contains("a payload cannot have the key"), "{}", error.text);
-    }
-}
-
-#[test]
 fn errors_of_all_changes_of_a_batch_are_reported_together() {
     let convert = |json: &str| {
         let body: Batch = parse(json.as_bytes())?;

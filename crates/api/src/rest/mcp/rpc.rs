@@ -6,6 +6,8 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::reserved_key;
+
 const PARSE_ERROR: i32 = -32700;
 const INVALID_REQUEST: i32 = -32600;
 pub(super) const METHOD_NOT_FOUND: i32 = -32601;
@@ -25,7 +27,7 @@ pub(super) struct Message {
 
 impl Message {
     pub(super) fn parse(body: &[u8]) -> Result<Message, Error> {
-        let value: Value = serde_json::from_slice(body).map_err(|error| Error::new(PARSE_ERROR, error))?;
+        let value: Value = reserved_key::parse_json(body).map_err(|error| Error::new(PARSE_ERROR, error))?;
         if ["method", "result", "error"].iter().all(|member| value[member].is_null()) {
             return Err(Error::new(INVALID_REQUEST, "expected one object with a `method`; batches are not supported"));
         }
