@@ -38,7 +38,7 @@ test: ## Run every check that a change must pass
 	@scripts/setup build python node network gpu browser
 	@scripts/test
 
-release-check: ## Run the additional checks of a release: packages, the rolling upgrade, the longest tests, optional features and advisories
+release-check: ## Run the checks of a release: the commands of the README, packages, the rolling upgrade, the longest tests, optional features and advisories
 	@scripts/setup build package python network
 	@scripts/release-check
 
