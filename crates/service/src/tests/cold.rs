@@ -127,6 +127,7 @@ async fn a_cold_collection_leaves_the_node_and_wakes_with_its_points_graphs_and_
         control.logs.shards().len() == 1 && control.points.shards().unwrap().len() <= 1
     })
     .await;
+    drop(control);
 
     let node = node.reopen().await;
     let report = node.service.collection_report("c").await.unwrap();

@@ -428,6 +428,7 @@ async fn a_replica_that_damage_has_stopped_does_not_keep_the_other_one_of_two_fr
     // As if it had met the damage while it applied a write.
     control.storage().report_corruption("a test".to_owned());
     control.node.stop_group(shard).await;
+    drop(control);
     // There is a third node, but the replica cannot move there.
     assert!(damage(&damaged).await.contains("a test"));
     let (folder, address, _) = stop(damaged).await;
