@@ -1,4 +1,4 @@
-//! Quiver's own gRPC fields, and the metadata that stands for them (docs/protocol/transport.md, "Fields and headers").
+//! Quiver's own gRPC fields, and the metadata that stands for them (docs/protocol.md, "Fields and headers").
 
 use prost_types::Timestamp;
 use quiver_proto::qdrant as pb;

@@ -26,7 +26,7 @@ def headings():
 
 def named():
     """The headings that the tests name."""
-    text = "\n".join(path.read_text() for path in TESTS.glob("*/*.py"))
+    text = "\n".join(path.read_text() for path in [*TESTS.glob("*/*.py"), *TESTS.glob("it/*.rs")])
     found = re.findall(r'docs/protocol\.md, "(.+?)"|^# --- (.+) ---$', text, re.MULTILINE)
     return {cited or above for cited, above in found}
 
