@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use quiver_core::memory::Memory;
-use quiver_model::ShardId;
+use quiver_model::{CollectionConfig, ShardId};
 use quiver_paging::checkpoint::Join;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
@@ -167,6 +167,13 @@ impl Replica {
     /// As [`Replica::export`], without the indexes. Fails rather than use up the reserve of the device.
     pub fn export_points(&self, folder: &Path) -> Result<Option<Vec<u8>>, StorageError> {
         self.shard().applier.whole_view().dump_beside_reserve(folder, false, || Ok(()))
+    }
+
+    /// Prepares a shard that was opened without indexes for its export to a collection with these settings. Its log may have ended before or
+    /// after a vector was added or dropped, so this removes the vectors that the collection lacks, and adopts its counts of drops.
+    /// Afterwards the replica can only be exported.
+    pub fn fit_vectors(&self, config: &CollectionConfig) -> Result<(), StorageError> {
+        self.shard().maintenance.fit_vectors(config)
     }
 
     /// Replaces the state by the one that [`Replica::export`] wrote into `folder` at `position`: completely or, after

@@ -14,7 +14,7 @@ use quiver_model::collection::{
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::{FieldIndexKind, FieldIndexSchema, IntegerParams, PlacementParams};
 use quiver_model::write::Precondition;
-use quiver_model::{CollectionConfig, Metric, Path, PayloadSelector, PointId, PointOp, Record, VectorSelector};
+use quiver_model::{CollectionConfig, Metric, Path, PayloadSelector, PointId, PointOp, Record, Vector, VectorSelector};
 use tempfile::TempDir;
 
 use super::backups::{archived_in, contents, done, files, filled, moment, points, three_members, to};
@@ -399,6 +399,43 @@ async fn a_fork_of_a_backup_rebuilds_no_graph() {
     service.update_collection("fork", diff, None, None).await.unwrap();
     assert_eq!((cold_shards(&service, "fork"), contents(&service, "fork").await), (2, want));
     assert_eq!(service.collection_report("fork").await.unwrap().indexed_vector_count, 4_600);
+}
+
+/// The logs of a lost cluster end at different times.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forked_backup_whose_log_is_ahead_of_the_settings_gets_the_vectors_of_the_settings() {
+    let (folder, archive) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let service = Service::open(archived_in(folder.path(), archive.path())).await.unwrap();
+    let vectors = config(1, &[("", 2, Metric::Dot), ("dropped", 2, Metric::Dot)]);
+    service.create_collection(name_of("c"), vectors, None).await.unwrap();
+    let with = |id: u64, name: &str| {
+        let mut point = point(id, &[1.0, 2.0]);
+        point.vectors.insert(name.to_owned(), Vector::Dense(vec![3.0, 4.0]));
+        upsert(vec![point])
+    };
+    let add = async |collection: &str| {
+        let vector = NewVector::Dense(VectorParams::new(2, Metric::Dot));
+        service.create_vector(collection, "added".to_owned(), vector, WAIT).await.unwrap();
+    };
+    service.write("c", with(1, "dropped"), WAIT).await.unwrap();
+    service.backups().stop_backups().await;
+    service.backups().archive_due_logs(true).await;
+    let cluster = service.backups().archive_name();
+    let meta_files = || BTreeSet::<PathBuf>::from_iter(files(&archive.path().join(&cluster).join("0")));
+    let earlier = meta_files();
+    service.delete_vector("c", "dropped".to_owned(), WAIT).await.unwrap();
+    add("c").await;
+    service.write("c", with(2, "added"), WAIT).await.unwrap();
+    service.backups().archive_due_logs(true).await;
+    meta_files().difference(&earlier).for_each(|path| std::fs::remove_file(path).unwrap());
+
+    done(service.fork_backup(Restore { cluster: Some(cluster), ..to(None, "copy") })).await.unwrap();
+    add("copy").await;
+    service.write("copy", with(3, "dropped"), WAIT).await.unwrap();
+    let names: Vec<Vec<String>> =
+        contents(&service, "copy").await.into_iter().map(|one| one.vectors.unwrap().into_keys().collect()).collect();
+    assert_eq!(names, [vec![""], vec![""], vec!["", "dropped"]]);
+    service.shutdown().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

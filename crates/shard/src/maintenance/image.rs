@@ -11,17 +11,18 @@ use std::sync::Arc;
 
 use quiver_core::index::{SavedLinks, VECTORS_SUFFIX, VectorSettings};
 use quiver_model::vector::split_stored_name;
-use quiver_model::{Slot, VectorName};
+use quiver_model::{CollectionConfig, Slot, VectorName};
 use quiver_paging::slots::{Ids, Slots};
 use quiver_storage::{DUMP_FILE, PointHead, ShardStore, StorageError};
 
-use super::Maintenance;
 use super::checkpoint::{PREFIX, SLOTS_FILE, file, newest, stamps, storage_error};
 use super::coverage::{APPLIED_FILE, EXACT_FILE};
 use super::dump::PointsView;
 use super::graphs::{GraphPart, show_rows};
+use super::{Maintenance, SWEEP_KEYS_MAX};
 use crate::ReadError;
 use crate::resharding::ReshardingState;
+use crate::state::dropped::Dropped;
 use crate::state_entry::StateEntry;
 
 /// In an image, this separates the name of the checkpoint from that of its file.
@@ -59,6 +60,23 @@ impl Maintenance {
             }
         }
         Ok(known.linked_at)
+    }
+
+    /// See [`Replica::fit_vectors`](crate::Replica::fit_vectors).
+    pub(crate) fn fit_vectors(&self, config: &CollectionConfig) -> Result<(), StorageError> {
+        let (store, metadata) = (&self.state.store, self.state.metadata.load());
+        let (names, dropped) = (config.stored_names(), Dropped(config.dropped_vectors.clone()));
+        if metadata.dropped == dropped && metadata.without_column.is_subset(&names) {
+            return Ok(());
+        }
+        let is_unwanted = |stored: &str| !names.contains(stored) || !metadata.dropped.is_live(stored);
+        let mut from = None;
+        while let Some(next) = store.remove_vectors(from, SWEEP_KEYS_MAX, &is_unwanted)? {
+            from = Some(next);
+        }
+        let mut batch = store.batch();
+        dropped.put(&mut batch);
+        store.commit(batch)
     }
 }
 

@@ -24,7 +24,7 @@ use crate::state_entry::StateEntry;
 
 /// How many vectors of each name have been dropped, as of an entry of the log. Names without any are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Dropped(BTreeMap<VectorName, Incarnation>);
+pub(crate) struct Dropped(pub(crate) BTreeMap<VectorName, Incarnation>);
 
 impl StateEntry for Dropped {
     const NAME: &'static [u8] = b"dropped_vectors";

@@ -206,13 +206,14 @@ impl Backups {
                 tracing::warn!(%shard, %error, "cannot read the archived indexes of a shard, so they are rebuilt");
                 None
             });
+        let counts = cold_counts(&collection.config, &points).map_err(|error| from_read(error, "a restore"))?;
+        replayed.machine.fit_vectors(&collection.config)?;
         match indexes {
             Some(_) => replayed.machine.export_points(folder.path())?,
             // The shard may have the checkpoint of the image that it began with.
             None => replayed.machine.export(folder.path())?,
         };
         distrust_image(folder.path()).map_err(failed)?;
-        let counts = cold_counts(&collection.config, &points).map_err(|error| from_read(error, "a restore"))?;
         // The indexes may be later than the points, and new writes must not repeat the versions that they name.
         let (name, index) = (self.new_image_name(), last.max(indexes.unwrap_or(0)));
         Ok((folder, Image { name, index, size: 0, checksum: 0, settings: 0, is_indexed: false, counts }))
