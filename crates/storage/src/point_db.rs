@@ -11,7 +11,8 @@
 //!
 //! The points of one shard are in `shard_store`, changes of them in `batch`, consistent scans in `view`, files with a whole
 //! shard in `dump`, what is left of a damaged one in `salvage`, and a database without damaged tables in `renewal`.
-//! `reclaim` frees the disk space of what was deleted, and `erase_deleted` erases all of it on request.
+//! `reclaim` frees the disk space of what was deleted, and `erase_deleted` erases all of it on request. `vector_reads`
+//! serves the searches that rescore from this database.
 //!
 //! What it deliberately does not do: know collections, validate points, or synchronise writers (only one thread
 //! applies).
@@ -25,6 +26,7 @@ mod renewal;
 mod salvage;
 mod scan;
 mod shard_store;
+mod vector_reads;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,10 +45,12 @@ use crate::values::{self, DecodeError};
 use crate::{erasure, keys, zeros};
 use scan::Scan;
 use shard_store::ShardCopy;
+use vector_reads::Locations;
 
 pub use batch::ShardBatch;
 pub use dump::{DUMP_FILE, verify_dump};
 pub use shard_store::ShardStore;
+pub use vector_reads::DenseVectors;
 pub use view::ReadView;
 
 const IDS: &str = "ids";
@@ -109,6 +113,7 @@ struct Store {
     deleted_bytes: AtomicU64,
     /// Blob files whose vectors were written anew, and that an open view has kept since.
     rewritten: Mutex<BTreeSet<u64>>,
+    locations: Locations,
 }
 
 /// Flushes are numbered by their start. `succeeded` is the highest number of a successful one.
@@ -150,6 +155,7 @@ impl PointDb {
             writing: RwLock::default(),
             deleted_bytes: AtomicU64::new(0),
             rewritten: Mutex::default(),
+            locations: Locations::new(),
         };
         *store.second_copies.lock() = store.stored_second_copies()?;
         Ok(PointDb { store: Arc::new(store) })
@@ -175,7 +181,8 @@ impl PointDb {
 
     /// What it has in memory.
     pub fn memory(&self) -> DbMemory {
-        self.store.rocks.memory(&FAMILIES)
+        let locations = DbMemory { table_index_bytes: self.store.locations.memory_bytes(), ..DbMemory::default() };
+        self.store.rocks.memory(&FAMILIES) + locations
     }
 
     /// How many flushes have begun. [`PointDb::has_flushed_since`] tells when what was written before is durable.
@@ -403,8 +410,10 @@ fn schema(settings: &DbSettings, compacts: bool) -> Schema {
     let cache = Cache::new_lru_cache(settings.block_cache_bytes);
     let mut options = common_options();
     options.set_atomic_flush(true);
+    // RocksDB reads blobs one at a time, so a scan of vectors is fast only if the kernel reads ahead.
+    options.set_advise_random_on_open(false);
     let families = FAMILIES.map(|name| {
-        // Vectors are read from the indexes.
+        // Vectors are read from the indexes, or through `vector_reads`.
         let mut family = family_options(settings, (name != VECTORS).then_some(&cache), name == IDS || name == PAYLOADS);
         family.set_disable_auto_compactions(!compacts);
         family.set_level_zero_file_num_compaction_trigger(NEW_TABLES_MAX);

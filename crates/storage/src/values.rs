@@ -11,6 +11,7 @@
 //!   the log index (u64 LE) of an entry and 0 of everything else, so an entry under a wrong index is detected.
 
 use half::f16;
+use half::slice::HalfFloatSliceExt;
 use quiver_model::{MultiVector, PointVersion, SparseVector, Vector};
 
 /// Written into the first byte of every value; also the version of the database folders.
@@ -154,6 +155,22 @@ pub(crate) fn decode_vector(bytes: &[u8]) -> Result<Vector, DecodeError> {
     }
 }
 
+/// Returns the length of a stored dense vector.
+pub(crate) fn dense_bytes(dimensions: usize, bytes_per_dimension: usize) -> usize {
+    2 + dimensions * bytes_per_dimension
+}
+
+/// Decodes the dense vector with which `bytes` begin.
+pub(crate) fn decode_dense_prefix(bytes: &[u8], dimensions: usize) -> Option<Vec<f32>> {
+    let (&number_type, rest) = checked_version(bytes).ok()?.split_first()?;
+    let bytes_per_dimension = match number_type {
+        NUMBERS_U8 => 1,
+        NUMBERS_F16 => 2,
+        _ => 4,
+    };
+    decode_values(number_type, rest.get(..dimensions * bytes_per_dimension)?).ok()
+}
+
 fn decode_values(number_type: u8, bytes: &[u8]) -> Result<Vec<f32>, DecodeError> {
     let uneven = DecodeError::Malformed("a vector that ends within a number");
     match number_type {
@@ -162,7 +179,7 @@ fn decode_values(number_type: u8, bytes: &[u8]) -> Result<Vec<f32>, DecodeError>
             _ => Err(uneven),
         },
         NUMBERS_F16 => match bytes.as_chunks() {
-            (chunks, []) => Ok(chunks.iter().map(|chunk| f16::from_le_bytes(*chunk).to_f32()).collect()),
+            (chunks, []) => Ok(chunks.iter().map(|chunk| f16::from_le_bytes(*chunk)).collect::<Vec<_>>().to_f32_vec()),
             _ => Err(uneven),
         },
         NUMBERS_U8 => Ok(bytes.iter().map(|value| f32::from(*value)).collect()),

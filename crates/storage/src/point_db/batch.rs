@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quiver_model::point::vectors_bytes;
-use quiver_model::{NamedVectors, Payload, PointId, Vector};
+use quiver_model::{NamedVectors, Payload, PointId, Vector, VectorName};
 
 use super::shard_store::{ShardStore, payload_from_stored};
 use super::{IDS, META, PAYLOADS, VECTORS, bytes_from_stored};
@@ -92,13 +92,10 @@ impl ShardBatch {
 
     /// Removes all vectors of a point.
     pub fn delete_vectors(&mut self, id: &PointId) -> Result<(), StorageError> {
-        self.delete_known_vectors(id, &self.vectors(id)?);
-        Ok(())
-    }
-
-    fn delete_known_vectors(&mut self, id: &PointId, vectors: &NamedVectors) {
-        self.deleted_bytes += vectors_bytes(vectors) as u64;
+        let vectors = self.vectors(id)?;
+        self.deleted_bytes += vectors_bytes(&vectors) as u64;
         vectors.keys().for_each(|name| self.delete_vector(id, name));
+        Ok(())
     }
 
     /// Removes a point: head, payload and all vectors, also if they are damaged.
@@ -107,13 +104,16 @@ impl ShardBatch {
             Err(error) if error.is_damage() => self.unreadable.push(id.clone()),
             deleted => deleted?,
         }
-        self.delete_known_point(id, &NamedVectors::new());
+        self.delete_known_point(id, &[]);
         Ok(())
     }
 
-    /// Removes a point that has exactly these vectors. Unlike [`ShardBatch::delete_point`], it reads nothing.
-    pub fn delete_known_point(&mut self, id: &PointId, vectors: &NamedVectors) {
-        self.delete_known_vectors(id, vectors);
+    /// Removes a point that has exactly the vectors with these names and sizes. Unlike [`ShardBatch::delete_point`], it reads nothing.
+    pub fn delete_known_point(&mut self, id: &PointId, vectors: &[(VectorName, usize)]) {
+        for (name, bytes) in vectors {
+            self.deleted_bytes += *bytes as u64;
+            self.delete_vector(id, name);
+        }
         self.delete(IDS, keys::point(self.store.prefix, id));
         self.delete(PAYLOADS, keys::point(self.store.prefix, id));
     }

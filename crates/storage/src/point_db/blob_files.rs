@@ -26,7 +26,7 @@ pub(super) type Record = (Vec<u8>, Vec<u8>);
 pub(super) struct BlobFile {
     /// Newer files have higher ones.
     pub(super) number: u64,
-    path: PathBuf,
+    pub(super) path: PathBuf,
     record_count: u64,
     pub(super) bytes: u64,
     /// Of values that are deleted or overwritten. They count once a compaction has removed their keys.
@@ -56,6 +56,11 @@ impl BlobFile {
         self.bytes.saturating_sub(self.garbage_bytes)
     }
 
+    /// Returns the offset at which its records end.
+    pub(super) fn file_bytes(&self) -> u64 {
+        FILE_HEADER_BYTES as u64 + self.bytes
+    }
+
     /// Whether at least one byte in so many is garbage.
     pub(super) fn has_garbage(&self, one_in: u64) -> bool {
         self.garbage_bytes * one_in >= self.bytes
@@ -70,6 +75,15 @@ impl BlobFile {
         };
         let mut file = open().ok();
         (0..self.record_count).map_while(move |_| self.read_record(file.as_mut()?).ok())
+    }
+
+    /// Returns the same records, each with the offset of its value.
+    pub(super) fn records_with_offsets(&self) -> impl Iterator<Item = (Record, u64)> {
+        self.records().scan(FILE_HEADER_BYTES as u64, |end, (key, value)| {
+            *end += (RECORD_HEADER_BYTES + key.len() + value.len()) as u64;
+            let offset = *end - value.len() as u64;
+            Some(((key, value), offset))
+        })
     }
 
     fn read_record(&self, file: &mut impl Read) -> io::Result<Record> {

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
+use quiver_core::index::Column;
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::ids::SlotRange;
 use quiver_model::point::{payload_bytes, vectors_bytes};
@@ -598,7 +599,7 @@ impl<'a> Edit<'a> {
                 }
                 Pending::Deleted => {
                     if let Some(location) = location {
-                        match self.all_vectors_in_memory(&pin, location.slot) {
+                        match self.indexed_vectors(&pin, location.slot) {
                             Some(vectors) => batch.delete_known_point(&id, &vectors),
                             None => batch.delete_point(&id)?,
                         }
@@ -640,14 +641,18 @@ impl<'a> Edit<'a> {
         Ok(())
     }
 
-    /// Returns the vectors of a slot, unless the store may have others for its point.
-    fn all_vectors_in_memory(&self, pin: &Pin<'_>, slot: Slot) -> Option<NamedVectors> {
+    /// Returns the names and sizes of a slot's vectors, unless the store may have others for its point. It reads none from the disk.
+    fn indexed_vectors(&self, pin: &Pin<'_>, slot: Slot) -> Option<Vec<(VectorName, usize)>> {
         // Dropped vectors have no column, but stay in the store until they are swept.
         if !self.columns_match_store || self.dropped != Dropped::default() || self.state.store.has_damage() {
             return None;
         }
         let columns = self.state.columns.read();
-        Some(columns.iter().filter_map(|(stored, column)| Some((stored.clone(), column.vector(pin, slot)?))).collect())
+        let bytes = |column: &Column| match column.dense() {
+            Some(index) => index.has(slot).then(|| index.params().dim * size_of::<f32>()),
+            None => column.vector(pin, slot).map(|vector| vectors_bytes(&[(String::new(), vector)].into())),
+        };
+        Some(columns.iter().filter_map(|(stored, column)| Some((stored.clone(), bytes(column)?))).collect())
     }
 
     /// Adds a changed point to `batch`. `location`: where it was before. Returns what changes in memory.

@@ -1,0 +1,162 @@
+//! The table that tells in which file and at which offset each vector of a node is stored.
+//!
+//! It has an entry for every dense vector in RocksDB's files, including overwritten ones, and none for those that are still in a memtable.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+use rocksdb::properties;
+
+use super::file::{Listed, VectorFile};
+use super::reads::{Read, Reads};
+use crate::StorageError;
+use crate::point_db::VECTORS;
+use crate::rocks::Rocks;
+
+/// The directory beside the database in which the records of its files are saved.
+pub(super) const DIRECTORY: &str = "locations";
+/// The table is split, so that growing a part takes little time and little extra memory.
+const PART_COUNT: usize = 64;
+/// The files may take one in so many of the descriptors that the process may open, with two for each.
+const DESCRIPTORS_ONE_IN: u64 = 4;
+
+#[derive(Clone, Copy)]
+struct Location {
+    file: u32,
+    offset: u32,
+}
+
+/// No other lock is taken under those of `parts` and `files`.
+pub(in crate::point_db) struct Locations {
+    is_enabled: AtomicBool,
+    /// The locations by the tags of their vectors.
+    parts: [RwLock<HashMap<u32, Location>>; PART_COUNT],
+    /// The files that have vectors, by their numbers.
+    files: RwLock<BTreeMap<u32, Arc<VectorFile>>>,
+    known: Mutex<Known>,
+    reads: Reads,
+}
+
+/// What the last update has seen.
+#[derive(Default)]
+struct Known {
+    /// A number that RocksDB changes whenever it adds or removes files, and whether the table was enabled.
+    state: Option<(u64, bool)>,
+    files: BTreeSet<u32>,
+}
+
+impl Locations {
+    pub(in crate::point_db) fn new() -> Locations {
+        Locations {
+            is_enabled: AtomicBool::new(false),
+            parts: std::array::from_fn(|_| RwLock::default()),
+            files: RwLock::default(),
+            known: Mutex::default(),
+            reads: Reads::default(),
+        }
+    }
+
+    pub(super) fn enable(&self) {
+        self.is_enabled.store(true, Ordering::Relaxed);
+    }
+
+    pub(in crate::point_db) fn memory_bytes(&self) -> u64 {
+        let buckets = self.parts.iter().map(|part| part.read().capacity() * 8 / 7).sum::<usize>();
+        (buckets * (size_of::<(u32, Location)>() + 1)) as u64
+    }
+
+    /// Reads up to `len` bytes for each tag that has a location, and passes them to `take` with the position of the tag.
+    pub(super) fn read(&self, tags: impl Iterator<Item = u32>, len: usize, take: &mut dyn FnMut(usize, &[u8])) {
+        let read = |(nth, tag): (usize, u32)| {
+            let Location { file, offset } = *self.part(tag).read().get(&tag)?;
+            let (file, offset) = (Arc::clone(self.files.read().get(&file)?), u64::from(offset));
+            Some(Read { nth, tag, len: len.min(file.bytes.checked_sub(offset)? as usize), file, offset })
+        };
+        self.reads.run(tags.enumerate().filter_map(read).collect(), take);
+    }
+
+    fn part(&self, tag: u32) -> &RwLock<HashMap<u32, Location>> {
+        &self.parts[tag as usize % PART_COUNT]
+    }
+
+    pub(super) fn update(
+        &self,
+        rocks: &Rocks,
+        page_cache_bytes: u64,
+        is_stopped: &dyn Fn() -> bool,
+    ) -> Result<(), StorageError> {
+        let (mut known, is_enabled) = (self.known.lock(), self.is_enabled.load(Ordering::Relaxed));
+        let version = rocks.db.property_int_value_cf(rocks.family(VECTORS), properties::CURRENT_SUPER_VERSION_NUMBER);
+        let state = version.map_err(|error| rocks.error(&error))?.map(|version| (version, is_enabled));
+        if state != known.state {
+            let (listed, directory) = (Listed::all(rocks)?, rocks.folder().with_file_name(DIRECTORY));
+            let in_use: BTreeSet<u32> = listed.iter().map(|file| file.number).collect();
+            // A compaction moves vectors to new files, so these are added before the old ones are removed.
+            for file in listed.into_iter().filter(|file| is_enabled && known.files.insert(file.number)) {
+                self.add(file, &directory);
+                self.reads.set_memory(page_cache_bytes, self.file_bytes());
+                if is_stopped() {
+                    return Ok(());
+                }
+            }
+            self.remove_all_but(&in_use, &directory);
+            known.files.retain(|number| in_use.contains(number));
+            known.state = state;
+        }
+        let file_bytes = self.file_bytes();
+        self.reads.set_memory(page_cache_bytes, file_bytes);
+        if file_bytes <= page_cache_bytes {
+            let files: Vec<Arc<VectorFile>> = self.files.read().values().cloned().collect();
+            files.iter().take_while(|_| !is_stopped()).for_each(|file| file.load_if_missed());
+        }
+        Ok(())
+    }
+
+    fn file_bytes(&self) -> u64 {
+        self.files.read().values().map(|file| file.bytes).sum()
+    }
+
+    fn add(&self, listed: Listed, directory: &Path) {
+        let (number, mut records) = (listed.number, listed.records(directory));
+        if records.is_empty() {
+            return;
+        }
+        let stays_open = (self.files.read().len() as u64) < descriptor_limit() / DESCRIPTORS_ONE_IN / 2;
+        self.files.write().insert(number, Arc::new(VectorFile::new(listed, stays_open)));
+        let part_of = |[tag, _]: &[u32; 2]| *tag as usize % PART_COUNT;
+        records.sort_unstable_by_key(part_of);
+        for records in records.chunk_by(|one, other| part_of(one) == part_of(other)) {
+            let entries = records.iter().map(|&[tag, offset]| (tag, Location { file: number, offset }));
+            self.parts[part_of(&records[0])].write().extend(entries);
+        }
+    }
+
+    fn remove_all_but(&self, in_use: &BTreeSet<u32>, directory: &Path) {
+        let removed: BTreeMap<u32, _> =
+            self.files.write().extract_if(.., |number, _| !in_use.contains(number)).collect();
+        for part in self.parts.iter().filter(|_| !removed.is_empty()) {
+            let mut part = part.write();
+            part.retain(|_, location| !removed.contains_key(&location.file));
+            let len = part.len();
+            part.shrink_to(len + len / 4);
+        }
+        for saved in fs::read_dir(directory).into_iter().flatten().flatten() {
+            let number = saved.file_name().to_str().and_then(|name| name.parse().ok());
+            if number.is_none_or(|number| !in_use.contains(&number)) {
+                // The next update tries again.
+                let _ = fs::remove_file(saved.path());
+            }
+        }
+    }
+}
+
+fn descriptor_limit() -> u64 {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: `limit` can be written to. It stays 0 if the call fails.
+    unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) };
+    limit.rlim_cur
+}

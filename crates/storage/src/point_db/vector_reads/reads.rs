@@ -1,0 +1,132 @@
+//! Reads a batch of located vectors, so that the disk works on all of them at the same time.
+//!
+//! Reads go through the page cache while it has room for half of the files. Otherwise most pages would be evicted before they are used again,
+//! and direct I/O takes a third of the CPU time and reads half as many bytes. Even then, a vector that was read recently goes through the
+//! page cache, so that popular ones stay in memory.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use metrics::counter;
+
+use super::direct::{self, DirectRead};
+use super::file::VectorFile;
+
+/// The most reads in a batch.
+pub(super) const BATCH_MAX: usize = 64;
+/// About this many vectors count as recently read.
+const RECENT_COUNT: usize = 1 << 15;
+
+/// Where a vector came from.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    PageCache,
+    Disk,
+    /// It had no location, so RocksDB was asked.
+    Lookup,
+}
+
+impl Source {
+    pub(super) fn count(self, vectors: usize) {
+        let source = match self {
+            Source::PageCache => "page_cache",
+            Source::Disk => "disk",
+            Source::Lookup => "lookup",
+        };
+        counter!("quiver_vector_reads_total", "source" => source).increment(vectors as u64);
+    }
+}
+
+pub(super) struct Read {
+    /// The position of the vector in the caller's list.
+    pub(super) nth: usize,
+    pub(super) tag: u32,
+    pub(super) file: Arc<VectorFile>,
+    pub(super) offset: u64,
+    pub(super) len: usize,
+}
+
+#[derive(Default)]
+pub(super) struct Reads {
+    prefers_direct: AtomicBool,
+    /// The tags of recent direct reads. A new one replaces the one that has the same remainder.
+    recent: OnceLock<Box<[AtomicU32]>>,
+    queues: direct::Queues,
+}
+
+impl Reads {
+    pub(super) fn set_memory(&self, page_cache_bytes: u64, file_bytes: u64) {
+        self.prefers_direct.store(page_cache_bytes < file_bytes / 2, Ordering::Relaxed);
+    }
+
+    /// Passes the bytes of each read to `take`. Those that fail are left out.
+    pub(super) fn run(&self, mut reads: Vec<Read>, take: &mut dyn FnMut(usize, &[u8])) {
+        if reads.is_empty() {
+            return;
+        }
+        let (mut cached_count, mut disk_count) = (0, 0);
+        if self.prefers_direct.load(Ordering::Relaxed) {
+            let direct = |read: &Read| {
+                let file = (!self.is_recent(read.tag)).then(|| read.file.direct())??;
+                Some(DirectRead { nth: read.nth, file, offset: read.offset, len: read.len })
+            };
+            let mut is_done = [false; BATCH_MAX];
+            self.queues.read(&reads.iter().filter_map(direct).collect::<Vec<_>>(), &mut |nth, bytes| {
+                (is_done[nth], disk_count) = (true, disk_count + 1);
+                take(nth, bytes);
+            });
+            reads.retain(|read| !is_done[read.nth]);
+        }
+        let (mut buffer, mut started) = (Vec::new(), Vec::new());
+        for (read, file) in reads.iter().filter_map(|read| Some((read, read.file.cached()?))) {
+            buffer.resize(read.len, 0);
+            match read_without_waiting(&file, &mut buffer, read.offset) {
+                Ok(true) => {
+                    cached_count += 1;
+                    take(read.nth, &buffer);
+                    continue;
+                }
+                Ok(false) => {
+                    disk_count += 1;
+                    read.file.note_miss();
+                }
+                // This file system does not tell what is cached.
+                Err(_) => cached_count += 1,
+            }
+            // SAFETY: this is a hint about a descriptor that is open.
+            unsafe {
+                libc::posix_fadvise(file.as_raw_fd(), read.offset as _, read.len as _, libc::POSIX_FADV_WILLNEED)
+            };
+            started.push((read, file));
+        }
+        for (read, file) in started {
+            buffer.resize(read.len, 0);
+            if file.read_exact_at(&mut buffer, read.offset).is_ok() {
+                take(read.nth, &buffer);
+            }
+        }
+        Source::PageCache.count(cached_count);
+        Source::Disk.count(disk_count);
+    }
+
+    /// Notes a read, and returns whether the same vector was read recently.
+    fn is_recent(&self, tag: u32) -> bool {
+        let recent = self.recent.get_or_init(|| (0..RECENT_COUNT).map(|_| AtomicU32::new(0)).collect());
+        recent[tag as usize % RECENT_COUNT].swap(tag, Ordering::Relaxed) == tag
+    }
+}
+
+/// Fills the buffer from the page cache. It returns false if that lacks some of the bytes.
+fn read_without_waiting(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<bool> {
+    let target = libc::iovec { iov_base: buffer.as_mut_ptr().cast(), iov_len: buffer.len() };
+    // SAFETY: the descriptor is open, and the call writes only to the buffer.
+    let read = unsafe { libc::preadv2(file.as_raw_fd(), &raw const target, 1, offset as _, libc::RWF_NOWAIT) };
+    match usize::try_from(read).map_err(|_| io::Error::last_os_error()) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
+        read => Ok(read? == buffer.len()),
+    }
+}
