@@ -126,6 +126,9 @@ storage:
   # Size in MiB of the cache for blocks read from disk. Each of the two RocksDB databases has one. The default is 128 or
   # 1/16 of the memory, whichever is smaller. A cache of half this size holds the payloads and filter results of searches.
   #block_cache_mb: 128
+  # Size in MiB of the copies of full vectors that the node keeps in its own memory. Indexes that do not fit read their
+  # vectors from the database, through the page cache. 0 lets all of them do that. See docs/vectors.md.
+  vector_cache_mb: 512
   # Size in MiB of all payload indexes that this node builds by itself for fields that filters keep scanning. 0 turns
   # them off. The default is block_cache_mb.
   #auto_index_mb: 128

@@ -77,6 +77,7 @@ pub struct StorageExtensions {
     pub auto_index_mb: Option<u32>,
     pub auto_index_min_points: u64,
     pub offload_after_s: u64,
+    vector_cache_mb: u64,
     collection: current::Collection,
     hnsw_index: current::HnswIndex,
     optimizers: current::Optimizers,
@@ -101,7 +102,15 @@ part_of!(
 );
 part_of!(
     current::Storage,
-    StorageExtensions { auto_index_mb, auto_index_min_points, offload_after_s, collection, hnsw_index, optimizers }
+    StorageExtensions {
+        auto_index_mb,
+        auto_index_min_points,
+        offload_after_s,
+        vector_cache_mb,
+        collection,
+        hnsw_index,
+        optimizers
+    }
 );
 part_of!(current::Backups, Backups { path, s3_config, archive_interval_s, every_hours, keep, history_days });
 

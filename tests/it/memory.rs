@@ -120,14 +120,47 @@ fn more_vectors_than_there_is_memory_for_are_taken_and_are_there_after_a_kill() 
 }
 
 #[test]
+fn vectors_beyond_the_cache_are_stored_once_and_a_start_reads_few_of_them() {
+    const COUNT: usize = 4_000;
+    const VECTOR_BYTES: f64 = (COUNT * DIM * 4) as f64;
+    let folder = tempfile::tempdir().unwrap();
+    let storage = folder.path().join("storage");
+    let mut server = Server::start(&storage, &[("STORAGE__VECTOR_CACHE_MB", "8")]);
+    load(&server, folder.path(), COUNT, &[]);
+    wait_until(&server, || metric(&server, "quiver_memory_bytes{part=\"vectors\"}") < MIB);
+    check_found(&server, 100);
+    server.signal("TERM");
+    assert_eq!(server.wait(), Some(0));
+
+    let server = Server::start(&storage, &[("STORAGE__VECTOR_CACHE_MB", "8")]);
+    let reads = |source: &str| {
+        let (metrics, series) =
+            (server.get("/metrics").text().unwrap(), format!("quiver_vector_reads_total{{source=\"{source}\"}} "));
+        metrics.lines().find_map(|line| line.strip_prefix(&series)?.parse::<usize>().ok()).unwrap_or(0)
+    };
+    wait_until(&server, || {
+        let lookups = reads("lookup");
+        check_found(&server, 3_000);
+        reads("lookup") == lookups
+    });
+    assert!(reads("page_cache") + reads("disk") > 0 && reads("lookup") < COUNT / 2);
+    assert_eq!(metric(&server, "quiver_vectors_not_loaded "), 0.0);
+    assert!(metric(&server, "quiver_memory_bytes{part=\"vectors\"}") < MIB);
+    let files = crate::tidy::all_files(&storage.join("index"));
+    assert!((files.iter().map(|file| file.metadata().unwrap().len()).sum::<u64>() as f64) < VECTOR_BYTES / 6.0);
+    let maps = std::fs::read_to_string(format!("/proc/{}/maps", server.id())).unwrap();
+    assert!(!maps.lines().any(|line| line.contains("/storage/") && line.ends_with("(deleted)")), "{maps}");
+}
+
+#[test]
 fn on_disk_makes_an_inverted_file_that_is_there_after_a_kill() {
     const COUNT: usize = 3_000;
     let folder = tempfile::tempdir().unwrap();
     let (storage, settings) = (folder.path().join("storage"), [("STORAGE__CHECKPOINT_INTERVAL_S", "1")]);
     let mut server = Server::start(&storage, &settings);
     load(&server, folder.path(), COUNT, &["--on-disk"]);
-    let has_vectors = |path: &std::path::PathBuf| path.to_string_lossy().ends_with("-vectors");
-    wait_until(&server, || crate::tidy::all_files(&storage.join("index")).iter().any(has_vectors));
+    let has_lists = |path: &std::path::PathBuf| path.to_string_lossy().ends_with("-centroid-graph");
+    wait_until(&server, || crate::tidy::all_files(&storage.join("index")).iter().any(has_lists));
     server.post("/collections/c/points/delete?wait=true", &json!({"points": [2_001]}));
     for is_restarted in [false, true] {
         if is_restarted {

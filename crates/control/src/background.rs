@@ -1,5 +1,5 @@
 //! Background threads: they build the indexes, write checkpoints, keep shards and the GPU together, give memory and disk space back,
-//! and measure recall.
+//! locate stored vectors, and measure recall.
 //!
 //! A failed checkpoint is only logged: it makes the next start slower, and loses no data.
 
@@ -10,8 +10,10 @@ use std::time::{Duration, Instant};
 use metrics::gauge;
 use parking_lot::{Condvar, Mutex};
 use quiver_core::index::Stop;
+use quiver_core::memory::Memory;
 use quiver_model::ShardId;
 use quiver_runtime::timing::INDEX_WAIT_MAX;
+use quiver_storage::PointDb;
 
 use crate::disk_space::{self, DiskSpace};
 use crate::gpu::NodeGpu;
@@ -29,6 +31,8 @@ const WORK_BUDGET: usize = 64;
 const PACED_WORK_BUDGET: usize = 4;
 /// How often due checkpoints are looked for, shards that do not use the GPU yet, and memory to give back.
 const UPKEEP_TICK: Duration = Duration::from_secs(1);
+/// How often the locations of stored vectors are updated. Until then, reading a vector from a new file is slower.
+const LOCATE_TICK: Duration = Duration::from_millis(100);
 /// How often an idle thread looks for searches whose recall it can measure.
 const RECALL_TICK: Duration = Duration::from_millis(500);
 /// After each of them the thread rests for so many times as long as finding and measuring it took: so it uses 2 % of one core
@@ -77,6 +81,7 @@ impl Background {
         shards: &Arc<Shards>,
         upkeep: Upkeep,
         disk_space: DiskSpace,
+        (points, memory): (PointDb, Arc<Memory>),
         recall: Option<RecallSettings>,
     ) -> std::io::Result<Background> {
         let background = Background { signal: Arc::default(), threads: Mutex::default() };
@@ -92,6 +97,8 @@ impl Background {
         background.spawn("upkeep".to_owned(), move || run_upkeep(&signal, &of_upkeep, upkeep))?;
         let (signal, shards) = (Arc::clone(&background.signal), Arc::clone(shards));
         background.spawn("disk-space".to_owned(), move || free_disk_space(&signal, &shards, disk_space))?;
+        let signal = Arc::clone(&background.signal);
+        background.spawn("locate-vectors".to_owned(), move || locate_vectors(&signal, &points, &memory))?;
         Ok(background)
     }
 
@@ -318,6 +325,16 @@ fn free_disk_space(signal: &Signal, shards: &Shards, mut disk_space: DiskSpace) 
     let mut pause = disk_space::TICK;
     while signal.wait_for(pause) {
         pause = disk_space.tick(shards, &signal.stop);
+    }
+}
+
+/// Runs the thread that tracks where vectors are on the disk, and loads them into the page cache if they fit.
+fn locate_vectors(signal: &Signal, points: &PointDb, memory: &Memory) {
+    while signal.wait_for(LOCATE_TICK) {
+        let unused_bytes = memory.limit_bytes().saturating_sub(memory.used_bytes());
+        if let Err(error) = points.locate_vectors(unused_bytes, &|| signal.stop.is_raised()) {
+            tracing::debug!(%error, "cannot locate the stored vectors");
+        }
     }
 }
 

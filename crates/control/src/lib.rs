@@ -298,7 +298,8 @@ impl ControlPlane {
         let upkeep =
             Upkeep { checkpoint_interval, gpu: gpu.clone(), reclaim: Reclaim::new(points.clone(), Arc::clone(&logs)) };
         let disk_space = DiskSpace::new(points.clone(), Arc::clone(&logs));
-        let background = Background::start(index_threads, &shards, upkeep, disk_space, settings.recall);
+        let stored_vectors = (points.clone(), Arc::clone(&settings.memory));
+        let background = Background::start(index_threads, &shards, upkeep, disk_space, stored_vectors, settings.recall);
         let background = Arc::new(background.map_err(OpenError::Thread)?);
         let meta_lease: Arc<MetaLease> = Arc::default();
         let (removed, known_nodes) = (RemovedShards::read(&node, &points)?, KnownNodes::new(&settings.storage_path));

@@ -1,4 +1,4 @@
-//! Gives memory back to the system: that of deleted points, of the databases' tables of fresh writes once writes have ended, and
+//! Gives memory back to the system: that of deleted points and evicted vectors, of the databases' tables of fresh writes once writes have ended, and
 //! what the allocator keeps for later.
 
 use std::collections::BTreeMap;
@@ -39,7 +39,11 @@ impl Reclaim {
 
     /// To be called once per second. Returns whether there is index work.
     pub(crate) fn tick(&mut self, table: &ShardTable) -> bool {
-        let has_work = self.compact_shards(table);
+        let mut has_work = self.compact_shards(table);
+        for running in table.running.values().filter(|running| running.shard().follow_memory()) {
+            running.signal_index_work();
+            has_work = true;
+        }
         let generations = table.running.values().map(|shard| shard.work_generation());
         let activity = (generations.fold(0, u64::wrapping_add), table.running.len(), self.free_ticks.len());
         let is_active = std::mem::replace(&mut self.activity, activity) != activity;

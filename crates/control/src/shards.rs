@@ -12,7 +12,7 @@ use quiver_model::ShardId;
 use quiver_model::collection::CollectionName;
 use quiver_model::field_index::FieldIndexKind;
 use quiver_raft::Group;
-use quiver_shard::{GraphPart, Replica, Shard};
+use quiver_shard::{ConversionGoal, GraphPart, Replica, Shard};
 use tokio::sync::Notify;
 
 use crate::Error;
@@ -194,14 +194,14 @@ impl RunningShard {
         let is_loading = self.load_vectors();
         // Linking would read many vectors one by one, which takes several times as long as loading them all.
         let done = self.shard().index_work(if is_loading { 1 } else { budget });
-        for vector in self.shard().take_converted() {
+        for (vector, goal) in self.shard().take_conversions() {
             let (collection, shard) = self.names();
-            tracing::info!(
-                collection,
-                shard,
-                vector,
-                "an IVF index has replaced the graph, and the vectors are on disk"
-            );
+            let change = match goal {
+                ConversionGoal::InvertedFile => "an IVF index has replaced the graph, and the vectors are on disk",
+                ConversionGoal::Graph => "a graph has replaced the IVF index, because there is enough memory again",
+                ConversionGoal::NewCenter => "the vectors were quantized again, because their mean has changed",
+            };
+            tracing::info!(collection, shard, vector, "{change}");
         }
         if done > 0 || is_loading {
             self.unsaved.fetch_add(done as u64, Ordering::AcqRel);

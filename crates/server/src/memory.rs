@@ -43,7 +43,8 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
         let own = own.clone();
         let room = room_below(move || own.upgrade().map_or(u64::MAX, |own| own.short_bytes() / 100 * SPILL_PERCENT));
         // Twice, so that the database has some left before writes are refused.
-        memory.with_spill(Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20)))
+        let spill = Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20));
+        memory.with_spill(spill.with_cache_budget(storage.vector_cache_mb.saturating_mul(1 << 20)))
     })
 }
 
@@ -149,7 +150,7 @@ async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
     }
     while let Some(mut used_bytes) = known {
         // First, so that no write is refused while there is something to move.
-        if let Some(spill) = memory.spill().filter(|_| used_bytes > memory.short_bytes() / 2) {
+        if let Some(spill) = memory.spill() {
             make_room(spill, &mut unmoved).await;
             used_bytes = used().unwrap_or(used_bytes);
         }

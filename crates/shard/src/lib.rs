@@ -47,7 +47,9 @@ pub use command::{
 };
 pub use error::ReadError;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
-pub use maintenance::{GraphPart, ImageGraphs, ImageLoader, PointDigest, PointsView, ShardMemory, distrust_image};
+pub use maintenance::{
+    ConversionGoal, GraphPart, ImageGraphs, ImageLoader, PointDigest, PointsView, ShardMemory, distrust_image,
+};
 pub use quiver_core::index::VectorSettings;
 pub use quiver_payload::filter::has_wide_bounds;
 pub use quiver_payload::index::TextStats;

@@ -23,8 +23,8 @@ use crate::maintenance::{Maintenance, open_lazily};
 use crate::read::{FieldStatus, Reader};
 use crate::state::State;
 use crate::{
-    Entry, Fence, FieldSettings, Found, FoundBy, Full, GraphPart, Inspected, Interval, Moment, Nearest, Outcome,
-    PointDigest, PointsView, RandomSample, Rank, ReadCache, ReadError, RecallHistory, Record, ShardMemory,
+    ConversionGoal, Entry, Fence, FieldSettings, Found, FoundBy, Full, GraphPart, Inspected, Interval, Moment, Nearest,
+    Outcome, PointDigest, PointsView, RandomSample, Rank, ReadCache, ReadError, RecallHistory, Record, ShardMemory,
     ShardSettings, ShardStatus, ShardSummary, Spellings, TextSearch, ValueStats, VectorCounts,
 };
 
@@ -259,8 +259,8 @@ forward! {
     fn rebuild_reasons() -> &[CheckpointError];
     /// Writes a checkpoint and removes older ones. Does not block changes and searches.
     fn checkpoint() -> Result<(), StorageError>;
-    /// Whether a new checkpoint would free much disk space: the last one has far more slots than are in use, or keeps those of deleted
-    /// points from being freed, as that of an inverted file does, or has files of indexes that were removed.
+    /// Whether a new checkpoint would free much disk space: the last one has far more slots than are in use, or has files that no
+    /// index uses.
     fn has_oversized_checkpoint() -> bool;
     /// The work on field indexes that a restart would repeat, and that of building them from scratch, in units of
     /// [`Shard::index_work`].
@@ -272,7 +272,9 @@ forward! {
     fn compact() -> bool;
     /// Gives back what changes have left in the field indexes, unless these are in use. Reads and writes go on in between.
     fn compact_fields();
-    /// The names of the vectors whose graphs were replaced by inverted files since the last call.
+    /// Returns the names of the vectors whose indexes were replaced since the last call, and why.
+    fn take_conversions() -> Vec<(VectorName, ConversionGoal)>;
+    /// Like [`Shard::take_conversions`], but returns only the vectors whose graphs were replaced by inverted files.
     fn take_converted() -> Vec<VectorName>;
     /// Records that the newest checkpoint matches the store at its current position, if no point has changed since it was begun.
     fn confirm_checkpoint();
@@ -304,9 +306,11 @@ forward! {
     fn linked_checkpoint() -> Option<u64>;
     /// Links the files of the newest checkpoint, if there is one, into `image`. It returns what [`Shard::linked_checkpoint`] does.
     fn export_checkpoint(image: &std::path::Path) -> io::Result<Option<u64>>;
-    /// Returns the number of vectors that are not in memory yet.
+    /// Frees the memory of vectors that were evicted. It returns whether more or less memory has left work for index threads.
+    fn follow_memory() -> bool;
+    /// Returns the number of vectors that are waiting to be loaded into memory.
     fn unloaded_vector_count() -> usize;
-    /// Returns why a vector could not be loaded. Requests for such a vector go to the store, and searches may miss it.
+    /// Returns why an index could not read a vector. Requests that need such a vector fail.
     fn loading_failure() -> Option<&StorageError>;
     /// Loads some vectors, or before them some quantized ones, on the calling thread. It returns false if all were loaded before.
     fn load_vectors() -> bool;

@@ -11,13 +11,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quiver_model::vector::{are_same, normalize_rows};
+use quiver_model::vector::normalize_rows;
 use quiver_model::{Metric, Slot, Vector};
 use quiver_paging::checkpoint::{CheckpointError, Join, beside};
 use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots, Unused};
 
-use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning};
+use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, is_inverted_file};
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals, VectorSource};
@@ -48,6 +48,10 @@ impl VectorSettings {
     }
 }
 
+/// A faulty device has changed a vector, or the storage has not returned it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotIntact;
+
 /// The vectors of one name, and their index.
 #[derive(Clone, Debug)]
 pub enum Column {
@@ -72,6 +76,17 @@ impl Column {
             VectorSettings::Multi(params) => Column::Multi(Arc::new(MultiIndex::new(slots, *params, None))),
             VectorSettings::Sparse => Column::Sparse(Arc::new(SparseIndex::new(slots))),
         }
+    }
+
+    /// Like [`Column::new`], but dense vectors are stored in `source`, so that memory only caches them.
+    pub fn with_source(
+        slots: &Arc<Slots>,
+        settings: &VectorSettings,
+        files: &IndexFiles,
+        source: impl FnOnce(&IndexParams) -> Box<dyn VectorSource>,
+    ) -> Column {
+        let VectorSettings::Dense(params) = settings else { return Column::new(slots, settings, files) };
+        Column::Dense(Arc::new(DenseIndex::with_source(Arc::clone(slots), *params, files, source(params))))
     }
 
     /// The settings of the column.
@@ -216,9 +231,28 @@ impl Column {
         }
     }
 
+    /// Like [`Column::vector`], but fails if the vector is not [intact](Column::is_intact).
+    pub fn intact_vector(&self, pin: &Pin<'_>, slot: Slot) -> Result<Option<Vector>, NotIntact> {
+        let Column::Dense(index) = self else { return Ok(self.vector(pin, slot)) };
+        let vector = index.intact_vector(pin, slot).map(|vector| vector.ok_or(NotIntact)).transpose()?;
+        Ok(vector.map(|values| Vector::Dense(values.into_owned())))
+    }
+
+    /// See [`DenseIndex::failed_reads`].
+    pub fn failed_reads(&self) -> u64 {
+        self.dense().map_or(0, |index| index.failed_reads())
+    }
+
+    /// See [`DenseIndex::read_ahead`].
+    pub fn read_ahead(&self, slots: impl Iterator<Item = Slot>) {
+        if let Some(index) = self.dense() {
+            index.read_ahead(slots);
+        }
+    }
+
     /// Whether its vectors are in mapped files, which a faulty device may change.
     pub fn is_on_disk(&self) -> bool {
-        self.dense().is_some_and(|index| index.has_vectors_in_files())
+        self.dense().is_some_and(|index| index.has_mapped_vectors())
     }
 
     /// Whether the slot's vector, if it has one, is unchanged.
@@ -229,9 +263,7 @@ impl Column {
     /// Whether the slot's vector is `vector`, bit for bit.
     pub fn holds(&self, pin: &Pin<'_>, slot: Slot, vector: &Vector) -> bool {
         match (self, vector) {
-            (Column::Dense(index), Vector::Dense(values)) => {
-                index.vector(pin, slot).is_some_and(|held| are_same(&held, values))
-            }
+            (Column::Dense(index), Vector::Dense(values)) => index.holds(pin, slot, values),
             (Column::Unscaled(_, originals), vector) => {
                 originals.vector(pin, slot).is_some_and(|held| held.is_same(vector))
             }
@@ -491,17 +523,14 @@ impl RestoringColumn {
     pub fn load_with_rows(
         (slots, settings, files): (&Arc<Slots>, &VectorSettings, &IndexFiles),
         (path, stamp, name): (&Path, u64, &str),
-        source: VectorSource,
+        source: impl FnOnce(&IndexParams) -> Box<dyn VectorSource>,
         join: Join,
     ) -> Result<(RestoringColumn, Result<bool, CheckpointError>), CheckpointError> {
         let rows_path = beside(path, ROWS_SUFFIX);
         if let VectorSettings::Dense(params) = settings {
-            let (index, has_rows) = Restoring::load_with_rows(
-                (Arc::clone(slots), *params, files),
-                (path, &rows_path, stamp),
-                source,
-                join,
-            )?;
+            let new = |params| DenseIndex::with_source(Arc::clone(slots), params, files, source(&params));
+            let index = DenseIndex::with_structure(*params, is_inverted_file(path), new);
+            let (index, has_rows) = Restoring::read_with_rows(index, (path, &rows_path, stamp), join)?;
             return Ok((RestoringColumn::Dense(Box::new(index)), has_rows));
         }
         let mut column = RestoringColumn::load(slots, settings, files, path, (stamp, name))?;

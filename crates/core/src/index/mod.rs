@@ -37,7 +37,7 @@ mod dense;
 mod sparse;
 mod column;
 
-pub use column::{Column, RestoringColumn, VectorSettings};
+pub use column::{Column, NotIntact, RestoringColumn, VectorSettings};
 pub use dense::{
     BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
     VectorIndex,

@@ -12,14 +12,11 @@
 use std::fs::File;
 use std::io;
 use std::marker::PhantomData;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, AtomicU64, Ordering};
 
 use quiver_model::Slot;
 
-use super::direct;
-use super::row_file::RowFile;
 use super::segment::{self, LINE_BYTES};
 use super::segments::{Segments, Usage};
 
@@ -114,6 +111,11 @@ impl<T: Cell> Arena<T> {
         &self.segments
     }
 
+    /// Returns a handle through which another owner can measure and release its memory.
+    pub fn shared_segments(&self) -> Arc<Segments> {
+        Arc::clone(&self.segments)
+    }
+
     /// Makes room for `row`, which is about to be written, and every row before it.
     #[inline]
     pub fn grow_to(&self, row: u32) {
@@ -194,30 +196,6 @@ impl<T: Cell> Arena<T> {
         for at in slots.iter().filter(|slot| slot.0 % PROBED_ONE_IN == 0).filter_map(|slot| self.row_ptr(slot.0)) {
             self.segments.note_probe(segment::resident_bytes(at.cast(), 1) > 0);
         }
-    }
-
-    /// Reads rows from the arena's one file, if that is better than through its mapping, and passes them to `take` with their places in
-    /// `slots`. Any may be left out.
-    pub fn read_directly(&self, slots: &[Slot], mut take: impl FnMut(usize, &[u8])) {
-        let Some(file) = self.segments.direct_file() else { return };
-        self.probe_cache(slots);
-        let position = |(nth, slot): (usize, &Slot)| {
-            let first_row = if (slot.0 | 1).ilog2() < self.base { 0 } else { 1 << slot.0.ilog2() };
-            let start = (slot.index() - first_row) * self.stride_bytes;
-            Some((nth, self.segments.position(first_row * self.stride_bytes, start..start + self.stride_bytes)?))
-        };
-        let (places, positions): (Vec<usize>, Vec<u64>) = slots.iter().enumerate().filter_map(position).unzip();
-        direct::read(file, &positions, self.width * size_of::<T>(), |nth, row| take(places[nth], row));
-    }
-
-    /// As `Segments::restore`. Returns the rows that it has from the file.
-    pub fn restore(&self, file: RowFile, end: usize) -> Range<usize> {
-        let Some(last) = (end / self.stride_bytes).checked_sub(1).and_then(|last| u32::try_from(last).ok()) else {
-            return 0..0;
-        };
-        self.reserve(last);
-        let offsets = self.segments.restore(file, end);
-        offsets.start.div_ceil(self.stride_bytes)..offsets.end / self.stride_bytes
     }
 
     /// The address of the `width` cells of a row, or none before `grow_to` has reached it.

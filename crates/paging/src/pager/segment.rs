@@ -181,28 +181,23 @@ impl Segment {
         true
     }
 
-    /// Moves the first `bytes` that are in memory, whole pages of a mapped segment, to `position` of a file, where they are allocated. Only
+    /// Moves the first `bytes` that are in memory, whole pages of a mapped segment, to a file in which they are allocated. Only
     /// what is among the first `used` bytes of the segment is copied.
     ///
     /// # Safety
     /// No other thread writes to the segment, or moves it.
-    pub(super) unsafe fn move_to_file(
-        &self,
-        (bytes, used): (usize, usize),
-        file: &File,
-        position: u64,
-    ) -> io::Result<()> {
+    pub(super) unsafe fn move_to_file(&self, (bytes, used): (usize, usize), file: &File) -> io::Result<()> {
         let (first, end) = (self.file_bytes(), self.file_bytes() + bytes);
         assert!(self.is_mapped() && end <= self.bytes);
         let at = self.start.wrapping_add(first);
         // SAFETY: initialised bytes of the mapping, to which nobody writes.
         let copied = unsafe { std::slice::from_raw_parts(at, used.saturating_sub(first).min(bytes)) };
         for (number, part) in copied.chunks(UNSYNCED_BYTES_MAX).enumerate() {
-            file.write_all_at(part, position + (number * UNSYNCED_BYTES_MAX) as u64)?;
+            file.write_all_at(part, (number * UNSYNCED_BYTES_MAX) as u64)?;
             file.sync_data()?;
         }
-        // SAFETY: the file has no name outside of the data folder, which is locked: so no other process truncates it or writes to it.
-        let mut mapping = unsafe { MmapOptions::new().offset(position).len(bytes).map_mut(file)? };
+        // SAFETY: the file has no name, so no other process truncates it or writes to it.
+        let mut mapping = unsafe { MmapOptions::new().len(bytes).map_mut(file)? };
         mapping.advise(Advice::Random)?;
         if let Some(checksums) = self.checksums.get() {
             checksums.set(first, copied);

@@ -1,7 +1,6 @@
 //! Where the rows of an arena are: its segments, how far they are used, and which of them are in files.
 //!
-//! Each piece that is moved gets a file of its own, which is closed once it is mapped. But an arena may have *one file* for all its
-//! mapped segments, which grows ahead of the rows: that can be read directly, and kept for the next start.
+//! Each piece that is moved gets a file of its own, which is closed once it is mapped.
 //!
 //! Invariant: rows that may be moved to files are written under [`Segments::lock`], after [`Segments::note_use`]. Those of
 //! ids and field indexes are written by [`Segments::write`], and read after [`Segments::verify`].
@@ -10,9 +9,8 @@ use std::fs::File;
 use std::io;
 use std::iter::Sum;
 use std::ops::{Add, Range};
-use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use roaring::RoaringBitmap;
@@ -27,8 +25,6 @@ use super::spill::{IndexFiles, Part};
 const PIECES_PER_SEGMENT: usize = 16;
 /// Each piece is a mapping, of which a process may have 65,530 by default.
 const PIECE_BYTES: (usize, usize) = (HUGE_BYTES, 128 * HUGE_BYTES);
-/// An arena's one file grows by no more than this, and is synced each time.
-const GROWTH_BYTES_MAX: usize = 16 * HUGE_BYTES;
 /// Rows are read ahead until so many probes in a row have found theirs in the page cache.
 const CACHED_PROBES_MIN: u32 = 16;
 
@@ -109,11 +105,9 @@ struct Movable {
     probes_left: AtomicU32,
     /// Rows were moved to make room.
     has_spilled: AtomicBool,
-    /// Set if all rows are to be in one file; that is created when there is the first mapped segment.
-    own_file: OnceLock<OnceLock<RowFile>>,
-    /// The offset up to which rows are in that file.
+    /// The offset up to which rows are in files.
     file_end: AtomicUsize,
-    /// Rows that belong on disk were released, so that files have to grow ahead of the rows as the one file does.
+    /// Rows that belong on disk were released, so that files have to grow ahead of the rows.
     has_shrunk: AtomicBool,
 }
 
@@ -127,7 +121,6 @@ impl Segments {
             last_page: AtomicUsize::new(0),
             probes_left: AtomicU32::new(0),
             has_spilled: AtomicBool::new(false),
-            own_file: OnceLock::new(),
             file_end: AtomicUsize::new(0),
             has_shrunk: AtomicBool::new(false),
         });
@@ -179,8 +172,7 @@ impl Segments {
             self.used.fetch_max(end, Ordering::AcqRel);
         }
         let Some(movable) = self.movable.as_deref() else { return };
-        let grows_ahead = movable.own_file.get().is_some() || movable.has_shrunk.load(Ordering::Relaxed);
-        if grows_ahead && movable.file_end.load(Ordering::Relaxed) < end {
+        if movable.has_shrunk.load(Ordering::Relaxed) && movable.file_end.load(Ordering::Relaxed) < end {
             // What the device has no room for stays in memory.
             while self.move_piece(end, 0).is_ok_and(|bytes| bytes > 0) {}
         }
@@ -353,8 +345,9 @@ impl Segments {
     ///
     /// # Safety
     /// No thread writes rows there, or has a reference to any that are not atomics.
-    pub(crate) unsafe fn release(&self, end: usize) {
+    pub unsafe fn release(&self, end: usize) {
         let _writers = self.lock_all();
+        self.expected.fetch_min(end, Ordering::AcqRel);
         self.used.fetch_min(end, Ordering::AcqRel);
         let list = self.list.read();
         for (offset, segment) in list.iter() {
@@ -368,80 +361,14 @@ impl Segments {
                 movable.has_shrunk.store(movable.is_on_disk.load(Ordering::Relaxed), Ordering::Relaxed);
             }
         }
-        if let Some(file) = self.own_file() {
-            let last = list.iter().rfind(|(_, segment)| segment.file_bytes() > 0);
-            // No byte beyond is mapped. After an error the file has holes there.
-            let _ = file.file().set_len(last.map_or(0, |(at, segment)| position_of(*at) + segment.file_bytes() as u64));
-        }
     }
 
     /// Keeps the rows in files from now on, but for the first few, and those for which the device has no room.
     pub fn keep_on_disk(&self) {
-        let Some(movable) = self.movable.as_ref().filter(|movable| movable.own_file.get().is_none()) else { return };
+        let Some(movable) = &self.movable else { return };
         if !movable.is_on_disk.swap(true, Ordering::Relaxed) {
             while self.move_piece(usize::MAX, 0).is_ok_and(|bytes| bytes > 0) {}
         }
-    }
-
-    /// The same in one file. For an arena without rows.
-    pub fn keep_in_one_file(&self) {
-        self.movable.iter().for_each(|movable| _ = movable.own_file.set(OnceLock::new()));
-    }
-
-    #[inline]
-    fn own_file(&self) -> Option<&RowFile> {
-        self.movable.as_ref()?.own_file.get()?.get()
-    }
-
-    /// Whether there is anything to [save](Segments::save).
-    #[inline]
-    pub fn has_own_file(&self) -> bool {
-        self.own_file().is_some()
-    }
-
-    /// The offsets that are in the one file.
-    fn file_range(&self) -> Range<usize> {
-        let list = self.list.read();
-        let mut mapped = list.iter().skip_while(|(_, segment)| !segment.is_mapped()).peekable();
-        let start = mapped.peek().map_or(0, |(offset, _)| *offset);
-        let adjoining = |end, (offset, segment): &(usize, Arc<Segment>)| {
-            if *offset <= end { offset + segment.file_bytes() } else { end }
-        };
-        start..mapped.fold(start, adjoining)
-    }
-
-    /// Makes the rows in the one file durable, and gives it a name. Returns its length, and the offset up to which it has rows.
-    pub fn save(&self, path: &Path) -> io::Result<(u64, usize)> {
-        let (file, end) = (self.own_file().ok_or(io::ErrorKind::NotFound)?, self.file_range().end);
-        Ok((file.save(path)?, end))
-    }
-
-    /// Takes a file that was saved with rows up to offset `end` as its one file. For an arena that has addresses for these, and no
-    /// rows yet. Returns the offsets that it has from there.
-    pub(crate) fn restore(&self, file: RowFile, end: usize) -> Range<usize> {
-        let own_file = self.movable.as_ref().and_then(|movable| movable.own_file.get());
-        if own_file.is_none_or(|own_file| own_file.set(file).is_err()) {
-            return 0..0;
-        }
-        while self.move_piece(end, 0).is_ok_and(|bytes| bytes > 0) {}
-        let range = self.file_range();
-        self.used.fetch_max(range.end, Ordering::AcqRel);
-        range.start..range.end.min(end)
-    }
-
-    /// The one file for reads past the page cache, if that lacks rows, and there is no memory to keep them.
-    #[inline]
-    pub fn direct_file(&self) -> Option<&File> {
-        let movable = self.movable.as_deref().filter(|_| self.is_paging())?;
-        let fits = movable.files.spill.as_ref()?.can_cache(movable.file_end.load(Ordering::Relaxed));
-        self.own_file().filter(|_| !fits)?.direct()
-    }
-
-    /// Where these bytes of the segment at `offset` are in the one file, if they are there.
-    pub(super) fn position(&self, offset: usize, bytes: Range<usize>) -> Option<u64> {
-        let list = self.list.read();
-        let (_, segment) = list.iter().rfind(|(at, _)| *at == offset)?;
-        (bytes.end <= segment.file_bytes()).then(|| position_of(offset) + bytes.start as u64)
     }
 
     /// Whether rows were moved to files for want of memory.
@@ -469,8 +396,7 @@ impl Segments {
         };
         let Some((offset, segment)) = self.list.read().iter().find(has_more).cloned() else { return Ok(0) };
         let piece = (segment.bytes() / PIECES_PER_SEGMENT).next_multiple_of(HUGE_BYTES);
-        let piece_max = if movable.own_file.get().is_some() { GROWTH_BYTES_MAX } else { PIECE_BYTES.1 };
-        let bytes = piece.clamp(PIECE_BYTES.0, piece_max).min(segment.bytes() - segment.file_bytes());
+        let bytes = piece.clamp(PIECE_BYTES.0, PIECE_BYTES.1).min(segment.bytes() - segment.file_bytes());
         self.has_files.store(true, Ordering::Release);
         // SAFETY: all writers' locks are held.
         unsafe { movable.move_to_file((offset, &segment), (bytes, self.used_from(offset)), reserve_bytes)? };
@@ -494,30 +420,16 @@ impl Movable {
         (bytes, used): (usize, usize),
         reserve_bytes: u64,
     ) -> io::Result<()> {
-        let of_piece = OnceLock::new();
-        let (place, position) = match self.own_file.get() {
-            Some(own_file) => (own_file, position_of(offset) + segment.file_bytes() as u64),
-            None => (&of_piece, 0),
-        };
-        let file = match place.get() {
-            Some(file) => file,
-            None => RowFile::create(&self.files.folder).map(|file| place.get_or_init(|| file))?,
-        };
-        file.allocate(position..position + bytes as u64, reserve_bytes)?;
+        let file = RowFile::create(&self.files.folder)?;
+        file.allocate(bytes as u64, reserve_bytes)?;
         if self.part.has_checksums() {
             segment.keep_checksums();
         }
         // SAFETY: as the caller says.
-        unsafe { segment.move_to_file((bytes, used), file.file(), position)? };
+        unsafe { segment.move_to_file((bytes, used), file.file())? };
         // The last page of a segment may reach beyond its rows, but one that is not the first has as many bytes as its offset.
         let end = offset + segment.file_bytes();
         self.file_end.store(if offset > 0 { end.min(2 * offset) } else { 0 }, Ordering::Relaxed);
         Ok(())
     }
-}
-
-/// Where the segment at `offset` begins in an arena's one file: on a page of any size, and after the last page of the one before.
-fn position_of(offset: usize) -> u64 {
-    const PAGE_BYTES_MAX: u64 = 64 << 10;
-    (offset as u64).next_multiple_of(PAGE_BYTES_MAX) + 2 * PAGE_BYTES_MAX * u64::from((offset | 1).ilog2())
 }

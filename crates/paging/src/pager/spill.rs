@@ -1,5 +1,5 @@
-//! Keeps the indexes of a node within its memory: when that runs out, rows of indexes are moved to files, where the system's
-//! page cache holds what is read most.
+//! Keeps the indexes of a node within its memory: when that runs out, [caches](super::cache) are evicted, and then rows of indexes are
+//! moved to files, where the system's page cache holds what is read most.
 //!
 //! Who is about to write vectors, codes or links to more memory makes room for it, so no load is faster than that. Rows that were moved stay in their files
 //! until their index is opened again.
@@ -14,6 +14,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
+use super::cache::{Cache, Caches};
 use super::row_file::RowFile;
 use super::segments::Segments;
 
@@ -50,7 +51,7 @@ impl Part {
 /// Where an index may have files.
 #[derive(Clone, Debug)]
 pub struct IndexFiles {
-    /// Created when it is needed. Only checkpoints give names to the files.
+    /// Created when it is needed. The files have no names.
     pub folder: PathBuf,
     /// `None`: only what the settings keep on disk is in files.
     pub spill: Option<Arc<Spill>>,
@@ -70,8 +71,7 @@ pub struct Spill {
     disk_reserve_bytes: u64,
     /// At least so many bytes can be taken before the room has to be measured again.
     credit_bytes: AtomicI64,
-    /// As it was last measured.
-    room_bytes: AtomicI64,
+    caches: Caches,
     /// Locked briefly.
     arenas: Mutex<Vec<(Part, Weak<Segments>)>>,
     /// Held while room is made.
@@ -88,17 +88,34 @@ impl Spill {
             room,
             disk_reserve_bytes,
             credit_bytes: AtomicI64::new(0),
-            room_bytes: AtomicI64::new(i64::MAX),
+            caches: Caches::new(u64::MAX),
             arenas: Mutex::default(),
             moving: Mutex::new(()),
             moved_bytes: Default::default(),
         }
     }
 
-    /// Moves rows to files until there is room, or no more can be moved: of each part first those of the largest index. To be called
+    /// Limits the memory of all budgeted caches together. With 0, nothing is cached.
+    pub fn with_cache_budget(self, bytes: u64) -> Spill {
+        Spill { caches: Caches::new(bytes), ..self }
+    }
+
+    /// Returns whether anything may be cached.
+    pub fn allows_caches(&self) -> bool {
+        self.caches.budget_bytes > 0
+    }
+
+    /// Lets [`Spill::make_room`] evict and admit a cache, for as long as that exists.
+    pub fn register_cache(&self, cache: Weak<dyn Cache>) {
+        self.caches.register(cache);
+    }
+
+    /// Evicts or admits caches. Then moves rows to files until there is room, or no more can be moved: of each part first those of the largest index. To be called
     /// now and then, as others take memory, too.
     pub fn make_room(&self) {
         let _moving = self.moving.lock();
+        let displaced_bytes = self.caches.balance(self.measure_room());
+        self.moved_bytes[Part::Vectors as usize].fetch_add(displaced_bytes, Ordering::Relaxed);
         let mut room = self.measure_room();
         let candidates = if room < 0 { self.candidates() } else { Vec::new() };
         for (part, segments) in candidates {
@@ -110,18 +127,18 @@ impl Spill {
             }
         }
         self.credit_bytes.store(room, Ordering::Relaxed);
-        self.room_bytes.store(room, Ordering::Relaxed);
     }
 
-    /// Measures the room that is left once all expected rows have been written.
+    /// Measures the room that is left once all expected rows have been written, and all caches have been filled or released.
     fn measure_room(&self) -> i64 {
         let arenas: Vec<_> = self.arenas.lock().iter().filter_map(|(_, segments)| segments.upgrade()).collect();
-        (self.room)().saturating_sub_unsigned(arenas.iter().map(|segments| segments.outstanding_bytes()).sum())
+        let room = (self.room)().saturating_sub(self.caches.pending_bytes());
+        room.saturating_sub_unsigned(arenas.iter().map(|segments| segments.outstanding_bytes()).sum())
     }
 
-    /// Whether the page cache has room for half of a file of this size.
-    pub(super) fn can_cache(&self, file_bytes: usize) -> bool {
-        (file_bytes / 2) as i64 <= self.room_bytes.load(Ordering::Relaxed)
+    /// Returns whether so much memory was left when it was last measured, and has not been taken since.
+    pub fn has_room_for(&self, bytes: usize) -> bool {
+        self.credit_bytes.load(Ordering::Relaxed) >= bytes as i64
     }
 
     /// The bytes of this part that were moved since the start.

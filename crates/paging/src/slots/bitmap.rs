@@ -1,6 +1,5 @@
 //! Sets of slots: the plain [`Bitmap`], and [`LiveBits`], which threads may read and change at the same time.
 
-use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quiver_model::Slot;
@@ -140,12 +139,6 @@ impl Bitmap {
                 *word &= (1 << kept) - 1;
             }
         }
-    }
-
-    /// Removes the slots outside of `kept`.
-    pub fn keep_only(&mut self, kept: Range<usize>) {
-        self.cut(kept.end);
-        (0..kept.start.min(self.bound) as u32).for_each(|slot| self.clear(Slot(slot)));
     }
 
     /// Adds the slots of `other`, and grows to its bound.

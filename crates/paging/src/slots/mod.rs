@@ -12,4 +12,4 @@ mod table;
 pub use bitmap::{BLOCK_WORDS, Bitmap, Block, LiveBits, push_slots, slots_of_word};
 pub use ids::{Ids, PointLocation};
 pub use slot_values::SlotValues;
-pub use table::{Pin, SLOT_COUNT_MAX, Slots, SlotsFull, Unused};
+pub use table::{Epoch, Pin, SLOT_COUNT_MAX, Slots, SlotsFull, Unused};

@@ -82,6 +82,10 @@ impl<T: Cell> Arena<T> {
     }
 }
 
+/// A moment that pins can be compared with.
+#[derive(Clone, Copy, Debug)]
+pub struct Epoch(u64);
+
 const HOLDS: usize = 0;
 const GENERATION: usize = 1;
 
@@ -304,6 +308,19 @@ impl Slots {
             }
             pins.fetch_sub(1, Ordering::SeqCst);
         }
+    }
+
+    /// Returns the current moment, for [`Slots::have_pins_ended`].
+    pub fn epoch(&self) -> Epoch {
+        Epoch(self.epoch.load(Ordering::SeqCst))
+    }
+
+    /// Returns whether all pins that existed at that moment have been dropped.
+    pub fn have_pins_ended(&self, since: Epoch) -> bool {
+        let _idle = self.idle.lock();
+        self.advance();
+        self.advance();
+        since.0 + 2 <= self.epoch.load(Ordering::SeqCst)
     }
 
     /// Adds a hold on `slot`, which is not reused before the matching [`Slots::release`].

@@ -265,6 +265,8 @@ pub struct Storage {
     pub scrub_mb_per_s: u64,
     /// The threads.
     pub performance: Performance,
+    /// The size in MiB of the copies of full vectors that the node keeps in its own memory, in addition to the page cache.
+    pub vector_cache_mb: u64,
     /// The size in MiB of all automatic payload indexes of the node. 0 turns them off, and the default is the block cache's size.
     pub auto_index_mb: Option<u32>,
     /// A shard with fewer points builds no automatic payload index.
@@ -553,6 +555,7 @@ impl Default for Storage {
             scrub_interval_s: 7 * 86_400,
             scrub_mb_per_s: 16,
             performance: Performance::default(),
+            vector_cache_mb: 512,
             auto_index_mb: None,
             auto_index_min_points: 2_000,
             offload_after_s: 0,

@@ -55,20 +55,18 @@ impl Applier {
             if old.as_ref().is_some_and(|old| old.adopt(settings)) {
                 continue;
             }
-            let new = Column::new(&self.state.slots, settings, &self.state.files);
+            let source = |params: &_| self.state.sources.source(stored, params);
+            let new = Column::with_source(&self.state.slots, settings, &self.state.files, source);
             new.tune(self.state.settings.load().tuning_of(stored));
-            if let Some(old) = old {
+            let is_evicted = old.as_ref().and_then(Column::dense).is_some_and(|index| index.is_evicted());
+            if let Some(old) = old.filter(|_| !is_evicted) {
                 let pin = self.state.slots.pin();
                 for slot in self.state.slots.live().iter() {
-                    let vector = match self.state.slots.get(slot) {
-                        Some((id, _)) if !old.is_intact(&pin, slot) => self.state.store.vector(&id, stored)?,
-                        _ => old.vector(&pin, slot),
-                    };
-                    if let Some(vector) = vector {
+                    if let Some(vector) = self.state.vector_at((stored, &old), &pin, slot)? {
                         new.put(slot, &vector);
                     }
                 }
-            } else if self.state.metadata.load().without_column.contains(stored) {
+            } else if is_evicted || self.state.metadata.load().without_column.contains(stored) {
                 self.fill(stored, &new)?;
             }
             let replaced = self.state.columns.write().insert(stored.clone(), new);

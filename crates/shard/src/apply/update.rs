@@ -242,6 +242,7 @@ impl Applier {
 
     /// Gives other slots to the points of these. The caller holds `writer`.
     pub(crate) fn move_points(&self, slots: &[Slot]) -> Result<(), StorageError> {
+        self.state.columns.read().values().for_each(|column| column.read_ahead(slots.iter().copied()));
         let updates = slots.iter().filter_map(|slot| self.update_that_moves(*slot).transpose());
         let updates = updates.collect::<Result<_, _>>()?;
         let _changing = Changing::begin(&self.state.change_clock);
@@ -256,22 +257,18 @@ impl Applier {
         };
         let (pin, mut vectors) = (self.state.slots.pin(), NamedVectors::new());
         for (stored, column) in self.state.columns.read().iter() {
-            let vector = if column.is_intact(&pin, slot) {
-                column.vector(&pin, slot)
-            } else {
-                self.state.store.vector(&id, stored)?
-            };
+            let vector = self.state.vector_at((stored, column), &pin, slot)?;
             vectors.extend(vector.map(|vector| (stored.clone(), vector)));
         }
         Ok(Some(MemoryUpdate::Put { id, version, vectors_version, vectors, payload: None, old: Some(slot) }))
     }
 
-    /// Loads the vectors of these slots, which are about to change in the store.
+    /// Loads the waiting vectors of these slots, which are about to change in the store.
     pub(super) fn load_vectors_of(&self, slots: impl Iterator<Item = Slot>) {
         let indexes = self.state.loading_indexes();
         if !indexes.is_empty() {
             let slots: Vec<Slot> = slots.collect();
-            indexes.iter().for_each(|(_, index)| index.load_deferred(&slots));
+            indexes.iter().for_each(|(_, index)| index.load_vectors(&slots));
         }
     }
 }

@@ -4,7 +4,6 @@
 //! table is written last, so a directory without it is incomplete. A version means the same on all replicas, so a replica that
 //! receives the state of another one can use its checkpoint.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, io};
 
 use parking_lot::Mutex;
-use quiver_core::index::Column;
+use quiver_core::index::{Column, VECTORS_SUFFIX};
 use quiver_model::{PointVersion, Slot, VectorName};
 use quiver_paging::checkpoint::CheckpointError;
 use quiver_paging::slots::Ids;
@@ -64,14 +63,13 @@ impl Maintenance {
         let field_changes = self.state.field_changes.load(Ordering::Acquire);
         let (target, saved_slots) = (folder(&self.state.files.folder, stamp), self.state.slots.used_bound());
         let linked_at = self.is_nearly_linked().then(|| self.state.applied_index.load(Ordering::Acquire));
-        let written = self.write_checkpoint(&target, stamp).and_then(|columns| {
+        let written = self.write_checkpoint(&target, stamp).and_then(|()| {
             *newest = Newest { stamp, exact, linked_at };
             self.checkpoints.saved_slots.store(saved_slots, Ordering::Release);
             self.state.field_changes.fetch_sub(field_changes, Ordering::AcqRel);
             for old in stamps(&self.state.files.folder)?.into_iter().filter(|old| *old != stamp) {
                 fs::remove_dir_all(folder(&self.state.files.folder, old))?;
             }
-            columns.values().filter_map(Column::dense).for_each(|index| index.note_checkpoint_complete());
             Ok(())
         });
         if newest.stamp != stamp {
@@ -85,15 +83,11 @@ impl Maintenance {
 
     pub(crate) fn has_oversized_checkpoint(&self) -> bool {
         let (saved, used) = (self.checkpoints.saved_slots.load(Ordering::Acquire), self.state.slots.used_bound());
-        let kept =
-            self.state.all_columns().iter().filter_map(Column::dense).map(|index| index.kept_len()).max().unwrap_or(0);
-        let is_much = |slots: usize| slots >= FREED_SLOTS_MIN.max(saved / OVERSIZED_ONE_IN);
-        // Points that were moved down leave the highest slots: until these are free, no others are released.
-        let blocks = is_much(kept) || (kept > 0 && self.has_many_free_slots() && self.is_linking());
-        saved > 0 && (is_much(saved.saturating_sub(used)) || blocks || self.has_files_of_removed_indexes())
+        let is_much = saved.saturating_sub(used) >= FREED_SLOTS_MIN.max(saved / OVERSIZED_ONE_IN);
+        saved > 0 && (is_much || self.has_unused_files())
     }
 
-    fn has_files_of_removed_indexes(&self) -> bool {
+    fn has_unused_files(&self) -> bool {
         // Otherwise a new checkpoint is being written.
         let Some(newest) = self.checkpoints.newest.try_lock() else { return false };
         let of_column = |(name, column): (&VectorName, &Column)| Some(file(column.settings().checkpoint_kind()?, name));
@@ -102,11 +96,12 @@ impl Maintenance {
         let entries = fs::read_dir(folder(&self.state.files.folder, newest.stamp)).into_iter().flatten().flatten();
         let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         // Only the names of the files of indexes have a hyphen.
-        names.any(|name| name.contains('-') && !used.iter().any(|used| name.starts_with(used)))
+        names.any(|name| {
+            name.ends_with(VECTORS_SUFFIX) || (name.contains('-') && !used.iter().any(|used| name.starts_with(used)))
+        })
     }
 
-    /// Returns the columns that it has written.
-    fn write_checkpoint(&self, target: &Path, stamp: u64) -> io::Result<BTreeMap<VectorName, Column>> {
+    fn write_checkpoint(&self, target: &Path, stamp: u64) -> io::Result<()> {
         fs::create_dir_all(target)?;
         // One pin for all files, so that no slot is reused in between.
         let pin = self.state.slots.pin();
@@ -122,8 +117,7 @@ impl Maintenance {
         }
         self.write_fields(target, stamp)?;
         self.state.slots.write_checkpoint(&pin, &target.join(SLOTS_FILE), stamp)?;
-        fs::File::open(&self.state.files.folder)?.sync_all()?;
-        Ok(columns)
+        fs::File::open(&self.state.files.folder)?.sync_all()
     }
 
     /// Writes the signatures and the complete field indexes. Changes are blocked while a piece is copied, for well under a millisecond;

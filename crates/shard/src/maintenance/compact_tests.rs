@@ -91,6 +91,10 @@ impl Fixture {
 
     pub(crate) fn reopen(&mut self) {
         self.shard.checkpoint().unwrap();
+        self.reopen_without_checkpoint();
+    }
+
+    pub(crate) fn reopen_without_checkpoint(&mut self) {
         self.shard = Arc::new(Shard::open(self.db.shard(ShardId(1)), self.settings.clone()).unwrap());
         assert!(self.shard.rebuild_reasons().is_empty());
     }
@@ -182,7 +186,7 @@ fn points_of_every_kind_are_whole_and_found_while_they_move() {
 }
 
 #[test]
-fn files_of_vectors_and_checkpoints_shrink_after_deletions_and_grow_again() {
+fn vectors_on_disk_and_checkpoints_shrink_after_deletions_and_grow_again() {
     for is_inverted in [false, true] {
         let mut fixture = Fixture::new(None);
         let storage = VectorStorage { vectors_on_disk: true, is_inverted, ..VectorStorage::default() };
@@ -206,7 +210,7 @@ fn files_of_vectors_and_checkpoints_shrink_after_deletions_and_grow_again() {
         assert!(!fixture.shard.has_oversized_checkpoint() && !fixture.shard.has_many_free_slots());
         assert!(vectors(&fixture).file_bytes < full / 20, "{:?} of {full}", vectors(&fixture));
         fixture.add(14_000..18_000, |_| {});
-        assert!(vectors(&fixture).memory_bytes < 1 << 20, "new rows are in files");
+        assert!(vectors(&fixture).memory_bytes < 1 << 20, "new vectors have no copies");
         fixture.shard.validate().unwrap();
         fixture.reopen();
         fixture.shard.validate().unwrap();
@@ -266,7 +270,7 @@ fn a_point_with_two_slots_in_a_checkpoint_has_one_afterwards() {
 }
 
 #[test]
-fn vectors_then_links_then_codes_move_to_files_as_memory_runs_out() {
+fn vectors_then_links_then_codes_leave_the_memory_as_it_runs_out() {
     let (shard, limit) = (Arc::new(OnceLock::<Weak<Shard>>::new()), Arc::new(AtomicI64::new(i64::MAX)));
     let room = {
         let (shard, limit) = (Arc::clone(&shard), Arc::clone(&limit));
@@ -287,8 +291,10 @@ fn vectors_then_links_then_codes_move_to_files_as_memory_runs_out() {
     assert_eq!(are_moved(), [false; 3]);
     fixture.add(10_000..30_000, |_| {});
     assert_eq!(are_moved(), [true, false, false], "by the writer alone");
-    for (limit_mib, moved) in [(5, [true, true, false]), (0, [true; 3])] {
-        limit.store(limit_mib << 20, Ordering::Relaxed);
+    fixture.shard.follow_memory();
+    let used = fixture.shard.state.column("wide").unwrap().dense().unwrap().mapped_bytes() as i64;
+    for (limit_bytes, moved) in [(used - 1, [true, true, false]), (0, [true; 3])] {
+        limit.store(limit_bytes, Ordering::Relaxed);
         spill.make_room();
         assert_eq!(are_moved(), moved);
     }
@@ -309,6 +315,7 @@ fn a_change_to_on_disk_keeps_the_graph_and_one_back_builds_it_again() {
     vectors.insert("wide".to_owned(), wide(storage));
     fixture.shard.reconfigure(&vectors).unwrap();
     assert_eq!((fixture.shard.status().tail_vector_count, nearest(&fixture.shard, &query, false)), (0, before));
+    fixture.shard.follow_memory();
     let on_disk = fixture.shard.vector_memory()["wide"];
     assert!(on_disk.vectors.mapped_bytes + on_disk.links.mapped_bytes + on_disk.codes.file_bytes == 0, "{on_disk:?}");
     assert!(bytes(&fixture.shard) < in_memory * 6 / 10);

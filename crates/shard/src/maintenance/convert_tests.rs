@@ -76,15 +76,17 @@ fn the_settings_replace_a_graph_while_points_change_and_are_found() {
 }
 
 #[test]
-fn a_graph_that_does_not_fit_the_memory_is_replaced_for_good() {
+fn a_graph_that_does_not_fit_the_memory_is_replaced_until_it_does() {
     let room = Arc::new(AtomicI64::new(i64::MAX));
     let measured = Arc::clone(&room);
     let mut fixture = Fixture::new(Some(Spill::new(Box::new(move || measured.load(Ordering::Relaxed)), 0)));
     fixture.add(0..33_000, |_| {});
     assert!(!is_inverted(&fixture.shard));
-    room.store(-1, Ordering::Relaxed);
-    fixture.settings.spill.as_ref().unwrap().make_room();
-    room.store(i64::MAX, Ordering::Relaxed);
+    room.store(-1 << 30, Ordering::Relaxed);
+    let spill = fixture.settings.spill.clone().unwrap();
+    spill.make_room();
+    room.store(4 << 20, Ordering::Relaxed);
+    spill.make_room();
     fixture.settle();
     for _ in 0..2 {
         fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
@@ -92,6 +94,14 @@ fn a_graph_that_does_not_fit_the_memory_is_replaced_for_good() {
         check(&mut fixture);
         fixture.reopen();
     }
+    fixture.settle();
+    assert!(!fixture.shard.follow_memory());
+    room.store(i64::MAX, Ordering::Relaxed);
+    spill.make_room();
+    assert!(fixture.shard.follow_memory());
+    fixture.settle();
+    assert_eq!(fixture.shard.take_conversions(), [("wide".to_owned(), ConversionGoal::Graph)]);
+    check(&mut fixture);
 }
 
 #[test]
@@ -136,10 +146,14 @@ fn points_that_have_moved_since_the_checkpoint_have_their_vectors_after_a_crash(
 }
 
 #[test]
-fn another_replica_gets_the_lists_and_codes_but_not_the_file_of_vectors() {
+fn another_replica_gets_the_lists_and_codes_but_not_the_file_of_vectors_of_an_earlier_release() {
     let mut fixture = with_inverted(&["wide"]);
     fixture.add(0..3_000, |_| {});
     fixture.shard.checkpoint().unwrap();
+    let saved = super::checkpoint::folder(&fixture.settings.index_dir, 1);
+    assert!(!fixture.shard.has_oversized_checkpoint());
+    std::fs::write(saved.join(super::checkpoint::file("graph", "wide") + VECTORS_SUFFIX), [0; 100]).unwrap();
+    assert!(fixture.shard.has_oversized_checkpoint());
     let (sent, index_dir) = (tempfile::tempdir().unwrap(), fixture.folder.path().join("other"));
     fixture.shard.export_checkpoint(sent.path()).unwrap();
     let names = std::fs::read_dir(sent.path()).unwrap().map(|entry| entry.unwrap().file_name());

@@ -53,7 +53,7 @@ impl Maintenance {
         };
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
-            // These two files can change.
+            // The first is a copy of the vectors that an earlier release has left, and the second can change.
             let is_fixed = |name: &String| !name.ends_with(VECTORS_SUFFIX) && name != EXACT_FILE;
             if let Some(name) = entry.file_name().into_string().ok().filter(is_fixed) {
                 link(&entry.path(), &image.join(format!("{PREFIX}{stamp}{SEPARATOR}{name}")))?;

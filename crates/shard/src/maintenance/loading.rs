@@ -1,17 +1,17 @@
-//! Loads the dense vectors of a shard that was opened without them.
+//! Fills the caches of the dense indexes, after a start or once there is memory for them again.
 //!
-//! Index threads scan the store for them. Meanwhile an index reads those that a request needs by itself, so results do not depend on the
-//! progress. A change loads the vectors of its points before it is written, because the store then no longer has them.
+//! Index threads scan the store for the vectors. Meanwhile an index reads those that a request needs by itself, so results do not depend on
+//! the progress. An index whose cache is evicted loads nothing, unless its checkpoint is of an earlier release and has no checksums.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use quiver_core::index::{CodeBuffer, Column, VectorSource};
+use quiver_core::index::{CodeBuffer, Column};
 use quiver_model::{PointId, Vector, VectorName};
-use quiver_paging::slots::Slots;
-use quiver_storage::{ShardStore, StorageError};
+use quiver_storage::StorageError;
 
 use super::Maintenance;
+use super::open::LOOKED_UP_ONE_IN;
 
 /// One step of the scan reads about this many bytes.
 const STEP_BYTES: usize = 2 << 20;
@@ -24,8 +24,6 @@ const STEP_SLOTS: usize = 1_024;
 pub(super) struct Loading {
     /// A thread holds this lock while it reads, but not while it quantizes what it has read.
     scan: Mutex<Scan>,
-    /// Why the first vector that could not be read has failed.
-    failure: Arc<OnceLock<StorageError>>,
 }
 
 #[derive(Default)]
@@ -35,30 +33,13 @@ struct Scan {
     has_ended: bool,
 }
 
-impl Loading {
-    /// Returns the source for the column with this stored name.
-    pub(super) fn source(&self, store: &ShardStore, slots: &Arc<Slots>, stored: &str) -> VectorSource {
-        let (store, slots, stored) = (store.clone(), Arc::clone(slots), stored.to_owned());
-        let failure = Arc::clone(&self.failure);
-        Box::new(move |slot| match store.vector(&slots.get(slot)?.0, &stored) {
-            Ok(Some(Vector::Dense(values))) => Some(values),
-            // The vector has been dropped, or the shard has been removed.
-            Ok(_) => None,
-            Err(error) => {
-                failure.get_or_init(|| error);
-                None
-            }
-        })
-    }
-}
-
 impl Maintenance {
     pub(crate) fn unloaded_vector_count(&self) -> usize {
-        self.state.columns.read().values().filter_map(Column::dense).map(|index| index.deferred_len()).sum()
+        self.state.columns.read().values().filter_map(Column::dense).map(|index| index.unloaded_len()).sum()
     }
 
     pub(crate) fn loading_failure(&self) -> Option<&StorageError> {
-        self.loading.failure.get()
+        self.state.sources.failure()
     }
 
     pub(crate) fn load_vectors(&self) -> bool {
@@ -66,22 +47,36 @@ impl Maintenance {
             return true;
         }
         let indexes = self.state.loading_indexes();
-        let Some((_, first)) = indexes.first() else { return false };
+        let Some((_, first)) = indexes.first() else {
+            *self.loading.scan.lock() = Scan::default();
+            return false;
+        };
         let _pin = self.state.slots.pin();
-        let Some(vectors) = self.scan_vectors() else {
-            // The scan has met corrupted data, or another thread is about to supply the last vectors.
-            first.load_deferred(&first.deferred_slots().iter().take(STEP_SLOTS).collect::<Vec<_>>());
+        let has_many = first.unloaded_len() * LOOKED_UP_ONE_IN > self.state.slots.live_count();
+        let Some(vectors) = has_many.then(|| self.scan_vectors()).flatten() else {
+            // Only few are left, the scan has met corrupted data, or another thread is about to supply the last vectors.
+            first.load_vectors(&first.unloaded_slots().iter().take(STEP_SLOTS).collect::<Vec<_>>());
             return true;
         };
+        if first.is_evicted() {
+            // The next checkpoint saves the checksums, so that they are computed only once.
+            self.state.field_changes.fetch_add(vectors.len() as u64, Ordering::AcqRel);
+        }
         let mut buffer = CodeBuffer::default();
         for (id, stored, vector) in vectors {
             if let Some(((_, index), location)) =
                 indexes.iter().find(|(name, _)| *name == stored).zip(self.state.location_of(&id))
             {
-                index.supply_deferred(location.slot, &vector, &mut buffer);
+                index.supply_vector(location.slot, &vector, &mut buffer);
             }
         }
         true
+    }
+
+    pub(crate) fn follow_memory(&self) -> bool {
+        let unsettled =
+            self.state.all_columns().iter().filter_map(Column::dense).filter(|index| index.settle_cache()).count();
+        unsettled > 0 || self.may_convert()
     }
 
     /// Fails if a vector cannot be read.

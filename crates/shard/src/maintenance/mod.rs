@@ -1,7 +1,7 @@
 //! Maintenance: the work that keeps a shard fast, small and intact. None of it changes what a point contains.
 //!
 //! - `checkpoint` and `coverage` save the indexes, and `open` and `loading` restore them.
-//! - `fields` builds payload indexes, `convert` replaces a graph by an IVF index, and `compact` frees what `memory` reports.
+//! - `fields` builds payload indexes, `convert` replaces dense indexes, and `compact` frees what `memory` reports.
 //! - `dump`, `graphs` and `image` export a shard, and `digests` and `validate` check it.
 
 mod checkpoint;
@@ -17,6 +17,8 @@ mod loading;
 mod memory;
 mod open;
 mod validate;
+#[cfg(test)]
+mod cache_tests;
 #[cfg(test)]
 mod compact_tests;
 #[cfg(test)]
@@ -40,6 +42,7 @@ use graphs::ReceivedRows;
 use loading::Loading;
 
 pub(crate) use checkpoint::{distrust_checkpoints, storage_error};
+pub use convert::ConversionGoal;
 pub use digests::PointDigest;
 pub use dump::PointsView;
 pub use graphs::GraphPart;

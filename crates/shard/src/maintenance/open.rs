@@ -5,7 +5,7 @@
 //! equals the stored one. All other points get new slots, whose vectors are unindexed. A change of a payload does not change the slot, so
 //! field indexes also compare the point's own version. A stale, corrupted or missing checkpoint therefore only costs time.
 //!
-//! Dense vectors that the checkpoint covers are [loaded later](super::loading).
+//! Dense vectors that the checkpoint covers are not read. Those that fit into memory are [loaded later](super::loading).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -36,6 +36,7 @@ use crate::state::field_set::{Abandoned, FieldSet, expiry_in};
 use crate::state::id_ranges::IdRanges;
 use crate::state::lost::LostPoints;
 use crate::state::replaced::Replaced;
+use crate::state::vector_source::VectorSources;
 use crate::state::{Metadata, Rcu, Settings, State};
 use crate::state_entry::StateEntry;
 use crate::{FieldSettings, Moment, Shard, ShardSettings};
@@ -46,8 +47,8 @@ const PAYLOADS_MAX: usize = 256;
 /// To seek a point's vectors takes about as long as to pass those of so many points.
 const PASSED_PER_SEEK: usize = 64;
 
-/// If an exact checkpoint lacks vectors of more than one point in this many, a scan of the store is faster than looking them up.
-const LOOKED_UP_ONE_IN: usize = 16;
+/// If the vectors of more than one point in this many are needed, a scan of the store is faster than looking them up.
+pub(super) const LOOKED_UP_ONE_IN: usize = 16;
 
 /// The files of a smaller shard are read by one thread.
 const JOINED_SLOTS_MIN: usize = 10_000;
@@ -58,9 +59,9 @@ type Stored = Result<(PointId, VectorName, Vector), StorageError>;
 pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join) -> Result<Shard, StorageError> {
     let files = IndexFiles { folder: settings.index_dir.clone(), spill: settings.spill.clone() };
     let stamps = stamps(&files.folder).map_err(|error| storage_error(&files.folder, &error))?;
-    let (loading, newest) = (Loading::default(), newest(&files.folder, &stamps));
+    let newest = newest(&files.folder, &stamps);
     let (resharding, lost) = (ReshardingState::load(&store)?, LostPoints::load(&store)?);
-    let mut opening = Opening::new(&store, &settings, &files, newest.as_ref(), &loading, join)?;
+    let mut opening = Opening::new(&store, &settings, &files, newest.as_ref(), join)?;
     let saved_slots = AtomicUsize::new(opening.slots.bound());
     // A corrupted checkpoint has no slots, and so covers nothing.
     let checkpoint = newest.filter(|_| opening.slots.bound() > 0 && opening.has_live_columns());
@@ -97,6 +98,7 @@ pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join
     let unsaved_points = if opening.is_outdated { ids.len() as u64 } else { opening.payloads_read };
     let state = Arc::new(State {
         store: store.clone(),
+        sources: opening.sources,
         metadata: Rcu::new(Metadata { dropped, without_column, resharding, lost }),
         applied_index: AtomicU64::new(opening.applied_index),
         slots,
@@ -120,7 +122,7 @@ pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join
         state: Arc::clone(&state),
         applier: Arc::clone(&applier),
         checkpoints: Checkpoints { newest, saved_slots, rebuilt: opening.rebuilt },
-        loading,
+        loading: Loading::default(),
         field_builder: Mutex::default(),
         received_rows: Mutex::default(),
         conversions: Mutex::default(),
@@ -134,6 +136,7 @@ pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join
 /// The indexes of a shard while they are brought in line with its store.
 struct Opening<'a> {
     store: &'a ShardStore,
+    sources: VectorSources,
     join: Join,
     dropped: Dropped,
     capacity: Capacity,
@@ -167,7 +170,6 @@ impl<'a> Opening<'a> {
         settings: &ShardSettings,
         files: &IndexFiles,
         checkpoint: Option<&(PathBuf, u64)>,
-        loading: &Loading,
         join: Join,
     ) -> Result<Opening<'a>, StorageError> {
         let mut rebuilt = Vec::new();
@@ -177,7 +179,7 @@ impl<'a> Opening<'a> {
         let checkpoint = checkpoint.filter(|_| slots.is_some());
         let slots = Arc::new(slots.unwrap_or_else(|| Slots::with_files(Some(files))));
         let join = if slots.bound() < JOINED_SLOTS_MIN { Join::IN_TURN } else { join };
-        let placement = Placement::of_field(files, false);
+        let (placement, sources) = (Placement::of_field(files, false), VectorSources::new(store, &slots));
         let new_field = |(path, FieldSettings { kind, is_on_disk })| {
             (Arc::new(FieldSpec::new(path, kind)), Placement::of_field(files, is_on_disk))
         };
@@ -191,7 +193,7 @@ impl<'a> Opening<'a> {
         let load_column = |&(name, settings): &(&VectorName, &VectorSettings)| {
             let (folder, stamp) = checkpoint?;
             let (path, source) =
-                (folder.join(file(settings.checkpoint_kind()?, name)), loading.source(store, &slots, name));
+                (folder.join(file(settings.checkpoint_kind()?, name)), |params: &_| sources.source(name, params));
             Some(RestoringColumn::load_with_rows((&slots, settings, files), (&path, *stamp, name), source, join))
         };
         // No rebuild is reported without them, because filters compute them when they need them.
@@ -211,6 +213,7 @@ impl<'a> Opening<'a> {
         let fields = specs.into_iter().zip(fields).map(or_new).collect();
         let mut opening = Opening {
             store,
+            sources,
             join,
             dropped: Dropped::load(store)?,
             capacity: Capacity::of(&files.folder),
@@ -235,7 +238,9 @@ impl<'a> Opening<'a> {
                     opening.note_rows(name, has_rows);
                     column
                 }
-                None => RestoringColumn::New(Column::new(&opening.slots, settings, files)),
+                None => RestoringColumn::New(Column::with_source(&opening.slots, settings, files, |params| {
+                    opening.sources.source(name, params)
+                })),
             };
             opening.columns.insert(name.clone(), column);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, iter};
 
-use quiver_core::index::{Column, IndexParams, QuantizationParams, Stop, VectorStorage};
+use quiver_core::index::{IndexParams, QuantizationParams, Stop, VectorStorage};
 use quiver_model::collection::Datatype;
 use quiver_model::ids::ShardId;
 use quiver_model::write::UpsertMode;
@@ -134,7 +134,7 @@ fn every_search_has_the_same_hits_before_the_vectors_are_loaded() {
     for (metric, storage, m) in [
         (Metric::Euclid, plain, 4),
         (Metric::Dot, VectorStorage { datatype: Datatype::Float16, ..plain }, 4),
-        (Metric::Euclid, VectorStorage { vectors_on_disk: true, codes_on_disk: true, ..plain }, 4),
+        (Metric::Manhattan, VectorStorage { vectors_on_disk: true, ..plain }, 4),
         (Metric::Manhattan, plain, 4),
         (Metric::Dot, plain, 0),
     ] {
@@ -245,14 +245,7 @@ fn changes_and_restarts_during_the_loading_agree_with_the_model() {
                 1 | 2 => shard.checkpoint().unwrap(),
                 3 => {
                     shard.maintenance.load_all_vectors().unwrap();
-                    assert!(
-                        !shard
-                            .state
-                            .all_columns()
-                            .iter()
-                            .filter_map(Column::dense)
-                            .any(|index| index.has_unreadable_vectors())
-                    );
+                    assert!(shard.state.all_columns().iter().all(|column| column.failed_reads() == 0));
                     shard.validate().unwrap();
                 }
                 4 => check_equal(&shard, &reference, &mut rng),
@@ -329,7 +322,7 @@ fn no_corrupted_or_missing_file_of_a_checkpoint_changes_a_result() {
     let want = exact_hits(&shard);
     drop(shard);
     let files = saved.files();
-    assert_eq!(files.len(), 10, "{files:?}");
+    assert_eq!(files.len(), 11, "{files:?}");
     for file in files {
         let bytes = fs::read(&file).unwrap();
         let flipped = |at: usize| iter::zip(0.., &bytes).map(|(nth, byte)| byte ^ u8::from(nth == at)).collect();
@@ -433,9 +426,9 @@ fn a_corrupted_vector_is_never_returned_and_its_shard_can_be_salvaged() {
 }
 
 #[test]
-fn vectors_that_will_not_fit_the_memory_get_their_files_before_they_are_loaded() {
+fn unquantized_vectors_that_will_not_fit_the_memory_get_their_files_before_they_are_loaded() {
     const ROOM_BYTES: i64 = 1 << 20;
-    let (mut saved, shard) = Saved::plain();
+    let (mut saved, shard) = Saved::new(Metric::Manhattan, VectorStorage::default(), 4);
     let (mut rng, mut point) =
         (Rng(2), Point { id: PointId::Num(0), vectors: NamedVectors::new(), payload: Default::default() });
     let more = (POINTS..3 * POINTS).map(|id| {
@@ -450,7 +443,7 @@ fn vectors_that_will_not_fit_the_memory_get_their_files_before_they_are_loaded()
     saved.settings.spill = Some(Arc::clone(&spill));
     let shard = saved.open();
     assert_eq!(shard.unloaded_vector_count() as u64, 3 * POINTS);
-    assert!(spill.moved_bytes(Part::Vectors) >= 3 * POINTS * DIM as u64 * 4 - ROOM_BYTES as u64);
+    assert!(spill.moved_bytes(Part::Codes) >= 3 * POINTS * DIM as u64 * 4 - ROOM_BYTES as u64);
     assert_eq!(hits(&shard, 1), want);
     shard.validate().unwrap();
 }

@@ -124,6 +124,11 @@ impl Reader {
                 payloads
             }
         };
+        if *with_vectors != VectorSelector::None {
+            let columns = self.state.columns.read();
+            let chosen = columns.iter().filter(|(stored, _)| is_chosen(with_vectors, split_stored_name(stored).0));
+            chosen.for_each(|(_, column)| column.read_ahead(points.iter().map(|(_, location)| location.slot)));
+        }
         // Those without a payload have been deleted meanwhile, or do not pass.
         let present_points =
             points.into_iter().zip(payloads).filter_map(|(location, payload)| Some((location, payload?)));
@@ -170,10 +175,7 @@ impl Reader {
         let named = columns.iter().map(|(stored, column)| (split_stored_name(stored).0, column));
         let mut vectors = NamedVectors::new();
         for (name, column) in named.filter(|(name, _)| is_chosen(select, name)) {
-            if !column.is_intact(pin, slot) {
-                return None;
-            }
-            vectors.extend(column.vector(pin, slot).map(|vector| (name.to_owned(), vector)));
+            vectors.extend(column.intact_vector(pin, slot).ok()?.map(|vector| (name.to_owned(), vector)));
         }
         Some(vectors)
     }

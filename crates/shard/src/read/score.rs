@@ -23,6 +23,7 @@ use super::search::{Found, Hit, keep_best, sort_hits};
 use super::shortlist::{SCORED_PER_FOUND, Shortlister};
 use crate::ReadError;
 use crate::state::replaced::Mark;
+use crate::state::{READ_AHEAD, reading_ahead};
 
 /// How a point is scored by its vector. Similarities are those of docs/protocol.md, "Similarity".
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -149,13 +150,17 @@ impl Reader {
     pub(crate) fn rank_with(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
         let Some(column) = self.state.column(rank.using) else { return Ok(Found::default()) };
         let pin = self.state.slots.pin();
-        let mut cost = Cost::default();
-        let mut hits = match rank.among {
+        let (mut cost, failed_reads) = (Cost::default(), column.failed_reads());
+        let found = match rank.among {
             Among::Ids(ids) => {
                 cost.steps.add(Strategy::Scan, Reason::Prefetched);
                 let mut scores = Scores::new();
                 for (seen, id) in ids.iter().enumerate() {
                     check(stop, seen)?;
+                    if seen.is_multiple_of(READ_AHEAD) {
+                        let next = ids[seen..].iter().take(READ_AHEAD);
+                        column.read_ahead(next.filter_map(|id| Some(self.state.location_of(id)?.slot)));
+                    }
                     scores.extend(self.score_of(rank, (&column, &pin), id.clone()));
                 }
                 cost.distances += scores.len() as u64;
@@ -174,12 +179,18 @@ impl Reader {
         };
         note_search(&cost, None);
         let distance = |stored: &Vector| {
-            let score = rank.scoring.score(|example| similarity(column.metric(), example, stored));
+            let score = rank.scoring.score(|example| similarity_as_indexed(column.metric(), example, stored));
             score.map(|score| 0.0 - score)
         };
         // An approximate ranking keeps its order, in which a point that was found late follows worse ones.
-        let is_sorted = hits.is_sorted_by_key(|hit| hit.distance);
-        self.correct((rank.using, &column), (&pin, &[]), &mut hits, distance)?;
+        let is_sorted = found.is_sorted_by_key(|hit| hit.distance);
+        let (mut hits, filter) =
+            (Vec::with_capacity(found.len()), if let Among::Filter(filter) = rank.among { filter } else { None });
+        for mut hit in found {
+            if self.correct((rank.using, &column, failed_reads), (&pin, filter), &mut hit, distance)? {
+                hits.push(hit);
+            }
+        }
         if is_sorted {
             sort_hits(&mut hits, rank.order);
         }
@@ -253,7 +264,7 @@ impl Reader {
         stop: &Stop,
     ) -> Result<Scores, ReadError> {
         let mut scores = Scores::new();
-        for (seen, slot) in slots.iter().enumerate() {
+        for (seen, slot) in reading_ahead(column, slots.iter()).enumerate() {
             check(stop, seen)?;
             if let (Some((id, version)), Some(score)) =
                 (self.state.slots.get(slot), score(column, pin, rank.scoring, slot))
@@ -337,6 +348,14 @@ pub fn similarity(metric: Metric, a: &Vector, b: &Vector) -> Option<f32> {
             Some(0.0 - max_sim_distance(&Distances::new(metric), a, b))
         }
         _ => None,
+    }
+}
+
+/// Like [`similarity`], but with the kernel of the indexes, which rounds differently.
+pub(super) fn similarity_as_indexed(metric: Metric, a: &Vector, b: &Vector) -> Option<f32> {
+    match (a, b) {
+        (Vector::Dense(a), Vector::Dense(b)) if a.len() == b.len() => Some(0.0 - Distances::new(metric).distance(a, b)),
+        _ => similarity(metric, a, b),
     }
 }
 

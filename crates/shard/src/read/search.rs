@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop};
-use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Slot, Vector, VectorSelector};
+use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Vector, VectorSelector};
 use quiver_paging::slots::{Bitmap, Pin, PointLocation};
+use quiver_payload::filter::CompiledFilter;
 use quiver_storage::StorageError;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +20,7 @@ use super::batches::can_batch_on_gpu;
 use super::candidates::{CandidateSearch, LazyFilter};
 use super::explain::note_search;
 use super::recall::Sample;
-use super::score::similarity;
+use super::score::similarity_as_indexed;
 use super::ties::{LONG_TIE_MIN, TieSearch};
 use crate::state::replaced::Mark;
 use crate::state::with_scratch;
@@ -99,29 +100,29 @@ const EXTRA_HITS_MAX: usize = LONG_TIE_MIN;
 pub(super) const EXCLUDED_IDS_MAX: usize = 256;
 
 impl Reader {
-    /// Corrects the distances of hits whose vectors a faulty device has changed. `distance` computes that of the stored
-    /// vector, scaled as in the column. Slots that are known to be `intact`, which ascend, are not checked.
-    pub(super) fn correct<'h>(
+    /// Checks a hit against the store if its distance may be wrong, because a faulty device has changed its vector or the column could not
+    /// read it. Returns false if the point is gone by now, or no longer passes the filter.
+    ///
+    /// `failed_reads` is the count that the column had before the search. `distance` computes that of a vector that is scaled as in the column.
+    pub(super) fn correct(
         &self,
-        (using, column): (&str, &Column),
-        (pin, intact): (&Pin<'_>, &[Slot]),
-        hits: impl IntoIterator<Item = &'h mut Hit>,
+        (using, column, failed_reads): (&str, &Column, u64),
+        (pin, filter): (&Pin<'_>, Option<&Filter>),
+        hit: &mut Hit,
         distance: impl Fn(&Vector) -> Option<f32>,
-    ) -> Result<(), StorageError> {
-        if !column.is_on_disk() && !column.dense().is_some_and(|index| index.has_unreadable_vectors()) {
-            return Ok(());
+    ) -> Result<bool, StorageError> {
+        let is_intact = || self.state.location_of(&hit.id).is_none_or(|location| column.is_intact(pin, location.slot));
+        if column.failed_reads() == failed_reads && (!column.is_on_disk() || is_intact()) {
+            return Ok(true);
         }
-        for hit in hits {
-            let is_intact = |slot: Slot| intact.binary_search(&slot).is_ok() || column.is_intact(pin, slot);
-            if self.state.location_of(&hit.id).is_none_or(|location| is_intact(location.slot)) {
-                continue;
-            }
-            let select = VectorSelector::Names(vec![using.to_owned()]);
-            let stored = self.get_stored(std::slice::from_ref(&hit.id), None, &PayloadSelector::None, &select)?;
-            let vector = stored.first().and_then(|record| record.vectors.as_ref()?.get(using));
-            hit.distance = vector.and_then(|vector| distance(&column.scaled(vector))).unwrap_or(hit.distance);
-        }
-        Ok(())
+        let (texts, select) = (self.state.text_fields(), VectorSelector::Names(vec![using.to_owned()]));
+        let condition = filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
+        let stored =
+            self.get_stored(std::slice::from_ref(&hit.id), condition.as_ref(), &PayloadSelector::None, &select)?;
+        let vector = stored.first().and_then(|record| record.vectors.as_ref()?.get(using));
+        let corrected = vector.and_then(|vector| distance(&column.scaled(vector)));
+        hit.distance = corrected.unwrap_or(hit.distance);
+        Ok(corrected.is_some())
     }
 
     /// The number of shards that share the `ef` of an unfiltered search. The `ef` of a recall target is measured for this shard alone.
@@ -175,7 +176,7 @@ impl Reader {
                 _ => Some(with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?),
             };
             let Some(mut found) = found else {
-                plan = self.plan(&pin, query.filter, stop)?;
+                plan = self.plan((&column, &pin), query.filter, stop)?;
                 continue;
             };
             let ends_in_long_tie = found.hits.len() >= LONG_TIE_MIN && {
@@ -226,7 +227,7 @@ impl Reader {
         let vectors: Vec<&[f32]> = fitting.filter_map(|query| query.vector.as_dense()).collect();
         let Some(index) = column.dense().filter(|_| vectors.len() == queries.len()) else { return nothing() };
         let pin = self.state.slots.pin();
-        let plan = self.plan(&pin, first.filter, stop)?;
+        let plan = self.plan((&column, &pin), first.filter, stop)?;
         let k = first.k.saturating_add(plan.excluded.len());
         let params = first.params(&column, k.saturating_add(1), plan.matching.as_deref());
         let found = with_scratch(|scratch| index.search_on_gpu(&pin, scratch, &vectors, &params, stop))?;
@@ -265,8 +266,20 @@ impl Reader {
             self.recheck_hits(&mut hits, query.vector, (column, pin), plan)?;
         }
         hits.retain(|(hit, _)| !plan.excluded.contains(&hit.id));
-        let distance = |stored: &Vector| similarity(column.metric(), query.vector, stored).map(|score| 0.0 - score);
-        self.correct((query.using, column), (pin, &found.intact), hits.iter_mut().map(|(hit, _)| hit), distance)?;
+        let distance =
+            |stored: &Vector| similarity_as_indexed(column.metric(), query.vector, stored).map(|score| 0.0 - score);
+        if column.is_on_disk() || column.failed_reads() != plan.failed_reads {
+            for (mut hit, run) in std::mem::take(&mut hits) {
+                if self.correct(
+                    (query.using, column, plan.failed_reads),
+                    (pin, plan.rest.as_ref()),
+                    &mut hit,
+                    distance,
+                )? {
+                    hits.push((hit, run));
+                }
+            }
+        }
         for (hit, run) in &mut hits {
             *run = Some(runs.place(*run, hit.distance));
         }
@@ -326,8 +339,13 @@ impl Reader {
     }
 
     /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.
-    fn plan(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
-        let mut plan = self.unevaluated_plan(filter);
+    fn plan(
+        &self,
+        (column, pin): (&Column, &Pin<'_>),
+        filter: Option<&Filter>,
+        stop: &Stop,
+    ) -> Result<SearchPlan, ReadError> {
+        let mut plan = self.unevaluated_plan(column, filter);
         plan.matching = plan.rest.as_ref().map(|rest| self.cached_matching_slots(pin, rest, stop)).transpose()?;
         Ok(plan)
     }
@@ -339,7 +357,7 @@ impl Reader {
         query: &Nearest<'_>,
         stop: &Stop,
     ) -> Result<SearchPlan, ReadError> {
-        let mut plan = self.unevaluated_plan(query.filter);
+        let mut plan = self.unevaluated_plan(column, query.filter);
         if let Some(filter) = &plan.rest {
             plan.lazy = CandidateSearch { reader: self, column, pin, filter, stop }.plan(query)?;
             plan.matching = match &plan.lazy {
@@ -363,9 +381,9 @@ impl Reader {
         Ok(plan)
     }
 
-    fn unevaluated_plan(&self, filter: Option<&Filter>) -> SearchPlan {
-        let mut plan =
-            SearchPlan { mark: self.state.replaced.mark(), since: self.state.moment(), ..SearchPlan::default() };
+    fn unevaluated_plan(&self, column: &Column, filter: Option<&Filter>) -> SearchPlan {
+        let (mark, since, failed_reads) = (self.state.replaced.mark(), self.state.moment(), column.failed_reads());
+        let mut plan = SearchPlan { mark, since, failed_reads, ..SearchPlan::default() };
         let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return plan };
         let mut rest = filter.clone();
         rest.must_not.retain(|condition| match condition {
@@ -408,6 +426,8 @@ struct SearchPlan {
     mark: Mark,
     /// When the search began.
     since: Option<Moment>,
+    /// The count that the column had then.
+    failed_reads: u64,
     /// Excluded from the hits; few.
     excluded: BTreeSet<PointId>,
     /// The rest of the filter.
@@ -501,7 +521,7 @@ mod tests {
         };
         let (column, pin) = (shard.state.column("").unwrap(), shard.state.slots.pin());
         let shown = Filter { must: vec![Condition::IsEmpty("hidden".parse().unwrap())], ..Filter::default() };
-        let plan = shard.reader.plan(&pin, Some(&shown), &stop).unwrap();
+        let plan = shard.reader.plan((&column, &pin), Some(&shown), &stop).unwrap();
         let find = |k| {
             let params = query.params(&column, k, plan.matching.as_deref());
             with_scratch(|scratch| column.search(&pin, scratch, &vector, &params, &stop)).unwrap()

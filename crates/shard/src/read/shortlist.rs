@@ -13,7 +13,7 @@ use super::examples::Likely;
 use super::plan::check;
 use super::score::{Rank, Scoring, score};
 use crate::ReadError;
-use crate::state::{State, with_scratch};
+use crate::state::{State, reading_ahead, with_scratch};
 
 /// Finding a point with the index costs about as much as scoring this many in a scan.
 pub(super) const SCORED_PER_FOUND: usize = 16;
@@ -97,7 +97,7 @@ impl Shortlister<'_> {
     pub(super) fn best_of_all(&self, cost: &mut Cost) -> Result<Likely, ReadError> {
         let Shortlister { rank, column, pin, matching, stop, .. } = *self;
         let mut scores: Vec<(f32, Slot)> = Vec::new();
-        for (seen, slot) in matching.iter().enumerate() {
+        for (seen, slot) in reading_ahead(column, matching.iter()).enumerate() {
             check(stop, seen)?;
             scores.extend(score(column, pin, rank.scoring, slot).map(|score| (score, slot)));
         }

@@ -12,7 +12,7 @@
 //! | `maintenance.checkpoints.newest` | a checkpoint is written, exported or inspected |
 //! | `maintenance.field_builder` | stored points are added to a new field index |
 //! | `sweep` | dropped vectors are removed, or a drop is published |
-//! | `maintenance.conversions` | a conversion to an IVF index is looked up, started or reported |
+//! | `maintenance.conversions` | the conversion of an index is looked up, started or reported |
 //! | `maintenance.received_rows` | a part of the graph of another shard is taken |
 //! | `fields` | field indexes are read or changed |
 //! | `reader.sampling.is_restored` | the saved `ef` is loaded, which happens once |
@@ -37,6 +37,7 @@ pub(crate) mod field_set;
 pub(crate) mod id_ranges;
 pub(crate) mod lost;
 pub(crate) mod replaced;
+pub(crate) mod vector_source;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,9 +49,9 @@ use parking_lot::{Mutex, RwLock};
 use quiver_core::index::{Column, DenseIndex, Scratch, Stop, Tuning};
 use quiver_model::collection::Expiry;
 use quiver_model::vector::split_stored_name;
-use quiver_model::{PointId, PointVersion, Slot, VectorName};
+use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
 use quiver_paging::pager::IndexFiles;
-use quiver_paging::slots::{Ids, PointLocation, Slots};
+use quiver_paging::slots::{Ids, Pin, PointLocation, Slots};
 use quiver_payload::filter::TextFields;
 use quiver_storage::{ShardStore, StorageError};
 use serde::{Deserialize, Serialize};
@@ -61,11 +62,16 @@ use dropped::{Dropped, Sweep};
 use field_set::FieldSet;
 use lost::LostPoints;
 use replaced::Replaced;
+use vector_source::VectorSources;
+
+/// The number of vectors that are read from the disk in parallel, where they are used one by one.
+pub(crate) const READ_AHEAD: usize = 64;
 
 /// The points and indexes of a shard. Anything that only one part of the shard needs belongs to that part instead.
 pub(crate) struct State {
     // The stored points.
     pub(crate) store: ShardStore,
+    pub(crate) sources: VectorSources,
     /// It changes only under `writer`.
     pub(crate) metadata: Rcu<Metadata>,
     pub(crate) applied_index: AtomicU64,
@@ -121,14 +127,25 @@ impl State {
         columns.iter().map(|(stored, column)| (split_stored_name(stored).0.to_owned(), of(column))).collect()
     }
 
-    /// Returns the indexes that lack vectors, with their stored names.
+    /// Returns the indexes that are waiting for vectors, with their stored names.
     pub(crate) fn loading_indexes(&self) -> Vec<(VectorName, Arc<DenseIndex>)> {
         let columns = self.columns.read();
         let dense = columns.iter().filter_map(|(stored, column)| Some((stored, column.dense()?)));
         dense
-            .filter(|(_, index)| index.deferred_len() > 0)
+            .filter(|(_, index)| index.unloaded_len() > 0)
             .map(|(stored, index)| (stored.clone(), Arc::clone(index)))
             .collect()
+    }
+
+    /// Returns the vector of a live slot from its column, or from the store if that is not intact. The caller holds `writer`.
+    pub(crate) fn vector_at(
+        &self,
+        (stored, column): (&str, &Column),
+        pin: &Pin<'_>,
+        slot: Slot,
+    ) -> Result<Option<Vector>, StorageError> {
+        let from_store = |_| self.slots.get(slot).map_or(Ok(None), |(id, _)| self.store.vector(&id, stored));
+        column.intact_vector(pin, slot).or_else(from_store)
     }
 
     /// Whether the columns have exactly the live vectors of the store. They differ between a change of the collection's
@@ -235,6 +252,16 @@ impl<T: Clone> Rcu<T> {
             copy
         });
     }
+}
+
+/// Iterates over slots, and reads the vectors of the next ones in parallel if they are on disk.
+pub(crate) fn reading_ahead(column: &Column, mut slots: impl Iterator<Item = Slot>) -> impl Iterator<Item = Slot> {
+    std::iter::from_fn(move || {
+        let next: Vec<Slot> = slots.by_ref().take(READ_AHEAD).collect();
+        column.read_ahead(next.iter().copied());
+        (!next.is_empty()).then_some(next)
+    })
+    .flatten()
 }
 
 /// The column with this name, as clients know it.

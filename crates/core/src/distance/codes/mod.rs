@@ -41,6 +41,8 @@ mod x86;
 
 use std::slice::from_raw_parts;
 
+use quiver_model::Slot;
+
 use super::Simd;
 
 /// Bytes of the terms at the end of a row's first part and of a query code: the step (f32), the bias (f32, or i32 for
@@ -112,17 +114,19 @@ struct QueryTerms {
     sum_offset: i32,
 }
 
-/// A row or a query code in two parts. Only a split row has a second part.
+/// A row or a query code in two parts. Only a split row has a second part, and only while that is in memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Code<'a> {
     pub(crate) first: &'a [u8],
     pub(crate) second: &'a [u8],
+    /// If this is set, both parts are empty, and the full vector of the slot has to be read instead.
+    pub(crate) stands_for: Option<Slot>,
 }
 
 impl<'a> Code<'a> {
     /// A code without a second part.
     pub(crate) fn whole(first: &'a [u8]) -> Code<'a> {
-        Code { first, second: &[] }
+        Code { first, second: &[], stands_for: None }
     }
 }
 
@@ -354,18 +358,38 @@ impl CodeDistances {
         Some(CodeTerms::read(row).step)
     }
 
-    /// Fills `z` with the components of an 8-bit row, and returns its terms.
-    #[inline]
-    pub(crate) fn read_components(&self, Code { first, second }: Code<'_>, z: &mut [i8]) -> CodeTerms {
-        let signed = |byte: u8| (byte ^ 128) as i8;
-        if self.is_split() {
-            let (low, high) = z.split_at_mut(self.shape.dim.div_ceil(2));
-            low.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a << 4 | b & 0x0F));
-            high.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a & 0xF0 | b >> 4));
-        } else {
-            z.iter_mut().zip(first).for_each(|(z, byte)| *z = signed(*byte));
+    /// Fills `z` with the components of a row, and returns its terms. If a split row lacks its second part, each component is in the
+    /// middle of the values that it can have.
+    #[inline(always)]
+    pub(crate) fn read_components(&self, Code { first, second, .. }: Code<'_>, z: &mut [i8]) -> CodeTerms {
+        let (signed, terms) = (|byte: u8| (byte ^ 128) as i8, CodeTerms::read(first));
+        let (low, high) = z.split_at_mut(self.shape.dim.div_ceil(2));
+        match (self.layout, second) {
+            (Layout::Bytes | Layout::Eight, _) => z.iter_mut().zip(first).for_each(|(z, byte)| *z = signed(*byte)),
+            (Layout::Split, []) => {
+                low.iter_mut().zip(first).for_each(|(z, byte)| *z = signed(byte << 4 | 8));
+                high.iter_mut().zip(first).for_each(|(z, byte)| *z = signed(byte & 0xF0 | 8));
+                return CodeTerms { step: coarse_step(first), sum: z.iter().map(|z| i32::from(*z)).sum(), ..terms };
+            }
+            (Layout::Split, _) => {
+                low.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a << 4 | b & 0x0F));
+                high.iter_mut().zip(first.iter().zip(second)).for_each(|(z, (a, b))| *z = signed(a & 0xF0 | b >> 4));
+            }
+            (Layout::Four, _) => {
+                low.iter_mut().zip(first).for_each(|(z, byte)| *z = (byte & 0x0F) as i8 - 8);
+                high.iter_mut().zip(first).for_each(|(z, byte)| *z = (byte >> 4) as i8 - 8);
+            }
+            (Layout::One, _) => {
+                z.iter_mut().enumerate().for_each(|(at, z)| *z = 2 * (first[at / 8] >> (at % 8) & 1) as i8 - 1);
+            }
         }
-        CodeTerms::read(first)
+        terms
+    }
+
+    /// Returns whether a row has only 4 bits per number, as it is.
+    #[inline]
+    pub(crate) fn has_four_bits(&self, row: Code<'_>) -> bool {
+        matches!(self.layout, Layout::Split | Layout::Four) && row.second.is_empty()
     }
 
     /// Twice the value that a walk uses for `z`: in the first part of a split row, all numbers with the same upper half
@@ -427,6 +451,15 @@ impl CodeDistances {
         let CodeTerms { step, bias, .. } = CodeTerms::read(row.first);
         // Each of two rows has a variance of 1/12 per dimension, which is multiplied by at most 127 steps of the other.
         let rounding = self.factor.abs() * step * step * 127.0 * (self.shape.dim as f32 / 6.0).sqrt();
+        rounding + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
+    }
+
+    /// Estimates the standard deviation of the errors of distances among rows with this row's step, if both have 4 bits.
+    pub(crate) fn four_bit_error(&self, row: Code<'_>) -> f32 {
+        let CodeTerms { step, bias, .. } = CodeTerms::read(row.first);
+        let step = if self.is_split() { 16.0 * step } else { step };
+        // Each of two rows has a variance of 1/12 per dimension, which is multiplied by about 3 steps of the other.
+        let rounding = self.factor.abs() * step * step * 3.0 * (self.shape.dim as f32 / 6.0).sqrt();
         rounding + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
     }
 
@@ -502,7 +535,7 @@ impl CodeDistances {
     pub(crate) fn parts<'a>(&self, row: &'a [u8]) -> Code<'a> {
         assert_eq!(row.len(), self.shape.row_bytes);
         let (first, second) = row.split_at(self.shape.part_bytes);
-        Code { first, second }
+        Code { first, second, stands_for: None }
     }
 
     fn second_parts(&self, rows: &[*const u8]) -> Vec<*const u8> {
@@ -581,7 +614,7 @@ unsafe fn scalar<const KIND: u32>(query: Code<'_>, terms: QueryTerms, shape: Sha
     fn half_byte(bytes: &[u8], half: usize, i: usize) -> i32 {
         i32::from(if i < half { bytes[i] & 15 } else { bytes[i - half] >> 4 })
     }
-    let code = |Code { first: row, second }: Code<'_>, i: usize| match KIND {
+    let code = |Code { first: row, second, .. }: Code<'_>, i: usize| match KIND {
         ONE => i32::from(row[i / 8] >> (i % 8) & 1),
         FOUR | COARSE => half_byte(row, half, i),
         FINE | ROW => 16 * half_byte(row, half, i) + half_byte(second, half, i),
@@ -596,7 +629,10 @@ unsafe fn scalar<const KIND: u32>(query: Code<'_>, terms: QueryTerms, shape: Sha
     for ((first, second), out) in rows[0].iter().zip(rows[1]).zip(out) {
         // SAFETY: as the caller guarantees.
         let row = unsafe {
-            Code { first: from_raw_parts(*first, shape.part_bytes), second: from_raw_parts(*second, second_bytes) }
+            Code {
+                second: from_raw_parts(*second, second_bytes),
+                ..Code::whole(from_raw_parts(*first, shape.part_bytes))
+            }
         };
         let sum: i32 = (0..shape.dim).map(|i| code(row, i) * z(i)).sum();
         *out = distance_of::<KIND>(sum, terms, row.first);

@@ -104,9 +104,9 @@ impl DenseIndex {
         }
     }
 
-    /// Number of removed slots that are freed only by the next checkpoint, as the last one relies on their rows in the file of vectors.
+    /// Returns 0, because no checkpoint keeps removed slots from being used again. It is part of the released API.
     pub fn kept_len(&self) -> usize {
-        self.work.lock().saved.kept.len()
+        0
     }
 
     /// Reads what that has written, for the slots of the same checkpoint. A graph stays one, also if `params` ask for an inverted file.
@@ -118,10 +118,9 @@ impl DenseIndex {
         path: &Path,
         stamp: u64,
     ) -> Result<Restoring<DenseRows>, CheckpointError> {
-        if is_inverted_file(path) {
-            return DenseIndex::load_inverted(slots, params, files, path, stamp);
-        }
-        DenseIndex::with_structure(slots, params, false, files).read_graph(path, stamp)
+        let is_inverted = is_inverted_file(path);
+        let index = DenseIndex::with_structure(params, is_inverted, |params| DenseIndex::new(slots, params, files));
+        if is_inverted { index.read_inverted(path, stamp) } else { index.read_graph(path, stamp) }
     }
 }
 
@@ -194,7 +193,7 @@ impl<R: Rows> Restoring<R> {
 
     /// To be called when every vector that still exists has been put back. The other slots of the graph are dead.
     pub fn finish(self) -> VectorIndex<R> {
-        if let Some(rows) = self.index.rows.dense().filter(|rows| rows.deferred_len() > 0) {
+        if let Some(rows) = self.index.rows.dense().filter(|rows| rows.can_defer()) {
             self.stored.iter().filter(|slot| !self.index.has(*slot)).for_each(|slot| rows.cancel_loading(slot));
         }
         self.index.mark_lost_dead();

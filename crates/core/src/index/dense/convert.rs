@@ -1,4 +1,4 @@
-//! What a shard needs to replace a graph by an inverted file: it fills the new index beside the old one, which answers until then.
+//! What a shard needs to replace a graph by an inverted file, or the other way round: it fills the new index beside the old one, which answers until then.
 
 use std::sync::Arc;
 
@@ -15,21 +15,16 @@ const CONVERTED_MIN: usize = 32_768;
 impl DenseIndex {
     /// An empty inverted file for vectors with these parameters, whatever they ask for.
     pub fn inverted_for(slots: Arc<Slots>, params: IndexParams, files: Option<&IndexFiles>) -> DenseIndex {
-        DenseIndex::with_structure(slots, params, true, files)
+        DenseIndex::with_structure(params, true, |params| DenseIndex::new(slots, params, files))
     }
 
-    /// An empty index that is an inverted file or not, whatever `params` ask for.
-    pub(super) fn with_structure(
-        slots: Arc<Slots>,
+    /// Lets `new` create an empty index that is an inverted file or not, whatever `params` ask for.
+    pub fn with_structure(
         params: IndexParams,
         is_inverted: bool,
-        files: Option<&IndexFiles>,
+        new: impl FnOnce(IndexParams) -> DenseIndex,
     ) -> DenseIndex {
-        let index = DenseIndex::new(
-            slots,
-            IndexParams { storage: VectorStorage { is_inverted, ..params.storage }, ..params },
-            files,
-        );
+        let index = new(IndexParams { storage: VectorStorage { is_inverted, ..params.storage }, ..params });
         *index.storage.lock() = params.storage;
         index
     }
@@ -47,17 +42,30 @@ impl DenseIndex {
         (has_spilled && self.live_len() >= CONVERTED_MIN) || self.storage.lock().is_inverted
     }
 
-    /// Whether the device has room for another copy of the vectors.
-    pub fn has_room_for_copy(&self, files: &IndexFiles) -> bool {
-        files.has_room_for((self.slots.bound() * self.params.dim * self.rows.number_bytes()) as u64)
+    /// Returns whether it is an inverted file only because memory was short, and a graph would fit now.
+    pub fn should_be_graph(&self, files: &IndexFiles) -> bool {
+        self.is_inverted() && !self.storage.lock().is_inverted && self.has_memory_for_copy(files)
     }
 
-    /// Up to `count` slots from `first` on that have a vector either here or in `other`, ascending. Their vectors here are read ahead.
+    /// Returns whether the node has memory for a second index with a graph, with a margin that keeps that from being spilled soon.
+    pub fn has_memory_for_copy(&self, files: &IndexFiles) -> bool {
+        /// This covers the upper levels of a graph, and the state of a slot.
+        const OTHER_BYTES: usize = 48;
+        let bytes =
+            self.slots.used_bound() * (self.rows.walked_bytes() + 2 * self.params.m * size_of::<Slot>() + OTHER_BYTES);
+        files.spill.as_ref().is_none_or(|spill| spill.has_room_for(bytes + bytes / 2))
+    }
+
+    /// Whether the device has room for the vectors of another index. Those that are read from the storage need none.
+    pub fn has_room_for_copy(&self, files: &IndexFiles) -> bool {
+        self.rows.can_be_evicted()
+            || files.has_room_for((self.slots.bound() * self.params.dim * self.rows.number_bytes()) as u64)
+    }
+
+    /// Up to `count` slots from `first` on that have a vector either here or in `other`, ascending.
     pub fn differences(&self, other: &DenseIndex, first: Slot, count: usize) -> Vec<Slot> {
         let words = first.index() / 64..self.slots.bound().div_ceil(64);
         let slots = words.flat_map(|i| slots_of_word(i, self.live.word(i) ^ other.live.word(i)));
-        let slots: Vec<Slot> = slots.filter(|slot| *slot >= first).take(count).collect();
-        self.rows.read_ahead(&slots);
-        slots
+        slots.filter(|slot| *slot >= first).take(count).collect()
     }
 }

@@ -1,15 +1,18 @@
 //! Finds the nearest dense vectors or multivectors, with an HNSW graph, an inverted file or an exact scan.
 //!
-//! - `vector_index` defines the index, and `work` is its queue of pending insertions and removals.
-//! - `hnsw` and `ivf` implement the two structures, and `convert` replaces the first by the second.
+//! - `vector_index` defines the index, and `work` is its queue of pending insertions and removals. `cached` tells a shard which
+//!   vectors are in memory.
+//! - `hnsw` and `ivf` implement the two structures, and `convert` and `drift` tell when an index should be replaced.
 //! - `plan` chooses the strategy of a query, `search` runs it, and `recall` measures the quality of the results.
 //! - `repair` cleans up after removals, `checkpoint` and `saved_rows` save and load the index, and `validate` checks its invariants.
 //! - `offload` hands work to a GPU.
 //!
 //! These modules share a folder because the index is recursive: an inverted file keeps its centroids in another [`DenseIndex`].
 
+mod cached;
 mod checkpoint;
 mod convert;
+mod drift;
 mod hnsw;
 mod ivf;
 #[cfg_attr(not(feature = "gpu"), path = "offload/disabled.rs")]
@@ -26,6 +29,7 @@ mod work;
 
 pub use checkpoint::Restoring;
 pub use ivf::VECTORS_SUFFIX;
+pub(super) use ivf::is_inverted_file;
 pub use recall::RecallStats;
 pub use saved_links::SavedLinks;
 pub use validate::BrokenIndex;

@@ -252,7 +252,7 @@ impl<R: Rows> VectorIndex<R> {
     pub fn is_quick(&self, params: &SearchParams<'_>) -> bool {
         const DISTANCES_MAX: usize = 2_048;
         const BYTES_MAX: usize = 512 << 10;
-        if self.rows.dense().is_some_and(|rows| rows.deferred_len() > 0) {
+        if self.rows.dense().is_some_and(|rows| rows.is_evicted() || rows.waiting_len() > 0) {
             return false;
         }
         if let Some(filter) = params.filter {

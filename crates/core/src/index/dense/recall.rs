@@ -143,6 +143,12 @@ impl<R: Rows> VectorIndex<R> {
         self.recall.ef.store(self.ef_of(curve.step), Ordering::Relaxed);
     }
 
+    /// Continues the measurements of an index that this one replaces.
+    pub fn inherit_recall(&self, other: &Self) {
+        self.restore_ef(other.default_ef());
+        *self.recall.stats.lock() = other.recall_stats();
+    }
+
     /// The recall of searches, as far as it was measured.
     pub fn recall_stats(&self) -> RecallStats {
         RecallStats { ef: self.default_ef(), ..*self.recall.stats.lock() }

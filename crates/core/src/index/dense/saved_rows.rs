@@ -1,30 +1,33 @@
-//! Saves what a graph or a flat index knows about its vectors, so that it can be searched before they are loaded.
+//! Saves what a graph or a flat index knows about its vectors, so that it can be searched without reading them.
 //!
 //! The file has the tag [`FileTag::CODES`] and the identity of an inverted file. Its sections are:
 //!
 //! 1. A bit for each slot that has a vector.
-//! 2. A bit for each slot that is also linked, and so has a code if the index has any.
+//! 2. A bit for each slot that also has its code.
 //! 3. The [definition](crate::index::quantization::Codes::definition) of the codes, as a sized section.
 //! 4. The outposts, their smallest separation, the shortest and the longest length of a vector, and the length of each vector if the
 //!    index has a spread. These are `u32` or `f32`.
-//! 5. The first part of the code of each slot up to the last linked one, or zeros. This section is mapped, and copied into memory
-//!    later. The second parts would double the size, and are computed again when the vectors are loaded.
+//! 5. The first part of the code of each slot up to the last of these, or zeros. This section is mapped, and copied into memory
+//!    later. The second parts would double the size, and are computed again if the vectors are loaded.
+//!
+//! A second file, with the tag [`FileTag::CHECKSUMS`], has one section with the checksum of each slot's vector as `u32`. Earlier releases
+//! neither write nor read it. Without it, the checksums are computed when the vectors are first read.
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quiver_model::Slot;
-use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Join, Output};
-use quiver_paging::pager::IndexFiles;
-use quiver_paging::slots::{Bitmap, Pin, Slots};
+use quiver_paging::checkpoint::{
+    CRC_BYTES, CheckpointError, FileTag, HEADER_BYTES, Header, Input, Join, Output, beside,
+};
+use quiver_paging::slots::{Bitmap, Pin};
 
 use super::checkpoint::Restoring;
-use super::ivf::is_inverted_file;
 use super::vector_index::DenseIndex;
-use crate::index::quantization::CodeBuffer;
-use crate::index::vectors::{DenseRows, IndexParams, VectorSource};
+use crate::index::vectors::DenseRows;
+
+const CHECKSUMS_SUFFIX: &str = "-checksums";
 
 impl DenseIndex {
     fn can_defer(&self) -> bool {
@@ -43,10 +46,9 @@ impl DenseIndex {
         }
         let bound = self.slots.used_bound();
         let (stored, mut coded) = (self.live.snapshot(bound), Bitmap::new(bound));
-        // An encoded slot can be encoded again until it is linked.
-        let linked = self.work.lock().linked_where(|slot| stored.contains(slot));
-        linked.iter().for_each(|slot| _ = coded.set(slot));
+        stored.iter().filter(|slot| self.encoded.contains(*slot)).for_each(|slot| _ = coded.set(slot));
         let header = Header { tag: FileTag::CODES, identity: self.identity(), bound, stamp, more: 0 };
+        self.save_checksums(&beside(path, CHECKSUMS_SUFFIX), Header { tag: FileTag::CHECKSUMS, ..header })?;
         let mut out = Output::create(path, &header)?;
         out.bitmap(&stored)?;
         out.bitmap(&coded)?;
@@ -72,60 +74,54 @@ impl DenseIndex {
         out.finish()
     }
 
-    /// Returns the number of vectors that have yet to be loaded.
-    pub fn deferred_len(&self) -> usize {
-        self.rows.deferred_len()
+    fn save_checksums(&self, path: &Path, header: Header) -> io::Result<()> {
+        let mut out = Output::create(path, &header)?;
+        (0..header.bound as u32).try_for_each(|slot| out.write(&self.rows.checksum(Slot(slot)).to_le_bytes()))?;
+        out.end_section()?;
+        out.finish()
+    }
+
+    fn read_checksums(&self, path: &Path, stamp: u64, stored: &Bitmap) -> Result<(), CheckpointError> {
+        let mut input = Input::open(path)?;
+        let bound = input.header(FileTag::CHECKSUMS, self.identity(), stamp)?.bound;
+        input.check_len(HEADER_BYTES + bound * size_of::<u32>() + 2 * CRC_BYTES)?;
+        let mut checksums = vec![0_u32; bound];
+        input.read(bytemuck::cast_slice_mut(&mut checksums), "checksums")?;
+        input.end_section("checksums")?;
+        let known = stored.iter().filter_map(|slot| Some((slot, *checksums.get(slot.index())?)));
+        known.for_each(|(slot, checksum)| self.rows.set_checksum(slot, u32::from_le(checksum)));
+        Ok(())
     }
 
     /// Copies some of the codes that are still mapped from the checkpoint into memory. It returns false if there were none.
     pub fn copy_mapped_codes(&self) -> bool {
         self.rows.codes().is_some_and(|codes| codes.arena().segments().copy_borrowed())
     }
-
-    /// Returns the slots whose vectors have yet to be loaded.
-    pub fn deferred_slots(&self) -> Bitmap {
-        self.rows.deferred_slots(self.slots.bound())
-    }
-
-    /// Reads those vectors of `slots` from the source that have yet to be loaded.
-    pub fn load_deferred(&self, slots: &[Slot]) {
-        self.rows.load(slots);
-    }
-
-    /// Loads a deferred vector that the caller has read. It has no effect on other slots, or if the length is wrong.
-    pub fn supply_deferred(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
-        if vector.len() == self.params.dim {
-            self.rows.supply(slot, vector, buffer);
-        }
-    }
-
-    /// Returns whether any deferred vector could not be read. Such a vector is not [intact](DenseIndex::is_intact).
-    pub fn has_unreadable_vectors(&self) -> bool {
-        self.rows.has_unreadable()
-    }
 }
 
 impl Restoring<DenseRows> {
-    /// Like [`DenseIndex::load`], but also reads the file at `rows_path`, after which the index [has](Restoring::has) the slots in it.
-    /// The inner result is false if there can be no such file. If it is an error, all vectors have to be put back.
-    pub(in crate::index) fn load_with_rows(
-        (slots, params, files): (Arc<Slots>, IndexParams, &IndexFiles),
+    /// Reads the checkpoint of a graph or a flat index into an empty one that has a source. After the file at `rows_path`, the index
+    /// [has](Restoring::has) the slots in it. The inner result is false if there can be no such file. If it is an error, the checkpoint is
+    /// incomplete, and vectors may have to be put back.
+    pub(in crate::index) fn read_with_rows(
+        index: DenseIndex,
         (path, rows_path, stamp): (&Path, &Path, u64),
-        source: VectorSource,
         join: Join,
     ) -> Result<(Self, Result<bool, CheckpointError>), CheckpointError> {
-        if is_inverted_file(path) {
-            return Ok((DenseIndex::load(slots, params, Some(files), path, stamp)?, Ok(false)));
+        if index.is_inverted() {
+            return Ok((index.read_inverted(path, stamp)?, Ok(false)));
         }
-        let mut index = DenseIndex::with_structure(slots, params, false, Some(files));
         let read_rows = || index.can_defer().then(|| index.read_rows(rows_path, stamp)).transpose();
         let (links, rows) = join.both(|| index.read_links(path, stamp), read_rows);
         links?;
         let (stored, outcome) = match rows {
-            Ok(Some(stored)) => (stored, Ok(true)),
+            Ok(Some(stored)) => {
+                let checksums = index.read_checksums(&beside(rows_path, CHECKSUMS_SUFFIX), stamp, &stored);
+                (stored, checksums.map(|()| true))
+            }
             other => (Bitmap::default(), other.map(|_| false)),
         };
-        index.rows.defer(&stored, source);
+        index.rows.defer(&stored);
         Ok((Restoring { index, stored }, outcome))
     }
 }

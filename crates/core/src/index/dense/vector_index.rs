@@ -15,9 +15,9 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use quiver_paging::pager::{IndexFiles, Segments, Usage};
-use quiver_paging::slots::{Bitmap, LiveBits, Pin, Slots, Unused};
+use quiver_paging::slots::{Bitmap, LiveBits, Pin, Slots, Unused, slots_of_word};
 
 use super::hnsw::{Batch, Progress};
 use super::ivf::{Indexed, InvertedFile};
@@ -30,7 +30,7 @@ use crate::index::gpu::Attachment;
 use crate::index::graph::{Entry, Graph};
 use crate::index::quantization::CodeBuffer;
 use crate::index::search::Scratch;
-use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Norms, Rows, VectorStorage};
+use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Norms, Rows, VectorSource, VectorStorage};
 use quiver_model::Slot;
 
 /// Settings of an index that may change while it is used.
@@ -116,7 +116,10 @@ impl<R: Rows> VectorIndex<R> {
         files: Option<&IndexFiles>,
     ) -> VectorIndex<R> {
         assert_eq!(kernel.metric(), params.metric);
-        let rows = R::new(&slots, &params, kernel, files);
+        VectorIndex::with_rows(R::new(&slots, &params, kernel, files), slots, params, files)
+    }
+
+    fn with_rows(rows: R, slots: Arc<Slots>, params: IndexParams, files: Option<&IndexFiles>) -> VectorIndex<R> {
         let structure = match params.m {
             0 => Structure::Flat,
             _ if params.storage.is_inverted && rows.dense().is_some() => {
@@ -261,13 +264,20 @@ impl<R: Rows> VectorIndex<R> {
         let is_linked = state.stage == Stage::Linked;
         if !is_linked {
             self.slots.hold(slot);
-            self.encoded.grow_to(slot);
-            self.encoded.clear(slot);
         }
+        self.encoded.grow_to(slot);
         self.live.grow_to(slot);
         self.tail.grow_to(slot);
         if let Some(vector) = vector {
+            if !is_linked {
+                self.encoded.clear(slot);
+            }
             self.rows.write(slot, vector);
+            if let Some(rows) = self.rows.dense().filter(|_| !self.encoded.contains(slot))
+                && rows.encode_if_evicted(slot, R::numbers(vector), &mut work.buffer)
+            {
+                self.encoded.set(slot);
+            }
         }
         #[cfg(feature = "gpu")]
         self.gpu.note_put(slot);
@@ -279,6 +289,7 @@ impl<R: Rows> VectorIndex<R> {
             self.plan_link(&mut work, slot);
         }
         *work.state(slot) = SlotState { stage, generation };
+        work.changes += 1;
     }
 
     /// Makes those of `slots` live whose rows and links were loaded, and returns the others.
@@ -295,6 +306,7 @@ impl<R: Rows> VectorIndex<R> {
         #[cfg(feature = "gpu")]
         self.gpu.note_loaded(&revived);
         self.live.add_all(&revived);
+        work.changes += revived.count();
         others
     }
 
@@ -311,6 +323,7 @@ impl<R: Rows> VectorIndex<R> {
         if !self.live.clear(slot) {
             return false;
         }
+        work.changes += 1;
         if self.is_flat() {
             work.state(slot).stage = Stage::Absent;
             self.slots.release(slot);
@@ -339,7 +352,7 @@ impl<R: Rows> VectorIndex<R> {
     /// Does up to `budget` units of work (a unit links one slot, or repairs some rows) and returns how many were done;
     /// 0 means that there is nothing to do. Any number of threads may call it at once.
     pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
-        let mut done = 0;
+        let mut done = if budget > 0 { self.encode_tail() } else { 0 };
         while done < budget && !self.is_flat() {
             // Linking and repairing alternate, so that neither waits for the other.
             let task = self.next_task(done % 2 == 0);
@@ -374,6 +387,33 @@ impl<R: Rows> VectorIndex<R> {
             done += 1;
         }
         done
+    }
+
+    /// Returns the slots of the tail that searches can only compare by reading their vectors from the storage.
+    pub(super) fn unencoded_tail(&self) -> impl Iterator<Item = Slot> {
+        let bound = if self.rows.dense().is_some_and(DenseRows::is_evicted) { self.slots.bound() } else { 0 };
+        self.tail.words(bound).flat_map(|(i, word)| slots_of_word(i, word & !self.encoded.word(i)))
+    }
+
+    /// Encodes some of these, even while linking is off. Returns the units of work.
+    fn encode_tail(&self) -> usize {
+        const SLOTS_MAX: usize = 64;
+        const SLOTS_PER_UNIT: usize = 16;
+        if self.unencoded_tail().next().is_none() {
+            return 0;
+        }
+        let pin = self.slots.pin();
+        // A slot that is being linked is encoded by that thread.
+        let is_free = |work: &mut WorkQueue, slot| work.state(slot).stage == Stage::Tail;
+        let mut work = self.work.lock();
+        let slots: Vec<Slot> = self.unencoded_tail().filter(|slot| is_free(&mut work, *slot)).take(SLOTS_MAX).collect();
+        MutexGuard::unlocked(&mut work, || self.rows.read_ahead(&slots));
+        for slot in &slots {
+            if is_free(&mut work, *slot) {
+                self.write_code(&pin, *slot, &mut work.buffer);
+            }
+        }
+        slots.len().div_ceil(SLOTS_PER_UNIT)
     }
 
     fn next_task(&self, prefers_link: bool) -> Option<Task> {
@@ -433,9 +473,7 @@ impl<R: Rows> VectorIndex<R> {
         let mut work = self.work.lock();
         for slot in repaired {
             work.state(*slot).stage = Stage::Absent;
-            if !work.saved.keep(*slot) {
-                self.slots.release(*slot);
-            }
+            self.slots.release(*slot);
         }
         self.dead_len.fetch_sub(repaired.len(), Ordering::SeqCst);
         for slot in unreachable {
@@ -456,16 +494,10 @@ impl<R: Rows> VectorIndex<R> {
             self.slots.hold(slot);
             work.state(slot).stage = Stage::Linked;
         }
-        let Some(graph) = self.graph() else { return };
-        let is_good = |entry: &Entry| linked.contains(entry.slot) && entry.level == graph.level(entry.slot);
-        let highest = || {
-            let entries = linked.iter().map(|slot| Entry { slot, level: graph.level(slot) });
-            entries.max_by_key(|entry| entry.level)
-        };
-        graph.move_entry(|_| entry.filter(is_good).or_else(highest));
+        self.graph().iter().for_each(|graph| graph.set_entry_among(linked, entry));
     }
 
-    /// Encodes a slot that no link names in this generation yet.
+    /// Encodes a slot that no link names in this generation yet, unless it has its code.
     pub(super) fn encode(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
         self.write_code(pin, slot, buffer);
         self.graph().iter().for_each(|graph| graph.outposts.offer(self, pin, slot));
@@ -473,6 +505,9 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Like [`VectorIndex::encode`], but does not offer the slot as an outpost.
     pub(super) fn write_code(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
+        if self.encoded.contains(slot) {
+            return;
+        }
         self.rows.encode(pin, slot, || self.sample(), buffer);
         self.encoded.grow_to(slot);
         self.encoded.set(slot);
@@ -496,7 +531,7 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     /// Ends a load: linked slots without a vector are dead, and queued for repair like removed ones. Until then walks
-    /// pass through them, so each gets the vector of a neighbor.
+    /// pass through them, so each gets the vector or the code of a neighbor.
     pub(super) fn mark_lost_dead(&self) {
         let mut work = self.work.lock();
         let lost: Vec<Slot> = work.linked().filter(|slot| !self.live.contains(*slot)).collect();
@@ -504,8 +539,14 @@ impl<R: Rows> VectorIndex<R> {
         for slot in &lost {
             if let Some(graph) = self.graph() {
                 let neighbor = graph.neighbors(*slot, 0).find(|neighbor| self.live.contains(*neighbor));
-                self.rows.write_placeholder(&pin, *slot, neighbor);
-                self.encoded.clear(*slot);
+                let encoded = self.rows.dense().zip(neighbor.filter(|neighbor| self.encoded.contains(*neighbor)));
+                if encoded.is_some_and(|(rows, neighbor)| rows.copy_code_if_evicted(&pin, neighbor, *slot)) {
+                    self.encoded.grow_to(*slot);
+                    self.encoded.set(*slot);
+                } else {
+                    self.rows.write_placeholder(&pin, *slot, neighbor);
+                    self.encoded.clear(*slot);
+                }
             }
             work.state(*slot).generation = self.slots.generation(*slot);
         }
@@ -574,6 +615,17 @@ impl<R: Rows> VectorIndex<R> {
 }
 
 impl DenseIndex {
+    /// Returns an empty index whose vectors are stored in `source`, so that memory only caches them.
+    pub fn with_source(
+        slots: Arc<Slots>,
+        params: IndexParams,
+        files: &IndexFiles,
+        source: Box<dyn VectorSource>,
+    ) -> DenseIndex {
+        let rows = DenseRows::new(&slots, &params, Distances::new(params.metric), Some(files));
+        DenseIndex::with_rows(rows.with_source(source, (&slots, files), params.storage), slots, params, Some(files))
+    }
+
     /// Moves to files what `storage` keeps on disk, while the index is in use. For the writer only.
     pub fn keep_on_disk(&self, storage: VectorStorage) {
         let mut stored = self.storage.lock();
@@ -583,18 +635,15 @@ impl DenseIndex {
         self.keep_links_on_disk(storage);
     }
 
-    /// To be called when the checkpoint that it last wrote to has replaced all others.
-    pub fn note_checkpoint_complete(&self) {
-        let mut work = self.work.lock();
-        work.saved.complete().into_iter().for_each(|slot| self.slots.release(slot));
-    }
+    /// Does nothing, because no checkpoint relies on the files of an index. It is part of the released API.
+    pub fn note_checkpoint_complete(&self) {}
 
     /// Its parameters, with what [`DenseIndex::keep_on_disk`] has changed.
     pub fn current_params(&self) -> IndexParams {
         IndexParams { storage: *self.storage.lock(), ..self.params }
     }
 
-    /// Whether vectors may be in files.
+    /// Whether reading a vector may need the disk.
     pub fn has_vectors_in_files(&self) -> bool {
         self.rows.has_files()
     }
@@ -619,7 +668,6 @@ impl<R> Drop for VectorIndex<R> {
     /// Releases the slots that the index still holds: its shard goes on without it, or with another one.
     fn drop(&mut self) {
         let work = self.work.get_mut();
-        work.saved.kept.iter().for_each(|slot| self.slots.release(*slot));
         for (slot, state) in (0u32..).zip(&work.stages) {
             if state.stage != Stage::Absent {
                 self.slots.release(Slot(slot));

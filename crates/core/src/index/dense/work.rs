@@ -9,6 +9,7 @@ use quiver_paging::slots::{Bitmap, LiveBits};
 
 use super::hnsw::Batch;
 use super::repair::Sweep;
+use crate::index::quantization::CodeBuffer;
 
 /// When links to removed slots are repaired, which frees these.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -36,7 +37,10 @@ pub(super) struct WorkQueue {
     /// Slots of a loaded graph whose links were chosen badly: each is linked once more when there is nothing else to do.
     pub(super) to_relink: Range<u32>,
     pub(super) sweep: Option<Arc<Sweep>>,
-    pub(super) saved: SavedSlots,
+    /// The vectors that were put, loaded or removed since the center of the codes was [checked](super::drift).
+    pub(super) changes: usize,
+    /// For the vectors that are encoded under the lock of this queue.
+    pub(super) buffer: CodeBuffer,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,45 +60,6 @@ pub(super) enum Stage {
     TailAgain,
     Linking,
     Linked,
-}
-
-/// The slots whose rows in the file of vectors a checkpoint relies on. They are not used again while it may be loaded.
-#[derive(Debug, Default)]
-pub(super) struct SavedSlots {
-    /// Those of the last complete checkpoint, and of all that were begun since.
-    all: Bitmap,
-    /// Those of the one that was begun last.
-    latest: Bitmap,
-    /// Of `all`, those that are out of the index, and still held by it.
-    pub(super) kept: Vec<Slot>,
-}
-
-impl SavedSlots {
-    /// Notes the slots of the checkpoint that was loaded.
-    pub(super) fn load(&mut self, slots: Bitmap) {
-        self.all = slots;
-    }
-
-    /// Notes those of a checkpoint that is being written.
-    pub(super) fn begin(&mut self, slots: Option<Bitmap>) {
-        self.latest = slots.unwrap_or_default();
-        self.all.add_all(&self.latest);
-    }
-
-    /// Notes that it has replaced the others. Returns the slots that need not be kept any more.
-    pub(super) fn complete(&mut self) -> Vec<Slot> {
-        self.all = std::mem::take(&mut self.latest);
-        let (kept, free) = std::mem::take(&mut self.kept).into_iter().partition(|slot| self.all.contains(*slot));
-        self.kept = kept;
-        free
-    }
-
-    /// Returns whether a slot that has left the index is kept.
-    pub(super) fn keep(&mut self, slot: Slot) -> bool {
-        let is_saved = self.all.contains(slot);
-        self.kept.extend(is_saved.then_some(slot));
-        is_saved
-    }
 }
 
 impl WorkQueue {

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use parking_lot::{Mutex, MutexGuard};
 use quiver_model::Slot;
 use quiver_paging::pager::{Arena, IndexFiles, Segments, Usage};
-use quiver_paging::slots::{LiveBits, Unused};
+use quiver_paging::slots::{Bitmap, LiveBits, Unused};
 
 use super::link_rows::{LinkRows, Row};
 use super::outposts::Outposts;
@@ -195,6 +195,14 @@ impl Graph {
         let packed = self.entry.load(Ordering::Acquire);
         let level = (packed >> 32).checked_sub(1)?;
         Some(Entry { slot: Slot(packed as u32), level: level as usize })
+    }
+
+    /// Sets the entry point of a graph whose rows were copied. It is `wanted` if that is linked, and otherwise the highest slot.
+    pub(in crate::index) fn set_entry_among(&self, linked: &Bitmap, wanted: Option<Entry>) {
+        let is_good = |entry: &Entry| linked.contains(entry.slot) && entry.level == self.level(entry.slot);
+        let highest =
+            || linked.iter().map(|slot| Entry { slot, level: self.level(slot) }).max_by_key(|entry| entry.level);
+        self.move_entry(|_| wanted.filter(is_good).or_else(highest));
     }
 
     /// Replaces the entry point by what `choose` returns for the current one. One caller at a time.

@@ -26,6 +26,7 @@
 //! Vectors of uint8 are their own codes: 8 bits per number, not rotated, with the center 128 and the step 1. All sums
 //! are integers, and distances are exact.
 
+use std::cell::RefCell;
 use std::ops::Deref;
 use std::sync::OnceLock;
 
@@ -34,6 +35,7 @@ use quiver_paging::pager::{Arena, IndexFiles, Part, SCORED_AT_ONCE, Segments};
 use quiver_paging::slots::{LiveBits, Pin};
 use quiver_simd::{Loop, widest};
 
+use super::center::Mean;
 use super::rotation::Rotation;
 use crate::distance::{Code, CodeBits, CodeDistances, CodeTerms};
 
@@ -71,7 +73,7 @@ pub enum CodeQuery<'a> {
     Coarse(&'a [u8]),
     /// The same, compared with whole codes.
     Fine(&'a [u8]),
-    /// The code of a stored vector, of 8 bits.
+    /// The code of a stored vector, of 8 or 4 bits.
     Row(Code<'a>),
 }
 
@@ -82,6 +84,18 @@ pub struct CodeBuffer {
     rotated: Vec<f32>,
     z: Vec<i8>,
     row: Vec<u8>,
+}
+
+thread_local! {
+    /// Holds a row of 4 bits in the form of a query, while it is compared with others.
+    static ROW_QUERY: RefCell<CodeBuffer> = RefCell::default();
+}
+
+/// One row to be turned into a query.
+struct Expanding<'a> {
+    codes: &'a Codes,
+    row: Code<'a>,
+    buffer: &'a mut CodeBuffer,
 }
 
 /// One vector to be encoded.
@@ -145,6 +159,16 @@ impl Codes {
         }
     }
 
+    /// Keeps the second parts out of files, because they are [evicted](crate::index::vectors) with the vectors instead.
+    pub(in crate::index) fn with_cached_second_parts(self) -> Codes {
+        let in_memory = |parts: Box<Arena<u8>>| Box::new(parts.with(Segments::shared(LOCK_COUNT, None, Part::Codes)));
+        Codes { second_parts: self.second_parts.map(in_memory), ..self }
+    }
+
+    pub(in crate::index) fn second_parts(&self) -> Option<&Arena<u8>> {
+        self.second_parts.as_deref()
+    }
+
     /// Whether the codes are the vectors themselves, so that estimates are exact.
     pub(in crate::index) fn is_exact(&self) -> bool {
         self.kernel.is_exact()
@@ -155,29 +179,25 @@ impl Codes {
         self.transform.as_ref().is_some_and(|transform| transform.center.get().is_some())
     }
 
-    /// Sets the center to the mean of `sample`, unless there is one. Vectors that are much longer than most do not count:
-    /// a single one of huge numbers would move the center so far away that all others had the same code.
+    pub(in crate::index) fn center(&self) -> Option<&[f32]> {
+        self.transform.as_ref()?.center.get().map(Vec::as_slice)
+    }
+
+    /// Sets the center, unless there is one.
+    pub(in crate::index) fn set_center(&self, center: Vec<f32>) {
+        if let Some(transform) = &self.transform {
+            transform.center.get_or_init(|| center);
+        }
+    }
+
+    /// Sets the center to the mean of `sample`, unless there is one.
     pub(in crate::index) fn center_on<V: Deref<Target = [f32]>, S: Iterator<Item = V>>(
         &self,
         sample: impl FnOnce() -> S,
     ) {
-        /// In lengths that a quarter of the sample exceeds.
-        const LENGTH_MAX: f64 = 10.0;
-        let Some(transform) = &self.transform else { return };
-        transform.center.get_or_init(|| {
-            let sample: Vec<V> = sample().collect();
-            let square = |vector: &V| vector.iter().map(|x| f64::from(*x).powi(2)).sum::<f64>();
-            let mut squares: Vec<f64> = sample.iter().map(square).collect();
-            squares.sort_unstable_by(f64::total_cmp);
-            let square_max = squares.get(squares.len() * 3 / 4).map_or(0.0, |usual| usual * LENGTH_MAX * LENGTH_MAX);
-            let (mut sums, mut count) = (vec![0.0f64; self.dim], 0.0f64);
-            for vector in sample.iter().filter(|vector| square(vector) <= square_max) {
-                sums.iter_mut().zip(&**vector).for_each(|(sum, x)| *sum += f64::from(*x));
-                count += 1.0;
-            }
-            let mean: Vec<f32> = sums.into_iter().map(|sum| (sum / count.max(1.0)) as f32).collect();
-            if mean.iter().all(|x| x.is_finite()) { mean } else { vec![0.0; self.dim] }
-        });
+        if let Some(transform) = &self.transform {
+            transform.center.get_or_init(|| Mean::of(&sample().collect::<Vec<V>>(), self.dim).vector);
+        }
     }
 
     /// Writes the code of a slot's vector. Called by one thread, once per generation of the slot, before a link names
@@ -187,12 +207,20 @@ impl Codes {
         self.store(slot, &buffer.row);
     }
 
-    /// As [`Codes::write`], of a code that is known.
+    /// As [`Codes::write`], but leaves out the second part.
+    pub(in crate::index) fn write_first_part(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
+        widest(Encoding { codes: self, vector, purpose: Purpose::Row, buffer });
+        self.store(slot, &buffer.row[..self.walk_bytes()]);
+    }
+
+    /// As [`Codes::write`], of a code that is known, or of its first part.
     pub(in crate::index) fn store(&self, slot: Slot, code: &[u8]) {
-        let Code { first, second } = self.kernel.parts(code);
-        // SAFETY: readers know a slot's code through a link while they hold a pin, all links were removed before the slot's last
-        // generation ended, and `Slots` began this one after the pins of that time were dropped.
-        self.arenas().zip([first, second]).for_each(|(arena, part)| unsafe { arena.write(slot.0, part) });
+        let (first, second) = code.split_at(self.walk_bytes());
+        for (arena, part) in self.arenas().zip([first, second]).filter(|(_, part)| !part.is_empty()) {
+            // SAFETY: readers know a slot's code through a link while they hold a pin, all links were removed before the slot's last
+            // generation ended, and `Slots` began this one after the pins of that time were dropped.
+            unsafe { arena.write(slot.0, part) };
+        }
         self.too_coarse.clear(slot);
     }
 
@@ -220,8 +248,7 @@ impl Codes {
 
     /// What stored codes depend on: the center, and the checksum of a test vector's code, which changes with the rotation and the layout.
     pub(in crate::index) fn definition(&self) -> Vec<u8> {
-        let center =
-            self.transform.as_ref().and_then(|transform| transform.center.get()).map_or(&[][..], Vec::as_slice);
+        let center = self.center().unwrap_or_default();
         let (vector, mut buffer) = ((0..self.dim).map(|i| (i % 7) as f32).collect::<Vec<f32>>(), CodeBuffer::default());
         widest(Encoding { codes: self, vector: &vector, purpose: Purpose::Row, buffer: &mut buffer });
         center.iter().flat_map(|x| x.to_le_bytes()).chain(crc32fast::hash(&buffer.row).to_le_bytes()).collect()
@@ -257,11 +284,9 @@ impl Codes {
         CodeQuery::Coarse(&buffer.row)
     }
 
-    /// Returns what [`Codes::code_query`] would for the vector of an 8-bit code, without reading and rotating that vector.
+    /// Returns what [`Codes::code_query`] would for the vector of a code, without reading and rotating that vector.
     pub(in crate::index) fn row_as_query<'a>(&self, row: Code<'_>, buffer: &'a mut CodeBuffer) -> CodeQuery<'a> {
-        buffer.z.resize(self.dim, 0);
-        let terms = self.kernel.read_components(row, &mut buffer.z);
-        self.kernel.write_query(&buffer.z, terms, &mut buffer.row);
+        widest(Expanding { codes: self, row, buffer });
         CodeQuery::Coarse(&buffer.row)
     }
 
@@ -277,6 +302,12 @@ impl Codes {
         (self.kernel.takes_rows() && !self.is_too_coarse(slot)).then(|| self.stored(pin, slot))
     }
 
+    /// As [`Codes::row`], but without the second part. Rows of 4 bits are good enough here, because the alternative is to read vectors.
+    #[inline]
+    pub(in crate::index) fn coarse_row<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Code<'a>> {
+        (self.bits() != CodeBits::One && !self.is_too_coarse(slot)).then(|| Code::whole(self.first_part(pin, slot)))
+    }
+
     /// The code of a slot that is encoded.
     #[inline]
     pub(in crate::index) fn stored<'a>(&'a self, _pin: &'a Pin<'_>, slot: Slot) -> Code<'a> {
@@ -284,7 +315,7 @@ impl Codes {
         // slot, before a link (which is read in acquire order) names the slot, and the next generation does not begin
         // while the pin lives.
         let part = |arena: &Arena<u8>| unsafe { std::slice::from_raw_parts(arena.grown_ptr(slot.0), arena.width()) };
-        Code { first: part(&self.rows), second: self.second_parts.as_deref().map_or(&[], part) }
+        Code { second: self.second_parts.as_deref().map_or(&[], part), ..Code::whole(part(&self.rows)) }
     }
 
     /// A slot's vector of uint8, if the codes are the vectors.
@@ -301,8 +332,11 @@ impl Codes {
 
     /// Estimated distances from a query to `slots`; `out` has the same length.
     #[inline]
-    pub(in crate::index) fn estimate(&self, _pin: &Pin<'_>, query: CodeQuery<'_>, slots: &[Slot], out: &mut [f32]) {
+    pub(in crate::index) fn estimate(&self, pin: &Pin<'_>, query: CodeQuery<'_>, slots: &[Slot], out: &mut [f32]) {
         let query = match (query, &self.second_parts) {
+            (CodeQuery::Row(row), _) if self.kernel.has_four_bits(row) => {
+                return self.estimate_from_four_bits(pin, row, slots, out);
+            }
             (CodeQuery::Fine(query), Some(second)) => {
                 return self.estimate_whole(second, Code::whole(query), slots, out);
             }
@@ -312,6 +346,11 @@ impl Codes {
         // SAFETY: the rows are as in `stored`.
         let score = |rows: &[*const u8], out: &mut [f32]| unsafe { self.kernel.distances(query, rows, out) };
         self.rows.score_rows(slots, self.rows.width(), out, score);
+    }
+
+    #[inline(never)]
+    fn estimate_from_four_bits(&self, pin: &Pin<'_>, row: Code<'_>, slots: &[Slot], out: &mut [f32]) {
+        ROW_QUERY.with_borrow_mut(|buffer| self.estimate(pin, self.row_as_query(row, buffer), slots, out));
     }
 
     /// Compares both parts of split codes. The caller holds a pin.
@@ -360,6 +399,18 @@ impl Codes {
 
     pub(in crate::index) fn arenas(&self) -> impl Iterator<Item = &Arena<u8>> {
         std::iter::once(&self.rows).chain(self.second_parts.as_deref())
+    }
+}
+
+impl Loop for Expanding<'_> {
+    type Output = ();
+
+    #[inline(always)]
+    fn run(self) {
+        let Expanding { codes, row, buffer } = self;
+        buffer.z.resize(codes.dim, 0);
+        let terms = codes.kernel.read_components(row, &mut buffer.z);
+        codes.kernel.write_query(&buffer.z, terms, &mut buffer.row);
     }
 }
 

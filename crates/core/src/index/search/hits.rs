@@ -12,7 +12,7 @@ pub struct SlotHits {
     pub hits: Vec<(Slot, f32)>,
     /// The cost of the search.
     pub cost: Cost,
-    /// Slots whose vectors are known to be [intact](crate::index::VectorIndex::is_intact), ascending. To check these again would read them again.
+    /// Slots whose vectors are known to be [intact](crate::index::VectorIndex::is_intact), ascending. No search reports any at present.
     pub intact: Vec<Slot>,
 }
 

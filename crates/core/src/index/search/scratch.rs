@@ -32,8 +32,8 @@ pub struct Scratch {
     pub(in crate::index) distances: Vec<f32>,
     /// Neighbors chosen for each level of a slot being inserted.
     pub(in crate::index) chosen: Vec<Vec<Slot>>,
-    /// Slots whose vectors the search has read and found intact.
-    pub(in crate::index) intact: Vec<Slot>,
+    /// Slots with lower bounds of their distances.
+    pub(in crate::index) bounded: Vec<(f32, Slot)>,
     nested: Option<Box<Scratch>>,
 }
 

@@ -1,25 +1,25 @@
 //! Dense vectors as rows of an index.
 
 use std::borrow::Cow;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use half::f16;
-use half::slice::{HalfBitsSliceExt, HalfFloatSliceExt};
+use half::slice::HalfFloatSliceExt;
 use quiver_model::collection::Datatype;
+use quiver_model::vector::are_same;
 use quiver_model::{Metric, Slot};
-use quiver_paging::pager::{Arena, Cell, IndexFiles, Part, RowFile, SCORED_AT_ONCE, Segments};
+use quiver_paging::pager::{Arena, Cell, IndexFiles, Part, SCORED_AT_ONCE, Segments, Usage};
 use quiver_paging::slots::{Pin, Slots, Unused};
 
-use super::deferred::Deferred;
+use super::cache::{Copies, VectorCache, VectorSource};
 use super::memory::IndexMemory;
 use super::norms::Norms;
 use super::params::IndexParams;
 use super::rows::{FileKind, QueryBuffer, Rows};
 use super::spread::Spread;
 use super::storage::VectorStorage;
-use crate::distance::{CodeBits, Distances, I32_SUM_DIM_MAX};
+use crate::distance::{Code, CodeBits, Distances, I32_SUM_DIM_MAX};
 use crate::index::quantization::{CodeBuffer, CodeQuery, Codes, length};
 
 /// Vectors of up to this dimension have no codes: a row is one cache line, as its code would be.
@@ -29,22 +29,22 @@ pub const UNCODED_DIM_MAX: usize = 16;
 #[derive(Debug)]
 pub struct DenseRows {
     pub(super) dim: usize,
-    kernel: Distances,
-    pub(super) vectors: Vectors,
+    pub(super) kernel: Distances,
+    vectors: Vectors,
     codes: Option<Codes>,
-    /// Checksums, in memory, of vectors that may be in files.
+    /// Checksums, in memory, of vectors that may be in files or in the storage. 0 stands for an unknown one.
     checksums: Option<Arena<AtomicU32>>,
     /// Only under Dot.
     pub(in crate::index) norms: Option<Norms>,
     /// Only for a graph under Euclid or Manhattan.
     pub(in crate::index) spread: Option<Spread>,
-    /// It is set if the index was opened without its vectors.
-    pub(super) deferred: Option<Box<Deferred>>,
+    /// It is set if the owner of the index stores the vectors. Those in `vectors` are then only copies.
+    pub(super) cache: Option<Arc<VectorCache>>,
 }
 
 /// How vectors are stored.
 #[derive(Debug)]
-pub(super) enum Vectors {
+enum Vectors {
     /// Without codes, walks read these rows: then they are padded with zeros to whole cache lines.
     Numbers(Arena<f32>),
     Halves(Arena<f16>),
@@ -74,16 +74,86 @@ impl DenseRows {
         unsafe { std::slice::from_raw_parts(row, vectors.width()) }
     }
 
-    /// Writes a row of an arena of vectors.
-    fn write_row<T: Cell + Copy>(vectors: &Arena<T>, slot: Slot, numbers: &[T]) {
-        // SAFETY: readers know a slot through its live bit or a link while they hold a pin, both were removed before the slot's last
-        // generation ended, and `Slots` began this one after the pins of that time were dropped.
-        unsafe { vectors.write(slot.0, numbers) };
+    /// Turns the vectors in memory into a cache of those in `source`. There must be none yet. Vectors that are their own codes stay as
+    /// they are, because a search reads all that it visits.
+    pub(in crate::index) fn with_source(
+        mut self,
+        source: Box<dyn VectorSource>,
+        (slots, files): (&Arc<Slots>, &IndexFiles),
+        storage: VectorStorage,
+    ) -> DenseRows {
+        let in_memory = Segments::shared(1, None, Part::Vectors);
+        let (vectors, segments) = match (self.vectors, &self.codes) {
+            (Vectors::Codes, _) => return DenseRows { vectors: Vectors::Codes, ..self },
+            (vectors, None) => (vectors, None),
+            (Vectors::Numbers(vectors), _) => {
+                let vectors = vectors.with(in_memory);
+                let segments = vectors.shared_segments();
+                (Vectors::Numbers(vectors), Some(segments))
+            }
+            (Vectors::Halves(vectors), _) => {
+                let vectors = vectors.with(in_memory);
+                let segments = vectors.shared_segments();
+                (Vectors::Halves(vectors), Some(segments))
+            }
+        };
+        (self.vectors, self.codes) = (vectors, self.codes.map(Codes::with_cached_second_parts));
+        let second_parts = self.codes().and_then(Codes::second_parts);
+        let copies = segments.map(|segments| Copies {
+            segments: [segments].into_iter().chain(second_parts.map(Arena::shared_segments)).collect(),
+            vector_bytes: self.dim * self.number_bytes(),
+            second_part_bytes: second_parts.map_or(0, Arena::width),
+            spill: files.spill.clone(),
+        });
+        self.cache = Some(VectorCache::new(source, Arc::clone(slots), copies));
+        self.keep_on_disk(storage.with_implied_placement(self.has_codes()));
+        self
     }
 
-    /// Moves to files what `storage` keeps on disk.
+    /// Returns false if the vectors are their own codes, which a start has to read.
+    pub(in crate::index) fn can_defer(&self) -> bool {
+        !matches!(self.vectors, Vectors::Codes)
+    }
+
+    /// Announces that the rows below `end` will be loaded in any order.
+    pub(super) fn expect_rows(&self, end: usize) {
+        self.codes().iter().flat_map(|codes| codes.arenas()).for_each(|arena| arena.reserve(end as u32 - 1));
+        match &self.vectors {
+            Vectors::Numbers(vectors) if !self.has_codes() => vectors.expect(end),
+            Vectors::Halves(vectors) if !self.has_codes() => vectors.expect(end),
+            _ => {}
+        }
+    }
+
+    /// Writes the vector of a slot to memory. If it [is expected](DenseRows::expect_rows), the caller may hold the lock of another row.
+    pub(super) fn write_copy(&self, slot: Slot, vector: &[f32], is_expected: bool) {
+        // Copies that can be evicted never move to files, so writing them makes no room.
+        let has_room = is_expected && !self.has_codes();
+        match (&self.vectors, &self.codes) {
+            (Vectors::Numbers(vectors), _) => Self::write_row(vectors, slot, vector, has_room),
+            (Vectors::Halves(vectors), _) => {
+                let mut halves = vec![f16::ZERO; self.dim];
+                halves.convert_from_f32_slice(vector);
+                Self::write_row(vectors, slot, &halves, has_room);
+            }
+            (Vectors::Codes, Some(codes)) => codes.write(slot, vector, &mut CodeBuffer::default()),
+            (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+        }
+    }
+
+    fn write_row<T: Cell + Copy>(vectors: &Arena<T>, slot: Slot, numbers: &[T], has_room: bool) {
+        if !has_room {
+            vectors.grow_to(slot.0);
+        }
+        // SAFETY: readers know a slot through its live bit or a link while they hold a pin, both were removed before the slot's last
+        // generation ended, and `Slots` began this one after the pins of that time were dropped. Nobody reads a copy that is absent.
+        unsafe { vectors.write_expected(slot.0, numbers) };
+    }
+
+    /// Evicts or moves to files what `storage` keeps on disk.
     pub(in crate::index) fn keep_on_disk(&self, storage: VectorStorage) {
         if storage.vectors_on_disk {
+            self.cache.iter().for_each(|cache| cache.forbid());
             self.vector_segments().keep_on_disk();
         }
         self.code_segments().filter(|_| storage.codes_on_disk).for_each(Segments::keep_on_disk);
@@ -109,9 +179,42 @@ impl DenseRows {
         self.codes.as_ref().filter(|codes| !codes.is_exact())
     }
 
-    /// The codes if they have 8 bits, also if they are the vectors themselves. They are incomplete while vectors are being loaded.
+    /// The codes if they have 8 bits, also if they are the vectors themselves.
     pub(in crate::index) fn byte_codes(&self) -> Option<&Codes> {
-        self.codes.as_ref().filter(|codes| codes.kernel().takes_rows() && self.deferred_len() == 0)
+        self.codes.as_ref().filter(|codes| codes.kernel().takes_rows())
+    }
+
+    /// Returns whether all second parts of the codes are in memory, if they have any.
+    pub(in crate::index) fn has_whole_codes(&self) -> bool {
+        self.codes().is_none_or(|codes| !codes.kernel().is_split() || (!self.is_evicted() && self.waiting_len() == 0))
+    }
+
+    /// Encodes a vector that gets no copy, which spares reading it again. Returns whether it has.
+    pub(in crate::index) fn encode_if_evicted(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) -> bool {
+        let codes = self.codes().filter(|codes| codes.has_center() && self.is_evicted());
+        codes.map(|codes| codes.write_first_part(slot, vector, buffer)).is_some()
+    }
+
+    /// Gives a dead slot the code of an encoded one, if the vectors are evicted. Returns whether it has.
+    pub(in crate::index) fn copy_code_if_evicted(&self, pin: &Pin<'_>, from: Slot, to: Slot) -> bool {
+        let Some(codes) = self.codes().filter(|_| self.is_evicted()) else { return false };
+        codes.arenas().for_each(|arena| arena.reserve(to.0));
+        codes.store(to, codes.first_part(pin, from));
+        true
+    }
+
+    /// Returns the vector of a slot, unless a faulty device has changed it or it cannot be read.
+    pub(in crate::index) fn intact_vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Cow<'a, [f32]>> {
+        let vector = self.vector(pin, slot);
+        let is_from_memory = self.cache.is_none() || matches!(vector, Cow::Borrowed(_));
+        let is_safe = is_from_memory && !self.vector_segments().has_files();
+        (is_safe || checksum(&vector) == self.checksum(slot)).then_some(vector)
+    }
+
+    /// Returns whether a slot has this vector, bit for bit. Its checksum usually spares reading another one.
+    pub(in crate::index) fn holds(&self, pin: &Pin<'_>, slot: Slot, vector: &[f32]) -> bool {
+        let may_be_same = self.has_copies(&[slot]) || [0, checksum(vector)].contains(&self.checksum(slot));
+        may_be_same && self.intact_vector(pin, slot).is_some_and(|held| are_same(&held, vector))
     }
 
     /// The vector that the code of an encoded slot stands for, if it can be decoded.
@@ -130,7 +233,8 @@ impl DenseRows {
 
     /// That of the vector that was written to a slot; 0 if there can be no files.
     pub(in crate::index) fn checksum(&self, slot: Slot) -> u32 {
-        self.checksums.as_ref().map_or(0, |checksums| checksums.grown(slot.0)[0].load(Ordering::Relaxed))
+        let row = self.checksums.as_ref().and_then(|checksums| checksums.row(slot.0));
+        row.map_or(0, |row| row[0].load(Ordering::Relaxed))
     }
 
     pub(in crate::index) fn set_checksum(&self, slot: Slot, checksum: u32) {
@@ -146,19 +250,13 @@ impl DenseRows {
         self.norms.as_ref().map_or(0.0, |norms| norms.get(slot))
     }
 
-    /// As [`Arena::restore`], of the vectors.
-    pub(in crate::index) fn restore_vectors(&self, file: RowFile, end: usize) -> Range<usize> {
-        match &self.vectors {
-            Vectors::Numbers(vectors) => vectors.restore(file, end),
-            Vectors::Halves(vectors) => vectors.restore(file, end),
-            Vectors::Codes => 0..0,
-        }
-    }
-
     /// The vector of a slot as a query, as it is stored.
     #[inline]
     fn stored_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> DenseQuery<'a> {
         self.load(&[slot]);
+        if !self.has_copies(&[slot]) {
+            return DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(slot), ..Code::whole(&[]) }));
+        }
         match (&self.vectors, &self.codes) {
             (Vectors::Numbers(vectors), _) => DenseQuery::Numbers(Self::row(vectors, pin, slot)),
             (Vectors::Halves(vectors), _) => DenseQuery::Halves(Self::row(vectors, pin, slot)),
@@ -176,6 +274,34 @@ impl DenseRows {
                 out.iter_mut().zip(&codes.bytes(pin, slot)[range]).for_each(|(x, byte)| *x = f32::from(*byte));
             }
             (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+        }
+    }
+
+    /// As [`Rows::score`], for all queries but those of graph searches.
+    fn score_precisely(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32]) {
+        if !self.is_evicted() {
+            self.load(slots);
+        }
+        match (query, &self.codes) {
+            (DenseQuery::Code(CodeQuery::Row(Code { stands_for: Some(slot), .. })), _) => {
+                self.score_between_stored(slot, slots, out)
+            }
+            (DenseQuery::Code(code), Some(codes)) => codes.estimate(pin, code, slots, out),
+            (DenseQuery::Code(_), None) => unreachable!("a code is made by codes"),
+            _ if self.has_copies(slots) => self.score_copies(pin, query, slots, out),
+            (DenseQuery::Numbers(query), _) => self.score_stored(pin, query, slots, out),
+            (DenseQuery::Halves(query), _) => self.score_stored(pin, &query.to_f32_vec(), slots, out),
+        }
+    }
+
+    /// Compares a vector with the copies of slots.
+    #[inline]
+    pub(super) fn score_copies(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32]) {
+        match (query, &self.vectors) {
+            (DenseQuery::Numbers(query), Vectors::Numbers(vectors)) => {
+                self.score_numbers(vectors, pin, query, slots, out)
+            }
+            _ => self.score_decoded(pin, query, slots, out),
         }
     }
 
@@ -244,25 +370,21 @@ impl Rows for DenseRows {
         let is_byte_metric = matches!(metric, Metric::Euclid | Metric::Dot);
         if storage.datatype == Datatype::Uint8 && is_byte_metric && dim <= I32_SUM_DIM_MAX {
             let codes = Some(Codes::of_bytes(dim, metric, files));
-            let rows =
-                DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms, spread, deferred: None };
+            let rows = DenseRows { dim, kernel, vectors: Vectors::Codes, codes, checksums, norms, spread, cache: None };
             rows.keep_on_disk(storage);
             return rows;
         }
         let is_coded = m > 0 && dim > UNCODED_DIM_MAX && metric != Metric::Manhattan;
         // Without codes, the vectors are read as often as codes would be.
         let segments = Segments::shared(1, files, if is_coded { Part::Vectors } else { Part::Codes });
-        if is_coded && storage.is_inverted {
-            segments.keep_in_one_file();
-        }
         let vectors = match storage.datatype {
             Datatype::Float16 => Vectors::Halves(Arena::packed(dim).with(segments)),
             _ if is_coded => Vectors::Numbers(Arena::packed(dim).with(segments)),
             _ => Vectors::Numbers(Arena::new(dim.next_multiple_of(16)).with(segments)),
         };
         let codes = is_coded.then(|| Codes::new(dim, metric, storage.code_bits(), files));
-        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms, spread, deferred: None };
-        rows.keep_on_disk(storage);
+        let rows = DenseRows { dim, kernel, vectors, codes, checksums, norms, spread, cache: None };
+        rows.keep_on_disk(storage.with_implied_placement(is_coded));
         rows
     }
 
@@ -280,16 +402,15 @@ impl Rows for DenseRows {
 
     fn write(&self, slot: Slot, vector: &[f32]) {
         assert!(self.fits(vector));
-        self.cancel_loading(slot);
-        match (&self.vectors, &self.codes) {
-            (Vectors::Numbers(vectors), _) => Self::write_row(vectors, slot, vector),
-            (Vectors::Halves(vectors), _) => {
-                let mut halves = vec![f16::ZERO; self.dim];
-                halves.convert_from_f32_slice(vector);
-                Self::write_row(vectors, slot, &halves);
+        match &self.cache {
+            Some(cache) if self.has_codes() => cache.put(slot, || self.write_copy(slot, vector, false)),
+            Some(cache) => {
+                // This may make room, so it must not happen under the lock of the cache.
+                cache.give_up(slot);
+                self.write_copy(slot, vector, false);
+                cache.put(slot, || ());
             }
-            (Vectors::Codes, Some(codes)) => codes.write(slot, vector, &mut CodeBuffer::default()),
-            (Vectors::Codes, None) => unreachable!("vectors that are codes have codes"),
+            None => self.write_copy(slot, vector, false),
         }
         if let Some(codes) = &self.codes {
             // A damaged link may lead here before the slot is encoded.
@@ -312,6 +433,10 @@ impl Rows for DenseRows {
     #[inline]
     fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, [f32]> {
         self.load(&[slot]);
+        if !self.has_copies(&[slot]) {
+            let stored = self.stored_vectors(&[slot]).pop().flatten();
+            return Cow::Owned(stored.map_or_else(|| vec![0.0; self.dim], |vector| vector.to_vec()));
+        }
         if let Vectors::Numbers(vectors) = &self.vectors {
             return Cow::Borrowed(&Self::row(vectors, pin, slot)[..self.dim]);
         }
@@ -321,7 +446,7 @@ impl Rows for DenseRows {
     }
 
     fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
-        self.is_readable(slot) && (!self.has_files() || checksum(&self.vector(pin, slot)) == self.checksum(slot))
+        self.intact_vector(pin, slot).is_some()
     }
 
     fn query<'a>(&'a self, vector: &'a [f32], buffer: &'a mut QueryBuffer) -> DenseQuery<'a> {
@@ -342,7 +467,10 @@ impl Rows for DenseRows {
     fn encode(&self, pin: &Pin<'_>, slot: Slot, sample: impl FnOnce() -> Vec<Slot>, buffer: &mut CodeBuffer) {
         let Some(codes) = self.codes() else { return };
         codes.center_on(|| sample().into_iter().map(|slot| self.vector(pin, slot)));
-        codes.write(slot, &self.vector(pin, slot), buffer);
+        let vector = self.vector(pin, slot);
+        if !self.encode_if_evicted(slot, &vector, buffer) {
+            codes.write(slot, &vector, buffer);
+        }
     }
 
     fn has_codes(&self) -> bool {
@@ -374,8 +502,14 @@ impl Rows for DenseRows {
 
     #[inline]
     fn slot_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> DenseQuery<'a> {
-        self.load(&[slot]);
-        match self.codes.as_ref().and_then(|codes| codes.row(pin, slot)) {
+        let code = self.codes.as_ref().and_then(|codes| {
+            if self.is_evicted() {
+                return codes.coarse_row(pin, slot);
+            }
+            self.load(&[slot]);
+            codes.row(pin, slot)
+        });
+        match code {
             Some(code) => DenseQuery::Code(CodeQuery::Row(code)),
             None => self.stored_query(pin, slot),
         }
@@ -389,7 +523,7 @@ impl Rows for DenseRows {
     ) -> Option<DenseQuery<'a>> {
         let codes = self.codes.as_ref().filter(|codes| codes.is_coarse() && !codes.is_too_coarse(slot))?;
         Some(DenseQuery::Code(match self.slot_query(pin, slot) {
-            DenseQuery::Code(CodeQuery::Row(row)) => codes.row_as_query(row, buffer),
+            DenseQuery::Code(CodeQuery::Row(row)) if row.stands_for.is_none() => codes.row_as_query(row, buffer),
             _ => codes.code_query(&self.vector(pin, slot), buffer),
         }))
     }
@@ -407,7 +541,7 @@ impl Rows for DenseRows {
 
     fn fine_query<'a>(&'a self, query_code: DenseQuery<'a>) -> Option<DenseQuery<'a>> {
         match (query_code, &self.codes) {
-            (DenseQuery::Code(query_code), Some(codes)) => codes.fine(query_code).map(DenseQuery::Code),
+            (DenseQuery::Code(code), Some(codes)) if !self.is_evicted() => codes.fine(code).map(DenseQuery::Code),
             _ => None,
         }
     }
@@ -443,44 +577,9 @@ impl Rows for DenseRows {
 
     #[inline]
     fn score(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32]) {
-        if self.deferred_len() > 0 && !matches!(query, DenseQuery::Code(CodeQuery::Coarse(_))) {
-            self.load(slots);
-        }
-        match (query, &self.codes, &self.vectors) {
-            (DenseQuery::Code(code), Some(codes), _) => codes.estimate(pin, code, slots, out),
-            (DenseQuery::Code(_), None, _) => unreachable!("a code is made by codes"),
-            (DenseQuery::Numbers(query), _, Vectors::Numbers(vectors)) => {
-                self.score_numbers(vectors, pin, query, slots, out)
-            }
-            _ => self.score_decoded(pin, query, slots, out),
-        }
-    }
-
-    fn rescore(&self, pin: &Pin<'_>, query: DenseQuery<'_>, slots: &[Slot], out: &mut [f32], intact: &mut Vec<Slot>) {
-        let (DenseQuery::Numbers(numbers), true) = (query, self.has_files()) else {
-            return self.score(pin, query, slots, out);
-        };
-        let (before, mut vector) = (intact.len(), Vec::new());
-        let mut take = |nth: usize, vector: &[f32]| {
-            if checksum(vector) == self.checksum(slots[nth]) {
-                self.kernel.distances(numbers, &[vector], &mut out[nth..=nth]);
-                intact.push(slots[nth]);
-            }
-        };
-        match &self.vectors {
-            Vectors::Numbers(vectors) => vectors.read_directly(slots, |nth, row| take(nth, bytemuck::cast_slice(row))),
-            Vectors::Halves(vectors) => vectors.read_directly(slots, |nth, row| {
-                vector.resize(self.dim, 0.0);
-                bytemuck::cast_slice::<u8, u16>(row).reinterpret_cast::<f16>().convert_to_f32_slice(&mut vector);
-                take(nth, &vector);
-            }),
-            Vectors::Codes => {}
-        }
-        if intact.len() == before {
-            return self.score(pin, query, slots, out);
-        }
-        for (slot, out) in slots.iter().zip(out).filter(|(slot, _)| !intact[before..].contains(slot)) {
-            self.score(pin, query, &[*slot], std::slice::from_mut(out));
+        match (query, &self.codes) {
+            (DenseQuery::Code(code @ CodeQuery::Coarse(_)), Some(codes)) => codes.estimate(pin, code, slots, out),
+            _ => self.score_precisely(pin, query, slots, out),
         }
     }
 
@@ -501,11 +600,12 @@ impl Rows for DenseRows {
     }
 
     fn has_files(&self) -> bool {
-        self.vector_segments().has_files()
+        self.is_evicted() || self.vector_segments().has_files()
     }
 
     fn read_ahead(&self, slots: &[Slot]) {
         match &self.vectors {
+            _ if self.is_evicted() => _ = self.stored_vectors(&slots[..slots.len().min(self.recent_count())]),
             Vectors::Numbers(vectors) => vectors.read_ahead(slots),
             Vectors::Halves(vectors) => vectors.read_ahead(slots),
             Vectors::Codes => {}
@@ -519,14 +619,17 @@ impl Rows for DenseRows {
             Vectors::Codes => {}
         }
         self.codes.iter().flat_map(Codes::arenas).for_each(|arena| arena.release(unused));
+        self.cache.iter().for_each(|cache| cache.shrink_to(unused.first()));
         self.checksums.iter().for_each(|checksums| checksums.release(unused));
         self.norms.iter().for_each(|norms| norms.release(unused));
         self.spread.iter().for_each(|spread| spread.release(unused));
     }
 
     fn memory(&self) -> IndexMemory {
+        let stored =
+            Usage { file_bytes: self.cache.as_ref().map_or(0, |cache| cache.stored_bytes()), ..Usage::default() };
         IndexMemory {
-            vectors: self.vector_segments().usage(),
+            vectors: self.vector_segments().usage() + stored,
             codes: self.code_segments().map(Segments::usage).sum(),
             slots: self.checksums.as_ref().map(Arena::usage).unwrap_or_default()
                 + self.norms.as_ref().map(Norms::usage).unwrap_or_default()
@@ -536,7 +639,7 @@ impl Rows for DenseRows {
     }
 }
 
-/// The checksum of a vector as it is stored: decoding loses nothing.
+/// The checksum of a vector as it is stored: decoding loses nothing. A [`VectorSource`] computes it in the same way.
 pub(super) fn checksum(vector: &[f32]) -> u32 {
     crc32fast::hash(bytemuck::cast_slice(vector))
 }

@@ -2,9 +2,9 @@
 //!
 //! `params` and `storage` configure a store, and `memory` reports its size. `rows` defines the interface, which `dense_rows` and
 //! `multi_rows` implement. `norms` and `spread` track the lengths of vectors, and `originals` keeps unscaled copies.
-//! `deferred` loads dense vectors after their index was opened.
+//! `cache` tracks which dense vectors are in memory, and `stored` reads the others from the storage of their shard.
 
-mod deferred;
+mod cache;
 mod dense_rows;
 mod memory;
 mod multi_rows;
@@ -14,8 +14,9 @@ mod params;
 mod rows;
 mod spread;
 mod storage;
+mod stored;
 
-pub use deferred::VectorSource;
+pub use cache::VectorSource;
 pub use dense_rows::{DenseQuery, DenseRows, UNCODED_DIM_MAX};
 pub use memory::IndexMemory;
 pub use multi_rows::{MultiQuery, MultiRows};

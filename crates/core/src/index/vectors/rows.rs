@@ -147,10 +147,10 @@ pub trait Rows: Debug + Send + Sync + Sized {
     /// The distance from one vector to another, by the same kernel.
     fn distance(&self, query: &Self::Vector, vector: &Self::Vector) -> f32;
 
-    /// Whether vectors may be in files.
+    /// Whether reading a vector may need the disk.
     fn has_files(&self) -> bool;
 
-    /// Lets the device begin to read vectors that are in files.
+    /// Lets the disk read these vectors in parallel, because the calling thread will ask for them one by one.
     fn read_ahead(&self, slots: &[Slot]);
 
     /// Gives back the memory of these slots.

@@ -11,7 +11,7 @@ pub struct VectorStorage {
     pub datatype: Datatype,
     /// Bits per number of codes. Vectors of uint8 are their own codes.
     pub codes: CodeBits,
-    /// Vectors are in memory-mapped files.
+    /// Vectors have no copies in memory. Those that searches read in bulk, or that nobody else stores, are in memory-mapped files.
     pub vectors_on_disk: bool,
     /// Codes are in memory-mapped files.
     pub codes_on_disk: bool,
@@ -31,6 +31,11 @@ impl VectorStorage {
             is_inverted: self.is_inverted || other.is_inverted,
             ..self
         }
+    }
+
+    /// Adds that the vectors of an inverted file are on disk if they have codes.
+    pub(super) fn with_implied_placement(self, has_codes: bool) -> VectorStorage {
+        VectorStorage { vectors_on_disk: self.vectors_on_disk || (self.is_inverted && has_codes), ..self }
     }
 
     /// The bits that codes have.

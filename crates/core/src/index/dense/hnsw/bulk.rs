@@ -122,7 +122,7 @@ impl<R: Rows> VectorIndex<R> {
         if self.gpu.get().is_some() {
             return false;
         }
-        let codes = self.rows.dense().and_then(|rows| rows.byte_codes());
+        let codes = self.rows.dense().filter(|rows| rows.waiting_len() == 0).and_then(|rows| rows.byte_codes());
         codes.is_some_and(|codes| codes.arenas().all(|arena| !arena.segments().has_files()))
             && self.graph().is_some()
             && self.params.dim <= DIM_MAX
@@ -179,28 +179,23 @@ impl<R: Rows> VectorIndex<R> {
         if self.indexed_len() + new.len() <= GRAPH_MAX && self.indexed_len() <= new.len() * LINKED_PER_NEW_MAX {
             let mut linked = self.encoded.snapshot(self.slots.bound());
             new.iter().for_each(|slot| linked.clear(*slot));
-            order.extend(linked.iter().filter(|slot| self.live.contains(*slot)));
+            order.extend(linked.iter().filter(|slot| self.graph().is_some_and(|graph| self.has_links(graph, *slot))));
         }
         order.extend(new);
         let (codes, first_new) = (self.ordered_codes(pin, &order), order.len() - new.len());
         let (count, mut buffer) = (2 * new.len().isqrt(), CodeBuffer::default());
         let sample = sample(0..order.len(), (count * SAMPLED_PER_CENTROID).min(SAMPLE_BYTES_MAX / self.params.dim));
-        sample.iter().filter(|at| **at >= first_new).for_each(|at| self.encode_once(pin, order[*at], &mut buffer));
+        sample.iter().filter(|at| **at >= first_new).for_each(|at| self.write_code(pin, order[*at], &mut buffer));
         let centroids = k_means(codes.codes, &codes.queries(sample.into_iter()), count);
         let assignments = vec![OnceLock::new(); order.len().div_ceil(ASSIGNED_AT_ONCE)];
         Layout { order, first_new, centroids, assignments }
     }
 
-    /// The slot does not become an outpost yet, because walks could not start from it for a long time.
-    fn encode_once(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
-        if !self.encoded.contains(slot) {
-            self.write_code(pin, slot, buffer);
-        }
-    }
-
     fn ordered_codes<'a>(&'a self, pin: &'a Pin<'a>, slots: &'a [Slot]) -> OrderedCodes<'a> {
-        let codes = self.rows.dense().and_then(|rows| rows.byte_codes()).expect("only 8-bit codes are linked in bulk");
-        OrderedCodes { slots, codes, live: &self.live, encoded: &self.encoded, pin }
+        let rows = self.rows.dense().expect("only dense vectors are linked in bulk");
+        let (codes, is_whole) =
+            (rows.byte_codes().expect("only 8-bit codes are linked in bulk"), rows.has_whole_codes());
+        OrderedCodes { slots, codes, is_whole, live: &self.live, encoded: &self.encoded, pin }
     }
 }
 
@@ -229,14 +224,15 @@ struct Step<'a, R> {
 }
 
 impl<'a, R: Rows> Step<'a, R> {
-    /// Assigns some positions to partitions, after encoding those that are new.
+    /// Assigns some positions to partitions, after encoding those that are new. These do not become outposts yet, because walks could
+    /// not start from them for a long time.
     fn assignment(&self, number: usize) -> &'a [(u32, u32)] {
         let Layout { order, first_new, centroids, assignments } = self.layout;
         assignments[number].get_or_init(|| {
             let positions = (number * ASSIGNED_AT_ONCE..order.len()).take(ASSIGNED_AT_ONCE);
             let mut buffer = CodeBuffer::default();
             for position in positions.clone().filter(|position| position >= first_new) {
-                self.index.encode_once(self.codes.pin, order[position], &mut buffer);
+                self.index.write_code(self.codes.pin, order[position], &mut buffer);
             }
             let queries = self.codes.queries(positions);
             let assigned = queries.iter().zip(nearest_centroids(centroids, &queries));

@@ -41,7 +41,7 @@ impl<R: Rows> VectorIndex<R> {
     /// grows with the square of their distance. Under Dot it depends on their angle alone. `scales` is the product of their
     /// [scales](Rows::scale).
     #[inline]
-    fn separation(&self, distance: f32, scales: f32) -> f32 {
+    pub(super) fn separation(&self, distance: f32, scales: f32) -> f32 {
         let separation = match self.params.metric {
             Metric::Euclid => distance,
             Metric::Manhattan => distance * distance,

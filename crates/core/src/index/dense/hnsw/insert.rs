@@ -168,13 +168,10 @@ impl<R: Rows> VectorIndex<R> {
             }
             let mut chosen = std::mem::take(&mut scratch.chosen[level]);
             chosen.clear();
-            if let Some(fine) = fine {
-                // Whether the walk found the region, then whether its nearest slots can be told apart.
-                self.check_estimates(walk.pin, scratch, slot, scratch.pool.sorted().len() / CHECKED)?;
-                self.refine(&Walk { query: fine, ..*walk }, scratch);
-            }
-            if !self.are_clearly_apart(walk.pin, slot, scratch.pool.sorted()) {
-                self.check_estimates(walk.pin, scratch, slot, 1)?;
+            if let Some(error) = self.four_bit_error(walk.pin, slot) {
+                self.check_separation(walk.pin, slot, scratch.pool.sorted(), error)?;
+            } else {
+                self.check_and_refine(walk, scratch, slot, fine)?;
             }
             let candidates: Vec<Candidate> =
                 scratch.pool.sorted().iter().filter(|candidate| candidate.is_eligible()).copied().collect();
@@ -185,6 +182,52 @@ impl<R: Rows> VectorIndex<R> {
             scratch.chosen[level] = chosen;
         }
         Ok(top + 1)
+    }
+
+    /// Checks the estimated distances of the candidates against more precise ones. If the walk's query is too coarse to choose by, they
+    /// are rescored with a `fine` one.
+    fn check_and_refine<'a>(
+        &self,
+        walk: &Walk<'a, R>,
+        scratch: &mut Scratch,
+        slot: Slot,
+        fine: Option<R::Query<'a>>,
+    ) -> Result<(), CodesMislead> {
+        if let Some(fine) = fine {
+            // Whether the walk found the region, then whether its nearest slots can be told apart.
+            self.check_estimates(walk.pin, scratch, slot, scratch.pool.sorted().len() / CHECKED)?;
+            self.refine(&Walk { query: fine, ..*walk }, scratch);
+        }
+        if self.are_clearly_apart(walk.pin, slot, scratch.pool.sorted()) {
+            return Ok(());
+        }
+        self.check_estimates(walk.pin, scratch, slot, 1)
+    }
+
+    /// Returns the typical error of the slot's distances if its links are chosen by 4 bits, because nothing more precise is in memory.
+    fn four_bit_error(&self, pin: &Pin<'_>, slot: Slot) -> Option<f32> {
+        let codes = self.rows.dense().filter(|rows| rows.is_evicted())?.codes()?;
+        let row = codes.coarse_row(pin, slot).filter(|row| codes.kernel().has_four_bits(*row))?;
+        Some(codes.kernel().four_bit_error(row))
+    }
+
+    /// Fails if even the farthest candidate is only a few errors away from the slot. This reads no vector. Errors that merely reorder
+    /// candidates at similar distances do little harm to a graph.
+    fn check_separation(
+        &self,
+        pin: &Pin<'_>,
+        slot: Slot,
+        candidates: &[Candidate],
+        error: f32,
+    ) -> Result<(), CodesMislead> {
+        const ERRORS_MIN: f32 = 4.0;
+        let Some(farthest) = candidates.last().filter(|_| candidates.len() >= CHECKED).map(|of| of.slot()) else {
+            return Ok(());
+        };
+        let mut distance = [0.0];
+        self.rows.score(pin, self.rows.slot_query(pin, slot), &[farthest], &mut distance);
+        let scales = self.rows.scale(pin, slot) * self.rows.scale(pin, farthest);
+        if self.separation(distance[0] - ERRORS_MIN * error, scales) > 0.0 { Ok(()) } else { Err(CodesMislead) }
     }
 
     /// If the best candidates on level 0 are a [crowd](super::crowds), continues the walk from the leaders of other crowds. These become
@@ -246,7 +289,8 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Whether the nearest candidates differ by far more than the errors of 8-bit codes. This is known without reading their vectors.
     fn are_clearly_apart(&self, pin: &Pin<'_>, slot: Slot, candidates: &[Candidate]) -> bool {
-        let codes = self.rows.dense().and_then(|rows| rows.byte_codes()).filter(|_| !self.has_relative_distances());
+        let rows = self.rows.dense().filter(|rows| rows.has_whole_codes() && !self.has_relative_distances());
+        let codes = rows.and_then(|rows| rows.byte_codes());
         let (Some(codes), Some(nearest)) = (codes, candidates.first_chunk::<CHECKED>()) else { return false };
         let range = nearest[CHECKED - 1].distance() - nearest[0].distance();
         let mut slots = nearest.iter().map(|candidate| candidate.slot()).chain([slot]);

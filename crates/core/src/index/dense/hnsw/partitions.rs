@@ -28,6 +28,8 @@ const CODES_AHEAD: usize = 8;
 pub(super) struct OrderedCodes<'a> {
     pub(super) slots: &'a [Slot],
     pub(super) codes: &'a Codes,
+    /// Whether the second parts of the codes are in memory.
+    pub(super) is_whole: bool,
     pub(super) live: &'a LiveBits,
     pub(super) encoded: &'a LiveBits,
     pub(super) pin: &'a Pin<'a>,
@@ -37,7 +39,11 @@ impl<'a> OrderedCodes<'a> {
     /// The slots were listed under an earlier pin. A removed slot has no code, and a reused one has that of another vector.
     pub(super) fn get(self, position: usize) -> Option<Code<'a>> {
         let slot = self.slots[position];
-        (self.live.contains(slot) && self.encoded.contains(slot)).then(|| self.codes.stored(self.pin, slot))
+        let code = || match self.is_whole {
+            true => self.codes.stored(self.pin, slot),
+            false => Code::whole(self.codes.first_part(self.pin, slot)),
+        };
+        (self.live.contains(slot) && self.encoded.contains(slot)).then(code)
     }
 
     /// The queries for those of the positions that have codes.

@@ -1,18 +1,12 @@
-//! Checkpoints of an index with an inverted file. They have its codes, and its file of vectors, so a start reads no vector.
+//! Checkpoints of an index with an inverted file. They have its codes, so a start reads no vector that the storage can provide later.
 //!
-//! The file of vectors is not copied: the checkpoint has a hard link to it, and the index goes on writing to it. The rows that the
-//! checkpoint relies on stay as they are, since their slots are not used again before a later checkpoint is complete ([`SavedSlots`]).
-//! They are not checked at the start, but when they are read, by checksums that the checkpoint has.
-//!
-//! Beside the main file are the slot table and the graph of the centroids, and the vectors, each with a suffix. The main file's header
+//! Beside the main file are the slot table and the graph of the centroids, each with a suffix. The main file's header
 //! has dim, metric, and the sizes of vectors and codes; and whether the settings asked for an inverted file. Its sections: a bit per
-//! slot, linked or not; the length of the file of vectors, and how far it has rows; the center of the codes, and the checksum of a
+//! slot, linked or not; 16 zeros, where earlier releases describe a file of vectors; the center of the codes, and the checksum of a
 //! test vector's code; the checksum and the code of each linked slot; the centroid and the entries of each list.
 //!
 //! Under Dot one more file has a section with the length of each linked slot's vector, as f32. If it is missing or damaged, the lengths
 //! are computed from the vectors.
-//!
-//! [`SavedSlots`]: crate::index::dense::work::SavedSlots
 
 use std::io;
 use std::path::Path;
@@ -21,7 +15,6 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quiver_model::Slot;
 use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, array, beside};
-use quiver_paging::pager::{IndexFiles, RowFile};
 use quiver_paging::slots::{Bitmap, Pin, SlotValues, Slots};
 
 use super::{Entry, InvertedFile, List, centroid_params};
@@ -30,14 +23,14 @@ use crate::index::dense::vector_index::{DenseIndex, Structure};
 use crate::index::quantization::length;
 use crate::index::vectors::{DenseRows, IndexParams, Norms, Rows};
 
-/// Of the file with the vectors. It changes while its index is in use, so it is not to be copied; an index is loaded without it, too.
+/// Earlier releases kept a second copy of the vectors in a file with this suffix. It is not read.
 pub const VECTORS_SUFFIX: &str = "-vectors";
 const SLOTS_SUFFIX: &str = "-centroid-slots";
 pub(super) const LENGTHS_SUFFIX: &str = "-lengths";
 const GRAPH_SUFFIX: &str = "-centroid-graph";
 
-/// Whether [`DenseIndex::load_inverted`] is for the file.
-pub(in crate::index::dense) fn is_inverted_file(path: &Path) -> bool {
+/// Whether [`DenseIndex::read_inverted`] is for the file.
+pub(in crate::index) fn is_inverted_file(path: &Path) -> bool {
     Input::open(path).is_ok_and(|mut input| input.has_tag(FileTag::INVERTED_FILE))
 }
 
@@ -50,20 +43,13 @@ impl DenseIndex {
         path: &Path,
         stamp: u64,
     ) -> io::Result<()> {
-        let linked = {
-            let mut work = self.work.lock();
-            let linked = work.linked_where(|slot| self.live.contains(slot));
-            work.saved.begin(self.rows.vector_segments().has_own_file().then(|| linked.clone()));
-            linked
-        };
+        let linked = self.work.lock().linked_where(|slot| self.live.contains(slot));
         let more = u64::from(self.current_params().storage.is_inverted);
         let header =
             Header { tag: FileTag::INVERTED_FILE, identity: self.identity(), bound: linked.bound(), stamp, more };
         let mut out = Output::create(path, &header)?;
         out.bitmap(&linked)?;
-        // Without the file the next start is slower.
-        let (len, end) = self.rows.vector_segments().save(&beside(path, VECTORS_SUFFIX)).unwrap_or_default();
-        out.sized_section(&[len, end as u64].map(u64::to_le_bytes).concat())?;
+        out.sized_section(&[0; 16])?;
         let codes = self.rows.codes().filter(|codes| codes.has_center());
         out.sized_section(&codes.map(|codes| codes.definition()).unwrap_or_default())?;
         for slot in linked.iter() {
@@ -95,15 +81,13 @@ impl DenseIndex {
         Ok(bytes)
     }
 
-    /// As [`DenseIndex::load`]. The index is an inverted file also if `params` do not ask for one, unless they did when it was saved.
-    pub(in crate::index::dense) fn load_inverted(
-        slots: Arc<Slots>,
-        params: IndexParams,
-        files: Option<&IndexFiles>,
+    /// Fills an empty inverted file. It stays one also if the settings do not ask for one, unless they did when it was saved.
+    pub(in crate::index::dense) fn read_inverted(
+        self,
         path: &Path,
         stamp: u64,
     ) -> Result<Restoring<DenseRows>, CheckpointError> {
-        let mut index = DenseIndex::inverted_for(slots, params, files);
+        let (params, mut index) = (self.current_params(), self);
         let mut input = Input::open(path)?;
         let header = input.header(FileTag::INVERTED_FILE, index.identity(), stamp)?;
         if params.m == 0 || header.more > u64::from(params.storage.is_inverted) {
@@ -113,8 +97,8 @@ impl DenseIndex {
         let mut linked = written.clone();
         // Slots beyond the table were allocated after it was written.
         linked.cut(index.slots.bound());
-        let (mut sizes, mut bytes) = (Vec::new(), Vec::new());
-        input.sized_section(&mut sizes, "vectors")?;
+        let mut bytes = Vec::new();
+        input.sized_section(&mut bytes, "vectors")?;
         input.sized_section(&mut bytes, "center")?;
         let codes = index.rows.codes().filter(|_| !bytes.is_empty());
         if codes.is_some_and(|codes| !codes.define(&bytes)) {
@@ -134,13 +118,8 @@ impl DenseIndex {
         input.check_end()?;
         index.claim_linked(&linked, None);
         index.encoded.add_all(&linked);
-        let [len, end] = [0, 8].map(|at| u64::from_le_bytes(array(sizes.get(at..).unwrap_or_default())));
-        let file = RowFile::open(&beside(path, VECTORS_SUFFIX), len).ok().filter(|_| len > 0);
-        let stored = file.map(|file| {
-            index.work.lock().saved.load(written.clone());
-            index.rows.restore_vectors(file, end as usize)
-        });
-        linked.keep_only(stored.unwrap_or_default());
+        let linked = if index.rows.can_be_evicted() { linked } else { Bitmap::default() };
+        index.rows.defer(&linked);
         if let Some(norms) = &index.rows.norms {
             match index.read_lengths(&written, &beside(path, LENGTHS_SUFFIX), stamp) {
                 Ok(bytes) => written

@@ -36,7 +36,7 @@ use crate::index::search::{QuantizationParams, Scratch, SearchParams, Stop};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, Rows, VectorStorage};
 
 pub use checkpoint::VECTORS_SUFFIX;
-pub(super) use checkpoint::is_inverted_file;
+pub(in crate::index) use checkpoint::is_inverted_file;
 pub(super) use probe::{Depth, LIST_COST, Probe, SCORED_PER_LIST};
 
 /// Centroids among which a vector's lists are chosen.

@@ -2,18 +2,17 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 
 use quiver_model::collection::Datatype;
 use quiver_paging::checkpoint::CheckpointError;
-use quiver_paging::pager::{IndexFiles, Spill};
+use quiver_paging::pager::IndexFiles;
 use quiver_paging::testing::{SetOnDrop, check_damage_is_found};
 
 use super::*;
 use crate::distance::CodeBits;
 use crate::index::dense::tests::{Fixture, METRICS, approximate};
-use crate::index::dense::work::Repairs;
 use crate::index::quantization::length;
 use crate::index::search::Strategy;
 
@@ -178,9 +177,9 @@ struct Saved {
 }
 
 impl Saved {
-    fn new(spill: Option<Spill>) -> Saved {
+    fn new() -> Saved {
         let folder = tempfile::tempdir().unwrap();
-        let files = IndexFiles { folder: folder.path().to_owned(), spill: spill.map(Arc::new) };
+        let files = IndexFiles { folder: folder.path().to_owned(), spill: None };
         Saved { folder, files }
     }
 
@@ -188,15 +187,10 @@ impl Saved {
         self.folder.path().join(format!("{stamp}-{name}"))
     }
 
-    fn vectors(&self, stamp: u64) -> PathBuf {
-        self.path(&format!("index{VECTORS_SUFFIX}"), stamp)
-    }
-
     fn write(&self, fixture: &Fixture, stamp: u64) {
         let pin = fixture.slots.pin();
         fixture.index.write_checkpoint(&pin, &self.path("index", stamp), stamp).unwrap();
         fixture.slots.write_checkpoint(&pin, &self.path("slots", stamp), stamp).unwrap();
-        fixture.index.note_checkpoint_complete();
     }
 
     /// With the `vectors` of slots, as far as it needs them; and how many it has needed.
@@ -220,8 +214,8 @@ fn vectors_of(fixture: &Fixture) -> Vec<Vec<f32>> {
 }
 
 #[test]
-fn a_loaded_index_answers_as_the_written_one_with_its_file_of_vectors_and_without() {
-    let saved = Saved::new(None);
+fn a_loaded_index_answers_as_the_written_one() {
+    let saved = Saved::new();
     let params = params(Metric::Euclid, 101, INVERTED);
     let mut fixture = filled(params, Some(&saved.files), 12_000);
     (0..60).for_each(|slot| fixture.remove(Slot(5_000 + slot)));
@@ -234,26 +228,17 @@ fn a_loaded_index_answers_as_the_written_one_with_its_file_of_vectors_and_withou
     };
     let want = answers(&mut fixture);
     drop(fixture);
-    let check = |needed_count: usize| {
-        let (mut loaded, needed) = saved.load(params, 1, &vectors).unwrap();
-        assert_eq!((needed, loaded.index.tail_len()), (needed_count, 10));
-        assert!(vectors_of(&loaded) == vectors && answers(&mut loaded) == want);
-        loaded.put_many(3_000);
-        loaded.settle();
-    };
-    // Those that are too few for a mapping, and the tail.
-    check(1_024 + 10);
-    check(1_024 + 10);
-    fs::File::options().write(true).open(saved.vectors(1)).unwrap().set_len(1 << 20).unwrap();
-    check(11_950);
-    fs::remove_file(saved.vectors(1)).unwrap();
-    check(11_950);
+    let (mut loaded, needed) = saved.load(params, 1, &vectors).unwrap();
+    assert_eq!((needed, loaded.index.tail_len()), (11_950, 10));
+    assert!(vectors_of(&loaded) == vectors && answers(&mut loaded) == want);
+    loaded.put_many(3_000);
+    loaded.settle();
 }
 
 /// A checkpoint of version 0.1.0 has no file of lengths.
 #[test]
 fn long_vectors_are_found_after_a_start_with_the_file_of_lengths_and_without() {
-    let saved = Saved::new(None);
+    let saved = Saved::new();
     let params = params(Metric::Dot, 64, INVERTED);
     let mut fixture = filled(params, Some(&saved.files), 0);
     for nth in 0..12_000 {
@@ -267,9 +252,9 @@ fn long_vectors_are_found_after_a_start_with_the_file_of_lengths_and_without() {
     drop(fixture);
     let lengths = saved.path(&format!("index{}", checkpoint::LENGTHS_SUFFIX), 1);
     let check = || {
-        let (mut loaded, needed) = saved.load(params, 1, &vectors).unwrap();
+        let (mut loaded, _) = saved.load(params, 1, &vectors).unwrap();
         let recall = loaded.recall(10, 2 * EF, None);
-        assert!(recall >= 0.95 && needed < 2_000, "{recall}, {needed}");
+        assert!(recall >= 0.95, "{recall}");
         let is_right = |(slot, vector): (u32, &Vec<f32>)| loaded.index.rows.length(Slot(slot)) == length(vector);
         assert!((0..).zip(&vectors).all(is_right));
     };
@@ -282,7 +267,7 @@ fn long_vectors_are_found_after_a_start_with_the_file_of_lengths_and_without() {
 
 #[test]
 fn recall_is_measured_by_reading_few_vectors_and_a_target_raises_it() {
-    let saved = Saved::new(None);
+    let saved = Saved::new();
     let params = IndexParams { ef_construction: 1, ..params(Metric::Euclid, 64, INVERTED) };
     let mut fixture = filled(params, Some(&saved.files), 0);
     fixture.data.spread = 2.0;
@@ -310,36 +295,9 @@ fn recall_is_measured_by_reading_few_vectors_and_a_target_raises_it() {
     assert!(raised > target - 0.05, "{raised} instead of {target}");
 }
 
-/// As when the process is killed.
-#[test]
-fn the_vectors_of_a_checkpoint_stay_until_the_next_one_is_complete() {
-    let saved = Saved::new(None);
-    let params = params(Metric::Euclid, 128, INVERTED);
-    let first = filled(params, Some(&saved.files), 4_000);
-    saved.write(&first, 1);
-    let vectors = vectors_of(&first);
-    let replace_all = |mut fixture: Fixture| {
-        fixture.slots.live().iter().for_each(|slot| fixture.remove(slot));
-        fixture.index.set_repairs(Repairs::Now);
-        fixture.settle();
-        fixture.data.shift = 1.0;
-        fixture.put_many(4_000);
-        fixture.settle();
-        fixture
-    };
-    drop(replace_all(first));
-    drop(replace_all(saved.load(params, 1, &vectors).unwrap().0));
-    let (loaded, needed) = saved.load(params, 1, &vectors).unwrap();
-    assert!(needed == 512 && vectors_of(&loaded) == vectors);
-    let last = replace_all(loaded);
-    assert_eq!(last.slots.free_count(), 0);
-    saved.write(&last, 2);
-    assert_eq!(last.slots.free_count(), 4_000);
-}
-
 #[test]
 fn any_damage_to_the_lists_and_codes_is_found_and_so_are_other_settings() {
-    let saved = Saved::new(None);
+    let saved = Saved::new();
     let params = params(Metric::Euclid, 17, INVERTED);
     let fixture = filled(params, Some(&saved.files), 20);
     saved.write(&fixture, 1);
@@ -351,57 +309,5 @@ fn any_damage_to_the_lists_and_codes_is_found_and_so_are_other_settings() {
         VectorStorage { codes: CodeBits::One, ..INVERTED },
     ] {
         assert!(matches!(load(IndexParams { storage, ..params }), Err(CheckpointError::Foreign { .. })), "{storage:?}");
-    }
-}
-
-/// Returns whether the page cache has given it up: that of a tmpfs does not.
-fn evict(fixture: &Fixture, path: &Path) -> bool {
-    use std::os::fd::AsRawFd;
-    let file = fs::File::open(path).unwrap();
-    file.sync_all().unwrap();
-    // SAFETY: a hint about a descriptor that is open.
-    unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-    fixture.index.rows.read_ahead(&[Slot(2_048)]);
-    let is_direct = fixture.index.rows.vector_segments().direct_file().is_some() && io_uring::IoUring::new(1).is_ok();
-    if !is_direct {
-        eprintln!("SKIPPED: direct reads are not tested, because O_DIRECT or io_uring is unavailable");
-    }
-    is_direct
-}
-
-#[test]
-fn vectors_that_are_read_past_the_page_cache_are_the_same_and_checked() {
-    for datatype in [Datatype::Float32, Datatype::Float16] {
-        let saved = Saved::new(Some(Spill::new(Box::new(|| 0), 0)));
-        let params = params(Metric::Euclid, 200, VectorStorage { datatype, ..INVERTED });
-        let mut fixture = filled(params, Some(&saved.files), 0);
-        for _ in 0..8_000 {
-            let vector: Vec<f32> = fixture.data.vector().iter().map(|x| half::f16::from_f32(*x).to_f32()).collect();
-            fixture.put_vector(&vector);
-        }
-        fixture.settle();
-        saved.write(&fixture, 1);
-        let (vectors, slot) = (vectors_of(&fixture), Slot(7_000));
-        let query = &vectors[slot.index()];
-        let want = fixture.search(query, &approximate(10, EF)).hits;
-        drop(fixture);
-        let search = || {
-            let mut loaded = saved.load(params, 1, &vectors).unwrap().0;
-            let is_direct = evict(&loaded, &saved.vectors(1));
-            let found = loaded.search(query, &approximate(10, EF));
-            (is_direct, loaded.index.is_intact(&loaded.slots.pin(), slot), found)
-        };
-        let (is_direct, is_intact, found) = search();
-        assert!(is_intact && found.hits == want && found.intact.contains(&slot) == is_direct, "{found:?}");
-
-        let first: Vec<u8> = match datatype {
-            Datatype::Float16 => query[..8].iter().flat_map(|x| half::f16::from_f32(*x).to_le_bytes()).collect(),
-            _ => query[..8].iter().flat_map(|x| x.to_le_bytes()).collect(),
-        };
-        let at = fs::read(saved.vectors(1)).unwrap().windows(first.len()).position(|bytes| bytes == first).unwrap();
-        let file = fs::File::options().write(true).open(saved.vectors(1)).unwrap();
-        file.write_all_at(&[!first[0]], at as u64).unwrap();
-        let (_, is_intact, found) = search();
-        assert!(!is_intact && !found.intact.contains(&slot) && found.hits[0].0 == slot, "{found:?}");
     }
 }

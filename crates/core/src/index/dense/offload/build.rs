@@ -11,7 +11,7 @@
 use std::sync::atomic::Ordering;
 
 use quiver_model::Slot;
-use quiver_paging::slots::Pin;
+use quiver_paging::slots::{Pin, slots_of_word};
 
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::dense::work::Stage;
@@ -81,7 +81,14 @@ impl DenseIndex {
         let tail: Vec<u64> = words.clone().map(|i| self.tail.word(i)).collect();
         let encoded: Vec<u64> = words.map(|i| self.encoded.word(i) & self.live.word(i)).collect();
         let linked: Vec<u64> = encoded.iter().zip(&tail).map(|(encoded, tail)| encoded & !tail).collect();
-        let linking: Vec<u64> = encoded.iter().zip(&tail).map(|(encoded, tail)| encoded & tail).collect();
+        // Vectors without a copy in memory are encoded long before they are linked.
+        let mut work = self.work.lock();
+        let mut being_linked = |i, word| {
+            let slots = slots_of_word(i, word).filter(|slot| work.state(*slot).stage != Stage::Tail);
+            slots.fold(0, |word, slot| word | 1 << (slot.0 % u64::BITS))
+        };
+        let linking: Vec<u64> = (0..tail.len()).map(|i| being_linked(i, encoded[i] & tail[i])).collect();
+        drop(work);
         for members in [linked, linking] {
             let lists = resident.scan(&codes, &members, length, stop)?;
             for (found, list) in found.iter_mut().zip(lists.chunks(length)) {

@@ -252,7 +252,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         const ERROR_FACTOR: f32 = 2.0;
         /// Walks that keep as many candidates per result seldom have to rescore all.
         const PER_HIT: usize = 4;
-        let Scratch { pool, nearest, fresh, distances, ranking, intact, .. } = scratch;
+        let Scratch { pool, nearest, fresh, distances, ranking, .. } = scratch;
         let RingSearch { search, ref planner, ring, ref mut rescored, .. } = *self;
         let by_codes = planner.has_codes() && !search.params.codes.rescores;
         let by_vectors = planner.has_codes() && search.params.codes.rescores;
@@ -263,14 +263,19 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             None if by_vectors => planner.rescored_min(ring),
             None => 0,
         };
+        let is_costly = search.index.rows.has_files();
         while let Some(next) = pool.first() {
-            let is_beyond = |worst: f32| next.distance() - ERROR_FACTOR * rescored.errors.max > worst;
-            if rescored.count >= count_min && nearest.worst().is_some_and(is_beyond) {
+            let (margin, worst) =
+                (ERROR_FACTOR * rescored.errors.max, nearest.worst().filter(|_| rescored.count >= count_min));
+            let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
+            if is_beyond(next) {
                 return Ok(());
             }
             let mut estimates = [0.0; BATCH];
             fresh.clear();
+            // A batch is filled up only with vectors that are in memory.
             while fresh.len() < BATCH
+                && !(is_costly && pool.first().is_some_and(is_beyond))
                 && let Some(candidate) = pool.take()
             {
                 if !ranking.has(candidate.slot()) {
@@ -282,10 +287,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             }
             match fine {
                 Some(fine) => search.index.score(search.pin, fine, fresh, distances),
-                None if by_vectors => {
-                    distances.resize(fresh.len(), 0.0);
-                    search.index.rows.rescore(search.pin, search.query, fresh, distances, intact);
-                }
+                None if by_vectors => search.index.score(search.pin, search.query, fresh, distances),
                 None => {
                     distances.clear();
                     distances.extend(estimates);
@@ -295,7 +297,8 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 let candidate = Candidate::new(*distance, *slot, true);
                 nearest.offer(candidate);
                 ranking.offer(candidate);
-                if by_vectors {
+                // A vector that could not be read says nothing about the codes.
+                if by_vectors && *distance != f32::NEG_INFINITY {
                     rescored.errors.add(estimate, *distance);
                 }
             }

@@ -61,15 +61,17 @@ impl<R: Rows> VectorIndex<R> {
         let mut buffer = std::mem::take(&mut scratch.query);
         let last_ring = Ring::of(params.k.min(self.live.count()));
         let (numbers, query) = (R::numbers(query), self.rows.query(query, &mut buffer));
-        scratch.intact.clear();
         let live = self.live.count();
         let eligible = params.filter.map_or(live, |filter| self.matching_len(filter, live));
+        // The first parts of 8-bit codes are too coarse for a caller who wants the order of the codes.
+        let lacks_bits = self.rows.dense().is_some_and(|rows| rows.is_evicted() && !rows.has_whole_codes());
+        let codes = QuantizationParams { rescores: params.codes.rescores || lacks_bits, ..params.codes };
         let search = Search {
             index: self,
             pin,
             numbers,
             query,
-            params: *params,
+            params: SearchParams { codes, ..*params },
             stop,
             last_ring,
             eligible,
@@ -148,8 +150,7 @@ impl<R: Rows> Search<'_, R> {
         }
         let hits = scratch.ranking.ranked().iter().take(self.params.k);
         let hits = hits.map(|hit| (hit.slot(), hit.distance())).collect();
-        scratch.intact.sort_unstable();
-        Ok(SlotHits { hits, cost, intact: scratch.intact.clone() })
+        Ok(SlotHits { hits, cost, intact: Vec::new() })
     }
 
     /// Makes attempts until the ranking has `k` hits or needs more rings. Each reason for another attempt occurs at most once.

@@ -6,7 +6,7 @@ use quiver_paging::slots::{BLOCK_WORDS, Block, push_slots};
 use super::{Outcome, Search};
 use crate::index::quantization::{CodeBuffer, rounding};
 use crate::index::search::{Candidate, Cost, Nearest, Scratch, Stopped};
-use crate::index::vectors::Rows;
+use crate::index::vectors::{DenseRows, Rows};
 
 /// Slots scored between two checks of the stop flag.
 const SCAN_BATCH: usize = 1024;
@@ -42,7 +42,7 @@ impl<R: Rows> Search<'_, R> {
         scratch.ranking.restart();
         scratch.nearest.start(self.params.k);
         self.scan_unindexed(scratch, cost)?;
-        self.scan_bounds(bounds, scratch, cost)?;
+        self.scan_bounds(bounds, self.searched_range(), scratch, cost)?;
         scratch.ranking.add_rest(scratch.nearest.finish());
         Ok(Outcome::Found)
     }
@@ -52,9 +52,28 @@ impl<R: Rows> Search<'_, R> {
             return Ok(());
         }
         let before = cost.distances;
+        if self.reads_from_storage() && !self.params.codes.is_ignored {
+            let mut buffer = std::mem::take(&mut scratch.nested().code);
+            let scanned = self.scan_bounds(
+                self.index.rows.lower_bound_query(self.query, &mut buffer),
+                Range::Tail,
+                scratch,
+                cost,
+            );
+            scratch.nested().code = buffer;
+            scanned?;
+        }
         self.scan(scratch, Range::Tail, cost)?;
         cost.unlinked += cost.distances - before;
         Ok(())
+    }
+
+    fn reads_from_storage(&self) -> bool {
+        self.index.rows.dense().is_some_and(DenseRows::is_evicted)
+    }
+
+    fn searched_range(&self) -> Range {
+        if self.params.indexed_only { Range::Linked } else { Range::All }
     }
 
     /// Fills the pool with the nearest of all eligible slots that were not visited, by their codes.
@@ -67,7 +86,7 @@ impl<R: Rows> Search<'_, R> {
     ) -> Result<(), Stopped> {
         let mut best = std::mem::take(&mut scratch.estimated);
         best.start(kept);
-        let scored = self.score_quantized(query, scratch, cost, |_, slots, distances| {
+        let scored = self.score_quantized(query, self.searched_range(), scratch, cost, |_, slots, distances| {
             for (slot, distance) in slots.iter().zip(distances) {
                 best.offer(Candidate::new(*distance, *slot, true));
             }
@@ -77,76 +96,101 @@ impl<R: Rows> Search<'_, R> {
         scored
     }
 
-    /// Finds the nearest of all eligible slots that were not visited: compares the vectors that may be among them by
+    /// Finds the nearest of the eligible, encoded slots in the range that were not visited: compares the vectors that may be among them by
     /// the lower bounds of `bounds`.
-    fn scan_bounds(&self, bounds: R::Query<'_>, scratch: &mut Scratch, cost: &mut Cost) -> Result<(), Stopped> {
+    fn scan_bounds(
+        &self,
+        bounds: R::Query<'_>,
+        range: Range,
+        scratch: &mut Scratch,
+        cost: &mut Cost,
+    ) -> Result<(), Stopped> {
         /// Vectors per comparison.
         const BATCH: usize = 32;
-        let (index, mut compared) = (self.index, 0);
+        /// Before vectors are read from the storage, this many bounds are collected, so that the most promising ones rule out the others.
+        const SORTED_MAX: usize = 8_192;
+        let (index, is_sorted, mut compared) = (self.index, self.reads_from_storage(), 0);
         // The highest bound that a vector as near as the worst may have.
         let rounding = rounding(index.params.dim);
         let bound_max = |nearest: &mut Nearest| match nearest.worst() {
             Some(worst) => f32::max(worst * (1.0 - rounding), worst * (1.0 + rounding)),
             None => f32::INFINITY,
         };
-        let mut near = std::mem::take(&mut scratch.members);
-        let mut compare = |nearest: &mut Nearest, near: &mut Vec<Slot>| {
-            for near in near.chunks(BATCH) {
-                let mut distances = [0.0; BATCH];
-                index.rows.score(self.pin, self.query, near, &mut distances[..near.len()]);
-                let scored = near.iter().zip(distances);
-                scored.for_each(|(slot, distance)| nearest.offer(Candidate::new(distance, *slot, true)));
+        let mut near = std::mem::take(&mut scratch.bounded);
+        let mut compare = |nearest: &mut Nearest, near: &mut Vec<(f32, Slot)>| {
+            if is_sorted {
+                near.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
             }
-            compared += near.len() as u64;
+            for near in near.chunks(if is_sorted { BATCH / 2 } else { BATCH }) {
+                let max = if is_sorted { bound_max(nearest) } else { f32::INFINITY };
+                let (mut slots, mut distances) = ([Slot(0); BATCH], [0.0; BATCH]);
+                let count = near
+                    .iter()
+                    .take_while(|(bound, _)| *bound <= max)
+                    .zip(&mut slots)
+                    .map(|(near, slot)| *slot = near.1)
+                    .count();
+                if count == 0 || self.stop.is_raised() {
+                    break;
+                }
+                index.rows.score(self.pin, self.query, &slots[..count], &mut distances[..count]);
+                let scored = slots[..count].iter().zip(distances);
+                scored.for_each(|(slot, distance)| nearest.offer(Candidate::new(distance, *slot, true)));
+                compared += count as u64;
+            }
             near.clear();
             bound_max(nearest)
         };
         near.clear();
+        // Finding the worst distance of many costs as much as comparing many.
+        let near_max = if is_sorted { SORTED_MAX } else { BATCH }.max(self.params.k);
         let mut max = bound_max(&mut scratch.nearest);
-        self.score_quantized(bounds, scratch, cost, |nearest, slots, bounds| {
+        self.score_quantized(bounds, range, scratch, cost, |nearest, slots, bounds| {
             for (slot, bound) in slots.iter().zip(bounds) {
                 // Infinity means that there is no bound.
                 if *bound <= max || *bound == f32::INFINITY {
-                    near.push(*slot);
-                    // Finding the worst distance of many costs as much as comparing many.
-                    if near.len() >= BATCH.max(self.params.k) {
+                    near.push((if *bound == f32::INFINITY { f32::NEG_INFINITY } else { *bound }, *slot));
+                    if near.len() >= near_max {
                         max = compare(nearest, &mut near);
                     }
                 }
             }
         })?;
         compare(&mut scratch.nearest, &mut near);
-        scratch.members = near;
+        scratch.bounded = near;
         cost.distances += compared;
         cost.rescored += compared;
-        Ok(())
+        self.stop.poll()
     }
 
-    /// Scores the codes of all eligible slots that were not visited, and passes them to `take` in batches.
+    /// Scores the codes of the eligible slots in the range that were not visited, and passes them to `take` in batches.
     fn score_quantized(
         &self,
         query: R::Query<'_>,
+        range: Range,
         scratch: &mut Scratch,
         cost: &mut Cost,
         mut take: impl FnMut(&mut Nearest, &[Slot], &[f32]),
     ) -> Result<(), Stopped> {
         let index = self.index;
         let mut score = |scratch: &mut Scratch| {
-            let Scratch { fresh, distances, nearest, .. } = scratch;
+            let Scratch { fresh, distances, nearest, visited, .. } = scratch;
             index.score(self.pin, query, fresh, distances);
             cost.distances += fresh.len() as u64;
             take(nearest, fresh, distances);
+            if range == Range::Tail {
+                visited.insert_all(fresh);
+            }
             fresh.clear();
             self.stop.poll()
         };
         scratch.fresh.clear();
-        let range = if self.params.indexed_only { Range::Linked } else { Range::All };
         for block in self.blocks() {
             let Some(mut words) = self.eligible(range, block) else { continue };
             let Some(encoded) = index.encoded.block(block) else { continue };
             words.iter_mut().zip(encoded).for_each(|(word, encoded)| *word &= encoded);
             if scratch.visited.len() > 0 {
-                (block * BLOCK_WORDS..).zip(&mut words).for_each(|(i, word)| *word &= !scratch.visited.word(i));
+                remove_visited(scratch, block, &mut words);
             }
             push_slots(block, &words, &mut scratch.fresh);
             if scratch.fresh.len() >= SCAN_BATCH {
@@ -156,11 +200,15 @@ impl<R: Rows> Search<'_, R> {
         score(scratch)
     }
 
-    /// Compares every eligible slot of the range.
+    /// Compares every eligible slot of the range, except for those of the tail that their codes have covered.
     fn scan(&self, scratch: &mut Scratch, range: Range, cost: &mut Cost) -> Result<(), Stopped> {
         scratch.fresh.clear();
+        let has_visited = range == Range::Tail && scratch.visited.len() > 0;
         for block in self.blocks() {
-            let Some(words) = self.eligible(range, block) else { continue };
+            let Some(mut words) = self.eligible(range, block) else { continue };
+            if has_visited {
+                remove_visited(scratch, block, &mut words);
+            }
             push_slots(block, &words, &mut scratch.fresh);
             if scratch.fresh.len() >= SCAN_BATCH {
                 self.compare(scratch, range, cost)?;
@@ -211,4 +259,8 @@ impl<R: Rows> Search<'_, R> {
         scratch.fresh.clear();
         Ok(())
     }
+}
+
+fn remove_visited(scratch: &Scratch, block: usize, words: &mut Block) {
+    (block * BLOCK_WORDS..).zip(words).for_each(|(i, word)| *word &= !scratch.visited.word(i));
 }

@@ -1,0 +1,78 @@
+//! What a shard needs to know about the vectors that it stores for an index, and of which that may have copies in memory.
+
+use std::borrow::Cow;
+
+use quiver_model::Slot;
+use quiver_paging::slots::{Bitmap, Pin};
+
+use super::vector_index::DenseIndex;
+use crate::index::quantization::CodeBuffer;
+use crate::index::vectors::Rows;
+
+impl DenseIndex {
+    /// Returns whether vectors are read from the source whenever they are needed.
+    pub fn is_evicted(&self) -> bool {
+        self.rows.is_evicted()
+    }
+
+    /// Frees the memory of evicted copies as soon as no search reads them. Returns whether the last eviction or admission has left work
+    /// for index threads.
+    pub fn settle_cache(&self) -> bool {
+        self.rows.settle();
+        self.unloaded_len() > 0 || self.unencoded_tail().next().is_some()
+    }
+
+    /// Returns the number of vectors that are waiting to be loaded.
+    pub fn unloaded_len(&self) -> usize {
+        self.rows.waiting_len()
+    }
+
+    /// Returns the slots whose vectors are waiting to be loaded.
+    pub fn unloaded_slots(&self) -> Bitmap {
+        self.rows.waiting_slots(self.slots.bound())
+    }
+
+    /// Reads those vectors of `slots` from the source that are waiting to be loaded.
+    pub fn load_vectors(&self, slots: &[Slot]) {
+        self.rows.load(slots);
+    }
+
+    /// Loads a vector that the caller has read, if its slot is waiting for it.
+    pub fn supply_vector(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
+        if vector.len() == self.params.dim {
+            self.rows.supply(slot, vector, buffer);
+        }
+    }
+
+    /// Counts the reads from the source that did not return the vector of their slot. If this changes during a search, its hits may have
+    /// wrong distances, and their points may be gone.
+    pub fn failed_reads(&self) -> u64 {
+        self.rows.failed_reads()
+    }
+
+    /// Reads the vectors of some slots in parallel, because the calling thread will ask for them one by one.
+    pub fn read_ahead(&self, slots: impl Iterator<Item = Slot>) {
+        if self.rows.has_files() {
+            self.rows.read_ahead(&slots.filter(|slot| self.live.contains(*slot)).collect::<Vec<_>>());
+        }
+    }
+
+    /// Returns whether a faulty device could change vectors in place, because they are in memory-mapped files.
+    pub(in crate::index) fn has_mapped_vectors(&self) -> bool {
+        self.rows.vector_segments().has_files()
+    }
+
+    /// Like [`DenseIndex::vector`], but the inner value is `None` if the vector is not [intact](DenseIndex::is_intact).
+    pub(in crate::index) fn intact_vector<'a>(
+        &'a self,
+        pin: &'a Pin<'_>,
+        slot: Slot,
+    ) -> Option<Option<Cow<'a, [f32]>>> {
+        self.has(slot).then(|| self.rows.intact_vector(pin, slot))
+    }
+
+    /// Returns whether a slot has this vector, bit for bit.
+    pub(in crate::index) fn holds(&self, pin: &Pin<'_>, slot: Slot, vector: &[f32]) -> bool {
+        self.has(slot) && self.rows.holds(pin, slot, vector)
+    }
+}

@@ -1,0 +1,195 @@
+//! Reads the vectors that have no [copy in memory](super::cache) from the storage of their shard.
+//!
+//! A read *fails* if it does not return the vector that was put into the slot. Usually the point has just been overwritten or deleted, and
+//! otherwise the storage is corrupted. The index goes on with what it has got, and counts the failure. A caller who sees that count change
+//! during a search must check the hits against the storage.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use quiver_model::Slot;
+use quiver_paging::pager::Cache;
+use quiver_paging::slots::{Bitmap, Pin};
+
+use super::cache::VectorCache;
+use super::dense_rows::{DenseRows, checksum};
+use crate::index::quantization::CodeBuffer;
+
+/// Each thread keeps about this many bytes of the vectors that it has read last, within the limits of [`RECENT_COUNT`].
+const RECENT_BYTES: usize = 2 << 20;
+const RECENT_COUNT: (usize, usize) = (16, 1_024);
+
+/// The address of a cache, a slot and the checksum of its vector.
+type RecentKey = (usize, Slot, u32);
+type Recent = Option<(RecentKey, Rc<[f32]>)>;
+
+thread_local! {
+    /// Choosing links by full vectors compares the same few hundred many times. These also hold what was read ahead.
+    static RECENT: RefCell<Vec<Recent>> = const { RefCell::new(Vec::new()) };
+}
+
+impl DenseRows {
+    /// Returns whether the vectors are read from the storage whenever they are needed.
+    #[inline]
+    pub(in crate::index) fn is_evicted(&self) -> bool {
+        self.cache.as_ref().is_some_and(|cache| !cache.is_admitted())
+    }
+
+    /// Returns whether the storage provides the vectors of a checkpoint that has their codes.
+    pub(in crate::index) fn can_be_evicted(&self) -> bool {
+        self.cache.as_ref().is_some_and(|cache| cache.can_be_evicted())
+    }
+
+    #[inline]
+    pub(super) fn has_copies(&self, slots: &[Slot]) -> bool {
+        self.cache.as_ref().is_none_or(|cache| cache.has(slots))
+    }
+
+    /// Frees the memory of evicted copies unless a search may still read them, and stops counting that of rows that were never loaded.
+    pub(in crate::index) fn settle(&self) {
+        self.cache.iter().for_each(|cache| cache.release());
+        if self.cache.is_some() && self.waiting_len() == 0 {
+            self.vector_segments().expect(0);
+        }
+    }
+
+    pub(in crate::index) fn failed_reads(&self) -> u64 {
+        self.cache.as_ref().map_or(0, |cache| cache.failed_reads())
+    }
+
+    /// Leaves the vectors of `slots` to the storage. Their checksums have been set, as far as they are known.
+    pub(in crate::index) fn defer(&self, slots: &Bitmap) {
+        let (Some(cache), end @ 1..) = (&self.cache, slots.end()) else { return };
+        let mut unchecked = Bitmap::new(end);
+        slots.iter().filter(|slot| self.checksum(*slot) == 0).for_each(|slot| _ = unchecked.set(slot));
+        self.expect_rows(end);
+        cache.defer(slots, &unchecked);
+    }
+
+    /// Returns the number of vectors that are waiting to be loaded.
+    #[inline]
+    pub(in crate::index) fn waiting_len(&self) -> usize {
+        self.cache.as_ref().map_or(0, |cache| cache.waiting().count())
+    }
+
+    /// Returns the slots below `bound` that are waiting to be loaded.
+    pub(in crate::index) fn waiting_slots(&self, bound: usize) -> Bitmap {
+        self.cache.as_ref().map(|cache| cache.waiting().snapshot(bound)).unwrap_or_default()
+    }
+
+    /// Loads those of `slots` that are waiting.
+    #[inline]
+    pub(in crate::index) fn load(&self, slots: &[Slot]) {
+        if let Some(cache) = self.cache.as_deref().filter(|cache| cache.waiting().count() > 0) {
+            self.load_waiting(cache, slots);
+        }
+    }
+
+    #[cold]
+    fn load_waiting(&self, cache: &VectorCache, slots: &[Slot]) {
+        let waiting: Vec<Slot> = slots.iter().copied().filter(|slot| cache.waiting().contains(*slot)).collect();
+        self.read(cache, &waiting, &mut |_, _, _| ());
+    }
+
+    /// Takes the vector of a slot, if that is waiting for it.
+    pub(in crate::index) fn supply(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
+        let Some(cache) = self.cache.as_deref().filter(|cache| cache.waiting().contains(slot)) else { return };
+        let sum = checksum(vector);
+        // The point may have got another vector and this slot since the caller has read it.
+        if ![0, sum].contains(&self.checksum(slot)) {
+            return;
+        }
+        let codes = self.codes().filter(|_| cache.is_admitted());
+        let second_part = codes.map(|codes| codes.second_part(vector, buffer));
+        cache.supply(slot, |gets_copy| {
+            if gets_copy {
+                self.write_copy(slot, vector, true);
+                // SAFETY: nobody reads the copy of a waiting slot.
+                second_part.flatten().iter().for_each(|(arena, part)| unsafe { arena.write(slot.0, part) });
+            }
+            self.set_checksum(slot, sum);
+        });
+    }
+
+    /// Lets a dead slot stop waiting.
+    pub(in crate::index) fn cancel_loading(&self, slot: Slot) {
+        self.cache.iter().for_each(|cache| cache.give_up(slot));
+    }
+
+    /// Passes each vector that the source returns to `take`, with its position in `slots` and whether it is the right one.
+    fn read(&self, cache: &VectorCache, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32], bool)) {
+        if slots.is_empty() {
+            return;
+        }
+        let wanted: Vec<(Slot, u32)> = slots.iter().map(|slot| (*slot, self.checksum(*slot))).collect();
+        let (mut has_failed, mut buffer) = (vec![true; slots.len()], CodeBuffer::default());
+        cache.source.read(&wanted, &mut |nth, vector, sum| {
+            let (slot, known) = wanted[nth];
+            has_failed[nth] = known != 0 && known != sum;
+            self.supply(slot, vector, &mut buffer);
+            take(nth, vector, !has_failed[nth]);
+        });
+        for (slot, _) in slots.iter().zip(has_failed).filter(|(_, has_failed)| *has_failed) {
+            cache.note_failed_read();
+            cache.give_up(*slot);
+        }
+    }
+
+    /// Compares a query with vectors of which some have no copies. A missing vector is nearer than all others, so that it becomes a hit
+    /// and the caller learns from the storage why it is missing.
+    #[inline(never)]
+    pub(super) fn score_stored(&self, pin: &Pin<'_>, query: &[f32], slots: &[Slot], out: &mut [f32]) {
+        let Some(cache) = self.cache.as_deref() else { return };
+        let (mut positions, mut stored) = (Vec::with_capacity(slots.len()), Vec::with_capacity(slots.len()));
+        for (nth, slot) in slots.iter().enumerate() {
+            if cache.has(&[*slot]) {
+                self.score_copies(pin, super::DenseQuery::Numbers(query), &[*slot], &mut out[nth..=nth]);
+            } else {
+                out[nth] = f32::NEG_INFINITY;
+                positions.push(nth);
+                stored.push(*slot);
+            }
+        }
+        self.read(cache, &stored, &mut |nth, vector, _| {
+            out[positions[nth]] = self.kernel.distance(&query[..self.dim], vector)
+        });
+    }
+
+    /// Compares the vector of `slot` with those of `others`, to choose links. A missing vector is infinitely far.
+    #[cold]
+    pub(super) fn score_between_stored(&self, slot: Slot, others: &[Slot], out: &mut [f32]) {
+        let query = self.stored_vectors(&[slot]).pop().flatten();
+        for (vector, out) in self.stored_vectors(others).into_iter().zip(out) {
+            *out = query
+                .as_deref()
+                .zip(vector)
+                .map_or(f32::INFINITY, |(query, vector)| self.kernel.distance(query, &vector));
+        }
+    }
+
+    /// Returns how many vectors a thread keeps of those that it has read.
+    pub(super) fn recent_count(&self) -> usize {
+        (RECENT_BYTES / (self.dim * size_of::<f32>())).clamp(RECENT_COUNT.0, RECENT_COUNT.1)
+    }
+
+    /// Returns the vectors of slots from the storage, unless this thread has read them recently.
+    pub(super) fn stored_vectors(&self, slots: &[Slot]) -> Vec<Option<Rc<[f32]>>> {
+        let Some(cache) = &self.cache else { return vec![None; slots.len()] };
+        let key = |slot: Slot| (Arc::as_ptr(cache).addr(), slot, self.checksum(slot));
+        let place = |slot: Slot| slot.index() % self.recent_count();
+        RECENT.with_borrow_mut(|recent| {
+            recent.resize(recent.len().max(self.recent_count()), None);
+            let known = |slot: &Slot| recent[place(*slot)].clone().filter(|(of, _)| *of == key(*slot));
+            let mut vectors: Vec<_> = slots.iter().map(|slot| known(slot).map(|(_, vector)| vector)).collect();
+            let (positions, unknown): (Vec<usize>, Vec<Slot>) =
+                slots.iter().enumerate().filter(|(nth, _)| vectors[*nth].is_none()).unzip();
+            self.read(cache, &unknown, &mut |nth, vector, is_right| {
+                let (slot, vector) = (unknown[nth], Rc::<[f32]>::from(vector));
+                recent[place(slot)] = is_right.then(|| (key(slot), Rc::clone(&vector)));
+                vectors[positions[nth]] = Some(vector);
+            });
+            vectors
+        })
+    }
+}

@@ -1,0 +1,354 @@
+//! Tests of shards whose vectors enter and leave the memory, and whose codes follow their vectors.
+
+use std::fs;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+
+use quiver_core::distance::CodeBits;
+use quiver_core::index::{DenseIndex, IndexParams, QuantizationParams, Stop, Tuning, VectorStorage};
+use quiver_model::collection::Datatype;
+use quiver_model::{Metric, PayloadSelector, PointId, PointOp, PointSelector, ShardId, Vector, VectorSelector};
+use quiver_paging::checkpoint::Join;
+use quiver_paging::pager::Spill;
+
+use super::compact_tests::Fixture;
+use super::{checkpoint, open_lazily};
+use crate::*;
+
+/// Such vectors count toward the budget, are stored in blob files, and have codes in two parts.
+const DIM: usize = 272;
+const POINTS: u64 = 2_000;
+const AMPLE: i64 = 1 << 40;
+
+/// Returns a vector near a space of 12 dimensions. Each model has its own mean.
+fn embedding(seed: u64, model: u64) -> Vec<f32> {
+    let (mut own, mut of_model) = (fastrand::Rng::with_seed(seed), fastrand::Rng::with_seed(model));
+    let weights: Vec<f32> = (0..12).map(|_| own.f32() - 0.5).collect();
+    let mut component =
+        || 4.0 * of_model.f32() + weights.iter().map(|weight| weight * (of_model.f32() - 0.5)).sum::<f32>();
+    (0..DIM).map(|_| component() + 0.01 * own.f32()).collect()
+}
+
+struct Node {
+    fixture: Fixture,
+    room: Arc<AtomicI64>,
+    is_half: bool,
+}
+
+impl Node {
+    fn new(storage: VectorStorage, budget_bytes: u64) -> Node {
+        let room = Arc::new(AtomicI64::new(AMPLE));
+        let measured = Arc::clone(&room);
+        let spill = Spill::new(Box::new(move || measured.load(Ordering::Relaxed)), 0).with_cache_budget(budget_bytes);
+        let mut fixture = Fixture::new(Some(spill));
+        let params = IndexParams { dim: DIM, metric: Metric::Euclid, m: 8, ef_construction: 32, storage };
+        fixture.settings.vectors = [("wide".to_owned(), VectorSettings::Dense(params))].into();
+        fixture.reopen_without_checkpoint();
+        let node = Node { fixture, room, is_half: storage.datatype == Datatype::Float16 };
+        node.set_room(AMPLE);
+        node
+    }
+
+    fn filled(storage: VectorStorage, budget_bytes: u64) -> Node {
+        let mut node = Node::new(storage, budget_bytes);
+        node.put(0..POINTS, 0, 1);
+        node.fixture.settle();
+        node
+    }
+
+    fn put(&mut self, ids: Range<u64>, version: u64, model: u64) {
+        let round = |x: f32| if self.is_half { (x * 128.0).round() / 128.0 } else { x };
+        let mut vectors = ids.clone().map(|id| embedding(id + (version << 32), model).into_iter().map(round).collect());
+        self.fixture
+            .upsert(ids, |point| _ = point.vectors.insert("wide".to_owned(), Vector::Dense(vectors.next().unwrap())));
+    }
+
+    fn set_room(&self, bytes: i64) {
+        self.room.store(bytes, Ordering::Relaxed);
+        self.fixture.settings.spill.as_ref().unwrap().make_room();
+    }
+
+    fn index(&self) -> Arc<DenseIndex> {
+        Arc::clone(self.fixture.shard.state.column("wide").unwrap().dense().unwrap())
+    }
+
+    fn locate(&self) {
+        self.fixture.db.flush().unwrap();
+        self.fixture.db.locate_vectors(u64::MAX, &|| false).unwrap();
+    }
+
+    /// Returns the share of the true nearest points that searches find, and checks that their distances are exact.
+    fn recall(&self, model: u64, exact: bool, codes: QuantizationParams) -> f64 {
+        let mut found = 0;
+        for seed in 0..30 {
+            let query = Vector::Dense(embedding(u64::MAX - seed, model));
+            let distance =
+                |id| -similarity(Metric::Euclid, &query, &self.fixture.reference.0[id].vectors["wide"]).unwrap();
+            let mut all: Vec<f32> = self.fixture.reference.0.keys().map(distance).collect();
+            all.sort_unstable_by(f32::total_cmp);
+            let hits = search(&self.fixture.shard, &query, exact, codes).unwrap();
+            assert!(!codes.rescores || hits.iter().all(|hit| (hit.distance / distance(&hit.id) - 1.0).abs() < 1e-5));
+            found += hits.iter().filter(|hit| distance(&hit.id) <= all[9]).count();
+        }
+        found as f64 / 300.0
+    }
+
+    fn check(&self, recall_min: f64) {
+        let recall = [true, false].map(|exact| self.recall(1, exact, QuantizationParams::default()));
+        assert!(recall[0] == 1.0 && recall[1] >= recall_min, "{recall:?}");
+        self.fixture.shard.validate().unwrap();
+    }
+}
+
+fn search(shard: &Shard, vector: &Vector, exact: bool, codes: QuantizationParams) -> Result<Vec<Hit>, ReadError> {
+    let query = Nearest { using: "wide", vector, filter: None, k: 10, ef: Some(64), exact, indexed_only: false, codes };
+    shard.search(&query, &Stop::new()).map(|found| found.hits)
+}
+
+fn delete(ids: impl Iterator<Item = u64>) -> PointOp {
+    PointOp::Delete { select: PointSelector::Ids(ids.map(PointId::Num).collect()) }
+}
+
+#[test]
+fn every_kind_of_index_works_without_copies_of_its_vectors_also_after_a_start() {
+    let plain = VectorStorage::default();
+    for storage in [
+        plain,
+        VectorStorage { datatype: Datatype::Float16, codes: CodeBits::Four, ..plain },
+        VectorStorage { codes: CodeBits::One, ..plain },
+        VectorStorage { is_inverted: true, ..plain },
+    ] {
+        let mut node = Node::filled(storage, 0);
+        node.check(0.95);
+        node.locate();
+        node.put(0..300, 1, 1);
+        node.fixture.apply(&delete(500..800));
+        node.check(0.95);
+        node.fixture.shard.checkpoint().unwrap();
+        node.fixture.apply(&delete(800..810));
+        node.fixture.reopen_without_checkpoint();
+        node.fixture.settle();
+        node.check(0.95);
+        assert!(node.index().is_evicted() && node.index().memory().vectors.memory_bytes == 0, "{storage:?}");
+        // The upper halves of 8-bit codes would have a lower recall.
+        let unscored = node.recall(1, false, QuantizationParams { rescores: false, ..QuantizationParams::default() });
+        assert!(storage != plain || unscored >= 0.98, "{unscored}");
+    }
+}
+
+/// The vectors are removed from the store behind the shard's back, so that every read fails and is counted.
+#[test]
+fn a_start_linking_repairs_overwrites_and_deletions_read_no_vector() {
+    let mut node = Node::filled(VectorStorage::default(), 0);
+    node.fixture.shard.checkpoint().unwrap();
+    node.fixture.reopen_without_checkpoint();
+    // This checks the center, from a sample of the vectors.
+    node.fixture.settle();
+    node.put(POINTS - 100..POINTS + 40, 1, 1);
+    node.fixture.db.shard(ShardId(1)).remove_vectors(None, usize::MAX, &|_| true).unwrap();
+    node.put(0..5, 1, 1);
+    node.fixture.db.shard(ShardId(1)).remove_vectors(None, usize::MAX, &|_| true).unwrap();
+    node.fixture.apply(&delete(5..10));
+    node.fixture.settle();
+    assert_eq!((node.index().tail_len(), node.index().repair_len(), node.index().failed_reads()), (0, 0, 0));
+    let shard = open_lazily(node.fixture.db.shard(ShardId(1)), node.fixture.settings.clone(), Join::IN_TURN).unwrap();
+    assert!(shard.unloaded_vector_count() == 0 && shard.status().indexed_vector_count > POINTS - 200);
+    assert_eq!(search(&shard, &Vector::Dense(embedding(7, 1)), false, QuantizationParams::default()).unwrap(), []);
+}
+
+#[test]
+fn copies_leave_when_memory_or_the_budget_runs_out_and_return_with_the_memory() {
+    let mut node = Node::filled(VectorStorage::default(), 5 << 20);
+    let copied_bytes = |node: &Node| node.index().memory().vectors.mapped_bytes;
+    let slots = Arc::clone(&node.fixture.shard.state.slots);
+    let (full, pin) = (copied_bytes(&node), slots.pin());
+    assert!(full > 1 << 20);
+    node.set_room(-1);
+    node.fixture.shard.follow_memory();
+    assert!(node.index().is_evicted() && copied_bytes(&node) == full, "a search may still read them");
+    drop(pin);
+    node.fixture.shard.follow_memory();
+    assert_eq!(copied_bytes(&node), 0);
+    node.put(0..200, 1, 1);
+    node.fixture.settle();
+    node.check(0.97);
+
+    node.set_room(AMPLE);
+    assert!(!node.index().is_evicted() && node.fixture.shard.follow_memory());
+    node.put(100..300, 2, 1);
+    node.fixture.shard.maintenance.load_all_vectors().unwrap();
+    node.fixture.settle();
+    assert!(copied_bytes(&node) >= full && node.index().failed_reads() == 0);
+    node.check(0.97);
+    let unscored = node.recall(1, false, QuantizationParams { rescores: false, ..QuantizationParams::default() });
+    assert!(unscored >= 0.97, "the lower halves of the codes are back too: {unscored}");
+
+    node.put(POINTS..3 * POINTS, 0, 1);
+    (0..2).for_each(|_| node.set_room(AMPLE));
+    assert!(node.index().is_evicted() && copied_bytes(&node) == 0);
+}
+
+#[test]
+fn unindexed_vectors_without_copies_are_scanned_by_their_codes() {
+    let mut node = Node::new(VectorStorage::default(), u64::MAX);
+    node.fixture.shard.tune(&[("wide".to_owned(), Tuning { is_linking: false, scan_bytes: 0 })].into());
+    node.put(0..POINTS, 0, 1);
+    node.set_room(-1);
+    node.check(1.0);
+    assert!(node.fixture.shard.follow_memory());
+    node.fixture.settle();
+    node.put(POINTS..POINTS + 500, 0, 1);
+    node.check(1.0);
+    let (vector, codes) = (Vector::Dense(embedding(u64::MAX, 1)), QuantizationParams::default());
+    let query = Nearest {
+        using: "wide",
+        vector: &vector,
+        filter: None,
+        k: 10,
+        ef: None,
+        exact: false,
+        indexed_only: false,
+        codes,
+    };
+    let cost = node.fixture.shard.search(&query, &Stop::new()).unwrap().cost;
+    assert!((10..100).contains(&cost.rescored) && cost.distances < POINTS + 600, "{cost:?}");
+}
+
+#[test]
+fn a_checkpoint_of_an_earlier_release_gets_its_checksums_once() {
+    let mut node = Node::filled(VectorStorage::default(), 0);
+    node.fixture.shard.checkpoint().unwrap();
+    let saved = checkpoint::folder(&node.fixture.settings.index_dir, 1);
+    fs::remove_file(saved.join(checkpoint::file("graph", "wide") + "-rows-checksums")).unwrap();
+    let open =
+        |node: &Node| open_lazily(node.fixture.db.shard(ShardId(1)), node.fixture.settings.clone(), Join::IN_TURN);
+    node.fixture.shard = Arc::new(open(&node).unwrap());
+    assert_eq!((node.fixture.shard.unloaded_vector_count() as u64, node.index().tail_len()), (POINTS, 0));
+    assert!(node.recall(1, false, QuantizationParams::default()) >= 0.97);
+    node.fixture.shard.maintenance.load_all_vectors().unwrap();
+    assert!(node.fixture.shard.unsaved_field_work().0 > 0 && node.fixture.shard.rebuild_reasons().is_empty());
+    node.fixture.shard.checkpoint().unwrap();
+    assert_eq!(open(&node).unwrap().unloaded_vector_count(), 0);
+}
+
+/// A writer changes the store before the index. Here it never gets to the index.
+#[test]
+fn a_search_between_the_two_steps_of_a_write_returns_only_exact_distances() {
+    for is_located in [false, true] {
+        let node = Node::filled(VectorStorage::default(), 0);
+        if is_located {
+            node.locate();
+        }
+        let (query, codes, shard) =
+            (Vector::Dense(embedding(u64::MAX, 1)), QuantizationParams::default(), &node.fixture.shard);
+        let before = search(shard, &query, false, codes).unwrap();
+        let mut batch = shard.state.store.batch();
+        batch.delete_point(&before[0].id).unwrap();
+        batch.put_vector(&before[1].id, "wide", &Vector::Dense(embedding(1, 2)));
+        batch.put_vector(&before[5].id, "wide", &query);
+        shard.state.store.commit(batch).unwrap();
+        let after = search(shard, &query, false, codes).unwrap();
+        if is_located {
+            assert_eq!(after, before);
+        } else {
+            assert_eq!((after.len(), &after[0].id, after[0].distance), (10, &before[5].id, 0.0));
+            assert_eq!(after[1..8], [&before[2..5], &before[6..]].concat());
+        }
+    }
+}
+
+#[test]
+fn a_request_that_needs_a_corrupted_vector_fails() {
+    let node = Node::filled(VectorStorage::default(), 0);
+    node.locate();
+    crate::state::lost::tests::damage(node.fixture.folder.path(), "blob");
+    // Another thread has none of the vectors that this one has read.
+    let failed_requests = || {
+        let failed = node.fixture.reference.0.values().filter(|point| {
+            let found =
+                node.fixture.shard.get(std::slice::from_ref(&point.id), &PayloadSelector::None, &VectorSelector::All);
+            found.map(|found| assert_eq!(found[0].vectors.as_ref(), Some(&point.vectors))).is_err()
+        });
+        let search = |vector| search(&node.fixture.shard, vector, false, QuantizationParams::default());
+        failed.map(|point| search(&point.vectors["wide"])).collect::<Vec<_>>()
+    };
+    let searches = std::thread::scope(|scope| scope.spawn(failed_requests).join().unwrap());
+    assert!((1..=2).contains(&searches.len()));
+    assert!(
+        searches.iter().all(|found| matches!(found, Err(ReadError::Storage(error)) if error.is_damage())),
+        "{searches:?}"
+    );
+    assert!(node.fixture.shard.loading_failure().is_some());
+}
+
+#[test]
+fn searches_stay_exact_while_points_change_and_the_cache_comes_and_goes() {
+    let mut node = Node::filled(VectorStorage::default(), u64::MAX);
+    let (shard, is_done) = (Arc::clone(&node.fixture.shard), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            // These points do not change.
+            for id in (1_000..POINTS).cycle().take_while(|_| !is_done.load(Ordering::Relaxed)) {
+                let hits =
+                    search(&shard, &Vector::Dense(embedding(id, 1)), true, QuantizationParams::default()).unwrap();
+                assert_eq!((&hits[0].id, hits[0].distance, hits.len()), (&PointId::Num(id), 0.0, 10));
+            }
+        });
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                shard.load_vectors();
+                shard.index_work(8);
+            }
+        });
+        let changes = scope.spawn(|| {
+            let mut admissions = 0;
+            for version in 1.. {
+                let was_evicted = node.index().is_evicted();
+                node.set_room(if was_evicted { AMPLE } else { -1 });
+                admissions += usize::from(was_evicted && !node.index().is_evicted());
+                node.put(version % 50 * 20..version % 50 * 20 + 20, version, 1);
+                if admissions == 20 {
+                    break;
+                }
+            }
+        });
+        let changed = changes.join();
+        is_done.store(true, Ordering::Relaxed);
+        changed.unwrap();
+    });
+    node.fixture.settle();
+    node.check(0.95);
+}
+
+#[test]
+fn codes_follow_a_change_of_the_model_and_the_graph_is_kept() {
+    let one_bit = VectorStorage { codes: CodeBits::One, ..VectorStorage::default() };
+    let unscored = QuantizationParams { rescores: false, ..QuantizationParams::default() };
+    for (storage, budget_bytes) in
+        [(one_bit, u64::MAX), (one_bit, 0), (VectorStorage { is_inverted: true, ..one_bit }, 0)]
+    {
+        let (mut fresh, mut node) = (Node::new(storage, budget_bytes), Node::new(storage, budget_bytes));
+        fresh.put(0..1_000, 0, 2);
+        fresh.fixture.settle();
+        assert_eq!(fresh.fixture.shard.take_conversions(), []);
+        node.put(0..1, 0, 1);
+        node.fixture.settle();
+        node.put(0..1_000, 0, 2);
+        while node.index().tail_len() > 0 {
+            crate::state::with_scratch(|scratch| node.index().work(scratch, 64));
+        }
+        let (old, before) = (node.index(), node.recall(2, false, unscored));
+        while Arc::ptr_eq(&old, &node.index()) {
+            assert!(node.fixture.shard.index_work(64) > 0);
+        }
+        assert!(storage.is_inverted || node.index().tail_len() == 0);
+        node.fixture.settle();
+        assert_eq!(node.fixture.shard.take_conversions(), [("wide".to_owned(), ConversionGoal::NewCenter)]);
+        node.fixture.reopen();
+        let (after, want) = (node.recall(2, false, unscored), fresh.recall(2, false, unscored));
+        assert!(before < want - 0.2 && after > want - 0.07, "{before} and {after} for {want}");
+        node.index().validate().unwrap();
+        node.fixture.shard.validate().unwrap();
+    }
+}
