@@ -3,6 +3,7 @@
     python tests/crash/run.py --kills 50 --seed 1
     python tests/crash/run.py --on-disk --points 40000          an inverted file and a field index on disk, with frequent checkpoints
     python tests/crash/run.py --loading                         the writes and the kill follow a start at once, while vectors are loaded
+    python tests/crash/run.py --uncached                        a graph whose vectors are read from the database, as in a large shard
     sudo python tests/crash/run.py --power                      each kill is a power cut: what was not synced is lost
 
 Each writer has its own ids and sends one `wait=true` request at a time. Every change has a new serial number, and the vector of
@@ -49,6 +50,8 @@ WRITERS = 8
 DIM, DIM_ON_DISK = 16, 64
 #: Such vectors take a while to load, and their codes have two parts.
 DIM_LOADING = 256
+#: Such vectors are stored in blob files.
+DIM_UNCACHED = 272
 K = 10
 QUERIES = 200
 #: Small enough to detect a worse graph, large enough to tolerate the changes of a burst.
@@ -200,10 +203,10 @@ def own_disk() -> Iterator[Disk]:
 
 
 class Crash:
-    def __init__(self, server, points, seed, on_disk, disk, loading):
+    def __init__(self, server, points, seed, on_disk, disk, loading, uncached):
         self.server, self.on_disk, self.disk, self.loading = server, on_disk, disk, loading
-        self.dim = DIM_ON_DISK if on_disk else DIM_LOADING if loading else DIM
-        self.kills_while_loading = 0
+        self.dim = DIM_ON_DISK if on_disk else DIM_LOADING if loading else DIM_UNCACHED if uncached else DIM
+        self.uncached, self.kills_while_loading = uncached, 0
         self.random = random.Random(seed)
         self.writers = [Writer(at, list(range(at, points, WRITERS)), random.Random(seed * 1000 + at), self.dim) for at in range(WRITERS)]
         self.point_count = points
@@ -219,7 +222,7 @@ class Crash:
         """Writes all points before the first kill."""
         connection = Connection(self.server.http_port)
         vector = {"size": self.dim, "distance": "Euclid", "on_disk": self.on_disk}
-        index = {"on_disk": True, "full_scan_threshold": 10} if self.on_disk else {}
+        index = {"on_disk": self.on_disk, "full_scan_threshold": 10} if self.on_disk or self.uncached else {}
         connection.call("PUT", "", {"vectors": vector, "hnsw_config": index, "shard_number": SHARDS})
         if self.on_disk:
             schema = {"type": "integer", "range": False, "on_disk": True}
@@ -373,6 +376,7 @@ def main():
     parser.add_argument("--points", type=int, default=5000)
     parser.add_argument("--on-disk", action="store_true", help="keep vectors, their index and a field index on disk")
     parser.add_argument("--loading", action="store_true", help="write and kill while the vectors are loaded after a start")
+    parser.add_argument("--uncached", action="store_true", help="keep no copies of the vectors in memory")
     parser.add_argument("--power", action="store_true", help="cut the power of a file system of its own with each kill")
     parser.add_argument("--binary", help="default: $QUIVER_BINARY, or the newest build")
     arguments = parser.parse_args()
@@ -380,12 +384,13 @@ def main():
     print(f"crash test: seed {seed}, {arguments.kills} kills, {arguments.points} points on {SHARDS} shards, {WRITERS} writers", flush=True)
 
     passed = failed = kills = 0
-    settings = {"STORAGE__CHECKPOINT_INTERVAL_S": 1} if arguments.on_disk or arguments.loading else {}
+    settings = {"STORAGE__CHECKPOINT_INTERVAL_S": 1} if arguments.on_disk or arguments.loading or arguments.uncached else {}
+    settings |= {"STORAGE__VECTOR_CACHE_MB": 0} if arguments.uncached else {}
     with (
         own_disk() if arguments.power else contextlib.nullcontext() as disk,
         Server(arguments.binary, disk and disk.folder / "storage", settings) as server,
     ):
-        crash = Crash(server, arguments.points, seed, arguments.on_disk, disk, arguments.loading)
+        crash = Crash(server, arguments.points, seed, arguments.on_disk, disk, arguments.loading, arguments.uncached)
         crash.load()
         before = crash.recall()
         print(f"  loaded: recall@{K} {before:.4f}", flush=True)

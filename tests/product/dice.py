@@ -9,10 +9,10 @@ IDS = [0, 1, 2, 7, 2**63, UUID, "7", "a", "a\0", "a/b#é"]
 LONGEST_ID = "é" * 512
 WORDS = ["fox", "dog", "owl"]
 INDEXES = {"n": "integer", "owner": "keyword", "text": "text"}
-#: Every collection has one of the first two vectors. The last one is sparse.
+#: Every collection has one of the first two vectors. The second is long enough to be quantized, and the last one is sparse.
 VECTORS = {
     "": {"size": 2, "distance": "Dot"},
-    "a": {"size": 2, "distance": "Dot"},
+    "a": {"size": 17, "distance": "Dot"},
     "b": {"size": 3, "distance": "Manhattan"},
     "m": {"size": 2, "distance": "Dot", "multivector_config": {"comparator": "max_sim"}},
     "s": {},
@@ -65,7 +65,7 @@ class Dice(random.Random):
             indices = sorted(self.some(range(4), 2))
             return {"indices": indices, "values": [self.randint(1, 4) for _ in indices]}
         if name == "m":
-            return [self.vector("a") for _ in range(2)]
+            return [self.vector("") for _ in range(2)]
         return [self.randrange(5) for _ in range(VECTORS[name]["size"])]
 
     def vectors(self, collection):

@@ -44,7 +44,9 @@ class Stage(Deployment):
         return {"BACKUPS__PATH": self.archive, "BACKUPS__EVERY_HOURS": 0}
 
     def open(self, count):
-        self.members = [self.node(self.backups) for _ in range(count)]
+        # These read their quantized vectors from the database, as large shards do. The others keep them in memory.
+        uncached = self.backups | {"STORAGE__VECTOR_CACHE_MB": 0}
+        self.members = [self.node(self.backups if number % 2 else uncached) for number in range(count)]
         start_together(self.members)
 
     @functools.cached_property

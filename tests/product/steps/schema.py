@@ -251,8 +251,9 @@ class Copy(Step):
     def draw(self, dice, model):
         self.name, self.to, self.label = dice.collection(model), dice.choice(NAMES), dice.label()
         self.settings = {"shard_number": dice.randint(1, 3)} if dice.chance(0.5) else {}
-        converted = {"size": 2, "distance": dice.choice(["Dot", "Manhattan"]), "datatype": dice.choice(["float16", "uint8"])}
-        self.vectors = {name: converted for name in ("", "a") if name in model.get(self.name).settings["vectors"] and dice.chance(0.5)}
+        converted = {"distance": dice.choice(["Dot", "Manhattan"]), "datatype": dice.choice(["float16", "uint8"])}
+        names = [name for name in ("", "a") if name in model.get(self.name).settings["vectors"] and dice.chance(0.5)]
+        self.vectors = {name: VECTORS[name] | converted for name in names}
 
     def apply(self, model):
         copy = model.get(self.name).copy(None if self.to == self.name else self.label)
