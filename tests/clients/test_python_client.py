@@ -390,11 +390,11 @@ def test_quantized_searches_are_rescored_by_vectors_on_disk(client, name, kind, 
         found = [len({hit.id for hit in hits} & set(wanted)) for hits, wanted in zip(answers, nearest, strict=True)]
         return sum(found) / 200, np.max(scores)
 
-    # Hits are rescored by the vectors unless `rescore` is false.
+    # Hits are rescored by the vectors unless `rescore` is false. With 8 bits they always are, because only half of each code is in memory.
     plain, error = recall()
     assert plain > 0.85 and error < 1e-3
     by_codes, error_of_codes = recall(rescore=False)
-    assert by_codes <= plain and error_of_codes > 2 * error
+    assert (by_codes, error_of_codes) == (plain, error) if kind == "scalar" else by_codes <= plain and error_of_codes > 2 * error
     assert recall(ignore=True)[0] > 0.93
     assert recall(oversampling=20.0)[0] > 0.95
     found = client.retrieve(name, [7], with_vectors=True)[0].vector

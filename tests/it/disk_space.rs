@@ -58,16 +58,15 @@ fn an_inverted_file_frees_the_space_of_deleted_points_after_a_kill() {
     for first in (0..COUNT).step_by(500) {
         server.put("/collections/c/points?wait=true", &points(first..first + 500));
     }
-    wait_until(&storage, || bytes(&storage.join("index")) > (COUNT * DIM * 4) as u64);
+    wait_until(&storage, || bytes(&storage.join("index")) > (COUNT * DIM / 2) as u64);
     let deleted: Vec<usize> = (0..COUNT).filter(|id| id % 8 != 0).collect();
     server.post("/collections/c/points/delete?wait=true", &json!({"points": deleted}));
     drop(server);
 
     let server = Server::start(&storage, &[]);
-    // Each vector is in the database, and in the file of its index.
-    let live_bytes = (2 * COUNT / 8 * DIM * 4) as u64;
-    // A shard may keep some free slots, depending on when it wrote checkpoints. With 12 of them, the file has one more huge page.
-    wait_until(&storage, || bytes(&storage) < 2 * live_bytes + (2 << 20));
+    // Each vector is in the database, and its code is in the checkpoint.
+    let live_bytes = (COUNT / 8 * (DIM * 4 + DIM / 2)) as u64;
+    wait_until(&storage, || bytes(&storage) < 2 * live_bytes);
     server.put("/collections/c/points?wait=true", &points(COUNT..COUNT + 1_000));
     drop(server);
     let server = Server::start(&storage, &[]);

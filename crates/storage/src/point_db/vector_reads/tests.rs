@@ -1,3 +1,5 @@
+//! Tests that vectors are found in the files of RocksDB, and that a wrong location never changes a result.
+
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd;
