@@ -67,10 +67,13 @@ const IMPURE: [(&str, &str); 10] = [
     ("RandomState", "its seed is random; use a hasher with a fixed one"),
 ];
 
-/// The exceptions. Callers choose IDs and the indices of sparse vectors, so their tables have a random seed, as a `HashMap` has.
+/// The exceptions. Callers choose IDs, vectors and the indices of sparse vectors, so their tables have a random seed, as a `HashMap` has.
 /// Nothing depends on their order.
-const IMPURE_IN: [(&str, &str); 2] =
-    [("crates/paging/src/slots/ids.rs", "RandomState"), ("crates/core/src/index/sparse/mod.rs", "RandomState")];
+const IMPURE_IN: [(&str, &str); 3] = [
+    ("crates/storage/src/point_db/vector_reads/locations.rs", "RandomState"),
+    ("crates/paging/src/slots/ids.rs", "RandomState"),
+    ("crates/core/src/index/sparse/mod.rs", "RandomState"),
+];
 
 /// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
 const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[

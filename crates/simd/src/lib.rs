@@ -100,6 +100,24 @@ fn names() -> String {
     Simd::supported().map(|simd| format!("`{simd}`")).collect::<Vec<_>>().join(", ")
 }
 
+/// Asks the CPU to fetch the cache line at this address.
+#[allow(clippy::not_unsafe_ptr_arg_deref, reason = "the address is not dereferenced")]
+#[inline(always)]
+pub fn prefetch(at: *const u8) {
+    #[cfg(target_arch = "x86_64")]
+    // SAFETY: a prefetch is a hint; it does not fault at any address.
+    unsafe {
+        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(at.cast());
+    }
+    #[cfg(target_arch = "aarch64")]
+    // SAFETY: as above. Rust's intrinsic for it is not stable.
+    unsafe {
+        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) at.addr(), options(nomem, nostack, preserves_flags));
+    }
+    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+    let _ = at;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -256,12 +256,12 @@ impl<T: Cell> Arena<T> {
         let fetch = |slots: &[Slot], rows: &mut [*const T; SCORED_AT_ONCE]| {
             for (row, slot) in rows.iter_mut().zip(slots) {
                 *row = self.grown_ptr(slot.0);
-                prefetch_line(row.cast());
+                quiver_simd::prefetch(row.cast());
             }
             // The kernels read four rows side by side.
             for four in &rows.as_chunks::<4>().0[..slots.len().div_ceil(4)] {
                 for line in 1..lines {
-                    four.iter().for_each(|row| prefetch_line(row.cast::<u8>().wrapping_add(line * LINE_BYTES)));
+                    four.iter().for_each(|row| quiver_simd::prefetch(row.cast::<u8>().wrapping_add(line * LINE_BYTES)));
                 }
             }
         };
@@ -358,26 +358,10 @@ fn not_grown(row: u32) -> ! {
 #[inline]
 pub fn prefetch(at: *const u8, lines: usize) {
     // Rows of one cache line skip the loop, whose unrolled setup costs more than their prefetch.
-    prefetch_line(at);
+    quiver_simd::prefetch(at);
     if lines > 1 {
-        (1..lines).for_each(|line| prefetch_line(at.wrapping_add(line * LINE_BYTES)));
+        (1..lines).for_each(|line| quiver_simd::prefetch(at.wrapping_add(line * LINE_BYTES)));
     }
-}
-
-#[inline(always)]
-fn prefetch_line(at: *const u8) {
-    #[cfg(target_arch = "x86_64")]
-    // SAFETY: a prefetch is a hint; it does not fault at any address.
-    unsafe {
-        std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(at.cast());
-    }
-    #[cfg(target_arch = "aarch64")]
-    // SAFETY: as above. Rust's intrinsic for it is not stable.
-    unsafe {
-        std::arch::asm!("prfm pldl1keep, [{}]", in(reg) at.addr(), options(nomem, nostack, preserves_flags));
-    }
-    #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-    let _ = at;
 }
 
 #[cfg(test)]

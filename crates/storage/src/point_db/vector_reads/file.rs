@@ -8,10 +8,13 @@ use std::io::{self, BufReader};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::RwLock;
+
 use super::direct::DirectFile;
+use super::mapping::Mapping;
 use super::records::{self, Record};
 use crate::StorageError;
 use crate::point_db::VECTORS;
@@ -94,11 +97,24 @@ pub(super) struct VectorFile {
     direct: OnceLock<Option<Arc<DirectFile>>>,
     /// The reads that have missed the page cache since the file was last loaded into it.
     misses: AtomicU64,
+    /// Whether it has been read since the last call of [`VectorFile::follow_page_cache`].
+    is_read: AtomicBool,
+    mapping: RwLock<Option<Arc<Mapping>>>,
 }
 
 impl VectorFile {
     pub(super) fn new(Listed { path, bytes, .. }: Listed, stays_open: bool) -> VectorFile {
-        VectorFile { path, bytes, stays_open, cached: OnceLock::new(), direct: OnceLock::new(), misses: 0.into() }
+        let (cached, direct, misses, is_read, mapping) = Default::default();
+        VectorFile { path, bytes, stays_open, cached, direct, misses, is_read, mapping }
+    }
+
+    /// Notes a read, and returns the mapping that should serve it, if there is one.
+    pub(super) fn begin_read(&self) -> Option<Arc<Mapping>> {
+        // The flag is read first, so that searches do not contend for its cache line.
+        if !self.is_read.load(Ordering::Relaxed) {
+            self.is_read.store(true, Ordering::Relaxed);
+        }
+        self.mapping.read().clone()
     }
 
     /// Opens the file for reads through the page cache, without read-ahead. This fails if RocksDB has just deleted it.
@@ -131,6 +147,27 @@ impl VectorFile {
             // Errors are reported by those who read the vectors.
             let _ = input.and_then(|mut input| io::copy(&mut input, &mut io::sink()));
             self.misses.store(0, Ordering::Relaxed);
+            self.follow_page_cache();
         }
+    }
+
+    /// If the file is in use, this maps or unmaps it, depending on whether it is in the page cache.
+    pub(super) fn follow_page_cache(&self) {
+        if self.is_read.swap(false, Ordering::Relaxed) {
+            let current = self.mapping.read().clone();
+            self.set_mapping(match current {
+                Some(mapping) => mapping.is_cached().then_some(mapping),
+                None => File::open(&self.path).ok().and_then(|file| Mapping::of_cached(&file)).map(Arc::new),
+            });
+        }
+    }
+
+    pub(super) fn set_mapping(&self, mapping: Option<Arc<Mapping>>) {
+        // Unmapping takes a while, so the previous one outlives the lock.
+        let _previous = std::mem::replace(&mut *self.mapping.write(), mapping);
+    }
+
+    pub(super) fn is_mapped(&self) -> bool {
+        self.mapping.read().is_some()
     }
 }

@@ -23,6 +23,10 @@ pub(super) const DIRECTORY: &str = "locations";
 const PART_COUNT: usize = 64;
 /// The files may take one in so many of the descriptors that the process may open, with two for each.
 const DESCRIPTORS_ONE_IN: u64 = 4;
+/// Each update asks the kernel whether one mapped file is still in the page cache, and whether this many others are.
+const UNMAPPED_CHECKS_MAX: usize = 8;
+
+type Part = HashMap<u32, Location, foldhash::fast::RandomState>;
 
 #[derive(Clone, Copy)]
 struct Location {
@@ -34,7 +38,7 @@ struct Location {
 pub(in crate::point_db) struct Locations {
     is_enabled: AtomicBool,
     /// The locations by the tags of their vectors.
-    parts: [RwLock<HashMap<u32, Location>>; PART_COUNT],
+    parts: [RwLock<Part>; PART_COUNT],
     /// The files that have vectors, by their numbers.
     files: RwLock<BTreeMap<u32, Arc<VectorFile>>>,
     known: Mutex<Known>,
@@ -47,6 +51,8 @@ struct Known {
     /// A number that RocksDB changes whenever it adds or removes files, and whether the table was enabled.
     state: Option<(u64, bool)>,
     files: BTreeSet<u32>,
+    /// The number of updates, by which the files take turns.
+    turn: usize,
 }
 
 impl Locations {
@@ -64,6 +70,10 @@ impl Locations {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
 
+    pub(super) fn are_cached(&self) -> bool {
+        self.reads.are_cached()
+    }
+
     pub(in crate::point_db) fn memory_bytes(&self) -> u64 {
         let buckets = self.parts.iter().map(|part| part.read().capacity() * 8 / 7).sum::<usize>();
         (buckets * (size_of::<(u32, Location)>() + 1)) as u64
@@ -71,15 +81,21 @@ impl Locations {
 
     /// Reads up to `len` bytes for each tag that has a location, and passes them to `take` with the position of the tag.
     pub(super) fn read(&self, tags: impl Iterator<Item = u32>, len: usize, take: &mut dyn FnMut(usize, &[u8])) {
-        let read = |(nth, tag): (usize, u32)| {
-            let Location { file, offset } = *self.part(tag).read().get(&tag)?;
-            let (file, offset) = (Arc::clone(self.files.read().get(&file)?), u64::from(offset));
+        // The lookups miss the CPU's caches. In a loop of their own, they overlap.
+        let tags: Vec<(usize, u32)> = tags.enumerate().collect();
+        let locations: Vec<_> = tags.iter().map(|(_, tag)| self.part(*tag).read().get(tag).copied()).collect();
+        let files = self.files.read();
+        let read = |((nth, tag), location): (_, Option<Location>)| {
+            let (file, offset) = (Arc::clone(files.get(&location?.file)?), u64::from(location?.offset));
             Some(Read { nth, tag, len: len.min(file.bytes.checked_sub(offset)? as usize), file, offset })
         };
-        self.reads.run(tags.enumerate().filter_map(read).collect(), take);
+        let mut reads = Vec::with_capacity(tags.len());
+        reads.extend(tags.into_iter().zip(locations).filter_map(read));
+        drop(files);
+        self.reads.run(reads, take);
     }
 
-    fn part(&self, tag: u32) -> &RwLock<HashMap<u32, Location>> {
+    fn part(&self, tag: u32) -> &RwLock<Part> {
         &self.parts[tag as usize % PART_COUNT]
     }
 
@@ -109,9 +125,17 @@ impl Locations {
         }
         let file_bytes = self.file_bytes();
         self.reads.set_memory(page_cache_bytes, file_bytes);
-        if file_bytes <= page_cache_bytes {
-            let files: Vec<Arc<VectorFile>> = self.files.read().values().cloned().collect();
-            files.iter().take_while(|_| !is_stopped()).for_each(|file| file.load_if_missed());
+        let files: Vec<Arc<VectorFile>> = self.files.read().values().cloned().collect();
+        let (mapped, unmapped): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.is_mapped());
+        if file_bytes > page_cache_bytes {
+            mapped.iter().for_each(|file| file.set_mapping(None));
+            return Ok(());
+        }
+        unmapped.iter().take_while(|_| !is_stopped()).for_each(|file| file.load_if_missed());
+        known.turn += 1;
+        for (files, count) in [(mapped, 1), (unmapped, UNMAPPED_CHECKS_MAX)] {
+            let due = files.iter().cycle().skip(known.turn * count % files.len().max(1));
+            due.take(count.min(files.len())).for_each(|file| file.follow_page_cache());
         }
         Ok(())
     }

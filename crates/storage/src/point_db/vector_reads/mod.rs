@@ -9,11 +9,12 @@
 //! - Nothing is located until an index has [asked for that](ShardStore::expect_vector_reads).
 //!
 //! `records` finds the vectors in a file, `file` saves that list and keeps the file open, `locations` has the table of all files, and
-//! `reads` chooses between the page cache and `direct` I/O.
+//! `reads` chooses among a `mapping`, the page cache and `direct` I/O.
 
 mod direct;
 mod file;
 mod locations;
+mod mapping;
 mod reads;
 mod records;
 #[cfg(test)]
@@ -40,6 +41,11 @@ impl ShardStore {
     /// Announces that [`ShardStore::read_vectors`] will be called often, so that [`PointDb::locate_vectors`] is worth its work.
     pub fn expect_vector_reads(&self) {
         self.store.locations.enable();
+    }
+
+    /// Returns whether [`ShardStore::read_vectors`] is unlikely to wait for the disk, because it has not for a while.
+    pub fn are_vectors_cached(&self) -> bool {
+        self.store.locations.are_cached()
     }
 
     /// Reads the vectors of some points, and passes each to `take` with its position in `wanted` and its checksum, in any order.

@@ -2,13 +2,13 @@
 //!
 //! Reads go through the page cache while it has room for half of the files. Otherwise most pages would be evicted before they are used again,
 //! and direct I/O takes a third of the CPU time and reads half as many bytes. Even then, a vector that was read recently goes through the
-//! page cache, so that popular ones stay in memory.
+//! page cache, so that popular ones stay in memory. A file that is entirely in the page cache is read through its [mapping](super::mapping).
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use metrics::counter;
@@ -20,6 +20,8 @@ use super::file::VectorFile;
 pub(super) const BATCH_MAX: usize = 64;
 /// About this many vectors count as recently read.
 const RECENT_COUNT: usize = 1 << 15;
+/// After this many reads without a miss, the next ones are not expected to wait for the disk.
+const CACHED_STREAK: usize = 1_024;
 
 /// Where a vector came from.
 #[derive(Clone, Copy)]
@@ -32,12 +34,13 @@ pub(super) enum Source {
 
 impl Source {
     pub(super) fn count(self, vectors: usize) {
-        let source = match self {
-            Source::PageCache => "page_cache",
-            Source::Disk => "disk",
-            Source::Lookup => "lookup",
+        // With constant labels, the macro allocates nothing.
+        let counter = match self {
+            Source::PageCache => counter!("quiver_vector_reads_total", "source" => "page_cache"),
+            Source::Disk => counter!("quiver_vector_reads_total", "source" => "disk"),
+            Source::Lookup => counter!("quiver_vector_reads_total", "source" => "lookup"),
         };
-        counter!("quiver_vector_reads_total", "source" => source).increment(vectors as u64);
+        counter.increment(vectors as u64);
     }
 }
 
@@ -53,6 +56,8 @@ pub(super) struct Read {
 #[derive(Default)]
 pub(super) struct Reads {
     prefers_direct: AtomicBool,
+    /// The number of vectors that have been read since the last one that was not in the page cache, up to about [`CACHED_STREAK`].
+    streak: AtomicUsize,
     /// The tags of recent direct reads. A new one replaces the one that has the same remainder.
     recent: OnceLock<Box<[AtomicU32]>>,
     queues: direct::Queues,
@@ -63,12 +68,16 @@ impl Reads {
         self.prefers_direct.store(page_cache_bytes < file_bytes / 2, Ordering::Relaxed);
     }
 
+    pub(super) fn are_cached(&self) -> bool {
+        self.streak.load(Ordering::Relaxed) >= CACHED_STREAK && !self.prefers_direct.load(Ordering::Relaxed)
+    }
+
     /// Passes the bytes of each read to `take`. Those that fail are left out.
     pub(super) fn run(&self, mut reads: Vec<Read>, take: &mut dyn FnMut(usize, &[u8])) {
         if reads.is_empty() {
             return;
         }
-        let (mut cached_count, mut disk_count) = (0, 0);
+        let (mut cached_count, mut disk_count) = (read_mapped(&mut reads, take), 0);
         if self.prefers_direct.load(Ordering::Relaxed) {
             let direct = |read: &Read| {
                 let file = (!self.is_recent(read.tag)).then(|| read.file.direct())??;
@@ -111,6 +120,11 @@ impl Reads {
         }
         Source::PageCache.count(cached_count);
         Source::Disk.count(disk_count);
+        if disk_count > 0 {
+            self.streak.store(0, Ordering::Relaxed);
+        } else if self.streak.load(Ordering::Relaxed) < CACHED_STREAK {
+            self.streak.fetch_add(cached_count, Ordering::Relaxed);
+        }
     }
 
     /// Notes a read, and returns whether the same vector was read recently.
@@ -118,6 +132,28 @@ impl Reads {
         let recent = self.recent.get_or_init(|| (0..RECENT_COUNT).map(|_| AtomicU32::new(0)).collect());
         recent[tag as usize % RECENT_COUNT].swap(tag, Ordering::Relaxed) == tag
     }
+}
+
+/// Runs and removes the reads of mapped files, and returns their number.
+fn read_mapped(reads: &mut Vec<Read>, take: &mut dyn FnMut(usize, &[u8])) -> usize {
+    let (mut mapped, mut buffer) = (Vec::with_capacity(reads.len()), Vec::new());
+    reads.retain(|read| {
+        let Some(mapping) = read.file.begin_read() else { return true };
+        mapped.push((read.nth, mapping, read.offset as usize, read.len));
+        false
+    });
+    // The CPU looks up the pages of all vectors at once, and then fetches each vector while the previous one is compared.
+    for (_, mapping, offset, len) in &mapped {
+        [*offset, offset + len].into_iter().for_each(|at| mapping.prefetch(at, 1));
+    }
+    for (at, (nth, mapping, offset, len)) in mapped.iter().enumerate() {
+        buffer.resize(*len, 0);
+        if mapping.read(*offset, &mut buffer) {
+            mapped.get(at + 1).iter().for_each(|(_, mapping, offset, len)| mapping.prefetch(*offset, *len));
+            take(*nth, &buffer);
+        }
+    }
+    mapped.len()
 }
 
 /// Fills the buffer from the page cache. It returns false if that lacks some of the bytes.

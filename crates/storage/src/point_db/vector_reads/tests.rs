@@ -191,3 +191,23 @@ fn a_file_is_loaded_into_the_page_cache_only_after_misses_and_only_if_it_fits() 
     assert!(bytes_read_by_update(u64::MAX) >= bytes);
     assert!(bytes_read_by_update(u64::MAX) < bytes / 2);
 }
+
+#[test]
+fn a_cached_file_is_mapped_while_it_fits_and_a_page_that_fails_is_an_error() {
+    let fixture = Fixture::filled(DIMENSIONS[1]);
+    let path =
+        fixture.files("db").into_iter().find(|path| path.extension().is_some_and(|kind| kind == "blob")).unwrap();
+    let state_with = |memory| {
+        fixture.locate(memory);
+        assert!((0..3).all(|_| fixture.returns(0, 0)));
+        fixture.locate(memory);
+        let is_mapped = fs::read_to_string("/proc/self/maps").unwrap().contains(path.to_str().unwrap());
+        (is_mapped, fixture.db.shard(ShardId(1)).are_vectors_cached())
+    };
+    assert_eq!([u64::MAX, 0, u64::MAX].map(state_with), [(true, true), (false, false), (true, true)]);
+    // A page beyond the end of a file raises the same signal as one that the disk cannot read.
+    File::options().write(true).open(&path).unwrap().set_len(path.metadata().unwrap().len() / 2).unwrap();
+    let (found, outcome) = fixture.read(0);
+    assert!(outcome.is_err() && (COUNT / 2..COUNT).contains(&(found.len() as u64)), "{}", found.len());
+    assert!(found.iter().all(|(id, values)| *values == vector(*id as u64, 0, DIMENSIONS[1])));
+}
