@@ -160,6 +160,11 @@ impl Column {
         }
     }
 
+    /// Returns the dense index and the values of a query, if that fits.
+    pub fn dense_for<'a>(&'a self, query: &'a Vector) -> Option<(&'a DenseIndex, &'a [f32])> {
+        self.dense().map(Arc::as_ref).zip(query.as_dense()).filter(|_| self.fits(query))
+    }
+
     /// Whether `vector` is of the column's kind and size.
     pub fn fits(&self, vector: &Vector) -> bool {
         match (self, vector) {

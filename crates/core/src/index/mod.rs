@@ -39,13 +39,13 @@ mod column;
 
 pub use column::{Column, NotIntact, RestoringColumn, VectorSettings};
 pub use dense::{
-    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
+    BrokenIndex, DenseIndex, Keep, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
     VectorIndex,
 };
 pub use quantization::{CodeBuffer, CodeQuery};
 pub use search::{
-    Cost, ExpectedDistances, QuantizationParams, Reason, Scratch, SearchParams, SlotHits, Steps, Stop, Stopped,
-    Strategy,
+    Cost, ExpectedDistances, QuantizationParams, Reason, Scratch, SearchParams, SlotEstimate, SlotHits, Steps, Stop,
+    Stopped, Strategy,
 };
 pub use sparse::{RestoringSparse, SparseCounts, SparseIndex, SparseParams};
 pub use vectors::{

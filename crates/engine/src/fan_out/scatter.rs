@@ -3,6 +3,7 @@
 //! Each local shard computes its part in a job on the search pool, and another job merges the parts. While all search threads are
 //! busy, the parts of one read share a job. No job ever waits for another node.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -43,16 +44,12 @@ impl Engine {
     ) -> Result<Vec<R::Output>, Error> {
         let Batch { route, reads, stages, ref memory } = batch;
         let (count, told) = (route.shards.len(), stages.iter().flatten().count());
-        let mut asked: Vec<_> = reads.iter().map(|read| R::per_shard(read, count).into_iter()).collect();
-        let everywhere = (0..count)
-            .map(|place| ShardReads { place, reads: asked.iter_mut().filter_map(Iterator::next).collect() })
-            .collect();
-        let mut of_shards: Vec<_> =
-            self.fan_out(route, everywhere, told, options).await?.into_iter().map(Vec::into_iter).collect();
+        let asked = reads.iter().map(|read| R::per_shard(read, count)).collect();
+        let of_reads = self.run_rounds(route, asked, told, options).await?;
         let now = self.control.read_time();
-        let jobs = reads.iter().map(|read| {
+        let jobs = reads.iter().zip(of_reads).map(|(read, parts)| {
             let (read, route, memory) = (Arc::clone(read), route.clone(), Arc::clone(memory));
-            let (parts, shards): (Vec<_>, Vec<ShardAnswer>) = of_shards.iter_mut().filter_map(Iterator::next).unzip();
+            let (parts, shards): (Vec<_>, Vec<ShardAnswer>) = parts.into_iter().unzip();
             move |stop: &Stop| {
                 let finishing = Instant::now();
                 let context = FetchContext { what: R::WHAT, route: &route, searched: None, now, stop };
@@ -90,6 +87,46 @@ impl Engine {
         });
         try_join_all(ending.collect::<Vec<_>>()).await?;
         wholes.take(R::WHAT)
+    }
+
+    /// Returns the parts of each read in the order of the shards. Most reads need only one round.
+    async fn run_rounds<A: ShardRead>(
+        &self,
+        route: &CollectionRoute,
+        mut reads: Vec<Vec<Arc<A>>>,
+        told: usize,
+        options: ReadOptions,
+    ) -> Result<Vec<Vec<(A::Part, ShardAnswer)>>, Error> {
+        for of_shards in reads.iter_mut().filter(|of_shards| of_shards.len() > 1) {
+            if let Some(first) = of_shards[0].first_round() {
+                of_shards.fill(Arc::new(first));
+            }
+        }
+        let of_shard = |place: usize| reads.iter().filter_map(|of_shards| of_shards.get(place).cloned()).collect();
+        let everywhere = (0..route.shards.len()).map(|place| ShardReads { place, reads: of_shard(place) }).collect();
+        let mut parts: Vec<Vec<_>> = reads.iter().map(|of_shards| Vec::with_capacity(of_shards.len())).collect();
+        for of_shard in self.fan_out(route, everywhere, told, options).await? {
+            parts.iter_mut().zip(of_shard).for_each(|(parts, part)| parts.push(part));
+        }
+        loop {
+            // For each shard, the positions of the reads that go on, and what they ask.
+            let mut next: BTreeMap<usize, (Vec<usize>, Vec<Arc<A>>)> = BTreeMap::new();
+            for (at, (of_shards, parts)) in reads.iter().zip(&mut parts).enumerate() {
+                for (place, read) in of_shards.first().map_or_else(Vec::new, |read| read.next_round(parts)) {
+                    next.entry(place).or_default().extend([(at, Arc::new(read))]);
+                }
+            }
+            if next.is_empty() {
+                return Ok(parts);
+            }
+            let asked = next.iter().map(|(&place, (_, reads))| ShardReads { place, reads: reads.clone() }).collect();
+            let later = self.fan_out(route, asked, told, options).await?;
+            for ((place, (positions, reads)), later) in next.into_iter().zip(later) {
+                for ((at, read), later) in positions.into_iter().zip(reads).zip(later) {
+                    read.add_round(&mut parts[at][place], later);
+                }
+            }
+        }
     }
 
     /// Fetches points of this node and others, without much memory on the others.

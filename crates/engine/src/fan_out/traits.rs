@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::fetch::{Fetch, FetchedPoints};
-use crate::explain::{Outline, PartPlan};
+use crate::explain::{Outline, PartPlan, ShardAnswer};
 use crate::several::Origins;
 use crate::{Error, Tenant};
 
@@ -46,6 +46,21 @@ pub trait ShardRead: Serialize + DeserializeOwned + Send + Sync + 'static {
     /// for callers, or takes them from a read that has left these out.
     fn without_expired(&self, _unexpired: &Filter) -> Option<Self> {
         None
+    }
+
+    /// Returns the read that takes the place of this one if it goes to several shards. Its parts may need [more rounds](Self::next_round).
+    fn first_round(&self) -> Option<Self> {
+        None
+    }
+
+    /// Looks at the parts of all shards, and returns the reads that are still needed, each with the position of its shard.
+    fn next_round(&self, _parts: &mut [(Self::Part, ShardAnswer)]) -> Vec<(usize, Self)> {
+        Vec::new()
+    }
+
+    /// Adds the result of this read of a later round to the part of its shard.
+    fn add_round(&self, part: &mut (Self::Part, ShardAnswer), later: (Self::Part, ShardAnswer)) {
+        *part = later;
     }
 
     /// Whether a GPU may answer several of these reads together.

@@ -9,6 +9,7 @@
 //! - `texts` has models compute the vectors of texts, and `lookups` reads the vectors of points that a query names by ID.
 //! - `words` computes the vectors of BM25 texts, `typos` corrects their spelling, and `highlights` finds their words in the hits.
 //! - `corpus` collects the statistics for IDF weights and text queries.
+//! - `estimates` chooses which vectors the shards of a search read from their disks.
 //! - `batch` splits a batch whose queries cannot run together.
 //! - `run` evaluates a tree of prefetches from its leaves up. A level ranks the results of its prefetches by a vector (`reads`), a
 //!   formula (`rescoring`, `formula`) or a model (`rerank`), or combines them (`fusion`, `mmr`). `prefetch_scores` reports how each
@@ -18,6 +19,7 @@
 
 mod batch;
 mod corpus;
+mod estimates;
 mod formula;
 mod fusion;
 pub mod groups;

@@ -8,12 +8,13 @@ use quiver_core::index::{QuantizationParams, Stop};
 use quiver_model::payload::PayloadForm;
 use quiver_model::query::{Direction, OrderBy, OrderValue, SearchOptions};
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Record, ScoredPoint, Vector};
-use quiver_shard::{Among, FoundBy, Hit, Nearest, RandomSample, Rank, ReadError, Scoring, Shard, TextSearch};
+use quiver_shard::{Among, FoundBy, Hit, Nearest, RandomSample, Rank, ReadError, Scoring, Searched, Shard, TextSearch};
 use serde::{Deserialize, Serialize};
 
+use super::estimates::{self, Shortlist};
 use super::resolve::{Core, Resolved};
 use super::result_fields::ResultFields;
-use crate::explain::Outline;
+use crate::explain::{Outline, ShardAnswer};
 use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, Step, and_unexpired};
 use crate::merge::{Page, ScoreCutoff, ScoredHit, first_ids, ranked};
 use crate::several::Origins;
@@ -30,6 +31,9 @@ pub struct LevelRead {
     /// What a search for a vector returns with its hits. It is sent after all reads, where earlier versions ignore it.
     #[serde(skip)]
     fields: Option<ResultFields>,
+    /// Whether the response may be [`Part::Estimated`]. It is sent after the `fields`.
+    #[serde(skip)]
+    may_estimate: bool,
 }
 
 /// One shard's hits.
@@ -43,6 +47,8 @@ pub enum Part {
     Texts(Vec<(PointId, f32)>),
     /// Hits with their points, for a read that has asked for `fields`.
     Fetched(Vec<Hit>, Vec<Record>),
+    /// Candidates, which later rounds turn into hits.
+    Estimated(Shortlist),
 }
 
 fn code_use(options: &SearchOptions) -> QuantizationParams {
@@ -56,7 +62,12 @@ fn code_use(options: &SearchOptions) -> QuantizationParams {
 impl LevelRead {
     /// A read of the `wanted` best points of the whole collection.
     pub fn new(core: Arc<Core>, wanted: usize) -> LevelRead {
-        LevelRead { core, among: None, wanted, fields: None }
+        LevelRead { core, among: None, wanted, fields: None, may_estimate: false }
+    }
+
+    /// Restricts the read to these points, which have passed its filter already.
+    pub(super) fn among(self, ids: Vec<PointId>) -> LevelRead {
+        LevelRead { among: Some(ids), ..self }
     }
 
     /// Asks for payloads and vectors in the same round trip, if there are few hits.
@@ -67,7 +78,10 @@ impl LevelRead {
 
     fn search(&self, shard: &Shard, vector: &Vector, stop: &Stop) -> Result<Part, ReadError> {
         let (query, since) = (self.nearest(vector), shard.moment());
-        let hits = shard.search(&query, stop)?.hits;
+        let hits = match shard.search_or_estimate(&query, self.may_estimate, stop)? {
+            Searched::Found(found) => found.hits,
+            Searched::Estimated(estimates) => return Ok(Part::Estimated(estimates.into())),
+        };
         let Some(ResultFields { with_payload, with_vectors }) = &self.fields else { return Ok(Part::Hits(hits)) };
         let (ids, mut records): (Vec<PointId>, _) = (hits.iter().map(|hit| hit.id.clone()).collect(), Vec::new());
         let found_by = query.filter.map(|filter| FoundBy { filter, since });
@@ -133,6 +147,7 @@ impl LevelRead {
         for (place, part) in parts.into_iter().enumerate() {
             match part {
                 Part::Ids(part) => ids.push(part),
+                Part::Estimated(_) => unreachable!("the last round has replaced all estimates"),
                 Part::Hits(part) | Part::Fetched(part, _) => hits.push(part),
                 Part::Ordered(part) => ordered.extend(part.into_iter().map(|(value, id)| (value, id, place))),
                 Part::Sampled(part) => samples.extend(part.into_iter().map(|(key, id)| (key, id, place))),
@@ -263,18 +278,39 @@ impl ShardRead for LevelRead {
     }
 
     fn encode(reads: &[Arc<LevelRead>]) -> postcard::Result<Vec<u8>> {
-        postcard::to_stdvec(&(reads, reads.iter().map(|read| &read.fields).collect::<Vec<_>>()))
+        let (fields, may_estimate): (Vec<_>, Vec<_>) =
+            reads.iter().map(|read| (&read.fields, read.may_estimate)).unzip();
+        postcard::to_stdvec(&(reads, fields, may_estimate))
     }
 
     fn decode(bytes: &[u8]) -> postcard::Result<Vec<LevelRead>> {
         let (mut reads, rest): (Vec<LevelRead>, _) = postcard::take_from_bytes(bytes)?;
-        let fields: Vec<Option<ResultFields>> = postcard::from_bytes(rest).unwrap_or_default();
+        let (fields, rest): (Vec<Option<ResultFields>>, _) = postcard::take_from_bytes(rest).unwrap_or_default();
+        let may_estimate: Vec<bool> = postcard::from_bytes(rest).unwrap_or_default();
+        reads.iter_mut().zip(may_estimate).for_each(|(read, may_estimate)| read.may_estimate = may_estimate);
         reads.iter_mut().zip(fields).for_each(|(read, fields)| read.fields = fields);
         Ok(reads)
     }
 
     fn is_quick(&self, shard: &Shard) -> bool {
         self.as_nearest().is_some_and(|query| shard.is_quick(&query))
+    }
+
+    fn first_round(&self) -> Option<LevelRead> {
+        let is_dense = matches!(
+            self.core.ranking,
+            Resolved::Nearest(Vector::Dense(_)) | Resolved::Mmr { query: Vector::Dense(_), .. }
+        );
+        (is_dense && self.among.is_none() && self.fields.is_none() && self.wanted <= estimates::HITS_MAX)
+            .then(|| LevelRead { may_estimate: true, ..LevelRead::new(Arc::clone(&self.core), self.wanted) })
+    }
+
+    fn next_round(&self, parts: &mut [(Part, ShardAnswer)]) -> Vec<(usize, LevelRead)> {
+        estimates::next_round(self, parts)
+    }
+
+    fn add_round(&self, part: &mut (Part, ShardAnswer), later: (Part, ShardAnswer)) {
+        estimates::add_round(self, part, later);
     }
 
     /// If they differ in their vectors only.
@@ -297,7 +333,7 @@ impl ShardRead for LevelRead {
         self.among.is_none().then(|| {
             let filter = Some(Arc::new(and_unexpired(self.core.filter.as_deref(), unexpired)));
             let core = Arc::new(Core { filter, ..Core::clone(&self.core) });
-            LevelRead { fields: self.fields.clone(), ..LevelRead::new(core, self.wanted) }
+            LevelRead { core, among: None, fields: self.fields.clone(), ..*self }
         })
     }
 }
@@ -366,7 +402,7 @@ impl AmongRead {
                 ids.push(hit.id.clone());
             }
         }
-        let of_shard = |ids| Arc::new(LevelRead { core: Arc::clone(core), among: Some(ids), wanted, fields: None });
+        let of_shard = |ids| Arc::new(LevelRead::new(Arc::clone(core), wanted).among(ids));
         AmongRead { of_shards: found.into_iter().map(of_shard).collect() }
     }
 }

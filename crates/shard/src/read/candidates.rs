@@ -6,10 +6,11 @@
 //! A search with fewer matches than `full_scan_threshold` must be exact. The matches are not counted here, so a search is approximate
 //! only if a sample shows that there are enough of them.
 
+use std::cell::RefCell;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use quiver_core::index::{Column, Cost, Reason, SearchParams, SlotHits, Steps, Stop, Strategy};
+use quiver_core::index::{Column, Cost, Keep, Reason, SearchParams, SlotHits, Steps, Stop, Strategy};
 use quiver_model::filter::Predicate;
 use quiver_model::{Condition, Filter, PointId, Slot, Vector};
 use quiver_paging::slots::{Bitmap, Pin};
@@ -200,8 +201,22 @@ impl CandidateSearch<'_> {
                 let first = (params.k as f64 * MARGIN / share) as usize;
                 // A search for a large part of the shard would take longer than evaluating the filter.
                 let last = first.saturating_mul(4).min(reader.state.point_count() as usize / 8);
-                self.widen(query, params, first..=last, &mut |hits| {
-                    self.passing_indexes(hits.iter().map(|(slot, _)| slot.0).collect())
+                // Each slot is tested once, so one that the search has not rescored never becomes a hit.
+                let known = RefCell::new((RoaringBitmap::new(), RoaringBitmap::new()));
+                let matching = |slots: RoaringBitmap| {
+                    let (tested, passed) = &mut *known.borrow_mut();
+                    *passed |= self.passing_indexes(&slots - &*tested)?;
+                    *tested |= &slots;
+                    Ok(slots & &*passed)
+                };
+                let keep = |mut slots: Vec<Slot>| {
+                    slots.sort_unstable();
+                    let sorted = RoaringBitmap::from_sorted_iter(slots.iter().map(|slot| slot.0)).ok();
+                    // After an error all are rescored, and the test of the hits reports it.
+                    sorted.and_then(|all| matching(all).ok()).map_or(slots, |kept| kept.iter().map(Slot).collect())
+                };
+                self.widen((query, params), first..=last, Some(&keep), &mut |hits| {
+                    matching(hits.iter().map(|(slot, _)| slot.0).collect())
                 })
             }
             LazyFilter::Unindexed { certain, undecided_count, must_scan, .. } => {
@@ -213,7 +228,7 @@ impl CandidateSearch<'_> {
                 let texts = reader.state.text_fields();
                 let condition = CompiledFilter::with_texts(filter, &texts);
                 let (mut tested, mut passed) = (RoaringBitmap::new(), RoaringBitmap::new());
-                let mut found = self.widen(query, params, first..=last, &mut |mut hits| {
+                let mut found = self.widen((query, params), first..=last, None, &mut |mut hits| {
                     let mut matching = RoaringBitmap::new();
                     // It reads no more payloads at a time than hits are missing.
                     while let Some(next @ [_, ..]) =
@@ -250,18 +265,22 @@ impl CandidateSearch<'_> {
     }
 
     /// Searches for four times as many points each time, within `counts`. `matching` returns at least the first `k` matches among hits.
+    /// `keep` returns the matches among any slots, if that costs less than reading their vectors.
     fn widen(
         &self,
-        query: &Vector,
-        params: &SearchParams<'_>,
+        (query, params): (&Vector, &SearchParams<'_>),
         counts: RangeInclusive<usize>,
+        keep: Option<Keep<'_>>,
         matching: Matching<'_>,
     ) -> Result<Option<SlotHits>, ReadError> {
         let CandidateSearch { column, pin, stop, .. } = *self;
         let (mut count, mut cost) = ((*counts.start()).max(1), Cost::default());
         while count <= *counts.end() {
             let wider = SearchParams { k: count, ..*params };
-            let mut found = with_scratch(|scratch| column.search(pin, scratch, query, &wider, stop))?;
+            let mut found = with_scratch(|scratch| match (column.dense_for(query), keep) {
+                (Some((index, query)), Some(keep)) => index.search_for_some((pin, scratch), query, &wider, keep, stop),
+                _ => column.search(pin, scratch, query, &wider, stop),
+            })?;
             found.cost.count(&cost);
             let (has_all, matching) = (found.hits.len() < count, matching(&found.hits)?);
             found.hits.retain(|(slot, _)| matching.contains(slot.0));

@@ -10,6 +10,7 @@ mod batches;
 mod bounds;
 mod cache;
 mod candidates;
+mod estimates;
 mod examples;
 mod expiry;
 mod explain;
@@ -49,6 +50,7 @@ use cache::ShardCache;
 use recall::Sampling;
 
 pub use cache::ReadCache;
+pub use estimates::{Estimate, Estimates, Searched};
 pub use explain::{ConditionPlan, DecidedBy, FilterPlan, ReadPlan, explained};
 pub use fields::TextSearch;
 pub use points::FoundBy;

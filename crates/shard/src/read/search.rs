@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop};
-use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Vector, VectorSelector};
+use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Slot, Vector, VectorSelector};
 use quiver_paging::slots::{Bitmap, Pin, PointLocation};
 use quiver_payload::filter::CompiledFilter;
 use quiver_storage::StorageError;
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::Reader;
 use super::batches::can_batch_on_gpu;
 use super::candidates::{CandidateSearch, LazyFilter};
+use super::estimates::Searched;
 use super::explain::note_search;
 use super::recall::Sample;
 use super::score::similarity_as_indexed;
@@ -151,7 +152,19 @@ impl Reader {
     }
 
     pub(crate) fn search(&self, query: &Nearest<'_>, stop: &Stop) -> Result<Found, ReadError> {
-        let Some(column) = self.state.column(query.using) else { return Ok(Found::default()) };
+        match self.search_or_estimate(query, false, stop)? {
+            Searched::Found(found) => Ok(found),
+            Searched::Estimated(_) => unreachable!("estimates were not allowed"),
+        }
+    }
+
+    pub(crate) fn search_or_estimate(
+        &self,
+        query: &Nearest<'_>,
+        may_estimate: bool,
+        stop: &Stop,
+    ) -> Result<Searched, ReadError> {
+        let Some(column) = self.state.column(query.using) else { return Ok(Searched::Found(Found::default())) };
         // The flag is read first, so that searches do not contend for its cache line.
         if !self.is_searched.load(Ordering::Relaxed) && !query.exact && !query.indexed_only && column.dense().is_some()
         {
@@ -163,7 +176,7 @@ impl Reader {
         let (mut extra_hits, names_ef) = (1, query.ef.is_some());
         let sharing = if plan.rest.is_none() { self.sharing_shards(query, &column) } else { 1 };
         let query = &query.for_one_of(sharing, &column);
-        let found = loop {
+        let (cost, searched) = loop {
             let params = query.params(&column, k.saturating_add(extra_hits), plan.matching.as_deref());
             let found = match (&plan.lazy, &plan.rest) {
                 (Some(lazy), Some(filter)) => {
@@ -172,6 +185,15 @@ impl Reader {
                 }
                 _ if can_batch_on_gpu(&column, query.vector, &params) => {
                     Some(self.search_batched(&column, &pin, query.vector, &params, stop)?)
+                }
+                _ if may_estimate && let Some((index, vector)) = column.dense_for(query.vector) => {
+                    let (found, slots) =
+                        with_scratch(|scratch| index.search_or_estimate((&pin, scratch), vector, &params, stop))?;
+                    if !slots.is_empty() {
+                        note_search(&found.cost, Some(params.candidates()));
+                        break (found.cost, Searched::Estimated(self.estimates(query, (&column, &pin), &plan, slots)?));
+                    }
+                    Some(found)
                 }
                 _ => Some(with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?),
             };
@@ -195,12 +217,12 @@ impl Reader {
             note_search(&found.cost, Some(params.candidates()));
             let (found, is_complete) = self.finish_search(query, (&column, &pin), &plan, (found, params.k))?;
             if is_complete || (ends_in_long_tie && found.hits.len() == query.k) || extra_hits >= EXTRA_HITS_MAX {
-                break found;
+                break (found.cost, Searched::Found(found));
             }
             extra_hits = (extra_hits * 8).min(EXTRA_HITS_MAX);
         };
         // A scan has no recall to measure, and distances of codes cannot be compared with exact ones.
-        let is_comparable = found.cost.visited > 0 && query.codes.rescores;
+        let is_comparable = cost.visited > 0 && query.codes.rescores;
         if is_comparable && self.sampling.is_due() {
             self.sampling.put(Sample {
                 using: query.using.to_owned(),
@@ -211,7 +233,7 @@ impl Reader {
                 names_ef,
             });
         }
-        Ok(found)
+        Ok(searched)
     }
 
     pub(crate) fn is_for_gpu(&self, query: &Nearest<'_>, count: usize) -> bool {
@@ -251,21 +273,8 @@ impl Reader {
     ) -> Result<(Found, bool), ReadError> {
         let is_cut = found.hits.len() >= wanted;
         let mut runs = Runs::default();
-        let ids = self.state.ids.read();
-        let is_unchanged = plan.since.is_some() && self.state.moment() == plan.since;
-        // Each hit is paired with its run, if the index found it.
-        let mut hits: Vec<(Hit, Option<usize>)> = Vec::with_capacity(found.hits.len());
-        for (slot, distance) in found.hits {
-            let run = runs.add(distance);
-            let Some((id, version)) = self.state.slots.get(slot) else { continue };
-            let version = if is_unchanged { ids.version_at(slot, version) } else { version };
-            hits.push((Hit { id, version, distance }, Some(run)));
-        }
-        drop(ids);
-        if !is_unchanged {
-            self.recheck_hits(&mut hits, query.vector, (column, pin), plan)?;
-        }
-        hits.retain(|(hit, _)| !plan.excluded.contains(&hit.id));
+        let slots = found.hits.into_iter().map(|(slot, distance)| (slot, distance, runs.add(distance)));
+        let mut hits = self.hits_in(slots, query.vector, (column, pin), plan)?;
         let distance =
             |stored: &Vector| similarity_as_indexed(column.metric(), query.vector, stored).map(|score| 0.0 - score);
         if column.is_on_disk() || column.failed_reads() != plan.failed_reads {
@@ -291,6 +300,30 @@ impl Reader {
         let is_complete = !is_cut || (hits.len() == query.k && ends_before_last_run);
         let hits = hits.into_iter().map(|(hit, _)| hit).collect();
         Ok((Found { hits, cost: found.cost }, is_complete))
+    }
+
+    /// Returns the points in the slots that an index has found, each with the tag of its slot. Those that have changed meanwhile have none.
+    pub(super) fn hits_in(
+        &self,
+        slots: impl ExactSizeIterator<Item = (Slot, f32, usize)>,
+        query: &Vector,
+        (column, pin): (&Column, &Pin<'_>),
+        plan: &SearchPlan,
+    ) -> Result<Vec<(Hit, Option<usize>)>, ReadError> {
+        let ids = self.state.ids.read();
+        let is_unchanged = plan.since.is_some() && self.state.moment() == plan.since;
+        let mut hits = Vec::with_capacity(slots.len());
+        for (slot, distance, tag) in slots {
+            let Some((id, version)) = self.state.slots.get(slot) else { continue };
+            let version = if is_unchanged { ids.version_at(slot, version) } else { version };
+            hits.push((Hit { id, version, distance }, Some(tag)));
+        }
+        drop(ids);
+        if !is_unchanged {
+            self.recheck_hits(&mut hits, query, (column, pin), plan)?;
+        }
+        hits.retain(|(hit, _)| !plan.excluded.contains(&hit.id));
+        Ok(hits)
     }
 
     /// Accounts for the changes during a search. The hits come with the versions of their vectors, and get those of their points.
@@ -421,7 +454,7 @@ impl Runs {
 
 /// How a search is filtered.
 #[derive(Default)]
-struct SearchPlan {
+pub(super) struct SearchPlan {
     /// Points that have changed since are looked at again.
     mark: Mark,
     /// When the search began.
@@ -429,7 +462,7 @@ struct SearchPlan {
     /// The count that the column had then.
     failed_reads: u64,
     /// Excluded from the hits; few.
-    excluded: BTreeSet<PointId>,
+    pub(super) excluded: BTreeSet<PointId>,
     /// The rest of the filter.
     rest: Option<Filter>,
     /// The slots that pass `rest`. With a `lazy` filter, they are those that may pass it.

@@ -42,8 +42,10 @@ impl VectorSource for Source {
         let Source { shard, stored_name, params } = self;
         let point =
             |(nth, (slot, checksum)): (usize, &(Slot, u32))| Some((nth, (shard.slots.get(*slot)?.0, *checksum)));
-        let (positions, points): (Vec<usize>, Vec<(PointId, u32)>) =
-            wanted.iter().enumerate().filter_map(point).unzip();
+        wanted.iter().for_each(|(slot, _)| shard.slots.prefetch(*slot));
+        let mut found = (Vec::with_capacity(wanted.len()), Vec::with_capacity(wanted.len()));
+        found.extend(wanted.iter().enumerate().filter_map(point));
+        let (positions, points): (Vec<usize>, Vec<(PointId, u32)>) = found;
         let bytes_per_dimension = match params.storage.datatype {
             Datatype::Uint8 => 1,
             Datatype::Float16 => 2,
@@ -55,6 +57,10 @@ impl VectorSource for Source {
         {
             shard.failure.get_or_init(|| error);
         }
+    }
+
+    fn is_cached(&self) -> bool {
+        self.shard.store.are_vectors_cached()
     }
 
     fn expect_reads(&self) {

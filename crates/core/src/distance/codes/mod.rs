@@ -454,6 +454,20 @@ impl CodeDistances {
         rounding + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
     }
 
+    /// Estimates the standard deviation of the error of a walk's distance between a row and a query that is this far from the center.
+    pub(crate) fn walk_error(&self, row: &[u8], query_length: f32) -> f32 {
+        let CodeTerms { step, bias, .. } = CodeTerms::read(row);
+        // The variance per dimension, in steps. Rounding gives 1/12. With 8 bits the query adds as much, and with 4 clamping adds a little.
+        let variance: f32 = match self.layout {
+            Layout::Bytes => return 0.0,
+            Layout::Eight => 2.0 / 12.0,
+            Layout::Split => 16.0 * 16.0 / 12.0,
+            Layout::Four => 0.125,
+            Layout::One => 0.5,
+        };
+        self.factor.abs() * step * variance.sqrt() * query_length + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
+    }
+
     /// Estimates the standard deviation of the errors of distances among rows with this row's step, if both have 4 bits.
     pub(crate) fn four_bit_error(&self, row: Code<'_>) -> f32 {
         let CodeTerms { step, bias, .. } = CodeTerms::read(row.first);

@@ -252,7 +252,7 @@ impl<R: Rows> VectorIndex<R> {
     pub fn is_quick(&self, params: &SearchParams<'_>) -> bool {
         const DISTANCES_MAX: usize = 2_048;
         const BYTES_MAX: usize = 512 << 10;
-        if self.rows.dense().is_some_and(|rows| rows.is_evicted() || rows.waiting_len() > 0) {
+        if self.rows.dense().is_some_and(|rows| rows.reads_disk() || rows.waiting_len() > 0) {
             return false;
         }
         if let Some(filter) = params.filter {
@@ -261,7 +261,8 @@ impl<R: Rows> VectorIndex<R> {
             let compared = params.candidates().saturating_add(self.tail_len()).min(members);
             let bytes = members * self.rows.walked_bytes() + compared * self.params.dim * 4;
             let is_short = members <= DISTANCES_MAX && bytes <= BYTES_MAX;
-            return is_short && !params.exact && !params.codes.is_ignored && !self.rows.has_files();
+            let is_mapped = self.rows.dense().is_some_and(|rows| rows.vector_segments().has_files());
+            return is_short && !params.exact && !params.codes.is_ignored && !is_mapped;
         }
         let ef = params.candidates();
         let is_scanned = !params.exact && self.is_scanned(self.live_len());

@@ -16,6 +16,17 @@ pub struct SlotHits {
     pub intact: Vec<Slot>,
 }
 
+/// A candidate of a search that has left the rescoring to its caller.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct SlotEstimate {
+    pub slot: Slot,
+    pub distance: f32,
+    /// The standard deviation of the error of `distance`.
+    pub error: f32,
+    /// The number of hits that the search had ranked when it found this candidate. A search for so few would have missed it.
+    pub first_rank: usize,
+}
+
 /// The cost of a search.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cost {

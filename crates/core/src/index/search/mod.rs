@@ -11,7 +11,7 @@ mod scratch;
 mod steps;
 mod window;
 
-pub use hits::{Cost, SlotHits};
+pub use hits::{Cost, SlotEstimate, SlotHits};
 pub use params::{QuantizationParams, SearchParams};
 pub use quiver_model::stop::{Stop, Stopped};
 pub use scratch::Scratch;

@@ -314,6 +314,11 @@ impl Pool {
         self.sorted.get(self.take_from).copied()
     }
 
+    /// Returns all candidates that can be taken now.
+    pub(in crate::index) fn within_reach(&self) -> impl Iterator<Item = Candidate> {
+        self.sorted.iter().copied().filter(|candidate| candidate.is_eligible()).take(self.reach)
+    }
+
     /// Takes the candidate that [`Pool::first`] returns.
     #[inline]
     pub(in crate::index) fn take(&mut self) -> Option<Candidate> {

@@ -79,6 +79,10 @@ impl Ranking {
         &self.ranked
     }
 
+    pub(in crate::index) fn waiting(&self) -> &[Candidate] {
+        &self.waiting
+    }
+
     /// Begins another walk or scan.
     pub(in crate::index) fn restart(&mut self) {
         self.waiting.clear();

@@ -2,7 +2,7 @@
 
 use quiver_model::Slot;
 
-use super::nearest::{Nearest, Pool};
+use super::nearest::{Candidate, Nearest, Pool};
 use super::ranking::Ranking;
 use super::window::SparseScratch;
 use crate::index::graph::Visited;
@@ -34,6 +34,8 @@ pub struct Scratch {
     pub(in crate::index) chosen: Vec<Vec<Slot>>,
     /// Slots with lower bounds of their distances.
     pub(in crate::index) bounded: Vec<(f32, Slot)>,
+    /// The candidates that a search has not rescored, each with the number of hits that were ranked by then.
+    pub(in crate::index) deferred: Vec<(Candidate, usize)>,
     nested: Option<Box<Scratch>>,
 }
 

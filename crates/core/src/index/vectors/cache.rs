@@ -30,6 +30,9 @@ pub trait VectorSource: Send + Sync {
     /// deleted or cannot be read are left out.
     fn read(&self, wanted: &[(Slot, u32)], take: &mut dyn FnMut(usize, &[f32], u32));
 
+    /// Returns whether reads are unlikely to wait for a disk.
+    fn is_cached(&self) -> bool;
+
     /// Announces that searches will read vectors from now on.
     fn expect_reads(&self);
 }

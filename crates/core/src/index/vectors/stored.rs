@@ -36,6 +36,11 @@ impl DenseRows {
         self.cache.as_ref().is_some_and(|cache| !cache.is_admitted())
     }
 
+    /// Returns whether reading a vector probably waits for a disk.
+    pub(in crate::index) fn reads_disk(&self) -> bool {
+        self.cache.as_ref().is_some_and(|cache| !cache.is_admitted() && !cache.source.is_cached())
+    }
+
     /// Returns whether the storage provides the vectors of a checkpoint that has their codes.
     pub(in crate::index) fn can_be_evicted(&self) -> bool {
         self.cache.as_ref().is_some_and(|cache| cache.can_be_evicted())

@@ -2,7 +2,7 @@
 
 use quiver_model::{Metric, Slot};
 
-use super::{Outcome, Search};
+use super::{Outcome, Rescoring, Search};
 use crate::index::dense::hnsw::{Ended, Members, Walk};
 use crate::index::dense::ivf::Probe;
 use crate::index::dense::plan::{Plan, Planner};
@@ -252,10 +252,15 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         const ERROR_FACTOR: f32 = 2.0;
         /// Walks that keep as many candidates per result seldom have to rescore all.
         const PER_HIT: usize = 4;
-        let Scratch { pool, nearest, fresh, distances, ranking, .. } = scratch;
+        let Scratch { pool, nearest, fresh, distances, ranking, deferred, .. } = scratch;
         let RingSearch { search, ref planner, ring, ref mut rescored, .. } = *self;
         let by_codes = planner.has_codes() && !search.params.codes.rescores;
-        let by_vectors = planner.has_codes() && search.params.codes.rescores;
+        let is_deferred = matches!(search.rescoring, Rescoring::Deferred);
+        if is_deferred {
+            let found = pool.within_reach().chain(ranking.waiting().iter().copied());
+            deferred.extend(found.map(|candidate| (candidate, ranking.ranked().len())));
+        }
+        let by_vectors = planner.has_codes() && search.params.codes.rescores && !is_deferred;
         let fine = search.index.rows.fine_query(self.query).filter(|_| by_codes);
         // How many are compared again at least.
         let count_min = match fine {
@@ -264,6 +269,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             None => 0,
         };
         let is_costly = search.index.rows.has_files();
+        let wanted = match search.rescoring {
+            Rescoring::Only(keep) => Some(keep(pool.within_reach().map(Candidate::slot).collect())),
+            Rescoring::All | Rescoring::Deferred => None,
+        };
         while let Some(next) = pool.first() {
             let (margin, worst) =
                 (ERROR_FACTOR * rescored.errors.max, nearest.worst().filter(|_| rescored.count >= count_min));
@@ -278,11 +287,18 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 && !(is_costly && pool.first().is_some_and(is_beyond))
                 && let Some(candidate) = pool.take()
             {
-                if !ranking.has(candidate.slot()) {
+                if ranking.has(candidate.slot()) {
+                    continue;
+                }
+                if wanted.as_ref().is_none_or(|wanted| wanted.binary_search(&candidate.slot()).is_ok()) {
                     estimates[fresh.len()] = candidate.distance();
                     fresh.push(candidate.slot());
                     // The caller looks up the IDs of the hits next.
                     search.index.slots.prefetch(candidate.slot());
+                } else {
+                    nearest.offer(candidate);
+                    ranking.offer(candidate);
+                    rescored.count += 1;
                 }
             }
             match fine {

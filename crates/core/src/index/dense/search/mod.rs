@@ -5,10 +5,13 @@
 //! that finds too few results, is followed by a scan of the matches. So a filtered search costs at most about twice a scan.
 
 mod approximate;
+mod few_reads;
 mod scan;
 
 use quiver_paging::slots::{BLOCK_WORDS, Bitmap, Pin};
 
+pub use self::few_reads::Keep;
+use self::few_reads::Rescoring;
 use super::plan::{Method, Planner};
 use super::vector_index::VectorIndex;
 use crate::index::quantization::CodeBuffer;
@@ -31,7 +34,7 @@ impl<R: Rows> VectorIndex<R> {
         params: &SearchParams<'_>,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
-        self.search_or_scan(pin, scratch, query, Request { params, must_scan: false }, stop)
+        self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring: Rescoring::All }, stop)
     }
 
     /// The true `k` nearest, as `exact` finds them. If vectors are in files, their codes are scanned instead, and only the vectors that
@@ -45,7 +48,13 @@ impl<R: Rows> VectorIndex<R> {
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
         let params = SearchParams { exact: !self.rows.has_files(), codes: QuantizationParams::default(), ..*params };
-        self.search_or_scan(pin, scratch, query, Request { params: &params, must_scan: true }, stop)
+        self.search_or_scan(
+            pin,
+            scratch,
+            query,
+            Request { params: &params, must_scan: true, rescoring: Rescoring::All },
+            stop,
+        )
     }
 
     fn search_or_scan(
@@ -53,7 +62,7 @@ impl<R: Rows> VectorIndex<R> {
         pin: &Pin<'_>,
         scratch: &mut Scratch,
         query: &R::Vector,
-        Request { params, must_scan }: Request<'_>,
+        Request { params, must_scan, rescoring }: Request<'_>,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
         assert!(pin.is_of(&self.slots));
@@ -72,6 +81,7 @@ impl<R: Rows> VectorIndex<R> {
             numbers,
             query,
             params: SearchParams { codes, ..*params },
+            rescoring,
             stop,
             last_ring,
             eligible,
@@ -100,6 +110,7 @@ struct Request<'a> {
     params: &'a SearchParams<'a>,
     /// Whether the vectors are scanned, however many there are.
     must_scan: bool,
+    rescoring: Rescoring<'a>,
 }
 
 struct Search<'a, R: Rows> {
@@ -109,6 +120,7 @@ struct Search<'a, R: Rows> {
     numbers: &'a [f32],
     query: R::Query<'a>,
     params: SearchParams<'a>,
+    rescoring: Rescoring<'a>,
     stop: &'a Stop,
     /// The last one that is ranked. The pool has room for no more.
     last_ring: Ring,
@@ -156,6 +168,7 @@ impl<R: Rows> Search<'_, R> {
     /// Makes attempts until the ranking has `k` hits or needs more rings. Each reason for another attempt occurs at most once.
     fn rank(mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<Outcome, Stopped> {
         scratch.ranking.clear();
+        scratch.deferred.clear();
         let (mut buffer, mut quantized_cost) = (std::mem::take(&mut scratch.code), None);
         let outcome = loop {
             match self.attempt(scratch, &mut buffer, cost) {

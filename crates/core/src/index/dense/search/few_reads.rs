@@ -1,0 +1,80 @@
+//! Searches for callers that will discard most of the hits, and for which it would be a waste to read all their vectors.
+//!
+//! They traverse the index like any other search. A candidate that is not rescored keeps the distance of its quantized vector.
+
+use quiver_model::Slot;
+use quiver_paging::slots::Pin;
+
+use super::Request;
+use crate::distance::CodeBits;
+use crate::index::dense::vector_index::DenseIndex;
+use crate::index::quantization::length;
+use crate::index::search::{
+    Candidate, QuantizationParams, Scratch, SearchParams, SlotEstimate, SlotHits, Stop, Stopped,
+};
+
+/// Returns those of some slots that the caller wants, in ascending order.
+pub type Keep<'a> = &'a dyn Fn(Vec<Slot>) -> Vec<Slot>;
+
+/// Which of its best candidates a search compares by their original vectors.
+#[derive(Clone, Copy)]
+pub(super) enum Rescoring<'a> {
+    All,
+    /// Those that this function keeps.
+    Only(Keep<'a>),
+    /// None. They are listed in [`Scratch::deferred`].
+    Deferred,
+}
+
+impl DenseIndex {
+    /// Like [`DenseIndex::search`], but only the hits that `keep` returns are sure to have exact distances.
+    pub fn search_for_some(
+        &self,
+        (pin, scratch): (&Pin<'_>, &mut Scratch),
+        query: &[f32],
+        params: &SearchParams<'_>,
+        keep: Keep<'_>,
+        stop: &Stop,
+    ) -> Result<SlotHits, Stopped> {
+        let rescoring = if self.can_skip_reads(params) { Rescoring::Only(keep) } else { Rescoring::All };
+        self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
+    }
+
+    /// Returns the candidates of a search instead of rescoring them, in no order, if their vectors would have to come from a disk. The hits
+    /// are valid only if there are no candidates, and are then those of [`DenseIndex::search`].
+    pub fn search_or_estimate(
+        &self,
+        (pin, scratch): (&Pin<'_>, &mut Scratch),
+        query: &[f32],
+        params: &SearchParams<'_>,
+        stop: &Stop,
+    ) -> Result<(SlotHits, Vec<SlotEstimate>), Stopped> {
+        let codes = self.rows.codes().filter(|_| self.rows.reads_disk() && self.can_skip_reads(params));
+        let Some((codes, center)) = codes.and_then(|codes| Some((codes, codes.center()?))) else {
+            return Ok((self.search(pin, scratch, query, params, stop)?, Vec::new()));
+        };
+        let request = Request { params, must_scan: false, rescoring: Rescoring::Deferred };
+        let found = self.search_or_scan(pin, scratch, query, request, stop)?;
+        let deferred = &mut scratch.deferred;
+        if !deferred.is_empty() {
+            // An exact scan may have taken over.
+            deferred.extend(scratch.ranking.ranked().iter().copied().zip(0..));
+        }
+        deferred.sort_unstable_by_key(|(candidate, first_rank)| (candidate.slot(), *first_rank));
+        deferred.dedup_by_key(|(candidate, _)| candidate.slot());
+        let query_length = length(&query.iter().zip(center).map(|(x, center)| x - center).collect::<Vec<_>>());
+        let estimate = |&(candidate, first_rank): &(Candidate, usize)| {
+            let slot = candidate.slot();
+            let code = self.encoded.contains(slot).then(|| codes.first_part(pin, slot));
+            let error = code.map_or(0.0, |code| codes.kernel().walk_error(code, query_length));
+            SlotEstimate { slot, distance: candidate.distance(), error, first_rank }
+        };
+        Ok((found, deferred.iter().map(estimate).collect()))
+    }
+
+    /// Estimates from single bits rule out too little, and a client that sets quantization parameters decides what is rescored.
+    fn can_skip_reads(&self, params: &SearchParams<'_>) -> bool {
+        let are_precise = self.rows.codes().is_some_and(|codes| codes.bits() != CodeBits::One);
+        self.is_evicted() && are_precise && params.codes == QuantizationParams::default()
+    }
+}
