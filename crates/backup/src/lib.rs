@@ -8,6 +8,7 @@ pub mod scrub;
 mod bucket_client;
 mod download;
 mod error;
+mod install;
 mod objects;
 mod place;
 

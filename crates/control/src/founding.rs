@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use quiver_cluster::{Image, NodeId, Origin};
 use quiver_model::ShardId;
+use quiver_model::collection::CollectionName;
 use quiver_raft::Founding;
 use quiver_runtime::task;
 use quiver_shard::{ImageLoader, Replica};
@@ -32,11 +33,11 @@ fn delay_of(node: NodeId, founders: &[NodeId], bytes: u64) -> Duration {
     if is_spare && delay >= SPARE_DELAY_MIN { delay.min(SPARE_DELAY_MAX) } else { Duration::ZERO }
 }
 
-/// It is set once, if the node has an archive.
+/// It is set once.
 pub(crate) type SharedImageSource = Arc<OnceLock<ImageSource>>;
 
 impl ControlPlane {
-    /// Lets shards wake from the images in an archive. It must be called before [`ControlPlane::run`].
+    /// Lets shards begin with images. It must be called before [`ControlPlane::run`].
     pub fn load_images_from(&self, source: ImageSource) {
         let _ = self.images.set(source);
     }
@@ -74,8 +75,11 @@ impl Topology {
             return Ok(None);
         }
         let began = Instant::now();
+        // A restore waits for all founders.
+        let is_restored =
+            self.meta.state().collection_of(shard).is_some_and(|one| CollectionName::is_restoring(&one.name));
         let is_early = |(founding, image): (Founding, Image)| {
-            began.elapsed() < delay_of(self.node_id, &founding.founders, image.size)
+            !is_restored && began.elapsed() < delay_of(self.node_id, &founding.founders, image.size)
         };
         // Once a founder has left a group, it must not found it again. The barrier also fails once this node is stopping.
         self.meta_group.read_barrier().await?;
@@ -90,8 +94,8 @@ impl Topology {
                 Replica::delete_all(&points.shard(shard), &index_dir)?;
             }
             let Some((founding, image)) = founding else { return Ok(None) };
-            let no_archive = || format!("the image {} is in an archive, but `backups` is not set", image.name);
-            let source = images.get().ok_or_else(|| Error::Unavailable { why: no_archive() })?;
+            let source =
+                images.get().ok_or_else(|| Error::Unavailable { why: "this node loads no images".to_owned() })?;
             let _loading = Loading::begin(&logs, image.size)?;
             let mut loader = ImageLoader::new(points.shard(shard), index_dir)?;
             source(shard, &image, &mut loader).map_err(|why| Error::Unavailable { why })?;

@@ -91,6 +91,10 @@ pub enum PeerRequest {
     Room,
     /// What the node has of a group that has lost other nodes.
     Remains { shard: ShardId },
+    /// Those of these shards whose indexes a snapshot should carry. Versions that cannot install images refuse this and the next.
+    LargeShards { shards: Vec<ShardId> },
+    /// The key with which the node has sealed a shard of a snapshot.
+    SealKey { salt: u128 },
 }
 
 /// A request about the cluster's directory in the archive.
@@ -236,7 +240,7 @@ impl ControlPlane {
     }
 
     /// The other nodes that answer.
-    pub(crate) async fn nodes_that_answer(&self) -> BTreeSet<NodeId> {
+    pub async fn nodes_that_answer(&self) -> BTreeSet<NodeId> {
         let Some(clients) = self.clients() else { return BTreeSet::new() };
         let others = self.meta.state().layout().nodes().keys().copied().filter(|id| *id != self.node_id).collect();
         that_answer(clients, others).await

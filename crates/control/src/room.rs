@@ -25,6 +25,13 @@ pub struct Room {
     ample: u64,
 }
 
+impl Room {
+    /// Returns whether the node still accepts writes once it has loaded the images that it is loading.
+    pub fn accepts_writes(self) -> bool {
+        self.writable > 0
+    }
+}
+
 /// Earlier versions do not report their room, and not every wake-up asks for it.
 const UNKNOWN: Room = Room { readable: u64::MAX, writable: u64::MAX, ample: u64::MAX };
 

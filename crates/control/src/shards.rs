@@ -231,7 +231,7 @@ impl RunningShard {
     }
 
     /// Units of index work that a restart would repeat, and the units of the whole index.
-    pub(crate) fn unsaved(&self) -> (u64, u64) {
+    pub fn unsaved(&self) -> (u64, u64) {
         let (changed, in_fields) = self.shard().unsaved_field_work();
         let indexed = self.shard().status().indexed_vector_count;
         (self.unsaved.load(Ordering::Acquire) + changed, indexed + in_fields)

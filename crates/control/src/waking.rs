@@ -74,6 +74,27 @@ impl ControlPlane {
         Ok(())
     }
 
+    /// Like [`ControlPlane::wait_until_founded`], but also waits for the other founders, as long as they are loading the image.
+    pub async fn wait_for_all_founders(&self, id: ShardId) -> Result<(), Error> {
+        for node in self.meta.state().layout().all_founders(id) {
+            while let Some(FoundingProgress::Loading) = self.progress_of(node, id, true).await {
+                self.gate.check()?;
+                tokio::time::sleep(ASK_AGAIN_AFTER).await;
+            }
+        }
+        self.wait_until_founded(id).await
+    }
+
+    /// Returns `None` if the node does not respond.
+    async fn progress_of(&self, node: NodeId, shard: ShardId, waits: bool) -> Option<FoundingProgress> {
+        let meta_index = self.meta_group.applied_index();
+        let within = MEMBERS_MAX + if waits { LOADING_WAIT_MAX } else { Duration::ZERO };
+        match self.clients().filter(|_| node != self.node_id) {
+            Some(clients) => ask(clients, node, &PeerRequest::Founding { shard, meta_index, waits }, within).await.ok(),
+            None => self.founding_progress(shard, meta_index, waits).await.ok(),
+        }
+    }
+
     /// Returns whether a shard's group may have acknowledged a write. Otherwise the shard has exactly the points of its image.
     pub async fn is_founded(&self, id: ShardId) -> bool {
         self.ask_founders(id, false).await.unwrap_or(false)
@@ -82,15 +103,8 @@ impl ControlPlane {
     /// Returns false or an error only if a majority of the founders have not taken part in the group. If too few of them respond, the
     /// shard counts as founded, and its requests fail like those of any other shard without a majority.
     async fn ask_founders(&self, id: ShardId, waits: bool) -> Result<bool, Error> {
-        let (founders, meta_index) = (self.meta.state().layout().all_founders(id), self.meta_group.applied_index());
-        let request = &PeerRequest::Founding { shard: id, meta_index, waits };
-        let within = MEMBERS_MAX + if waits { LOADING_WAIT_MAX } else { Duration::ZERO };
-        let progress_of = |node: NodeId| async move {
-            match self.clients().filter(|_| node != self.node_id) {
-                Some(clients) => ask(clients, node, request, within).await.ok(),
-                None => self.founding_progress(id, meta_index, waits).await.ok(),
-            }
-        };
+        let founders = self.meta.state().layout().all_founders(id);
+        let progress_of = |node: NodeId| self.progress_of(node, id, waits);
         let mut responses: FuturesUnordered<_> = founders.iter().copied().map(progress_of).collect();
         let (majority, mut done, mut loading, mut failures) = (founders.len() / 2 + 1, 0, 0, Vec::new());
         while done < majority

@@ -50,7 +50,7 @@ impl RequestHandler for PeerRequestHandler {
     }
 
     fn fetch(&self, body: Vec<u8>, within: Duration) -> BoxFuture<'_, Result<AnswerStream, String>> {
-        Box::pin(async move { self.parts()?.snapshots.send_part(&body, within).await })
+        Box::pin(async move { self.parts()?.snapshots.send(&body, within).await })
     }
 }
 
@@ -61,6 +61,10 @@ impl Parts {
         match decode(request)? {
             PeerRequest::IsAfterFirstVersion => Ok(Vec::new()),
             PeerRequest::HasGraphs { shards } => Ok(encode(&self.snapshots.has_graphs(&shards))),
+            PeerRequest::LargeShards { shards } => Ok(encode(&self.snapshots.large_shards(&shards))),
+            PeerRequest::SealKey { salt } => {
+                Ok(encode(&self.snapshots.own_seal_key(salt).await.map_err(|error| error.to_string())?))
+            }
             PeerRequest::DataFormat => Ok(encode(&DATA_FORMAT)),
             PeerRequest::Machine => Ok(encode(&self.control.machine())),
             PeerRequest::Founding { shard, meta_index, waits } => {

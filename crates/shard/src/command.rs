@@ -355,7 +355,7 @@ pub fn decode_plain_vectors(bytes: &[u8]) -> Option<Vec<(PointId, NamedVectors)>
     plain_upsert(bytes, |id, vectors, _: LazyPayload<'_>| (id, vectors))
 }
 
-fn plain_upsert<'a, P: Deserialize<'a>, T>(
+pub(crate) fn plain_upsert<'a, P: Deserialize<'a>, T>(
     bytes: &'a [u8],
     point: impl Fn(PointId, NamedVectors, P) -> T,
 ) -> Option<Vec<T>> {

@@ -287,7 +287,7 @@ fn second_dir(index_dir: &Path) -> PathBuf {
     index_dir.with_extension(SECOND)
 }
 
-fn remove_folder(folder: &Path) -> Result<(), StorageError> {
+pub(crate) fn remove_folder(folder: &Path) -> Result<(), StorageError> {
     match std::fs::remove_dir_all(folder) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             Err(StorageError::Failed { path: folder.to_owned(), what: error.to_string() })

@@ -37,6 +37,7 @@ use serde::{Deserialize, Serialize};
 use super::plan::END_OF_TIME;
 use super::{BackupPlace, BackupSchedule, blocking, failed};
 use crate::Error;
+use crate::download::Chunks;
 use crate::objects::{found, upload_file};
 use crate::place::Place;
 
@@ -64,7 +65,7 @@ const UPLOAD_IDLE_MAX: Duration = Duration::from_secs(3_600);
 const CLOCK_DIFFERENCE_MAX: u64 = 3_600_000_000;
 
 /// Entries of a group's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
     pub(super) first: u64,
     pub last: u64,
@@ -80,7 +81,7 @@ pub struct Segment {
 }
 
 /// A group's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct State {
     /// Of the last entry that it includes.
     pub(super) index: u64,
@@ -95,7 +96,7 @@ pub(super) struct State {
 }
 
 /// The indexes of a shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Indexes {
     /// The log index that they have reached.
     pub(super) index: u64,
@@ -307,15 +308,15 @@ impl Archive {
         Ok(size)
     }
 
-    /// Downloads a state into `file`.
-    pub(super) async fn fetch_state(
+    /// Returns the data of a state.
+    pub(super) fn read_state(
         &self,
         cluster: &str,
         group: ShardId,
         state: State,
-        file: &FilePath,
-    ) -> Result<(), Error> {
-        self.place().download(state.path(cluster, group), state.size, file).await.map_err(failed)
+    ) -> impl Future<Output = io::Result<Chunks>> + use<> {
+        let (place, path) = (self.place().clone(), state.path(cluster, group));
+        async move { place.read(path, state.size).await }
     }
 
     /// Downloads indexes into `file`.
@@ -659,7 +660,7 @@ mod tests {
         }
         assert_eq!(archive.segment(CLUSTER, GROUP, second).await.unwrap(), records(5..8));
         let back = folder.path().join("back");
-        archive.fetch_state(CLUSTER, GROUP, state, &back).await.unwrap();
+        archive.place().download(state.path(CLUSTER, GROUP), state.size, &back).await.unwrap();
         assert!(std::fs::read(&back).unwrap() == std::fs::read(&dump).unwrap());
 
         let path = folder.path().join("archive").join(second.path(CLUSTER, GROUP).to_string());
@@ -731,7 +732,7 @@ mod tests {
         let at = Timestamp(11);
         let state = State { index: 6, at, named_at: at, is_backdated: false, size: whole.len() as u64 };
         let file = folder.path().join("state");
-        archive.fetch_state(CLUSTER, GROUP, state, &file).await.unwrap();
+        archive.place().download(state.path(CLUSTER, GROUP), state.size, &file).await.unwrap();
         assert!(std::fs::read(&file).unwrap() == whole);
     }
 

@@ -196,10 +196,10 @@ pub(super) async fn archive_logs(backups: Weak<Backups>, wake: Arc<Notify>) {
 }
 
 /// Archives states until the service is dropped. That may take long, and the logs must not wait for it.
-pub(super) async fn archive_states(backups: Weak<Backups>) {
+pub(super) async fn archive_states(backups: Weak<Backups>, wake: Arc<Notify>) {
     let (mut pause, mut checked_at) = (TICK, Instant::now());
     loop {
-        tokio::time::sleep(pause).await;
+        let _ = tokio::time::timeout(pause, wake.notified()).await;
         let Some(backups) = backups.upgrade() else { return };
         if !backups.control.is_serving() {
             return;
@@ -230,7 +230,11 @@ impl Archiving {
     /// The state may be archived meanwhile.
     fn note_log(&self, shard: ShardId, log: ArchivedLog) {
         if let Some(led) = self.led.lock().get_mut(&shard) {
+            let lacked_state = led.lacks_state();
             led.log = log;
+            if led.lacks_state() && !lacked_state {
+                self.wake_states.notify_one();
+            }
         }
     }
 

@@ -199,7 +199,9 @@ impl Backups {
             let (state, meta_index) = self.control.state_with_index()?;
             missing.retain(|name: &String, _| state.collection(name).is_some());
             // A shard that has woken since the backup began counts as it was then. Otherwise the reading might never end.
-            for shard in state.collections().flat_map(|one| &one.shards) {
+            // The images of a restore are not in the archive, so its shards are read like others once it has ended.
+            let named = state.collections().filter(|one| !CollectionName::is_restoring(&one.name));
+            for shard in named.flat_map(|one| &one.shards) {
                 if let Some(origin) = state.origin_since(*shard, first_new) {
                     shards.entry(*shard).or_insert_with(|| ShardRecord::of_origin(origin));
                 }

@@ -21,6 +21,7 @@ use quiver_storage::LogRecord;
 use super::archive::{Archived, SEGMENT_BYTES_MAX, Segment};
 use super::plan::{END_OF_TIME, Until};
 use super::{blocking, failed};
+use crate::install::offering_node;
 use crate::{Backups, Error, Gap};
 
 /// How long a request waits for a scan.
@@ -57,6 +58,8 @@ struct Scan {
     state: MetaState,
     next: u64,
     at: i64,
+    /// The shards of that state whose images are being installed. Their history begins when that has ended.
+    installing: Vec<ShardId>,
     /// When each shard of that state began, and from which image.
     births: BTreeMap<ShardId, (Timestamp, Option<Image>)>,
     /// The shards whose objects still have to be listed, perhaps again.
@@ -107,7 +110,12 @@ impl Scan {
     }
 
     fn advance(&mut self, state: MetaState, at: Timestamp) {
+        let is_installing =
+            |shard: &ShardId| state.collection_of(*shard).is_some_and(|one| offering_node(&one.name).is_some());
+        self.births
+            .extend(self.installing.extract_if(.., |shard| !is_installing(shard)).map(|shard| (shard, (at, None))));
         for shard in state.layout().moved_since(self.state.layout()) {
+            self.installing.extend(Some(shard).filter(is_installing));
             if state.collection_of(shard).is_some() {
                 self.births.entry(shard).or_insert_with(|| (at, state.origin(shard).cloned()));
             } else if let Some((from, origin)) = self.births.remove(&shard)

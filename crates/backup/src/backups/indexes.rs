@@ -15,7 +15,7 @@ use quiver_shard::ImageGraphs;
 
 use super::archive::{Archived, Indexes};
 use super::replay::Replay;
-use super::{Archiving, blocking, failed};
+use super::{ArchivedShard, Archiving, blocking, failed};
 use crate::{Backups, Error};
 
 /// The names in the temporary directory.
@@ -104,28 +104,24 @@ fn pack(running: &RunningShard, folder: &Path) -> io::Result<Option<u64>> {
 }
 
 impl Replay<'_> {
-    /// Returns the archived graphs that are closest to a shard after this log entry, if it has any that can be read.
-    pub(super) fn graphs(&self, collection: &Collection, shard: ShardId, index: u64) -> Option<ImageGraphs> {
+    /// Returns the archived graphs of a shard, if it has any that can be read.
+    pub(super) fn graphs(&self, collection: &Collection, shard: &ArchivedShard) -> Option<ImageGraphs> {
+        let image = self.backups.snapshots.store.new_folder(0).ok()?;
+        let read = || ImageGraphs::read(image.path(), &vector_settings(&collection.config)).ok();
+        self.fetch_indexes(shard.group.id, shard.indexes?, image.path()).then(read)?
+    }
+
+    /// Puts archived indexes into the empty directory `image`, and returns whether that has worked.
+    pub(super) fn fetch_indexes(&self, shard: ShardId, indexes: Indexes, image: &Path) -> bool {
+        let fetch = || {
+            let folder = self.backups.snapshots.store.new_folder(2 * indexes.size)?;
+            let (file, unpacked) = (folder.path().join(TAR_FILE), folder.path().join(IMAGE_FOLDER));
+            self.runtime.block_on(self.archive.fetch_indexes(self.cluster, shard, indexes, &file))?;
+            // They are unpacked elsewhere first, so that an error leaves no part of them in `image`.
+            unpack(&file, &unpacked).and_then(|()| fs::rename(&unpacked, image)).map_err(failed)
+        };
         let report = |error: &Error| tracing::warn!(%shard, %error, "cannot read the archived indexes of a shard, so they are rebuilt");
-        self.read_graphs(collection, shard, index).inspect_err(report).ok()?
-    }
-
-    fn read_graphs(&self, collection: &Collection, shard: ShardId, index: u64) -> Result<Option<ImageGraphs>, Error> {
-        let image = self.backups.snapshots.store.new_folder(0)?;
-        let read = |_| ImageGraphs::read(image.path(), &vector_settings(&collection.config)).map_err(failed);
-        self.fetch_indexes(shard, index, image.path())?.map(read).transpose()
-    }
-
-    /// Puts the archived indexes that are closest to this log entry into the directory `image`, and returns their own log index.
-    pub(super) fn fetch_indexes(&self, shard: ShardId, index: u64, image: &Path) -> Result<Option<u64>, Error> {
-        let archived = self.runtime.block_on(self.archive.of_group(self.cluster, shard))?;
-        let Some(indexes) = archived.indexes_near(index) else { return Ok(None) };
-        let folder = self.backups.snapshots.store.new_folder(2 * indexes.size)?;
-        let (file, unpacked) = (folder.path().join(TAR_FILE), folder.path().join(IMAGE_FOLDER));
-        self.runtime.block_on(self.archive.fetch_indexes(self.cluster, shard, indexes, &file))?;
-        // They are unpacked elsewhere first, so that an error leaves no part of them in `image`.
-        unpack(&file, &unpacked).and_then(|()| fs::rename(&unpacked, image)).map_err(failed)?;
-        Ok(Some(indexes.index))
+        fetch().inspect_err(report).is_ok()
     }
 }
 

@@ -2,7 +2,7 @@
 //! docs/backups.md.
 //!
 //! Reading order: `archive` (the objects in a folder or bucket), `archiver` (what brings them there), `plan` (which of them give
-//! a moment), `replay` (makes a group's state of them), `indexes`, `create`, `restore`, `put_back`, `schedule`, `cleaning`,
+//! a moment), `replay` (makes a group's state of them), `indexes`, `archived_shard`, `create`, `restore`, `put_back`, `schedule`, `cleaning`,
 //! `ownership` (whose directory it is) and `moving`. `cold` uses the archive for cold shards and forks.
 //!
 //! Invariants:
@@ -17,6 +17,7 @@
 //! - Nothing of a damaged archive is restored.
 
 mod archive;
+mod archived_shard;
 mod archiver;
 mod cleaning;
 mod cold;
@@ -40,6 +41,7 @@ pub use restore::{Existing, Restore};
 pub use schedule::{BackupSchedule, BackupScheduleDiff};
 pub use tenants::RestoredKeys;
 
+pub(crate) use archived_shard::ArchivedShard;
 pub use create::VersionsRead;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -135,6 +137,8 @@ pub struct Archiving {
     schedule_change: tokio::sync::Mutex<()>,
     /// Begins the next round of logs.
     wake: Arc<Notify>,
+    /// Begins the next round of states.
+    wake_states: Arc<Notify>,
     /// Locked briefly, as are the others.
     led: Mutex<BTreeMap<ShardId, Led>>,
     /// It is locked before `led` and `failures`.
@@ -168,6 +172,7 @@ impl Archiving {
             schedule: settings.schedule,
             schedule_change: tokio::sync::Mutex::default(),
             wake: Arc::default(),
+            wake_states: Arc::default(),
             led: Mutex::default(),
             log_progress: Mutex::default(),
             failures: Mutex::default(),
@@ -185,6 +190,12 @@ impl Archiving {
     fn note_progress(&self, done: u64, total: u64) {
         if let Some(task) = &mut *self.task.lock() {
             (task.done, task.total) = (done, total);
+        }
+    }
+
+    fn add_progress(&self, done: u64) {
+        if let Some(task) = &mut *self.task.lock() {
+            task.done = task.total.min(task.done + done);
         }
     }
 
@@ -206,7 +217,7 @@ impl Archiving {
 pub struct Backups {
     /// This is `None` if no archive is configured.
     state: Option<Arc<Archiving>>,
-    snapshots: Snapshots,
+    pub(crate) snapshots: Snapshots,
     engine: Engine,
     control: Arc<ControlPlane>,
 }
@@ -224,10 +235,10 @@ impl Backups {
         Backups { snapshots: self.snapshots.with_engine(engine), engine: engine.clone(), ..self.clone() }
     }
 
-    /// Lets cold shards wake from the archive, if there is one. It must be called before the control plane runs.
+    /// Lets shards begin with the images of restores and of the archive. It must be called before the control plane runs.
     pub fn provide_images(self: &Arc<Self>) {
+        self.control.load_images_from(cold::image_source(Arc::downgrade(self)));
         if self.has_archive() {
-            self.control.load_images_from(cold::image_source(Arc::downgrade(self)));
             self.snapshots.cold_storage.get_or_init(|| cold::cold_storage(self));
         }
     }
@@ -241,7 +252,7 @@ impl Backups {
         schedule::report(archiving.schedule, 0);
         archiving.background.lock().extend([
             task::spawn(archiver::archive_logs(Arc::downgrade(self), Arc::clone(&archiving.wake))),
-            task::spawn(archiver::archive_states(Arc::downgrade(self))),
+            task::spawn(archiver::archive_states(Arc::downgrade(self), Arc::clone(&archiving.wake_states))),
             task::spawn(schedule::run(Arc::downgrade(self))),
             task::spawn(cold::offload_idle_shards(Arc::downgrade(self), offload_after)),
             task::spawn(cold::refound_lost_shards(Arc::downgrade(self))),

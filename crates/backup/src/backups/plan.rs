@@ -2,6 +2,7 @@
 
 use quiver_model::datetime::Timestamp;
 use quiver_raft::ArchivedEntry;
+use serde::{Deserialize, Serialize};
 
 use super::archive::{Archived, Indexes, Segment, State};
 use crate::Gap;
@@ -10,7 +11,7 @@ use crate::Gap;
 pub(super) const END_OF_TIME: Timestamp = Timestamp(i64::MAX);
 
 /// How far a log is replayed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Until {
     /// Up to this entry, included.
     Index(u64),
@@ -19,7 +20,7 @@ pub(super) enum Until {
 }
 
 /// The objects that give a group's state.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
     /// `None`: the log begins with the first entry.
     pub(super) state: Option<State>,

@@ -42,8 +42,8 @@ fn read_part(
     };
     // Nothing is written to a part whose log has a gap.
     let plans: Vec<_> = active.iter().map(|shard| moment.plan(collection, *shard)).collect::<Result<_, _>>()?;
-    for (shard, plan) in active.iter().zip(plans) {
-        let (replayed, versions) = moment.checked_shard(collection, *shard, &plan)?;
+    for plan in plans {
+        let (replayed, versions) = moment.checked_shard(&plan)?;
         read(&replayed.machine, versions.point_count)?;
     }
     for image in images {

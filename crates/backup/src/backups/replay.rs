@@ -1,4 +1,4 @@
-//! Rebuilds groups from an archive, in a database of their own: as a follower, which gets a state and then the log.
+//! Rebuilds groups from an archive, like a follower that gets a state and then the log.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,13 +11,15 @@ use quiver_model::ShardId;
 use quiver_model::datetime::Timestamp;
 use quiver_raft::{ArchivedEntry, StateMachine, apply_archived};
 use quiver_shard::{ImageLoader, Replica, ShardSettings, is_copy};
-use quiver_storage::{DUMP_FILE, DbSettings, LogRecord, PointDb, ShardStore, StorageError};
+use quiver_storage::{DbSettings, LogRecord, PointDb, ShardStore, StorageError};
+use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 
-use super::archive::{Archive, Segment, State};
+use super::archive::{Archive, Indexes, Segment, State};
 use super::failed;
 use super::plan::{Plan, Until};
+use crate::download::Download;
 use crate::{Backups, Error};
 
 /// Segments that are read ahead; each is held in memory.
@@ -29,7 +31,27 @@ const DB_SETTINGS: DbSettings = DbSettings { block_cache_bytes: 8 << 20, memtabl
 const POINTS_FOLDER: &str = "points";
 const INDEX_FOLDER: &str = "index";
 
-/// A group as it was. Its files are deleted when it is dropped.
+/// The objects that give the state of a group at some moment.
+#[derive(Clone, Serialize, Deserialize)]
+pub(super) struct ArchivedGroup {
+    pub(super) id: ShardId,
+    pub(super) plan: Plan,
+    until: Until,
+    /// The image from which the group was founded, if the plan begins with it.
+    pub(super) origin: Option<Image>,
+}
+
+impl ArchivedGroup {
+    /// Returns an upper bound of the log index of that state.
+    pub(super) fn last_index(&self) -> u64 {
+        match self.until {
+            Until::Index(index) => index,
+            Until::Time(_) => self.plan.segments.last().map_or(self.plan.first_entry(), |segment| segment.last),
+        }
+    }
+}
+
+/// A group as it was, in a database of its own. Its files are deleted when it is dropped.
 pub(super) struct Replayed<M> {
     pub(super) machine: M,
     /// Closed before its folder is deleted.
@@ -52,7 +74,7 @@ pub(super) struct Replay<'a> {
 impl Replay<'_> {
     /// The state of the `meta` group.
     pub(super) fn meta(&self, until: Until) -> Result<Arc<MetaState>, Error> {
-        let replayed = self.group(META_GROUP, &self.plan(META_GROUP, until)?, until, |store, _| Meta::open(store))?;
+        let replayed = self.group(&self.plan(META_GROUP, until)?.0, |store, _| Meta::open(store))?;
         Ok(replayed.machine.state())
     }
 
@@ -76,8 +98,8 @@ impl Replay<'_> {
     }
 
     /// A shard. It has no indexes.
-    pub(super) fn shard(&self, shard: ShardId, plan: &Plan, until: Until) -> Result<Replayed<Replica>, Error> {
-        self.group(shard, plan, until, open_replica)
+    pub(super) fn shard(&self, group: &ArchivedGroup) -> Result<Replayed<Replica>, Error> {
+        self.group(group, open_replica)
     }
 
     /// The shard in an image. It has no indexes either.
@@ -100,8 +122,8 @@ impl Replay<'_> {
         self.state?.origin(group)
     }
 
-    /// Fails if the archive does not have the group at `until`.
-    pub(super) fn plan(&self, group: ShardId, until: Until) -> Result<Plan, Error> {
+    /// Fails if the archive does not have the group at `until`. It also returns the indexes that are closest to that.
+    pub(super) fn plan(&self, group: ShardId, until: Until) -> Result<(ArchivedGroup, Option<Indexes>), Error> {
         let archived =
             self.runtime.block_on(self.archive.of_group(self.cluster, group))?.with_origin(self.origin(group));
         let removed = archived.removed.map(|removed| removed.end);
@@ -110,34 +132,55 @@ impl Replay<'_> {
             Some(ends) => ends.get(&group).copied().into_iter().chain(removed).min().unwrap_or(u64::MAX),
             None => removed.unwrap_or(0),
         };
-        archived.plan(until, known_end).map_err(Error::NotArchived)
+        let plan = archived.plan(until, known_end).map_err(Error::NotArchived)?;
+        let origin = plan.state.filter(State::is_origin).and(self.origin(group)).cloned();
+        let group = ArchivedGroup { id: group, plan, until, origin };
+        let indexes = archived.indexes_near(group.last_index());
+        Ok((group, indexes))
     }
 
     fn group<M: StateMachine>(
         &self,
-        group: ShardId,
-        plan: &Plan,
-        until: Until,
+        group: &ArchivedGroup,
         open: impl FnOnce(ShardStore, &Path) -> Result<M, StorageError>,
     ) -> Result<Replayed<M>, Error> {
-        // The state is there twice while it is loaded.
-        let folder = self.backups.snapshots.store.new_folder(2 * plan.size())?;
+        // Compactions may keep the points twice.
+        let folder = self.backups.snapshots.store.new_folder(2 * group.plan.size())?;
         let points = PointDb::open(&folder.path().join(POINTS_FOLDER), &DB_SETTINGS)?;
-        let store = points.shard(group);
-        if let Some(origin) = plan.state.filter(State::is_origin).and(self.origin(group)) {
-            self.load_image(origin, &store, folder.path())?;
-        } else if let Some(state) = plan.state {
-            let file = folder.path().join(DUMP_FILE);
-            self.runtime.block_on(self.archive.fetch_state(self.cluster, group, state, &file))?;
-            store.load(folder.path(), None)?;
-            std::fs::remove_file(&file).map_err(failed)?;
-        }
-        let machine = open(store, folder.path())?;
-        self.apply_log(&machine, group, plan, until)?;
+        let machine = self.rebuild(group, (points.shard(group.id), folder.path()), open, &|_| true)?;
         Ok(Replayed { machine, _points: points, _folder: folder })
     }
 
-    fn apply_log(&self, machine: &impl StateMachine, group: ShardId, plan: &Plan, until: Until) -> Result<(), Error> {
+    /// Rebuilds a group in an empty store. `go_on` is called often, with the bytes that have been read since, and can end the work.
+    pub(super) fn rebuild<M: StateMachine>(
+        &self,
+        group: &ArchivedGroup,
+        (store, folder): (ShardStore, &Path),
+        open: impl FnOnce(ShardStore, &Path) -> Result<M, StorageError>,
+        go_on: &dyn Fn(u64) -> bool,
+    ) -> Result<M, Error> {
+        if let Some(origin) = &group.origin {
+            self.load_image(origin, &store, folder)?;
+        } else if let Some(state) = group.plan.state {
+            let (chunks, is_wanted) = (self.archive.read_state(self.cluster, group.id, state), || go_on(0));
+            let loaded = store.load_stream(&mut Download::start(chunks, &self.runtime, &is_wanted), state.size);
+            loaded.map_err(|error| match error {
+                StorageError::Failed { what, .. } => failed(what),
+                error => error.into(),
+            })?;
+        }
+        go_on(group.plan.state.map_or(0, |state| state.size));
+        let machine = open(store, folder)?;
+        self.apply_log(&machine, group, go_on).map(|()| machine)
+    }
+
+    fn apply_log(
+        &self,
+        machine: &impl StateMachine,
+        group: &ArchivedGroup,
+        go_on: &dyn Fn(u64) -> bool,
+    ) -> Result<(), Error> {
+        let &ArchivedGroup { id: group, ref plan, until, .. } = group;
         let read = |segment: Segment| self.archive.segment(self.cluster, group, segment);
         let mut segments = futures::stream::iter(plan.segments.clone()).map(read).buffered(SEGMENTS_AHEAD_MAX);
         let mut next = plan.first_entry();
@@ -149,6 +192,9 @@ impl Replay<'_> {
             let count = entries.len();
             entries.truncate(plan.count_until(until, segment, &entries).map_err(Error::NotArchived)?);
             apply_archived(machine, &entries)?;
+            if !go_on(segment.size) {
+                return Err(failed("the restore has ended"));
+            }
             if entries.len() < count {
                 break;
             }
@@ -158,7 +204,7 @@ impl Replay<'_> {
     }
 }
 
-fn open_replica(store: ShardStore, folder: &Path) -> Result<Replica, StorageError> {
+pub(super) fn open_replica(store: ShardStore, folder: &Path) -> Result<Replica, StorageError> {
     let (vectors, tuning, fields) = Default::default();
     let settings = ShardSettings { vectors, tuning, fields, index_dir: folder.join(INDEX_FOLDER), spill: None };
     Replica::open(store, settings, Box::new(|| {}))

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use quiver_cluster::{ChangeError, Collection, META_GROUP, MetaCommand, MetaState};
 use quiver_control::own_time;
-use quiver_core::index::Stop;
-use quiver_engine::error_conversions::from_read;
 use quiver_engine::note_name;
 use quiver_model::ShardId;
 use quiver_model::collection::{AliasAction, CollectionName, NAME_SEPARATOR};
@@ -15,12 +13,13 @@ use quiver_shard::Replica;
 use tokio::runtime::Handle;
 
 use super::archive::{Backup, Segment};
-use super::cold::needs_images;
+use super::cold::is_restored_cold;
 use super::create::Versions;
-use super::plan::{END_OF_TIME, Plan, Until};
+use super::plan::{END_OF_TIME, Until};
 use super::replay::{Replay, Replayed};
 use super::tenants::{Failures, RestoredKeys};
-use super::{BegunTask, blocking, failed};
+use super::{ArchivedShard, BegunTask, blocking};
+use crate::install::{Content, Images, Offer};
 use crate::snapshots::{CollectionHeader, Item, SnapshotError, blocks_of};
 use crate::{Backups, EngineError, Error};
 
@@ -148,11 +147,12 @@ impl Moment {
     ) -> Result<(), SnapshotError> {
         let (replay, archiving, names) = (self.replay()?, self.backups.archiving()?, collection.config.stored_names());
         show(Item::Collection(Box::new(CollectionHeader::new(collection))))?;
-        for (place, (shard, plan)) in self.plans(collection)?.into_iter().enumerate() {
+        for (place, shard) in self.plans(collection)?.into_iter().enumerate() {
             show(Item::Shard(place))?;
-            let (replayed, versions) = self.checked_shard(collection, shard, &plan)?;
+            let (replayed, versions) = self.checked_shard(&shard)?;
+            let plan = &shard.group.plan;
             let points = replayed.machine.shard();
-            let graphs = has_graphs.then(|| replay.graphs(collection, shard, points.status().applied_index)).flatten();
+            let graphs = has_graphs.then(|| replay.graphs(collection, &shard)).flatten();
             graphs.iter().try_for_each(|graphs| show(Item::Graph(graphs.begin())))?;
             let mut shown = 0;
             blocks_of(&points, &names, &mut |command, count| {
@@ -170,41 +170,41 @@ impl Moment {
     }
 
     /// Rebuilds a shard. Fails if it differs from what the backup had.
-    pub(super) fn checked_shard(
-        &self,
-        collection: &Collection,
-        shard: ShardId,
-        plan: &Plan,
-    ) -> Result<(Replayed<Replica>, Versions), Error> {
-        let replayed = self.replay()?.shard(shard, plan, self.until(shard))?;
-        let versions =
-            Versions::of(&replayed.machine.shard(), &Stop::default()).map_err(|error| from_read(error, "a backup"))?;
-        let known = self.backup().and_then(|backup| backup.groups.get(&shard)?.digest.as_ref());
-        if known.is_some_and(|digest| *digest != versions.digest) {
-            let what = "has changed since the backup was made: the archive is damaged";
-            return Err(failed(format_args!("shard {shard} of {} {what}", collection.name)));
-        }
+    pub(super) fn checked_shard(&self, shard: &ArchivedShard) -> Result<(Replayed<Replica>, Versions), Error> {
+        let replayed = self.replay()?.shard(&shard.group)?;
+        let versions = shard.check(&replayed.machine)?;
         Ok((replayed, versions))
     }
 
     /// What gives the collection's active shards. Fails if one is missing.
-    fn plans(&self, collection: &Collection) -> Result<Vec<(ShardId, Plan)>, Error> {
-        collection.shards.iter().map(|shard| Ok((*shard, self.plan(collection, *shard)?))).collect()
+    fn plans(&self, collection: &Collection) -> Result<Vec<ArchivedShard>, Error> {
+        collection.shards.iter().map(|shard| self.plan(collection, *shard)).collect()
     }
 
-    pub(super) fn plan(&self, collection: &Collection, shard: ShardId) -> Result<Plan, Error> {
-        let plan = self.replay()?.plan(shard, self.until(shard))?;
+    pub(super) fn plan(&self, collection: &Collection, shard: ShardId) -> Result<ArchivedShard, Error> {
+        let (group, indexes) = self.replay()?.plan(shard, self.until(shard))?;
         // Its log begins with entries of Raft's own, so there is something even of an empty one.
-        if plan.state.is_none() && plan.segments.is_empty() {
+        if group.plan.state.is_none() && group.plan.segments.is_empty() {
             let why = format!("the archive has no data for {}", collection.shard_name(shard));
             return Err(Error::BackupMissing { why });
         }
-        Ok(plan)
+        let digest = self.backup().and_then(|backup| backup.groups.get(&shard)?.digest.clone());
+        Ok(ArchivedShard { cluster: self.cluster.clone(), name: collection.shard_name(shard), group, indexes, digest })
+    }
+
+    /// Returns the images of a collection's active shards, which their new replicas rebuild by themselves.
+    fn images(&self, collection: &Collection) -> Result<Images, Error> {
+        let offer = |shard: ArchivedShard| {
+            let (place, index, size) = (collection.place(shard.group.id)?, shard.last_index(), shard.group.plan.size());
+            Some(((place.key, place.range), Offer { index, size, content: Content::Archived(Box::new(shard)) }))
+        };
+        let offers = self.plans(collection)?.into_iter().filter_map(offer).collect();
+        Ok(Images { dropped_vectors: collection.config.dropped_vectors.clone(), offers })
     }
 
     /// Bytes of the archive that the collection is made of.
     pub(super) fn size(&self, collection: &Collection) -> Result<u64, Error> {
-        Ok(self.plans(collection)?.iter().map(|(_, plan)| plan.size()).sum())
+        Ok(self.plans(collection)?.iter().map(|shard| shard.group.plan.size()).sum())
     }
 }
 
@@ -214,7 +214,7 @@ impl Backups {
         self.begin_restore(restore, None, false)
     }
 
-    /// Like [`Backups::restore`], but the collection begins cold, and no index is rebuilt. It is always so if it had cold shards.
+    /// Like [`Backups::restore`], but the collection begins cold. It is always so if it had cold shards.
     pub fn fork_backup(&self, restore: Restore) -> Result<BegunTask<()>, Error> {
         self.begin_restore(restore, None, true)
     }
@@ -284,16 +284,19 @@ impl Backups {
         let target = self.snapshots.check_name_free(name, replaces)?;
         let failures = moment.ask_for_parts(&collection).await?;
         let has_own_name = target == collection.name;
-        if is_fork || needs_images(&state, &collection) {
-            self.restore_as_images(&moment, (&state, &collection), failures, target.clone(), replaces).await?;
+        if is_fork || is_restored_cold(&state, &collection) {
+            self.restore_cold(&moment, (&state, &collection), failures, target.clone(), replaces).await?;
         } else {
             failures.check_none()?;
             let header = CollectionHeader::new(&collection);
-            let (sized, of) = (moment.clone(), Arc::clone(&collection));
-            let total = blocking(move || sized.size(&of)).await?;
+            let (planned, of) = (moment.clone(), Arc::clone(&collection));
+            let images = blocking(move || planned.images(&of)).await?;
+            let total = images.offers.values().map(|offer| offer.size).sum();
+            self.archiving()?.note_progress(0, total);
             let read =
                 Box::new(move |show: &mut dyn FnMut(Item) -> _| moment.read(&collection, (0, total), true, show));
-            self.snapshots.recover_items(&header, target.clone(), replaces, read).await?;
+            self.snapshots.recover_items(&header, target.clone(), replaces, Some(images), read).await?;
+            self.archiving()?.note_progress(total, total);
         }
         // A copy beside the collection is to be found by its own name only.
         if has_own_name { self.restore_aliases(&state, &target).await } else { Ok(()) }

@@ -1,9 +1,10 @@
 //! What snapshots need from the archive: they read cold shards without waking them, and offload the keys of a large recovery.
 
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use quiver_cluster::{Image, PartKey};
-use quiver_model::CollectionConfig;
+use quiver_model::{CollectionConfig, ShardId};
 use quiver_runtime::timing::RECOVERY_INDEX_TIMEOUT;
 use quiver_shard::{ImageGraphs, Shard};
 use tokio::task::JoinHandle;
@@ -22,6 +23,7 @@ pub(crate) type VisitImage<'a> = &'a mut dyn FnMut(&Shard, Option<ImageGraphs>) 
 
 type ReadImage = dyn Fn(&Image, Option<&CollectionConfig>, VisitImage<'_>) -> Result<(), SnapshotError> + Send + Sync;
 type Offload = dyn Fn(String, PartKey) -> JoinHandle<Result<(), Error>> + Send + Sync;
+type Wait = dyn Fn(Vec<(ShardId, u64)>) -> BoxFuture<'static, Result<(), Error>> + Send + Sync;
 
 /// The functions that `backups` provides if the node has an archive.
 pub(crate) struct ColdStorage {
@@ -29,6 +31,8 @@ pub(crate) struct ColdStorage {
     pub(crate) read: Box<ReadImage>,
     /// Begins to offload a part of a collection, unless that is cold already.
     pub(crate) offload: Box<Offload>,
+    /// Waits until each of these shards can be restored with the entries before an index. It fails at once if the archive is failing.
+    pub(crate) wait_until_archived: Box<Wait>,
 }
 
 /// The offloads of one recovery. A key whose offload fails stays active, so that a broken archive does not prevent the recovery.

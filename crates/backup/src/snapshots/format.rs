@@ -7,6 +7,7 @@
 //! 2. per collection: its name, configuration and shards ([`CollectionHeader`], JSON);
 //! 3. per shard of it: its position in that list (4 bytes), then its points as upserts, encoded as in a shard's log;
 //!    in format 6, the parts of its graphs ([`GraphPart`], postcard) come before and after the points;
+//!    in format 7, there may also be [sealed blocks](super::seal) before, between and after the blocks of points;
 //! 4. at the end the number of points (8 bytes). A file without it is truncated; data after it are an error.
 //!
 //! A shard on another node is sent as a *part*: the same first 8 bytes, its blocks of points, and the number of points. Its
@@ -15,7 +16,8 @@
 //! Headers are JSON. In files of format 2 settings are as the first version has them (`cluster::format1`), in files of
 //! format 3, which are written only if that lacks a setting, as in the `meta` group's state. Format 4 is 3 with the points
 //! of data format 2, whose ids may be texts. Format 5 is 4 with `require_tenant_filter` in the strict mode of a collection: earlier
-//! versions refuse such a file, instead of recovering the collection without its restriction. Format 6 is 5 with graphs.
+//! versions refuse such a file, instead of recovering the collection without its restriction. Format 6 is 5 with graphs,
+//! and format 7 is 6 with sealed shards.
 //!
 //! Files are not trusted: all that [`Reader`] returns is checked against its collection, including the shard that each id
 //! belongs to.
@@ -45,6 +47,7 @@ use sha2::{Digest, Sha256};
 
 use super::SnapshotError;
 use super::ranges::Ranges;
+use super::seal::Sealer;
 
 const MAGIC: &[u8; 7] = b"QVRSNAP";
 /// The format that the first version reads. Before it there were no snapshots of shards and nodes.
@@ -53,13 +56,16 @@ const FORMAT_3: u8 = 3;
 const FORMAT_4: u8 = 4;
 const FORMAT_5: u8 = 5;
 const FORMAT_6: u8 = 6;
+const FORMAT_7: u8 = 7;
 
 const KIND_CONTENTS: u8 = 1;
-const KIND_POINTS: u8 = 2;
+pub(super) const KIND_POINTS: u8 = 2;
 const KIND_END: u8 = 3;
 const KIND_COLLECTION: u8 = 4;
 const KIND_SHARD: u8 = 5;
 const KIND_GRAPH: u8 = 6;
+pub(super) const KIND_SEAL: u8 = 7;
+pub(super) const KIND_SEALED: u8 = 8;
 
 /// Points per block, and their bytes unless a single one is larger, which has no limit: each change may add to its payload. A block
 /// becomes a log entry at the recovery, behind which others wait.
@@ -122,11 +128,11 @@ struct ShardHeader {
 
 /// A shard key to be created.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct KeyHeader {
-    pub(super) key: ShardKey,
-    pub(super) shard_count: u32,
+pub(crate) struct KeyHeader {
+    pub(crate) key: ShardKey,
+    pub(crate) shard_count: u32,
     /// `None`: the collection's.
-    pub(super) replication_factor: Option<u32>,
+    pub(crate) replication_factor: Option<u32>,
 }
 
 impl ShardHeader {
@@ -305,9 +311,9 @@ impl<W: Write> Writer<W> {
         Writer::begin(out, format)?.with_contents(contents)
     }
 
-    /// Like [`Writer::new`], for a snapshot that also has the graphs of its shards.
-    pub(super) fn with_graphs(out: W, contents: &Contents) -> Result<Writer<W>, SnapshotError> {
-        Writer::begin(out, FORMAT_6)?.with_contents(contents)
+    /// Like [`Writer::new`], for a snapshot that also has the graphs of its shards, and perhaps their seals.
+    pub(super) fn with_graphs(out: W, contents: &Contents, has_seals: bool) -> Result<Writer<W>, SnapshotError> {
+        Writer::begin(out, if has_seals { FORMAT_7 } else { FORMAT_6 })?.with_contents(contents)
     }
 
     fn with_contents(mut self, contents: &Contents) -> Result<Writer<W>, SnapshotError> {
@@ -339,13 +345,18 @@ impl<W: Write> Writer<W> {
     }
 
     /// Writes the points of a shard from a read view. `stored`: the stored names of the collection's vectors.
-    pub(super) fn points_of(&mut self, shard: &Shard, stored: &BTreeSet<VectorName>) -> Result<(), SnapshotError> {
+    pub(super) fn points_of(
+        &mut self,
+        shard: &Shard,
+        stored: &BTreeSet<VectorName>,
+        sealer: Option<Sealer>,
+    ) -> Result<(), SnapshotError> {
         let view = shard.points_view(stored);
-        let names = if self.format == FORMAT_6 { shard.graph_names() } else { Vec::new() };
+        let names = if self.format >= FORMAT_6 { shard.graph_names() } else { Vec::new() };
         if !names.is_empty() {
             self.graph(&GraphPart::Begin { names: names.clone() })?;
         }
-        blocks_in(&view, &mut |command, point_count| self.points(&command, point_count))?;
+        self.view(&view, sealer)?;
         if names.is_empty() { Ok(()) } else { view.read_graphs(&names, &mut |part| self.graph(&part)) }
     }
 
@@ -355,13 +366,28 @@ impl<W: Write> Writer<W> {
         shard: &Shard,
         graphs: Option<ImageGraphs>,
         stored: &BTreeSet<VectorName>,
+        sealer: Option<Sealer>,
     ) -> Result<(), SnapshotError> {
         let view = shard.points_view(stored);
         if let Some(graphs) = &graphs {
             self.graph(&graphs.begin())?;
         }
-        blocks_in(&view, &mut |command, point_count| self.points(&command, point_count))?;
+        self.view(&view, sealer)?;
         graphs.map_or(Ok(()), |graphs| graphs.show_for(&view, &mut |part| self.graph(&part)))
+    }
+
+    fn view(&mut self, view: &PointsView<'_>, sealer: Option<Sealer>) -> Result<(), SnapshotError> {
+        let Some(mut sealer) = sealer else {
+            return blocks_in(view, &mut |command, count| self.points(&command, count));
+        };
+        sealer.begin(&mut self.out, view.log_index()?.unwrap_or(0))?;
+        let mut versions = view.versions();
+        blocks_in(view, &mut |command, count| {
+            self.points(&command, count)?;
+            let versions = versions.by_ref().take(count as usize).collect::<Result<_, _>>()?;
+            Ok(sealer.points(&mut self.out, &command, versions)?)
+        })?;
+        Ok(sealer.finish(&mut self.out)?)
     }
 
     fn graph(&mut self, part: &GraphPart) -> Result<(), SnapshotError> {
@@ -375,7 +401,7 @@ impl<W: Write> Writer<W> {
         Ok(write_block(&mut self.out, KIND_POINTS, &[command])?)
     }
 
-    /// Copies the points and the graphs of a part.
+    /// Copies the blocks of a part.
     pub(super) fn points_in(&mut self, part: impl Read) -> Result<(), SnapshotError> {
         self.point_count +=
             read_blocks_of_part(part, |kind, content| Ok(write_block(&mut self.out, kind, &[content])?))?;
@@ -467,6 +493,10 @@ pub enum Item {
     Points(Vec<u8>),
     /// A part of the shard's graphs. Only the shard can tell whether it fits.
     Graph(GraphPart),
+    /// The content of the first sealed block of the shard.
+    Seal(Vec<u8>),
+    /// Any other sealed block.
+    Sealed,
 }
 
 /// Reads a snapshot, and returns only items that [`Writer`] could have written.
@@ -500,7 +530,7 @@ fn read_blocks_of_part(
     read_start(&mut input)?;
     loop {
         match read_block(&mut input)? {
-            (kind @ (KIND_POINTS | KIND_GRAPH), content) => show(kind, &content)?,
+            (kind @ (KIND_POINTS | KIND_GRAPH | KIND_SEAL | KIND_SEALED), content) => show(kind, &content)?,
             (KIND_END, count) => {
                 let count = <[u8; 8]>::try_from(count.as_slice());
                 return count.map(u64::from_le_bytes).map_err(|_| SnapshotError::Damaged("the end is not readable"));
@@ -515,7 +545,7 @@ fn read_start(input: &mut impl Read) -> Result<u8, SnapshotError> {
     let mut start = [0; 8];
     input.read_exact(&mut start).map_err(cut_off)?;
     match start.split_last() {
-        Some((&format @ (FORMAT_2..=FORMAT_6), magic)) if magic == MAGIC => Ok(format),
+        Some((&format @ (FORMAT_2..=FORMAT_7), magic)) if magic == MAGIC => Ok(format),
         Some((&format, magic)) if magic == MAGIC => Err(SnapshotError::Format { found: format }),
         _ => Err(SnapshotError::Damaged("it is not in Quiver's format; Qdrant snapshots are not supported")),
     }
@@ -547,6 +577,14 @@ impl<R: Read> Reader<R> {
         self.decodes_points = false;
     }
 
+    /// Returns the offset of the next block.
+    pub(super) fn offset(&mut self) -> io::Result<u64>
+    where
+        R: io::Seek,
+    {
+        self.input.stream_position()
+    }
+
     pub(super) fn contents(&self) -> &Contents {
         &self.contents
     }
@@ -566,6 +604,8 @@ impl<R: Read> Reader<R> {
                     postcard::from_bytes(&content).map_err(|_| SnapshotError::Damaged("a graph is not readable"))?;
                 Ok(Some(Item::Graph(part)))
             }
+            KIND_SEAL if self.format >= FORMAT_7 && self.place.is_some() => Ok(Some(Item::Seal(content))),
+            KIND_SEALED if self.format >= FORMAT_7 && self.place.is_some() => Ok(Some(Item::Sealed)),
             KIND_END => self.end(&content).map(|()| None),
             _ => Err(SnapshotError::Damaged("a block of unknown kind")),
         }
@@ -694,7 +734,7 @@ fn weight(point: &Point) -> usize {
     vectors.sum::<usize>() + payload.sum::<usize>() + 32
 }
 
-fn write_block(out: &mut impl Write, kind: u8, parts: &[&[u8]]) -> io::Result<()> {
+pub(super) fn write_block(out: &mut impl Write, kind: u8, parts: &[&[u8]]) -> io::Result<()> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let length = u32::try_from(length).map_err(|_| io::Error::other("a block is too long"))?;
     let mut crc = crc32fast::Hasher::new();
@@ -707,7 +747,7 @@ fn write_block(out: &mut impl Write, kind: u8, parts: &[&[u8]]) -> io::Result<()
 }
 
 /// The next block's kind and content.
-fn read_block(input: &mut impl Read) -> Result<(u8, Vec<u8>), SnapshotError> {
+pub(super) fn read_block(input: &mut impl Read) -> Result<(u8, Vec<u8>), SnapshotError> {
     let mut kind = [0];
     let (mut length, mut crc) = ([0; 4], [0; 4]);
     input.read_exact(&mut kind).map_err(cut_off)?;
@@ -715,7 +755,7 @@ fn read_block(input: &mut impl Read) -> Result<(u8, Vec<u8>), SnapshotError> {
     input.read_exact(&mut crc).map_err(cut_off)?;
     let length = u32::from_le_bytes(length);
     // Allocates for the bytes that are there, not for the length that a damaged file claims.
-    let mut content = Vec::new();
+    let mut content = Vec::with_capacity((length as usize).min(2 * BLOCK_POINT_BYTES_MAX));
     input.take(u64::from(length)).read_to_end(&mut content).map_err(cut_off)?;
     if content.len() != length as usize {
         return Err(SnapshotError::Damaged("it ends too early"));

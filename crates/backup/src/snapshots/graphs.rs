@@ -1,8 +1,9 @@
 //! Decides whether a snapshot carries HNSW graphs, and hands them to the replicas that recover it.
 //!
-//! Graphs are the only indexes in a snapshot. They take most of the time to build, and a forged one can only lower the recall. Forged
+//! Graphs are the only indexes that are taken from a snapshot of another cluster. They take most of the time to build, and a forged one can only lower the recall. Forged
 //! posting lists or payload indexes would change results, and checking them costs as much as building them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -16,7 +17,7 @@ use super::joined;
 use crate::{EngineError, Error, Snapshots};
 
 /// How long another node may take to say whether it has graphs.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a replica may take for a part, and for the last one, with which it adopts the graphs.
 const PART_TIMEOUT: Duration = Duration::from_secs(30);
 const END_TIMEOUT: Duration = Duration::from_secs(600);
@@ -37,11 +38,16 @@ impl Snapshots {
         let (control, has_own) = (&self.control, has_cold_graphs || self.has_graphs(&ids));
         let may_have = has_own || shards.iter().any(|shard| shard.local().is_none());
         let Some(clients) = control.clients().filter(|_| may_have) else { return has_own };
-        let (state, request) = (control.state(), PeerRequest::HasGraphs { shards: ids });
-        let others =
-            state.layout().nodes().keys().filter(|id| **id != control.node_id() && !state.layout().is_lost(**id));
-        let responses = join_all(others.map(|id| ask::<bool>(clients, *id, &request, PROBE_TIMEOUT))).await;
+        let request = PeerRequest::HasGraphs { shards: ids };
+        let responses =
+            join_all(self.other_nodes().into_iter().map(|id| ask::<bool>(clients, id, &request, PROBE_TIMEOUT))).await;
         responses.iter().all(Result::is_ok) && (has_own || responses.contains(&Ok(true)))
+    }
+
+    /// Returns the other nodes of the cluster, except those that are lost.
+    pub(super) fn other_nodes(&self) -> BTreeSet<u64> {
+        let (state, own) = (self.control.state(), self.control.node_id());
+        state.layout().nodes().keys().copied().filter(|id| *id != own && !state.layout().is_lost(*id)).collect()
     }
 
     /// Returns whether this node has a graph of any of these shards that a snapshot should carry.

@@ -2,7 +2,7 @@
 //! "Snapshots".
 //!
 //! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `catalog`, `s3_settings`, `create`, `source`,
-//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `settings`, `graphs`, `cold`. Of partial snapshots:
+//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `fill`, `settings`, `graphs`, `seal`, `images`, `cold`. Of partial snapshots:
 //! `ranges`, `one_shard`, `partial`, `merge`.
 //!
 //! Invariants:
@@ -11,7 +11,7 @@
 //! - A client without global access reaches no snapshots of other collections that have had the same name (`lineage`).
 //! - Names and locations cannot lead outside the snapshots folder or bucket.
 //! - A file is read and checked completely before anything of it is recovered.
-//! - Recovery goes through the log like every write: the points are proposed to a temporary collection, and one entry of the
+//! - Recovery fills a temporary collection, through the log unless this cluster has sealed the shards, and one entry of the
 //!   `meta` group replaces the old collection, or one shard of it. Until then the old one answers. The temporary collection of
 //!   an interrupted recovery is deleted at the next start. Only a partial snapshot is recovered in place (`merge`).
 //! - The use of memory does not depend on the size of a snapshot: it passes in blocks through short queues. Only the parts of
@@ -22,8 +22,10 @@
 mod catalog;
 mod cold;
 pub mod create;
+mod fill;
 pub mod format;
 mod graphs;
+mod images;
 mod lineage;
 mod merge;
 mod one_shard;
@@ -32,6 +34,7 @@ pub mod parts;
 pub mod ranges;
 pub mod recover;
 mod s3_settings;
+pub(crate) mod seal;
 mod settings;
 mod source;
 mod store;
@@ -48,6 +51,7 @@ pub use tally::SnapshotCounts;
 pub use url::{AllowedHost, AllowedHostError, UrlRules};
 
 pub(crate) use cold::{ColdStorage, VisitImage};
+pub(crate) use format::KeyHeader;
 pub use format::{CollectionHeader, Item, blocks_of, hex};
 pub use partial::ManifestRead;
 pub(crate) use settings::keep_replicas;
@@ -69,6 +73,7 @@ use catalog::Catalog;
 use lineage::Lineage;
 use store::SnapshotOwner;
 
+use crate::install::Offers;
 use crate::{EngineError, Error};
 
 /// A finished snapshot.
@@ -106,7 +111,7 @@ pub enum SnapshotError {
     Bucket(#[from] object_store::Error),
     #[error("the file is not a snapshot, or is damaged: {0}")]
     Damaged(&'static str),
-    #[error("the snapshot has format {found}; this version reads formats 2 to 6")]
+    #[error("the snapshot has format {found}; this version reads formats 2 to 7")]
     Format { found: u8 },
     #[error("the snapshot is damaged: the vectors of point {id} do not fit its collection")]
     Vectors { id: PointId },
@@ -115,6 +120,12 @@ pub enum SnapshotError {
     Shard(#[from] Error),
     #[error("collection {name} was changed or deleted while its snapshot was made; try again")]
     Gone { name: String },
+}
+
+impl From<StorageError> for SnapshotError {
+    fn from(error: StorageError) -> SnapshotError {
+        SnapshotError::Shard(error.into())
+    }
 }
 
 impl From<SnapshotError> for Error {
@@ -163,6 +174,7 @@ pub struct Snapshots {
     pub tally: Arc<Tally>,
     /// It is set at startup if the node has an archive.
     pub(crate) cold_storage: Arc<OnceLock<ColdStorage>>,
+    pub(crate) offers: Arc<Offers>,
     pub(crate) engine: Engine,
     pub(crate) control: Arc<ControlPlane>,
 }
@@ -170,7 +182,8 @@ pub struct Snapshots {
 impl Snapshots {
     /// Serves the snapshots in this store.
     pub fn new(engine: Engine, control: Arc<ControlPlane>, store: SnapshotStore) -> Snapshots {
-        Snapshots { store: Arc::new(store), tally: Arc::default(), cold_storage: Arc::default(), engine, control }
+        let (tally, cold_storage, offers) = Default::default();
+        Snapshots { store: Arc::new(store), tally, cold_storage, offers, engine, control }
     }
 
     /// Returns a handle that has the rights of this engine's caller.

@@ -77,7 +77,7 @@ impl Snapshots {
         let (route, shard_route) = self.one_shard(collection, number).await?;
         let points = match &shard_route {
             ShardRoute::Local(running) => Points::Here(Arc::clone(running)),
-            ShardRoute::Remote(shard) => Points::Fetched(self.fetch_part(&route, shard, false).await?),
+            ShardRoute::Remote(shard) => Points::Fetched(self.fetch_part(&route, shard, (false, false)).await?),
         };
         Ok(OneShard { place: shard_route.place().clone(), id: shard_route.id(), points, route })
     }

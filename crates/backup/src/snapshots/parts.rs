@@ -33,7 +33,7 @@ const SILENCE_MAX: Duration = Duration::from_secs(20);
 const ROUNDS_MAX: u32 = 5;
 const ROUND_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A request for a part. It is followed by whether graphs are wanted, which earlier releases neither send nor read.
+/// A request for a part. It is followed by whether graphs and a seal are wanted, which earlier releases neither send nor read.
 #[derive(Serialize, Deserialize)]
 struct PartRequest {
     shard: ShardId,
@@ -59,7 +59,7 @@ impl Snapshots {
         &self,
         route: &CollectionRoute,
         shard: &RemoteShard,
-        has_graphs: bool,
+        (has_graphs, is_sealed): (bool, bool),
     ) -> Result<Part, Error> {
         let unavailable = |why: String| {
             Error::Engine(EngineError::Unavailable { why: format!("shard {} on other nodes: {why}", shard.number) })
@@ -72,7 +72,7 @@ impl Snapshots {
             meta_index: self.control.meta_index(),
             names: route.collection.config.stored_names(),
         };
-        let request = encode(&(request, has_graphs));
+        let request = encode(&(request, has_graphs, is_sealed));
         let mut last = "no replica is known".to_owned();
         for round in 0..ROUNDS_MAX {
             if round > 0 {
@@ -118,9 +118,10 @@ impl Snapshots {
     }
 
     /// Sends a shard to another node that makes a snapshot, in chunks.
-    pub async fn send_part(&self, request: &[u8], within: Duration) -> Result<AnswerStream, String> {
-        let decoded = decode(request).or_else(|_| decode(request).map(|request| (request, false)));
-        let (PartRequest { shard, at_least, meta_index, names }, has_graphs) = decoded?;
+    pub(crate) async fn send_part(&self, request: &[u8], within: Duration) -> Result<AnswerStream, String> {
+        // The zeros stand for the flags that an earlier release has left out.
+        let (PartRequest { shard, at_least, meta_index, names }, has_graphs, is_sealed): (_, bool, bool) =
+            decode(&[request, &[0, 0]].concat())?;
         let begin = async {
             let _call = self.control.begin_request()?;
             self.control.catch_up_to(meta_index).await?;
@@ -135,9 +136,14 @@ impl Snapshots {
         };
         let begun = tokio::time::timeout(within, begin).await;
         let (replica, permit) = begun.map_err(|_| "too many shards are being sent for snapshots".to_owned())??;
+        let (snapshots, collection) = (self.clone(), self.control.state().collection_of(shard).cloned());
         let pieces = streamed(move |out| {
             let mut writer = Writer::part(out, has_graphs)?;
-            writer.points_of(&replica.shard(), &names)?;
+            let sealed = collection.filter(|one| is_sealed && one.config.stored_names() == names);
+            let sealer = sealed.and_then(|one| snapshots.sealer_of_replica(&replica, &one.config));
+            // A slow recipient must not keep the node open.
+            drop(snapshots);
+            writer.points_of(&replica.shard(), &names, sealer)?;
             // A shard that was removed meanwhile reads as empty.
             replica.check_not_removed().map_err(Error::from)?;
             let written = writer.finish().and_then(ChunkWriter::finish);

@@ -5,42 +5,25 @@ use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use futures::TryStreamExt;
-use futures::stream::FuturesUnordered;
-use quiver_cluster::{
-    ChangeError, ColdCommand, ColdPart, ColdShard, Collection, MetaCommand, MetaState, NodeId, ShardPlace,
-};
-use quiver_control::{COMMAND_BYTES_MAX, own_time};
-use quiver_engine::checks::name_for_log;
-use quiver_engine::route::CollectionRoute;
-use quiver_engine::write::ShardCommands;
-use quiver_engine::{Reach, SHARDS_PER_COLLECTION_MAX, forwarding_warnings};
+use quiver_cluster::{ChangeError, Collection, MetaCommand, ShardPlace};
+use quiver_engine::{Reach, forwarding_warnings};
+use quiver_model::ShardId;
 use quiver_model::collection::{AliasAction, CollectionConfig, CollectionName};
-use quiver_model::write::UpsertMode;
-use quiver_model::{PointOp, ShardId};
 use quiver_runtime::task;
-use quiver_runtime::timing::{RECOVERY_INDEX_TIMEOUT, RECOVERY_LEADER_TIMEOUT};
-use quiver_shard::{command_has_text_ids, decode_plain_upsert, encode_command};
 use quiver_tls::is_http;
 use sha2::{Digest, Sha256};
-use tokio::sync::mpsc;
-use uuid::Uuid;
 
-use super::cold::Offloads;
+use super::fill::Temporary;
 use super::format::{CollectionHeader, Contents, Item, KeyHeader, Reader, hex};
+use super::images::Section;
 use super::one_shard::selector_of;
 use super::store::{Located, Part, Receiving};
 use super::url::CheckedUrl;
 use super::{SnapshotError, failed, joined};
+use crate::install::Images;
 use crate::{EngineError, Error, Snapshots};
 
-/// Pause before a refused proposal is retried.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Blocks that are proposed at once, so that they share syncs of the log. Their order does not matter, as no two have the same point.
-const PROPOSALS_MAX: usize = 4;
 /// Bytes read from a file at once.
 pub(super) const READ_BYTES: usize = 1 << 20;
 
@@ -96,8 +79,8 @@ struct Local {
 /// The headers of a valid snapshot.
 pub struct SnapshotContents {
     pub(super) contents: Contents,
-    /// Each with the positions of its shards that are in the file.
-    collections: Vec<(CollectionHeader, Vec<usize>)>,
+    /// Each with its shards that are in the file.
+    collections: Vec<(CollectionHeader, Vec<Section>)>,
 }
 
 impl Snapshots {
@@ -174,32 +157,31 @@ impl Snapshots {
     ) -> Result<(), Error> {
         let _under_way = self.tally.recover(target.clone());
         let found = checked(path, checksum).await?;
-        let [(header, _)] = found.collections.as_slice() else {
+        let [(header, sections)] = found.collections.as_slice() else {
             return Err(mismatch("it does not have exactly one collection"));
         };
         if found.contents != Contents::Collection {
             return Err(mismatch("it is a shard or node snapshot, not a collection snapshot"));
         }
-        self.recover_items(header, target, replaces, items_of(path)).await
+        let images = self.images_in(sections, header.config()).await;
+        self.recover_items(header, target, replaces, images, items_of(path)).await
     }
 
     /// Creates the collection `target` with this header and the points that `read` passes on, or replaces it by them. Fails instead
-    /// if there is one in the end, unless `replaces`.
+    /// if there is one in the end, unless `replaces`. The `images` have the same points, and are tried first.
     pub async fn recover_items(
         &self,
         header: &CollectionHeader,
         target: String,
         replaces: bool,
+        images: Option<Images>,
         read: ReadItems,
     ) -> Result<(), Error> {
         let (config, keys) = self.recovered_settings(header, &target);
-        let temporary = self.create_temporary(config, keys).await?;
-        let temporaries = [temporary];
-        let filled = self.fill(read, &temporaries).await;
+        let temporaries = self.fill_temporaries(vec![Temporary { config, keys, images }], read).await?;
         // That may have taken hours, in which a caller has created the collection anew.
-        let filled = filled.and_then(|()| self.check_name_free(&target, replaces).map(drop));
-        let [temporary] = &temporaries;
-        let commands = vec![self.naming(temporary, target, replaces).await];
+        let filled = self.check_name_free(&target, replaces).map(drop);
+        let commands = vec![self.naming(&temporaries[0], target, replaces).await];
         self.replace_or_drop(filled, &temporaries, commands).await
     }
 
@@ -251,19 +233,19 @@ impl Snapshots {
         let config = CollectionConfig { shard_number: shard_count, ..target.config.clone() };
         let replication_factor = place.key.as_ref().and_then(|key| target.key_factors.get(key)).copied();
         let key = place.key.map(|key| KeyHeader { key, shard_count, replication_factor });
-        let temporary = self.create_temporary(config, key.into_iter().collect()).await?;
-        let temporaries = [temporary];
-        let filled = self.fill(items_of(path), &temporaries).await;
+        let images = self.images_in(&found.collections[0].1, &config).await;
+        let images = images.filter(|images| images.dropped_vectors == config.dropped_vectors);
+        let temporary = Temporary { config, keys: key.into_iter().collect(), images };
+        let temporaries = self.fill_temporaries(vec![temporary], items_of(path)).await?;
         // If the shard has become cold in the meantime, it wakes with another ID.
         let shard = self.shard_place(name, number).await.map_or(shard, |(_, now, _)| now);
-        let [temporary] = &temporaries;
         let replace = MetaCommand::ReplaceShard {
-            from: temporary.as_str().to_owned(),
+            from: temporaries[0].as_str().to_owned(),
             to: target.name.clone(),
             created_index: target.created_index,
             shard,
         };
-        self.replace_or_drop(filled, &temporaries, vec![replace]).await
+        self.replace_or_drop(Ok(()), &temporaries, vec![replace]).await
     }
 
     /// Recovers snapshots at start. Each file is recovered completely or not at all. Fails if a collection or alias exists,
@@ -314,17 +296,14 @@ impl Snapshots {
             Ok(())
         };
         check_names_free()?;
-        let (mut temporaries, mut commands) = (Vec::new(), Vec::new());
-        for (header, _) in &found.collections {
+        let (mut wanted, mut commands) = (Vec::new(), Vec::new());
+        for (header, sections) in &found.collections {
             let (config, keys) = self.recovered_settings(header, &header.name);
-            match self.create_temporary(config, keys).await {
-                Ok(temporary) => temporaries.push(temporary),
-                Err(error) => return self.replace_or_drop(Err(error), &temporaries, commands).await,
-            }
+            wanted.push(Temporary { config, keys, images: self.images_in(sections, header.config()).await });
         }
-        let filled = self.fill(read, &temporaries).await;
+        let temporaries = self.fill_temporaries(wanted, read).await?;
         // They are named one by one, and by now other nodes may have created some.
-        let filled = filled.and_then(|()| check_names_free());
+        let filled = check_names_free();
         for (temporary, (header, _)) in temporaries.iter().zip(&found.collections) {
             commands.push(self.naming(temporary, header.name.clone(), replaces).await);
         }
@@ -366,47 +345,6 @@ impl Snapshots {
         Ok(Local { path: part.path.clone(), _part: Some(part) })
     }
 
-    /// Creates an empty collection with these shard keys under a temporary name.
-    async fn create_temporary(&self, config: CollectionConfig, keys: Vec<KeyHeader>) -> Result<CollectionName, Error> {
-        let token = format!("{}{}", temporary_prefix(self.control.node_id()), Uuid::new_v4().simple());
-        let name = CollectionName::restoring(&token);
-        if is_recovered_cold(&keys) {
-            let part = |one: KeyHeader| {
-                let shards = vec![ColdShard { number: 0, index_base: 0, image: None }; one.shard_count as usize];
-                let replication_factor = one.replication_factor.filter(|factor| *factor != config.replication_factor);
-                (Some(one.key), ColdPart { shards, replication_factor })
-            };
-            let (parts, created_at) = (keys.into_iter().map(part).collect(), own_time());
-            let create =
-                ColdCommand::Restore { name: name.as_str().to_owned(), config, created_at, parts, replaces: false };
-            self.control.change_cold(&create).await?;
-            return Ok(name);
-        }
-        let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };
-        self.control.change_settings(command, &|text| self.engine.warn(text)).await?;
-        let created = async {
-            for KeyHeader { key, shard_count, replication_factor } in keys {
-                let collection = name.as_str().to_owned();
-                self.control
-                    .change_meta(&MetaCommand::CreateShardKey {
-                        collection,
-                        key,
-                        shard_count: Some(shard_count),
-                        replication_factor,
-                        placement: Vec::new(),
-                    })
-                    .await?;
-            }
-            self.control.reconcile_all_nodes().await?;
-            self.engine.route(name.as_str()).await.map(drop).map_err(Error::from)
-        };
-        let created = created.await;
-        if created.is_err() {
-            self.replace_or_drop(created, std::slice::from_ref(&name), Vec::new()).await?;
-        }
-        Ok(name)
-    }
-
     /// Runs `commands` if the temporary collections were filled; deletes these on any error.
     async fn replace_or_drop(
         &self,
@@ -428,174 +366,8 @@ impl Snapshots {
                 }
             }
         }
-        if outcome.is_err() {
-            for temporary in temporaries {
-                let name = temporary.as_str().to_owned();
-                self.control.change_meta(&MetaCommand::DeleteCollection { name, created_index: None }).await?;
-            }
-        }
-        self.control.reconcile_all_nodes().await?;
-        outcome
+        self.drop_temporaries(if outcome.is_err() { temporaries } else { &[] }).await.and(outcome)
     }
-
-    /// Writes the points of the snapshot's collections to the temporary ones, which are in the same order.
-    async fn fill(&self, read: ReadItems, temporaries: &[CollectionName]) -> Result<(), Error> {
-        // One block is read ahead while another is proposed.
-        let (sender, mut items) = mpsc::channel::<Item>(1);
-        let reading = task::spawn_blocking(move || {
-            // The receiver is dropped when a proposal fails, and that error is returned.
-            let given_up = |_| SnapshotError::Damaged("given up");
-            read(&mut |item| sender.blocking_send(item).map_err(given_up))
-        });
-        let (mut temporaries, mut offloads) = (temporaries.iter(), Offloads::new(self.cold_storage.get()));
-        let mut next = items.recv().await;
-        while let Some(item) = next {
-            let (Item::Collection(header), Some(name)) = (item, temporaries.next()) else { return Err(file_changed()) };
-            let is_cold = is_recovered_cold(&header.keys());
-            next = items.recv().await;
-            while let Some(Item::Shard(at)) = next {
-                let place = header.place(at).ok_or_else(file_changed)?;
-                next = self.fill_shard(name.as_str(), &place, &mut items).await?;
-                if is_cold && place.range + 1 == place.range_count {
-                    offloads.begin(name.as_str(), place.key).await;
-                }
-            }
-        }
-        joined(reading.await)?;
-        offloads.finish().await;
-        Ok(())
-    }
-
-    /// Writes the points and the graphs of one shard, and returns the item that follows them. A cold shard without points is not woken.
-    async fn fill_shard(
-        &self,
-        name: &str,
-        place: &ShardPlace,
-        items: &mut mpsc::Receiver<Item>,
-    ) -> Result<Option<Item>, Error> {
-        let mut next = items.recv().await;
-        if !matches!(next, Some(Item::Points(_) | Item::Graph(_))) {
-            return Ok(next);
-        }
-        let selector = selector_of(place.key.clone());
-        let route = self.engine.route_to(name, Reach::of_read(&selector)).await?;
-        let shard = route.shards.iter().find(|shard| shard.place() == place).ok_or_else(file_changed)?.id();
-        let (mut proposals, mut graph_nodes) = (FuturesUnordered::new(), self.replica_nodes(shard));
-        loop {
-            // All other items need the preceding points to be applied.
-            let in_flight_max = if matches!(next, Some(Item::Points(_))) { PROPOSALS_MAX - 1 } else { 0 };
-            while proposals.len() > in_flight_max {
-                proposals.try_next().await?;
-            }
-            match next {
-                Some(Item::Graph(part)) => self.send_graph(shard, &mut graph_nodes, part).await,
-                Some(Item::Points(command)) => {
-                    let command = named_for_log(&route.collection.config, command).ok_or_else(file_changed)?;
-                    proposals.push(self.propose_until_applied(&route, shard, command));
-                }
-                other => return Ok(other),
-            }
-            next = items.recv().await;
-        }
-    }
-
-    /// Proposes a command to a shard that is being recovered or restored, and retries until it is applied: the group may be electing a
-    /// leader, moving to other nodes, or waiting for its indexes. If the outcome is unknown it does not retry: the first
-    /// proposal could be applied after the recovery, and overwrite newer points.
-    pub(crate) async fn propose_until_applied(
-        &self,
-        route: &CollectionRoute,
-        shard: ShardId,
-        command: Vec<u8>,
-    ) -> Result<(), Error> {
-        if command.len() > COMMAND_BYTES_MAX {
-            // A group in which a node runs the first version could not commit it, nor anything after it.
-            self.control.check_after_first_version("a point of more than 128 MiB is recovered").await?;
-        }
-        if !self.control.has_data_format_2() && command_has_text_ids(&command) {
-            self.control.require_data_format_2("texts as ids").await?;
-        }
-        let (begin, command) = (Instant::now(), Bytes::from(command));
-        loop {
-            let gone =
-                || EngineError::Unavailable { why: format!("shard {shard} of the recovered collection was removed") };
-            let shard_route = self.control.shard_route(&route.collection, shard).map_err(|_| gone())?;
-            let sent = async {
-                if let Some(running) = shard_route.local() {
-                    self.control.wait_for_index(running, None).await?;
-                }
-                let part = ShardCommands::new(shard_route.clone(), vec![command.clone()]);
-                self.engine.send(&route.collection, vec![part]).await.map(|_| ())
-            };
-            let outcome = sent.await;
-            let wait_max = match outcome {
-                Err(EngineError::Unavailable { .. }) => RECOVERY_LEADER_TIMEOUT,
-                Err(EngineError::Overloaded { .. }) => RECOVERY_INDEX_TIMEOUT,
-                _ => return Ok(outcome?),
-            };
-            if begin.elapsed() >= wait_max || self.engine.is_deleted(route) || !self.control.is_serving() {
-                return Ok(outcome?);
-            }
-            tokio::time::sleep(RETRY_AFTER).await;
-        }
-    }
-
-    /// Deletes what interrupted recoveries have left. To be called before this node begins others.
-    pub async fn remove_unfinished_recoveries(&self) -> Result<(), Error> {
-        let left_in = |state: &MetaState| unfinished(state, self.control.node_id());
-        // After a crash this node's copy of the state may be older than what it had begun.
-        let left = loop {
-            match self.control.latest_state().await? {
-                Some(latest) => break left_in(&latest),
-                None if left_in(&self.control.state()).is_empty() => return Ok(()),
-                // Waits for a leader.
-                None => self.control.sync_meta().await?,
-            }
-        };
-        for name in &left {
-            self.control
-                .change_meta(&MetaCommand::DeleteCollection { name: name.clone(), created_index: None })
-                .await?;
-        }
-        if !left.is_empty() {
-            self.control.reconcile_all_nodes().await?;
-        }
-        Ok(())
-    }
-}
-
-/// Returns whether these keys have too many shards to be active at once. They are then woken, filled and offloaded a few at a time.
-fn is_recovered_cold(keys: &[KeyHeader]) -> bool {
-    keys.iter().map(|key| u64::from(key.shard_count)).sum::<u64>() > u64::from(SHARDS_PER_COLLECTION_MAX)
-}
-
-fn file_changed() -> Error {
-    Error::SnapshotDamaged { why: "the file was changed while it was recovered".to_owned() }
-}
-
-/// How the temporary names of a node's recoveries begin: several nodes may be recovering snapshots.
-fn temporary_prefix(node: NodeId) -> String {
-    format!("{node:016x}-")
-}
-
-/// The temporary collections that nobody fills any more: those of node `own`, which has just started, and of nodes that are gone.
-fn unfinished(state: &MetaState, own: NodeId) -> Vec<String> {
-    let layout = state.layout();
-    let others = layout.nodes().keys().filter(|id| **id != own && !layout.is_lost(**id));
-    let others: Vec<String> = others.map(|id| temporary_prefix(*id)).collect();
-    let is_filled = |name: &str| others.iter().any(|other| CollectionName::is_restoring_by(name, other));
-    let names = state.collections().map(|collection| &collection.name);
-    names.filter(|name| CollectionName::is_restoring(name) && !is_filled(name)).cloned().collect()
-}
-
-/// Replaces the vectors' names in an upsert by their stored ones.
-fn named_for_log(config: &CollectionConfig, command: Vec<u8>) -> Option<Vec<u8>> {
-    if config.dropped_vectors.is_empty() {
-        return Some(command);
-    }
-    let mut points = decode_plain_upsert(&command)?;
-    points.iter_mut().for_each(|point| name_for_log(config, &mut point.vectors));
-    Some(encode_command(&PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None }))
 }
 
 pub(super) fn mismatch(why: &str) -> Error {
@@ -608,13 +380,13 @@ pub(super) fn check_fits<'a>(
     target: &Collection,
     shard: ShardId,
 ) -> Result<&'a CollectionConfig, Error> {
-    let [(header, places)] = found.collections.as_slice() else {
+    let [(header, sections)] = found.collections.as_slice() else {
         return Err(mismatch("it does not have exactly one shard"));
     };
     if !header.config().has_same_vectors(&target.config) {
         return Err(mismatch("its vectors are not those of the collection"));
     }
-    match places.first().and_then(|at| header.place(*at)) == target.place(shard) {
+    match sections.first().map(|section| section.place.clone()) == target.place(shard) {
         true => Ok(header.config()),
         false => Err(mismatch("its shard has a different shard key or ID range")),
     }
@@ -634,24 +406,38 @@ fn check(path: &Path, checksum: Option<&str>) -> Result<SnapshotContents, Error>
             return Err(Error::ChecksumMismatch { found, wanted: wanted.to_owned() });
         }
     }
-    let mut collections: Vec<(CollectionHeader, Vec<usize>)> = Vec::new();
+    let mut collections: Vec<(CollectionHeader, Vec<Section>)> = Vec::new();
     let mut reader = open(path)?;
     if !matches!(reader.contents(), Contents::PartialShard { .. }) {
         reader.skim();
     }
-    let contents = read(reader, &mut |item| {
+    let mut start = 0;
+    while let Some(item) = reader.next_item()? {
+        let end = reader.offset().map_err(failed)?;
         match (item, collections.last_mut()) {
             (Item::Collection(header), _) => collections.push((*header, Vec::new())),
-            (Item::Shard(place), Some((_, places))) => places.push(place),
+            (Item::Shard(at), Some((header, sections))) => {
+                sections.extend(header.place(at).map(|place| Section {
+                    file: path.to_owned(),
+                    place,
+                    seal: None,
+                    bytes: None,
+                }));
+            }
+            (item, Some((_, sections))) => {
+                if let Some(section) = sections.last_mut() {
+                    section.add(item, start..end);
+                }
+            }
             _ => {}
         }
-        Ok(())
-    })?;
+        start = end;
+    }
     let mut names = BTreeMap::new();
     if collections.iter().any(|(header, _)| names.insert(header.name.clone(), ()).is_some()) {
         return Err(SnapshotError::Damaged("it has two collections with the same name").into());
     }
-    Ok(SnapshotContents { contents, collections })
+    Ok(SnapshotContents { contents: reader.contents().clone(), collections })
 }
 
 fn digest(path: &Path) -> std::io::Result<String> {
@@ -668,20 +454,17 @@ fn digest(path: &Path) -> std::io::Result<String> {
 
 fn items_of(path: &Path) -> ReadItems {
     let path = path.to_owned();
-    Box::new(move |show| read(open(&path)?, show).map(|_| ()))
+    Box::new(move |show| {
+        let mut reader = open(&path)?;
+        while let Some(item) = reader.next_item()? {
+            if !matches!(item, Item::Seal(_) | Item::Sealed) {
+                show(item)?;
+            }
+        }
+        Ok(())
+    })
 }
 
 fn open(path: &Path) -> Result<Reader<BufReader<File>>, SnapshotError> {
     Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))
-}
-
-/// Passes the file's items to `show`; fails at the first damage.
-fn read(
-    mut reader: Reader<impl Read>,
-    show: &mut dyn FnMut(Item) -> Result<(), SnapshotError>,
-) -> Result<Contents, SnapshotError> {
-    while let Some(item) = reader.next_item()? {
-        show(item)?;
-    }
-    Ok(reader.contents().clone())
 }

@@ -6,16 +6,17 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 
-use quiver_cluster::{Collection, Image, MetaState, PartKey};
+use quiver_cluster::{Collection, Image, MetaState, ShardPlace};
 use quiver_control::ShardRoute;
-use quiver_engine::Reach;
 use quiver_engine::read::LINEARIZABLE;
 use quiver_engine::route::CollectionRoute;
+use quiver_engine::{Reach, SHARDS_PER_COLLECTION_MAX};
 use quiver_model::collection::{CollectionName, NAME_SEPARATOR};
 use tokio::runtime::Handle;
 
 use super::format::{CollectionHeader, Contents, Writer, Written};
 use super::graphs::has_large_graph;
+use super::images::LARGE_POINTS_MIN;
 use super::store::Part;
 use super::{SnapshotError, SnapshotsOf};
 use crate::{EngineError, Error, Snapshots};
@@ -39,6 +40,8 @@ struct Selection {
     /// The position of each shard in the header, and its number.
     shards: Vec<(usize, u64)>,
     has_cold_graphs: bool,
+    /// Whether its shards are sealed. At first, only its cold shards have been considered.
+    is_sealed: bool,
 }
 
 impl Source {
@@ -51,14 +54,15 @@ impl Source {
         let collections = std::mem::take(&mut self.collections);
         let headers: Vec<_> = collections.iter().map(|one| one.header.clone()).collect();
         let mut writer = match self.has_graphs {
-            true => Writer::with_graphs(out, &self.contents)?,
+            true => Writer::with_graphs(out, &self.contents, collections.iter().any(|one| one.is_sealed))?,
             false => Writer::new(out, &self.contents, &headers, self.snapshots.control.has_data_format_2())?,
         };
-        for Selection { route, header, shards, .. } in collections {
+        for Selection { route, header, shards, is_sealed, .. } in collections {
             writer.collection(&header)?;
             for (at, number) in shards {
                 writer.shard(at)?;
-                self.write_shard(&mut writer, &route, &header.place(at).and_then(|place| place.key), number)?;
+                let place = header.place(at).ok_or_else(|| SnapshotError::Gone { name: header.name.clone() })?;
+                self.write_shard(&mut writer, &route, (&place, number), is_sealed)?;
             }
         }
         writer.finish()
@@ -68,8 +72,8 @@ impl Source {
         &mut self,
         writer: &mut Writer<W>,
         route: &CollectionRoute,
-        key: &PartKey,
-        number: u64,
+        (place, number): (&ShardPlace, u64),
+        is_sealed: bool,
     ) -> Result<(), SnapshotError> {
         if let Some(part) = self.fetched.take() {
             return writer.points_in(part.open()?);
@@ -77,9 +81,10 @@ impl Source {
         let (state, name) = (self.snapshots.control.state(), &route.collection.name);
         let gone = || SnapshotError::Gone { name: name.clone() };
         let now = version_in(&state, &route.collection).ok_or_else(gone)?;
-        if let Some(part) = state.cold_part(now, key) {
+        if let Some(part) = state.cold_part(now, &place.key) {
             let shard = part.shards.iter().find(|shard| shard.number == number).ok_or_else(gone)?;
-            return shard.image.as_ref().map_or(Ok(()), |image| self.write_image(writer, &route.collection, image));
+            let write = |image| self.write_image(writer, &route.collection, image, is_sealed.then_some(place));
+            return shard.image.as_ref().map_or(Ok(()), write);
         }
         let id = now.shard_numbered(number).ok_or_else(gone)?;
         let shard = match route.shards.iter().find(|shard| shard.id() == id) {
@@ -91,12 +96,15 @@ impl Source {
             ShardRoute::Local(running) => {
                 // The shard must not be offloaded as idle while it is read.
                 running.note_request();
-                writer.points_of(&running.shard(), &route.collection.config.stored_names())?;
+                let config = &route.collection.config;
+                let sealer = is_sealed.then(|| self.snapshots.sealer_of_replica(running, config)).flatten();
+                writer.points_of(&running.shard(), &config.stored_names(), sealer)?;
                 // A shard that was removed meanwhile reads as empty.
                 running.check_not_removed().map_err(Error::from)?;
             }
             ShardRoute::Remote(remote) => {
-                let part = self.runtime.block_on(self.snapshots.fetch_part(&only, remote, self.has_graphs))?;
+                let part =
+                    self.runtime.block_on(self.snapshots.fetch_part(&only, remote, (self.has_graphs, is_sealed)))?;
                 writer.points_in(part.open()?)?;
             }
         }
@@ -108,18 +116,22 @@ impl Source {
         writer: &mut Writer<W>,
         of: &Collection,
         image: &Image,
+        sealed_as: Option<&ShardPlace>,
     ) -> Result<(), SnapshotError> {
         let storage = self.snapshots.cold_storage.get().ok_or(Error::NoArchive)?;
         let graphs_of = (self.has_graphs && has_large_graph(image)).then_some(&of.config);
-        (storage.read)(image, graphs_of, &mut |shard, graphs| writer.image(shard, graphs, &of.config.stored_names()))
+        (storage.read)(image, graphs_of, &mut |shard, graphs| {
+            let sealer = sealed_as.and_then(|place| self.snapshots.sealer(shard, &of.config, place, image.index));
+            writer.image(shard, graphs, &of.config.stored_names(), sealer)
+        })
     }
 
     /// Fetches the shard of a shard snapshot, if it is on another node.
     pub(super) async fn fetch_shard(&mut self) -> Result<(), Error> {
-        if let Some(Selection { route, .. }) = self.collections.first()
+        if let Some(Selection { route, is_sealed, .. }) = self.collections.first()
             && let Some(ShardRoute::Remote(shard)) = route.shards.first()
         {
-            self.fetched = Some(self.snapshots.fetch_part(route, shard, self.has_graphs).await?);
+            self.fetched = Some(self.snapshots.fetch_part(route, shard, (self.has_graphs, *is_sealed)).await?);
         }
         Ok(())
     }
@@ -133,13 +145,14 @@ fn version_in<'a>(state: &'a MetaState, collection: &Collection) -> Option<&'a A
 impl Snapshots {
     /// Collects the data of a snapshot, with every write acknowledged before the call.
     pub(super) async fn source(&self, of: &SnapshotsOf) -> Result<Source, Error> {
-        let (contents, collections) = match of {
+        let (contents, mut collections) = match of {
             SnapshotsOf::Collection(name) => (Contents::Collection, vec![self.whole(name).await?]),
             SnapshotsOf::Shard(name, number) => {
                 let (route, shard) = self.one_shard(name, *number).await?;
                 let header = CollectionHeader::of_key(&route.collection, shard.place());
                 let shards = vec![(shard.place().range, *number)];
-                (Contents::Shard { number: *number }, vec![Selection { route, header, shards, has_cold_graphs: false }])
+                let only = Selection { route, header, shards, has_cold_graphs: false, is_sealed: false };
+                (Contents::Shard { number: *number }, vec![only])
             }
             SnapshotsOf::Node => {
                 let state = self.control.state();
@@ -170,9 +183,18 @@ impl Snapshots {
                 (Contents::Node { aliases }, collections)
             }
         };
+        let ids = collections.iter().flat_map(|one| one.route.shards.iter().map(ShardRoute::id)).collect();
+        let large = self.large_shards_on(self.other_nodes(), ids).await;
+        for one in &mut collections {
+            // A collection with more shards is recovered key by key.
+            let large = large.as_ref().filter(|_| one.shards.len() <= SHARDS_PER_COLLECTION_MAX as usize);
+            one.is_sealed = large
+                .is_some_and(|large| one.is_sealed || one.route.shards.iter().any(|shard| large.contains(&shard.id())));
+        }
         let active: Vec<&ShardRoute> = collections.iter().flat_map(|one| one.route.shards.iter()).collect();
         let has_cold_graphs = collections.iter().any(|one| one.has_cold_graphs);
-        let has_graphs = self.carries_graphs(&active, has_cold_graphs).await;
+        let has_graphs =
+            collections.iter().any(|one| one.is_sealed) || self.carries_graphs(&active, has_cold_graphs).await;
         Ok(Source {
             snapshots: self.clone(),
             runtime: Handle::current(),
@@ -195,9 +217,11 @@ impl Snapshots {
         };
         route.collection = Arc::clone(collection);
         let (header, numbers) = CollectionHeader::with_cold(collection, state.cold_parts(collection));
-        let mut cold = state.cold_parts(collection).into_iter().flat_map(|parts| parts.iter());
-        let has_cold_graphs = cold.any(|(_, part)| part.images().any(has_large_graph));
-        Ok(Selection { route, header, shards: numbers.into_iter().enumerate().collect(), has_cold_graphs })
+        let cold = state.cold_parts(collection).into_iter().flat_map(|parts| parts.iter());
+        let images: Vec<&Image> = cold.flat_map(|(_, part)| part.images()).collect();
+        let has_cold_graphs = images.iter().copied().any(has_large_graph);
+        let is_sealed = images.iter().any(|image| image.counts.points >= LARGE_POINTS_MIN);
+        Ok(Selection { route, header, shards: numbers.into_iter().enumerate().collect(), has_cold_graphs, is_sealed })
     }
 
     /// Fails if the collection was deleted or the shards of the route were replaced.

@@ -295,6 +295,7 @@ async fn a_collection_that_was_created_during_the_restore_is_not_replaced_unaske
                 &header,
                 "d".to_owned(),
                 replaces,
+                None,
                 Box::new(move |_| create().map_err(|error| panic!("{error}"))),
             )
             .await;
@@ -630,7 +631,7 @@ async fn no_backup_is_deleted_during_a_restore() {
     let clean = move || runtime.block_on(meanwhile.backups().clean_archive(own_time()));
     service
         .snapshotter()
-        .recover_items(&header, "copy".to_owned(), false, Box::new(move |_| Ok(clean()?)))
+        .recover_items(&header, "copy".to_owned(), false, None, Box::new(move |_| Ok(clean()?)))
         .await
         .unwrap();
     assert_eq!(archive.backups(&own).await.unwrap().len(), 2);

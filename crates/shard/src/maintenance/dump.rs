@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use quiver_core::index::Stop;
 use quiver_model::{NamedVectors, Point, PointId, PointVersion, VectorName};
-use quiver_storage::ReadView;
+use quiver_storage::{Position, ReadView};
 
 use super::Maintenance;
 use crate::ReadError;
@@ -25,6 +25,16 @@ pub struct PointsView<'a> {
 }
 
 impl PointsView<'_> {
+    /// Returns the index of the last log entry that the points include, if the shard knows that.
+    pub fn log_index(&self) -> Result<Option<u64>, ReadError> {
+        Ok(self.view.position()?.and_then(|position| Position(position).index()))
+    }
+
+    /// Returns the version of each point and that of its vectors, in the order of the IDs.
+    pub fn versions(&self) -> impl Iterator<Item = Result<[PointVersion; 2], ReadError>> {
+        self.view.iter_heads(None).map(|head| Ok(head.map(|(_, head)| [head.version, head.vectors_version])?))
+    }
+
     /// Passes the points with ids from `from` on and below `until` to `show`, ascending by id.
     pub fn read<E: From<ReadError>>(
         &self,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, BufWriter, Read, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,23 +13,19 @@ use quiver_core::index::{SavedLinks, VECTORS_SUFFIX, VectorSettings};
 use quiver_model::vector::split_stored_name;
 use quiver_model::{CollectionConfig, Slot, VectorName};
 use quiver_paging::slots::{Ids, Slots};
-use quiver_storage::{DUMP_FILE, PointHead, ShardStore, StorageError};
+use quiver_storage::{PointHead, StorageError};
 
-use super::checkpoint::{PREFIX, SLOTS_FILE, file, newest, stamps, storage_error};
+use super::checkpoint::{PREFIX, SLOTS_FILE, file, newest, stamps};
 use super::coverage::{APPLIED_FILE, EXACT_FILE};
 use super::dump::PointsView;
 use super::graphs::{GraphPart, show_rows};
 use super::{Maintenance, SWEEP_KEYS_MAX};
 use crate::ReadError;
-use crate::resharding::ReshardingState;
 use crate::state::dropped::Dropped;
 use crate::state_entry::StateEntry;
 
 /// In an image, this separates the name of the checkpoint from that of its file.
 const SEPARATOR: char = '.';
-
-/// The files of a checkpoint are written in pieces of this size.
-const WRITE_BYTES: usize = 1 << 20;
 
 /// Graphs are nearly complete if they lack at most one vector in this many.
 const LACKING_ONE_IN: u64 = 16;
@@ -93,7 +89,7 @@ pub(crate) fn import_checkpoint(image: &Path, index_dir: &Path) -> io::Result<()
 }
 
 /// Returns where a file of an image belongs, and creates its directory. It returns `None` if the file is not part of a checkpoint.
-fn place_in_checkpoint(name: &str, index_dir: &Path) -> io::Result<Option<PathBuf>> {
+pub(super) fn place_in_checkpoint(name: &str, index_dir: &Path) -> io::Result<Option<PathBuf>> {
     let parts = name.split_once(SEPARATOR).filter(|_| name.starts_with(PREFIX) && !name.contains('/'));
     let Some((folder, file)) = parts else { return Ok(None) };
     fs::create_dir_all(index_dir.join(folder))?;
@@ -109,51 +105,6 @@ pub fn distrust_image(image: &Path) -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Fills a shard that is not open from the files of an image, as they arrive.
-pub struct ImageLoader {
-    store: ShardStore,
-    index_dir: PathBuf,
-    has_points: bool,
-}
-
-impl ImageLoader {
-    /// The shard must be empty. It gets a position at once, so that an interrupted load is found and removed like any other shard.
-    pub fn new(store: ShardStore, index_dir: PathBuf) -> Result<ImageLoader, StorageError> {
-        let mut batch = store.batch();
-        batch.set_position(&[]);
-        store.commit(batch)?;
-        Ok(ImageLoader { store, index_dir, has_points: false })
-    }
-
-    /// Takes a file of `len` bytes.
-    pub fn add(&mut self, name: &str, len: u64, data: &mut dyn Read) -> Result<(), StorageError> {
-        if name == DUMP_FILE {
-            self.has_points = true;
-            return self.store.load_stream(data, len);
-        }
-        let mut save = || match place_in_checkpoint(name, &self.index_dir)? {
-            Some(path) => {
-                let mut file = BufWriter::with_capacity(WRITE_BYTES, fs::File::create(path)?);
-                io::copy(data, &mut file).and_then(|_| file.flush())
-            }
-            None => Ok(()),
-        };
-        save().map_err(|error| storage_error(&self.index_dir, &error))
-    }
-
-    /// Removes the fence that the image may have, and makes the shard durable at `position`.
-    pub fn finish(self, position: &[u8]) -> Result<(), StorageError> {
-        if !self.has_points {
-            return Err(StorageError::Failed { path: DUMP_FILE.into(), what: "the file is missing".to_owned() });
-        }
-        let mut batch = self.store.batch();
-        ReshardingState::default().put(&mut batch);
-        batch.set_position(position);
-        self.store.commit(batch)?;
-        self.store.flush()
-    }
 }
 
 /// Gives a file that never changes a second name, or copies it.

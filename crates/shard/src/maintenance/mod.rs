@@ -13,6 +13,7 @@ mod dump;
 mod fields;
 mod graphs;
 mod image;
+mod image_loader;
 mod loading;
 mod memory;
 mod open;
@@ -47,7 +48,8 @@ pub use digests::PointDigest;
 pub use dump::PointsView;
 pub use graphs::GraphPart;
 pub(crate) use image::import_checkpoint;
-pub use image::{ImageGraphs, ImageLoader, distrust_image};
+pub use image::{ImageGraphs, distrust_image};
+pub use image_loader::ImageLoader;
 pub use memory::ShardMemory;
 pub(crate) use open::open_lazily;
 

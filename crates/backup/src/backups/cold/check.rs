@@ -14,6 +14,7 @@ use quiver_model::ShardId;
 use super::objects::{image_path, image_sizes, is_readable};
 use crate::backups::failed;
 use crate::backups::moving::COPIES_AT_ONCE_MAX;
+use crate::install::offering_node;
 use crate::{Backups, Error};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ struct Need<'a> {
 
 fn needs(state: &MetaState) -> Vec<Need<'_>> {
     let mut needs = Vec::new();
-    for one in state.collections() {
+    for one in state.collections().filter(|one| offering_node(&one.name).is_none()) {
         let need = |image, key: &PartKey, shard| Need { image, collection: &one.name, key: key.clone(), shard };
         for (key, part) in state.cold_parts(one).into_iter().flat_map(|parts| parts.iter()) {
             needs.extend(part.images().map(|image| need(image, key, None)));

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 
 use quiver_cluster::{Image, PartKey};
 use quiver_control::vector_settings;
-use quiver_model::CollectionConfig;
+use quiver_model::{CollectionConfig, ShardId};
 use quiver_runtime::task;
 use quiver_shard::{ImageGraphs, Shard};
 use tokio::runtime::Handle;
@@ -17,7 +17,12 @@ use crate::{Backups, Error};
 /// Returns the functions with which snapshots use the archive.
 pub(in crate::backups) fn cold_storage(backups: &Arc<Backups>) -> ColdStorage {
     let (reader, offloader, runtime) = (Arc::downgrade(backups), Arc::downgrade(backups), Handle::current());
+    let waiter = Arc::downgrade(backups);
     ColdStorage {
+        wait_until_archived: Box::new(move |ends| {
+            let backups = upgraded(&waiter);
+            Box::pin(async move { backups?.wait_for_new_shards(ends).await })
+        }),
         read: Box::new(move |image: &Image, graphs_of: Option<&CollectionConfig>, visit: VisitImage<'_>| {
             upgraded(&reader)?.visit_image(runtime.clone(), image, graphs_of, visit)
         }),
@@ -33,6 +38,15 @@ fn upgraded(backups: &Weak<Backups>) -> Result<Arc<Backups>, Error> {
 }
 
 impl Backups {
+    async fn wait_for_new_shards(&self, ends: Vec<(ShardId, u64)>) -> Result<(), Error> {
+        for (shard, end) in ends {
+            let failure = self.archiving()?.failures.lock().values().next().cloned();
+            failure.map(unavailable).map_or(Ok(()), Err)?;
+            self.wait_for_log(shard, end).await?;
+        }
+        Ok(())
+    }
+
     fn visit_image(
         &self,
         runtime: Handle,

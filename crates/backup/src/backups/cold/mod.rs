@@ -4,7 +4,7 @@
 //! offloaded), `fork`, `restore` (forks of backups), `for_snapshots`, `check`, `cleaning`.
 //!
 //! Invariants:
-//! - The `meta` state refers to an image only after it has been read back from the archive.
+//! - The `meta` state refers to an image only after it has been read back from the archive, unless it is being [installed](crate::install).
 //! - An image is deleted only if no state that can still be restored refers to it, and no later state can.
 //! - Only waking, offloading, forking and snapshots of cold shards wait for the archive.
 
@@ -24,17 +24,18 @@ pub(super) use check::{watch_images, watch_without_archive};
 pub(super) use for_snapshots::cold_storage;
 pub(super) use idle::offload_idle_shards;
 pub(super) use refounding::refound_lost_shards;
-pub(super) use restore::needs_images;
+pub(super) use restore::is_restored_cold;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quiver_cluster::{Image, ImageName};
-use quiver_control::{ImageSource, own_time};
+use quiver_control::ImageSource;
 use quiver_model::ShardId;
 use quiver_shard::ImageLoader;
 use tokio::runtime::Handle;
 
+use crate::install::{new_image_name, offering_node};
 use crate::{Backups, EngineError, Error};
 
 /// How often a long wait checks whether it is still needed.
@@ -47,7 +48,14 @@ pub(super) fn image_source(backups: Weak<Backups>) -> ImageSource {
         let backups: Arc<Backups> = backups.upgrade().ok_or("the server is shutting down")?;
         let control = &backups.control;
         let is_wanted = || control.is_serving() && control.state().collection_of(shard).is_some();
-        let archive = &backups.archiving().map_err(|error| error.to_string())?.archive;
+        if let Some(collection) = control.state().collection_of(shard)
+            && let Some(node) = offering_node(&collection.name)
+        {
+            let loaded = backups.load_offer(&runtime, (node, image.name), &collection.config, &is_wanted, loader);
+            return loaded.map_err(|error| error.to_string());
+        }
+        let no_archive = |_| format!("the image {} is in an archive, but `backups` is not set", image.name);
+        let archive = &backups.archiving().map_err(no_archive)?.archive;
         let loaded = archive.load_image(&runtime, &backups.archive_name(), image, &is_wanted, loader);
         metrics::counter!("quiver_image_loads_total", "outcome" => outcome(&loaded)).increment(1);
         loaded
@@ -63,10 +71,8 @@ fn unavailable(why: impl Into<String>) -> Error {
 }
 
 impl Backups {
-    /// Returns a name that the `meta` group accepts, even if this node's clock is behind.
     fn new_image_name(&self) -> ImageName {
-        let at = own_time().max(self.control.state().retired_before());
-        ImageName { at, nonce: uuid::Uuid::new_v4().as_u64_pair().1 }
+        new_image_name(&self.control.state())
     }
 
     /// Runs `work` until it is done, the node stops, or `check` fails.

@@ -15,12 +15,11 @@ use quiver_engine::error_conversions::from_read;
 use quiver_engine::strict::cold_counts;
 use quiver_model::ShardId;
 use quiver_model::collection::ShardKey;
-use quiver_shard::distrust_image;
 use tempfile::TempDir;
 
+use crate::backups::blocking;
 use crate::backups::restore::Moment;
 use crate::backups::tenants::{Failures, NAMED_MAX, listed};
-use crate::backups::{blocking, failed};
 use crate::snapshots::keep_replicas;
 use crate::{Backups, EngineError, Error};
 
@@ -28,10 +27,8 @@ use crate::{Backups, EngineError, Error};
 const IMAGES_AT_ONCE_MAX: usize = 16;
 
 /// Returns whether a collection can be restored only as a cold one.
-pub(in crate::backups) fn needs_images(state: &MetaState, collection: &Collection) -> bool {
-    state.cold_parts(collection).is_some()
-        || collection.shards.len() > SHARDS_PER_COLLECTION_MAX as usize
-        || collection.shards.iter().any(|shard| state.woken(*shard).is_some())
+pub(in crate::backups) fn is_restored_cold(state: &MetaState, collection: &Collection) -> bool {
+    state.cold_parts(collection).is_some() || collection.shards.len() > SHARDS_PER_COLLECTION_MAX as usize
 }
 
 fn key_factors(parts: &mut [(PartKey, ColdPart)]) -> impl Iterator<Item = (&ShardKey, &mut Option<u32>)> {
@@ -40,7 +37,7 @@ fn key_factors(parts: &mut [(PartKey, ColdPart)]) -> impl Iterator<Item = (&Shar
 
 impl Backups {
     /// Creates the collection `name` from a collection of `state`, which is that of `moment`.
-    pub(in crate::backups) async fn restore_as_images(
+    pub(in crate::backups) async fn restore_cold(
         &self,
         moment: &Moment,
         (state, collection): (&MetaState, &Arc<Collection>),
@@ -170,7 +167,7 @@ impl Backups {
         for &shard in collection.part(key).unwrap_or_default() {
             let (moment, of) = (moment.clone(), Arc::clone(collection));
             let plan = blocking(move || moment.plan(&of, shard)).await?;
-            images.extend(plan.state.filter(|first| first.is_origin()).and(state.origin(shard)));
+            images.extend(plan.group.origin.and(state.origin(shard)));
         }
         for image in images {
             self.archiving()?.archive.verify_image(&moment.cluster, image).await?;
@@ -197,25 +194,13 @@ impl Backups {
         collection: &Collection,
         shard: ShardId,
     ) -> Result<(TempDir, Image), Error> {
-        let (replay, plan) = (moment.replay()?, moment.plan(collection, shard)?);
-        let (replayed, _) = moment.checked_shard(collection, shard, &plan)?;
-        let (folder, points) = (self.snapshots.store.new_folder(plan.size())?, replayed.machine.shard());
-        let last = plan.segments.last().map_or(0, |segment| segment.last).max(plan.first_entry());
-        let indexes =
-            replay.fetch_indexes(shard, points.status().applied_index, folder.path()).unwrap_or_else(|error| {
-                tracing::warn!(%shard, %error, "cannot read the archived indexes of a shard, so they are rebuilt");
-                None
-            });
+        let shard = moment.plan(collection, shard)?;
+        let (replayed, _) = moment.checked_shard(&shard)?;
+        let (folder, points) = (self.snapshots.store.new_folder(shard.group.plan.size())?, replayed.machine.shard());
         let counts = cold_counts(&collection.config, &points).map_err(|error| from_read(error, "a restore"))?;
-        replayed.machine.fit_vectors(&collection.config)?;
-        match indexes {
-            Some(_) => replayed.machine.export_points(folder.path())?,
-            // The shard may have the checkpoint of the image that it began with.
-            None => replayed.machine.export(folder.path())?,
-        };
-        distrust_image(folder.path()).map_err(failed)?;
-        // The indexes may be later than the points, and new writes must not repeat the versions that they name.
-        let (name, index) = (self.new_image_name(), last.max(indexes.unwrap_or(0)));
+        shard.complete(&moment.replay()?, &replayed.machine, &collection.config, folder.path())?;
+        replayed.machine.export_points(folder.path())?;
+        let (name, index) = (self.new_image_name(), shard.last_index());
         Ok((folder, Image { name, index, size: 0, checksum: 0, settings: 0, is_indexed: false, counts }))
     }
 
