@@ -16,7 +16,7 @@ from typing import Any
 from harness import cli, usage
 from harness.report import machine, new_directory
 
-from databases import measure, report
+from databases import low_memory, measure, report
 from databases.chroma import Chroma
 from databases.database import Database
 from databases.edge import Edge
@@ -55,11 +55,14 @@ def has_qdrant(parser: argparse.ArgumentParser) -> bool:
 def parse_arguments() -> argparse.Namespace:
     parser = cli.Parser(__doc__, prog="databases")
     parser.data("fashion")
+    parser.number("--limit-mb", 160, "the memory limit in MiB for the last searches, which requires root; 0 skips them")
     parser.add_argument("--only", nargs="+", choices=DATABASES, help="measure only these databases")
     parser.add_argument("--report", type=pathlib.Path, metavar="RECORD", help="only write the report and the plots of an earlier run again")
     arguments = parser.parse_args()
     if arguments.points and arguments.points < POINTS_MIN:
         parser.error(f"--points must be at least {POINTS_MIN}")
+    if arguments.limit_mb < 0:
+        parser.error("--limit-mb must not be negative")
     available = [key for key in DATABASES if key != "qdrant" or has_qdrant(parser)]
     if set(arguments.only or []) - set(available):
         parser.error("to measure Qdrant, set QDRANT_BINARY or QDRANT_GRPC_URL")
@@ -67,7 +70,7 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def compare(keys: list[str], workload: Workload, folder: pathlib.Path) -> dict[str, Any]:
+def compare(keys: list[str], workload: Workload, folder: pathlib.Path, limit_mb: int) -> dict[str, Any]:
     databases: dict[str, Database] = {}
     results: dict[str, Any] = {}
     with contextlib.ExitStack() as cleanup:
@@ -84,6 +87,14 @@ def compare(keys: list[str], workload: Workload, folder: pathlib.Path) -> dict[s
                 results[name]["sweeps"][title] = sweep
         for name, database in databases.items():
             results[name]["memory_mib"] = usage.memory_mib(database.pid)
+        if limit_mb and os.geteuid() != 0:
+            print("The searches under a memory limit are skipped, because they require root.", flush=True)
+        elif limit_mb:
+            title = f"no filter, {limit_mb} MiB limit"
+            print(f"Searches, {title}:", flush=True)
+            earlier = {name: result["sweeps"]["no filter"] for name, result in results.items()}
+            for name, outcome in low_memory.sweeps(databases, earlier, workload, limit_mb).items():
+                results[name]["sweeps"][title] = outcome
     return results
 
 
@@ -94,7 +105,7 @@ def main() -> None:
         workload = Workload(arguments.data, arguments.points)
         path = new_directory("databases") / "record.json"
         title = f"{workload.name}, {workload.points:,} x {workload.dimensions}"
-        results = compare(arguments.only, workload, path.parent)
+        results = compare(arguments.only, workload, path.parent, arguments.limit_mb)
         path.write_text(json.dumps({"data": title, "machine": machine(), "databases": results}, indent=1))
     record = json.loads(path.read_text())
     report.write(record, path.parent)

@@ -1,6 +1,5 @@
 """Chroma's single-node server, with its default index settings."""
 
-import contextlib
 import importlib.metadata
 import pathlib
 import sys
@@ -14,21 +13,27 @@ from databases.workload import LIMIT, Query
 
 
 class Chroma(Database):
+    python_module = "chromadb.cli.cli"
+
     def start(self) -> None:
         self.version = importlib.metadata.version("chromadb")
-        self.server = self.cleanup.enter_context(contextlib.ExitStack())
         self.restart()
 
     def restart(self) -> None:
-        self.server.close()
+        self.stop()
         (port,) = free_ports(1)
 
         def connect() -> None:
             self.client = chromadb.HttpClient("127.0.0.1", port, settings=chromadb.Settings(anonymized_telemetry=False))
 
         command = [pathlib.Path(sys.executable).with_name("chroma"), "run", "--path", "data", "--host", "127.0.0.1", "--port", port]
-        server = process.running(command, self.folder, process.succeeds(connect, ValueError), {"ANONYMIZED_TELEMETRY": "False"})
-        self.pid = self.server.enter_context(server)
+        is_ready, variables = process.succeeds(connect, ValueError), {"ANONYMIZED_TELEMETRY": "False"}
+        self.pid = self.cleanup.enter_context(process.running([*self.wrapper, *command], self.folder, is_ready, variables))
+
+    def reopen(self, memory_mb: int) -> None:
+        """Chroma always holds the whole index of a collection in memory."""
+        self.restart()
+        self.collection = self.client.get_collection("points", embedding_function=None)
 
     def load(self) -> None:
         # Chroma indexes every metadata field by itself.

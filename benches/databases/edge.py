@@ -14,13 +14,26 @@ from databases.workload import LIMIT, Query
 
 
 class Edge(Database):
+    python_module = "qdrant_edge"
+
     def start(self) -> None:
         self.version = importlib.metadata.version("qdrant-edge-py")
-        command = [sys.executable, "-P", str(pathlib.Path(__file__).with_name("edge_shard.py"))]
+        self.launch()
+        self.call("create", str(self.folder), self.workload.dimensions)
+
+    def launch(self) -> None:
+        command = [*self.wrapper, sys.executable, "-P", str(pathlib.Path(__file__).with_name("edge_shard.py"))]
         worker = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, preexec_fn=die_with_parent)
         self.worker, self.pid = self.cleanup.enter_context(worker), worker.pid
         self.cleanup.callback(worker.kill)
-        self.call("create", str(self.folder), self.workload.dimensions)
+
+    def stop(self) -> None:
+        self.call("close_on_disk", str(self.folder), self.workload.dimensions)
+        super().stop()
+
+    def reopen(self, memory_mb: int) -> None:
+        self.launch()
+        self.call("open", str(self.folder))
 
     def call(self, method: str, *arguments: object) -> Any:
         assert self.worker.stdin and self.worker.stdout

@@ -29,6 +29,17 @@ class Shard:
         self.shard.flush()
         return int(self.shard.info().indexed_vectors_count)
 
+    def close_on_disk(self, folder: str, dimensions: int) -> None:
+        """Leaves the original vectors on disk from now on. The setting takes effect when the optimizer rewrites the segments."""
+        self.shard.close()
+        vectors = edge.EdgeVectorParams(dimensions, edge.Distance.Cosine, memory=edge.Memory.Cold)
+        self.shard = edge.EdgeShard.load(folder, edge.EdgeConfig(vectors=vectors))
+        self.index()
+        self.shard.close()
+
+    def open(self, folder: str) -> None:
+        self.shard = edge.EdgeShard.load(folder)
+
     def search(self, vector: list[float], numbers: range | None, limit: int, ef: int) -> list[int]:
         only = None
         if numbers is not None:

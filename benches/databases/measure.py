@@ -15,6 +15,7 @@ WARM_UP, TURN = 30, 100
 STEP_SECONDS = 4.0
 #: A database is idle when it uses less than this share of a core.
 IDLE, IDLE_TIMEOUT_S = 0.02, 60
+PROGRESS = "  {name}: ef {ef}, recall {recall:.4f}, {cpu_ms:.2f} ms"
 
 
 @dataclasses.dataclass
@@ -37,16 +38,20 @@ class Step:
         }
 
 
-def load(database: Database) -> dict[str, float]:
-    """The CPU time includes the work that the database continues in the background."""
-    cpu_before, began = database.cpu_seconds(), time.monotonic()
-    database.load()
-    wall_seconds = time.monotonic() - began
+def wait_until_idle(database: Database) -> None:
     for _ in range(IDLE_TIMEOUT_S):
         before = database.cpu_seconds()
         time.sleep(1)
         if database.cpu_seconds() - before < IDLE:
             break
+
+
+def load(database: Database) -> dict[str, float]:
+    """The CPU time includes the work that the database continues in the background."""
+    cpu_before, began = database.cpu_seconds(), time.monotonic()
+    database.load()
+    wall_seconds = time.monotonic() - began
+    wait_until_idle(database)
     memory = sum(usage.memory_mib(database.pid).values())
     return {"cpu_s": database.cpu_seconds() - cpu_before, "wall_s": wall_seconds, "memory_mib": memory}
 
@@ -86,7 +91,7 @@ def sweep(databases: dict[str, Database], workload: Workload, percent: int) -> d
     for ef in EFS:
         for name, step in search(databases, workload.new_queries(percent), ef).items():
             sweeps[name].append(step.figures())
-            print("  {name}: ef {ef}, recall {recall:.4f}, {cpu_ms:.2f} ms".format(name=name, **sweeps[name][-1]), flush=True)
+            print(PROGRESS.format(name=name, **sweeps[name][-1]), flush=True)
         databases = {name: one for name, one in databases.items() if not is_finished([step["recall"] for step in sweeps[name]])}
         if not databases:
             break

@@ -33,20 +33,28 @@ def halfvec(vector: np.ndarray) -> bytes:
 
 class Pgvector(Database):
     def start(self) -> None:
-        programs, password = pathlib.Path(cli.shell("scripts/conda postgres")) / "bin", secrets.token_hex()
-        (self.folder / "password").write_text(password)
-        initdb = [*AS_USER, str(programs / "initdb"), "-D", "data", "-U", "bench", "-A", "scram-sha-256", "--pwfile", "password"]
+        self.programs, self.password = pathlib.Path(cli.shell("scripts/conda postgres")) / "bin", secrets.token_hex()
+        (self.folder / "password").write_text(self.password)
+        initdb = [*AS_USER, str(self.programs / "initdb"), "-D", "data", "-U", "bench", "-A", "scram-sha-256", "--pwfile", "password"]
         subprocess.run([*initdb, "--no-sync"], cwd=self.folder, check=True, stdout=subprocess.DEVNULL)
-        (port,) = free_ports(1)
-        settings = [f"--{name}={value}" for name, value in self.settings().items()]
-        command = [*AS_USER, programs / "postgres", "-D", "data", "-h", "127.0.0.1", "-p", port, "-k", "", *settings]
-        url = f"postgresql://bench:{password}@127.0.0.1:{port}/postgres"
-        is_ready = process.succeeds(lambda: psycopg.connect(url).close(), psycopg.OperationalError)
-        self.pid = self.cleanup.enter_context(process.running(command, self.folder, is_ready))
-        self.connection = self.cleanup.enter_context(psycopg.connect(url, autocommit=True))
+        self.launch(self.settings())
         self.connection.execute("CREATE EXTENSION vector; CREATE EXTENSION pg_prewarm")
         versions = "SELECT extversion, current_setting('server_version') FROM pg_extension WHERE extname = 'vector'"
         self.version = "{} on PostgreSQL {}".format(*self.connection.execute(versions).fetchone())
+        self.send_arrays_as_halfvec()
+
+    def launch(self, settings: dict[str, object]) -> None:
+        (port,) = free_ports(1)
+        flags = [f"--{name}={value}" for name, value in settings.items()]
+        command = [*self.wrapper, *AS_USER, self.programs / "postgres", "-D", "data", "-h", "127.0.0.1", "-p", port, "-k", "", *flags]
+        url = f"postgresql://bench:{self.password}@127.0.0.1:{port}/postgres"
+        is_ready = process.succeeds(lambda: psycopg.connect(url).close(), psycopg.OperationalError)
+        self.pid = self.cleanup.enter_context(process.running(command, self.folder, is_ready))
+        self.connection = self.cleanup.enter_context(psycopg.connect(url, autocommit=True))
+
+    def reopen(self, memory_mb: int) -> None:
+        """With less than 1 GB, PostgreSQL's manual advises less than the usual quarter of the memory for the buffers."""
+        self.launch(self.settings() | {"shared_buffers": f"{memory_mb * 1024 // 5}kB", "work_mem": "4MB", "maintenance_work_mem": "8MB"})
         self.send_arrays_as_halfvec()
 
     def settings(self) -> dict[str, object]:

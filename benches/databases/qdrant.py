@@ -29,22 +29,27 @@ class Server(Database):
         variables = {f"{prefix}__{name}": value for name, value in settings.items()}
         self.connect(f"127.0.0.1:{grpc_port}")
         is_ready = process.succeeds(self.reported_version, grpc.RpcError)
-        self.pid = self.cleanup.enter_context(process.running(command, self.folder, is_ready, variables))
+        self.pid = self.cleanup.enter_context(process.running([*self.wrapper, *command], self.folder, is_ready, variables))
         # A server waits for open connections when it stops.
         self.cleanup.callback(self.channel.close)
 
     def connect(self, address: str) -> None:
         self.channel = grpc.insecure_channel(address, [("grpc.enable_http_proxy", 0)])
         self.collections, self.points = api.CollectionsStub(self.channel), api.PointsStub(self.channel)
-        self.name = f"bench-databases-{secrets.token_hex(4)}"
 
     def reported_version(self) -> str:
         return str(api.QdrantStub(self.channel).HealthCheck(api.HealthCheckRequest(), timeout=10).version)
 
+    def reopen(self, memory_mb: int) -> None:
+        self.start()
+        self.wait_for_index()
+
     def load(self) -> None:
+        self.name = f"bench-databases-{secrets.token_hex(4)}"
         vectors = {"params": {"size": self.workload.dimensions, "distance": api.Cosine}}
         self.collections.Create(api.CreateCollection(collection_name=self.name, vectors_config=vectors, **self.collection_settings))
-        self.cleanup.callback(process.succeeds(self.delete, grpc.RpcError))
+        if not self.can_restart:
+            self.cleanup.callback(process.succeeds(self.delete, grpc.RpcError))
         params = {"integer_index_params": {"lookup": False, "range": True}}
         index = {"field_name": "n", "field_type": api.FieldTypeInteger, "field_index_params": params}
         self.points.CreateFieldIndex(api.CreateFieldIndexCollection(collection_name=self.name, wait=True, **index))
@@ -58,7 +63,10 @@ class Server(Database):
         self.build_index()
 
     def build_index(self) -> None:
-        """Waits for the index. A collection can be green for a moment before its indexing begins, so the count is checked too."""
+        self.wait_for_index()
+
+    def wait_for_index(self) -> None:
+        """A collection can be green for a moment before its indexing begins, so the count is checked too."""
         while True:
             info = self.collections.Get(api.GetCollectionInfoRequest(collection_name=self.name)).result
             if info.status == api.Red:
@@ -104,12 +112,19 @@ class Qdrant(Server):
         else:
             self.connect(urllib.parse.urlsplit(os.environ["QDRANT_GRPC_URL"]).netloc)
             self.cleanup.callback(self.channel.close)
-            self.pid = int(os.environ["QDRANT_PID"])
+            self.pid, self.can_restart = int(os.environ["QDRANT_PID"]), False
         self.version = self.reported_version()
 
     def build_index(self) -> None:
         self.collections.Update(api.UpdateCollection(collection_name=self.name, optimizers_config={"indexing_threshold": 1}))
         super().build_index()
+
+    def stop(self) -> None:
+        self.collections.Update(api.UpdateCollection(collection_name=self.name, vectors_config={"params": {"on_disk": True}}))
+        # The collection stays green until the optimizer begins to rewrite the segments.
+        time.sleep(1)
+        self.wait_for_index()
+        super().stop()
 
     def search_settings(self) -> dict[str, object]:
         return super().search_settings() | {"quantization": {"rescore": True, "oversampling": self.ef / LIMIT}}

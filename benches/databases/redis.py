@@ -20,10 +20,18 @@ class Redis(Database):
         (port,) = free_ports(1)
         program = pathlib.Path(cli.shell("scripts/conda redis")) / "bin" / "redis-server"
         self.client = redis.Redis("127.0.0.1", port, protocol=2, socket_timeout=None, retry=None)
-        command = [program, "--bind", "127.0.0.1", "--port", port, "--save", ""]
+        command = [*self.wrapper, program, "--bind", "127.0.0.1", "--port", port, "--save", ""]
         self.pid = self.cleanup.enter_context(process.running(command, self.folder, process.succeeds(self.client.ping, redis.RedisError)))
         self.cleanup.callback(self.client.close)
         self.version = self.client.info("server")["redis_version"]
+
+    def stop(self) -> None:
+        self.client.save()
+        super().stop()
+
+    def reopen(self, memory_mb: int) -> None:
+        """A vector set is always in memory. `QuantizedRedis` has the setting that makes it smaller."""
+        self.start()
 
     def load(self) -> None:
         for batch in self.workload.batches(500):

@@ -38,7 +38,8 @@ class Workload:
     def __init__(self, key: str, points: int) -> None:
         self.random = np.random.default_rng(1)
         self.name = datasets.SOURCES[key].name
-        self.vectors, self.unused = map(datasets.unit, self.read(key, points))
+        self.vectors, self.queries = map(datasets.unit, self.read(key, points))
+        self.unused = self.queries
         self.points, self.dimensions = self.vectors.shape
         ranks = self.random.permutation(self.points)
         self.numbers = ranks * SPACING
@@ -58,8 +59,12 @@ class Workload:
             end = min(first + size, self.points)
             yield Batch(range(first, end), self.vectors[first:end], self.numbers[first:end].tolist())
 
+    def rewind(self) -> None:
+        """Starts again from the last query, as few may be left. The unused vectors come first, then those that had a filter."""
+        self.unused = self.queries[::-1].copy()
+
     def new_queries(self, percent: int) -> list[Query]:
-        """Returns queries whose vectors and filters no earlier call has returned."""
+        """Returns queries whose vectors and filters no call has returned since the last `rewind`."""
         vectors, self.unused = self.unused[:QUERIES_PER_EF], self.unused[QUERIES_PER_EF:]
         if percent < 100:
             return [self.filtered(vector, self.points * percent // 100) for vector in vectors]
