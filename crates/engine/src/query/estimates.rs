@@ -22,7 +22,7 @@ pub(super) const HITS_MAX: usize = 1_024;
 #[derive(Serialize, Deserialize)]
 pub struct Shortlist {
     estimates: Estimates,
-    /// Those that have got their exact distances are moved here.
+    /// Those that have got their exact distances are moved here, and sorted.
     #[serde(skip)]
     rescored: Vec<Estimate>,
 }
@@ -60,6 +60,7 @@ impl Shortlist {
         };
         let expected = self.rescored.len() + count;
         self.rescored.extend(self.estimates.candidates.extract_if(.., update));
+        self.rescored.sort_unstable_by(|a, b| a.hit.distance.total_cmp(&b.hit.distance));
         if self.rescored.len() < expected {
             // A point has changed, and may no longer match the filter.
             self.estimates.complete_below = f32::NEG_INFINITY;
@@ -82,7 +83,8 @@ pub(super) fn next_round(search: &LevelRead, parts: &mut [(Part, ShardAnswer)]) 
     }
     all.extend(lists.iter().flat_map(|(_, list)| list.candidates()));
     let best = ranking(metric, all, search.wanted);
-    let start = if best.len() < search.wanted { f32::INFINITY } else { f32::NEG_INFINITY };
+    let needs_all = best.len() < search.wanted || parts.iter().any(|(part, _)| has_ties(part));
+    let start = if needs_all { f32::INFINITY } else { f32::NEG_INFINITY };
     let cutoff = best.iter().map(|hit| hit.distance).fold(start, f32::max);
     let reads: Vec<_> =
         lists.into_iter().filter_map(|(place, list)| Some((place, list.next_read(search, cutoff)?))).collect();
@@ -94,6 +96,19 @@ pub(super) fn next_round(search: &LevelRead, parts: &mut [(Part, ShardAnswer)]) 
         }
     }
     reads
+}
+
+/// Returns whether different vectors of a shard may have the same distance. A search goes on until such a tie has ended, which its
+/// estimates do not show, so all shards then have to search by themselves.
+fn has_ties(part: &Part) -> bool {
+    match part {
+        Part::Hits(hits) => hits.array_windows().any(|[a, b]| a.distance == b.distance),
+        Part::Estimated(list) => list
+            .rescored
+            .array_windows()
+            .any(|[a, b]| a.hit.distance == b.hit.distance && a.lower_bound != b.lower_bound),
+        _ => false,
+    }
 }
 
 /// Adds the result of a read that [`next_round`] has returned.

@@ -54,9 +54,15 @@ impl Reader {
         slots.sort_unstable_by(|a, b| lower_bound(a).total_cmp(&lower_bound(b)));
         slots.truncate(query.k.saturating_mul(2).saturating_add(SPARE + plan.excluded.len()));
         let found = slots.iter().enumerate().map(|(nth, estimate)| (estimate.slot, estimate.distance, nth));
+        // The index has ranked the excluded points too, so those that come after them move up.
+        let excluded = plan.excluded.iter().filter_map(|id| self.state.location_of(id));
+        let rank_of =
+            |slot| slots.iter().enumerate().find(|(_, one)| one.slot == slot).map(|(nth, one)| nth.max(one.first_rank));
+        let excluded_ranks: Vec<usize> = excluded.filter_map(|location| rank_of(location.slot)).collect();
         let estimate = |(hit, nth): (Hit, Option<usize>)| match nth.map(|nth| &slots[nth]) {
             Some(slot) => {
-                let first_rank = slot.first_rank.saturating_sub(plan.excluded.len());
+                let moved_up = excluded_ranks.iter().filter(|rank| **rank < slot.first_rank).count();
+                let first_rank = slot.first_rank.saturating_sub(moved_up);
                 Estimate { hit, lower_bound: lower_bound(slot), first_rank }
             }
             None => Estimate { lower_bound: hit.distance, hit, first_rank: 0 },
