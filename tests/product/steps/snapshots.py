@@ -99,6 +99,34 @@ class DeleteSnapshot(UseSnapshot):
         assert file not in [one["name"] for one in client.call("GET", f"/collections/{name}/snapshots")], "a deleted snapshot is listed"
 
 
+class RecoverSealed(Carry):
+    """Pads a collection until its snapshot is sealed, recovers that on another node, and deletes the padding."""
+
+    weight = 0.5
+    #: A snapshot is sealed if a shard has 2,000 points.
+    PADDING_PER_SHARD, FIRST_ID = 2_000, 10**6
+
+    def draw(self, dice, model):
+        self.name, self.label = dice.collection(model), dice.label()
+        self.key = dice.pick(model.get(self.name).keys)
+
+    def apply(self, model):
+        collection = model.existing(self.name)
+        assume(self.key in collection.keys)
+        model.replace(self.name, collection.copy(self.label))
+
+    def run(self, client, stage, model):
+        path, count = f"/collections/{self.name}/snapshots", self.PADDING_PER_SHARD * len(shard_paths(client, self.name, self.key))
+        padding = list(range(self.FIRST_ID, self.FIRST_ID + count))
+        client.rest.upsert(self.name, {"points": [{"id": one, "vector": {}} for one in padding], "shard_key": self.key})
+        file = client.download(f"{path}/{client.call('POST', path)['name']}")
+        other = stage.client(self.node - 1)
+        before = other.node.metric("quiver_restored_images_total")
+        other.upload(f"{path}/upload", file)
+        assert other.node.metric("quiver_restored_images_total") != before, "no images were installed"
+        client.rest.delete(self.name, {"points": padding, "shard_key": self.key})
+
+
 class RewindShards(Carry):
     """Takes snapshots of the shards of one key, overwrites the points of all keys, and recovers those shards."""
 
