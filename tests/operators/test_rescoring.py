@@ -1,0 +1,188 @@
+"""Searches whose vectors are on disk read few of them, and give the same results as if each shard had rescored by itself."""
+
+import concurrent.futures
+import re
+
+import jwt
+import numpy as np
+import pytest
+from deployment import eventually, start
+from rest_calls import call
+
+COUNT, DIM = 4_800, 32
+#: Vectors that have not been flushed never count as cached, so these tests do not depend on the page cache.
+UNCACHED = {"STORAGE__VECTOR_CACHE_MB": 0}
+#: With any quantization parameter, each shard rescores its own candidates.
+SEPARATELY = {"params": {"quantization": {"oversampling": 1.001}}}
+VECTORS, QUERIES = (np.random.default_rng(count).integers(-50, 50, (count, DIM)) for count in (COUNT, 10))
+RNG = np.random.default_rng(0)
+EVEN = {"must": [{"key": "even", "match": {"value": True}}]}
+
+
+def create(node, name, shards, distance="Euclid", is_ivf=False, **options):
+    index = {"m": 8, "ef_construct": 32, "full_scan_threshold": 10, "on_disk": is_ivf}
+    config = {"vectors": {"size": DIM, "distance": distance, "on_disk": is_ivf}, "hnsw_config": index, "shard_number": shards}
+    call(node, "PUT", f"/collections/{name}", config | {"replication_factor": 1} | options)
+    call(node, "PUT", f"/collections/{name}/index?wait=true", {"field_name": "even", "field_schema": "bool"})
+
+
+def write(node, name, ids, vectors, key=None, payload=lambda n: {"even": n % 2 == 0}):
+    batch = {"ids": list(ids), "vectors": vectors.tolist(), "payloads": list(map(payload, ids))}
+    call(node, "PUT", f"/collections/{name}/points?wait=true", {"batch": batch, "shard_key": key})
+
+
+def fill(node, name, vectors=VECTORS, **options):
+    write(node, name, range(len(vectors)), vectors, **options)
+
+    def is_indexed():
+        info = call(node, "GET", f"/collections/{name}")
+        return info["status"] == "green" and info["indexed_vectors_count"] == info["points_count"]
+
+    eventually(is_indexed)
+
+
+def search(node, name, query, **options):
+    return call(node, "POST", f"/collections/{name}/points/query", {"query": query.tolist()} | options)["points"]
+
+
+def reads(nodes, name, **options):
+    """Returns the number of vectors that a search reads. It is the median, because a shard may also measure its recall."""
+
+    def total():
+        return sum(float(n) for node in nodes for n in re.findall(r"(?m)^quiver_vector_reads_total\S* (.*)$", node.page("/metrics")))
+
+    # Threads keep the vectors that they have just read, so no query is repeated.
+    queries = RNG.integers(-50, 50, (8, DIM))
+    return np.median(np.diff([search(nodes[0], name, query, **options) and total() for query in queries]))
+
+
+def assert_exact_scores(hits, query, distance="Euclid", vectors=VECTORS):
+    found = vectors[[hit["id"] for hit in hits]]
+    lengths = np.linalg.norm(found, axis=1) * np.linalg.norm(query)
+    scores = {"Euclid": np.linalg.norm(found - query, axis=1), "Dot": found @ query, "Cosine": found @ query / lengths}
+    assert [hit["score"] for hit in hits] == pytest.approx(scores[distance], rel=1e-5)
+
+
+def pages(node, name, query, **options):
+    hits = [hit for offset in (0, 10, 20) for hit in search(node, name, query, offset=offset, **options)]
+    assert len({(hit["id"], hit["score"]) for hit in hits}) == 30
+    return hits
+
+
+def assert_same_results(node, name, query, **options):
+    hits = search(node, name, query, limit=30, **options)
+    assert hits == search(node, name, query, limit=30, **options | SEPARATELY)
+    assert sorted(hits, key=repr) == sorted(pages(node, name, query, **options), key=repr)
+    return hits
+
+
+@pytest.fixture
+def server(site):
+    start(node := site.node(UNCACHED))
+    return node
+
+
+@pytest.mark.parametrize(("distance", "is_ivf"), [("Cosine", False), ("Dot", False), ("Euclid", True)])
+def test_four_shards_read_about_as_much_as_one(server, distance, is_ivf):
+    for name, shards in {"one": 1, "four": 4}.items():
+        create(server, name, shards, distance, is_ivf)
+        fill(server, name)
+    assert 0 < reads([server], "four") < 2 * reads([server], "one") < reads([server], "four", **SEPARATELY)
+    for query in QUERIES[:4]:
+        for condition in (None, EVEN):
+            assert_exact_scores(assert_same_results(server, "four", query, filter=condition), query, distance)
+
+
+def test_remote_shards_with_batches_and_prefetches(site):
+    node, *_ = nodes = site.cluster(UNCACHED)
+    create(node, "c", 4)
+    fill(node, "c")
+    for options in ({}, {"with_payload": True}):
+        assert reads(nodes, "c", **options) < reads(nodes, "c", **options | SEPARATELY) / 2
+    for one, query in zip(nodes, QUERIES, strict=False):
+        assert_exact_scores(assert_same_results(one, "c", query, with_payload=True), query)
+
+    def batch(options):
+        a, b = ({"query": query.tolist(), "limit": 20} | options for query in QUERIES[:2])
+        searches = [a, b | {"filter": EVEN}, a | {"query": 7}, a | {"score_threshold": 150}, b | {"prefetch": a}]
+        searches += [{"prefetch": [a, b], "query": {"fusion": "dbsf"}}, a | {"query": {"nearest": 7, "mmr": {"candidates_limit": 30}}}]
+        return call(node, "POST", "/collections/c/points/query/batch", {"searches": searches})
+
+    assert batch({}) == batch(SEPARATELY)
+
+
+def test_a_tenant_ranks_the_prefetched_points_of_all_shards(site):
+    key = "a key that is long enough to sign tokens"
+    start(node := site.node(UNCACHED | {"SERVICE__API_KEY": key, "SERVICE__JWT_RBAC": "true"}))
+    node.headers = {"api-key": key}
+    create(node, "c", 4)
+    fill(node, "c", VECTORS[:200], payload=lambda n: {"owner": "ann" if n % 4 else "bob"})
+    options = {"prefetch": {"query": QUERIES[1].tolist(), "limit": 20}}
+    expected = search(node, "c", QUERIES[0], filter={"must": [{"key": "owner", "match": {"value": "ann"}}]}, **options)
+    node.headers = {"api-key": jwt.encode({"access": [{"collection": "c", "access": "r", "payload": {"owner": "ann"}}]}, key)}
+    assert search(node, "c", QUERIES[0], **options) == expected
+
+
+def test_shard_keys_with_repeated_ids_and_ties(server):
+    create(server, "c", 1, sharding_method="custom")
+    vectors = VECTORS[: COUNT // 4].copy()
+    vectors[:15], vectors[100:200] = QUERIES[:2]
+    for key, own in enumerate([vectors, vectors, vectors + 1, vectors[::-1]]):
+        call(server, "PUT", "/collections/c/shards", {"shard_key": key})
+        fill(server, "c", own, key=key)
+    assert reads([server], "c") < 0.75 * reads([server], "c", **SEPARATELY)
+    for query in QUERIES[:5]:
+        for keys in (None, [0, 1], [2, 3]):
+            assert_same_results(server, "c", query, shard_key=keys)
+
+
+def test_excluded_ids_give_the_same_results(server):
+    create(server, "c", 4)
+    fill(server, "c")
+    for query in QUERIES:
+        assert_same_results(server, "c", query, filter={"must_not": [{"has_id": [hit["id"] for hit in search(server, "c", query)]}]})
+
+
+def test_pages_do_not_overlap_if_many_scores_are_equal(server):
+    vectors = (VECTORS > 33) + np.eye(DIM)[0]
+    create(server, "c", 4, "Dot")
+    fill(server, "c", vectors[20:])
+    for query in vectors[:20]:
+        pages(server, "c", query)
+
+
+def test_points_that_change_between_the_rounds(server):
+    create(server, "c", 4)
+    fill(server, "c")
+    assert reads([server], "c", filter=EVEN) < reads([server], "c", filter=EVEN, **SEPARATELY) / 2
+    query = QUERIES[0]
+    ids = [hit["id"] for hit in search(server, "c", query, filter=EVEN)]
+
+    def change():
+        for _ in range(30):
+            # They are even closer while they do not match.
+            write(server, "c", ids, (VECTORS[ids] + query) // 2, payload=lambda _: {"even": False})
+            call(server, "POST", "/collections/c/points/delete?wait=true", {"points": ids[:3]})
+            write(server, "c", ids, VECTORS[ids])
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        changing = pool.submit(change)
+        while not changing.done():
+            hits = search(server, "c", query, filter=EVEN)
+            assert len({hit["id"] for hit in hits}) == 10
+            assert_exact_scores(hits, query)
+        changing.result()
+
+
+def test_a_broad_geo_filter_reads_only_its_matches(server):
+    # With fewer points, the filter is evaluated before the search.
+    vectors = np.random.default_rng(0).integers(-50, 50, (9_000, DIM))
+    create(server, "c", 1)
+    call(server, "PUT", "/collections/c/index?wait=true", {"field_name": "at", "field_schema": "geo"})
+    fill(server, "c", vectors, payload=lambda n: {"at": {"lat": n % 2, "lon": 0}})
+    near = {"must": [{"key": "at", "geo_radius": {"center": {"lat": 0, "lon": 0}, "radius": 1000}}]}
+    assert reads([server], "c", filter=near) < 0.75 * reads([server], "c", filter=near, **SEPARATELY)
+    for query in QUERIES:
+        hits = search(server, "c", query, filter=near)
+        assert [hit["id"] % 2 for hit in hits] == [0] * 10
+        assert_exact_scores(hits, query, vectors=vectors)
