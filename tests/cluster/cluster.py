@@ -12,7 +12,7 @@ import tempfile
 import time
 
 import network
-from history import COLLECTION, DIM, vector
+from history import COLLECTION, DIM, WIDE_DIM, vector, wide_vector
 from node import ELECTED, PEER_PORT, CallError, Clock, Node, NodeError, call
 
 SCRATCH = "quiver-cluster-"
@@ -53,7 +53,7 @@ class Cluster:
             raise NodeError(f"{binary} does not support --cluster")
         self.shard_count, self.replica_count = shards, min(replicas, count)
         self.binary, self.count, self.with_disks, self.settings = binary, count, with_disks, settings
-        #: Whether vectors are in mapped files.
+        #: Whether vectors are in mapped files. The collection then has the vector `wide`, too.
         self.on_disk = on_disk
         #: The memory that each node believes it has, if not that of the machine.
         self.memory_mib = memory_mib
@@ -103,6 +103,8 @@ class Cluster:
             "shard_number": self.shard_count,
             "replication_factor": self.replica_count,
         }
+        if self.on_disk:
+            settings["vectors"] = {"": settings["vectors"], "wide": {"size": WIDE_DIM, "distance": "Dot"}}
         self.nodes[0].call("PUT", f"/collections/{COLLECTION}", settings, timeout=60)
         self.recover()
 
@@ -276,7 +278,10 @@ def read_replica(host, failures, collection=COLLECTION, port=6333):
             serial = point["payload"].get("serial")
             if point["id"] in content:
                 failures.append(f"{host} has {point['id']} twice")
-            if serial is None or point["vector"] != vector(point["id"], serial):
+            vectors = point["vector"] if isinstance(point["vector"], dict) else {"": point["vector"]}
+            if "wide" in vectors and vectors["wide"] != wide_vector(point["id"]):
+                failures.append(f"{host} has {point} with a vector that was never written")
+            if serial is None or vectors.get("") != vector(point["id"], serial):
                 failures.append(f"{host} has {point} with payload and vector of different writes")
             content[point["id"]] = serial
         if (offset := page["next_page_offset"]) is None:

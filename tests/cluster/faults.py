@@ -6,12 +6,14 @@ import contextlib
 import os
 import pathlib
 import re
+import struct
 import time
+import urllib.request
 from collections.abc import Iterable
 
-from history import COLLECTION, DELETE, OK, READ, WRITE, Client, vector
+from history import COLLECTION, DELETE, OK, READ, WIDE_DIM, WRITE, Client, vector, wide_vector
 from cluster import BALLAST_ID, LEADER_S, REFUSED_IDS, read_replica
-from node import EXIT_DAMAGED, SNAPSHOT_INSTALLED, CallError, Node, NodeError
+from node import EXIT_DAMAGED, HTTP_PORT, SNAPSHOT_INSTALLED, CallError, Node, NodeError
 
 #: Longer than an election.
 PAUSE_S = (3.5, 6.0)
@@ -48,10 +50,13 @@ STORED = {
     "index": "storage/index/*/*/*",
     "snapshot": "snapshots/*/*.snapshot",
     "mapped vectors": None,
+    "vector locations": "storage/kvdb/locations/*",
+    "wide vector": "storage/kvdb/db/*.sst",
 }
 #: Settings with which nodes read everything again and again, and what they log after each pass.
 SCRUB = {"QUIVER__STORAGE__SCRUB_INTERVAL_S": "1", "QUIVER__STORAGE__SCRUB_MB_PER_S": "1000"}
 SCRUBBED = "verified all stored data"
+UNCACHED = {"QUIVER__STORAGE__VECTOR_CACHE_MB": "0"}
 #: In messages about damage that the node has repaired by itself.
 REPAIRED = re.compile("rewritten|rewriting|rebuilding a damaged shard")
 #: Where a node names the points that it has lost.
@@ -66,6 +71,7 @@ class Faults:
     def __init__(self, cluster, rng, workload):
         self.cluster, self.random, self.workload = cluster, rng, workload
         self.ballast_serial = 0
+        self.has_changed_vector = False
         self.turns = {}
         #: Number of requests that nodes without a majority refused.
         self.refused = 0
@@ -425,7 +431,7 @@ class Faults:
         self.cluster.wait_placed()
         victim, is_alone = self.some_node(), self.cluster.count == 1
         if not list(victim.data.glob(STORED["snapshot"])):
-            if is_alone:
+            if FILLER_IDS[0] not in self.cluster.ballast:
                 self.write_filler(victim, FILLER_IDS)
             for _ in range(PURGING_COUNT if is_alone else 1):
                 self.write_ballast(victim)
@@ -435,7 +441,12 @@ class Faults:
             self.cluster.start([victim])
         peer = None if is_alone else self.cluster.peer_id(victim)
         seen = len(victim.log_text())
+        if not self.has_changed_vector and (is_alone or self.cluster.shards()[victim][1]):
+            self.cluster.wait_until(f"{victim} reads vectors from its tables", lambda: self.reads_tables(victim))
         what, changed = self.change_stored_byte(victim)
+        # The search may fail, but must not use a damaged vector.
+        with contextlib.suppress(CallError):
+            self.search_filler(victim)
         told = lambda: victim.log_text()[seen:]  # noqa: E731
         # The first pass may have begun before.
         self.cluster.wait_until(f"{victim} has read everything", lambda: not victim.is_alive() or told().count(SCRUBBED) > 1)
@@ -444,7 +455,7 @@ class Faults:
         description = f"{victim}, {what}: byte {changed.at} of {changed.path.name}"
         if is_left and not is_alone and what != "snapshot":
             return f"{description} found, {self.wait_replaced(victim, peer)}"
-        if is_left and is_alone and what == "point table" and changed.at < changed.size - TABLE_END_BYTES:
+        if is_left and is_alone and what in ("point table", "wide vector") and changed.at < changed.size - TABLE_END_BYTES:
             return f"{description} found, {self.restart_damaged(victim)}"
         if is_left:
             changed.undo()
@@ -457,6 +468,19 @@ class Faults:
         if failures or not is_alone and self.cluster.peer_id(victim) != peer:
             raise NodeError(f"{description} was damaged, but not found: {failures}")
         return f"{description} {'found' if found or is_left else 'not needed'}"
+
+    def search_filler(self, node: Node) -> None:
+        """Makes the node read all wide vectors, and checks their scores."""
+        body = {"query": [1] * WIDE_DIM, "using": "wide", "limit": len(FILLER_IDS)}
+        hits = node.call("POST", f"/collections/{COLLECTION}/points/query?consistency=1", body, timeout=60)["points"]
+        if wrong := [hit for hit in hits if hit["score"] != sum(wide_vector(hit["id"]))]:
+            raise NodeError(f"{node} returns {len(wrong)} wrong scores, such as {wrong[:3]}")
+
+    def reads_tables(self, node: Node) -> bool:
+        """Returns whether searches read vectors from the files, without RocksDB and its checksums."""
+        self.search_filler(node)
+        with urllib.request.urlopen(f"http://{node.host}:{HTTP_PORT}/metrics", timeout=60) as page:
+            return bool(re.search(rb'quiver_vector_reads_total{source="(page_cache|disk)"} [1-9]', page.read()))
 
     def restart_damaged(self, victim: Node) -> str:
         """Restarts a node that is alone and has damaged points. It must go on with all others, and name those that it has lost. Once
@@ -517,7 +541,7 @@ class Faults:
     def write_filler(self, node: Node, ids: Iterable[int]) -> None:
         self.ballast_serial += 1
         serial = self.ballast_serial
-        points = [{"id": id, "vector": vector(id, serial), "payload": {"serial": serial}} for id in ids]
+        points = [{"id": id, "vector": {"": vector(id, serial), "wide": wide_vector(id)}, "payload": {"serial": serial}} for id in ids]
         if points:
             node.call("PUT", f"/collections/{COLLECTION}/points?wait=true", {"points": points}, timeout=60)
             self.cluster.ballast |= {point["id"]: serial for point in points}
@@ -525,12 +549,19 @@ class Faults:
     def change_stored_byte(self, victim):
         """Changes a random byte. Returns what it belongs to, too."""
         while True:
-            what = self.next_of(*STORED)
+            # Even the shortest run has this kind.
+            what = self.next_of(*STORED) if self.has_changed_vector else "wide vector"
+            self.has_changed_vector = True
             # Files may be deleted meanwhile.
             with contextlib.suppress(FileNotFoundError):
                 if what == "mapped vectors":
                     path = pathlib.Path(f"/proc/{victim.process.pid}/mem")
                     places = mapped_bytes(victim.process.pid, victim.data / "storage/index")
+                elif what == "wide vector":
+                    wanted = [struct.pack(f"<{WIDE_DIM}f", *wide_vector(id)) for id in self.random.sample(FILLER_IDS, 20)]
+                    tables = ((file, file.read_bytes()) for file in victim.data.glob(STORED[what]))
+                    path, at = next(((file, data.find(one)) for file, data in tables for one in wanted if one in data), (None, 0))
+                    places = range(at, at + 4 * WIDE_DIM) if path else []
                 else:
                     files = [file for file in victim.data.glob(STORED[what]) if file.stat().st_size]
                     path = self.random.choice(files) if files else None

@@ -17,6 +17,8 @@ from node import HTTP_PORT
 
 COLLECTION = "registers"
 DIM = 4
+#: The size of a second vector that some points have. It is large enough to be quantized, so searches read it from the database.
+WIDE_DIM = 32
 OK, FAILED, UNKNOWN = "ok", "failed", "unknown"
 READ, WRITE, DELETE = "read", "write", "delete"
 TORN = "parts of different writes"
@@ -62,6 +64,11 @@ class Op:
 def vector(key, serial):
     """A vector that is exact in f32 and different for each pair."""
     return [float(serial % 8191), float(serial // 8191 + 1), float(key + 1), 1.0]
+
+
+def wide_vector(key):
+    """Its numbers are too large to be stored in less than f32, but their sum is exact."""
+    return random.Random(key).choices(range(-99_999, 100_000), k=WIDE_DIM)
 
 
 class Connections:

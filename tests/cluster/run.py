@@ -46,7 +46,7 @@ import cold
 import expiry
 import spill
 from cluster import SCRATCH, Cluster, digest, read_replica
-from faults import BALLAST_COUNT, SCRUB, Faults
+from faults import BALLAST_COUNT, SCRUB, UNCACHED, Faults
 from history import ANY, COLLECTION, DIM, OK, READ, UNKNOWN, Clients, Workload, Op, Connections, save
 from network import NetworkError
 from node import PEER_PORT, SNAPSHOT_INSTALLED, CallError, Node, NodeError
@@ -640,7 +640,7 @@ SCENARIOS = {
     "power": lambda run: soak(run, ["power-all"] + ["power-one"] * (run.arguments.nodes > 1), with_disks=True),
     "replace": lambda run: soak(run, ["replace"]),
     "damage": lambda run: soak(run, ["damage"]),
-    "scrub": lambda run: soak(run, ["bit-rot"], settings=SCRUB, on_disk=True),
+    "scrub": lambda run: soak(run, ["bit-rot"], settings=SCRUB | UNCACHED, on_disk=True),
     "stale": stale,
     "split": split,
     "convert": convert,
