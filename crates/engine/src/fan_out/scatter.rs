@@ -98,7 +98,8 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<Vec<(A::Part, ShardAnswer)>>, Error> {
         for of_shards in reads.iter_mut().filter(|of_shards| of_shards.len() > 1) {
-            if let Some(first) = of_shards[0].first_round() {
+            let is_same = of_shards.iter().all(|read| Arc::ptr_eq(read, &of_shards[0]));
+            if is_same && let Some(first) = of_shards[0].first_round() {
                 of_shards.fill(Arc::new(first));
             }
         }

@@ -48,7 +48,7 @@ pub trait ShardRead: Serialize + DeserializeOwned + Send + Sync + 'static {
         None
     }
 
-    /// Returns the read that takes the place of this one if it goes to several shards. Its parts may need [more rounds](Self::next_round).
+    /// Returns the read that takes the place of this one if several shards all get it. Its parts may need [more rounds](Self::next_round).
     fn first_round(&self) -> Option<Self> {
         None
     }
