@@ -271,6 +271,7 @@ impl LeaderTasks {
             }
             Step::SetVoters(voters) => Change::SetVoters(voters),
             Step::RemoveLearner(id) => Change::RemoveLearner(id),
+            Step::TransferLeader(_) if group.owes_archive() => return,
             Step::TransferLeader(id) => Change::TransferLeader(id),
         };
         change_members(group, change).await;

@@ -55,6 +55,8 @@ pub(crate) struct Progress {
     flushed: Mutex<Option<SnapshotMeta>>,
     /// The last log index of each snapshot being sent to another node, as openraft knows it. Held briefly.
     in_transfer: Mutex<Vec<u64>>,
+    /// When the last transfer of a snapshot ended, and `applied_end` at that time. It is locked briefly.
+    pub(crate) last_transfer: Mutex<Option<(runtime::Instant, u64)>>,
     /// The nodes whose replicas get no snapshot for want of room. Held briefly.
     no_room: Mutex<BTreeMap<NodeId, NoRoom>>,
     /// One past the last entry that the archive has, as far as this node knows; or [`NO_ARCHIVE`], [`ARCHIVE_CLOSED`].
@@ -83,6 +85,8 @@ pub(crate) struct SnapshotInTransfer {
 
 impl Drop for SnapshotInTransfer {
     fn drop(&mut self) {
+        let applied_end = self.progress.applied_end.load(Ordering::Acquire);
+        *self.progress.last_transfer.lock() = Some((runtime::Instant::now(), applied_end));
         let mut in_transfer = self.progress.in_transfer.lock();
         if let Some(position) = in_transfer.iter().position(|last_index| *last_index == self.last_index) {
             in_transfer.swap_remove(position);
@@ -107,6 +111,7 @@ impl Progress {
             is_stopping: AtomicBool::new(false),
             flushed: Mutex::new(None),
             in_transfer: Mutex::default(),
+            last_transfer: Mutex::default(),
             no_room: Mutex::default(),
             archived_end: AtomicU64::new(NO_ARCHIVE),
             operations: Arc::default(),

@@ -14,7 +14,7 @@ use quiver_storage::{LogRecord, StorageError};
 use crate::batch::BatchSize;
 use crate::encoding::{self, Command};
 use crate::group::{Group, majority_silence, settled_term};
-use crate::{Committed, Position, StateMachine};
+use crate::{Committed, Position, StateMachine, runtime};
 
 /// What is earlier is no time: the first version counted its commands from 0.
 const TIME_MIN: Timestamp = Timestamp(1_000_000_000_000_000);
@@ -105,6 +105,14 @@ impl Group {
     /// Whether there is an archive that is to get more of this group.
     pub fn is_archived(&self) -> bool {
         self.progress.is_archived()
+    }
+
+    /// Returns whether the archive lacks entries that a member has just received only as a part of a snapshot. If that member became the
+    /// leader now, they would be a gap. An archive that fails must not hold up a move, so this ends after a while.
+    pub fn owes_archive(&self) -> bool {
+        const OWED_MAX: Duration = Duration::from_secs(30);
+        let ends = self.progress.last_transfer.lock().zip(self.progress.archived_end());
+        ends.is_some_and(|((at, sent), archived)| archived < sent && runtime::Instant::now() - at < OWED_MAX)
     }
 
     /// One past the last committed entry that this replica knows.

@@ -319,7 +319,7 @@ impl Backups {
                 (Some(_), _) if is_removed => group.is_archived(),
                 (Some(led), _) => {
                     // What fills a segment does not wait.
-                    let is_awaited = is_urgent || lacking >= SEGMENT_BYTES_MAX;
+                    let is_awaited = is_urgent || lacking >= SEGMENT_BYTES_MAX || group.owes_archive();
                     lacking > 0 && (is_awaited || led.log.last_at.elapsed() >= archiving.interval)
                 }
             };
