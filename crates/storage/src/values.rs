@@ -160,15 +160,19 @@ pub(crate) fn dense_bytes(dimensions: usize, bytes_per_dimension: usize) -> usiz
     2 + dimensions * bytes_per_dimension
 }
 
-/// Decodes the dense vector with which `bytes` begin.
-pub(crate) fn decode_dense_prefix(bytes: &[u8], dimensions: usize) -> Option<Vec<f32>> {
-    let (&number_type, rest) = checked_version(bytes).ok()?.split_first()?;
-    let bytes_per_dimension = match number_type {
-        NUMBERS_U8 => 1,
-        NUMBERS_F16 => 2,
-        _ => 4,
-    };
-    decode_values(number_type, rest.get(..dimensions * bytes_per_dimension)?).ok()
+/// Decodes the dense vector with which `bytes` begin into `out`, which has its dimensions.
+pub(crate) fn decode_dense_prefix(bytes: &[u8], out: &mut [f32]) -> Option<()> {
+    match checked_version(bytes).ok()?.split_first()? {
+        (&NUMBERS_F32, rest) => {
+            let numbers = rest.as_chunks().0.get(..out.len())?;
+            out.iter_mut().zip(numbers).for_each(|(out, number)| *out = f32::from_le_bytes(*number));
+        }
+        (&number_type, rest) => {
+            let len = out.len() * if number_type == NUMBERS_F16 { 2 } else { 1 };
+            out.copy_from_slice(&decode_values(number_type, rest.get(..len)?).ok()?);
+        }
+    }
+    Some(())
 }
 
 fn decode_values(number_type: u8, bytes: &[u8]) -> Result<Vec<f32>, DecodeError> {

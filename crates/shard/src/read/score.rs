@@ -374,6 +374,11 @@ pub(super) fn score(column: &Column, pin: &Pin<'_>, scoring: &Scoring, slot: Slo
         // As in a search, sparse vectors without a common index are no hit (docs/protocol.md, "Sparse vectors"). In all
         // other scores they count as 0.
         Scoring::Nearest(query) => column.distance(pin, query, slot).map(|distance| 0.0 - distance),
+        // The index would fetch the vector again for each example.
+        scoring if let Some(index) = column.dense().filter(|index| index.is_evicted()) => {
+            let (vector, kernel) = (index.vector(pin, slot)?, Distances::new(column.metric()));
+            scoring.score(|example| Some(0.0 - kernel.distance(column.dense_for(example)?.1, &vector)))
+        }
         scoring => scoring.score(|example| column.similarity(pin, example, slot)),
     }
 }

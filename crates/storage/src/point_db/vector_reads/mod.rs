@@ -72,12 +72,11 @@ impl ShardStore {
         wanted: &[(PointId, u32)],
         take: &mut dyn FnMut(usize, &[f32], u32),
     ) -> Result<(), StorageError> {
-        let keys: Vec<Vec<u8>> = wanted.iter().map(|(id, _)| keys::vector(self.prefix, id, name)).collect();
-        let tags = keys.iter().zip(wanted).map(|(key, (_, checksum))| tag(key, *checksum));
-        let mut is_missing = [true; BATCH_MAX];
+        let key = |nth: usize| keys::vector(self.prefix, &wanted[nth].0, name);
+        let tags = wanted.iter().enumerate().map(|(nth, (_, checksum))| tag(&key(nth), *checksum));
+        let (mut is_missing, mut vector) = ([true; BATCH_MAX], vec![0.0; dimensions]);
         self.store.locations.read(tags, values::dense_bytes(dimensions, bytes_per_dimension), &mut |nth, bytes| {
-            let vector = values::decode_dense_prefix(bytes, dimensions);
-            if let Some(vector) = vector.filter(|vector| checksum(vector) == wanted[nth].1) {
+            if values::decode_dense_prefix(bytes, &mut vector).is_some() && checksum(&vector) == wanted[nth].1 {
                 is_missing[nth] = false;
                 take(nth, &vector, wanted[nth].1);
             }
@@ -90,8 +89,9 @@ impl ShardStore {
         let (rocks, mut outcome) = (&self.store.rocks, Ok(()));
         // A batched lookup would fail for all values in a blob file if one of them is corrupted.
         for nth in missing {
-            let decode = |stored: Vec<u8>| self.store.decode(VECTORS, &keys[nth], &stored, values::decode_vector);
-            match rocks.value(VECTORS, &keys[nth]).and_then(|stored| stored.map(decode).transpose()) {
+            let key = key(nth);
+            let decode = |stored: Vec<u8>| self.store.decode(VECTORS, &key, &stored, values::decode_vector);
+            match rocks.value(VECTORS, &key).and_then(|stored| stored.map(decode).transpose()) {
                 Ok(Some(Vector::Dense(vector))) if vector.len() == dimensions => take(nth, &vector, checksum(&vector)),
                 Ok(_) => {}
                 Err(error) => outcome = outcome.and(Err(error)),
