@@ -59,8 +59,9 @@ impl ArchivedShard {
         image: &Path,
     ) -> Result<(), Error> {
         rebuilt.fit_vectors(config)?;
+        let applied = rebuilt.shard().status().applied_index.max(self.group.plan.state.map_or(0, |state| state.index));
         match self.indexes.filter(|indexes| replay.fetch_indexes(self.group.id, *indexes, image)) {
-            Some(indexes) if indexes.index <= rebuilt.shard().status().applied_index => return Ok(()),
+            Some(indexes) if indexes.index <= applied => return Ok(()),
             Some(_) => {}
             // The shard may have the checkpoint of the image that it began with.
             None => _ = rebuilt.shard().export_checkpoint(image),

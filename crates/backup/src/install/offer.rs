@@ -4,11 +4,13 @@
 //! follows, because the founder reads the archive itself.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, BufReader, SeekFrom};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{StreamExt, TryStreamExt};
 use parking_lot::Mutex;
 use quiver_cluster::{ImageName, NodeId};
 use quiver_control::{decode, encode};
@@ -18,14 +20,12 @@ use quiver_raft::Peer;
 use quiver_runtime::timing::SNAPSHOT_SILENCE_MAX;
 use quiver_shard::ImageLoader;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::runtime::Handle;
-use tokio_util::io::ReaderStream;
 
 use crate::backups::ArchivedShard;
-use crate::download::{Chunks, Download};
-use crate::objects::CHUNK_BYTES;
+use crate::download::Download;
 use crate::snapshots::SnapshotError;
+use crate::snapshots::create::streamed;
 use crate::snapshots::seal::{SealKey, load_sealed};
 use crate::{Backups, Snapshots};
 
@@ -68,14 +68,14 @@ impl Offers {
         Publisher { offers: self, names: Vec::new() }
     }
 
-    async fn read(&self, name: ImageName) -> io::Result<Chunks> {
+    fn open(&self, name: ImageName) -> io::Result<(Content, Box<dyn Read + Send>)> {
         let offer = self.0.lock().get(&name).cloned().ok_or_else(|| io::Error::other("the restore has ended"))?;
-        let line = serde_json::to_string(&offer.content)? + "\n";
-        let line = stream::iter(Vec::from_iter(line.as_bytes().chunks(CHUNK_BYTES).map(|chunk| Ok(chunk.to_vec()))));
-        let Content::Sealed { file, offset, .. } = offer.content else { return Ok(line.boxed()) };
-        let mut file = tokio::fs::File::open(file).await?;
-        file.seek(SeekFrom::Start(offset)).await?;
-        Ok(line.chain(ReaderStream::with_capacity(file.take(offer.size), CHUNK_BYTES).map_ok(Vec::from)).boxed())
+        let Content::Sealed { file, offset, .. } = &offer.content else {
+            return Ok((offer.content, Box::new(io::empty())));
+        };
+        let mut file = File::open(file)?;
+        file.seek(SeekFrom::Start(*offset))?;
+        Ok((offer.content, Box::new(BufReader::new(file).take(offer.size))))
     }
 }
 
@@ -96,17 +96,32 @@ impl Snapshots {
     /// Sends another node the offer or the part of a snapshot that it requests.
     pub async fn send(&self, request: &[u8], within: Duration) -> Result<AnswerStream, String> {
         let Some(name) = request.strip_prefix(REQUEST_PREFIX) else { return self.send_part(request, within).await };
-        let chunks = self.offers.read(decode(name)?).await.map_err(|error| error.to_string())?;
+        let (name, offers) = (decode(name)?, Arc::clone(&self.offers));
+        let chunks = streamed(move |mut out| {
+            let (content, mut input) = offers.open(name)?;
+            writeln!(out, "{}", serde_json::to_string(&content).map_err(io::Error::from)?)?;
+            io::copy(&mut input, &mut out)?;
+            Ok(out.send_chunk()?)
+        });
         Ok(chunks.map_err(|error| error.to_string()).boxed())
     }
 
-    async fn fetch_offer(self, node: NodeId, name: ImageName) -> io::Result<Chunks> {
+    /// Returns the content of an offer, and the bytes that follow it. It blocks.
+    fn open_offer<'a>(
+        &self,
+        runtime: &'a Handle,
+        (node, name): (NodeId, ImageName),
+        is_wanted: &'a dyn Fn() -> bool,
+    ) -> io::Result<(Content, Box<dyn Read + 'a>)> {
         let Some(clients) = self.control.clients().filter(|_| node != self.control.node_id()) else {
-            return self.offers.read(name).await;
+            return self.offers.open(name).map(|(content, input)| (content, input as _));
         };
         let (peer, request) = (Peer { id: node, address: String::new() }, [REQUEST_PREFIX, &encode(&name)].concat());
-        let chunks = clients.fetch(&peer, request, SNAPSHOT_SILENCE_MAX).await.map_err(io::Error::other)?;
-        Ok(chunks.map_err(io::Error::other).boxed())
+        let chunks = runtime.block_on(clients.fetch(&peer, request, SNAPSHOT_SILENCE_MAX)).map_err(io::Error::other)?;
+        let chunks = std::future::ready(Ok(chunks.map_err(io::Error::other).boxed()));
+        let (mut input, mut line) = (BufReader::new(Download::start(chunks, runtime, is_wanted)), String::new());
+        input.read_line(&mut line)?;
+        Ok((serde_json::from_str(&line)?, Box::new(input)))
     }
 }
 
@@ -124,11 +139,9 @@ impl Backups {
         if !self.snapshots.control.room().accepts_writes() {
             return Err(io::Error::other("a node has too little disk space or memory").into());
         }
-        let download = Download::start(self.snapshots.clone().fetch_offer(node, name), runtime, is_wanted);
-        let (mut input, mut line) = (BufReader::new(download), String::new());
-        input.read_line(&mut line)?;
-        match serde_json::from_str(&line).map_err(io::Error::from)? {
-            Content::Sealed { key, .. } => load_sealed(&mut input, &key, config, loader)?,
+        let (content, mut input) = self.snapshots.open_offer(runtime, (node, name), is_wanted)?;
+        match content {
+            Content::Sealed { key, .. } => load_sealed(&mut input, &key, config, is_wanted, loader)?,
             Content::Archived(shard) => shard.load((self, runtime), node, config, is_wanted, loader)?,
         }
         Ok(loader.end_points(config)?)

@@ -81,7 +81,7 @@ pub(super) fn download(
 }
 
 /// Runs `write` on a thread of its own, and streams what it writes with flow control. An error ends the stream.
-pub(super) fn streamed<T: Send + 'static>(
+pub(crate) fn streamed<T: Send + 'static>(
     write: impl FnOnce(ChunkWriter) -> Result<T, SnapshotError> + Send + 'static,
 ) -> BoxStream<'static, Result<Vec<u8>, Error>> {
     let (out, chunks) = ChunkWriter::new(IDLE_MAX);

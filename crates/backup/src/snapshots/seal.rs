@@ -8,6 +8,8 @@
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
+use std::sync::mpsc;
+use std::thread;
 
 use quiver_cluster::{NodeId, PartKey};
 use quiver_model::{CollectionConfig, PointVersion};
@@ -173,19 +175,35 @@ pub(crate) fn load_sealed(
     input: &mut impl Read,
     key: &SealKey,
     config: &CollectionConfig,
+    is_wanted: &dyn Fn() -> bool,
     loader: &mut ImageLoader,
 ) -> Result<(), SnapshotError> {
-    let mut cipher = key.cipher()?;
+    let (mut cipher, store, (batches, to_commit)) = (key.cipher()?, loader.store().clone(), mpsc::sync_channel(1));
     cipher.label(&read_block(input)?.1)?;
-    loop {
-        let (points, mut sealed) = match read_block(input)? {
-            (KIND_POINTS, points) => (points, read_block(input)?.1),
-            (_, sealed) => (Vec::new(), sealed),
-        };
-        match postcard::take_from_bytes(cipher.decrypt(&points, &mut sealed)?).or(Err(BROKEN))? {
-            (Piece::Versions(versions), _) => loader.add_points(config, &points, &versions)?,
-            (Piece::File(name), mut bytes) => loader.add(&name, bytes.len() as u64, &mut bytes)?,
-            (Piece::End, _) => return if input.read(&mut [0])? == 0 { Ok(()) } else { Err(BROKEN) },
+    let mut read = move || {
+        while is_wanted() {
+            let (points, mut sealed) = match read_block(input)? {
+                (KIND_POINTS, points) => (points, read_block(input)?.1),
+                (_, sealed) => (Vec::new(), sealed),
+            };
+            match postcard::take_from_bytes(cipher.decrypt(&points, &mut sealed)?).or(Err(BROKEN))? {
+                // This fails only after a commit has, whose error is returned instead.
+                (Piece::Versions(versions), _) => {
+                    batches.send(loader.batch_of(config, &points, &versions)?).or(Err(BROKEN))?
+                }
+                (Piece::File(name), mut bytes) => loader.add(&name, bytes.len() as u64, &mut bytes)?,
+                (Piece::End, _) => return if input.read(&mut [0])? == 0 { Ok(()) } else { Err(BROKEN) },
+            }
         }
-    }
+        Err(io::Error::other("the restore has ended").into())
+    };
+    // Committing a block takes about as long as preparing the next one.
+    thread::scope(|scope| {
+        let commit = move || to_commit.into_iter().try_for_each(|batch| store.commit(batch));
+        let committing = thread::Builder::new().name("restoring".to_owned()).spawn_scoped(scope, commit)?;
+        let outcome = read();
+        drop(read);
+        committing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        outcome
+    })
 }

@@ -458,7 +458,7 @@ impl Receiving {
 }
 
 /// Sends what is written through a channel, in chunks.
-pub(super) struct ChunkWriter {
+pub(crate) struct ChunkWriter {
     buffer: Vec<u8>,
     chunks: mpsc::Sender<Vec<u8>>,
     idle_max: Duration,
@@ -494,7 +494,7 @@ impl ChunkWriter {
         Ok(Written { out: (), size: written.size, checksum: written.checksum })
     }
 
-    fn send_chunk(&mut self) -> io::Result<()> {
+    pub(crate) fn send_chunk(&mut self) -> io::Result<()> {
         if self.buffer.is_empty() {
             return Ok(());
         }

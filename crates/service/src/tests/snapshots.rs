@@ -104,7 +104,7 @@ pub(super) fn shards_in(path: &Path) -> Vec<(usize, Vec<Point>)> {
     let mut shards: Vec<(usize, Vec<Point>)> = Vec::new();
     while let Some(item) = reader.next_item().unwrap() {
         match item {
-            Item::Collection(_) | Item::Graph(_) => {}
+            Item::Collection(_) | Item::Graph(_) | Item::Seal(_) | Item::Sealed => {}
             Item::Shard(place) => shards.push((place, Vec::new())),
             Item::Points(command) => shards.last_mut().unwrap().1.extend(decode_plain_upsert(&command).unwrap()),
         }
@@ -273,11 +273,11 @@ async fn a_damaged_snapshot_changes_nothing() {
         assert!(is_damage(recover(&[&whole[..], b"more"].concat()).await), "bytes after the end");
         assert!(is_damage(recover(&[&whole[..], &whole[..]].concat()).await), "twice");
         let mut newer = whole.clone();
-        newer[7] = 7;
+        newer[7] = 8;
         let Err(BackupError::SnapshotDamaged { why }) = recover(&newer).await else {
             panic!("a newer format was read")
         };
-        assert_eq!(why, "the snapshot has format 7; this version reads formats 2 to 6");
+        assert_eq!(why, "the snapshot has format 8; this version reads formats 2 to 7");
         // A length of almost 4 GiB is refused without allocating.
         let mut long = whole.clone();
         long[9..13].copy_from_slice(&u32::MAX.to_le_bytes());

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use quiver_model::{CollectionConfig, PointVersion};
-use quiver_storage::{DUMP_FILE, PointHead, ShardStore, StorageError};
+use quiver_storage::{DUMP_FILE, PointHead, ShardBatch, ShardStore, StorageError};
 
 use super::checkpoint::storage_error;
 use super::image::{import_checkpoint, place_in_checkpoint};
@@ -57,13 +57,13 @@ impl ImageLoader {
         import_checkpoint(image, &self.index_dir).map_err(|error| storage_error(&self.index_dir, &error))
     }
 
-    /// Takes a block of a snapshot, with the [versions](crate::PointsView::versions) of its points.
-    pub fn add_points(
+    /// Returns the batch that stores a block of a snapshot, with the [versions](crate::PointsView::versions) of its points.
+    pub fn batch_of(
         &self,
         config: &CollectionConfig,
         upsert: &[u8],
         versions: &[[PointVersion; 2]],
-    ) -> Result<(), StorageError> {
+    ) -> Result<ShardBatch, StorageError> {
         let points = plain_upsert(upsert, |id, vectors, payload: &[u8]| (id, vectors, payload));
         let invalid = || StorageError::Failed { path: DUMP_FILE.into(), what: "a block has other points".to_owned() };
         let points = points.filter(|points| points.len() == versions.len()).ok_or_else(invalid)?;
@@ -73,10 +73,10 @@ impl ImageLoader {
             batch.put_payload_json(id, payload);
             vectors.iter().for_each(|(name, vector)| batch.put_vector(id, &config.stored_name(name), vector));
         }
-        self.store.commit(batch)
+        Ok(batch)
     }
 
-    /// Returns the store, for a caller that rebuilds the points there.
+    /// Returns the store, for a caller that writes the points itself.
     pub fn store(&self) -> &ShardStore {
         &self.store
     }
