@@ -5,6 +5,8 @@ import contextlib
 import itertools
 import pathlib
 import random
+import shutil
+import tempfile
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -54,21 +56,41 @@ def warm_starts(node: Node, queries: Queries) -> Figures:
     return figures
 
 
-def recover_snapshot(node: Node) -> Figures:
-    (file,) = node.scratch.rglob(node.call("POST", f"{BENCH}/snapshots")["name"])
+def restored(node: Node, what: str, method: str, path: str, body: object) -> Figures:
+    """Measures a request that creates the collection `copy`. The CPU time includes all background work that follows."""
+    wait_until_idle(node)
     began, before = time.monotonic(), cpu_seconds(node)
-    node.call("PUT", "/collections/copy/snapshots/recover", {"location": f"file://{file}"})
+    node.call(method, path, body)
     node.wait_for_index("/collections/copy")
-    figures = {"snapshot recovery, s": time.monotonic() - began, "snapshot recovery, CPU s": cpu_seconds(node) - before}
+    seconds = time.monotonic() - began
+    wait_until_idle(node)
+    figures = {f"{what}, s": seconds, f"{what}, CPU s": cpu_seconds(node) - before}
+    assert node.call("GET", "/collections/copy")["points_count"] == node.call("GET", BENCH)["points_count"]
     node.call("DELETE", "/collections/copy")
     return figures
+
+
+def restores(node: Node) -> Figures:
+    """Recovers a snapshot on a node without an archive, and then restores a backup."""
+    with tempfile.TemporaryDirectory() as archive, contextlib.closing(Node(node.binary)) as other:
+        shutil.copytree(node.storage, other.storage)
+        other.settings["STORAGE__SNAPSHOTS_PATH"] = other.scratch / "snapshots"
+        other.start()
+        wait_until_idle(other)
+        figures = {"snapshot, s": timed(other.call, "POST", f"{BENCH}/snapshots")}
+        (file,) = other.scratch.rglob("*.snapshot")
+        figures["snapshot, MiB"] = file.stat().st_size / 2**20
+        figures |= restored(other, "snapshot recovery", "PUT", "/collections/copy/snapshots/recover", {"location": f"file://{file}"})
+        other.terminate()
+        other.settings["BACKUPS__PATH"] = archive
+        other.start()
+        other.call("POST", "/backups", {})
+        return figures | restored(other, "backup restore", "POST", "/backups/restore", {"collection": "bench", "name": "copy"})
 
 
 def other_starts(node: Node, queries: Queries, arguments: argparse.Namespace) -> Figures:
     node.evict_files()
     figures = {"disk MiB": sum(file.stat().st_size for file in node.files()) / 2**20} | start(node, queries, "cold page cache")
-    if arguments.restore:
-        figures |= recover_snapshot(node)
     if arguments.deletes:
         for _ in range(arguments.deletes):
             condition = {"key": "unindexed", "match": {"value": random.getrandbits(32)}}
@@ -87,7 +109,6 @@ def single(arguments: argparse.Namespace) -> None:
         for number, node in enumerate(nodes):
             if arguments.directory:
                 node.storage = arguments.directory.resolve() / f"{number}-{node.binary.name}"
-            node.settings["STORAGE__SNAPSHOTS_PATH"] = node.scratch / "snapshots"
             node.start()
             if not node.succeeds("GET", BENCH):
                 if arguments.vectors:
@@ -100,6 +121,8 @@ def single(arguments: argparse.Namespace) -> None:
             queries = sample_queries(node, 5_000)
             node.terminate()
         show_medians([warm_starts(node, queries) for node in nodes] for _ in range(arguments.rounds))
+        if arguments.restore:
+            show_medians([restores(node) for node in nodes] for _ in range(arguments.rounds))
         show(*(other_starts(node, queries, arguments) for node in nodes))
 
 
@@ -159,7 +182,7 @@ def main() -> None:
     data.add_argument("--vectors", help="a file of vectors for `quiver bench load`")
     data.add_argument("--passages", type=int, help="the number of synthetic passages of `quiver bench requests`")
     for_single.add_argument("--directory", type=pathlib.Path, help="keep the loaded data here for later runs")
-    for_single.add_argument("--restore", action="store_true", help="also recover a snapshot")
+    for_single.add_argument("--restore", action="store_true", help="also recover a snapshot and restore a backup")
     for_single.number("--rounds", 3, "the number of starts with a warm page cache")
     for_single.number("--deletes", 0, "also crash after this many deletes by a filter without an index")
     for_rolling.add_argument("--vectors", required=True, help="a file of vectors for `quiver bench load`")

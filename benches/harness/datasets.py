@@ -88,13 +88,23 @@ def clustered(points: int) -> Rows:
     return np.concatenate([block(1 + number, block_size) for number in range(-(-points // block_size))])[:points], block(0, QUERIES)
 
 
+def widener() -> Callable[[np.ndarray], np.ndarray]:
+    """Returns a function that rotates clusters into 768 dimensions, adds noise in all of them, and scales the vectors to length 1."""
+    rng = np.random.default_rng(21)
+    rotation = np.linalg.qr(rng.standard_normal((768, 128)))[0].T.astype(np.float32)
+
+    def widen(narrow: np.ndarray) -> np.ndarray:
+        rows = np.asarray(narrow @ rotation)
+        for block in np.split(rows, range(10_000, len(rows), 10_000)):
+            block[:] = unit(block + 0.02 * rng.standard_normal(block.shape, dtype=np.float32))
+        return rows
+
+    return widen
+
+
 def wide_clustered(points: int) -> Rows:
-    """Returns the clusters rotated into 768 dimensions, with noise in all of them, and scaled to length 1."""
-    rng, (base, queries) = np.random.default_rng(21), clustered(points)
-    rotation = np.linalg.qr(rng.standard_normal((768, base.shape[1])))[0].T.astype(np.float32)
-    rows = np.concatenate([queries, base]) @ rotation
-    for block in np.split(rows, range(10_000, len(rows), 10_000)):
-        block[:] = unit(block + 0.02 * rng.standard_normal(block.shape, dtype=np.float32))
+    base, queries = clustered(points)
+    rows = widener()(np.concatenate([queries, base]))
     return rows[QUERIES:], rows[:QUERIES]
 
 
