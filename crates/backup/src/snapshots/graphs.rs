@@ -1,7 +1,8 @@
 //! Decides whether a snapshot carries HNSW graphs, and hands them to the replicas that recover it.
 //!
-//! Graphs are the only indexes that are taken from a snapshot of another cluster. They take most of the time to build, and a forged one can only lower the recall. Forged
-//! posting lists or payload indexes would change results, and checking them costs as much as building them.
+//! Graphs are the only indexes that are taken from a snapshot of another cluster. They take most of the time to build, and a forged
+//! one can only lower the recall. Forged posting lists or payload indexes would change results, and checking them costs as much as
+//! building them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -2,8 +2,8 @@
 //! "Snapshots".
 //!
 //! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `catalog`, `s3_settings`, `create`, `source`,
-//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `fill`, `settings`, `graphs`, `seal`, `images`, `cold`. Of partial snapshots:
-//! `ranges`, `one_shard`, `partial`, `merge`.
+//! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `fill`, `settings`, `graphs`, `seal`, `images`,
+//! `cold`. Of partial snapshots: `ranges`, `one_shard`, `partial`, `merge`.
 //!
 //! Invariants:
 //! - A snapshot has each shard at one log index; writes continue while it is made.

@@ -119,7 +119,7 @@ pub(super) struct Sealer {
 }
 
 impl Sealer {
-    /// `checkpoint` has the files of a checkpoint that is not newer than the points.
+    /// `checkpoint` has the files of a checkpoint, which must be exported before the points are read.
     pub(super) fn new(
         (node, secret): (NodeId, &[u8]),
         label: Label,
