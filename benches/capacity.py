@@ -13,9 +13,9 @@ from harness import cli, datasets
 from harness.limits import limited
 from harness.report import show
 from harness.servers import Node, Rest, cpu_seconds, wait_until_idle
-from memory_limits import Searches, after_start, body, endless_queries, hits, recall, sizes
+from memory_limits import Searches, body, endless_queries, hits, recall, sizes
 
-PART_POINTS, RECALL_QUERIES, TIMED_QUERIES = 500_000, 300, 1_000
+PART_POINTS, RECALL_QUERIES, TIMED_QUERIES, IDLE_S = 500_000, 300, 1_000, 10
 
 
 def load(node: Node, parts: Iterable[np.ndarray], queries: np.ndarray) -> np.ndarray:
@@ -38,7 +38,7 @@ def main() -> None:
     parser = cli.Parser(__doc__)
     parser.number("--points", 10_000_000, "the number of points")
     parser.number("--limit-mb", 8_192, "the memory limit")
-    parser.add_argument("--ef", type=int, nargs="+", default=[100, 200, 300, 400, 600], metavar="N", help="the values of hnsw_ef")
+    parser.add_argument("--ef", type=int, nargs="+", default=[100, 200, 300], metavar="N", help="the values of hnsw_ef")
     arguments = parser.parse_args()
     (narrow, queries), widen = datasets.clustered(arguments.points), datasets.widener()
     queries, sample = widen(queries[:RECALL_QUERIES]), widen(narrow[:50_000])
@@ -47,11 +47,14 @@ def main() -> None:
         node.terminate()
         node.evict_files()
         node.start()
-        show(after_start(node, endless_queries(sample, 64)) | sizes(node, arguments.points, queries.shape[1]))
+        show({"Ready after, s": node.start_seconds or 0})
         for ef in arguments.ef:
             (searches := Searches(node)).run(list(itertools.islice(endless_queries(sample, ef), TIMED_QUERIES)))
             found = [hits(Rest(node), body(query, ef)) for query in queries]
             show({"hnsw_ef": ef, "Recall": recall(found, truth)} | searches.figures())
+        cpu = cpu_seconds(node)
+        time.sleep(IDLE_S)
+        show({"CPU usage while idle, cores": (cpu_seconds(node) - cpu) / IDLE_S} | sizes(node, arguments.points, queries.shape[1]))
 
 
 if __name__ == "__main__":
