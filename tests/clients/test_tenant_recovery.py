@@ -220,7 +220,10 @@ def test_writes_of_a_remaining_replica_are_given_up_only_by_the_operator(cluster
     cold_tenant(nodes[0], "ann", replicas=3)
     write(nodes[0], "ann", 100)
     backup(nodes[0])
-    left, *lost = holders(nodes)
+    # A follower remains, because a leader may still archive its last write.
+    replicas = holders(nodes)
+    leader_id = call(replicas[0], "GET", "/collections/c/cluster")["local_shards"][0]["leader"]
+    left, *lost = sorted(replicas, key=lambda node: node_id(node) == leader_id)
     lost_ids = [node_id(node) for node in lost]
     write(left, "ann", 101)
     assert count(left, "c", "ann") == POINTS + 2
