@@ -93,7 +93,7 @@ def test_the_snapshot_of_a_cold_shard_has_its_graph(site):
     settings = {"vectors": {"size": 2, "distance": "Euclid"}, "optimizers_config": {"indexing_threshold": 1}}
     sample = Sample(site.source, "graph", Kind(settings, {None: points}, cold=[None]))
     of_cold = download(sample.node, sample.path)
-    assert sample.cold_count() == 1 and of_cold.startswith(b"QVRSNAP\x06")
+    assert sample.cold_count() == 1 and of_cold.startswith(b"QVRSNAP\x07")
     sample.call("POST", "/wake", {})
     # The graph takes most of the file. A few of its links may change when the shard wakes.
     eventually(lambda: len(download(sample.node, sample.path)) == pytest.approx(len(of_cold), rel=0.01))
