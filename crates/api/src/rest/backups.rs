@@ -13,6 +13,7 @@ use super::call::{BodyCall, Call};
 use super::envelope::{Answer, Envelope, accepted_as, answer, success};
 use super::reads::from_body;
 use super::shapes::{Key, KeyOut};
+use super::unknown_fields::UnknownField;
 use crate::checks::{self, At};
 use crate::status::ApiError;
 use crate::times::with_zone;
@@ -217,7 +218,28 @@ pub(super) struct RestoreBody {
     cluster: Option<String>,
 }
 
+/// Fails if an ignored field was evidently meant to choose what is restored, or where to.
+fn check_not_mistaken(ignored: &[UnknownField]) -> Result<(), ApiError> {
+    for field in ignored {
+        // The command line has `--as`, and the other routes of backups have `time`.
+        let meant = match field.path.as_str() {
+            "as" => Some("name"),
+            "time" => Some("to"),
+            _ => field.meant.as_deref(),
+        };
+        if let Some(meant) = meant {
+            let field = UnknownField { meant: Some(meant.to_owned()), ..field.clone() };
+            return Err(ApiError::malformed(format_args!("Format error: {field}")));
+        }
+    }
+    Ok(())
+}
+
 pub(super) async fn restore(BodyCall { call, body }: BodyCall<(), RestoreBody>) -> Answer {
+    // A warning would come after the existing collection has been changed.
+    if body.replace || body.missing {
+        check_not_mistaken(&call.ignored)?;
+    }
     let is_fork = body.fork;
     let set = |keys: Vec<Key>| keys.into_iter().map(|key| key.0).collect();
     let keys = from_body(|errors| match (body.shard_keys, body.except_shard_keys) {

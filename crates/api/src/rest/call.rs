@@ -51,6 +51,8 @@ pub(super) struct Call<P> {
     pub params: Params,
     /// Those that stand for members of the body.
     pub headers: HeaderMap,
+    /// The fields of the body that were ignored.
+    pub ignored: Vec<UnknownField>,
     /// Of the decompressed body.
     memory: RequestMemory,
     _permit: OwnedSemaphorePermit,
@@ -236,8 +238,8 @@ impl<P: DeserializeOwned + Send> Head<P> {
         let Head { started, service, path, params, headers, unknown_params } = self;
         match Arc::clone(&rest.permits).try_acquire_owned() {
             Ok(permit) => {
-                let rest = rest.clone();
-                let call = Call { service, rest, started, path, params, headers, memory, _permit: permit };
+                let (rest, ignored) = (rest.clone(), Vec::new());
+                let call = Call { service, rest, started, path, params, headers, ignored, memory, _permit: permit };
                 call.check_known(&unknown_params).map(|()| call)
             }
             Err(_) => Err(EngineError::Overloaded(Overload::Calls).into()),
@@ -295,7 +297,7 @@ where
             parse()?
         };
         call.check_known(&unknown)?;
-        Ok(BodyCall { call, body })
+        Ok(BodyCall { call: Call { ignored: unknown, ..call }, body })
     }
 }
 
