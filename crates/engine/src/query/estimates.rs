@@ -2,7 +2,7 @@
 //!
 //! In the first round, a shard whose vectors are on disk returns estimates. Later rounds ask it for the exact distances of those that may be
 //! among the best of all shards. The shard repeats its search with rescoring if its estimates do not reach far enough, or if one of these
-//! points has changed. So the result is the one that the shards would give by themselves, and pages do not depend on the rounds.
+//! points has changed. So the result is the one that the shards would give by themselves, unless an estimate is far off.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap, HashSet};
@@ -42,7 +42,9 @@ impl Shortlist {
     /// Returns the read that the shard needs if the last hit of all shards has this distance.
     fn next_read(&self, search: &LevelRead, cutoff: f32) -> Option<LevelRead> {
         let read = |wanted| LevelRead::new(Arc::clone(&search.core), wanted);
-        if self.estimates.complete_below <= cutoff {
+        // A shard whose best candidates were all found late may have sent none for the first ranks.
+        let has_gap = ranking(search.core.metric, self.candidates().collect(), search.wanted).len() < search.wanted;
+        if has_gap || self.estimates.complete_below <= cutoff {
             return Some(read(search.wanted));
         }
         let may_be_hit = |one: &&Estimate| one.lower_bound <= cutoff && one.first_rank < search.wanted;
@@ -137,4 +139,29 @@ fn ranking(metric: Metric, mut hits: Vec<(usize, &Hit)>, count: usize) -> Vec<&H
         std::iter::from_fn(|| allowed.pop()).map(|Reverse(nth)| hits[nth].1).find(|hit| seen.insert(&hit.id))
     };
     (0..count).map_while(next).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::query::resolve::{Core, Resolved};
+
+    #[test]
+    fn a_shard_that_has_sent_no_candidate_for_some_rank_searches_by_itself() {
+        let (using, filter, options, score_threshold) = Default::default();
+        let (ranking, metric) = (Resolved::Sample, Metric::Dot);
+        let search =
+            LevelRead::new(Arc::new(Core { ranking, using, metric, filter, options, score_threshold, limit: 2 }), 2);
+        let rescored_ids = |first_ranks: [usize; 2]| {
+            let candidate = |(id, first_rank)| Estimate {
+                hit: Hit { id: PointId::Num(id), version: 1, distance: 1.0 },
+                lower_bound: 0.0,
+                first_rank,
+            };
+            let candidates = (0..).zip(first_ranks).map(candidate).collect();
+            Shortlist::from(Estimates { candidates, complete_below: 9.0 }).next_read(&search, 2.0).unwrap().among
+        };
+        assert_eq!(rescored_ids([0, 1]), Some(vec![PointId::Num(0), PointId::Num(1)]));
+        assert_eq!(rescored_ids([1, 1]), None);
+    }
 }

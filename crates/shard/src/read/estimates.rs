@@ -1,6 +1,7 @@
 //! The candidates of a search that has not read their vectors, because other shards may have better ones.
 
 use quiver_core::index::{Column, SlotEstimate};
+use quiver_model::PointId;
 use quiver_paging::slots::Pin;
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +68,12 @@ impl Reader {
             }
             None => Estimate { lower_bound: hit.distance, hit, first_rank: 0 },
         };
-        let candidates = self.hits_in(found, query.vector, (column, pin), plan)?.into_iter().map(estimate).collect();
-        Ok(Estimates { candidates, complete_below: slots.last().map_or(f32::NEG_INFINITY, lower_bound) })
+        let hits = self.hits_in(found, query.vector, (column, pin), plan)?;
+        // A point that has changed since its filter was tested may have its new version here, and rescoring does not test it again.
+        let is_candidate = |id: &PointId| hits.iter().any(|(hit, _)| hit.id == *id);
+        let is_current =
+            plan.rest.is_none() || !self.state.replaced.since(plan.mark, is_candidate).iter().any(is_candidate);
+        let complete_below = slots.last().filter(|_| is_current).map_or(f32::NEG_INFINITY, lower_bound);
+        Ok(Estimates { candidates: hits.into_iter().map(estimate).collect(), complete_below })
     }
 }

@@ -456,7 +456,7 @@ impl Runs {
 #[derive(Default)]
 pub(super) struct SearchPlan {
     /// Points that have changed since are looked at again.
-    mark: Mark,
+    pub(super) mark: Mark,
     /// When the search began.
     since: Option<Moment>,
     /// The count that the column had then.
@@ -464,7 +464,7 @@ pub(super) struct SearchPlan {
     /// Excluded from the hits; few.
     pub(super) excluded: BTreeSet<PointId>,
     /// The rest of the filter.
-    rest: Option<Filter>,
+    pub(super) rest: Option<Filter>,
     /// The slots that pass `rest`. With a `lazy` filter, they are those that may pass it.
     matching: Option<Arc<Bitmap>>,
     lazy: Option<LazyFilter>,
