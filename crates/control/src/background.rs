@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use metrics::gauge;
 use parking_lot::{Condvar, Mutex};
 use quiver_core::index::Stop;
-use quiver_core::memory::Memory;
+use quiver_core::memory::{Memory, Resident};
 use quiver_model::ShardId;
 use quiver_runtime::timing::INDEX_WAIT_MAX;
 use quiver_storage::PointDb;
@@ -330,8 +330,10 @@ fn free_disk_space(signal: &Signal, shards: &Shards, mut disk_space: DiskSpace) 
 
 /// Runs the thread that tracks where vectors are on the disk, and loads them into the page cache if they fit.
 fn locate_vectors(signal: &Signal, points: &PointDb, memory: &Memory) {
+    // Where mapped files count against the memory limit, none must be mapped.
+    let may_map = !Resident::now().is_some_and(|resident| resident.is_total);
     while signal.wait_for(LOCATE_TICK) {
-        let unused_bytes = memory.limit_bytes().saturating_sub(memory.used_bytes());
+        let unused_bytes = if may_map { memory.limit_bytes().saturating_sub(memory.used_bytes()) } else { 0 };
         if let Err(error) = points.locate_vectors(unused_bytes, &|| signal.stop.is_raised()) {
             tracing::debug!(%error, "cannot locate the stored vectors");
         }

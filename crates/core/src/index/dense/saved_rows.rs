@@ -95,7 +95,13 @@ impl DenseIndex {
 
     /// Copies some of the codes that are still mapped from the checkpoint into memory. It returns false if there were none.
     pub fn copy_mapped_codes(&self) -> bool {
-        self.rows.codes().is_some_and(|codes| codes.arena().segments().copy_borrowed())
+        let Some(segments) = self.rows.codes().map(|codes| codes.arena().segments()) else { return false };
+        let has_copied = segments.copy_borrowed();
+        if !has_copied {
+            // Otherwise the node would keep asking the kernel how much of them is in memory.
+            segments.expect(0);
+        }
+        has_copied
     }
 }
 
