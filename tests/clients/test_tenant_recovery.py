@@ -215,15 +215,15 @@ def test_an_empty_disk_waits_for_the_operator_and_archived_writes_return(cluster
     assert gaps(lost)["c"]
 
 
-def test_writes_of_a_remaining_replica_are_given_up_only_by_the_operator(cluster):
+@pytest.mark.parametrize("is_leader_left", [False, True])
+def test_writes_of_a_remaining_replica_are_given_up_only_by_the_operator(cluster, is_leader_left):
     nodes = cluster(5)
     cold_tenant(nodes[0], "ann", replicas=3)
     write(nodes[0], "ann", 100)
     backup(nodes[0])
-    # A follower remains, because a leader may still archive its last write.
     replicas = holders(nodes)
     leader_id = call(replicas[0], "GET", "/collections/c/cluster")["local_shards"][0]["leader"]
-    left, *lost = sorted(replicas, key=lambda node: node_id(node) == leader_id)
+    left, *lost = sorted(replicas, key=lambda node: (node_id(node) == leader_id) != is_leader_left)
     lost_ids = [node_id(node) for node in lost]
     write(left, "ann", 101)
     assert count(left, "c", "ann") == POINTS + 2
@@ -231,9 +231,14 @@ def test_writes_of_a_remaining_replica_are_given_up_only_by_the_operator(cluster
         node.kill()
     for lost_id in lost_ids:
         remove(left, lost_id)
-    wait_until(lambda: is_logged(nodes, "a remaining replica has log entries that are not archived"))
+    waits, continues = "a remaining replica has log entries that are not archived", "a shard continues from the archive"
+    wait_until(lambda: is_logged(nodes, waits) or is_logged(nodes, continues))
+    if is_logged(nodes, continues):
+        # A leader may still have archived its last write.
+        assert is_leader_left and count(left, "c", "ann") == POINTS + 2
+        return
     restore(left, "--replace", "--shard-key", "ann", "--cluster", call(left, "GET", "/backups")[0]["cluster"])
-    assert count(left, "c", "ann") == POINTS + 1
+    assert count(left, "c", "ann") in (POINTS + 1, POINTS + 1 + is_leader_left)
 
 
 def test_a_cold_tenant_is_readable_while_writes_are_rejected(single):

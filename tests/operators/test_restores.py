@@ -20,7 +20,7 @@ COMPAT = pathlib.Path(__file__).parents[1] / "compat"
 #: A snapshot is sealed if a shard has 2,000 points.
 LARGE = 2_100
 VECTOR = {"size": 20, "distance": "Euclid"}
-POINTS, COLLECTION, SEAL, SEALED = 2, 4, 7, 8
+POINTS, COLLECTION, GRAPH, SEAL, SEALED = 2, 4, 6, 7, 8
 SIZES = {"large": LARGE, "small": 30, "empty": 0}
 #: This is in the paths of its objects in the archive.
 FIRST_SHARD = "/1/"
@@ -271,6 +271,53 @@ def test_foreign_and_changed_snapshots_are_verified(site):
         with pytest.raises(Refused, match="400.*damaged"):
             upload(node, "c", damaged)
     assert node.ids("c") == list(range(LARGE))
+
+
+def test_a_snapshot_without_the_blocks_of_one_shard_is_refused(server):
+    file, expected = snapshot(server), contents(server, "c")
+    kept, at, shard_count = [file[:8]], 8, 0
+    while at < len(file):
+        kind, length = struct.unpack_from("<BI", file, at)
+        shard_count += kind == SEAL
+        if shard_count != 1 or kind not in (POINTS, GRAPH, SEAL, SEALED):
+            kept.append(file[at : at + 9 + length])
+        at += 9 + length
+    with pytest.raises(Refused, match="400.*points are missing"):
+        upload(server, "c", b"".join(kept))
+    assert contents(server, "c") == expected
+
+
+@pytest.mark.parametrize("mode", ["replace", "missing"])
+def test_a_restore_with_a_mistaken_field_changes_nothing(site, tmp_path, mode):
+    start(node := site.node({"BACKUPS__PATH": tmp_path}))
+    node.create("c")
+    time = back_up(node)
+    node.delete("c", [9])
+    for mistaken, meant in [({"as": "copy"}, "name"), ({"names": "copy"}, "name"), ({"time": time}, "to"), ({"shardkeys": [1]}, ".*")]:
+        with pytest.raises(Refused, match=f"400.*is `{meant}` meant"):
+            call(node, "POST", "/backups/restore", {"collection": "c", mode: True} | mistaken)
+    assert node.ids("c") == TEN[:9]
+    call(node, "POST", "/backups/restore", {"collection": "c", "to": time, mode: True, "comment": "ticket 7"})
+    assert node.ids("c") == TEN
+
+
+def test_a_founder_that_hangs_does_not_hold_up_a_restore(bucket, site):
+    nodes = site.cluster(bucket.settings | {"BACKUPS__EVERY_HOURS": 0})
+    nodes[0].create("c")
+    time, once, released = back_up(nodes[0]), threading.Lock(), threading.Event()
+    nodes[0].write("c", [10])
+
+    def hang_once(method, path):
+        if method == "GET" and FIRST_SHARD in path and once.acquire(blocking=False):
+            released.wait(WAIT_S)
+            released.set()
+
+    bucket.before_request = hang_once
+    with installing(nodes[0], 1):
+        restore(nodes[0], "c", time)
+    assert once.locked() and not released.is_set()
+    released.set()
+    assert_points(nodes, "c", TEN)
 
 
 @pytest.mark.parametrize("victim", [0, 1], ids=["restoring node", "other founder"])

@@ -13,7 +13,6 @@ use object_store::prefix::PrefixStore;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload};
 use parking_lot::Mutex;
 use quiver_runtime::task;
-use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
 
 use crate::S3Settings;
@@ -151,15 +150,6 @@ impl Place {
             verified
         };
         copy.await.map_err(|error| io::Error::other(format!("cannot copy {from}: {error}")))
-    }
-
-    /// Copies an object of this size into a file.
-    pub(crate) async fn download(&self, key: Path, size: u64, file: &FilePath) -> io::Result<()> {
-        let (mut chunks, mut file) = (self.read(key, size).await?, tokio::fs::File::create(file).await?);
-        while let Some(chunk) = chunks.try_next().await? {
-            file.write_all(&chunk).await?;
-        }
-        file.flush().await
     }
 }
 

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use quiver_cluster::{Collection, META_GROUP, Meta, MetaState, NodeState};
 use quiver_core::memory::Memory;
 use quiver_model::ShardId;
+use quiver_model::collection::CollectionName;
 use quiver_model::ids::named;
 use quiver_raft::{Change, Group, LeaderHint, Node, Peer, Position};
 use quiver_runtime::task;
@@ -550,7 +551,8 @@ impl Topology {
             opened => opened?,
         };
         let replica = Arc::new(replica.with_limits(self.tail_vectors_max, Arc::clone(&self.memory)));
-        for reason in replica.shard().rebuild_reasons() {
+        // The indexes of a backup may be older than its settings, which is no fault.
+        for reason in replica.shard().rebuild_reasons().iter().filter(|_| !CollectionName::is_restoring(name)) {
             tracing::warn!(
                 collection = name,
                 shard = number,
@@ -735,7 +737,13 @@ async fn propose_drops(running: &RunningShard, collection: &Collection) -> bool 
 
 /// Says why a shard cannot be started: once, as it is tried again every few seconds. `last`: why it could not be before.
 fn log_failed_start(collection: &Collection, id: ShardId, error: &Error, last: Option<&Error>) {
-    if last.is_none_or(|last| last.to_string() != error.to_string()) {
+    if last.is_some_and(|last| last.to_string() == error.to_string()) {
+        return;
+    }
+    if CollectionName::is_restoring(&collection.name) {
+        // The restore may succeed without this replica, and reports the error if it does not.
+        tracing::info!(shard_id = %id, %error, "cannot start a replica of a shard that is being restored");
+    } else {
         tracing::error!(
             collection = collection.name,
             shard = collection.shard_number(id),

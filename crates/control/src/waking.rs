@@ -17,6 +17,8 @@ pub const ACTIVE_SHARDS_MAX: usize = 4_096;
 /// A founder that is still loading responds after this time, and is asked again.
 const LOADING_WAIT_MAX: Duration = Duration::from_secs(5);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// A restore waits at least this long for the founders that its majority does not need.
+const SPARE_FOUNDER_WAIT_MIN: Duration = Duration::from_secs(10);
 
 /// The number of founded shards that a node remembers. Forgetting one costs a request.
 const FOUNDED_MAX: usize = 65_536;
@@ -74,15 +76,21 @@ impl ControlPlane {
         Ok(())
     }
 
-    /// Like [`ControlPlane::wait_until_founded`], but also waits for the other founders, as long as they are loading the image.
+    /// Like [`ControlPlane::wait_until_founded`], but then gives the other founders as much time again. One that takes longer gets the
+    /// shard from its leader later.
     pub async fn wait_for_all_founders(&self, id: ShardId) -> Result<(), Error> {
+        let began = Instant::now();
+        self.wait_until_founded(id).await?;
+        let deadline = Instant::now() + began.elapsed().max(SPARE_FOUNDER_WAIT_MIN);
         for node in self.meta.state().layout().all_founders(id) {
-            while let Some(FoundingProgress::Loading) = self.progress_of(node, id, true).await {
+            while Instant::now() < deadline
+                && let Some(FoundingProgress::Loading) = self.progress_of(node, id, true).await
+            {
                 self.gate.check()?;
                 tokio::time::sleep(ASK_AGAIN_AFTER).await;
             }
         }
-        self.wait_until_founded(id).await
+        Ok(())
     }
 
     /// Returns `None` if the node does not respond.

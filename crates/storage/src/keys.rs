@@ -42,7 +42,11 @@ const SECOND_COPY: u64 = 1 << 63;
 const SHARD_LEN: usize = 8;
 
 fn shard_prefix(shard: ShardId) -> Vec<u8> {
-    shard.0.to_be_bytes().to_vec()
+    /// This is enough for a UUID and a short name, so most keys never grow.
+    const CAPACITY: usize = 40;
+    let mut key = Vec::with_capacity(CAPACITY);
+    key.extend_from_slice(&shard.0.to_be_bytes());
+    key
 }
 
 fn push_id(key: &mut Vec<u8>, id: &PointId) {

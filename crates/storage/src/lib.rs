@@ -30,7 +30,8 @@ mod zeros;
 pub use error::{Faults, StorageError, count_damage};
 pub use log_db::{LogBounds, LogDb, LogRecord};
 pub use point_db::{
-    DAMAGED_POINTS_ADVICE, DUMP_FILE, DenseVectors, PointDb, ReadView, ShardBatch, ShardStore, verify_dump,
+    DAMAGED_POINTS_ADVICE, DUMP_FILE, DenseVectors, PointDb, ReadView, ShardBatch, ShardStore, SortedPoints,
+    verify_dump,
 };
 pub use rocks::{DbMemory, DbSettings, free_bytes};
 pub use state_machine::{APPLY_BYTES_MAX, Committed, Position, StateMachine};

@@ -10,7 +10,7 @@
 //!   read without the others.
 //!
 //! The points of one shard are in `shard_store`, changes of them in `batch`, consistent scans in `view`, files with a whole
-//! shard in `dump`, what is left of a damaged one in `salvage`, and a database without damaged tables in `renewal`.
+//! shard in `dump`, the loading of an empty shard in `bulk`, what is left of a damaged one in `salvage`, and a database without damaged tables in `renewal`.
 //! `reclaim` frees the disk space of what was deleted, and `erase_deleted` erases all of it on request. `vector_reads`
 //! serves the searches that rescore from this database.
 //!
@@ -19,6 +19,7 @@
 
 mod batch;
 mod blob_files;
+mod bulk;
 mod dump;
 mod erase_deleted;
 mod reclaim;
@@ -30,14 +31,14 @@ mod vector_reads;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
+use std::fs::{self, File};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Condvar, Mutex, RwLock};
 use quiver_model::ShardId;
-use rocksdb::{Cache, DBCompressionType, Range, WriteBatch};
+use rocksdb::{Cache, DBCompressionType, Options, Range, WriteBatch};
 
 use crate::error::{Faults, StorageError};
 use crate::rocks::{DB_FOLDER, DbMemory, DbSettings, Rocks, Schema, common_options, family_options, from_io};
@@ -48,6 +49,7 @@ use shard_store::ShardCopy;
 use vector_reads::Locations;
 
 pub use batch::ShardBatch;
+pub use bulk::SortedPoints;
 pub use dump::{DUMP_FILE, verify_dump};
 pub use shard_store::ShardStore;
 pub use vector_reads::DenseVectors;
@@ -131,6 +133,8 @@ impl PointDb {
         let is_damaged = folder.join(DAMAGED_FILE).exists();
         let open = || Rocks::open(folder, settings, schema(settings, !is_damaged));
         let points = PointDb::over(zeros::open_without_zeros(&folder.join(DB_FOLDER), &open)?)?;
+        // Usually there is none.
+        let _ = fs::remove_dir_all(folder.join(bulk::DIRECTORY));
         points.store.remove_unused_copies()?;
         if is_damaged {
             points.damaged("corruption was found earlier, so deleting points does not free disk space".to_owned());
@@ -413,25 +417,35 @@ fn schema(settings: &DbSettings, compacts: bool) -> Schema {
     // RocksDB reads blobs one at a time, so a scan of vectors is fast only if the kernel reads ahead.
     options.set_advise_random_on_open(false);
     let families = FAMILIES.map(|name| {
-        // Vectors are read from the indexes, or through `vector_reads`.
-        let mut family = family_options(settings, (name != VECTORS).then_some(&cache), name == IDS || name == PAYLOADS);
+        let mut family = table_options(name, settings, Some(&cache));
         family.set_disable_auto_compactions(!compacts);
         family.set_level_zero_file_num_compaction_trigger(NEW_TABLES_MAX);
         family.add_compact_on_deletion_collector_factory(0, 0, DELETIONS_COMPACTED_FROM);
         if name == VECTORS {
-            // Floats hardly compress.
-            family.set_compression_type(DBCompressionType::None);
             family.set_enable_blob_files(true);
             family.set_min_blob_size(BLOB_BYTES_MIN);
             family.set_enable_blob_gc(true);
             family.set_blob_gc_age_cutoff(BLOB_GC_AGE_CUTOFF);
             family.set_blob_gc_force_threshold(BLOB_GC_FORCED_FROM);
-        } else {
-            family.set_compression_type(DBCompressionType::Lz4);
         }
         (name, family)
     });
     Schema { families: families.into(), options, damaged_advice: DAMAGED_POINTS_ADVICE }
+}
+
+/// Returns the position of a column family in [`FAMILIES`].
+fn family_number(family: &'static str) -> usize {
+    FAMILIES.iter().take_while(|other| **other != family).count()
+}
+
+/// Returns the options that decide how the tables of a column family are written and read.
+fn table_options(family: &str, settings: &DbSettings, cache: Option<&Cache>) -> Options {
+    // Vectors are read from the indexes, or through `vector_reads`.
+    let mut options =
+        family_options(settings, cache.filter(|_| family != VECTORS), family == IDS || family == PAYLOADS);
+    // Floats hardly compress.
+    options.set_compression_type(if family == VECTORS { DBCompressionType::None } else { DBCompressionType::Lz4 });
+    options
 }
 
 /// The ranges of a copy's keys in a column family.

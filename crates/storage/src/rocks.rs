@@ -70,7 +70,7 @@ pub(crate) struct Rocks {
     pub(crate) db: DB,
     /// For a second instance, that of the first.
     folder: PathBuf,
-    reserve_bytes: u64,
+    pub(crate) settings: DbSettings,
     damaged_advice: &'static str,
     faults: Faults,
     /// Of a second instance. After `db`, so that they are removed when it is closed.
@@ -175,7 +175,7 @@ impl Rocks {
         let rocks = Rocks {
             db,
             folder: db_folder,
-            reserve_bytes: settings.reserve_bytes,
+            settings: *settings,
             damaged_advice: advice,
             faults: Faults::default(),
             links: None,
@@ -219,7 +219,7 @@ impl Rocks {
         Ok(Rocks {
             db,
             folder: self.folder.clone(),
-            reserve_bytes: 0,
+            settings: DbSettings { reserve_bytes: 0, ..self.settings },
             damaged_advice: self.damaged_advice,
             faults: self.faults.clone(),
             links: Some(links),
@@ -273,7 +273,7 @@ impl Rocks {
 
     /// Bytes of the device that others should leave free.
     pub(crate) fn reserve_bytes(&self) -> u64 {
-        self.reserve_bytes
+        self.settings.reserve_bytes
     }
 
     /// Fails while less than the reserve is free on the device. What `makes_room` may use up half of it.
@@ -288,7 +288,7 @@ impl Rocks {
         makes_room: impl FnOnce() -> bool,
     ) -> Result<(), StorageError> {
         let free = free_bytes(folder).map_err(|error| from_io(folder, &error))?;
-        match free >= self.reserve_bytes || (free >= self.reserve_bytes / 2 && makes_room()) {
+        match free >= self.reserve_bytes() || (free >= self.reserve_bytes() / 2 && makes_room()) {
             true => Ok(()),
             false => Err(StorageError::OutOfDisk { path: folder.to_owned() }),
         }
@@ -296,7 +296,7 @@ impl Rocks {
 
     /// Free bytes on the device beyond the reserve; 0 if nobody knows.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        self.free_bytes().saturating_sub(self.reserve_bytes)
+        self.free_bytes().saturating_sub(self.reserve_bytes())
     }
 
     /// Free bytes on the device, the reserve included; 0 if nobody knows.

@@ -155,6 +155,12 @@ pub(crate) fn decode_vector(bytes: &[u8]) -> Result<Vector, DecodeError> {
     }
 }
 
+/// Returns `None` for any other kind of vector, without decoding it.
+pub(crate) fn decode_dense(bytes: &[u8]) -> Option<Vec<f32>> {
+    let (&kind, numbers) = checked_version(bytes).ok()?.split_first()?;
+    (kind & SHAPE_MASK == SHAPE_DENSE).then(|| decode_values(kind & !SHAPE_MASK, numbers).ok())?
+}
+
 /// Returns the length of a stored dense vector.
 pub(crate) fn dense_bytes(dimensions: usize, bytes_per_dimension: usize) -> usize {
     2 + dimensions * bytes_per_dimension

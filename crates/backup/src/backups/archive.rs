@@ -319,15 +319,15 @@ impl Archive {
         async move { place.read(path, state.size).await }
     }
 
-    /// Downloads indexes into `file`.
-    pub(super) async fn fetch_indexes(
+    /// Returns the tar file of indexes.
+    pub(super) fn read_indexes(
         &self,
         cluster: &str,
         group: ShardId,
         indexes: Indexes,
-        file: &FilePath,
-    ) -> Result<(), Error> {
-        self.place().download(indexes.path(cluster, group), indexes.size, file).await.map_err(failed)
+    ) -> impl Future<Output = io::Result<Chunks>> + use<> {
+        let (place, path) = (self.place().clone(), indexes.path(cluster, group));
+        async move { place.read(path, indexes.size).await }
     }
 
     /// Stores a backup, which exists from then on.
@@ -659,9 +659,8 @@ mod tests {
             assert_eq!(archive.of_group(CLUSTER, GROUP).await.unwrap().removed, Some(removed));
         }
         assert_eq!(archive.segment(CLUSTER, GROUP, second).await.unwrap(), records(5..8));
-        let back = folder.path().join("back");
-        archive.place().download(state.path(CLUSTER, GROUP), state.size, &back).await.unwrap();
-        assert!(std::fs::read(&back).unwrap() == std::fs::read(&dump).unwrap());
+        let read = archive.read_state(CLUSTER, GROUP, state).await.unwrap().try_concat().await.unwrap();
+        assert!(read == std::fs::read(&dump).unwrap());
 
         let path = folder.path().join("archive").join(second.path(CLUSTER, GROUP).to_string());
         let whole = std::fs::read(&path).unwrap();
@@ -726,14 +725,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_state_is_fetched_in_parts() {
-        let folder = tempfile::tempdir().unwrap();
         let whole = [vec![1; 10 << 20], vec![2; 5]].concat();
         let archive = Archive::open(&BackupPlace::S3(bucket_of(whole.clone()).await), "", None).unwrap();
         let at = Timestamp(11);
         let state = State { index: 6, at, named_at: at, is_backdated: false, size: whole.len() as u64 };
-        let file = folder.path().join("state");
-        archive.place().download(state.path(CLUSTER, GROUP), state.size, &file).await.unwrap();
-        assert!(std::fs::read(&file).unwrap() == whole);
+        assert!(archive.read_state(CLUSTER, GROUP, state).await.unwrap().try_concat().await.unwrap() == whole);
     }
 
     #[tokio::test]

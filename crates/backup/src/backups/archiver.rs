@@ -39,7 +39,7 @@ const LOG_PER_STATE: u64 = 4;
 const LOG_BYTES_MIN: u64 = 256 << 20;
 const SEGMENTS_MAX: u64 = 10_000;
 
-/// How long it is waited between two looks at what is archived: a quarter of the wait so far, but at least and at most this.
+/// How long it is waited between two looks at what is archived: a sixteenth of the wait so far, but at least and at most this.
 const POLL_MIN: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_secs(5);
 /// How long another node may take to say what it has archived.
@@ -484,29 +484,33 @@ impl Backups {
         let Some(Led { epoch, log, state: last, .. }) = archiving.known(shard) else { return Ok(()) };
         let folder = Arc::new(self.snapshots.store.new_folder(last.bytes)?);
         let (into, call) = (Arc::clone(&folder), self.control.begin_request()?);
-        let index = blocking(move || {
-            // A shutdown waits for this, for a while.
-            let _call = call;
+        // A shutdown waits for the call, for a while.
+        let (index, source, call) = blocking(move || {
             let index = source.export(into.path())?.ok_or_else(|| failed("a shard has no state yet"))?;
-            // Cleaning deletes the indexes from before a state, so new ones follow it. They only save time.
-            if let LedGroup::Shard(running) = &source
-                && !running.shard().graph_names().is_empty()
-            {
-                let _ = running.checkpoint();
-            }
-            Ok(index)
+            Ok((index, source, call))
         })
         .await?;
         // Read after the export: all that is in the state was sent before.
         let (at, file) = (own_time(), folder.path().join(DUMP_FILE));
-        let state = archiving.archive.put_state(&self.own_directory().await?, shard, (at, index), &file).await?;
-        if let Some(led) = archiving.led.lock().get_mut(&shard).filter(|led| led.epoch == epoch) {
-            led.indexes = ArchivedIndexes::default();
-            let (log_bytes, segment_count) = (log.bytes, log.segment_count);
-            led.state =
-                ArchivedState { end: index + 1, bytes: state.size, is_outdated: false, log_bytes, segment_count };
-        }
-        Ok(())
+        // Cleaning deletes the indexes from before a state, so new ones follow it. They only save time.
+        let checkpoint = blocking(move || {
+            let _call = call;
+            match source {
+                LedGroup::Shard(running) if !running.shard().graph_names().is_empty() => Ok(running.checkpoint()?),
+                _ => Ok(()),
+            }
+        });
+        let upload = async {
+            let state = archiving.archive.put_state(&self.own_directory().await?, shard, (at, index), &file).await?;
+            if let Some(led) = archiving.led.lock().get_mut(&shard).filter(|led| led.epoch == epoch) {
+                led.indexes = ArchivedIndexes::default();
+                let (log_bytes, segment_count) = (log.bytes, log.segment_count);
+                led.state =
+                    ArchivedState { end: index + 1, bytes: state.size, is_outdated: false, log_bytes, segment_count };
+            }
+            Ok(())
+        };
+        futures::future::join(checkpoint, upload).await.1
     }
 
     /// How far the groups that this node leads are archived. Begins to archive the rest at once.
@@ -666,7 +670,7 @@ impl Backups {
     /// `begin`: of the wait.
     async fn pause(&self, begin: Instant) -> Result<(), Error> {
         self.control.check_serving()?;
-        tokio::time::sleep((begin.elapsed() / 4).clamp(POLL_MIN, POLL_MAX)).await;
+        tokio::time::sleep((begin.elapsed() / 16).clamp(POLL_MIN, POLL_MAX)).await;
         Ok(())
     }
 }

@@ -4,7 +4,7 @@
 //! the state and can be updated more often. They only save time, so no failure here stops a backup or a restore.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufWriter, Write};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -16,6 +16,8 @@ use quiver_shard::ImageGraphs;
 use super::archive::{Archived, Indexes};
 use super::replay::Replay;
 use super::{ArchivedShard, Archiving, blocking, failed};
+use crate::download::Download;
+use crate::objects::CHUNK_BYTES;
 use crate::{Backups, Error};
 
 /// The names in the temporary directory.
@@ -114,11 +116,12 @@ impl Replay<'_> {
     /// Puts archived indexes into the empty directory `image`, and returns whether that has worked.
     pub(super) fn fetch_indexes(&self, shard: ShardId, indexes: Indexes, image: &Path) -> bool {
         let fetch = || {
-            let folder = self.backups.snapshots.store.new_folder(2 * indexes.size)?;
-            let (file, unpacked) = (folder.path().join(TAR_FILE), folder.path().join(IMAGE_FOLDER));
-            self.runtime.block_on(self.archive.fetch_indexes(self.cluster, shard, indexes, &file))?;
+            let folder = self.backups.snapshots.store.new_folder(indexes.size)?;
+            let (unpacked, is_wanted) = (folder.path().join(IMAGE_FOLDER), || self.backups.control.is_serving());
+            let tar =
+                Download::start(self.archive.read_indexes(self.cluster, shard, indexes), &self.runtime, &is_wanted);
             // They are unpacked elsewhere first, so that an error leaves no part of them in `image`.
-            unpack(&file, &unpacked).and_then(|()| fs::rename(&unpacked, image)).map_err(failed)
+            unpack(tar, &unpacked).and_then(|()| fs::rename(&unpacked, image)).map_err(failed)
         };
         let report = |error: &Error| tracing::warn!(%shard, %error, "cannot read the archived indexes of a shard, so they are rebuilt");
         fetch().inspect_err(report).is_ok()
@@ -126,13 +129,14 @@ impl Replay<'_> {
 }
 
 /// Extracts plain files only, and ignores their directories.
-fn unpack(file: &Path, image: &Path) -> io::Result<()> {
+fn unpack(tar: Download<'_>, image: &Path) -> io::Result<()> {
     fs::create_dir(image)?;
-    for entry in tar::Archive::new(File::open(file)?).entries()? {
+    for entry in tar::Archive::new(tar).entries()? {
         let mut entry = entry?;
         let name = entry.path()?.file_name().map(|name| image.join(name));
         if let Some(path) = name.filter(|_| entry.header().entry_type().is_file()) {
-            io::copy(&mut entry, &mut File::create(path)?)?;
+            let mut file = BufWriter::with_capacity(CHUNK_BYTES, File::create(path)?);
+            io::copy(&mut entry, &mut file).and_then(|_| file.flush())?;
         }
     }
     Ok(())

@@ -16,7 +16,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use quiver_cluster::{ColdCommand, ColdPart, ColdShard, Counts, Image, ImageName, MetaState, NodeId, PartKey};
+use quiver_cluster::{
+    COLD_DATA_FORMAT, ColdCommand, ColdPart, ColdShard, Counts, Image, ImageName, MetaState, NodeId, PartKey,
+};
 use quiver_control::own_time;
 use quiver_engine::Reach;
 use quiver_engine::read::LINEARIZABLE;
@@ -24,6 +26,7 @@ use quiver_model::collection::{CollectionConfig, CollectionName};
 use quiver_model::datetime::Timestamp;
 use quiver_model::vector::Incarnation;
 use quiver_model::{ShardId, VectorName};
+use quiver_runtime::timing::RECOVERY_INDEX_TIMEOUT;
 use uuid::Uuid;
 
 use crate::snapshots::KeyHeader;
@@ -32,9 +35,8 @@ use crate::{EngineError, Error, Snapshots};
 /// This follows the node's ID in the temporary name.
 const MARK: &str = "-images-";
 
-/// A restore waits this long for the archive, plus the time that its images take at this rate.
+/// A restore waits this long for the archive, plus the [`slow_transfer_time`].
 const ARCHIVE_WAIT: Duration = Duration::from_secs(10);
-const ARCHIVE_BYTES_PER_S: u64 = 10 << 20;
 
 /// The images of one collection.
 #[derive(Default)]
@@ -71,7 +73,7 @@ impl Snapshots {
         let name = CollectionName::restoring(&token);
         let Err(error) = self.install_as(name.as_str(), config, keys, images).await else { return Ok(Some(name)) };
         self.control.check_serving()?;
-        tracing::warn!(%error, "cannot install the images of a restore, so it takes longer");
+        tracing::info!(%error, "cannot install the images of a restore, so it takes longer");
         self.drop_temporaries(&[name]).await.map(|()| None)
     }
 
@@ -84,8 +86,10 @@ impl Snapshots {
     ) -> Result<(), Error> {
         let control = &self.control;
         if self.large_shards_on(control.nodes_that_answer().await, Vec::new()).await.is_none() {
-            return Err(EngineError::Unavailable { why: "a node has not been updated".to_owned() }.into());
+            let why = "a node does not respond, or has not been updated".to_owned();
+            return Err(EngineError::Unavailable { why }.into());
         }
+        control.check_data_format(COLD_DATA_FORMAT, "restores that install images").await?;
         let (state, mut published) = (control.state(), self.offers.publisher());
         let mut cold_shard = |key: &PartKey, range: usize| {
             let image = offers.remove(&(key.clone(), range)).map(|offer| {
@@ -108,7 +112,11 @@ impl Snapshots {
 
         let (shards, state) = (self.engine.collection(name)?.shards.clone(), control.state());
         let origins: Vec<(ShardId, &Image)> = shards.iter().filter_map(|id| Some((*id, state.origin(*id)?))).collect();
-        try_join_all(origins.iter().map(|(shard, _)| control.wait_for_all_founders(*shard))).await?;
+        let founded = try_join_all(origins.iter().map(|(shard, _)| control.wait_for_all_founders(*shard)));
+        let too_slow = |_| EngineError::Unavailable { why: "the nodes have not loaded the images in time".to_owned() };
+        tokio::time::timeout(RECOVERY_INDEX_TIMEOUT + slow_transfer_time(&origins), founded)
+            .await
+            .map_err(too_slow)??;
         // Founders that do not respond count as done, so only this proves that the groups work.
         let pass = |route| self.engine.barrier(route, LINEARIZABLE);
         self.engine.read_part(name, Reach::All, LINEARIZABLE, pass).await?;
@@ -122,11 +130,9 @@ impl Snapshots {
     /// The logs of the new shards are of no use to the archive until it has their states. A broken archive must not prevent a restore.
     async fn wait_for_archive(&self, origins: &[(ShardId, &Image)]) {
         let Some(storage) = self.cold_storage.get() else { return };
-        let bytes: u64 = origins.iter().map(|(_, image)| image.size).sum();
         let archived =
             (storage.wait_until_archived)(origins.iter().map(|(id, image)| (*id, image.index + 1)).collect());
-        let outcome =
-            tokio::time::timeout(ARCHIVE_WAIT + Duration::from_secs(bytes / ARCHIVE_BYTES_PER_S), archived).await;
+        let outcome = tokio::time::timeout(ARCHIVE_WAIT + slow_transfer_time(origins), archived).await;
         if !matches!(outcome, Ok(Ok(()))) {
             let text =
                 "the archive does not have the restored shards yet, so backups do not cover their writes until it has";
@@ -134,6 +140,13 @@ impl Snapshots {
             self.engine.warn(text.to_owned());
         }
     }
+}
+
+/// Returns how long a slow but working disk or network takes for these images.
+fn slow_transfer_time(origins: &[(ShardId, &Image)]) -> Duration {
+    const BYTES_PER_S: u64 = 10 << 20;
+    const PER_IMAGE: Duration = Duration::from_millis(500);
+    origins.iter().map(|(_, image)| PER_IMAGE + Duration::from_secs(image.size / BYTES_PER_S)).sum()
 }
 
 /// Returns the parts of a cold collection with these keys. `shard` gets the key and the range of each shard.

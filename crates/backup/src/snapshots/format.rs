@@ -41,7 +41,7 @@ use quiver_model::payload::{PAYLOAD_DEPTH_MAX, depth_of};
 use quiver_model::vector::split_stored_name;
 use quiver_model::write::UpsertMode;
 use quiver_model::{NamedVectors, Path, Point, PointId, PointOp, Vector, VectorName};
-use quiver_shard::{GraphPart, ImageGraphs, PointsView, Shard, decode_plain_vectors, encode_command};
+use quiver_shard::{GraphPart, ImageGraphs, PointsView, Shard, decode_plain_vectors, encode_command, upserted_points};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -572,7 +572,7 @@ impl<R: Read> Reader<R> {
         })
     }
 
-    /// Lets the reader verify only the checksums of the points, which must then not be used.
+    /// Lets the reader verify only the checksums and the number of the points, which must then not be used.
     pub(super) fn skim(&mut self) {
         self.decodes_points = false;
     }
@@ -583,6 +583,30 @@ impl<R: Read> Reader<R> {
         R: io::Seek,
     {
         self.input.stream_position()
+    }
+
+    /// After an [`Item::Seal`], this lets a reader that skims pass over the blocks of that shard. It only counts their points, so whoever
+    /// loads them has to verify them.
+    pub(super) fn skip_sealed(&mut self) -> Result<(), SnapshotError>
+    where
+        R: io::Seek,
+    {
+        /// A block of points begins with their number, within this many bytes.
+        const START_BYTES: u32 = 16;
+        while !self.decodes_points {
+            let (mut header, mut start) = ([0; 9], Vec::new());
+            self.input.read_exact(&mut header).map_err(cut_off)?;
+            let [kind @ (KIND_POINTS | KIND_SEALED), a, b, c, d, ..] = header else {
+                return Ok(self.input.seek_relative(-(header.len() as i64))?);
+            };
+            let length = u32::from_le_bytes([a, b, c, d]);
+            self.input.by_ref().take(length.min(START_BYTES).into()).read_to_end(&mut start)?;
+            if kind == KIND_POINTS {
+                self.check_points(&start)?;
+            }
+            self.input.seek_relative(i64::from(length) - start.len() as i64)?;
+        }
+        Ok(())
     }
 
     pub(super) fn contents(&self) -> &Contents {
@@ -639,10 +663,12 @@ impl<R: Read> Reader<R> {
         let (Some(header), Some(place)) = (&self.collection, &self.place) else {
             return Err(SnapshotError::Damaged("it has points outside any shard"));
         };
+        let no_points = || SnapshotError::Damaged("a block holds no points");
         if !self.decodes_points {
+            self.point_count = self.point_count.saturating_add(upserted_points(command).ok_or_else(no_points)? as u64);
             return Ok(());
         }
-        let points = decode_plain_vectors(command).ok_or(SnapshotError::Damaged("a block holds no points"))?;
+        let points = decode_plain_vectors(command).ok_or_else(no_points)?;
         self.point_count += points.len() as u64;
         for (id, mut vectors) in points {
             if shard_of_slot(id.hash_slot(), place.range_count) != place.range {
@@ -675,7 +701,7 @@ impl<R: Read> Reader<R> {
         if self.collection.is_none() && !matches!(self.contents, Contents::Node { .. }) {
             return Err(SnapshotError::Damaged("it holds no collection"));
         }
-        if self.decodes_points && *content != self.point_count.to_le_bytes() {
+        if *content != self.point_count.to_le_bytes() {
             return Err(SnapshotError::Damaged("points are missing"));
         }
         match self.input.read(&mut [0])? {

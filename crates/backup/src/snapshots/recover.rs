@@ -392,8 +392,8 @@ pub(super) fn check_fits<'a>(
     }
 }
 
-/// Reads and checks the whole file, so that nothing of a damaged one is recovered. Points that go into a temporary collection are decoded
-/// only while that is filled.
+/// Checks the whole file, so that nothing of a damaged one is recovered. Points that go into a temporary collection are decoded only while
+/// that is filled, and sealed shards are read only then.
 pub async fn checked(path: &Path, checksum: Option<String>) -> Result<SnapshotContents, Error> {
     let path = path.to_owned();
     joined(task::spawn_blocking(move || check(&path, checksum.as_deref())).await)
@@ -407,12 +407,16 @@ fn check(path: &Path, checksum: Option<&str>) -> Result<SnapshotContents, Error>
         }
     }
     let mut collections: Vec<(CollectionHeader, Vec<Section>)> = Vec::new();
-    let mut reader = open(path)?;
+    // The buffer is small, because most blocks may be skipped.
+    let mut reader = Reader::new(BufReader::new(File::open(path).map_err(SnapshotError::from)?))?;
     if !matches!(reader.contents(), Contents::PartialShard { .. }) {
         reader.skim();
     }
     let mut start = 0;
     while let Some(item) = reader.next_item()? {
+        if matches!(item, Item::Seal(_)) {
+            reader.skip_sealed()?;
+        }
         let end = reader.offset().map_err(failed)?;
         match (item, collections.last_mut()) {
             (Item::Collection(header), _) => collections.push((*header, Vec::new())),
@@ -455,7 +459,7 @@ fn digest(path: &Path) -> std::io::Result<String> {
 fn items_of(path: &Path) -> ReadItems {
     let path = path.to_owned();
     Box::new(move |show| {
-        let mut reader = open(&path)?;
+        let mut reader = Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))?;
         while let Some(item) = reader.next_item()? {
             if !matches!(item, Item::Seal(_) | Item::Sealed) {
                 show(item)?;
@@ -463,8 +467,4 @@ fn items_of(path: &Path) -> ReadItems {
         }
         Ok(())
     })
-}
-
-fn open(path: &Path) -> Result<Reader<BufReader<File>>, SnapshotError> {
-    Reader::new(BufReader::with_capacity(READ_BYTES, File::open(path)?))
 }

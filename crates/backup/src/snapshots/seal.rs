@@ -11,6 +11,7 @@ use std::io::{self, Read, Write};
 use std::sync::mpsc;
 use std::thread;
 
+use futures::executor::block_on;
 use quiver_cluster::{NodeId, PartKey};
 use quiver_model::{CollectionConfig, PointVersion};
 use quiver_shard::ImageLoader;
@@ -18,6 +19,7 @@ use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
+use tokio::sync::Semaphore;
 
 use super::SnapshotError;
 use super::format::{KIND_POINTS, KIND_SEAL, KIND_SEALED, read_block, write_block};
@@ -178,7 +180,12 @@ pub(crate) fn load_sealed(
     is_wanted: &dyn Fn() -> bool,
     loader: &mut ImageLoader,
 ) -> Result<(), SnapshotError> {
-    let (mut cipher, store, (batches, to_commit)) = (key.cipher()?, loader.store().clone(), mpsc::sync_channel(1));
+    /// So much is read ahead while a table file is synced.
+    const AHEAD_BYTES_MAX: usize = 32 << 20;
+    let (mut cipher, store) = (key.cipher()?, loader.store().clone());
+    let room = &Semaphore::new(AHEAD_BYTES_MAX);
+    let (sender, to_commit) = mpsc::channel();
+    let mut sender = Some(sender);
     cipher.label(&read_block(input)?.1)?;
     let mut read = move || {
         while is_wanted() {
@@ -187,11 +194,17 @@ pub(crate) fn load_sealed(
                 (_, sealed) => (Vec::new(), sealed),
             };
             match postcard::take_from_bytes(cipher.decrypt(&points, &mut sealed)?).or(Err(BROKEN))? {
-                // This fails only after a commit has, whose error is returned instead.
                 (Piece::Versions(versions), _) => {
-                    batches.send(loader.batch_of(config, &points, &versions)?).or(Err(BROKEN))?
+                    let permit = block_on(room.acquire_many(points.len().min(AHEAD_BYTES_MAX) as u32));
+                    let queued = (loader.points_of(config, &points, &versions)?, permit);
+                    // Sending fails only after a commit has, whose error is returned instead.
+                    sender.as_ref().ok_or(BROKEN)?.send(queued).or(Err(BROKEN))?
                 }
-                (Piece::File(name), mut bytes) => loader.add(&name, bytes.len() as u64, &mut bytes)?,
+                (Piece::File(name), mut bytes) => {
+                    // No more points follow, so their last tables are synced while the files are written.
+                    sender = None;
+                    loader.add(&name, bytes.len() as u64, &mut bytes)?
+                }
                 (Piece::End, _) => return if input.read(&mut [0])? == 0 { Ok(()) } else { Err(BROKEN) },
             }
         }
@@ -199,7 +212,7 @@ pub(crate) fn load_sealed(
     };
     // Committing a block takes about as long as preparing the next one.
     thread::scope(|scope| {
-        let commit = move || to_commit.into_iter().try_for_each(|batch| store.commit(batch));
+        let commit = move || store.commit_sorted(&mut to_commit.into_iter().map(|(points, _permit)| points));
         let committing = thread::Builder::new().name("restoring".to_owned()).spawn_scoped(scope, commit)?;
         let outcome = read();
         drop(read);

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 
 use quiver_model::{CollectionConfig, PointVersion};
-use quiver_storage::{DUMP_FILE, PointHead, ShardBatch, ShardStore, StorageError};
+use quiver_storage::{DUMP_FILE, PointHead, ShardStore, SortedPoints, StorageError};
 
 use super::checkpoint::storage_error;
 use super::image::{import_checkpoint, place_in_checkpoint};
@@ -57,23 +57,23 @@ impl ImageLoader {
         import_checkpoint(image, &self.index_dir).map_err(|error| storage_error(&self.index_dir, &error))
     }
 
-    /// Returns the batch that stores a block of a snapshot, with the [versions](crate::PointsView::versions) of its points.
-    pub fn batch_of(
+    /// Returns the points of a block of a snapshot, with their [versions](crate::PointsView::versions).
+    pub fn points_of(
         &self,
         config: &CollectionConfig,
         upsert: &[u8],
         versions: &[[PointVersion; 2]],
-    ) -> Result<ShardBatch, StorageError> {
+    ) -> Result<SortedPoints, StorageError> {
         let points = plain_upsert(upsert, |id, vectors, payload: &[u8]| (id, vectors, payload));
         let invalid = || StorageError::Failed { path: DUMP_FILE.into(), what: "a block has other points".to_owned() };
         let points = points.filter(|points| points.len() == versions.len()).ok_or_else(invalid)?;
-        let mut batch = self.store.batch();
+        // Keys and the indices of sparse vectors take more room than in the block.
+        let mut sorted = self.store.sorted_points(2 * upsert.len());
         for ((id, vectors, payload), &[version, vectors_version]) in points.iter().zip(versions) {
-            batch.put_head(id, &PointHead { version, vectors_version });
-            batch.put_payload_json(id, payload);
-            vectors.iter().for_each(|(name, vector)| batch.put_vector(id, &config.stored_name(name), vector));
+            let vectors = vectors.iter().map(|(name, vector)| (config.stored_name(name), vector)).collect();
+            sorted.push(id, &PointHead { version, vectors_version }, payload, vectors);
         }
-        Ok(batch)
+        Ok(sorted)
     }
 
     /// Returns the store, for a caller that writes the points itself.

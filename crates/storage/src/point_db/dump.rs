@@ -9,9 +9,9 @@ use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Take, Write};
 use std::path::{Path, PathBuf};
 
-use rocksdb::{DBRawIterator, WriteBatch};
+use rocksdb::DBRawIterator;
 
-use super::{FAMILIES, META, ReadView, ShardStore, bytes_from_stored, keys, ranges};
+use super::{FAMILIES, META, ReadView, ShardStore, bytes_from_stored, family_number, keys, ranges};
 use crate::StorageError;
 use crate::rocks::{bounds, from_io};
 
@@ -22,8 +22,6 @@ const MAGIC: &[u8; 8] = b"QVRDUMP\x01";
 const BLOCK_BYTES: usize = 1 << 20;
 /// Bytes written between two looks at the free space.
 const SPACE_CHECK_BYTES: usize = 16 << 20;
-/// Bytes written to the database at once.
-const BATCH_BYTES: usize = 4 << 20;
 
 const ADVICE: &str = "The snapshot will be transferred again";
 
@@ -56,7 +54,7 @@ impl ReadView<'_> {
         let mut blocks = BlockWriter::new(File::create(&path).map_err(failed)?).map_err(failed)?;
         let (store, rocks) = (self.store, &self.store.store.rocks);
         let mut unchecked = SPACE_CHECK_BYTES;
-        for (family_number, family) in FAMILIES.iter().enumerate() {
+        for family in &FAMILIES {
             for (start, end) in ranges(store.prefix, family) {
                 let mut raw: DBRawIterator<'_> =
                     self.snapshot.raw_iterator_cf_opt(rocks.family(family), bounds(start, end));
@@ -69,7 +67,7 @@ impl ReadView<'_> {
                         check()?;
                         unchecked = 0;
                     }
-                    blocks.record(family_number as u8, &key, value).map_err(failed)?;
+                    blocks.record(family, &key, value).map_err(failed)?;
                     raw.next();
                 }
                 raw.status().map_err(|error| rocks.error(&error))?;
@@ -93,15 +91,7 @@ impl ShardStore {
     }
 
     fn load_blocks(&self, blocks: BlockReader<impl Read>, position: Option<&[u8]>) -> Result<(), StorageError> {
-        let mut batch = WriteBatch::default();
-        self.each_record(blocks, position, |family, key, value| {
-            batch.put_cf(self.store.rocks.family(family), key, value);
-            if batch.size_in_bytes() >= BATCH_BYTES {
-                self.store.write(std::mem::take(&mut batch))?;
-            }
-            Ok(())
-        })?;
-        self.store.write(batch)
+        self.bulk_load(|load| self.each_record(blocks, position, |family, key, value| load.put(family, &key, value)))
     }
 
     /// Replaces all data of the shard by what [`ReadView::dump`] wrote into `folder` at `position`, atomically. It
@@ -157,7 +147,15 @@ pub fn verify_dump(input: &mut dyn Read, len: u64) -> Result<(), StorageError> {
     Ok(())
 }
 
-fn split_record<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8], &'a [u8])> {
+/// No key or value comes near 4 GiB, which is RocksDB's limit too.
+pub(super) fn push_record(records: &mut Vec<u8>, family: &'static str, key: &[u8], value: &[u8]) {
+    records.push(family_number(family) as u8);
+    [key, value].iter().for_each(|bytes| records.extend_from_slice(&(bytes.len() as u32).to_le_bytes()));
+    records.extend_from_slice(key);
+    records.extend_from_slice(value);
+}
+
+pub(super) fn split_record<'a>(rest: &mut &'a [u8]) -> Option<(u8, &'a [u8], &'a [u8])> {
     let (family_number, after) = rest.split_first()?;
     let (key_len, after) = after.split_first_chunk()?;
     let (value_len, after) = after.split_first_chunk()?;
@@ -179,13 +177,8 @@ impl BlockWriter {
         Ok(BlockWriter { out, content: Vec::new() })
     }
 
-    fn record(&mut self, family_number: u8, key: &[u8], value: &[u8]) -> io::Result<()> {
-        let len = |len: usize| u32::try_from(len).map(u32::to_le_bytes).map_err(io::Error::other);
-        self.content.push(family_number);
-        self.content.extend_from_slice(&len(key.len())?);
-        self.content.extend_from_slice(&len(value.len())?);
-        self.content.extend_from_slice(key);
-        self.content.extend_from_slice(value);
+    fn record(&mut self, family: &'static str, key: &[u8], value: &[u8]) -> io::Result<()> {
+        push_record(&mut self.content, family, key, value);
         if self.content.len() >= BLOCK_BYTES { self.block() } else { Ok(()) }
     }
 

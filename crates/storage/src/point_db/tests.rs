@@ -16,7 +16,7 @@ fn settings() -> DbSettings {
     DbSettings { block_cache_bytes: 1 << 20, memtable_bytes: 4 << 20, reserve_bytes: 0 }
 }
 
-fn open(folder: &Path) -> PointDb {
+pub(super) fn open(folder: &Path) -> PointDb {
     PointDb::open(folder, &settings()).unwrap()
 }
 
@@ -29,22 +29,22 @@ fn payload(number: u64) -> Payload {
     Payload(json!({ "n": number, "text": "grün" }).as_object().unwrap().clone())
 }
 
-fn vector(first: f32, dim: usize) -> Vector {
+pub(super) fn vector(first: f32, dim: usize) -> Vector {
     // With fractions, so that no smaller number type is exact.
     Vector::Dense((0..dim).map(|i| first + i as f32 + 0.1).collect())
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-struct ModelPoint {
+pub(super) struct ModelPoint {
     head: Option<(u64, u64)>,
     payload: Payload,
-    vectors: NamedVectors,
+    pub(super) vectors: NamedVectors,
 }
 
 type Model = BTreeMap<PointId, ModelPoint>;
 
 /// Everything a shard has, read through a view and point by point: both must be equal.
-fn contents(store: &ShardStore) -> Model {
+pub(super) fn contents(store: &ShardStore) -> Model {
     let view = store.view();
     let mut model = Model::new();
     for item in view.iter_heads(None) {
@@ -162,7 +162,7 @@ fn change_both(change: &Change, version: u64, batch: &mut ShardBatch, model: &mu
 
 /// A copy of the files, roughly as a killed process leaves them. File deletions are disabled meanwhile and the manifest
 /// is copied first, so that a concurrent compaction does not remove files that it lists.
-fn crashed_copy(folder: &Path, db: &PointDb) -> TempDir {
+pub(super) fn crashed_copy(folder: &Path, db: &PointDb) -> TempDir {
     db.store.rocks.db.disable_file_deletions().unwrap();
     let copy = copy_of(folder);
     db.store.rocks.db.enable_file_deletions().unwrap();
@@ -764,7 +764,7 @@ fn values_of_a_newer_format_are_refused() {
 }
 
 /// A shard with points, payloads, vectors and entries, and its position.
-fn filled(store: &ShardStore, points: u64) {
+pub(super) fn filled(store: &ShardStore, points: u64) {
     let mut batch = store.batch();
     for number in 0..points {
         let id = id(number);

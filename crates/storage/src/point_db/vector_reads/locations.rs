@@ -8,11 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use rocksdb::properties;
 
 use super::file::{Listed, VectorFile};
-use super::reads::{Read, Reads};
+use super::reads::{BATCH_MAX, Read, Reads};
 use crate::StorageError;
 use crate::point_db::VECTORS;
 use crate::rocks::Rocks;
@@ -37,8 +37,9 @@ struct Location {
 /// No other lock is taken under those of `parts` and `files`.
 pub(in crate::point_db) struct Locations {
     is_enabled: AtomicBool,
-    /// The locations by the tags of their vectors.
-    parts: [RwLock<Part>; PART_COUNT],
+    /// The locations by the tags of their vectors. A writer holds the lock for one part at a time. With a lock for each part, the cache
+    /// misses of a batch of lookups could not overlap.
+    parts: RwLock<[Part; PART_COUNT]>,
     /// The files that have vectors, by their numbers.
     files: RwLock<BTreeMap<u32, Arc<VectorFile>>>,
     known: Mutex<Known>,
@@ -59,7 +60,7 @@ impl Locations {
     pub(in crate::point_db) fn new() -> Locations {
         Locations {
             is_enabled: AtomicBool::new(false),
-            parts: std::array::from_fn(|_| RwLock::default()),
+            parts: RwLock::new(std::array::from_fn(|_| Part::default())),
             files: RwLock::default(),
             known: Mutex::default(),
             reads: Reads::default(),
@@ -75,28 +76,26 @@ impl Locations {
     }
 
     pub(in crate::point_db) fn memory_bytes(&self) -> u64 {
-        let buckets = self.parts.iter().map(|part| part.read().capacity() * 8 / 7).sum::<usize>();
+        let buckets = self.parts.read().iter().map(|part| part.capacity() * 8 / 7).sum::<usize>();
         (buckets * (size_of::<(u32, Location)>() + 1)) as u64
     }
 
     /// Reads up to `len` bytes for each tag that has a location, and passes them to `take` with the position of the tag.
-    pub(super) fn read(&self, tags: impl Iterator<Item = u32>, len: usize, take: &mut dyn FnMut(usize, &[u8])) {
-        // The lookups miss the CPU's caches. In a loop of their own, they overlap.
-        let tags: Vec<(usize, u32)> = tags.enumerate().collect();
-        let locations: Vec<_> = tags.iter().map(|(_, tag)| self.part(*tag).read().get(tag).copied()).collect();
+    pub(super) fn read(&self, tags: &[u32], len: usize, take: &mut dyn FnMut(usize, &[u8])) {
+        let (parts, mut locations) = (self.parts.read(), [None; BATCH_MAX]);
+        for (tag, location) in tags.iter().zip(&mut locations) {
+            *location = parts[*tag as usize % PART_COUNT].get(tag).copied();
+        }
+        drop(parts);
         let files = self.files.read();
-        let read = |((nth, tag), location): (_, Option<Location>)| {
+        let read = |(nth, (&tag, location)): (usize, (&u32, Option<Location>))| {
             let (file, offset) = (Arc::clone(files.get(&location?.file)?), u64::from(location?.offset));
             Some(Read { nth, tag, len: len.min(file.bytes.checked_sub(offset)? as usize), file, offset })
         };
         let mut reads = Vec::with_capacity(tags.len());
-        reads.extend(tags.into_iter().zip(locations).filter_map(read));
+        reads.extend(tags.iter().zip(locations).enumerate().filter_map(read));
         drop(files);
         self.reads.run(reads, take);
-    }
-
-    fn part(&self, tag: u32) -> &RwLock<Part> {
-        &self.parts[tag as usize % PART_COUNT]
     }
 
     pub(super) fn update(
@@ -133,9 +132,14 @@ impl Locations {
         }
         unmapped.iter().take_while(|_| !is_stopped()).for_each(|file| file.load_if_missed());
         known.turn += 1;
-        for (files, count) in [(mapped, 1), (unmapped, UNMAPPED_CHECKS_MAX)] {
+        for (files, count) in [(&mapped, 1), (&unmapped, UNMAPPED_CHECKS_MAX)] {
             let due = files.iter().cycle().skip(known.turn * count % files.len().max(1));
             due.take(count.min(files.len())).for_each(|file| file.follow_page_cache());
+        }
+        // If the kernel has evicted one file, it has probably evicted others, and their page faults would block async workers.
+        if mapped.iter().any(|file| !file.is_mapped()) {
+            self.reads.end_streak();
+            mapped.iter().for_each(|file| file.follow_page_cache());
         }
         Ok(())
     }
@@ -155,18 +159,25 @@ impl Locations {
         records.sort_unstable_by_key(part_of);
         for records in records.chunk_by(|one, other| part_of(one) == part_of(other)) {
             let entries = records.iter().map(|&[tag, offset]| (tag, Location { file: number, offset }));
-            self.parts[part_of(&records[0])].write().extend(entries);
+            self.change_part(part_of(&records[0]), |part| part.extend(entries));
         }
+    }
+
+    fn change_part(&self, number: usize, change: impl FnOnce(&mut Part)) {
+        let mut parts = self.parts.write();
+        change(&mut parts[number]);
+        // The waiting searches go first, before the next part is changed.
+        RwLockWriteGuard::unlock_fair(parts);
     }
 
     fn remove_all_but(&self, in_use: &BTreeSet<u32>, directory: &Path) {
         let removed: BTreeMap<u32, _> =
             self.files.write().extract_if(.., |number, _| !in_use.contains(number)).collect();
-        for part in self.parts.iter().filter(|_| !removed.is_empty()) {
-            let mut part = part.write();
-            part.retain(|_, location| !removed.contains_key(&location.file));
-            let len = part.len();
-            part.shrink_to(len + len / 4);
+        for number in (0..PART_COUNT).filter(|_| !removed.is_empty()) {
+            self.change_part(number, |part| {
+                part.retain(|_, location| !removed.contains_key(&location.file));
+                part.shrink_to(part.len() + part.len() / 4);
+            });
         }
         for saved in fs::read_dir(directory).into_iter().flatten().flatten() {
             let number = saved.file_name().to_str().and_then(|name| name.parse().ok());

@@ -20,12 +20,19 @@ mod records;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
+
 use quiver_model::{PointId, Vector};
 
 use super::{PointDb, ShardStore, VECTORS};
 use crate::{StorageError, keys, values};
 pub(super) use locations::Locations;
 use reads::{BATCH_MAX, Source};
+
+thread_local! {
+    /// Allocating this for each batch would take as long as reading a cached vector.
+    static VECTOR: Cell<Vec<f32>> = const { Cell::new(Vec::new()) };
+}
 
 /// The dense vectors of one name.
 #[derive(Clone, Copy, Debug)]
@@ -73,14 +80,16 @@ impl ShardStore {
         take: &mut dyn FnMut(usize, &[f32], u32),
     ) -> Result<(), StorageError> {
         let key = |nth: usize| keys::vector(self.prefix, &wanted[nth].0, name);
-        let tags = wanted.iter().enumerate().map(|(nth, (_, checksum))| tag(&key(nth), *checksum));
-        let (mut is_missing, mut vector) = ([true; BATCH_MAX], vec![0.0; dimensions]);
-        self.store.locations.read(tags, values::dense_bytes(dimensions, bytes_per_dimension), &mut |nth, bytes| {
+        let tags: Vec<u32> = wanted.iter().enumerate().map(|(nth, (_, checksum))| tag(&key(nth), *checksum)).collect();
+        let (mut is_missing, mut vector) = ([true; BATCH_MAX], VECTOR.take());
+        vector.resize(dimensions, 0.0);
+        self.store.locations.read(&tags, values::dense_bytes(dimensions, bytes_per_dimension), &mut |nth, bytes| {
             if values::decode_dense_prefix(bytes, &mut vector).is_some() && checksum(&vector) == wanted[nth].1 {
                 is_missing[nth] = false;
                 take(nth, &vector, wanted[nth].1);
             }
         });
+        VECTOR.set(vector);
         let missing: Vec<usize> = (0..wanted.len()).filter(|nth| is_missing[*nth]).collect();
         if missing.is_empty() {
             return Ok(());

@@ -4,6 +4,7 @@
 //! and direct I/O takes a third of the CPU time and reads half as many bytes. Even then, a vector that was read recently goes through the
 //! page cache, so that popular ones stay in memory. A file that is entirely in the page cache is read through its [mapping](super::mapping).
 
+use std::cell::Cell;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
@@ -22,6 +23,11 @@ pub(super) const BATCH_MAX: usize = 64;
 const RECENT_COUNT: usize = 1 << 15;
 /// After this many reads without a miss, the next ones are not expected to wait for the disk.
 const CACHED_STREAK: usize = 1_024;
+
+thread_local! {
+    /// It holds the stored bytes of one vector.
+    static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
 
 /// Where a vector came from.
 #[derive(Clone, Copy)]
@@ -72,12 +78,17 @@ impl Reads {
         self.streak.load(Ordering::Relaxed) >= CACHED_STREAK && !self.prefers_direct.load(Ordering::Relaxed)
     }
 
+    pub(super) fn end_streak(&self) {
+        self.streak.store(0, Ordering::Relaxed);
+    }
+
     /// Passes the bytes of each read to `take`. Those that fail are left out.
     pub(super) fn run(&self, mut reads: Vec<Read>, take: &mut dyn FnMut(usize, &[u8])) {
         if reads.is_empty() {
             return;
         }
-        let (mut cached_count, mut disk_count) = (read_mapped(&mut reads, take), 0);
+        let mut buffer = BUFFER.take();
+        let (mut cached_count, mut disk_count) = (read_mapped(&mut reads, &mut buffer, take), 0);
         if self.prefers_direct.load(Ordering::Relaxed) {
             let direct = |read: &Read| {
                 let file = (!self.is_recent(read.tag)).then(|| read.file.direct())??;
@@ -90,7 +101,7 @@ impl Reads {
             });
             reads.retain(|read| !is_done[read.nth]);
         }
-        let (mut buffer, mut started) = (Vec::new(), Vec::new());
+        let mut started = Vec::new();
         for (read, file) in reads.iter().filter_map(|read| Some((read, read.file.cached()?))) {
             buffer.resize(read.len, 0);
             match read_without_waiting(&file, &mut buffer, read.offset) {
@@ -118,10 +129,11 @@ impl Reads {
                 take(read.nth, &buffer);
             }
         }
+        BUFFER.set(buffer);
         Source::PageCache.count(cached_count);
         Source::Disk.count(disk_count);
         if disk_count > 0 {
-            self.streak.store(0, Ordering::Relaxed);
+            self.end_streak();
         } else if self.streak.load(Ordering::Relaxed) < CACHED_STREAK {
             self.streak.fetch_add(cached_count, Ordering::Relaxed);
         }
@@ -135,8 +147,8 @@ impl Reads {
 }
 
 /// Runs and removes the reads of mapped files, and returns their number.
-fn read_mapped(reads: &mut Vec<Read>, take: &mut dyn FnMut(usize, &[u8])) -> usize {
-    let (mut mapped, mut buffer) = (Vec::with_capacity(reads.len()), Vec::new());
+fn read_mapped(reads: &mut Vec<Read>, buffer: &mut Vec<u8>, take: &mut dyn FnMut(usize, &[u8])) -> usize {
+    let mut mapped = Vec::with_capacity(reads.len());
     reads.retain(|read| {
         let Some(mapping) = read.file.begin_read() else { return true };
         mapped.push((read.nth, mapping, read.offset as usize, read.len));
@@ -148,9 +160,9 @@ fn read_mapped(reads: &mut Vec<Read>, take: &mut dyn FnMut(usize, &[u8])) -> usi
     }
     for (at, (nth, mapping, offset, len)) in mapped.iter().enumerate() {
         buffer.resize(*len, 0);
-        if mapping.read(*offset, &mut buffer) {
+        if mapping.read(*offset, buffer) {
             mapped.get(at + 1).iter().for_each(|(_, mapping, offset, len)| mapping.prefetch(*offset, *len));
-            take(*nth, &buffer);
+            take(*nth, buffer);
         }
     }
     mapped.len()

@@ -1,14 +1,12 @@
 //! Finds the dense vectors in the files of the column family `vectors`.
 //!
-//! Long vectors are in blob files, and short ones in the tables. These tables are not compressed, so both kinds of file contain the values
+//! Long vectors are in blob files. Short ones, and those that were [loaded in bulk](crate::point_db::bulk), are in the tables. These tables are not compressed, so both kinds of file contain the values
 //! as they were written. RocksDB has no call that returns the offset of a value. If a later version changes its layout, no vectors are found
 //! here, reads become slower, and a test fails.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::Path;
-
-use quiver_model::Vector;
 
 use super::{checksum, tag};
 use crate::point_db::blob_files::BlobFile;
@@ -21,15 +19,14 @@ const RESTART_INTERVAL: usize = 16;
 const BLOCK_END_BYTES: usize = 4 + 1 + 4;
 /// A key in a table ends with the type of its entry and a sequence number.
 const KEY_END_BYTES: usize = 8;
-/// Longer keys and values do not occur in these tables.
+/// No key and no dense vector is longer.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// The [tag] of a vector, and its offset in a file.
 pub(super) type Record = [u32; 2];
 
 fn record(key: &[u8], value: &[u8], offset: u64) -> Option<Record> {
-    let Ok(Vector::Dense(vector)) = values::decode_vector(value) else { return None };
-    Some([tag(key, checksum(&vector)), offset.try_into().ok()?])
+    Some([tag(key, checksum(&values::decode_dense(value)?)), offset.try_into().ok()?])
 }
 
 pub(super) fn in_blob_file(file: &BlobFile) -> Vec<Record> {
@@ -66,13 +63,14 @@ impl Table {
             (shared, unshared) = (self.length()?, self.length()?);
         }
         let value_len = self.length()?;
-        if shared > self.key.len() || shared + unshared < KEY_END_BYTES {
+        if shared > self.key.len() || !(KEY_END_BYTES..=ENTRY_BYTES_MAX).contains(&(shared + unshared)) {
             return Err(io::ErrorKind::InvalidData.into());
         }
         self.key.resize(shared + unshared, 0);
-        self.value.resize(value_len, 0);
+        self.value.resize(if value_len <= ENTRY_BYTES_MAX { value_len } else { 0 }, 0);
         self.input.read_exact(&mut self.key[shared..])?;
         self.input.read_exact(&mut self.value)?;
+        self.input.seek_relative((value_len - self.value.len()) as i64)?;
         self.offset += (unshared + value_len) as u64;
         self.block_entries += 1;
         let (key, end) = self.key.split_at(self.key.len() - KEY_END_BYTES);
@@ -84,7 +82,7 @@ impl Table {
     /// Reads a varint.
     fn length(&mut self) -> io::Result<usize> {
         let mut length = 0;
-        for shift in (0..=ENTRY_BYTES_MAX.ilog2()).step_by(7) {
+        for shift in (0..u32::BITS).step_by(7) {
             let byte = *self.input.fill_buf()?.first().ok_or(io::ErrorKind::UnexpectedEof)?;
             self.input.consume(1);
             self.offset += 1;
