@@ -128,8 +128,13 @@ impl GeoIndex {
             Shape::Polygon(polygon) => polygon.contains(point),
         };
         if within.len() <= FEW {
-            let has_one = |slot: &u32| self.lookup.keys_of(*slot).any(|point| is_inside(&point));
-            return within.iter().filter(has_one).collect();
+            // The lookups miss the CPU's caches. In a loop of their own, they overlap.
+            let mut points = Vec::with_capacity(within.len() as usize);
+            within.iter().for_each(|slot| points.extend(self.lookup.keys_of(slot).map(|point| (slot, point))));
+            let of_slots = points.chunk_by(|a, b| a.0 == b.0);
+            return of_slots
+                .filter_map(|of_slot| Some(of_slot.iter().find(|(_, point)| is_inside(point))?.0))
+                .collect();
         }
         let (mut inside, dictionary) = (Vec::new(), &self.lookup.dictionary);
         for envelope in shape.envelopes() {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use quiver_core::distance::CodeBits;
 use quiver_core::index::{DenseIndex, IndexParams, QuantizationParams, Stop, Tuning, VectorStorage};
 use quiver_model::collection::Datatype;
+use quiver_model::query::SearchOptions;
 use quiver_model::{Metric, PayloadSelector, PointId, PointOp, PointSelector, ShardId, Vector, VectorSelector};
 use quiver_paging::checkpoint::Join;
 use quiver_paging::pager::Spill;
@@ -104,6 +105,13 @@ impl Node {
 fn search(shard: &Shard, vector: &Vector, exact: bool, codes: QuantizationParams) -> Result<Vec<Hit>, ReadError> {
     let query = Nearest { using: "wide", vector, filter: None, k: 10, ef: Some(64), exact, indexed_only: false, codes };
     shard.search(&query, &Stop::new()).map(|found| found.hits)
+}
+
+/// Asks for more hits than the first search for an example finds.
+fn recommend(shard: &Shard, example: &Vector, exact: bool) -> Result<Found, ReadError> {
+    let scoring = &Scoring::BestScore { positive: vec![example.clone()], negative: Vec::new() };
+    let rank = Rank { using: "wide", scoring, among: Among::Filter(None), k: 50, order: Metric::Dot };
+    shard.rank_with(&rank, &SearchOptions { exact, ..SearchOptions::default() }, &Stop::new())
 }
 
 fn delete(ids: impl Iterator<Item = u64>) -> PointOp {
@@ -259,6 +267,21 @@ fn a_search_between_the_two_steps_of_a_write_returns_only_exact_distances() {
 }
 
 #[test]
+fn a_long_recommendation_reads_its_candidates_once() {
+    let mut node = Node::filled(VectorStorage::default(), 0);
+    node.put(POINTS..POINTS + 100, 0, 1);
+    node.fixture.settle();
+    let mut found_count = 0;
+    for seed in 0..20 {
+        let example = Vector::Dense(embedding(u64::MAX - seed, 1));
+        let [found, all] = [false, true].map(|exact| recommend(&node.fixture.shard, &example, exact).unwrap());
+        assert!(found.hits.len() == 50 && found.cost.rescored < 50, "{:?}", found.cost);
+        found_count += found.hits.iter().filter(|hit| all.hits.contains(hit)).count();
+    }
+    assert!(found_count >= 980, "{found_count} of 1,000");
+}
+
+#[test]
 fn a_request_that_needs_a_corrupted_vector_fails() {
     let node = Node::filled(VectorStorage::default(), 0);
     node.locate();
@@ -271,10 +294,13 @@ fn a_request_that_needs_a_corrupted_vector_fails() {
             found.map(|found| assert_eq!(found[0].vectors.as_ref(), Some(&point.vectors))).is_err()
         });
         let search = |vector| search(&node.fixture.shard, vector, false, QuantizationParams::default());
-        failed.map(|point| search(&point.vectors["wide"])).collect::<Vec<_>>()
+        let failed = failed.map(|point| &point.vectors["wide"]);
+        failed
+            .flat_map(|vector| [search(vector), recommend(&node.fixture.shard, vector, true).map(|found| found.hits)])
+            .collect::<Vec<_>>()
     };
     let searches = std::thread::scope(|scope| scope.spawn(failed_requests).join().unwrap());
-    assert!((1..=2).contains(&searches.len()));
+    assert!((2..=4).contains(&searches.len()));
     assert!(
         searches.iter().all(|found| matches!(found, Err(ReadError::Storage(error)) if error.is_damage())),
         "{searches:?}"

@@ -22,8 +22,8 @@ use super::explain::note_search;
 use super::search::{Found, Hit, keep_best, sort_hits};
 use super::shortlist::{SCORED_PER_FOUND, Shortlister};
 use crate::ReadError;
+use crate::state::READ_AHEAD;
 use crate::state::replaced::Mark;
-use crate::state::{READ_AHEAD, reading_ahead};
 
 /// How a point is scored by its vector. Similarities are those of docs/protocol.md, "Similarity".
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -264,18 +264,15 @@ impl Reader {
         stop: &Stop,
     ) -> Result<Scores, ReadError> {
         let mut scores = Scores::new();
-        for (seen, slot) in reading_ahead(column, slots.iter()).enumerate() {
-            check(stop, seen)?;
-            if let (Some((id, version)), Some(score)) =
-                (self.state.slots.get(slot), score(column, pin, rank.scoring, slot))
-            {
+        score_each((column, pin), rank.scoring, slots, stop, &mut |slot, score| {
+            if let Some((id, version)) = self.state.slots.get(slot) {
                 // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
                 let newest = scores.entry(id).or_insert((version, score));
                 if newest.0 < version {
                     *newest = (version, score);
                 }
             }
-        }
+        })?;
         // A point that was replaced meanwhile may have been found at its old slot, or not at all. One that changed in its
         // slot may no longer match.
         let replaced = self.state.replaced.since(mark, |id| filter.is_some() && scores.contains_key(id));
@@ -376,10 +373,44 @@ pub(super) fn score(column: &Column, pin: &Pin<'_>, scoring: &Scoring, slot: Slo
         Scoring::Nearest(query) => column.distance(pin, query, slot).map(|distance| 0.0 - distance),
         // The index would fetch the vector again for each example.
         scoring if let Some(index) = column.dense().filter(|index| index.is_evicted()) => {
-            let (vector, kernel) = (index.vector(pin, slot)?, Distances::new(column.metric()));
-            scoring.score(|example| Some(0.0 - kernel.distance(column.dense_for(example)?.1, &vector)))
+            score_dense((column, &Distances::new(column.metric())), scoring, &index.vector(pin, slot)?)
         }
         scoring => scoring.score(|example| column.similarity(pin, example, slot)),
+    }
+}
+
+fn score_dense((column, kernel): (&Column, &Distances), scoring: &Scoring, vector: &[f32]) -> Option<f32> {
+    scoring.score(|example| Some(0.0 - kernel.distance(column.dense_for(example)?.1, vector)))
+}
+
+/// Passes each of `slots` that has a score to `take`. A vector that cannot be read gets the best score, so that it becomes a hit, and
+/// the caller learns from the store why it is missing.
+pub(super) fn score_each(
+    (column, pin): (&Column, &Pin<'_>),
+    scoring: &Scoring,
+    slots: &Bitmap,
+    stop: &Stop,
+    take: &mut dyn FnMut(Slot, f32),
+) -> Result<(), ReadError> {
+    let (mut slots, kernel) = (slots.iter().filter(|slot| column.has(*slot)), Distances::new(column.metric()));
+    let mut batch = Vec::with_capacity(READ_AHEAD);
+    loop {
+        stop.poll()?;
+        batch.clear();
+        batch.extend(slots.by_ref().take(READ_AHEAD));
+        let mut scores = [Some(f32::INFINITY); READ_AHEAD];
+        match column.dense().filter(|index| index.is_evicted()) {
+            _ if batch.is_empty() => return Ok(()),
+            Some(index) => index
+                .read_each(&batch, &mut |nth, vector| scores[nth] = score_dense((column, &kernel), scoring, vector)),
+            None => {
+                column.read_ahead(batch.iter().copied());
+                scores.iter_mut().zip(&batch).for_each(|(out, slot)| *out = score(column, pin, scoring, *slot));
+            }
+        }
+        // A point may have been deleted while its vector was read.
+        let found = batch.iter().zip(scores).filter_map(|(slot, score)| Some((*slot, score?)));
+        found.filter(|(slot, _)| column.has(*slot)).for_each(|(slot, score)| take(slot, score));
     }
 }
 

@@ -11,12 +11,15 @@ use quiver_paging::slots::{Bitmap, Pin};
 
 use super::examples::Likely;
 use super::plan::check;
-use super::score::{Rank, Scoring, score};
+use super::score::{Rank, Scoring, score, score_each};
 use crate::ReadError;
-use crate::state::{State, reading_ahead, with_scratch};
+use crate::state::{State, with_scratch};
 
 /// Finding a point with the index costs about as much as scoring this many in a scan.
 pub(super) const SCORED_PER_FOUND: usize = 16;
+/// A search for this many points does not read their vectors, because they are read to be scored. One in so many is then a spare.
+const ESTIMATED_MIN: usize = 64;
+const SPARE_ONE_IN: usize = 8;
 
 /// A vector to search for. A similarity to it, multiplied by `scale`, is the argument of [`Scoring::max_beyond`].
 pub(super) struct Probe {
@@ -55,12 +58,22 @@ impl Shortlister<'_> {
         };
         let (mut slots, mut beyond) = (Bitmap::new(matching.bound()), Some(f32::INFINITY));
         for probe in probes {
-            let found = with_scratch(|scratch| column.search(pin, scratch, &probe.vector, &params, stop))?;
+            let estimated = match column.dense_for(&probe.vector).filter(|_| count >= ESTIMATED_MIN) {
+                Some((index, vector)) => {
+                    with_scratch(|scratch| index.search_without_reads((pin, scratch), vector, &params, stop))?
+                }
+                None => None,
+            };
+            // Points just beyond the last estimate may really be nearer, so an earlier one has to bound them.
+            let bounding = count - 1 - estimated.as_ref().map_or(0, |_| count / SPARE_ONE_IN);
+            let search = || with_scratch(|scratch| column.search(pin, scratch, &probe.vector, &params, stop));
+            let found = estimated.map_or_else(search, Ok)?;
             cost.count(&found.cost);
             cost.steps = found.cost.steps;
             found.hits.iter().for_each(|(slot, _)| _ = slots.set(*slot));
             // A search that returns fewer hits has found every point.
-            beyond = beyond.zip(found.hits.get(count - 1)).map(|(least, (_, last))| least.min(last * probe.scale));
+            let bound = found.hits.get(bounding).filter(|_| found.hits.len() >= count);
+            beyond = beyond.zip(bound).map(|(least, (_, last))| least.min(last * probe.scale));
         }
         Ok(Likely { slots, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) })
     }
@@ -97,10 +110,7 @@ impl Shortlister<'_> {
     pub(super) fn best_of_all(&self, cost: &mut Cost) -> Result<Likely, ReadError> {
         let Shortlister { rank, column, pin, matching, stop, .. } = *self;
         let mut scores: Vec<(f32, Slot)> = Vec::new();
-        for (seen, slot) in reading_ahead(column, matching.iter()).enumerate() {
-            check(stop, seen)?;
-            scores.extend(score(column, pin, rank.scoring, slot).map(|score| (score, slot)));
-        }
+        score_each((column, pin), rank.scoring, matching, stop, &mut |slot, score| scores.push((score, slot)))?;
         cost.distances += scores.len() as u64;
         let least =
             (rank.k < scores.len()).then(|| scores.select_nth_unstable_by(rank.k, |a, b| b.0.total_cmp(&a.0)).1.0);

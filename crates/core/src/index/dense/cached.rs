@@ -57,6 +57,11 @@ impl DenseIndex {
         }
     }
 
+    /// Reads the vectors of some slots from the source, in parallel. `take` gets each with its position in `slots`, unless it cannot be read.
+    pub fn read_each(&self, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32])) {
+        self.rows.read_each(slots, take);
+    }
+
     /// Returns whether a faulty device could change vectors in place, because they are in memory-mapped files.
     pub(in crate::index) fn has_mapped_vectors(&self) -> bool {
         self.rows.vector_segments().has_files()

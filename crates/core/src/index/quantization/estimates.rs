@@ -41,6 +41,10 @@ impl Errors {
         self.max = self.max.max(error);
     }
 
+    pub(in crate::index) fn count(&self) -> usize {
+        self.errors.count as usize
+    }
+
     /// Fails if the estimates vary by their errors more than `share` as much as by the distances. An error that all have
     /// in common changes no order. Also fails if only the distances vary: all vectors have the same code if they lie very far
     /// from the center.

@@ -434,7 +434,7 @@ impl Rows for DenseRows {
     fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, [f32]> {
         self.load(&[slot]);
         if !self.has_copies(&[slot]) {
-            let stored = self.stored_vectors(&[slot]).pop().flatten();
+            let stored = self.stored_vector(slot);
             return Cow::Owned(stored.map_or_else(|| vec![0.0; self.dim], |vector| vector.to_vec()));
         }
         if let Vectors::Numbers(vectors) = &self.vectors {

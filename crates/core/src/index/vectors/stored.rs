@@ -122,6 +122,11 @@ impl DenseRows {
         self.cache.iter().for_each(|cache| cache.give_up(slot));
     }
 
+    /// Reads the vectors of slots without keeping them. `take` gets each with its position in `slots`, unless it cannot be read.
+    pub(in crate::index) fn read_each(&self, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32])) {
+        self.cache.iter().for_each(|cache| self.read(cache, slots, &mut |nth, vector, _| take(nth, vector)));
+    }
+
     /// Passes each vector that the source returns to `take`, with its position in `slots` and whether it is the right one.
     fn read(&self, cache: &VectorCache, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32], bool)) {
         if slots.is_empty() {
@@ -146,7 +151,12 @@ impl DenseRows {
     #[inline(never)]
     pub(super) fn score_stored(&self, pin: &Pin<'_>, query: &[f32], slots: &[Slot], out: &mut [f32]) {
         let Some(cache) = self.cache.as_deref() else { return };
-        let (mut positions, mut stored) = (Vec::with_capacity(slots.len()), Vec::with_capacity(slots.len()));
+        let distance = |vector: &[f32]| self.kernel.distance(&query[..self.dim], vector);
+        if !cache.is_admitted() {
+            out.fill(f32::NEG_INFINITY);
+            return self.read_each(slots, &mut |nth, vector| out[nth] = distance(vector));
+        }
+        let (mut positions, mut stored) = (Vec::new(), Vec::new());
         for (nth, slot) in slots.iter().enumerate() {
             if cache.has(&[*slot]) {
                 self.score_copies(pin, super::DenseQuery::Numbers(query), &[*slot], &mut out[nth..=nth]);
@@ -156,15 +166,13 @@ impl DenseRows {
                 stored.push(*slot);
             }
         }
-        self.read(cache, &stored, &mut |nth, vector, _| {
-            out[positions[nth]] = self.kernel.distance(&query[..self.dim], vector)
-        });
+        self.read_each(&stored, &mut |nth, vector| out[positions[nth]] = distance(vector));
     }
 
     /// Compares the vector of `slot` with those of `others`, to choose links. A missing vector is infinitely far.
     #[cold]
     pub(super) fn score_between_stored(&self, slot: Slot, others: &[Slot], out: &mut [f32]) {
-        let query = self.stored_vectors(&[slot]).pop().flatten();
+        let query = self.stored_vector(slot);
         for (vector, out) in self.stored_vectors(others).into_iter().zip(out) {
             *out = query
                 .as_deref()
@@ -178,20 +186,33 @@ impl DenseRows {
         (RECENT_BYTES / (self.dim * size_of::<f32>())).clamp(RECENT_COUNT.0, RECENT_COUNT.1)
     }
 
+    /// Like [`DenseRows::stored_vectors`], for one slot, which has usually been read ahead.
+    pub(super) fn stored_vector(&self, slot: Slot) -> Option<Rc<[f32]>> {
+        let recent = RECENT.with_borrow(|recent| self.find_recent(recent, slot));
+        recent.or_else(|| self.stored_vectors(&[slot]).pop().flatten())
+    }
+
+    fn recent_key(&self, slot: Slot) -> RecentKey {
+        (self.cache.as_ref().map_or(0, |cache| Arc::as_ptr(cache).addr()), slot, self.checksum(slot))
+    }
+
+    fn find_recent(&self, recent: &[Recent], slot: Slot) -> Option<Rc<[f32]>> {
+        let (key, vector) = recent.get(slot.index() % self.recent_count())?.as_ref()?;
+        (*key == self.recent_key(slot)).then(|| Rc::clone(vector))
+    }
+
     /// Returns the vectors of slots from the storage, unless this thread has read them recently.
     pub(super) fn stored_vectors(&self, slots: &[Slot]) -> Vec<Option<Rc<[f32]>>> {
         let Some(cache) = &self.cache else { return vec![None; slots.len()] };
-        let key = |slot: Slot| (Arc::as_ptr(cache).addr(), slot, self.checksum(slot));
-        let place = |slot: Slot| slot.index() % self.recent_count();
         RECENT.with_borrow_mut(|recent| {
             recent.resize(recent.len().max(self.recent_count()), None);
-            let known = |slot: &Slot| recent[place(*slot)].clone().filter(|(of, _)| *of == key(*slot));
-            let mut vectors: Vec<_> = slots.iter().map(|slot| known(slot).map(|(_, vector)| vector)).collect();
+            let mut vectors: Vec<_> = slots.iter().map(|slot| self.find_recent(recent, *slot)).collect();
             let (positions, unknown): (Vec<usize>, Vec<Slot>) =
                 slots.iter().enumerate().filter(|(nth, _)| vectors[*nth].is_none()).unzip();
             self.read(cache, &unknown, &mut |nth, vector, is_right| {
                 let (slot, vector) = (unknown[nth], Rc::<[f32]>::from(vector));
-                recent[place(slot)] = is_right.then(|| (key(slot), Rc::clone(&vector)));
+                recent[slot.index() % self.recent_count()] =
+                    is_right.then(|| (self.recent_key(slot), Rc::clone(&vector)));
                 vectors[positions[nth]] = Some(vector);
             });
             vectors

@@ -252,6 +252,8 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         const ERROR_FACTOR: f32 = 2.0;
         /// Walks that keep as many candidates per result seldom have to rescore all.
         const PER_HIT: usize = 4;
+        /// A search for ten hits has seen this many errors before it relies on them.
+        const ERRORS_MIN: usize = 11;
         let Scratch { pool, nearest, fresh, distances, ranking, deferred, .. } = scratch;
         let RingSearch { search, ref planner, ring, ref mut rescored, .. } = *self;
         let by_codes = planner.has_codes() && !search.params.codes.rescores;
@@ -274,8 +276,9 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             Rescoring::All | Rescoring::Deferred => None,
         };
         while let Some(next) = pool.first() {
-            let (margin, worst) =
-                (ERROR_FACTOR * rescored.errors.max, nearest.worst().filter(|_| rescored.count >= count_min));
+            // Candidates that the caller does not want are not compared, so they show nothing about the errors.
+            let may_end = rescored.count >= count_min && (wanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
+            let (margin, worst) = (ERROR_FACTOR * rescored.errors.max, nearest.worst().filter(|_| may_end));
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
             if is_beyond(next) {
                 return Ok(());

@@ -27,7 +27,8 @@ pub(super) enum Rescoring<'a> {
 }
 
 impl DenseIndex {
-    /// Like [`DenseIndex::search`], but only the hits that `keep` returns are sure to have exact distances.
+    /// Like [`DenseIndex::search`], but only the hits that `keep` returns are sure to have exact distances. It is called only if reading a
+    /// vector takes longer than that test, which is when it waits for a disk.
     pub fn search_for_some(
         &self,
         (pin, scratch): (&Pin<'_>, &mut Scratch),
@@ -36,8 +37,22 @@ impl DenseIndex {
         keep: Keep<'_>,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
-        let rescoring = if self.can_skip_reads(params) { Rescoring::Only(keep) } else { Rescoring::All };
+        let skips_reads = self.rows.reads_disk() && self.can_skip_reads(params);
+        let rescoring = if skips_reads { Rescoring::Only(keep) } else { Rescoring::All };
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
+    }
+
+    /// Like [`DenseIndex::search`], for a caller that reads the vectors of all hits anyway. It returns `None` unless that saves reads.
+    /// The distances may be estimates.
+    pub fn search_without_reads(
+        &self,
+        (pin, scratch): (&Pin<'_>, &mut Scratch),
+        query: &[f32],
+        params: &SearchParams<'_>,
+        stop: &Stop,
+    ) -> Result<Option<SlotHits>, Stopped> {
+        let request = Request { params, must_scan: false, rescoring: Rescoring::Deferred };
+        self.can_skip_reads(params).then(|| self.search_or_scan(pin, scratch, query, request, stop)).transpose()
     }
 
     /// Returns the candidates of a search instead of rescoring them, in no order, if their vectors would have to come from a disk. The hits
