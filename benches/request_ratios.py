@@ -1,4 +1,7 @@
-"""Compares the CPU time of each request of `quiver bench requests` between two builds, which take turns on copies of the same data."""
+"""Compares the CPU time of each request of `quiver bench requests` between two builds, which take turns on copies of the same data.
+
+The data is in the page cache at the beginning of each turn.
+"""
 
 import contextlib
 import pathlib
@@ -17,6 +20,7 @@ WRITE_TURNS = ["payload", "update upsert", "delete"]
 
 def turn(node: Node, points: int, words: str, duration_ms: int) -> Figures:
     only = [f"--only={word}" for word in words.split()]
+    node.cache_files("kvdb")
     rows = node.bench("requests", "--keep", points, "--duration-ms", duration_ms, "--recall-queries=0", *only, transport="rest")
     return {row["request"]: row["cpu_ms"] for row in rows}
 

@@ -44,8 +44,7 @@ def start(node: Node, queries: Queries, when: str) -> Figures:
 
 
 def warm_starts(node: Node, queries: Queries) -> Figures:
-    for file in node.files():
-        file.read_bytes()
+    node.cache_files()
     figures, before = start(node, queries, "after SIGTERM"), cpu_seconds(node)
     for query in itertools.islice(queries, 1_000):
         node.call("POST", QUERY, query)

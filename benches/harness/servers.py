@@ -119,6 +119,14 @@ class Node(Server):
     def files(self, directory: str = "") -> list[pathlib.Path]:
         return [file for file in (self.storage / directory).rglob("*") if file.is_file()]
 
+    def cache_files(self, directory: str = "") -> None:
+        """Reads the node's files into the page cache. Some virtual machines evict unused pages even if memory is free."""
+        buffer = bytearray(1 << 20)
+        for file in self.files(directory):
+            with contextlib.suppress(FileNotFoundError), open(file, "rb", buffering=0) as opened:
+                while opened.readinto(buffer):
+                    pass
+
     def evict_files(self) -> None:
         """Removes the node's files from the page cache."""
         for file in self.files():
