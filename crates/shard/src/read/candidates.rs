@@ -294,13 +294,20 @@ impl CandidateSearch<'_> {
     }
 
     /// Evaluates the filter for these slots only.
-    fn passing_indexes(&self, slots: RoaringBitmap) -> Result<RoaringBitmap, ReadError> {
+    fn passing_indexes(&self, mut slots: RoaringBitmap) -> Result<RoaringBitmap, ReadError> {
+        /// For more slots than this, a geo index would list all of its matches, which this search is meant to avoid.
+        const TESTED_AT_ONCE: u64 = 1_024;
         let CandidateSearch { reader, pin, filter, stop, .. } = *self;
-        let columns = reader.state.columns.read().clone();
-        let fields = reader.state.fields.read();
-        let bounds = reader.bounds_in((&fields, &(slots & fields.present())), &columns, pin, filter, stop)?;
-        drop(fields);
-        let matching = reader.resolve(bounds, pin, filter, stop)?;
+        let (columns, mut matching) = (reader.state.columns.read().clone(), RoaringBitmap::new());
+        while !slots.is_empty() {
+            let mut some = slots.clone();
+            some.remove_biggest(slots.len().saturating_sub(TESTED_AT_ONCE));
+            slots.remove_smallest(TESTED_AT_ONCE);
+            let fields = reader.state.fields.read();
+            let bounds = reader.bounds_in((&fields, &(some & fields.present())), &columns, pin, filter, stop)?;
+            drop(fields);
+            matching |= reader.resolve(bounds, pin, filter, stop)?;
+        }
         note_filter(|plan| plan.point_count = None);
         Ok(matching)
     }
