@@ -82,7 +82,7 @@ def main() -> None:
     parser.add_argument("binaries", type=pathlib.Path, nargs=2, metavar="BINARY", help="the old build and the new one")
     parser.number("--points", 1_000_000, "the number of passages")
     parser.number("--requests", 315, "the most reads of each kind; there are a third as many writes")
-    parser.add_argument("--only", nargs="+", default=[], metavar="WORD", help="measure only the kinds that have one of these in their names")
+    parser.add_argument("--only", nargs="+", default=[], metavar="WORD", help="measure only the kinds whose names contain one of these")
     parser.add_argument("--directory", type=pathlib.Path, help="keep the loaded data here for later runs")
     arguments = parser.parse_args()
     with contextlib.ExitStack() as stack:
