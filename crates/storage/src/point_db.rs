@@ -10,9 +10,9 @@
 //!   read without the others.
 //!
 //! The points of one shard are in `shard_store`, changes of them in `batch`, consistent scans in `view`, files with a whole
-//! shard in `dump`, the loading of an empty shard in `bulk`, what is left of a damaged one in `salvage`, and a database without damaged tables in `renewal`.
-//! `reclaim` frees the disk space of what was deleted, and `erase_deleted` erases all of it on request. `vector_reads`
-//! serves the searches that rescore from this database.
+//! shard in `dump`, the loading of an empty shard in `bulk`, what is left of a damaged one in `salvage`, and a database without
+//! damaged tables in `renewal`. `reclaim` frees the disk space of what was deleted, and `erase_deleted` erases all of it on
+//! request. `vector_reads` serves the searches that rescore from this database.
 //!
 //! What it deliberately does not do: know collections, validate points, or synchronise writers (only one thread
 //! applies).
@@ -131,6 +131,7 @@ impl PointDb {
     pub fn open(folder: &Path, settings: &DbSettings) -> Result<PointDb, StorageError> {
         renewal::take_renewed(folder).map_err(|error| from_io(folder, &error))?;
         let is_damaged = folder.join(DAMAGED_FILE).exists();
+        let blob_files = blob_files::list(&folder.join(DB_FOLDER));
         let open = || Rocks::open(folder, settings, schema(settings, !is_damaged));
         let points = PointDb::over(zeros::open_without_zeros(&folder.join(DB_FOLDER), &open)?)?;
         // Usually there is none.
@@ -138,6 +139,8 @@ impl PointDb {
         points.store.remove_unused_copies()?;
         if is_damaged {
             points.damaged("corruption was found earlier, so deleting points does not free disk space".to_owned());
+        } else {
+            blob_files::remove_unfinished(&points.store.rocks, blob_files)?;
         }
         Ok(points)
     }

@@ -4,9 +4,11 @@
 //! chosen by its garbage, and it has no call that lists the keys of a file. So the files are read here. Their records only say which keys
 //! to look up: nothing that is stored depends on them.
 
-use std::fs::File;
+use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
-use std::path::PathBuf;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
 
 use rocksdb::properties;
 
@@ -18,6 +20,9 @@ const FILE_HEADER_BYTES: i64 = 30;
 /// The lengths of the key and of the value, an expiration time, and two checksums.
 const RECORD_HEADER_BYTES: usize = 32;
 const READ_BYTES: usize = 256 << 10;
+const FOOTER_BYTES: u64 = 32;
+/// The first bytes of a footer.
+const MAGIC: [u8; 4] = 0x0024_8f37_u32.to_le_bytes();
 
 /// A key and its value.
 pub(super) type Record = (Vec<u8>, Vec<u8>);
@@ -97,5 +102,59 @@ impl BlobFile {
         file.read_exact(&mut key)?;
         file.read_exact(&mut value)?;
         Ok((key, value))
+    }
+}
+
+/// Returns the paths of all blob files in a directory.
+pub(super) fn list(directory: &Path) -> BTreeSet<PathBuf> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|extension| extension == "blob")).collect()
+}
+
+/// Removes the files that were being written during a crash. RocksDB keeps a file without a footer forever, with the deleted vectors in it.
+/// `found` must have been listed before the database was opened, so that it has no file that is being written now.
+pub(super) fn remove_unfinished(rocks: &Rocks, mut found: BTreeSet<PathBuf>) -> Result<(), StorageError> {
+    BlobFile::all(rocks)?.iter().for_each(|used| _ = found.remove(&used.path));
+    for path in found.iter().filter(|path| has_footer(path).is_ok_and(|has_footer| !has_footer)) {
+        // After an error, the next start tries again.
+        let _ = fs::remove_file(path);
+    }
+    Ok(())
+}
+
+fn has_footer(path: &Path) -> io::Result<bool> {
+    let (file, mut first) = (File::open(path)?, [0; MAGIC.len()]);
+    let start = file.metadata()?.len().checked_sub(FOOTER_BYTES).filter(|start| *start >= FILE_HEADER_BYTES as u64);
+    start.map_or(Ok(false), |start| file.read_exact_at(&mut first, start).map(|()| first == MAGIC))
+}
+
+#[cfg(test)]
+mod tests {
+    use quiver_model::ShardId;
+
+    use super::*;
+    use crate::point_db::tests::{contents, crashed_copy, filled, open};
+
+    #[test]
+    fn a_start_removes_unfinished_files_but_not_a_used_one_with_a_corrupted_footer() {
+        let directory = tempfile::tempdir().unwrap();
+        let db = open(directory.path());
+        filled(&db.shard(ShardId(1)), 100);
+        db.flush().unwrap();
+        let crashed = crashed_copy(directory.path(), &db);
+        let files = crashed.path().join("db");
+        let used = list(&files);
+        let bytes = fs::read(used.first().unwrap()).unwrap();
+        for (number, len) in [(900, 0), (901, 40), (902, bytes.len() / 2)] {
+            fs::write(files.join(format!("{number:06}.blob")), &bytes[..len]).unwrap();
+        }
+        let reopened = open(crashed.path());
+        assert_eq!(list(&files), used);
+        assert!(contents(&reopened.shard(ShardId(1))) == contents(&db.shard(ShardId(1))));
+
+        let file = File::options().write(true).open(used.first().unwrap()).unwrap();
+        file.write_all_at(&[0; 4], bytes.len() as u64 - FOOTER_BYTES).unwrap();
+        remove_unfinished(&reopened.store.rocks, used.clone()).unwrap();
+        assert_eq!(list(&files), used);
     }
 }
