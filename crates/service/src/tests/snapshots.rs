@@ -418,6 +418,12 @@ async fn a_forged_snapshot_changes_nothing() {
         bytes.splice(at + 1..at + 3, [dim, count]);
         bytes
     };
+    let points_of_second = decode_plain_upsert(&blocks[5].1).unwrap().len() as u64;
+    let with_one_point = |command| {
+        let mut changed = with(3, 2, command);
+        changed[6].1 = (points_of_second + 1).to_le_bytes().to_vec();
+        changed
+    };
     for (what, command) in [
         ("too long", odd("", Vector::Dense(vec![1.0; 3]))),
         ("too short", odd("", Vector::Dense(vec![1.0]))),
@@ -426,14 +432,11 @@ async fn a_forged_snapshot_changes_nothing() {
         ("sparse", odd("", Vector::Sparse(Default::default()))),
         ("rows", odd("", Vector::Multi(quiver_model::MultiVector::new(2, vec![1.0; 4]).unwrap()))),
     ] {
-        check(what, &with(3, 2, command), "do not fit its collection").await;
+        check(what, &with_one_point(command), "do not fit its collection").await;
     }
-    check("rows of nothing", &with(3, 2, rows(0, 1)), "no points").await;
-    let points_of_second = decode_plain_upsert(&blocks[5].1).unwrap().len() as u64;
-    let mut right = with(3, 2, sound);
-    right[6].1 = (points_of_second + 1).to_le_bytes().to_vec();
+    check("rows of nothing", &with_one_point(rows(0, 1)), "no points").await;
     assert_eq!(fixture.count("c").await, 10, "nothing was changed so far");
-    std::fs::write(&path, forged(&right)).unwrap();
+    std::fs::write(&path, forged(&with_one_point(sound))).unwrap();
     fixture.recover("c", &path).await.unwrap();
     assert_eq!(fixture.count("c").await, points_of_second + 1, "the forger knows the format");
 }
