@@ -198,6 +198,7 @@ pub(super) async fn verify(BodyCall { call, body }: BodyCall<(), Verify>) -> Ans
 pub(super) struct RestoreBody {
     // The CLI uses the alias with shard keys. An earlier server then rejects the request, instead of restoring all keys.
     #[serde(alias = "shard_keys_of")]
+    #[schemars(extend("x-aliases" = ["shard_keys_of"]))]
     collection: String,
     to: Option<String>,
     name: Option<String>,
@@ -211,9 +212,11 @@ pub(super) struct RestoreBody {
     /// Restores only these shard keys. An existing collection keeps its other keys, also with `replace`.
     // If the singular were ignored as unknown, all keys would be restored.
     #[serde(alias = "shard_key")]
+    #[schemars(extend("x-aliases" = ["shard_key"]))]
     shard_keys: Option<Vec<Key>>,
     /// Like `shard_keys`, but selects all other keys that the collection had.
     #[serde(alias = "except_shard_key")]
+    #[schemars(extend("x-aliases" = ["except_shard_key"]))]
     except_shard_keys: Option<Vec<Key>>,
     cluster: Option<String>,
 }
