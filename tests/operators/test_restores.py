@@ -304,18 +304,21 @@ def test_a_restore_with_a_mistaken_field_changes_nothing(site, tmp_path, mode):
 def test_a_founder_that_hangs_does_not_hold_up_a_restore(bucket, site):
     nodes = site.cluster(bucket.settings | {"BACKUPS__EVERY_HOURS": 0})
     nodes[0].create("c")
-    time, once, released = back_up(nodes[0]), threading.Lock(), threading.Event()
+    time, downloads, released = back_up(nodes[0]), [], threading.Event()
     nodes[0].write("c", [10])
 
-    def hang_once(method, path):
-        if method == "GET" and FIRST_SHARD in path and once.acquire(blocking=False):
-            released.wait(WAIT_S)
-            released.set()
+    def hang_after_two(method, path):
+        if method == "GET" and FIRST_SHARD in path:
+            downloads.append(path)
+            # The third founder's retries hang too.
+            if len(downloads) > 2:
+                released.wait(WAIT_S / 3)
+                released.set()
 
-    bucket.before_request = hang_once
+    bucket.before_request = hang_after_two
     with installing(nodes[0], 1):
         restore(nodes[0], "c", time)
-    assert once.locked() and not released.is_set()
+    assert len(downloads) > 2 and not released.is_set()
     released.set()
     assert_points(nodes, "c", TEN)
 
