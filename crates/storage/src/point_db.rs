@@ -134,7 +134,7 @@ impl PointDb {
         let blob_files = blob_files::list(&folder.join(DB_FOLDER));
         let open = || Rocks::open(folder, settings, schema(settings, !is_damaged));
         let points = PointDb::over(zeros::open_without_zeros(&folder.join(DB_FOLDER), &open)?)?;
-        // Usually there is none.
+        // A crash may have left unfinished tables here.
         let _ = fs::remove_dir_all(folder.join(bulk::DIRECTORY));
         points.store.remove_unused_copies()?;
         if is_damaged {

@@ -39,7 +39,7 @@ const LOG_PER_STATE: u64 = 4;
 const LOG_BYTES_MIN: u64 = 256 << 20;
 const SEGMENTS_MAX: u64 = 10_000;
 
-/// How long it is waited between two looks at what is archived: a sixteenth of the wait so far, but at least and at most this.
+/// The archive is polled at intervals of a sixteenth of the time waited so far, within these limits.
 const POLL_MIN: Duration = Duration::from_millis(50);
 const POLL_MAX: Duration = Duration::from_secs(5);
 /// How long another node may take to say what it has archived.

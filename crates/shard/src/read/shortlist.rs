@@ -17,8 +17,9 @@ use crate::state::{State, with_scratch};
 
 /// Finding a point with the index costs about as much as scoring this many in a scan.
 pub(super) const SCORED_PER_FOUND: usize = 16;
-/// A search for this many points does not read their vectors, because they are read to be scored. One in so many is then a spare.
+/// A search for at least this many points skips rescoring, because scoring reads their vectors anyway.
 const ESTIMATED_MIN: usize = 64;
+/// Such a search divides its hit count by this, and leaves that many of its last hits out of the bound on the remaining points.
 const SPARE_ONE_IN: usize = 8;
 
 /// A vector to search for. A similarity to it, multiplied by `scale`, is the argument of [`Scoring::max_beyond`].

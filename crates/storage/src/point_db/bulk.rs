@@ -16,7 +16,7 @@ use crate::{StorageError, keys};
 
 /// The directory beside the database that has the unfinished tables. A start deletes it.
 pub(super) const DIRECTORY: &str = "loading";
-/// One part in so many of a memtable is filled first, so that a small shard gets no files of its own. A table is as large as a memtable.
+/// Entries go into a write batch until it has the size of a memtable divided by this, so that a small shard gets no files of its own.
 const BATCHED_ONE_IN: usize = 16;
 
 /// Takes the entries of one shard. The keys of each column family must ascend.
@@ -64,7 +64,7 @@ impl SortedPoints {
 }
 
 impl ShardStore {
-    /// Returns an empty list with room for so many bytes.
+    /// Returns an empty list with a capacity of `bytes`.
     pub fn sorted_points(&self, bytes: usize) -> SortedPoints {
         SortedPoints { prefix: self.prefix, records: Vec::with_capacity(bytes) }
     }
@@ -102,7 +102,7 @@ impl<'a> BulkLoad<'a> {
         let memtable_bytes = store.rocks.settings.memtable_bytes;
         if !self.uses_tables && family != META && self.batch.size_in_bytes() >= memtable_bytes / BATCHED_ONE_IN {
             store.write(std::mem::take(&mut self.batch))?;
-            // A table is durable at once. So must be the earlier writes by which a start finds and removes an unfinished shard.
+            // A table is durable at once. The earlier writes must be too, because a start needs them to find an unfinished shard.
             store.flush()?;
             self.uses_tables = true;
         }
