@@ -17,6 +17,6 @@ pub use quiver_model::stop::{Stop, Stopped};
 pub use scratch::Scratch;
 pub use steps::{ExpectedDistances, Reason, Steps, Strategy};
 
-pub(super) use nearest::{Candidate, Nearest};
+pub(super) use nearest::{Candidate, Nearest, Pool};
 pub(super) use ranking::Ring;
 pub(super) use window::{SparseScratch, Sums, WINDOW_SLOTS};

@@ -205,6 +205,9 @@ impl DenseRows {
 
     /// Returns the vector of a slot, unless a faulty device has changed it or it cannot be read.
     pub(in crate::index) fn intact_vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Cow<'a, [f32]>> {
+        if let Some(verified) = self.is_evicted().then(|| self.recent_vector(slot)).flatten() {
+            return Some(Cow::Owned(verified.to_vec()));
+        }
         let vector = self.vector(pin, slot);
         let is_from_memory = self.cache.is_none() || matches!(vector, Cow::Borrowed(_));
         let is_safe = is_from_memory && !self.vector_segments().has_files();

@@ -188,8 +188,12 @@ impl DenseRows {
 
     /// Like [`DenseRows::stored_vectors`], for one slot, which has usually been read ahead.
     pub(super) fn stored_vector(&self, slot: Slot) -> Option<Rc<[f32]>> {
-        let recent = RECENT.with_borrow(|recent| self.find_recent(recent, slot));
-        recent.or_else(|| self.stored_vectors(&[slot]).pop().flatten())
+        self.recent_vector(slot).or_else(|| self.stored_vectors(&[slot]).pop().flatten())
+    }
+
+    /// Returns the vector of a slot if this thread has read it recently. It has matched its checksum.
+    pub(super) fn recent_vector(&self, slot: Slot) -> Option<Rc<[f32]>> {
+        RECENT.with_borrow(|recent| self.find_recent(recent, slot))
     }
 
     fn recent_key(&self, slot: Slot) -> RecentKey {

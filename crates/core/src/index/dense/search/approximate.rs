@@ -8,8 +8,8 @@ use crate::index::dense::ivf::Probe;
 use crate::index::dense::plan::{Plan, Planner};
 use crate::index::dense::vector_index::Structure;
 use crate::index::quantization::{CodeBuffer, CodesMislead, Errors, length};
-use crate::index::search::{Candidate, Cost, Reason, Ring, Scratch, Stopped, Strategy};
-use crate::index::vectors::{Rows, SHORTER_BY};
+use crate::index::search::{Candidate, Cost, Pool, Reason, Ring, Scratch, Stopped, Strategy};
+use crate::index::vectors::{DenseRows, Rows, SHORTER_BY};
 
 impl<R: Rows> Search<'_, R> {
     /// Ranks the hits from `ring` on. If the graph or the IVF index finds too few, or becomes too costly, a scan takes over.
@@ -47,6 +47,21 @@ impl<R: Rows> Search<'_, R> {
     fn may_miss_short_vectors(&self, hit: Candidate) -> bool {
         let Some(norms) = self.index.norms().filter(|_| hit.distance() > 0.0 && !self.is_scanned) else { return false };
         length(R::numbers(&self.index.rows.vector(self.pin, hit.slot()))) > norms.shortest() * SHORTER_BY
+    }
+
+    /// Returns the candidates that the caller has no use for, in ascending order, if it can tell. `needed` of them will certainly be
+    /// taken from the pool. The others are tested only if reading a vector waits for a disk, because most of them are never taken.
+    fn unwanted(&self, pool: &Pool, needed: usize) -> Option<Vec<Slot>> {
+        /// About this many more are taken, because of the errors of their estimates.
+        const SPARE: usize = 16;
+        let Rescoring::Only(keep) = self.rescoring else { return None };
+        let reads_disk = self.index.rows.dense().is_some_and(DenseRows::reads_disk);
+        let count = if reads_disk { usize::MAX } else { needed.saturating_add(SPARE) };
+        let mut tested: Vec<Slot> = pool.within_reach().take(count).map(Candidate::slot).collect();
+        tested.sort_unstable();
+        let wanted = keep(tested.clone());
+        tested.retain(|slot| wanted.binary_search(slot).is_err());
+        Some(tested)
     }
 
     #[inline]
@@ -271,13 +286,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             None => 0,
         };
         let is_costly = search.index.rows.has_files();
-        let wanted = match search.rescoring {
-            Rescoring::Only(keep) => Some(keep(pool.within_reach().map(Candidate::slot).collect())),
-            Rescoring::All | Rescoring::Deferred => None,
-        };
+        let unwanted = search.unwanted(pool, count_min.saturating_sub(rescored.count));
         while let Some(next) = pool.first() {
             // Candidates that the caller does not want are not compared, so they show nothing about the errors.
-            let may_end = rescored.count >= count_min && (wanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
+            let may_end = rescored.count >= count_min && (unwanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
             let (margin, worst) = (ERROR_FACTOR * rescored.errors.max, nearest.worst().filter(|_| may_end));
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
             if is_beyond(next) {
@@ -293,7 +305,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 if ranking.has(candidate.slot()) {
                     continue;
                 }
-                if wanted.as_ref().is_none_or(|wanted| wanted.binary_search(&candidate.slot()).is_ok()) {
+                if unwanted.as_ref().is_none_or(|unwanted| unwanted.binary_search(&candidate.slot()).is_err()) {
                     estimates[fresh.len()] = candidate.distance();
                     fresh.push(candidate.slot());
                     // The caller looks up the IDs of the hits next.

@@ -27,8 +27,8 @@ pub(super) enum Rescoring<'a> {
 }
 
 impl DenseIndex {
-    /// Like [`DenseIndex::search`], but only the hits that `keep` returns are sure to have exact distances. It is called only if reading a
-    /// vector takes longer than that test, which is when it waits for a disk.
+    /// Like [`DenseIndex::search`], but only the hits that `keep` returns are sure to have exact distances. It is called only if the
+    /// vectors are not in memory, because reading one then takes longer than that test.
     pub fn search_for_some(
         &self,
         (pin, scratch): (&Pin<'_>, &mut Scratch),
@@ -37,8 +37,7 @@ impl DenseIndex {
         keep: Keep<'_>,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
-        let skips_reads = self.rows.reads_disk() && self.can_skip_reads(params);
-        let rescoring = if skips_reads { Rescoring::Only(keep) } else { Rescoring::All };
+        let rescoring = if self.can_skip_reads(params) { Rescoring::Only(keep) } else { Rescoring::All };
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
     }
 
