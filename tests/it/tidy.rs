@@ -68,8 +68,9 @@ const IMPURE: [(&str, &str); 10] = [
 ];
 
 /// The exceptions. Callers choose IDs, vectors and the indices of sparse vectors, so their tables have a random seed, as a `HashMap` has.
-/// Nothing depends on their order.
-const IMPURE_IN: [(&str, &str); 3] = [
+/// Nothing depends on their order. A stop flag reads the clock only to decide when its thread yields the CPU.
+const IMPURE_IN: [(&str, &str); 4] = [
+    ("crates/model/src/stop.rs", "Instant::now"),
     ("crates/storage/src/point_db/vector_reads/locations.rs", "RandomState"),
     ("crates/paging/src/slots/ids.rs", "RandomState"),
     ("crates/core/src/index/sparse/mod.rs", "RandomState"),

@@ -17,6 +17,7 @@ use quiver_storage::PointDb;
 
 use crate::disk_space::{self, DiskSpace};
 use crate::gpu::NodeGpu;
+use crate::index_turns::{IndexTurns, RecentReads};
 use crate::reclaim::Reclaim;
 use crate::shards::{RunningShard, Shards};
 use crate::turns::Turn;
@@ -24,11 +25,6 @@ use crate::{ControlPlane, Error, Overload, RecallSettings, own_time};
 
 /// How often a call that waits for index threads looks whether there is still something to wait for.
 const INDEX_WORK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Vectors that a thread links before it goes to the next shard. A removal of the shard waits for them.
-const WORK_BUDGET: usize = 64;
-/// The same while writes are paced. The thread then yields its core, for which a search may be waiting. A lower thread priority
-/// would apply at all times, and let other work starve the index while unindexed vectors pile up.
-const PACED_WORK_BUDGET: usize = 4;
 /// How often due checkpoints are looked for, shards that do not use the GPU yet, and memory to give back.
 const UPKEEP_TICK: Duration = Duration::from_secs(1);
 /// How often the locations of stored vectors are updated. Until then, reading a vector from a new file is slower.
@@ -60,6 +56,7 @@ struct Signal {
     stopped: Condvar,
     /// Raised by the stop: it ends an exact search, and the freeing of disk space.
     stop: Stop,
+    reads: RecentReads,
 }
 
 /// What the upkeep thread works with.
@@ -72,6 +69,8 @@ pub(crate) struct Upkeep {
 /// The background threads; dropping this ends them.
 pub struct Background {
     signal: Arc<Signal>,
+    /// Each index thread has its own flag, so that polling it shares no cache line.
+    index_stops: Vec<Stop>,
     threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
@@ -84,10 +83,11 @@ impl Background {
         (points, memory): (PointDb, Arc<Memory>),
         recall: Option<RecallSettings>,
     ) -> std::io::Result<Background> {
-        let background = Background { signal: Arc::default(), threads: Mutex::default() };
+        let mut background = Background { signal: Arc::default(), index_stops: Vec::new(), threads: Mutex::default() };
         for number in 0..index_threads {
-            let (signal, shards) = (Arc::clone(&background.signal), Arc::clone(shards));
-            background.spawn(format!("index-{number}"), move || build_indexes(&signal, &shards, number))?;
+            let (signal, shards, stop) = (Arc::clone(&background.signal), Arc::clone(shards), Stop::new());
+            background.index_stops.push(stop.clone());
+            background.spawn(format!("index-{number}"), move || build_indexes(&signal, &shards, number, &stop))?;
         }
         if let Some(settings) = recall {
             let (signal, shards) = (Arc::clone(&background.signal), Arc::clone(shards));
@@ -115,7 +115,7 @@ impl Background {
 
     /// Ends the threads and waits for them; a checkpoint under way is finished.
     pub(crate) fn stop(&self) {
-        self.signal.stop.raise();
+        self.index_stops.iter().chain([&self.signal.stop]).for_each(Stop::raise);
         self.signal.wake.lock().is_stopping = true;
         self.signal.woken.notify_all();
         self.signal.stopped.notify_all();
@@ -129,6 +129,13 @@ impl Background {
 }
 
 impl ControlPlane {
+    /// Notes that a client reads points. The index threads then offer their CPUs to other threads.
+    pub fn note_read(&self, now: Instant) {
+        if self.background.signal.reads.note(now) {
+            self.background.index_stops.iter().for_each(|stop| stop.set_yielding(true));
+        }
+    }
+
     /// Back-pressure: waits while too many vectors wait for the shard's graphs, which costs memory and search time.
     pub async fn wait_for_index(&self, shard: &RunningShard, deadline: Option<Instant>) -> Result<(), Error> {
         let until = index_wait_end(deadline);
@@ -232,34 +239,15 @@ impl Signal {
     }
 }
 
-/// Runs an index thread. Threads start at different shards, so that several shards progress at once.
-fn build_indexes(signal: &Signal, shards: &Shards, number: usize) {
-    let mut turn = number;
-    loop {
+/// Runs an index thread.
+fn build_indexes(signal: &Signal, shards: &Shards, number: usize, stop: &Stop) {
+    stop.set_for_thread();
+    let mut turns = IndexTurns::new(number);
+    while !stop.is_raised() {
         let generation = signal.wake.lock().generation;
-        let waiting: Vec<Arc<RunningShard>> =
-            shards.table().running.values().filter(|shard| shard.may_have_index_work()).cloned().collect();
-        turn = turn.wrapping_add(1);
-        let count = waiting.len();
-        let mut was_busy = false;
-        for step in 0..count {
-            if signal.is_stopping() {
-                return;
-            }
-            if let Some(shard) = waiting.get((turn.wrapping_add(step)) % count) {
-                let is_paced = shard.pacing.is_active();
-                was_busy |= shard.index_work(if is_paced { PACED_WORK_BUDGET } else { WORK_BUDGET });
-                if is_paced {
-                    std::thread::yield_now();
-                }
-            }
-        }
-        if signal.is_stopping() {
-            return;
-        }
-        // An idle thread must not hold references to shards: their removal waits for these.
-        drop(waiting);
-        if !was_busy {
+        let waiting = shards.table().running.values().filter(|shard| shard.may_have_index_work()).cloned().collect();
+        let yields = || signal.reads.are_recent(Instant::now());
+        if !turns.run_round(waiting, stop, &yields) {
             signal.wait_beyond(generation);
         }
     }

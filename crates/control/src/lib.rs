@@ -39,6 +39,7 @@ mod gate;
 mod gpu;
 mod health;
 mod identity;
+mod index_turns;
 mod known_nodes;
 mod leader_tasks;
 mod listener;

@@ -184,6 +184,11 @@ impl RunningShard {
         self.saved_generation.store(generation, Ordering::Release);
     }
 
+    /// Returns a number that no other collection has.
+    pub fn collection_id(&self) -> u64 {
+        self.known_collection.load().created_index
+    }
+
     /// Does index work on the calling thread. False: there was nothing to do.
     pub fn index_work(&self, budget: usize) -> bool {
         let Some(_files) = lock_unless_removed(&self.removed) else {

@@ -34,8 +34,6 @@ const LOADED_POINTS_MIN: u64 = 10_000;
 const LOAD_PAUSE: Duration = Duration::from_secs(2);
 /// Writes are paced for this long after a write has noticed a search.
 const PACED_FOR: Duration = Duration::from_secs(600);
-/// For this long, the shard also counts as being searched.
-const SEARCHED_WITHIN: Duration = Duration::from_secs(1);
 /// The longest delay of a write. The official clients give up after five seconds.
 const DELAY_MAX: Duration = Duration::from_secs(1);
 
@@ -57,11 +55,6 @@ pub(crate) struct WritePacing {
 }
 
 impl WritePacing {
-    /// Whether the shard is being loaded and searched at the same time.
-    pub(crate) fn is_active(&self) -> bool {
-        self.was_searched_within(SEARCHED_WITHIN)
-    }
-
     fn was_searched_within(&self, duration: Duration) -> bool {
         self.searched_at.lock().is_some_and(|at| at.elapsed() < duration)
     }

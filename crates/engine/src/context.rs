@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use quiver_model::payload::PayloadForm;
 
-use crate::pool::Admission;
+use crate::pool::{Admission, Lane};
 use crate::route::CollectionRoute;
 use crate::seen::TraceRecorder;
 
@@ -19,6 +19,8 @@ pub struct RequestContext {
     pub(crate) trace: TraceRecorder,
     /// Tracks whether the search pool has accepted the request.
     pub(crate) admission: Admission,
+    /// Distinguishes queries of one collection that may differ much in their cost, such as those of different vectors.
+    pub(crate) cost_class: u64,
     /// Whether there was an earlier attempt. Rate limits charge only the first attempt.
     pub(crate) is_retry: bool,
     /// Whether the client has said that it omits the tenant filter on purpose.
@@ -37,6 +39,7 @@ impl RequestContext {
         RequestContext {
             trace: TraceRecorder::current(),
             admission,
+            cost_class: 0,
             is_retry: false,
             covers_all_tenants: false,
             dry_run: None,
@@ -47,6 +50,15 @@ impl RequestContext {
 }
 
 impl CollectionRoute {
+    /// Returns the admission of the request, in its lane of the search pool. A tenant is identified by its token or by its shard key.
+    pub(crate) fn admission(&self) -> Admission {
+        let key = self.shards.first().and_then(|shard| shard.place().key.as_ref());
+        let tenant = self.tenant.as_ref().map(|tenant| tenant.values().collect::<Vec<_>>());
+        let lane =
+            Lane::of_collection(self.collection.created_index).divided_by((key, tenant, self.context.cost_class));
+        self.context.admission.in_lane(lane)
+    }
+
     /// Returns the route for one of `count` concurrent parts of a batch. The search pool admits each of several parts separately,
     /// because otherwise all but the first would be queued ahead of other requests.
     pub(crate) fn for_one_of(&self, count: usize) -> CollectionRoute {

@@ -20,14 +20,13 @@ use quiver_model::{Path, ShardId};
 use quiver_peer::PeerClients;
 use quiver_raft::Peer;
 use quiver_runtime::timing::{HEDGE_AFTER, REMOTE_READ_TIMEOUT, SHARED_BARRIER_MAX};
-use quiver_shard::Shard;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::error_conversions::{from_group, from_read};
 use crate::explain::{PartPlan, STAGES_MAX};
 use crate::fan_out::{MadePart, ShardRead, make_part};
-use crate::pool::Admission;
+use crate::pool::{Admission, Lane};
 use crate::{Engine, Error, ReadOptions, with_deadline};
 
 /// Why a replica did not answer a read.
@@ -247,16 +246,18 @@ impl Engine {
 
     pub async fn run_reads_as<A: ShardRead>(
         &self,
-        shard: Arc<Shard>,
+        replica: &RunningShard,
         body: &[u8],
         until: Instant,
     ) -> Result<Vec<u8>, Error> {
+        let (shard, admission) =
+            (replica.shard(), Admission::EACH_TIME.in_lane(Lane::of_collection(replica.collection_id())));
         let unreadable = |error: postcard::Error| Error::Unavailable {
             why: format!("unreadable request from another node: {error}"),
         };
         let reads = A::decode(body).map_err(unreadable)?;
         let reads: Vec<Arc<A>> = reads.into_iter().map(Arc::new).collect();
-        let known = self.parts_of_gpu(&Admission::EACH_TIME, &shard, &reads, Some(until)).await?;
+        let known = self.parts_of_gpu(&admission, &shard, &reads, Some(until)).await?;
         if shard.has_expiry() {
             self.control.prepare_read_time().await;
         }
@@ -271,7 +272,7 @@ impl Engine {
         let (pool, jobs): (_, Vec<_>) = (&self.shared.pool, jobs.collect());
         let made = match A::IS_LONG {
             true => pool.run_apart(A::WHAT, Some(until), jobs).await?,
-            false => pool.run_all(&Admission::EACH_TIME, A::WHAT, Some(until), jobs).await?,
+            false => pool.run_all(&admission, A::WHAT, Some(until), jobs).await?,
         };
         let (parts, plans): (Vec<A::Part>, Vec<_>) = made.into_iter().unzip();
         Ok(encode_parts(&parts, &plans))

@@ -68,6 +68,7 @@ impl Engine {
         F: Future<Output = Result<T, Error>>,
     {
         let context = RequestContext::new(Admission::once()).without_waking();
+        self.control.note_read(context.began);
         self.run_read(context, (name, accepts), reach, options, attempt)
     }
 

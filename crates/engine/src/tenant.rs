@@ -53,6 +53,11 @@ fn corrupted(error: serde_json::Error) -> StorageError {
 }
 
 impl Tenant {
+    /// Returns the payload values that identify the tenant.
+    pub(crate) fn values(&self) -> impl Iterator<Item = &Value> {
+        self.fields.iter().map(|(_, value)| value)
+    }
+
     /// `None`: there are no fields, or a value is neither a string, a boolean nor a 64-bit integer.
     pub fn new(fields: Vec<(Path, Value)>) -> Option<Tenant> {
         let filter = having(&fields)?;

@@ -23,7 +23,6 @@ use quiver_engine::remote::{LatestReply, ReadFailure, ReadReply};
 use quiver_engine::strict::{SizesRead, TenantSizesRead};
 use quiver_engine::versions::PointVersions;
 use quiver_peer::{AnswerStream, RequestHandler};
-use quiver_shard::Shard;
 
 use crate::service::Parts;
 
@@ -156,14 +155,14 @@ impl Parts {
         if !kind.is_report() {
             replica.note_request();
         }
-        let parts = self.run_reads(replica.shard(), kind, body, until).await?;
+        let parts = self.run_reads(replica, kind, body, until).await?;
         replica.check_not_removed()?;
         Ok((replica.group.applied_index(), parts))
     }
 
     async fn run_reads(
         &self,
-        shard: Arc<Shard>,
+        shard: &RunningShard,
         kind: ReadKind,
         body: &[u8],
         until: Instant,

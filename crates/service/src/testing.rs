@@ -30,6 +30,7 @@ fn stall(started: &Sender<()>, released: &Receiver<()>) {
 impl Service {
     /// Blocks `count` search threads.
     pub fn stall_searches(&self, count: usize) -> Stalled {
+        self.engine.pool().merge_lanes();
         let (started, starts) = channel();
         let mut release = Vec::new();
         for _ in 0..count {

@@ -26,14 +26,16 @@ impl Engine {
         mut batch: Batch<'_, R>,
         deadline: Option<Instant>,
     ) -> Result<R::Output, Error> {
-        let (pool, admission) = (&self.shared.pool, &batch.route.context.admission);
+        let pool = &self.shared.pool;
         let begin = |stop: &Stop| {
             let parts = self.local_job(&batch, 0, self.control.read_time()).run(stop)?;
             if parts.is_quick() { parts.finish(stop).map(Break) } else { Ok(Continue(parts)) }
         };
         let (output, end) = match pool.run_one_here(R::WHAT, deadline, begin)? {
             Break(result) => result,
-            Continue(parts) => Box::pin(pool.run_one(admission, R::WHAT, deadline, |stop| parts.finish(stop))).await?,
+            Continue(parts) => {
+                Box::pin(pool.run_one(&batch.route.admission(), R::WHAT, deadline, |stop| parts.finish(stop))).await?
+            }
         };
         seen::end_stage(batch.stages.pop().flatten(), end);
         Ok(output)
@@ -45,7 +47,7 @@ impl Engine {
         batch: Batch<'_, R>,
         deadline: Option<Instant>,
     ) -> Result<Vec<R::Output>, Error> {
-        let (admission, now) = (&batch.route.context.admission, self.control.read_time());
+        let (admission, now) = (&batch.route.admission(), self.control.read_time());
         let mut from_gpu = Vec::new().into_iter();
         if batch.reads.len() > 1
             && let Some(running) = batch.route.only_local()

@@ -58,7 +58,7 @@ impl Engine {
             }
         });
         let jobs: Vec<_> = jobs.collect();
-        let (pool, admission) = (&self.shared.pool, &route.context.admission);
+        let (pool, admission) = (&self.shared.pool, &route.admission());
         let merged = match reads.as_slice() {
             [read] if read.is_quick_step(Step::Finish { shard_count: count }) => {
                 pool.run_here(R::WHAT, options.deadline, jobs.into_iter())?
@@ -207,8 +207,7 @@ impl Engine {
                     work.is_quick = work.is_quick && asked.iter().all(|read| read.is_quick(&running.shard()));
                     let tasks = async move {
                         let replica = running.shard();
-                        let known =
-                            self.parts_of_gpu(&route.context.admission, &replica, asked, options.deadline).await?;
+                        let known = self.parts_of_gpu(&route.admission(), &replica, asked, options.deadline).await?;
                         let tasks = asked.iter().zip(known).enumerate().map(|(at, (asked, known))| -> Task {
                             let (asked, replica) = (Arc::clone(asked), Arc::clone(&replica));
                             let leave = parts.leave(first + at);
@@ -243,7 +242,7 @@ impl Engine {
                 None => {}
             }
         }
-        work.run(&self.shared.pool, &route.context.admission, options.deadline).await?;
+        work.run(&self.shared.pool, &route.admission(), options.deadline).await?;
         route.context.trace.note_remote_indexes(route);
         let mut parts = parts.take(A::WHAT)?.into_iter();
         Ok(asked.iter().map(|one| parts.by_ref().take(one.reads.len()).collect()).collect())

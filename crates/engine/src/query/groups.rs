@@ -397,21 +397,23 @@ impl FetchRead for KeysRead {
         fields.fetch(&self.hits, self.filter.as_ref())
     }
 
-    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Keyed, ReadError> {
+    fn finish(&self, found: FetchedPoints, stop: &Stop) -> Result<Keyed, ReadError> {
         // With `order_by` a point may occur more than once.
         let mut known: HashMap<(usize, PointId), Vec<GroupId>> = HashMap::new();
         let groups = |hit: &ScoredHit| {
             let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?.parsed();
             Some(groups_of(&self.path, &payload.0)).filter(|groups| !groups.is_empty())
         };
-        let keyed = self.hits.iter().filter_map(|hit| {
+        let keyed = self.hits.iter().take_while(|_| stop.poll().is_ok()).filter_map(|hit| {
             let groups = match known.entry((hit.place, hit.id.clone())) {
                 Entry::Occupied(known) => known.get().clone(),
                 Entry::Vacant(new) => new.insert(groups(hit)?).clone(),
             };
             Some((hit.clone(), groups))
         });
-        Ok(keyed.collect())
+        let keyed = keyed.collect();
+        stop.poll()?;
+        Ok(keyed)
     }
 }
 

@@ -110,7 +110,7 @@ impl Engine {
             let done = all.into_iter().try_for_each(|(place, one)| one.apply(&mut results[place], stop));
             done.map(|()| results).map_err(|_| Error::Timeout { what: WHAT })
         };
-        self.shared.pool.run_one(&route.context.admission, WHAT, options.deadline, job).await
+        self.shared.pool.run_one(&route.admission(), WHAT, options.deadline, job).await
     }
 }
 

@@ -96,7 +96,7 @@ impl Engine {
             near.and_then(|near| compared(&points, metric, (weights.as_ref(), &near), limit, stop))
                 .map_err(|error| from_read(error, MATRIX))
         };
-        self.shared.pool.run_one(&route.context.admission, MATRIX, options.deadline, job).await
+        self.shared.pool.run_one(&route.admission(), MATRIX, options.deadline, job).await
     }
 }
 

@@ -39,7 +39,10 @@ impl FetchRead for MmrRead {
         let mut candidates: Vec<(ScoredHit, Vector)> =
             self.candidates.iter().filter_map(|hit| Some((hit.clone(), vector_of(hit)?))).collect();
         if self.is_unscaled {
-            candidates.iter_mut().for_each(|(_, vector)| normalize_rows(vector));
+            for (_, vector) in &mut candidates {
+                stop.poll()?;
+                normalize_rows(vector);
+            }
         }
         let of = |a: &Vector, b: &Vector| similarity(self.metric, a, b).unwrap_or(0.0);
         let relevant = |(_, vector): &(ScoredHit, Vector)| stop.poll().map(|()| of(&self.query, vector));

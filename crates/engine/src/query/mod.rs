@@ -155,6 +155,7 @@ impl Engine {
             }
         }
         let plans = self.plans(&route, requests, options).await?;
+        route.context.cost_class = plans.first().map_or(0, |plan| plan.root.cost_class());
         for (place, highlighting) in &mut highlights {
             highlighting.add_corrections_of(&plans[*place].root);
         }

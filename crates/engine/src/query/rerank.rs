@@ -109,7 +109,7 @@ impl FetchRead for PassagesRead {
         ResultFields { with_payload, with_vectors: VectorSelector::None }.fetch(&self.hits, self.filter.as_ref())
     }
 
-    fn finish(&self, found: FetchedPoints, _stop: &Stop) -> Result<Self::Output, ReadError> {
+    fn finish(&self, found: FetchedPoints, stop: &Stop) -> Result<Self::Output, ReadError> {
         let with_passage = |hit: &ScoredHit| {
             let payload = found.at(hit.place, &hit.id)?.payload.as_ref()?.parsed();
             let mut parts = Vec::from_iter(self.fields.iter().flat_map(|field| field.strings(&payload.0)));
@@ -117,6 +117,11 @@ impl FetchRead for PassagesRead {
             parts.dedup_by(|part, before| self.fields.len() > 1 && part == before);
             (!parts.is_empty()).then(|| (hit.clone(), parts.join("\n")))
         };
-        Ok(self.hits.iter().filter_map(with_passage).collect())
+        let mut passages = Vec::new();
+        for hit in &self.hits {
+            stop.poll()?;
+            passages.extend(with_passage(hit));
+        }
+        Ok(passages)
     }
 }

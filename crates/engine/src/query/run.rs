@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::future::Future;
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -157,6 +158,14 @@ impl Level {
     /// Whether one read answers it.
     pub(super) fn is_plain(&self) -> bool {
         self.prefetches.is_empty() && !matches!(self.core.ranking, Resolved::Mmr { .. })
+    }
+
+    /// Returns a number that is the same for queries that probably have a similar cost.
+    pub(super) fn cost_class(&self) -> u64 {
+        let (core, mut hasher) = (&self.core, DefaultHasher::new());
+        let shape = (core.filter.is_some(), self.prefetches.is_empty(), core.limit.max(1).ilog10() / 2);
+        (std::mem::discriminant(&core.ranking), &core.using, core.options.exact, shape).hash(&mut hasher);
+        hasher.finish()
     }
 
     /// What its hits have passed: the filter of one of the lowest levels. `None`: any point may be among them.

@@ -65,7 +65,7 @@ impl Engine {
             } else {
                 let (collections, using) = (route.collections().to_vec(), using.to_owned());
                 let job = move |_: &Stop| word_queries(&collections, &using, &inference);
-                self.shared.pool.run_one(&route.context.admission, "tokenizing", options.deadline, job).await?
+                self.shared.pool.run_one(&route.admission(), "tokenizing", options.deadline, job).await?
             };
             let may_correct = queries.iter().any(|query| !query.words.is_empty());
             let filter = filters.into_iter().rev().filter(|_| may_correct).cloned().reduce(Filter::merged);

@@ -73,6 +73,10 @@ async fn a_collection_that_was_closed_is_not_opened_by_the_next_start() {
         assert_eq!(crashed.ids().await.len(), 10);
     }
     assert_eq!(fixture.ids().await.len(), 10);
+    // That has opened the shards. A shutdown notes only those in which the index threads have found no work.
+    while fixture.service.fields().shards.table().running.values().any(|shard| shard.may_have_index_work()) {
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     let fixture = fixture.reopen().await;
     assert_eq!((fixture.open_count(), fixture.point_count("c").await), (0, 10));
     fixture.upsert(vec![point(10, &[1.0, 1.0])]).await;
