@@ -278,7 +278,6 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
     };
     for (name, params) in &config.vectors.by_name {
         let of = if name.is_empty() { String::new() } else { format!(" of vector `{name}`") };
-        warn(params.is_on_disk() && params.is_multi, &format!("on_disk{of}"), "multivectors are kept in memory");
         let is_on_disk = config.hnsw_params(params).is_on_disk;
         let has_payload_m = params.hnsw.and_then(|hnsw| hnsw.payload_m).or(config.hnsw.payload_m).is_some();
         let is_unused = has_payload_m && config.hnsw_params(params).m > 0;
@@ -286,7 +285,7 @@ fn warnings(config: &CollectionConfig) -> Vec<String> {
         warn(
             is_on_disk && params.is_multi,
             &format!("hnsw_config.on_disk{of}"),
-            "graphs of multivectors are kept in memory",
+            "the index of multivectors is kept in memory",
         );
         let unquantized_reason = unquantized_reason(config, params);
         // Codes of short vectors would save next to nothing.

@@ -29,9 +29,9 @@ pub(crate) fn tuning(config: &CollectionConfig) -> BTreeMap<VectorName, Tuning> 
 
 /// How vectors are stored in the index.
 fn vector_storage(config: &CollectionConfig, params: &VectorParams) -> VectorStorage {
-    // Multivectors are always kept in memory at full precision.
+    // Multivectors always have 4-bit codes in memory, and their values on disk.
     if params.is_multi {
-        return VectorStorage::default();
+        return VectorStorage { datatype: params.datatype.unwrap_or_default(), ..VectorStorage::default() };
     }
     let quantization = config.quantization_of(params);
     let of_datatype = params.datatype.and_then(|datatype| datatype.code_bits());
@@ -89,7 +89,7 @@ pub fn field_checksum(path: &Path, kind: &FieldIndexKind) -> u32 {
 /// Why searches compare the vectors themselves rather than their codes, if they do.
 pub fn unquantized_reason(config: &CollectionConfig, params: &VectorParams) -> Option<&'static str> {
     if params.is_multi {
-        Some("multivectors are not quantized")
+        Some("multivectors are always quantized to 4 bits")
     } else if params.datatype == Some(Datatype::Uint8) && matches!(params.metric, Metric::Euclid | Metric::Dot) {
         Some("uint8 vectors are compared directly")
     } else if params.metric == Metric::Manhattan {

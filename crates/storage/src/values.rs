@@ -155,25 +155,34 @@ pub(crate) fn decode_vector(bytes: &[u8]) -> Result<Vector, DecodeError> {
     }
 }
 
-/// Returns `None` for any other kind of vector, without decoding it.
+/// Returns the number type and the numbers of a dense vector or a multivector.
+fn split_numbers(bytes: &[u8]) -> Option<(u8, &[u8])> {
+    let (&kind, rest) = checked_version(bytes).ok()?.split_first()?;
+    match kind & SHAPE_MASK {
+        SHAPE_DENSE => Some((kind & !SHAPE_MASK, rest)),
+        SHAPE_MULTI => Some((kind & !SHAPE_MASK, rest.get(size_of::<u32>()..)?)),
+        _ => None,
+    }
+}
+
+/// Returns the values of a dense vector or a multivector, and `None` for any other kind, without decoding it.
 pub(crate) fn decode_dense(bytes: &[u8]) -> Option<Vec<f32>> {
-    let (&kind, numbers) = checked_version(bytes).ok()?.split_first()?;
-    (kind & SHAPE_MASK == SHAPE_DENSE).then(|| decode_values(kind & !SHAPE_MASK, numbers).ok())?
+    split_numbers(bytes).and_then(|(number_type, numbers)| decode_values(number_type, numbers).ok())
 }
 
-/// Returns the length of a stored dense vector.
-pub(crate) fn dense_bytes(dimensions: usize, bytes_per_dimension: usize) -> usize {
-    2 + dimensions * bytes_per_dimension
+/// Returns the length of a stored dense vector or multivector with so many values.
+pub(crate) fn dense_bytes(len: usize, bytes_per_value: usize, is_multi: bool) -> usize {
+    2 + usize::from(is_multi) * size_of::<u32>() + len * bytes_per_value
 }
 
-/// Decodes the dense vector with which `bytes` begin into `out`, which has its dimensions.
+/// Decodes the dense vector or the multivector with which `bytes` begin into `out`, which has as many values.
 pub(crate) fn decode_dense_prefix(bytes: &[u8], out: &mut [f32]) -> Option<()> {
-    match checked_version(bytes).ok()?.split_first()? {
-        (&NUMBERS_F32, rest) => {
+    match split_numbers(bytes)? {
+        (NUMBERS_F32, rest) => {
             let numbers = rest.as_chunks().0.get(..out.len())?;
             out.iter_mut().zip(numbers).for_each(|(out, number)| *out = f32::from_le_bytes(*number));
         }
-        (&number_type, rest) => {
+        (number_type, rest) => {
             let len = out.len() * if number_type == NUMBERS_F16 { 2 } else { 1 };
             out.copy_from_slice(&decode_values(number_type, rest.get(..len)?).ok()?);
         }

@@ -1,6 +1,7 @@
 //! How two multivectors are compared: max_sim, the late interaction of ColBERT (Khattab and Zaharia 2020).
 
 use quiver_model::MultiVector;
+use quiver_model::stop::{Stop, Stopped};
 
 use super::{Distances, ordered};
 
@@ -10,16 +11,27 @@ use super::{Distances, ordered};
 /// # Panics
 /// If the rows have different lengths.
 pub fn max_sim_distance(distances: &Distances, query: &MultiVector, stored: &MultiVector) -> f32 {
+    assert_eq!(query.dim(), stored.dim());
+    max_sim_until(distances, query.dim(), (query.values(), stored.values()), &Stop::new()).unwrap_or(f32::INFINITY)
+}
+
+/// Like [`max_sim_distance`], for the values of a query and a stored vector. It polls `stop` at least once in 2,048 pairs of rows.
+pub fn max_sim_until(
+    distances: &Distances,
+    dim: usize,
+    (query, stored): (&[f32], &[f32]),
+    stop: &Stop,
+) -> Result<f32, Stopped> {
     /// Stored rows per block. With 128 numbers each they fill half of the L1 cache, and stay there while the query's
     /// rows are compared with them.
     const STORED_MAX: usize = 32;
     /// Rows of the query per block.
     const QUERY_MAX: usize = 64;
-    assert_eq!(query.dim(), stored.dim());
-    let (dim, mut sum) = (query.dim(), 0.0);
-    for query in query.values().chunks(QUERY_MAX * dim) {
+    let mut sum = 0.0;
+    for query in query.chunks(QUERY_MAX * dim) {
         let mut nearest = [f32::INFINITY; QUERY_MAX];
-        for stored in stored.values().chunks(STORED_MAX * dim) {
+        for stored in stored.chunks(STORED_MAX * dim) {
+            stop.poll()?;
             let mut rows: [&[f32]; STORED_MAX] = [&[]; STORED_MAX];
             for (target, row) in rows.iter_mut().zip(stored.chunks_exact(dim)) {
                 *target = row;
@@ -34,7 +46,7 @@ pub fn max_sim_distance(distances: &Distances, query: &MultiVector, stored: &Mul
         }
         sum += nearest.iter().take(query.len() / dim).sum::<f32>();
     }
-    ordered(sum)
+    Ok(ordered(sum))
 }
 
 #[cfg(test)]

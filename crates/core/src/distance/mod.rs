@@ -17,9 +17,9 @@ mod sparse;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
-pub(crate) use codes::matrix::{CodeMatrix, MatrixQuery, TILE};
+pub(crate) use codes::matrix::{CodeMatrix, Line, MatrixQuery, PANEL, PanelKernel, TILE, panel_kernel, words};
 pub use codes::{Code, CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
-pub use max_sim::max_sim_distance;
+pub use max_sim::{max_sim_distance, max_sim_until};
 use quiver_model::Metric;
 pub use quiver_simd::Simd;
 use simsimd::SpatialSimilarity;

@@ -1,6 +1,6 @@
 //! The vectors of one name in a shard, of any kind.
 //!
-//! What a shard calls. None of it is generic, so the graphs over dense vectors and multivectors are compiled in this
+//! What a shard calls. None of it is generic, so the indexes of dense vectors and multivectors are compiled in this
 //! package, with its optimisation, and not in those that use it.
 //!
 //! A column ignores vectors of another kind or size. The service ensures that there are none: they have another stored
@@ -20,7 +20,7 @@ use quiver_paging::slots::{Bitmap, Pin, Slots, Unused};
 use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, is_inverted_file};
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
-use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals, VectorSource};
+use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals, Rows, VectorSource};
 
 const ROWS_SUFFIX: &str = "-rows";
 
@@ -37,13 +37,13 @@ pub enum VectorSettings {
 }
 
 impl VectorSettings {
-    /// The kind of file that a checkpoint has of such a column. Normalised vectors have none: they are rebuilt from the
-    /// store.
+    /// The kind of file that a checkpoint has of such a column. Normalised dense vectors have none: they are rebuilt
+    /// from the store.
     pub fn checkpoint_kind(&self) -> Option<&'static str> {
         match self {
-            VectorSettings::Dense(_) | VectorSettings::Multi(_) => Some("graph"),
+            VectorSettings::Dense(_) | VectorSettings::Multi(_) | VectorSettings::UnscaledMulti(_) => Some("graph"),
             VectorSettings::Sparse => Some("sparse"),
-            VectorSettings::UnscaledDense(_) | VectorSettings::UnscaledMulti(_) => None,
+            VectorSettings::UnscaledDense(_) => None,
         }
     }
 }
@@ -78,21 +78,35 @@ impl Column {
         }
     }
 
-    /// Like [`Column::new`], but dense vectors are stored in `source`, so that memory only caches them.
+    /// Like [`Column::new`], but dense vectors and multivectors are stored in `source`, so that memory need not hold them.
     pub fn with_source(
         slots: &Arc<Slots>,
         settings: &VectorSettings,
         files: &IndexFiles,
         source: impl FnOnce(&IndexParams) -> Box<dyn VectorSource>,
     ) -> Column {
-        let VectorSettings::Dense(params) = settings else { return Column::new(slots, settings, files) };
-        Column::Dense(Arc::new(DenseIndex::with_source(Arc::clone(slots), *params, files, source(params))))
+        match settings {
+            VectorSettings::Dense(params) => {
+                Column::Dense(Arc::new(DenseIndex::with_source(Arc::clone(slots), *params, files, source(params))))
+            }
+            VectorSettings::Multi(params) | VectorSettings::UnscaledMulti(params) => {
+                let is_unscaled = matches!(settings, VectorSettings::UnscaledMulti(_));
+                Column::Multi(Arc::new(MultiIndex::with_source(
+                    Arc::clone(slots),
+                    *params,
+                    source(params),
+                    is_unscaled,
+                )))
+            }
+            VectorSettings::Sparse | VectorSettings::UnscaledDense(_) => Column::new(slots, settings, files),
+        }
     }
 
     /// The settings of the column.
     pub fn settings(&self) -> VectorSettings {
         match self {
             Column::Dense(index) => VectorSettings::Dense(index.current_params()),
+            Column::Multi(index) if index.rows().is_unscaled() => VectorSettings::UnscaledMulti(*index.params()),
             Column::Multi(index) => VectorSettings::Multi(*index.params()),
             Column::Sparse(_) => VectorSettings::Sparse,
             Column::Unscaled(scaled, _) => match scaled.settings() {
@@ -193,10 +207,19 @@ impl Column {
         }
     }
 
+    /// Like [`Column::put`], for a vector that the column also has in the slot `from`, which is removed next. It stays indexed if it is in a
+    /// graph or in centroid lists.
+    pub fn put_moved(&self, scratch: &mut Scratch, (from, to): (Slot, Slot), vector: &Vector) {
+        if !matches!(self, Column::Multi(index) if index.put_moved(from, to)) {
+            self.put(to, vector);
+            self.dense().iter().for_each(|index| index.take_over_links(scratch, from, to));
+        }
+    }
+
     /// A stored vector as queries are compared with it.
     pub fn scaled<'a>(&self, stored: &'a Vector) -> Cow<'a, Vector> {
         let mut vector = Cow::Borrowed(stored);
-        if matches!(self, Column::Unscaled(..)) {
+        if matches!(self.settings(), VectorSettings::UnscaledDense(_) | VectorSettings::UnscaledMulti(_)) {
             normalize_rows(vector.to_mut());
         }
         vector
@@ -238,14 +261,24 @@ impl Column {
 
     /// Like [`Column::vector`], but fails if the vector is not [intact](Column::is_intact).
     pub fn intact_vector(&self, pin: &Pin<'_>, slot: Slot) -> Result<Option<Vector>, NotIntact> {
-        let Column::Dense(index) = self else { return Ok(self.vector(pin, slot)) };
-        let vector = index.intact_vector(pin, slot).map(|vector| vector.ok_or(NotIntact)).transpose()?;
-        Ok(vector.map(|values| Vector::Dense(values.into_owned())))
+        let vector = match self {
+            Column::Dense(index) => {
+                index.intact_vector(pin, slot).map(|values| Some(Vector::Dense(values?.into_owned())))
+            }
+            Column::Multi(index) => {
+                index.has(slot).then(|| Some(Vector::Multi(index.rows().intact_vector(pin, slot)?.into_owned())))
+            }
+            Column::Sparse(_) | Column::Unscaled(..) => self.vector(pin, slot).map(Some),
+        };
+        vector.map(|vector| vector.ok_or(NotIntact)).transpose()
     }
 
     /// See [`DenseIndex::failed_reads`].
     pub fn failed_reads(&self) -> u64 {
-        self.dense().map_or(0, |index| index.failed_reads())
+        match self {
+            Column::Multi(index) => index.rows().failed_reads(),
+            _ => self.dense().map_or(0, |index| index.failed_reads()),
+        }
     }
 
     /// See [`DenseIndex::read_ahead`].
@@ -269,6 +302,9 @@ impl Column {
     pub fn holds(&self, pin: &Pin<'_>, slot: Slot, vector: &Vector) -> bool {
         match (self, vector) {
             (Column::Dense(index), Vector::Dense(values)) => index.holds(pin, slot, values),
+            (Column::Multi(index), Vector::Multi(vector)) => {
+                index.has(slot) && index.rows().fits(vector) && index.rows().holds(pin, slot, vector)
+            }
             (Column::Unscaled(_, originals), vector) => {
                 originals.vector(pin, slot).is_some_and(|held| held.is_same(vector))
             }
@@ -397,7 +433,7 @@ impl Column {
     /// Works on the index for about `budget` units. Returns how many were done.
     pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
         match self {
-            Column::Dense(index) => index.work_on_gpu(scratch, &Stop::new()) + index.work(scratch, budget),
+            Column::Dense(index) => index.work_on_gpu(scratch, &Stop::of_thread()) + index.work(scratch, budget),
             Column::Sparse(index) => index.work(budget),
             Column::Multi(index) => index.work(scratch, budget),
             Column::Unscaled(scaled, _) => scaled.work(scratch, budget),
@@ -411,6 +447,16 @@ impl Column {
             Column::Multi(index) => index.full_scan_limit(),
             Column::Sparse(_) => u64::MAX,
             Column::Unscaled(scaled, _) => scaled.full_scan_limit(),
+        }
+    }
+
+    /// Returns whether every search scans all vectors.
+    pub fn is_flat(&self) -> bool {
+        match self {
+            Column::Dense(index) => index.is_flat(),
+            Column::Multi(index) => index.is_flat(),
+            Column::Sparse(_) => false,
+            Column::Unscaled(scaled, _) => scaled.is_flat(),
         }
     }
 
@@ -482,7 +528,8 @@ impl Column {
         match self {
             Column::Dense(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp),
             Column::Sparse(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp, name),
-            Column::Multi(_) | Column::Unscaled(..) => Ok(()),
+            Column::Multi(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp),
+            Column::Unscaled(..) => Ok(()),
         }
     }
 }
@@ -522,7 +569,8 @@ impl RestoringColumn {
         })
     }
 
-    /// Like [`RestoringColumn::load`], but also reads what [`Column::save_rows`] has written. Dense vectors are read from `source` later.
+    /// Like [`RestoringColumn::load`], but also reads what [`Column::save_rows`] has written. Dense vectors and multivectors are read
+    /// from `source` later.
     /// The inner result is true if the column [has](RestoringColumn::has) every slot that had a vector in the checkpoint. The column is
     /// usable even if that is an error.
     pub fn load_with_rows(
@@ -537,6 +585,16 @@ impl RestoringColumn {
             let index = DenseIndex::with_structure(*params, is_inverted_file(path), new);
             let (index, has_rows) = Restoring::read_with_rows(index, (path, &rows_path, stamp), join)?;
             return Ok((RestoringColumn::Dense(Box::new(index)), has_rows));
+        }
+        if let VectorSettings::Multi(params) | VectorSettings::UnscaledMulti(params) = settings {
+            let is_unscaled = matches!(settings, VectorSettings::UnscaledMulti(_));
+            let index = MultiIndex::with_source(Arc::clone(slots), *params, source(params), is_unscaled);
+            // Earlier releases saved nothing of unscaled multivectors.
+            if is_unscaled && !path.exists() {
+                return Ok((RestoringColumn::New(Column::Multi(Arc::new(index))), Ok(false)));
+            }
+            let (index, has_rows) = index.load_with_rows((path, &rows_path, stamp))?;
+            return Ok((RestoringColumn::Multi(Box::new(index)), has_rows));
         }
         let mut column = RestoringColumn::load(slots, settings, files, path, (stamp, name))?;
         let has_rows = match &mut column {
@@ -567,7 +625,8 @@ impl RestoringColumn {
         match self {
             RestoringColumn::Dense(index) => index.has(slot),
             RestoringColumn::Sparse(index) => index.has(slot),
-            RestoringColumn::Multi(_) | RestoringColumn::New(_) => false,
+            RestoringColumn::Multi(index) => index.has(slot),
+            RestoringColumn::New(_) => false,
         }
     }
 
@@ -584,7 +643,8 @@ impl RestoringColumn {
         match self {
             RestoringColumn::Dense(index) => index.keep(slot),
             RestoringColumn::Sparse(index) => index.keep(slot),
-            RestoringColumn::Multi(_) | RestoringColumn::New(_) => {}
+            RestoringColumn::Multi(index) => index.keep(slot),
+            RestoringColumn::New(_) => {}
         }
     }
 

@@ -1,4 +1,4 @@
-//! The vector indexes of one shard: HNSW graphs over dense vectors and multivectors, inverted files for dense vectors on disk, exact
+//! The vector indexes of one shard: HNSW graphs and inverted files for dense vectors, centroid lists for multivectors, exact
 //! scans, and posting lists of sparse vectors.
 //!
 //! Invariants:
@@ -16,7 +16,7 @@
 //! - `graph` stores the adjacency lists of an HNSW graph.
 //! - `search` defines the parameters, results and working memory of searches.
 //! - [`gpu`] manages a GPU, its memory and its kernels.
-//! - `dense` indexes dense vectors and multivectors, with HNSW or an inverted file.
+//! - `dense` indexes dense vectors and multivectors, with HNSW or lists.
 //! - `sparse` indexes sparse vectors.
 //! - `column` gives a shard one interface to all kinds of vector index.
 //!

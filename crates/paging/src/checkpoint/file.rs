@@ -41,6 +41,8 @@ impl FileTag {
     pub const INVERTED_FILE: FileTag = FileTag(6);
     pub const LENGTHS: FileTag = FileTag(7);
     pub const CHECKSUMS: FileTag = FileTag(8);
+    pub const TOKEN_LISTS: FileTag = FileTag(9);
+    pub const TOKEN_CODES: FileTag = FileTag(10);
     // These share their numbers with kinds above, because older versions write and expect them. The file names tell them apart.
     pub const SIGNATURES: FileTag = FileTag(3);
     pub const SPARSE_ROWS: FileTag = FileTag(4);

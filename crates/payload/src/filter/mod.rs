@@ -25,6 +25,7 @@ use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
 use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, ValuesCount};
 use quiver_model::payload::{Path, Segment};
+use quiver_model::stop::{Stop, Stopped};
 use quiver_model::{Condition, Filter, Payload, PointId};
 use quiver_text::QueryWord;
 
@@ -71,6 +72,7 @@ pub struct CompiledFilter<'a> {
     needs_payload: bool,
     payload_keys: Option<BTreeSet<&'a str>>,
     needs_vectors: bool,
+    stop: Option<&'a Stop>,
 }
 
 impl<'a> CompiledFilter<'a> {
@@ -86,13 +88,27 @@ impl<'a> CompiledFilter<'a> {
             needs_payload: needs_payload(filter),
             payload_keys: payload_keys(filter),
             needs_vectors: needs_vectors(filter),
+            stop: None,
         }
+    }
+
+    /// Makes [`CompiledFilter::try_matches`] poll `stop` before each condition, because many conditions on one large payload can take
+    /// seconds.
+    pub fn until(self, stop: &'a Stop) -> CompiledFilter<'a> {
+        CompiledFilter { stop: Some(stop), ..self }
     }
 
     /// Whether the point passes.
     #[inline]
     pub fn matches(&self, point: &PointView<'_>) -> bool {
-        self.clauses.hold(&Subject { point: Some(point), object: &point.payload.0 })
+        self.clauses.hold(&Subject { point: Some(point), object: &point.payload.0, stop: None })
+    }
+
+    /// Like [`CompiledFilter::matches`], but can be [stopped](CompiledFilter::until).
+    #[inline]
+    pub fn try_matches(&self, point: &PointView<'_>) -> Result<bool, Stopped> {
+        let holds = self.clauses.hold(&Subject { point: Some(point), object: &point.payload.0, stop: self.stop });
+        if self.stop.is_some_and(Stop::is_raised) { Err(Stopped) } else { Ok(holds) }
     }
 
     /// Whether some condition reads the payload. If none does, any payload may be passed.
@@ -215,6 +231,15 @@ struct Subject<'s> {
     /// `None` inside `nested`, where conditions on id and vectors never hold.
     point: Option<&'s PointView<'s>>,
     object: &'s Map<String, Value>,
+    stop: Option<&'s Stop>,
+}
+
+impl Subject<'_> {
+    /// Once this returns true, the result is discarded, so a loop may return whatever ends it.
+    #[inline]
+    fn is_stopped(&self) -> bool {
+        self.stop.is_some_and(|stop| stop.poll().is_err())
+    }
 }
 
 /// The context of conditions.
@@ -276,7 +301,7 @@ impl<'a> Clauses<'a> {
     }
 
     fn hold(&self, subject: &Subject<'_>) -> bool {
-        let holds = |check: &Check<'_>| check.holds(subject);
+        let holds = |check: &Check<'_>| !subject.is_stopped() && check.holds(subject);
         self.must.iter().all(holds)
             && !self.must_not.iter().any(holds)
             && (self.should.is_empty() || self.should.iter().any(holds))
@@ -335,12 +360,13 @@ impl<'a> Check<'a> {
     fn holds(&self, subject: &Subject<'_>) -> bool {
         let of_point = |is_so: &dyn Fn(&PointView<'_>) -> bool| subject.point.is_some_and(is_so);
         match self {
-            Check::Field { key, test } => test.holds(key, subject.object),
+            Check::Field { key, test } => test.holds(key, subject),
             Check::HasId(ids) => of_point(&|point| ids.contains(point.id)),
             Check::HasVector(name) => of_point(&|point| (point.has_vector)(name)),
             Check::Nested { key, clauses } => key.any(subject.object, &mut |value| {
                 let elements = value.as_array().into_iter().flatten().filter_map(Value::as_object);
-                elements.into_iter().any(|object| clauses.hold(&Subject { point: None, object }))
+                let mut elements = elements.map(|object| Subject { point: None, object, stop: subject.stop });
+                elements.any(|element| clauses.hold(&element) || subject.stop.is_some_and(Stop::is_raised))
             }),
             Check::Slice { total, index } => {
                 of_point(&|point| point.id.stable_hash().checked_rem(*total) == Some(*index))
@@ -395,7 +421,8 @@ impl<'a> FieldTest<'a> {
         }
     }
 
-    fn holds(&self, key: &Path, object: &Map<String, Value>) -> bool {
+    fn holds(&self, key: &Path, subject: &Subject<'_>) -> bool {
+        let object = subject.object;
         match self {
             FieldTest::Count(bounds) => {
                 let mut nothing_selected = true;
@@ -408,7 +435,9 @@ impl<'a> FieldTest<'a> {
             FieldTest::Empty(want) => key.any(object, &mut |value| !is_empty(value)) != *want,
             FieldTest::Null(want) => key.any(object, &mut is_null) == *want,
             FieldTest::Some(tests) => {
-                let passes = |value: &Value| tests.iter().any(|test| test.passes(value));
+                // Several tests are the alternatives of a clause, of which there may be thousands.
+                let is_stopped = || tests.len() > 1 && subject.is_stopped();
+                let passes = |value: &Value| tests.iter().any(|test| is_stopped() || test.passes(value));
                 key.any(object, &mut |value| match value {
                     Value::Array(elements) => elements.iter().any(passes),
                     value => passes(value),
@@ -422,7 +451,7 @@ impl<'a> FieldTest<'a> {
                 };
                 words.iter().all(occurs)
             }
-            FieldTest::Either(tests) => tests.iter().any(|test| test.holds(key, object)),
+            FieldTest::Either(tests) => tests.iter().any(|test| test.holds(key, subject)),
         }
     }
 }

@@ -8,6 +8,7 @@ use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::FieldIndexKind;
 use quiver_model::filter::{Match, Predicate, Range, ValuesCount};
 use quiver_model::query::{Direction, FacetHit, FacetValue, OrderValue, StartFrom};
+use quiver_model::stop::{Stop, Stopped};
 use quiver_model::{Payload, Slot};
 use quiver_paging::pager::{Fill, Placement, Usage};
 use roaring::RoaringBitmap;
@@ -16,6 +17,7 @@ use uuid::Uuid;
 use super::dictionary::{Posting, union};
 use super::geo_index::GeoIndex;
 use super::lookup::Lookup;
+use super::meter::Meter;
 use super::ordered::{self, Key, Ordered};
 use super::selection::{FieldSpec, FieldValues, Values, is_plain};
 use super::token_index::{Bm25Scoring, TextStats, TokenIndex};
@@ -260,34 +262,54 @@ impl FieldIndex {
     /// Slots among `within` with an element that passes `predicate`, which is not about whole values. `passes` tests a
     /// single text, for conditions that are evaluated on each distinct text.
     pub fn passing(&self, predicate: &Predicate, within: &RoaringBitmap, passes: &dyn Fn(&str) -> bool) -> Answer {
-        match &self.kind {
-            Kind::Keyword(lookup) => self.keyword(lookup, predicate, within, passes),
-            Kind::Integer { lookup, ordered } => self.integer(lookup.as_ref(), ordered.as_ref(), predicate, within),
-            Kind::Float(ordered) => self.float(ordered, predicate, within),
+        self.passing_until(predicate, within, passes, &Stop::new()).unwrap_or_default()
+    }
+
+    /// Like [`FieldIndex::passing`], but can be stopped.
+    pub fn passing_until(
+        &self,
+        predicate: &Predicate,
+        within: &RoaringBitmap,
+        passes: &dyn Fn(&str) -> bool,
+        stop: &Stop,
+    ) -> Result<Answer, Stopped> {
+        let meter = &Meter::new(stop);
+        let answer = match &self.kind {
+            Kind::Keyword(lookup) => self.keyword(lookup, predicate, within, passes, meter),
+            Kind::Integer { lookup, ordered } => {
+                self.integer(lookup.as_ref(), ordered.as_ref(), predicate, within, meter)
+            }
+            Kind::Float(ordered) => self.float(ordered, predicate, within, meter),
             Kind::Bool(lookup) => match predicate {
                 Predicate::Match(Match::Bool(value)) => Answer::sure(lookup.any_of([value].into_iter()) & within),
                 Predicate::Match(Match::ExceptInteger(_) | Match::ExceptKeyword(_)) => self.all_but_others(within),
                 _ => self.only_others(within),
             },
-            Kind::Datetime(ordered) => self.datetime(ordered, predicate, within),
-            Kind::Uuid(lookup) => self.uuid(lookup, predicate, within),
+            Kind::Datetime(ordered) => self.datetime(ordered, predicate, within, meter),
+            Kind::Uuid(lookup) => self.uuid(lookup, predicate, within, meter),
             Kind::Geo(geo_index) => match predicate {
-                Predicate::GeoRadius(radius) => self.with_others(geo_index.in_radius(radius, within), within),
-                Predicate::GeoBox(bounds) => self.with_others(geo_index.in_box(bounds, within), within),
-                Predicate::GeoPolygon(polygon) => self.with_others(geo_index.in_polygon(polygon, within), within),
+                Predicate::GeoRadius(radius) => self.with_others(geo_index.in_radius(radius, within, meter), within),
+                Predicate::GeoBox(bounds) => self.with_others(geo_index.in_box(bounds, within, meter), within),
+                Predicate::GeoPolygon(polygon) => {
+                    self.with_others(geo_index.in_polygon(polygon, within, meter), within)
+                }
                 Predicate::Match(Match::ExceptInteger(_) | Match::ExceptKeyword(_)) => self.all_but_others(within),
                 _ => self.only_others(within),
             },
-            Kind::Text(words) => self.text(words, predicate, within),
-        }
+            Kind::Text(words) => self.text(words, predicate, within, meter),
+        };
+        // The loops above return what they have so far when they are stopped.
+        if stop.is_raised() { Err(Stopped) } else { Ok(answer) }
     }
 
     /// An upper bound of the number of slots that [`FieldIndex::passing`] would find.
     pub fn passing_max(&self, predicate: &Predicate) -> u64 {
+        /// A longer list is not looked up, because this method cannot be stopped.
+        const LISTED_MAX: usize = 16_384;
         let any = self.indexed.union_len(&self.others);
         let known = match (&self.kind, predicate) {
             _ if let Some(posting) = self.posting_of(predicate) => posting.len(),
-            (Kind::Keyword(lookup), Predicate::Match(Match::AnyKeyword(list))) => {
+            (Kind::Keyword(lookup), Predicate::Match(Match::AnyKeyword(list))) if list.len() <= LISTED_MAX => {
                 list.iter().map(|value| lookup.posting(value).len()).sum()
             }
             (Kind::Uuid(lookup), Predicate::Match(Match::Keyword(value))) => {
@@ -378,15 +400,16 @@ impl FieldIndex {
         predicate: &Predicate,
         within: &RoaringBitmap,
         passes: &dyn Fn(&str) -> bool,
+        meter: &Meter<'_>,
     ) -> Answer {
         match predicate {
             Predicate::Match(Match::Keyword(value)) => Answer::sure(lookup.posting(value).within(within)),
             Predicate::Match(Match::AnyKeyword(list)) => {
-                Answer::sure(lookup.any_of(list.iter().map(String::as_str)) & within)
+                Answer::sure(lookup.any_of(meter.lookups(list).map(String::as_str)) & within)
             }
             // A value that is not a text is not in the list.
             Predicate::Match(Match::ExceptKeyword(list)) => {
-                let other = lookup.other_than(list.iter().map(String::as_str), &self.indexed);
+                let other = lookup.other_than(meter.lookups(list).map(String::as_str), &self.indexed);
                 Answer::sure((other | &self.others) & within)
             }
             Predicate::Match(Match::ExceptInteger(_)) => self.all_but_others(within),
@@ -402,7 +425,8 @@ impl FieldIndex {
                 | Match::Substring(_),
             )
             | Predicate::DatetimeRange(_) => {
-                let passing = lookup.dictionary.iter().filter(|(key, _)| str::from_utf8(key).is_ok_and(passes));
+                let values = lookup.dictionary.iter().take_while(|(key, _)| meter.spend(key.len()).is_ok());
+                let passing = values.filter(|(key, _)| str::from_utf8(key).is_ok_and(passes));
                 Answer::sure(union(passing.map(|(_, posting)| posting)) & within)
             }
             _ => self.only_others(within),
@@ -415,11 +439,12 @@ impl FieldIndex {
         ordered: Option<&Ordered>,
         predicate: &Predicate,
         within: &RoaringBitmap,
+        meter: &Meter<'_>,
     ) -> Answer {
         let any_of = |list: &[i64]| match (lookup, ordered) {
-            (Some(lookup), _) => lookup.any_of(list.iter()) & within,
+            (Some(lookup), _) => lookup.any_of(meter.lookups(list)) & within,
             (None, Some(ordered)) => {
-                let keys = list.iter().map(|value| ordered::key_of_integer(*value));
+                let keys = meter.lookups(list).map(|value| ordered::key_of_integer(*value));
                 keys.fold(RoaringBitmap::new(), |found, key| found | ordered.range(&(key..=key), within))
             }
             (None, None) => unreachable!("an integer index has a lookup or an order"),
@@ -429,7 +454,9 @@ impl FieldIndex {
             Predicate::Match(Match::AnyInteger(list)) => Answer::sure(any_of(list)),
             Predicate::Match(Match::ExceptInteger(list)) => match lookup {
                 // A value that is not an integer is not in the list.
-                Some(lookup) => Answer::sure((lookup.other_than(list.iter(), &self.indexed) | &self.others) & within),
+                Some(lookup) => {
+                    Answer::sure((lookup.other_than(meter.lookups(list), &self.indexed) | &self.others) & within)
+                }
                 None => self.any(within),
             },
             Predicate::Match(Match::ExceptKeyword(_)) => self.all_but_others(within),
@@ -449,10 +476,10 @@ impl FieldIndex {
         }
     }
 
-    fn float(&self, ordered: &Ordered, predicate: &Predicate, within: &RoaringBitmap) -> Answer {
+    fn float(&self, ordered: &Ordered, predicate: &Predicate, within: &RoaringBitmap, meter: &Meter<'_>) -> Answer {
         // An integer and the nearest float have the same key: the payload tells them apart.
         let equal = |list: &[i64]| {
-            let keys = list.iter().map(|value| ordered::key_of_float(*value as f64));
+            let keys = meter.lookups(list).map(|value| ordered::key_of_float(*value as f64));
             Answer {
                 sure: RoaringBitmap::new(),
                 unsure: keys.fold(RoaringBitmap::new(), |found, key| found | ordered.range(&(key..=key), within)),
@@ -473,10 +500,10 @@ impl FieldIndex {
         }
     }
 
-    fn datetime(&self, ordered: &Ordered, predicate: &Predicate, within: &RoaringBitmap) -> Answer {
+    fn datetime(&self, ordered: &Ordered, predicate: &Predicate, within: &RoaringBitmap, meter: &Meter<'_>) -> Answer {
         let one_of = |texts: &[String]| {
             // Equal texts are equal instants; the payload excludes other texts of the same instant.
-            let keys = texts.iter().filter_map(|text| Timestamp::parse(text));
+            let keys = meter.lookups(texts).filter_map(|text| Timestamp::parse(text));
             let keys = keys.map(|Timestamp(micros)| ordered::key_of_integer(micros));
             let equal = keys.fold(RoaringBitmap::new(), |found, key| found | ordered.range(&(key..=key), within));
             Answer { sure: RoaringBitmap::new(), unsure: equal | (&self.others & within) }
@@ -498,7 +525,7 @@ impl FieldIndex {
         }
     }
 
-    fn uuid(&self, lookup: &Lookup<Uuid>, predicate: &Predicate, within: &RoaringBitmap) -> Answer {
+    fn uuid(&self, lookup: &Lookup<Uuid>, predicate: &Predicate, within: &RoaringBitmap, meter: &Meter<'_>) -> Answer {
         // Slots in `others` may have a UUID that is spelled in another way, so they are never sure.
         let apart = |found: RoaringBitmap| self.with_others((found & within) - &self.others, within);
         let plain = |texts: &[String]| -> Vec<Uuid> {
@@ -507,8 +534,10 @@ impl FieldIndex {
         };
         match predicate {
             Predicate::Match(Match::Keyword(text)) => apart(lookup.any_of(plain(std::slice::from_ref(text)).iter())),
-            Predicate::Match(Match::AnyKeyword(list)) => apart(lookup.any_of(plain(list).iter())),
-            Predicate::Match(Match::ExceptKeyword(list)) => apart(lookup.other_than(plain(list).iter(), &self.indexed)),
+            Predicate::Match(Match::AnyKeyword(list)) => apart(lookup.any_of(meter.lookups(&plain(list)))),
+            Predicate::Match(Match::ExceptKeyword(list)) => {
+                apart(lookup.other_than(meter.lookups(&plain(list)), &self.indexed))
+            }
             Predicate::Match(Match::ExceptInteger(_)) => self.all_but_others(within),
             Predicate::Match(Match::Bool(_) | Match::Integer(_) | Match::AnyInteger(_))
             | Predicate::Range(_)
@@ -520,21 +549,21 @@ impl FieldIndex {
         }
     }
 
-    fn text(&self, words: &TokenIndex, predicate: &Predicate, within: &RoaringBitmap) -> Answer {
+    fn text(&self, words: &TokenIndex, predicate: &Predicate, within: &RoaringBitmap, meter: &Meter<'_>) -> Answer {
         let with_same_words = |texts: &[String]| {
             // Equal texts have equal tokens; the payload excludes other texts.
             let of_one = |text: &String| {
                 let tokens = self.document_tokens(text);
-                if tokens.is_empty() { &self.indexed & within } else { words.with_all(&tokens, within) }
+                if tokens.is_empty() { &self.indexed & within } else { words.with_all(&tokens, within, meter) }
             };
-            let unsure = texts.iter().map(of_one).fold(RoaringBitmap::new(), |found, slots| found | slots);
+            let unsure = meter.lookups(texts).map(of_one).fold(RoaringBitmap::new(), |found, slots| found | slots);
             Answer { sure: RoaringBitmap::new(), unsure }
         };
         // Different words may be in different elements, but the tokens of one word may not.
         let with_whole_words = |query: &str, found: RoaringBitmap| {
             let of_query = self.spec.tokenizer().into_iter().flat_map(|tokenizer| tokenizer.query_words(query));
-            let long = of_query.filter(|word| word.tokens.len() > 1);
-            Answer::sure(long.fold(found, |found, word| words.with_all(&word.tokens, &found)))
+            let long = meter.lookups(of_query.filter(|word| word.tokens.len() > 1));
+            Answer::sure(long.fold(found, |found, word| words.with_all(&word.tokens, &found, meter)))
         };
         match predicate {
             Predicate::Match(Match::Text(query)) => {
@@ -542,13 +571,13 @@ impl FieldIndex {
             }
             Predicate::Match(Match::TextAny(query)) => Answer::sure(words.with_any(&self.query_tokens(query), within)),
             Predicate::Match(Match::FuzzyText(query)) => {
-                with_whole_words(query, words.with_similar(self.query_tokens(query), true, within))
+                with_whole_words(query, words.with_similar(self.query_tokens(query), true, within, meter))
             }
             Predicate::Match(Match::FuzzyTextAny(query)) => {
-                Answer::sure(words.with_similar(self.query_tokens(query), false, within))
+                Answer::sure(words.with_similar(self.query_tokens(query), false, within, meter))
             }
             Predicate::Match(Match::Phrase(query)) if self.spec.has_phrases() => {
-                Answer::sure(words.with_phrase(&self.document_tokens(query), within))
+                Answer::sure(words.with_phrase(&self.document_tokens(query), within, meter))
             }
             Predicate::Match(Match::Keyword(text)) => with_same_words(std::slice::from_ref(text)),
             Predicate::Match(Match::AnyKeyword(list)) => with_same_words(list),
@@ -632,9 +661,19 @@ impl FieldIndex {
     /// The slots among `within` that have one of the tokens of `bm25`, with their scores. `None`: not a text index with
     /// `scoring`.
     pub fn scores(&self, bm25: &Bm25Scoring<'_>, within: &RoaringBitmap) -> Option<Vec<(Slot, f32)>> {
+        self.scores_until(bm25, within, &Stop::new())?.ok()
+    }
+
+    /// Like [`FieldIndex::scores`], but can be stopped.
+    pub fn scores_until(
+        &self,
+        bm25: &Bm25Scoring<'_>,
+        within: &RoaringBitmap,
+        stop: &Stop,
+    ) -> Option<Result<Vec<(Slot, f32)>, Stopped>> {
         let mut scores = Vec::new();
-        self.scoring_words()?.scores(bm25, within, |slot, score| scores.push((Slot(slot), score)));
-        Some(scores)
+        self.scoring_words()?.scores(bm25, within, &Meter::new(stop), |slot, score| scores.push((Slot(slot), score)));
+        Some(if stop.is_raised() { Err(Stopped) } else { Ok(scores) })
     }
 
     fn scoring_words(&self) -> Option<&TokenIndex> {

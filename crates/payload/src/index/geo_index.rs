@@ -9,6 +9,7 @@ use roaring::RoaringBitmap;
 
 use super::dictionary::{set_of, union};
 use super::lookup::{Lookup, Value};
+use super::meter::Meter;
 
 /// Degrees (about a centimetre) by which boxes are enlarged, so that rounding never excludes what the exact test would
 /// accept.
@@ -106,23 +107,28 @@ impl GeoIndex {
         GeoIndex { lookup: Lookup::new(placement) }
     }
 
-    pub(super) fn in_radius(&self, radius: &GeoRadius, within: &RoaringBitmap) -> RoaringBitmap {
-        self.inside(&Shape::Radius(radius), within)
+    pub(super) fn in_radius(&self, radius: &GeoRadius, within: &RoaringBitmap, meter: &Meter<'_>) -> RoaringBitmap {
+        self.inside(&Shape::Radius(radius), within, meter)
     }
 
-    pub(super) fn in_box(&self, bounds: &GeoBox, within: &RoaringBitmap) -> RoaringBitmap {
-        self.inside(&Shape::Box(bounds), within)
+    pub(super) fn in_box(&self, bounds: &GeoBox, within: &RoaringBitmap, meter: &Meter<'_>) -> RoaringBitmap {
+        self.inside(&Shape::Box(bounds), within, meter)
     }
 
-    pub(super) fn in_polygon(&self, polygon: &GeoPolygon, within: &RoaringBitmap) -> RoaringBitmap {
-        self.inside(&Shape::Polygon(polygon), within)
+    pub(super) fn in_polygon(&self, polygon: &GeoPolygon, within: &RoaringBitmap, meter: &Meter<'_>) -> RoaringBitmap {
+        self.inside(&Shape::Polygon(polygon), within, meter)
     }
 
     /// Slots among `within` with a point inside: by the dictionary, or one by one if `within` is small.
-    fn inside(&self, shape: &Shape<'_>, within: &RoaringBitmap) -> RoaringBitmap {
+    fn inside(&self, shape: &Shape<'_>, within: &RoaringBitmap, meter: &Meter<'_>) -> RoaringBitmap {
         /// Visiting a point in the dictionary costs about as much as looking one up by its slot.
         const FEW: u64 = 1_024;
+        let corners = match shape {
+            Shape::Polygon(polygon) => polygon.exterior.len() + polygon.interiors.iter().map(Vec::len).sum::<usize>(),
+            Shape::Radius(_) | Shape::Box(_) => 0,
+        };
         let is_inside = |point: &GeoPoint| match shape {
+            _ if meter.spend(corners).is_err() => false,
             Shape::Radius(radius) => radius.contains(point),
             Shape::Box(bounds) => bounds.contains(point),
             Shape::Polygon(polygon) => polygon.contains(point),
@@ -245,6 +251,7 @@ impl Shape<'_> {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use quiver_model::stop::Stop;
 
     use super::*;
 
@@ -276,8 +283,8 @@ mod tests {
             };
             let radius = GeoRadius { center, radius_m: center.distance_m(&points[0]) };
             let bounds = GeoBox { top_left: points[1], bottom_right: points[2] };
-            prop_assert_eq!(index.in_radius(&radius, &all), want(&|point| radius.contains(point)));
-            prop_assert_eq!(index.in_box(&bounds, &all), want(&|point| bounds.contains(point)));
+            prop_assert_eq!(index.in_radius(&radius, &all, &Meter::new(&Stop::new())), want(&|point| radius.contains(point)));
+            prop_assert_eq!(index.in_box(&bounds, &all, &Meter::new(&Stop::new())), want(&|point| bounds.contains(point)));
         }
 
         #[test]
@@ -306,9 +313,9 @@ mod tests {
                     let passes = |slot: &u32| !is_removed(*slot) && (inside(&at(*slot)) || inside(&at(*slot / 7)));
                     within.iter().filter(passes).collect()
                 };
-                prop_assert_eq!(index.in_radius(&radius, &within), want(&|point| radius.contains(point)));
-                prop_assert_eq!(index.in_box(&bounds, &within), want(&|point| bounds.contains(point)));
-                prop_assert_eq!(index.in_polygon(&polygon, &within), want(&|point| polygon.contains(point)));
+                prop_assert_eq!(index.in_radius(&radius, &within, &Meter::new(&Stop::new())), want(&|point| radius.contains(point)));
+                prop_assert_eq!(index.in_box(&bounds, &within, &Meter::new(&Stop::new())), want(&|point| bounds.contains(point)));
+                prop_assert_eq!(index.in_polygon(&polygon, &within, &Meter::new(&Stop::new())), want(&|point| polygon.contains(point)));
             }
         }
     }

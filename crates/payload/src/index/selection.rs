@@ -175,17 +175,23 @@ impl FieldValues {
         self
     }
 
-    pub(super) fn is_indexed(&self) -> bool {
+    /// Returns the number of values or tokens that an index has to add.
+    pub fn entry_count(&self) -> usize {
         match &self.values {
-            Values::Keywords(all) => !all.is_empty(),
-            Values::Integers(all) => !all.is_empty(),
-            Values::Floats(all) => !all.is_empty(),
-            Values::Bools(all) => !all.is_empty(),
-            Values::Instants(all) => !all.is_empty(),
-            Values::Uuids(all) => !all.is_empty(),
-            Values::GeoPoints(all) => !all.is_empty(),
-            Values::Texts(all) => !all.is_empty(),
+            Values::Keywords(all) => all.len(),
+            Values::Integers(all) => all.len(),
+            Values::Floats(all) => all.len(),
+            Values::Bools(all) => all.len(),
+            Values::Instants(all) => all.len(),
+            Values::Uuids(all) => all.len(),
+            Values::GeoPoints(all) => all.len(),
+            // A text without tokens is an entry, too.
+            Values::Texts(all) => all.iter().map(|tokens| tokens.len().max(1)).sum(),
         }
+    }
+
+    pub(super) fn is_indexed(&self) -> bool {
+        self.entry_count() > 0
     }
 }
 

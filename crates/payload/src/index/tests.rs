@@ -9,6 +9,7 @@ use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate
 use quiver_model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
 use quiver_model::number::Number;
 use quiver_model::query::{Direction, FacetHit, FacetValue, OrderValue, StartFrom};
+use quiver_model::stop::{Stop, Stopped};
 use quiver_model::testing::{any_float, any_integer, any_number, json_of};
 use quiver_model::{Condition, Filter, Path, Payload, PointId, Slot};
 use quiver_paging::checkpoint::CheckpointError;
@@ -442,4 +443,29 @@ fn no_value_is_lost_that_is_put_while_the_index_is_spilled() {
     let usage = index.usage();
     assert!(spill.moved_bytes(Part::Fields) > 0 && usage.file_bytes > usage.memory_bytes, "{usage:?}");
     assert!((0..COUNT).all(|n| index.holds(Slot(n), Some(&payload(n)))));
+}
+
+#[test]
+fn a_lookup_polls_by_the_size_of_the_values_that_it_reads() {
+    const POINTS: u32 = 50;
+    let phrases = TextParams { phrase_matching: Some(true), ..TextParams::default() };
+    let cases = [
+        (FieldIndexKind::Keyword(KeywordParams::default()), Match::Substring("red".to_owned())),
+        (FieldIndexKind::Text(phrases), Match::Phrase("fox red".to_owned())),
+    ];
+    for (kind, operand) in cases {
+        let (spec, predicate) = (Arc::new(FieldSpec::new("t".parse().unwrap(), kind)), Predicate::Match(operand));
+        for (repeats, polls) in [(2, 1), (10_000, POINTS as usize)] {
+            let mut index = FieldIndex::new(Arc::clone(&spec), Placement::default());
+            for slot in 0..POINTS {
+                let payload = json!({"t": format!("{slot} {}", "red fox ".repeat(repeats))});
+                index.put(Slot(slot), spec.select(&Payload(payload.as_object().unwrap().clone())));
+            }
+            let (all, stop): (RoaringBitmap, _) = ((0..POINTS).collect(), Stop::counting());
+            assert_eq!(index.passing_until(&predicate, &all, &|_| true, &stop).unwrap().sure, all);
+            assert_eq!(stop.poll_count(), polls, "{predicate:?}");
+            stop.raise();
+            assert_eq!(index.passing_until(&predicate, &all, &|_| true, &stop), Err(Stopped));
+        }
+    }
 }

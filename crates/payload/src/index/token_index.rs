@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dictionary::{Dictionary, Posting, union};
 use super::lookup::Value;
+use super::meter::{Meter, POLL_COST};
 use quiver_text::FuzzyWord;
 
 /// Separates the elements of an array of texts.
@@ -146,14 +147,15 @@ impl TokenIndex {
     }
 
     /// Slots among `within` with a text that has all of `tokens`; none if there are no tokens.
-    pub(super) fn with_all(&self, tokens: &[String], within: &RoaringBitmap) -> RoaringBitmap {
+    pub(super) fn with_all(&self, tokens: &[String], within: &RoaringBitmap, meter: &Meter<'_>) -> RoaringBitmap {
         let Some((numbers, mut found)) = self.candidates(tokens, within) else { return RoaringBitmap::new() };
         if !found.is_disjoint(&self.several) {
             // The tokens may be in different elements.
             found.retain(|slot| {
                 !self.several.contains(slot) || {
-                    let mut elements = self.texts.get(slot).split(|number| *number == ELEMENT_END);
-                    elements.any(|element| numbers.iter().all(|number| element.contains(number)))
+                    let text = self.texts.get(slot);
+                    let has_all = |element: &[u32]| numbers.iter().all(|number| element.contains(number));
+                    meter.spend(text.len()).is_ok() && text.split(|number| *number == ELEMENT_END).any(has_all)
                 }
             });
         }
@@ -171,10 +173,17 @@ impl TokenIndex {
     }
 
     /// Like [`TokenIndex::with_all_anywhere`] or [`TokenIndex::with_any`], for tokens that may have typos.
-    pub(super) fn with_similar(&self, tokens: Vec<String>, needs_all: bool, within: &RoaringBitmap) -> RoaringBitmap {
-        let similar = Vec::from_iter(tokens.into_iter().map(|token| self.dictionary.similar(&FuzzyWord::new(token))));
-        let slots =
-            similar.iter().map(|numbers| union(numbers.iter().map(|number| self.dictionary.posting_of(*number))));
+    pub(super) fn with_similar(
+        &self,
+        tokens: Vec<String>,
+        needs_all: bool,
+        within: &RoaringBitmap,
+        meter: &Meter<'_>,
+    ) -> RoaringBitmap {
+        // Each token takes a search of the dictionary.
+        let tokens = tokens.into_iter().take_while(|_| meter.spend(POLL_COST).is_ok());
+        let similar = tokens.map(|token| self.dictionary.similar(&FuzzyWord::new(token)));
+        let slots = similar.map(|numbers| union(numbers.iter().map(|number| self.dictionary.posting_of(*number))));
         slots.reduce(|a, b| if needs_all { a & b } else { a | b }).unwrap_or_default() & within
     }
 
@@ -189,10 +198,13 @@ impl TokenIndex {
     }
 
     /// Slots among `within` with a text that has `tokens` one after another. Needs `keeps_order`.
-    pub(super) fn with_phrase(&self, tokens: &[String], within: &RoaringBitmap) -> RoaringBitmap {
+    pub(super) fn with_phrase(&self, tokens: &[String], within: &RoaringBitmap, meter: &Meter<'_>) -> RoaringBitmap {
         let Some((numbers, mut found)) = self.candidates(tokens, within) else { return RoaringBitmap::new() };
         if numbers.len() > 1 {
-            found.retain(|slot| self.texts.get(slot).windows(numbers.len()).any(|window| window == numbers));
+            found.retain(|slot| {
+                let text = self.texts.get(slot);
+                meter.spend(text.len()).is_ok() && text.windows(numbers.len()).any(|window| window == numbers)
+            });
         }
         found
     }
@@ -224,7 +236,13 @@ impl TokenIndex {
     }
 
     /// Calls `found` with the score of every slot among `within` that has one of the tokens. Needs `keeps_order`.
-    pub(super) fn scores(&self, bm25: &Bm25Scoring<'_>, within: &RoaringBitmap, mut found: impl FnMut(u32, f32)) {
+    pub(super) fn scores(
+        &self,
+        bm25: &Bm25Scoring<'_>,
+        within: &RoaringBitmap,
+        meter: &Meter<'_>,
+        mut found: impl FnMut(u32, f32),
+    ) {
         /// Up to so many tokens of a query are counted one after the other: that is faster than looking up those of the text.
         const COUNTED_MAX: usize = 16;
         let stats = bm25.stats;
@@ -244,6 +262,9 @@ impl TokenIndex {
         let slots = union(known.iter().map(|(number, _)| self.dictionary.posting_of(*number))) & within;
         for slot in &slots {
             let text = self.texts.get(slot);
+            if meter.spend(text.len()).is_err() {
+                return;
+            }
             let len = leading_bits(token_count(text)) as f64;
             let norm = k * (1.0 - b + b * len / average);
             let of_token = |idf: f64, times: usize| {
@@ -293,6 +314,8 @@ fn leading_bits(len: u64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use quiver_model::stop::Stop;
+
     use super::*;
 
     fn tokens(text: &str) -> Vec<String> {
@@ -315,10 +338,10 @@ mod tests {
             let words = words(keeps_order, &[&["a b c"], &["a x", "b c"], &["c b a a"], &[""], &[]]);
             let all: RoaringBitmap = (0..5).collect();
             let found = |bitmap: RoaringBitmap| bitmap.iter().collect::<Vec<_>>();
-            assert_eq!(found(words.with_all(&tokens("a b"), &all)), [0, 2]);
-            assert_eq!(found(words.with_all(&tokens("b c"), &all)), [0, 1, 2]);
-            assert_eq!(found(words.with_all(&tokens("a nowhere"), &all)), [] as [u32; 0]);
-            assert_eq!(found(words.with_all(&[], &all)), [] as [u32; 0]);
+            assert_eq!(found(words.with_all(&tokens("a b"), &all, &Meter::new(&Stop::new()))), [0, 2]);
+            assert_eq!(found(words.with_all(&tokens("b c"), &all, &Meter::new(&Stop::new()))), [0, 1, 2]);
+            assert_eq!(found(words.with_all(&tokens("a nowhere"), &all, &Meter::new(&Stop::new()))), [] as [u32; 0]);
+            assert_eq!(found(words.with_all(&[], &all, &Meter::new(&Stop::new()))), [] as [u32; 0]);
             assert_eq!(found(words.with_any(&tokens("x nowhere c"), &all)), [0, 1, 2]);
             assert_eq!(found(words.with_any(&tokens("c"), &[1, 4].into_iter().collect())), [1]);
         }
@@ -328,7 +351,9 @@ mod tests {
     fn phrases_are_consecutive_and_within_one_element() {
         let words = words(true, &[&["a b a a b c"], &["a b", "c"], &["a b c"]]);
         let all: RoaringBitmap = (0..3).collect();
-        let found = |phrase: &str| words.with_phrase(&tokens(phrase), &all).iter().collect::<Vec<_>>();
+        let found = |phrase: &str| {
+            words.with_phrase(&tokens(phrase), &all, &Meter::new(&Stop::new())).iter().collect::<Vec<_>>()
+        };
         assert_eq!(found("a a b"), [0]);
         assert_eq!(found("a b c"), [0, 2]);
         assert_eq!(found("b"), [0, 1, 2]);
@@ -354,7 +379,7 @@ mod tests {
         assert_eq!(stats.frequencies, [("a".to_owned(), 2), ("b".to_owned(), 2)].into());
         let mut scores = BTreeMap::new();
         let bm25 = Bm25Scoring { stats: &stats, k: 1.2, b: 0.75 };
-        words.scores(&bm25, &(0..4).collect(), |slot, score| _ = scores.insert(slot, score));
+        words.scores(&bm25, &(0..4).collect(), &Meter::new(&Stop::new()), |slot, score| _ = scores.insert(slot, score));
         let idf = (1.5_f64 / 2.5 + 1.0).ln();
         let of = |times: f64, len: f64| idf * times * 2.2 / (times + 1.2 * (0.25 + 0.75 * len / (8.0 / 3.0)));
         let want = [(0, of(1.0, 3.0) + of(2.0, 3.0)), (1, of(1.0, 1.0)), (2, of(1.0, 4.0))];
@@ -374,7 +399,9 @@ mod tests {
         let scores = |stats: &TextStats| {
             let mut scores = BTreeMap::new();
             let bm25 = Bm25Scoring { stats, k: 1.2, b: 0.75 };
-            words.scores(&bm25, &(0..50).collect(), |slot, score| _ = scores.insert(slot, score));
+            words.scores(&bm25, &(0..50).collect(), &Meter::new(&Stop::new()), |slot, score| {
+                _ = scores.insert(slot, score)
+            });
             scores
         };
         let query: Vec<String> = (0..40).map(|n| format!("t{n}")).collect();
@@ -400,7 +427,7 @@ mod tests {
         (0..5).for_each(|slot| words.put(slot, std::slice::from_ref(&text)));
         let (stats, mut found) = (words.stats(&tokens), 0);
         let bm25 = Bm25Scoring { stats: &stats, k: 1.2, b: 0.75 };
-        words.scores(&bm25, &(0..5).collect(), |_, score| found += u32::from(score > 0.0));
+        words.scores(&bm25, &(0..5).collect(), &Meter::new(&Stop::new()), |_, score| found += u32::from(score > 0.0));
         assert_eq!(found, 5);
     }
 

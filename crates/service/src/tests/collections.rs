@@ -234,15 +234,19 @@ async fn a_collection_report_is_exact_and_shows_updates() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_collection_report_warns_of_on_disk_for_multivectors_only() {
+async fn a_collection_report_warns_of_an_index_on_disk_for_multivectors_only() {
     let fixture = Fixture::new().await;
     let mut on_disk = config(1, &[("one", 2, Metric::Cosine), ("rows", 2, Metric::Cosine)]);
     for (name, params) in &mut on_disk.vectors.by_name {
         (params.on_disk, params.datatype, params.is_multi) = (Some(true), Some(Datatype::Uint8), name == "rows");
     }
+    on_disk.hnsw.on_disk = Some(true);
     fixture.create("c", on_disk).await;
     let warnings = fixture.service.collection_report("c").await.unwrap().warnings;
-    assert_eq!(warnings, ["on_disk of vector `rows` has no effect: multivectors are kept in memory"]);
+    assert_eq!(
+        warnings,
+        ["hnsw_config.on_disk of vector `rows` has no effect: the index of multivectors is kept in memory"]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

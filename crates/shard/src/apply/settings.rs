@@ -55,10 +55,12 @@ impl Applier {
             if old.as_ref().is_some_and(|old| old.adopt(settings)) {
                 continue;
             }
-            let source = |params: &_| self.state.sources.source(stored, params);
+            let source = |_: &_| self.state.sources.source(stored, settings);
             let new = Column::with_source(&self.state.slots, settings, &self.state.files, source);
             new.tune(self.state.settings.load().tuning_of(stored));
-            let is_evicted = old.as_ref().and_then(Column::dense).is_some_and(|index| index.is_evicted());
+            let is_evicted = old.as_ref().is_some_and(|old| {
+                matches!(old, Column::Multi(_)) || old.dense().is_some_and(|index| index.is_evicted())
+            });
             if let Some(old) = old.filter(|_| !is_evicted) {
                 let pin = self.state.slots.pin();
                 for slot in self.state.slots.live().iter() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quiver_model::point::{payload_bytes, vectors_bytes};
 use quiver_model::{NamedVectors, Payload, PointId, PointVersion, Slot, VectorName};
 use quiver_paging::slots::{PointLocation, SLOT_COUNT_MAX};
 use quiver_payload::index::{FieldSpec, Signature};
@@ -11,9 +12,13 @@ use quiver_storage::StorageError;
 use super::Applier;
 use crate::state::dropped::Dropped;
 use crate::state::field_set::FieldChange;
+use crate::state::with_scratch;
 
-/// Points whose ids and field values are changed under one lock.
+/// The most points whose IDs and field values are changed under one lock. They are fewer if their new values reach the number of bytes.
 const UPDATE_POINTS_MAX: usize = 1_024;
+const UPDATE_BYTES_MAX: usize = 1 << 20;
+/// The vectors of points that move to other slots are read until they have this size.
+const MOVED_BYTES_MAX: usize = 8 << 20;
 
 /// While this exists, store and memory may differ.
 pub(super) struct Changing<'a>(&'a AtomicU64);
@@ -66,9 +71,19 @@ pub(super) enum MemoryUpdate {
         version: PointVersion,
         vectors_version: PointVersion,
         vectors: NamedVectors,
+        /// The stored names of those vectors that the old slot has too, bit for bit.
+        unchanged: Vec<VectorName>,
         payload: Option<NewPayload>,
         old: Option<Slot>,
     },
+}
+
+impl MemoryUpdate {
+    /// Returns the size of the new values that field indexes may read.
+    fn indexed_bytes(&self) -> usize {
+        let (MemoryUpdate::KeepVectors { payload, .. } | MemoryUpdate::Put { payload, .. }) = self else { return 0 };
+        payload.as_ref().and_then(|payload| payload.parsed.as_ref()).map_or(0, payload_bytes)
+    }
 }
 
 impl Applier {
@@ -83,7 +98,8 @@ impl Applier {
             let mut vectors = self.state.store.vectors(id)?;
             vectors.retain(|stored, _| dropped.is_live(stored));
             let (vectors_version, old) = (self.state.vectors_version(slot), Some(slot));
-            updates.push(MemoryUpdate::Put { id: id.clone(), version, vectors_version, vectors, payload: None, old });
+            let (id, unchanged) = (id.clone(), Vec::new());
+            updates.push(MemoryUpdate::Put { id, version, vectors_version, vectors, unchanged, payload: None, old });
         }
         let _changing = Changing::begin(&self.state.change_clock);
         self.update_memory(updates)
@@ -93,7 +109,14 @@ impl Applier {
     pub(super) fn update_memory(&self, updates: Vec<MemoryUpdate>) -> Result<(), StorageError> {
         let mut updates = updates.into_iter();
         while !updates.as_slice().is_empty() {
-            self.update_some(updates.by_ref().take(UPDATE_POINTS_MAX))?;
+            let mut bytes = 0;
+            let fitting = updates.as_slice().iter().take(UPDATE_POINTS_MAX).take_while(|update| {
+                let is_fitting = bytes < UPDATE_BYTES_MAX;
+                bytes += update.indexed_bytes();
+                is_fitting
+            });
+            let count = fitting.count();
+            self.update_some(updates.by_ref().take(count))?;
         }
         Ok(())
     }
@@ -157,8 +180,9 @@ impl Applier {
                 }
                 SlotChange { id, old: Some(location.slot), new: Some(location), payload }
             }
-            MemoryUpdate::Put { id, version, vectors_version, vectors, payload, old } => {
-                let slot = self.put_vectors(id.clone(), vectors_version, &vectors);
+            MemoryUpdate::Put { id, version, vectors_version, vectors, unchanged, payload, old } => {
+                let source = |stored: &VectorName| old.filter(|_| unchanged.contains(stored));
+                let slot = self.put_vectors(id.clone(), vectors_version, &vectors, source);
                 SlotChange { id, old, new: Some(PointLocation { slot, version }), payload }
             }
         }
@@ -216,14 +240,24 @@ impl Applier {
         Ok(())
     }
 
-    /// Stores a point's vectors in a new slot. There is a free one (see [`Applier::check_slots`]).
-    fn put_vectors(&self, id: PointId, vectors_version: PointVersion, vectors: &NamedVectors) -> Slot {
+    /// Stores a point's vectors in a new slot. There is a free one (see [`Applier::check_slots`]). `source` returns the slot that
+    /// already has a vector, whose place in the index the new slot then takes.
+    fn put_vectors(
+        &self,
+        id: PointId,
+        vectors_version: PointVersion,
+        vectors: &NamedVectors,
+        source: impl Fn(&VectorName) -> Option<Slot>,
+    ) -> Slot {
         let Ok(slot) = self.state.slots.allocate(id, vectors_version) else {
             unreachable!("the batch was refused if there were not enough slots")
         };
         let columns = self.state.columns.read();
         for (stored, vector) in vectors {
             match columns.get(stored) {
+                Some(column) if let Some(old) = source(stored) => {
+                    with_scratch(|scratch| column.put_moved(scratch, (old, slot), vector));
+                }
                 Some(column) => column.put(slot, vector),
                 // The settings do not have it yet or no longer.
                 None if self.state.metadata.load().without_column.contains(stored) => {}
@@ -240,11 +274,19 @@ impl Applier {
         self.state.slots.retire(slot);
     }
 
-    /// Gives other slots to the points of these. The caller holds `writer`.
+    /// Gives other slots to the points of these, or of the first ones if their vectors are large. The caller holds `writer`.
     pub(crate) fn move_points(&self, slots: &[Slot]) -> Result<(), StorageError> {
         self.state.columns.read().values().for_each(|column| column.read_ahead(slots.iter().copied()));
-        let updates = slots.iter().filter_map(|slot| self.update_that_moves(*slot).transpose());
-        let updates = updates.collect::<Result<_, _>>()?;
+        let (mut updates, mut bytes) = (Vec::new(), 0);
+        for slot in slots {
+            updates.extend(self.update_that_moves(*slot)?);
+            if let Some(MemoryUpdate::Put { vectors, .. }) = updates.last() {
+                bytes += vectors_bytes(vectors);
+            }
+            if bytes >= MOVED_BYTES_MAX {
+                break;
+            }
+        }
         let _changing = Changing::begin(&self.state.change_clock);
         self.update_memory(updates)
     }
@@ -260,7 +302,8 @@ impl Applier {
             let vector = self.state.vector_at((stored, column), &pin, slot)?;
             vectors.extend(vector.map(|vector| (stored.clone(), vector)));
         }
-        Ok(Some(MemoryUpdate::Put { id, version, vectors_version, vectors, payload: None, old: Some(slot) }))
+        let unchanged = vectors.keys().cloned().collect();
+        Ok(Some(MemoryUpdate::Put { id, version, vectors_version, vectors, unchanged, payload: None, old: Some(slot) }))
     }
 
     /// Loads the waiting vectors of these slots, which are about to change in the store.

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use quiver_core::index::{CodeBuffer, Column, DenseIndex, IndexMemory, Tuning};
+use quiver_core::index::{CodeBuffer, Column, DenseIndex, IndexMemory, Tuning, VectorSettings};
 use quiver_model::vector::split_stored_name;
 use quiver_model::{Slot, Vector, VectorName};
 use quiver_storage::StorageError;
@@ -114,8 +114,14 @@ impl Maintenance {
             ConversionGoal::NewCenter => center.as_ref().map(|_| old.is_inverted())?,
         };
         let State { slots, files, sources, .. } = &*self.state;
-        let empty =
-            |params| DenseIndex::with_source(Arc::clone(slots), params, files, sources.source(&stored, &params));
+        let empty = |params| {
+            DenseIndex::with_source(
+                Arc::clone(slots),
+                params,
+                files,
+                sources.source(&stored, &VectorSettings::Dense(params)),
+            )
+        };
         let new = Arc::new(DenseIndex::with_structure(old.current_params(), is_inverted, empty));
         center.into_iter().for_each(|center| new.set_center(center));
         let conversion = Conversion { stored, goal, old, new, next: AtomicU32::new(0) };

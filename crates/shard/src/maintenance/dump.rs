@@ -10,9 +10,6 @@ use super::Maintenance;
 use crate::ReadError;
 use crate::state::State;
 
-/// Points between two checks of the stop flag.
-const POINTS_PER_STOP_CHECK: usize = 256;
-
 /// The points of a shard as of one moment, however often they are read.
 ///
 /// Heads, payloads and vectors come from one view of the store, and no entry was being applied when that was made, so the
@@ -45,10 +42,8 @@ impl PointsView<'_> {
         let failed = |error| E::from(ReadError::Storage(error));
         let mut payloads = self.view.iter_payloads(from.clone()).peekable();
         let mut vectors = self.view.iter_vectors(from.clone()).peekable();
-        for (seen, head) in self.view.iter_heads(from).enumerate() {
-            if seen.is_multiple_of(POINTS_PER_STOP_CHECK) && stop.is_raised() {
-                return Err(ReadError::Stopped.into());
-            }
+        for head in self.view.iter_heads(from) {
+            stop.poll().map_err(ReadError::from)?;
             if self.state.displaced.is_raised() {
                 return Err(ReadError::Replaced.into());
             }
@@ -92,10 +87,8 @@ impl Maintenance {
         show: &mut dyn FnMut(PointId, PointVersion),
     ) -> Result<Option<Vec<u8>>, ReadError> {
         let view = self.applier.whole_view();
-        for (seen, head) in view.iter_heads(None).enumerate() {
-            if seen.is_multiple_of(POINTS_PER_STOP_CHECK) && stop.is_raised() {
-                return Err(ReadError::Stopped);
-            }
+        for head in view.iter_heads(None) {
+            stop.poll()?;
             let (id, head) = head.map_err(ReadError::Storage)?;
             show(id, head.version);
         }

@@ -5,21 +5,34 @@
 //! they were read, as the index already has their newer payload.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 
+use quiver_core::index::Stop;
 use quiver_model::field_index::FieldIndexKind;
+use quiver_model::point::payload_bytes;
 use quiver_model::{Payload, PointId};
 use quiver_payload::index::FieldValues;
 use quiver_storage::StorageError;
 
 use super::Maintenance;
+use crate::read::stored_payload_bytes;
 use crate::state::field_set::BuildStep;
 
-/// Points added to an index per step, under the write lock.
+/// The most points that one step adds to an index, under the write lock.
 const BUILD_POINTS_MAX: usize = 128;
 
-/// Adding this many points to an automatic index takes about as long as linking one vector, which is the unit of index work. If each
-/// point counted as a unit, a backlog in the graph would delay the index by seconds, while requests keep scanning.
-const AUTOMATIC_POINTS_PER_UNIT: usize = 64;
+/// The cost of a unit of index work, which is the time to link one vector. Costs are rough nanoseconds. A byte costs one to read, and
+/// another one if it is parsed.
+const UNIT_COST: usize = 100_000;
+
+/// A step ends with the point that brings its cost to this.
+const STEP_COST_MAX: usize = 10 * UNIT_COST;
+
+/// The cost of a point apart from its payload.
+const POINT_COST: usize = 500;
+
+/// The cost of adding one value or token to an index.
+const ENTRY_COST: usize = 300;
 
 impl Maintenance {
     pub(super) fn start_automatic_index(&self) {
@@ -49,16 +62,15 @@ impl Maintenance {
         }
     }
 
-    /// Adds about `budget` points to indexes that are being built. Returns how many were added; 0 means that there is
-    /// nothing to do, or that another thread does it.
+    /// Adds points to indexes that are being built, for about `budget` units of work. Returns how many units were done; 0 means that
+    /// there is nothing to do, or that another thread does it.
     pub(super) fn build_fields(&self, budget: usize) -> usize {
         let Some(_builder) = self.field_builder.try_lock() else { return 0 };
-        let mut done = 0;
-        while done < budget {
+        let (mut done, stop) = (0, Stop::of_thread());
+        while done < budget && stop.poll().is_ok() {
             let Some(step) = self.state.fields.read().builds().next() else { break };
-            match self.build_step(&step) {
-                Ok(points) if step.is_automatic => done += (points / AUTOMATIC_POINTS_PER_UNIT).max(1),
-                Ok(points) => done += points.max(1),
+            match self.build_step(&step, &stop) {
+                Ok(cost) => done += cost.div_ceil(UNIT_COST).max(1),
                 Err(_) if self.state.fields.write().drop_automatic(&step.spec) => {}
                 // The next step tries again; reads and writes report errors of the store.
                 Err(_) => break,
@@ -67,16 +79,22 @@ impl Maintenance {
         done
     }
 
-    /// The number of added points.
-    fn build_step(&self, step: &BuildStep) -> Result<usize, StorageError> {
+    /// Adds at least one point, or completes the index. Returns the cost.
+    fn build_step(&self, step: &BuildStep, stop: &Stop) -> Result<usize, StorageError> {
         let is_expiry = matches!(step.spec.kind, FieldIndexKind::Expiry(_));
         let keys = (!is_expiry).then(|| BTreeSet::from([step.spec.path.first.as_str()]));
         let view = self.state.store.view();
         let is_new = |id: &PointId| Some(id) > step.last.as_ref();
-        let mut selected: Vec<(PointId, u64, FieldValues)> = Vec::new();
-        let mut payloads = view.iter_partial_payloads(step.last.clone(), keys.as_ref()).peekable();
-        // One more, as the first may be the last of the previous step.
-        for head in view.iter_heads(step.last.clone()).take(BUILD_POINTS_MAX + 1) {
+        let heads = view.iter_heads(step.last.clone()).filter(|head| !matches!(head, Ok((id, _)) if !is_new(id)));
+        let mut heads = heads.take(BUILD_POINTS_MAX).peekable();
+        // The scan does not report the size of the keys that it skips, so the first payload stands for all of this step.
+        let (first, stored_bytes) = match heads.peek() {
+            Some(Ok((id, _))) => (Some(id.clone()), stored_payload_bytes(&self.state.store, id)?),
+            _ => (step.last.clone(), 0),
+        };
+        let mut payloads = view.iter_partial_payloads(first, keys.as_ref()).peekable();
+        let (mut selected, mut cost) = (Vec::<(PointId, u64, FieldValues)>::new(), 0);
+        for head in heads {
             let (id, head) = head?;
             let mut payload = Payload::default();
             // Both iterators are in id order, and stay in step also where damage has left one without the other.
@@ -84,14 +102,21 @@ impl Maintenance {
                 let (of, stored) = next?;
                 if of == id {
                     payload = stored;
+                    break;
                 }
             }
-            if is_new(&id) {
-                selected.push((id, head.version, step.spec.select(&payload)));
+            let values = step.spec.select(&payload);
+            cost += POINT_COST + stored_bytes + payload_bytes(&payload) + ENTRY_COST * values.entry_count();
+            selected.push((id, head.version, values));
+            if cost >= STEP_COST_MAX || stop.poll().is_err() {
+                break;
             }
         }
+        if !step.is_automatic {
+            // A restart would repeat this work, so it counts toward the next checkpoint.
+            self.state.field_changes.fetch_add(selected.len() as u64, Ordering::AcqRel);
+        }
         let last = selected.last().map(|(id, _, _)| id.clone());
-        let count = selected.len();
         let mut fields = self.state.fields.write();
         let Some(last) = last else {
             let replaced = fields.finish_build(&step.spec);
@@ -107,7 +132,7 @@ impl Maintenance {
         let stored = current.collect();
         drop(ids);
         fields.build(&step.spec, stored, Some(last));
-        Ok(count)
+        Ok(cost)
     }
 
     #[cfg(any(test, feature = "testing"))]

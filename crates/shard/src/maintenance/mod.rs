@@ -25,6 +25,8 @@ mod compact_tests;
 #[cfg(test)]
 mod convert_tests;
 #[cfg(test)]
+mod multi_tests;
+#[cfg(test)]
 mod open_tests;
 
 use std::sync::Arc;
@@ -33,6 +35,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 use quiver_core::index::Column;
 use quiver_core::index::gpu::Gpu;
+use quiver_model::point::vectors_bytes;
 
 use crate::apply::Applier;
 use crate::state::dropped::Sweep;
@@ -93,9 +96,13 @@ impl Maintenance {
         self.state.sweep.try_lock().is_none_or(|sweep| sweep.is_due)
     }
 
-    /// Removes data of dropped vectors, visiting about `budget` keys. Returns how many were visited; 0 means that there
+    /// Removes data of dropped vectors, for about `budget` units of work. Returns how many units were done; 0 means that there
     /// is nothing to do, or that another thread does it.
     fn sweep_dropped(&self, budget: usize) -> usize {
+        /// A step scans about this many bytes of vectors, whether they are dropped or not.
+        const STEP_BYTES: usize = 1 << 20;
+        /// That takes about as long as linking this many vectors.
+        const STEP_UNITS: usize = 10;
         let mut done = 0;
         while done < budget {
             let Some(mut sweep) = self.state.sweep.try_lock() else { break };
@@ -103,12 +110,15 @@ impl Maintenance {
                 break;
             }
             let dropped = self.state.metadata.load().dropped.clone();
+            // The scan counts only keys, so the size of the next point's vectors decides how many it visits.
+            let sample = sweep.from.as_ref().and_then(|id| self.state.store.vectors(id).ok()).unwrap_or_default();
+            let keys_max = (STEP_BYTES * sample.len() / vectors_bytes(&sample).max(1)).clamp(1, SWEEP_KEYS_MAX);
             let removed =
-                self.state.store.remove_vectors(sweep.from.clone(), SWEEP_KEYS_MAX, &|stored| !dropped.is_live(stored));
+                self.state.store.remove_vectors(sweep.from.clone(), keys_max, &|stored| !dropped.is_live(stored));
             // The next step tries again; reads and writes report errors of the store.
             let Ok(next) = removed else { break };
             *sweep = Sweep { is_due: next.is_some(), from: next };
-            done += SWEEP_KEYS_MAX;
+            done += STEP_UNITS;
         }
         done
     }

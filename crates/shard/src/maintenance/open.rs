@@ -5,7 +5,7 @@
 //! equals the stored one. All other points get new slots, whose vectors are unindexed. A change of a payload does not change the slot, so
 //! field indexes also compare the point's own version. A stale, corrupted or missing checkpoint therefore only costs time.
 //!
-//! Dense vectors that the checkpoint covers are not read. Those that fit into memory are [loaded later](super::loading).
+//! Multivectors and dense vectors that the checkpoint covers are not read. Dense ones that fit into memory are [loaded later](super::loading).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
@@ -193,7 +193,7 @@ impl<'a> Opening<'a> {
         let load_column = |&(name, settings): &(&VectorName, &VectorSettings)| {
             let (folder, stamp) = checkpoint?;
             let (path, source) =
-                (folder.join(file(settings.checkpoint_kind()?, name)), |params: &_| sources.source(name, params));
+                (folder.join(file(settings.checkpoint_kind()?, name)), |_: &_| sources.source(name, settings));
             Some(RestoringColumn::load_with_rows((&slots, settings, files), (&path, *stamp, name), source, join))
         };
         // No rebuild is reported without them, because filters compute them when they need them.
@@ -238,8 +238,8 @@ impl<'a> Opening<'a> {
                     opening.note_rows(name, has_rows);
                     column
                 }
-                None => RestoringColumn::New(Column::with_source(&opening.slots, settings, files, |params| {
-                    opening.sources.source(name, params)
+                None => RestoringColumn::New(Column::with_source(&opening.slots, settings, files, |_| {
+                    opening.sources.source(name, settings)
                 })),
             };
             opening.columns.insert(name.clone(), column);

@@ -205,6 +205,13 @@ impl Reader {
         ids.len() <= POINTS_MAX && ids.try_fold(0, add).is_some_and(|bytes| bytes <= BYTES_MAX)
     }
 
+    /// Reads payloads from the store, and lets their size decide the length of the next batch.
+    pub(super) fn read_payloads(&self, ids: &[PointId]) -> Result<Vec<Option<PayloadJson>>, StorageError> {
+        let payloads = self.state.store.payloads_as_json(ids)?;
+        self.payload_batch.note(ids.len(), payloads.iter().flatten().map(|json| json.as_bytes().len()).sum());
+        Ok(payloads)
+    }
+
     /// Returns the payloads of points whose locations were looked up after the moment `since`.
     pub(super) fn cached_payloads(
         &self,
@@ -226,7 +233,7 @@ impl Reader {
             return Ok(payloads);
         }
         let ids: Vec<PointId> = missing.iter().map(|((id, _), _)| id.clone()).collect();
-        let stored = self.state.store.payloads_as_json(&ids)?;
+        let stored = self.read_payloads(&ids)?;
         // The payloads belong to the versions in `points` only if nothing has changed in between.
         fence(Ordering::Acquire);
         let cache = cache.filter(|_| self.state.moment() == since);

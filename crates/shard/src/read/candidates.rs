@@ -108,7 +108,9 @@ impl CandidateSearch<'_> {
 
     fn plan_unindexed(&self, query: &Nearest<'_>) -> Result<Option<LazyFilter>, ReadError> {
         let CandidateSearch { reader, column, pin, filter, stop } = *self;
-        if reader.state.point_count() < UNDECIDED_MIN || reader.has_reusable_matches(filter) {
+        // Reading a payload takes less time than comparing a multivector.
+        let scans_multivectors = matches!(column, Column::Multi(_)) && (column.is_flat() || query.exact);
+        if scans_multivectors || reader.state.point_count() < UNDECIDED_MIN || reader.has_reusable_matches(filter) {
             return Ok(None);
         }
         let bounds = reader.bounds(pin, filter, stop)?;
@@ -131,7 +133,7 @@ impl CandidateSearch<'_> {
     fn sample_payloads(&self, slots: &RoaringBitmap, is_exact: bool) -> Result<Breadth, ReadError> {
         let CandidateSearch { reader, column, filter, stop, .. } = *self;
         let texts = reader.state.text_fields();
-        let condition = CompiledFilter::with_texts(filter, &texts);
+        let condition = CompiledFilter::with_texts(filter, &texts).until(stop);
         let (population, limit) = (slots.len(), column.full_scan_limit());
         let is_exact = is_exact || population.min(column.live_len() as u64) < limit;
         let scanned_share = limit as f64 / population as f64;
@@ -225,8 +227,10 @@ impl CandidateSearch<'_> {
                 let last = params.k.saturating_mul(TESTED_PER_HIT_MAX).min(as_costly_as_a_scan);
                 // A scan for more points costs far less than a second scan.
                 let first = params.k.saturating_mul(if *must_scan { 12 } else { 3 });
+                let first =
+                    if self.column.is_flat() { params.k.saturating_mul(32).min(last).max(first) } else { first };
                 let texts = reader.state.text_fields();
-                let condition = CompiledFilter::with_texts(filter, &texts);
+                let condition = CompiledFilter::with_texts(filter, &texts).until(stop);
                 let (mut tested, mut passed) = (RoaringBitmap::new(), RoaringBitmap::new());
                 let mut found = self.widen((query, params), first..=last, None, &mut |mut hits| {
                     let mut matching = RoaringBitmap::new();

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quiver_core::index::{IndexParams, QuantizationParams, Stop, Tuning, VectorSettings, VectorStorage};
+use quiver_model::field_index::{FieldIndexKind, TextParams};
 use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
 use quiver_model::payload::{PayloadForm, ResultPayload};
 use quiver_model::query::{Direction, SearchOptions};
@@ -476,4 +477,67 @@ fn a_long_list_is_prepared_once_for_many_points() {
     });
     inspected.unwrap();
     assert_eq!(late, [PointId::Num(8)]);
+}
+
+/// Returns a shard without indexes, whose points have a number `n` and this `text`.
+fn with_texts(count: u64, text: &str) -> Fixture {
+    let fixture = Fixture::new(None);
+    let point = |n: u64| Point {
+        id: PointId::Num(n),
+        vectors: NamedVectors::new(),
+        payload: crate::tests::payload(json!({"n": n, "text": text})),
+    };
+    let points = (0..count).map(point).collect();
+    fixture.apply(&PointOp::Upsert { points, mode: UpsertMode::Upsert, update_filter: None });
+    fixture
+}
+
+#[test]
+fn a_filter_polls_for_each_payload_and_each_condition() {
+    let fixture = with_texts(40, &"red fox ".repeat(1_000));
+    let has = |n: usize| field("text", Predicate::Match(Match::Substring(format!("dog {n}")))).must;
+    for condition_count in [1, 50] {
+        let filter = Filter { should: (0..condition_count).flat_map(has).collect(), ..Filter::default() };
+        let (shard, stop) = (fixture.replica.shard(), Stop::counting());
+        assert_eq!(shard.count(Some(&filter), &stop).unwrap(), 0);
+        let count_polls = stop.poll_count();
+        assert!(shard.matching_ids(Some(&filter), &stop).unwrap().is_empty());
+        let scroll_polls = stop.poll_count() - count_polls;
+        assert!(count_polls.min(scroll_polls) >= 40 * condition_count, "{count_polls} and {scroll_polls} polls");
+    }
+}
+
+#[test]
+fn huge_payloads_are_fetched_a_few_at_a_time() {
+    for (text_bytes, expected) in [(100, vec![12]), (300_000, vec![3; 4])] {
+        let fixture = with_texts(12, &"a".repeat(text_bytes));
+        let ids: Vec<PointId> = (0..12).map(PointId::Num).collect();
+        let batch_lens = |ids: &[PointId]| {
+            let (wanted, mut lens) = ((&PayloadSelector::All, PayloadForm::Text, &VectorSelector::None), Vec::new());
+            let fetched = fixture.replica.shard().fetch(ids, None, wanted, &Stop::new(), &mut |records| {
+                lens.push(records.len());
+                true
+            });
+            fetched.map(|()| lens).unwrap()
+        };
+        assert_eq!(batch_lens(&ids[..1]), [1]);
+        assert_eq!(batch_lens(&ids), expected);
+    }
+}
+
+#[test]
+fn a_step_of_building_a_payload_index_ends_sooner_if_the_payloads_are_large() {
+    let step_count = |text: &str, key: &str, kind: FieldIndexKind| {
+        let fixture = with_texts(12, text);
+        let shard = fixture.replica.shard();
+        shard.reconfigure_fields(&[(key.parse().unwrap(), kind.into())].into());
+        let steps = (0..100).take_while(|_| shard.index_work(1) > 0).count();
+        assert_eq!(shard.fields().values().map(|status| status.point_count).collect::<Vec<_>>(), [12]);
+        steps
+    };
+    // One more step finds that no points are left.
+    let text = || FieldIndexKind::Text(TextParams::default());
+    assert_eq!(step_count("red fox", "text", text()), 1 + 1);
+    assert_eq!(step_count(&"red fox ".repeat(2_000), "text", text()), 12 + 1);
+    assert_eq!(step_count(&"a".repeat(600_000), "n", FieldIndexKind::Float), 6 + 1);
 }

@@ -6,12 +6,11 @@ use quiver_core::index::Stop;
 use quiver_model::query::{Direction, FacetHit, OrderBy, OrderValue};
 use quiver_model::{Filter, Path, PointId, Slot};
 use quiver_payload::filter::{CompiledFilter, TextFields};
-use quiver_payload::index::{Bm25Scoring, FieldIndex, Order, TextStats};
+use quiver_payload::index::{Bm25Scoring, FieldIndex, Meter, Order, TextStats};
 use roaring::RoaringBitmap;
 
 use super::Reader;
 use super::explain::note_field_index;
-use super::plan::check;
 use crate::ReadError;
 use crate::state::field_set::FieldSet;
 use crate::state::replaced::Mark;
@@ -73,8 +72,9 @@ impl Reader {
         let mut is_complete = true;
         // The slots of a value are not in id order: all of them are collected before the limit applies.
         let mut value_start = 0;
+        let meter = Meter::new(stop);
         for (seen, (key, slot)) in values.iter(&keys, order.direction).enumerate() {
-            check(stop, seen)?;
+            meter.spend(0)?;
             if found.last().is_some_and(|(last, _)| *last != key) {
                 if found.len() >= limit {
                     break;
@@ -93,9 +93,10 @@ impl Reader {
         if let Some(few) = few.filter(|_| !is_complete) {
             found.clear();
             value_start = 0;
-            for (seen, slot) in few.iter().map(Slot).enumerate() {
-                check(stop, seen)?;
-                let of_slot = values.keys_of(slot).iter().filter(|key| keys.contains(key));
+            for slot in few.iter().map(Slot) {
+                let of_slot = values.keys_of(slot);
+                meter.spend(of_slot.len())?;
+                let of_slot = of_slot.iter().filter(|key| keys.contains(key));
                 found.extend(of_slot.filter_map(|key| Some((*key, id(slot)?))));
             }
             if found.len() > limit {
@@ -133,10 +134,14 @@ impl Reader {
             let scoring = Bm25Scoring { stats: search.stats, k: search.k, b: search.b };
             let within = selected.unwrap_or(fields.present());
             let missing = |key| ReadError::NoScoringIndex { key };
-            let scores = fields.answer(search.key, missing, |index| index.scores(&scoring, within))?;
-            let above = scores.into_iter().filter(|(_, score)| *score > 0.0);
-            let mut found: Vec<(PointId, f32)> =
-                above.filter_map(|(slot, score)| Some((self.state.slots.get(slot)?.0, score))).collect();
+            let scores = fields.answer(search.key, missing, |index| index.scores_until(&scoring, within, stop))??;
+            let (mut found, meter) = (Vec::<(PointId, f32)>::new(), Meter::new(stop));
+            for (slot, score) in scores.into_iter().filter(|(_, score)| *score > 0.0) {
+                meter.spend(0)?;
+                if let Some((id, _)) = self.state.slots.get(slot) {
+                    found.push((id, score));
+                }
+            }
             let best_first = |a: &(PointId, f32), b: &(PointId, f32)| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0));
             if found.len() > search.limit {
                 found.select_nth_unstable_by(search.limit, best_first);
@@ -207,7 +212,7 @@ impl Reader {
         if changed.is_empty() {
             return Ok(matching);
         }
-        let condition = CompiledFilter::with_texts(filter, texts);
+        let condition = CompiledFilter::with_texts(filter, texts).until(stop);
         for id in changed {
             stop.poll()?;
             let Some(location) = self.state.location_of(&id) else { continue };

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use quiver_core::index::Stop;
 use quiver_model::filter::EffectivePredicates;
 use quiver_model::{Condition, Filter, Payload, PointId, Slot};
 use quiver_payload::filter::{CompiledFilter, PointView, TextFields};
@@ -19,7 +20,7 @@ pub fn index_agrees(condition: &Condition, kind: quiver_model::field_index::Fiel
         let Condition::Field(field) = condition else { return };
         let index = filled(FieldSpec::new(field.key.clone(), kind), payloads);
         let within = all(payloads);
-        let bounds = field_bounds(&index, field, &within);
+        let bounds = field_bounds(&index, field, &within, &Stop::new()).unwrap();
         check(condition, &index, payloads, bounds.lower(), bounds.upper());
         if let EffectivePredicates::Any(predicates) = field.effective_predicates() {
             let bound: u64 = predicates.iter().map(|predicate| index.passing_max(predicate)).sum();

@@ -3,9 +3,10 @@
 //! - `plan` evaluates filters, with `bounds`, `required_values` and `expiry`, and `cache` keeps the results.
 //! - `search` finds the nearest points, with `candidates`, `batches` and `ties`, and `recall` measures how well it does.
 //! - `score` ranks points by examples, with `shortlist` and `examples`.
-//! - `points`, `visit` and `sample` return points by their IDs, in order, and at random.
+//! - `points`, `visit` and `sample` return points by their IDs, in order, and at random. `batch_len` limits how many are read at once.
 //! - `fields`, `value_stats` and `spellings` read the payload indexes.
 
+mod batch_len;
 mod batches;
 mod bounds;
 mod cache;
@@ -45,10 +46,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use arc_swap::ArcSwapOption;
 
 use crate::state::State;
+use batch_len::BatchLen;
 use batches::Batches;
 use cache::ShardCache;
 use recall::Sampling;
 
+pub(crate) use batch_len::stored_payload_bytes;
 pub use cache::ReadCache;
 pub use estimates::{Estimate, Estimates, Searched};
 pub use explain::{ConditionPlan, DecidedBy, FilterPlan, ReadPlan, explained};
@@ -75,12 +78,17 @@ pub(crate) struct Reader {
     sampling: Sampling,
     /// See [`crate::Shard::take_searched`].
     is_searched: AtomicBool,
+    /// The number of points whose payloads are read at once.
+    payload_batch: BatchLen,
+    /// The number of points whose vectors are fetched at once.
+    vector_batch: BatchLen,
 }
 
 impl Reader {
     pub(crate) fn new(state: &Arc<State>) -> Reader {
-        let (cache, batches, sampling, is_searched) = Default::default();
-        Reader { state: Arc::clone(state), cache, shard_count: AtomicUsize::new(1), batches, sampling, is_searched }
+        let (cache, batches, sampling, is_searched, payload_batch, vector_batch) = Default::default();
+        let (state, shard_count) = (Arc::clone(state), AtomicUsize::new(1));
+        Reader { state, cache, shard_count, batches, sampling, is_searched, payload_batch, vector_batch }
     }
 
     /// Takes over the settings of the shard that this one replaces.

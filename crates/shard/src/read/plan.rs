@@ -8,16 +8,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{Ordering, fence};
 
-use quiver_core::index::{Column, Stop};
+use quiver_core::index::{Column, Stop, Stopped};
 use quiver_model::filter::{EffectivePredicates, FieldCondition, MinShould, Predicate, Range};
 use quiver_model::payload::Segment;
 use quiver_model::{Condition, Filter, Path, Payload, PointId, Slot, VectorName};
 use quiver_paging::slots::{Bitmap, Pin};
 use quiver_payload::filter::{CompiledFilter, PointView, ValueTest, without_last_each};
-use quiver_payload::index::{Answer, FieldIndex};
+use quiver_payload::index::{Answer, FieldIndex, Meter};
 use roaring::RoaringBitmap;
 
 use super::Reader;
+use super::batch_len::{fitting_count, stored_payload_bytes};
 use super::bounds::{Bounds, ConditionBounds, SlotCounts, Slots};
 use super::expiry::expiry_index;
 use super::explain::{FilterPlan, note_condition, note_field_index, note_filter};
@@ -26,11 +27,11 @@ use crate::ReadError;
 use crate::state::field_set::FieldSet;
 use crate::state::{State, named};
 
-/// Points between two checks of the stop flag.
-const POINTS_PER_STOP_CHECK: usize = 1_024;
-
-/// Payloads read at once.
+/// The most payloads that are read at once. Large ones are read in smaller batches.
 pub(super) const PAYLOADS_AT_ONCE: usize = 256;
+
+/// For this many payloads, it pays to look up the size of one before the others are read.
+const MEASURED_PAYLOADS_MIN: usize = 32;
 
 /// Looking up a point in the store costs as much as scanning this many.
 pub(super) const SCANNED_PER_LOOKUP: u64 = 4;
@@ -132,7 +133,7 @@ impl Reader {
             open = self.with_required_values(&required, &open, stop)?;
         }
         let texts = self.state.text_fields();
-        let condition = CompiledFilter::with_texts(filter, &texts);
+        let condition = CompiledFilter::with_texts(filter, &texts).until(stop);
         if condition.needs_payload() && open.len() > self.state.point_count() / SCANNED_PER_LOOKUP {
             matching |= self.scan_payloads(&condition, &open, &bounds.present, stop)?;
         } else {
@@ -167,12 +168,12 @@ impl Reader {
             self.state.store.view()
         };
         let (mut matching, mut moved) = (RoaringBitmap::new(), BTreeSet::new());
-        for (seen, stored) in view.iter_partial_payloads(None, condition.payload_keys()).enumerate() {
-            check(stop, seen)?;
+        for stored in view.iter_partial_payloads(None, condition.payload_keys()) {
+            stop.poll()?;
             let (id, payload) = stored?;
             let Some(Slot(slot)) = self.state.location_of(&id).map(|location| location.slot) else { continue };
             let is_open = open.contains(slot);
-            if (is_open || !present.contains(slot)) && self.holds_for(condition, &id, &payload) {
+            if (is_open || !present.contains(slot)) && self.try_holds_for(condition, &id, &payload)? {
                 _ = if is_open { matching.insert(slot) } else { moved.insert(id) };
             }
         }
@@ -185,14 +186,35 @@ impl Reader {
     }
 
     /// Calls `show` for each point whose stored payload passes, until it returns false. Returns false in that case.
+    /// It can be stopped if the condition [has a stop flag](CompiledFilter::until).
     pub(super) fn each_passing(
         &self,
         condition: &CompiledFilter<'_>,
         points: &[(PointId, Slot)],
         show: &mut dyn FnMut(PointId, Slot) -> bool,
     ) -> Result<bool, ReadError> {
+        let batch_len = match points {
+            [(first, _), ..] if condition.needs_payload() && points.len() >= MEASURED_PAYLOADS_MIN => {
+                fitting_count(stored_payload_bytes(&self.state.store, first)?)
+            }
+            _ => self.payload_batch.get(),
+        };
+        for batch in points.chunks(batch_len.min(PAYLOADS_AT_ONCE)) {
+            if !self.each_passing_in_batch(condition, batch, show)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn each_passing_in_batch(
+        &self,
+        condition: &CompiledFilter<'_>,
+        points: &[(PointId, Slot)],
+        show: &mut dyn FnMut(PointId, Slot) -> bool,
+    ) -> Result<bool, ReadError> {
         let mut payloads = Vec::new().into_iter();
-        if condition.needs_payload() && !points.is_empty() {
+        if condition.needs_payload() {
             let ids: Vec<PointId> = points.iter().map(|(id, _)| id.clone()).collect();
             payloads = self.state.store.partial_payloads(&ids, condition.payload_keys())?.into_iter();
         }
@@ -206,7 +228,7 @@ impl Reader {
                 None if self.state.location_of(id).is_none() => continue,
                 None => &no_payload,
             };
-            if self.holds_for(condition, id, payload) && !show(id.clone(), *slot) {
+            if self.try_holds_for(condition, id, payload)? && !show(id.clone(), *slot) {
                 return Ok(false);
             }
         }
@@ -217,13 +239,25 @@ impl Reader {
     pub(super) fn passes(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, ReadError> {
         let read = || self.state.store.partial_payloads(std::slice::from_ref(id), condition.payload_keys());
         let stored = if condition.needs_payload() { read()?.pop().flatten() } else { None };
-        Ok(self.holds_for(condition, id, &stored.unwrap_or_default()))
+        Ok(self.try_holds_for(condition, id, &stored.unwrap_or_default())?)
     }
 
     pub(super) fn holds_for(&self, condition: &CompiledFilter<'_>, id: &PointId, payload: &Payload) -> bool {
         #[cfg(test)]
         super::cost_tests::count_tested_payload();
         condition.matches(&PointView { id, payload, has_vector: &|name| self.state.has_vector(id, name) })
+    }
+
+    /// Like [`Reader::holds_for`], but polls the stop flag of the condition.
+    pub(super) fn try_holds_for(
+        &self,
+        condition: &CompiledFilter<'_>,
+        id: &PointId,
+        payload: &Payload,
+    ) -> Result<bool, Stopped> {
+        #[cfg(test)]
+        super::cost_tests::count_tested_payload();
+        condition.try_matches(&PointView { id, payload, has_vector: &|name| self.state.has_vector(id, name) })
     }
 
     /// Those of `ids` that pass the filter with their stored payloads. Ids of deleted points may be among them.
@@ -329,6 +363,8 @@ impl<'a> Planner<'a> {
     fn size_max(&self, condition: &Condition) -> u64 {
         let all = self.fields.present().len();
         match condition {
+            // The evaluation of the first condition will report this.
+            _ if self.stop.poll().is_err() => all,
             Condition::HasId(ids) => ids.len() as u64,
             Condition::Field(field) => {
                 let Some(index) = self.fields.index_for(&field.key, condition) else { return all + 1 };
@@ -364,7 +400,7 @@ impl<'a> Planner<'a> {
                     let is_all = within.is(self.fields.present());
                     match one_predicate(field).and_then(|predicate| index.posting(predicate)).filter(|_| is_all) {
                         Some(slots) => ConditionBounds::all(&Slots::Indexed(slots)),
-                        None => field_bounds(index, field, within),
+                        None => field_bounds(index, field, within, self.stop)?,
                     }
                 }
                 None => ConditionBounds::unknown(within),
@@ -392,24 +428,32 @@ impl<'a> Planner<'a> {
                     super::cost_tests::count_visited_slot();
                     column.is_some_and(|column| column.has(Slot(slot)))
                 };
-                ConditionBounds::exact(within.iter().filter(|slot| has_one(*slot)).collect())
+                self.slots_where(within, has_one)?
             }
             Condition::Slice { total, index } => {
                 let is_in = |id: PointId| id.stable_hash().checked_rem(*total) == Some(*index);
-                ConditionBounds::exact(within.iter().filter(|slot| point(*slot).is_some_and(is_in)).collect())
+                self.slots_where(within, |slot| point(slot).is_some_and(is_in))?
             }
             Condition::Nested { key, filter } => {
-                ConditionBounds::between(RoaringBitmap::new(), self.nested_upper(&each(key), filter, within))
+                ConditionBounds::between(RoaringBitmap::new(), self.nested_upper(&each(key), filter, within)?)
             }
             Condition::Filter(filter) => self.filter(filter, within)?,
             Condition::Expired(expiry, now) => match expiry_index(self.fields, expiry) {
                 Some(index) => {
                     let by_now = Predicate::DatetimeRange(Range { lt: None, lte: Some(*now), gt: None, gte: None });
-                    ConditionBounds::exact(passing(index, &by_now, within).sure)
+                    ConditionBounds::exact(passing(index, &by_now, within, self.stop)?.sure)
                 }
                 None => ConditionBounds::unknown(within),
             },
         })
+    }
+
+    /// Tests the slots of `within` one by one.
+    fn slots_where(&self, within: &RoaringBitmap, holds: impl Fn(u32) -> bool) -> Result<ConditionBounds<'a>, Stopped> {
+        let meter = Meter::new(self.stop);
+        let slots = within.iter().take_while(|_| meter.spend(0).is_ok()).filter(|slot| holds(*slot)).collect();
+        self.stop.poll()?;
+        Ok(ConditionBounds::exact(slots))
     }
 
     /// Whether all points are known to have this vector. During a change, the column can have a point twice, so its size proves nothing.
@@ -423,38 +467,46 @@ impl<'a> Planner<'a> {
 
     /// The slots of `within` where an element at `inside` may pass `filter`. The indexes only have the values of all
     /// elements together, so a slot remains if each condition is satisfied by some element.
-    fn nested_upper(&self, inside: &Path, filter: &Filter, within: &Slots<'a>) -> Slots<'a> {
+    fn nested_upper(&self, inside: &Path, filter: &Filter, within: &Slots<'a>) -> Result<Slots<'a>, Stopped> {
         let mut upper = within.clone();
         for condition in &filter.must {
-            upper = self.element_upper(inside, condition, &upper);
+            upper = self.element_upper(inside, condition, &upper)?;
         }
-        let each = filter.should.iter().map(|condition| self.element_upper(inside, condition, &upper));
-        each.reduce(|any, of_one| any.union(&of_one)).unwrap_or(upper)
+        let mut any: Option<Slots<'a>> = None;
+        for condition in &filter.should {
+            let of_one = self.element_upper(inside, condition, &upper)?;
+            any = Some(match any {
+                None => of_one,
+                Some(any) => any.union(&of_one),
+            });
+        }
+        Ok(any.unwrap_or(upper))
     }
 
-    fn element_upper(&self, inside: &Path, condition: &Condition, within: &Slots<'a>) -> Slots<'a> {
-        match condition {
+    fn element_upper(&self, inside: &Path, condition: &Condition, within: &Slots<'a>) -> Result<Slots<'a>, Stopped> {
+        self.stop.poll()?;
+        Ok(match condition {
             Condition::Field(field) => {
-                let Some(index) = self.fields.index(&joined(inside, &field.key)) else { return within.clone() };
+                let Some(index) = self.fields.index(&joined(inside, &field.key)) else { return Ok(within.clone()) };
                 match field.effective_predicates() {
                     // Elements without the field satisfy these, whatever the others have.
                     EffectivePredicates::Count(bounds) if bounds.contains(0) => within.clone(),
                     EffectivePredicates::Empty(true) | EffectivePredicates::Null(false) => within.clone(),
-                    _ => field_bounds(index, field, within).upper,
+                    _ => field_bounds(index, field, within, self.stop)?.upper,
                 }
             }
             Condition::IsNull(key) => match self.fields.index(&joined(inside, key)) {
                 Some(index) => index.null(within).into(),
                 None => within.clone(),
             },
-            Condition::Nested { key, filter } => self.nested_upper(&each(&joined(inside, key)), filter, within),
-            Condition::Filter(filter) => self.nested_upper(inside, filter, within),
+            Condition::Nested { key, filter } => self.nested_upper(&each(&joined(inside, key)), filter, within)?,
+            Condition::Filter(filter) => self.nested_upper(inside, filter, within)?,
             // Elements never satisfy these.
             Condition::HasId(_) | Condition::HasVector(_) | Condition::Slice { .. } | Condition::Expired(..) => {
                 RoaringBitmap::new().into()
             }
             Condition::IsEmpty(_) => within.clone(),
-        }
+        })
     }
 }
 
@@ -483,28 +535,32 @@ pub(super) fn field_bounds<'f>(
     index: &FieldIndex,
     field: &FieldCondition,
     within: &RoaringBitmap,
-) -> ConditionBounds<'f> {
+    stop: &Stop,
+) -> Result<ConditionBounds<'f>, Stopped> {
     let or_not = |slots: RoaringBitmap, want: bool| ConditionBounds::exact(if want { slots } else { within - slots });
-    match field.effective_predicates() {
+    Ok(match field.effective_predicates() {
         EffectivePredicates::Count(bounds) => ConditionBounds::exact(index.with_count(bounds, within)),
         EffectivePredicates::Empty(want) => or_not(index.empty(within), want),
         EffectivePredicates::Null(want) => or_not(index.null(within), want),
         EffectivePredicates::Any(predicates) => {
-            let answers = predicates.into_iter().map(|predicate| passing(index, predicate, within));
-            let all = answers.reduce(|all, one| Answer { sure: all.sure | one.sure, unsure: all.unsure | one.unsure });
-            let Answer { sure, unsure } = all.unwrap_or_default();
+            let answers = predicates.into_iter().map(|predicate| passing(index, predicate, within, stop));
+            let all = answers.reduce(|all, one| {
+                let (all, one) = (all?, one?);
+                Ok(Answer { sure: all.sure | one.sure, unsure: all.unsure | one.unsure })
+            });
+            let Answer { sure, unsure } = all.transpose()?.unwrap_or_default();
             if unsure.is_empty() {
-                return ConditionBounds::exact(sure);
+                return Ok(ConditionBounds::exact(sure));
             }
             let upper = &sure | unsure;
             ConditionBounds::between(sure, upper)
         }
-    }
+    })
 }
 
-fn passing(index: &FieldIndex, predicate: &Predicate, within: &RoaringBitmap) -> Answer {
+fn passing(index: &FieldIndex, predicate: &Predicate, within: &RoaringBitmap, stop: &Stop) -> Result<Answer, Stopped> {
     let test = ValueTest::new(predicate, Some(index.spec()));
-    index.passing(predicate, within, &|text| test.as_ref().is_some_and(|test| test.passes_text(text)))
+    index.passing_until(predicate, within, &|text| test.as_ref().is_some_and(|test| test.passes_text(text)), stop)
 }
 
 /// The path of the elements of the array at `key`.
@@ -520,8 +576,4 @@ fn joined(inside: &Path, key: &Path) -> Path {
     whole.rest.push(Segment::Key(key.first.clone()));
     whole.rest.extend(key.rest.iter().cloned());
     whole
-}
-
-pub(super) fn check(stop: &Stop, seen: usize) -> Result<(), ReadError> {
-    if seen.is_multiple_of(POINTS_PER_STOP_CHECK) && stop.is_raised() { Err(ReadError::Stopped) } else { Ok(()) }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{Ordering, fence};
 
 use quiver_core::index::Stop;
 use quiver_model::payload::{PayloadForm, ResultPayload, parse_keys};
+use quiver_model::point::vectors_bytes;
 use quiver_model::vector::split_stored_name;
 use quiver_model::{
     Filter, NamedVectors, PayloadSelector, Point, PointId, PointVersion, Record, Slot, VectorName, VectorSelector,
@@ -15,6 +16,7 @@ use quiver_payload::filter::CompiledFilter;
 use quiver_storage::StorageError;
 
 use super::Reader;
+use super::batch_len::in_batches;
 use crate::{Moment, ReadError};
 
 /// The filter by which points were found. They may have changed since.
@@ -28,7 +30,7 @@ pub struct FoundBy<'a> {
 /// What a read returns of each point.
 type Wanted<'a> = (&'a PayloadSelector, PayloadForm, &'a VectorSelector);
 
-/// Points read between two looks at the stop flag.
+/// The most points that are read between two polls of the stop flag. Large points are read in smaller batches.
 const GET_POINTS_MAX: usize = 64;
 
 impl Reader {
@@ -44,9 +46,21 @@ impl Reader {
         let texts = LazyCell::new(|| self.state.text_fields());
         let condition = LazyCell::new(|| found.map(|found| CompiledFilter::with_texts(found.filter, &texts)));
         let since = found.and_then(|found| found.since);
-        for ids in ids.chunks(GET_POINTS_MAX) {
+        let reads_payloads = *wanted.0 != PayloadSelector::None || found.is_some();
+        let reads_vectors = *wanted.2 != VectorSelector::None;
+        let batch_len = || {
+            let payloads = if reads_payloads { self.payload_batch.get() } else { usize::MAX };
+            let vectors = if reads_vectors { self.vector_batch.get() } else { usize::MAX };
+            payloads.min(vectors).min(GET_POINTS_MAX)
+        };
+        for ids in in_batches(ids, batch_len) {
             stop.poll()?;
-            if !show(self.get_some(ids, since, || (*condition).as_ref(), wanted)?) {
+            let records = self.get_some(ids, since, || (*condition).as_ref(), wanted)?;
+            if reads_vectors {
+                let vectors = records.iter().filter_map(|record| record.vectors.as_ref());
+                self.vector_batch.note(records.len(), vectors.map(vectors_bytes).sum());
+            }
+            if !show(records) {
                 break;
             }
         }

@@ -13,6 +13,7 @@ use roaring::RoaringBitmap;
 use serde::Serialize;
 
 use super::Reader;
+use super::batch_len::in_batches;
 use super::plan::PAYLOADS_AT_ONCE;
 use crate::ReadError;
 
@@ -63,7 +64,7 @@ impl Reader {
                 }
             });
             drop(fields);
-            for slots in unknown.chunks(PAYLOADS_AT_ONCE) {
+            for slots in in_batches(&unknown, || self.payload_batch.get().min(PAYLOADS_AT_ONCE)) {
                 stop.poll()?;
                 let computed = self.compute_signatures(slots)?.into_iter();
                 possible
@@ -79,7 +80,7 @@ impl Reader {
             slots.iter().filter_map(|slot| Some((self.state.slots.get(*slot)?.0, *slot))).collect();
         points.sort_unstable();
         let (ids, slots): (Vec<PointId>, Vec<Slot>) = points.into_iter().unzip();
-        let payloads = slots.into_iter().zip(self.state.store.payloads_as_json(&ids)?);
+        let payloads = slots.into_iter().zip(self.read_payloads(&ids)?);
         let computed: Vec<_> =
             payloads.filter_map(|(slot, json)| Some((slot, Signature::of(json?.as_bytes())))).collect();
         #[cfg(test)]

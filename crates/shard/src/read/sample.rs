@@ -6,7 +6,6 @@ use quiver_core::index::Stop;
 use quiver_model::{Filter, PointId, Slot};
 
 use super::Reader;
-use super::plan::check;
 use crate::ReadError;
 
 /// Distinct points, each of which had the same chance to be drawn.
@@ -33,7 +32,7 @@ impl Reader {
         let (population, mut drawn, mut ids) = (matching.len(), BTreeSet::new(), Vec::new());
         // This is Floyd's algorithm, which needs one random number per point.
         for last in population.saturating_sub(count as u64)..population {
-            check(stop, drawn.len())?;
+            stop.poll()?;
             let rank = Some(below(last + 1)).filter(|rank| !drawn.contains(rank)).unwrap_or(last);
             drawn.insert(rank);
             ids.extend(

@@ -4,11 +4,12 @@
 //! Scores are always exact. Among many points, only those are scored that the index (`shortlist`) or a GPU (`examples`) does not
 //! rule out.
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::{HashMap, HashSet};
 use std::ptr;
 
-use quiver_core::distance::{Distances, distance, max_sim_distance, sparse_dot};
+use quiver_core::distance::{Distances, distance, max_sim_distance, max_sim_until, sparse_dot};
 use quiver_core::index::{Column, Cost, Reason, Stop, Strategy};
 use quiver_model::query::SearchOptions;
 use quiver_model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
@@ -22,8 +23,8 @@ use super::explain::note_search;
 use super::search::{Found, Hit, keep_best, sort_hits};
 use super::shortlist::{SCORED_PER_FOUND, Shortlister};
 use crate::ReadError;
-use crate::state::READ_AHEAD;
 use crate::state::replaced::Mark;
+use crate::state::{READ_AHEAD, with_scratch};
 
 /// How a point is scored by its vector. Similarities are those of docs/protocol.md, "Similarity".
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,9 +79,6 @@ impl Rank<'_> {
         hits
     }
 }
-
-/// Slots scored between two checks of the stop flag.
-const SLOTS_PER_STOP_CHECK: usize = 256;
 
 /// x / (1 + |x|): between -1 and 1.
 fn fast_sigmoid(x: f32) -> f32 {
@@ -155,15 +153,23 @@ impl Reader {
             Among::Ids(ids) => {
                 cost.steps.add(Strategy::Scan, Reason::Prefetched);
                 let mut scores = Scores::new();
+                let ids = self.rerank_multivectors(
+                    rank,
+                    (&column, &pin, stop),
+                    (ids, options.exact),
+                    &mut scores,
+                    &mut cost,
+                )?;
+                let ranked_count = scores.len();
                 for (seen, id) in ids.iter().enumerate() {
-                    check(stop, seen)?;
+                    stop.poll()?;
                     if seen.is_multiple_of(READ_AHEAD) {
                         let next = ids[seen..].iter().take(READ_AHEAD);
                         column.read_ahead(next.filter_map(|id| Some(self.state.location_of(id)?.slot)));
                     }
-                    scores.extend(self.score_of(rank, (&column, &pin), id.clone()));
+                    scores.extend(self.score_of(rank, (&column, &pin, stop), id.clone()));
                 }
-                cost.distances += scores.len() as u64;
+                cost.distances += (scores.len() - ranked_count) as u64;
                 rank.best(scores)
             }
             Among::Filter(filter) => {
@@ -177,6 +183,8 @@ impl Reader {
                 self.best_matching(&points, (filter, mark), options, &mut cost)?
             }
         };
+        // A score that was interrupted is missing.
+        stop.poll()?;
         note_search(&cost, None);
         let distance = |stored: &Vector| {
             let score = rank.scoring.score(|example| similarity_as_indexed(column.metric(), example, stored));
@@ -200,6 +208,41 @@ impl Reader {
             hit.version = locations.get(&hit.id).map_or(hit.version, |location| location.version);
         }
         Ok(Found { hits, cost })
+    }
+
+    /// Scores those of the points that may be among the nearest to a multivector, and returns the IDs that it has not judged. For any
+    /// other ranking, that is all of them.
+    fn rerank_multivectors<'a>(
+        &self,
+        rank: &Rank<'_>,
+        (column, pin, stop): (&Column, &Pin<'_>, &Stop),
+        (ids, is_exact): (&'a [PointId], bool),
+        scores: &mut Scores,
+        cost: &mut Cost,
+    ) -> Result<Cow<'a, [PointId]>, ReadError> {
+        let (index, query) = match (column, rank.scoring) {
+            (Column::Multi(index), Scoring::Nearest(vector @ Vector::Multi(query))) if column.fits(vector) => {
+                (index, query)
+            }
+            _ => return Ok(Cow::Borrowed(ids)),
+        };
+        let (mut slots, mut others) = (Vec::with_capacity(ids.len()), Vec::new());
+        for id in ids {
+            match self.state.location_of(id).filter(|location| index.has(location.slot)) {
+                Some(location) => slots.push(location.slot),
+                // The point may be moving to another slot.
+                None => others.push(id.clone()),
+            }
+        }
+        let found = with_scratch(|scratch| index.rank_among((pin, scratch, stop), query, &slots, (rank.k, is_exact)))?;
+        if found.hits.iter().any(|(_, distance)| *distance == f32::NEG_INFINITY) {
+            // A multivector has been replaced or cannot be read, so it may not deserve its place.
+            return Ok(Cow::Borrowed(ids));
+        }
+        cost.count(&found.cost);
+        let points = found.hits.iter().filter_map(|(slot, distance)| Some((self.state.slots.get(*slot)?, distance)));
+        scores.extend(points.map(|((id, version), distance)| (id, (version, 0.0 - distance))));
+        Ok(Cow::Owned(others))
     }
 
     /// Tries the shortlists from the cheapest one on, until one of them proves to contain the best points.
@@ -280,7 +323,7 @@ impl Reader {
             scores.remove(id);
         }
         for id in self.passing(filter, replaced)? {
-            scores.extend(self.score_of(rank, (column, pin), id));
+            scores.extend(self.score_of(rank, (column, pin, stop), id));
         }
         Ok(scores)
     }
@@ -289,11 +332,11 @@ impl Reader {
     fn score_of(
         &self,
         rank: &Rank<'_>,
-        (column, pin): (&Column, &Pin<'_>),
+        (column, pin, stop): (&Column, &Pin<'_>, &Stop),
         id: PointId,
     ) -> Option<(PointId, (PointVersion, f32))> {
         self.at_location(&id, |PointLocation { slot, version }| {
-            Some((id.clone(), (version, score(column, pin, rank.scoring, slot)?)))
+            Some((id.clone(), (version, score((column, pin, stop), rank.scoring, slot)?)))
         })
     }
 
@@ -311,8 +354,8 @@ impl Reader {
         // By address, which is theirs alone while they are borrowed.
         let prepared: HashMap<*const Condition, CompiledFilter<'_>> =
             conditions.iter().map(|condition| ptr::from_ref(*condition)).zip(prepared).collect();
-        for (seen, id) in ids.iter().enumerate() {
-            check(stop, seen)?;
+        for id in ids {
+            stop.poll()?;
             let Some(PointLocation { version, .. }) = self.state.location_of(id) else { continue };
             let stored = if needs_payload { self.state.store.payload(id)? } else { None };
             let payload = stored.unwrap_or_default();
@@ -366,8 +409,20 @@ pub struct Inspected<'a> {
     pub holds: &'a dyn Fn(&Condition) -> bool,
 }
 
-pub(super) fn score(column: &Column, pin: &Pin<'_>, scoring: &Scoring, slot: Slot) -> Option<f32> {
+/// Returns `None` if the slot has no score, or if `stop` has interrupted a comparison of multivectors.
+pub(super) fn score((column, pin, stop): (&Column, &Pin<'_>, &Stop), scoring: &Scoring, slot: Slot) -> Option<f32> {
     match scoring {
+        scoring if let Column::Multi(index) = column => {
+            // As in `score_each`, a multivector that cannot be read gets the best score.
+            let Some(stored) = index.scaled_values(pin, slot)? else { return Some(f32::INFINITY) };
+            let (kernel, dim) = (Distances::new(column.metric()), index.params().dim);
+            scoring.score(|example| match example {
+                Vector::Multi(rows) if rows.dim() == dim => {
+                    max_sim_until(&kernel, dim, (rows.values(), &stored), stop).ok().map(|distance| 0.0 - distance)
+                }
+                _ => None,
+            })
+        }
         // As in a search, sparse vectors without a common index are no hit (docs/protocol.md, "Sparse vectors"). In all
         // other scores they count as 0.
         Scoring::Nearest(query) => column.distance(pin, query, slot).map(|distance| 0.0 - distance),
@@ -405,17 +460,16 @@ pub(super) fn score_each(
                 .read_each(&batch, &mut |nth, vector| scores[nth] = score_dense((column, &kernel), scoring, vector)),
             None => {
                 column.read_ahead(batch.iter().copied());
-                scores.iter_mut().zip(&batch).for_each(|(out, slot)| *out = score(column, pin, scoring, *slot));
+                for (out, slot) in scores.iter_mut().zip(&batch) {
+                    stop.poll()?;
+                    *out = score((column, pin, stop), scoring, *slot);
+                }
             }
         }
         // A point may have been deleted while its vector was read.
         let found = batch.iter().zip(scores).filter_map(|(slot, score)| Some((*slot, score?)));
         found.filter(|(slot, _)| column.has(*slot)).for_each(|(slot, score)| take(slot, score));
     }
-}
-
-fn check(stop: &Stop, seen: usize) -> Result<(), ReadError> {
-    if seen.is_multiple_of(SLOTS_PER_STOP_CHECK) && stop.is_raised() { Err(ReadError::Stopped) } else { Ok(()) }
 }
 
 #[cfg(test)]

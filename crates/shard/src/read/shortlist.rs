@@ -10,7 +10,6 @@ use quiver_model::{Metric, Slot, Vector};
 use quiver_paging::slots::{Bitmap, Pin};
 
 use super::examples::Likely;
-use super::plan::check;
 use super::score::{Rank, Scoring, score, score_each};
 use crate::ReadError;
 use crate::state::{State, with_scratch};
@@ -88,14 +87,14 @@ impl Shortlister<'_> {
         }
         let (view, seen_max) = (state.store.view(), matching.count() / 4);
         let (mut slots, mut count) = (Bitmap::new(matching.bound()), 0);
-        for (seen, id) in view.iter_ids(None, Direction::Desc, seen_max as u64).take(seen_max).enumerate() {
-            check(stop, seen)?;
+        for id in view.iter_ids(None, Direction::Desc, seen_max as u64).take(seen_max) {
+            stop.poll()?;
             let location = id?.and_then(|id| state.location_of(&id));
             let Some(slot) = location.map(|location| location.slot).filter(|slot| matching.contains(*slot)) else {
                 continue;
             };
             cost.distances += 1;
-            if score(column, pin, rank.scoring, slot) == Some(0.0) {
+            if score((column, pin, stop), rank.scoring, slot) == Some(0.0) {
                 slots.set(slot);
                 count += 1;
             }

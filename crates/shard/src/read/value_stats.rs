@@ -6,11 +6,10 @@ use std::ops::RangeInclusive;
 use quiver_core::index::Stop;
 use quiver_model::query::OrderValue;
 use quiver_model::{Filter, Path, Slot};
-use quiver_payload::index::FieldIndex;
+use quiver_payload::index::{FieldIndex, Meter};
 use serde::{Deserialize, Serialize};
 
 use super::Reader;
-use super::plan::check;
 use crate::ReadError;
 
 /// Buckets of a histogram, the empty ones included.
@@ -130,10 +129,11 @@ impl Reader {
     ) -> Result<ValueStats, ReadError> {
         self.with_selected(filter, None, stop, |fields, selected| {
             let values = fields.answer(key, |key| ReadError::NoRangeIndex { key }, FieldIndex::order)?;
-            let mut stats = ValueStats::default();
-            for (seen, slot) in selected.unwrap_or(fields.present()).iter().enumerate() {
-                check(stop, seen)?;
-                values.keys_of(Slot(slot)).iter().for_each(|key| stats.add(values.value(*key), interval));
+            let (mut stats, meter) = (ValueStats::default(), Meter::new(stop));
+            for slot in selected.unwrap_or(fields.present()) {
+                let keys = values.keys_of(Slot(slot));
+                meter.spend(keys.len())?;
+                keys.iter().for_each(|key| stats.add(values.value(*key), interval));
             }
             Ok(stats)
         })

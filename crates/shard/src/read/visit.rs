@@ -13,7 +13,7 @@ use quiver_payload::index::Zone;
 
 use super::Reader;
 use super::bounds::Bounds;
-use super::plan::{PAYLOADS_AT_ONCE, SCANNED_PER_LOOKUP, check};
+use super::plan::{PAYLOADS_AT_ONCE, SCANNED_PER_LOOKUP};
 use super::required_values::RequiredValues;
 use crate::ReadError;
 use crate::state::id_ranges::sort_key;
@@ -46,8 +46,8 @@ impl Reader {
     ) -> Result<(), ReadError> {
         let (everything, texts, pin) = (Filter::default(), self.state.text_fields(), self.state.slots.pin());
         let filter = filter.unwrap_or(&everything);
-        let (condition, next) =
-            (CompiledFilter::with_texts(filter, &texts), from.clone().map_or(Bound::Unbounded, Bound::Included));
+        let condition = CompiledFilter::with_texts(filter, &texts).until(stop);
+        let next = from.clone().map_or(Bound::Unbounded, Bound::Included);
         let mut visit = Visit { reader: self, condition, stop, show, next, scanned: 0 };
         if filter.is_empty() {
             if !visit.scan_ids(from, None)? {
@@ -137,15 +137,15 @@ impl Visit<'_> {
             }
         };
         for (seen, stored) in view.iter_partial_payloads(from, self.condition.payload_keys()).enumerate() {
-            check(self.stop, seen)?;
+            self.stop.poll()?;
             let (id, payload) = stored?;
             if seen as u64 >= count_max {
                 self.next = Bound::Included(id);
                 return Ok(false);
             }
             self.scanned += 1;
-            let by_payload = || self.reader.holds_for(&self.condition, &id, &payload);
-            if self.by_indexes(&id, bounds).unwrap_or_else(by_payload) && !(self.show)(id) {
+            let by_payload = || self.reader.try_holds_for(&self.condition, &id, &payload);
+            if self.by_indexes(&id, bounds).map_or_else(by_payload, Ok)? && !(self.show)(id) {
                 break;
             }
         }
@@ -159,8 +159,8 @@ impl Visit<'_> {
         let mut misses_left =
             candidates.min(reader.state.fields.read().id_ranges.slots_per_id()) / SELECTED_PER_SCANNED;
         let view = reader.state.store.view();
-        for (seen, id) in view.iter_ids(from, Direction::Asc, misses_left).enumerate() {
-            check(self.stop, seen)?;
+        for id in view.iter_ids(from, Direction::Asc, misses_left) {
+            self.stop.poll()?;
             let Some(id) = id? else { return Ok(false) };
             let passes = match bounds.map_or(Some(true), |bounds| self.by_indexes(&id, bounds)) {
                 Some(passes) => passes,

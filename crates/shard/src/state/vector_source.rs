@@ -1,8 +1,8 @@
-//! Lets the dense indexes of a shard read their vectors from its store.
+//! Lets the indexes of a shard read their dense vectors and multivectors from its store.
 
 use std::sync::{Arc, OnceLock};
 
-use quiver_core::index::{IndexParams, VectorSource};
+use quiver_core::index::{VectorSettings, VectorSource};
 use quiver_model::collection::Datatype;
 use quiver_model::{PointId, Slot};
 use quiver_paging::slots::Slots;
@@ -20,7 +20,8 @@ pub(crate) struct VectorSources {
 struct Source {
     shard: VectorSources,
     stored_name: String,
-    params: IndexParams,
+    datatype: Datatype,
+    is_multi: bool,
 }
 
 impl VectorSources {
@@ -28,8 +29,13 @@ impl VectorSources {
         VectorSources { store: store.clone(), slots: Arc::clone(slots), failure: Arc::default() }
     }
 
-    pub(crate) fn source(&self, stored_name: &str, params: &IndexParams) -> Box<dyn VectorSource> {
-        Box::new(Source { shard: self.clone(), stored_name: stored_name.to_owned(), params: *params })
+    pub(crate) fn source(&self, stored_name: &str, settings: &VectorSettings) -> Box<dyn VectorSource> {
+        let (datatype, is_multi) = match settings {
+            VectorSettings::Dense(params) | VectorSettings::UnscaledDense(params) => (params.storage.datatype, false),
+            VectorSettings::Multi(params) | VectorSettings::UnscaledMulti(params) => (params.storage.datatype, true),
+            VectorSettings::Sparse => (Datatype::default(), false),
+        };
+        Box::new(Source { shard: self.clone(), stored_name: stored_name.to_owned(), datatype, is_multi })
     }
 
     pub(crate) fn failure(&self) -> Option<&StorageError> {
@@ -38,20 +44,21 @@ impl VectorSources {
 }
 
 impl VectorSource for Source {
-    fn read(&self, wanted: &[(Slot, u32)], take: &mut dyn FnMut(usize, &[f32], u32)) {
-        let Source { shard, stored_name, params } = self;
+    fn read(&self, wanted: &[(Slot, u32)], len: &dyn Fn(usize) -> usize, take: &mut dyn FnMut(usize, &[f32], u32)) {
+        let Source { shard, stored_name, datatype, is_multi } = self;
         let point =
             |(nth, (slot, checksum)): (usize, &(Slot, u32))| Some((nth, (shard.slots.get(*slot)?.0, *checksum)));
         wanted.iter().for_each(|(slot, _)| shard.slots.prefetch(*slot));
         let mut found = (Vec::with_capacity(wanted.len()), Vec::with_capacity(wanted.len()));
         found.extend(wanted.iter().enumerate().filter_map(point));
         let (positions, points): (Vec<usize>, Vec<(PointId, u32)>) = found;
-        let bytes_per_dimension = match params.storage.datatype {
+        let bytes_per_value = match datatype {
             Datatype::Uint8 => 1,
             Datatype::Float16 => 2,
             _ => 4,
         };
-        let vectors = DenseVectors { name: stored_name, dimensions: params.dim, bytes_per_dimension };
+        let vectors =
+            DenseVectors { name: stored_name, is_multi: *is_multi, len: &|nth| len(positions[nth]), bytes_per_value };
         if let Err(error) =
             shard.store.read_vectors(vectors, &points, &mut |nth, vector, sum| take(positions[nth], vector, sum))
         {

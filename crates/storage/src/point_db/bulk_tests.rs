@@ -65,7 +65,7 @@ fn all_vectors_are_located_also_after_a_huge_one() {
         let checksum = crc32fast::hash(bytemuck::cast_slice(point.vectors["a"].as_dense().unwrap()));
         (id, checksum)
     });
-    let (vectors, mut count) = (DenseVectors { name: "a", dimensions: 300, bytes_per_dimension: 4 }, 0);
+    let (vectors, mut count) = (DenseVectors { name: "a", is_multi: false, len: &|_| 300, bytes_per_value: 4 }, 0);
     store.read_vectors(vectors, &wanted.collect::<Vec<_>>(), &mut |_, _, _| count += 1).unwrap();
     assert_eq!(count, POINTS);
 }

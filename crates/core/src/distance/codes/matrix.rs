@@ -9,23 +9,23 @@ use crate::distance::Simd;
 /// The number of queries that are compared with a matrix at once.
 pub(crate) const TILE: usize = 8;
 /// The number of codes in a panel, which is the number of 32-bit lanes in the widest register.
-pub(super) const PANEL: usize = 16;
+pub(crate) const PANEL: usize = 16;
 /// A kernel adds up this many words of four dimensions in 16 bits. Codes are padded to a multiple of it.
 pub(super) const WORDS_AT_ONCE: usize = 8;
 
 /// The same four dimensions of all codes of a panel.
 #[derive(Clone, Copy, Debug, Default)]
 #[repr(align(64))]
-pub(super) struct Line([[u8; 4]; PANEL]);
+pub(crate) struct Line(pub(crate) [[u8; 4]; PANEL]);
 
 /// Returns the dot products of each query with each code of a panel.
 ///
 /// # Safety
 /// Each query has four bytes per line, the number of lines is a multiple of [`WORDS_AT_ONCE`], and the CPU has the kernel's
 /// instructions.
-pub(super) type PanelKernel = unsafe fn(queries: &[&[i8]; TILE], panel: &[Line]) -> [[i32; PANEL]; TILE];
+pub(crate) type PanelKernel = unsafe fn(queries: &[&[i8]; TILE], panel: &[Line]) -> [[i32; PANEL]; TILE];
 
-fn panel_kernel(simd: Simd) -> PanelKernel {
+pub(crate) fn panel_kernel(simd: Simd) -> PanelKernel {
     match simd {
         #[cfg(target_arch = "aarch64")]
         Simd::Neon => super::arm::neon::panel,
@@ -185,7 +185,8 @@ impl CodeMatrix {
     }
 }
 
-fn words(dim: usize) -> usize {
+/// Returns the number of lines in a panel.
+pub(crate) fn words(dim: usize) -> usize {
     dim.div_ceil(4).next_multiple_of(WORDS_AT_ONCE)
 }
 

@@ -23,10 +23,10 @@ use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots};
 
 use super::ivf::is_inverted_file;
-use super::vector_index::{DenseIndex, MultiIndex, Structure, VectorIndex};
+use super::vector_index::{DenseIndex, Structure, VectorIndex};
 use crate::index::graph::{Entry, Graph};
 use crate::index::quantization::CodeBuffer;
-use crate::index::vectors::{DenseRows, IndexParams, MultiRows, Rows};
+use crate::index::vectors::{DenseRows, IndexParams, Rows};
 
 /// Set beside a graph's entry point if its links need no check. The first version, which never sets it, takes that for a
 /// wrong entry point, and uses another slot of the highest level.
@@ -49,7 +49,7 @@ impl<R: Rows> VectorIndex<R> {
                 (work.linked_where(|_| true), if work.to_relink.is_empty() { IS_SOUND } else { 0 })
             }
             Structure::Flat => (Bitmap::new(0), 0),
-            Structure::Inverted(_) => unreachable!("an inverted file has a format of its own"),
+            Structure::Inverted(_) | Structure::Tokens(_) => unreachable!("lists have a format of their own"),
         };
         let more = encode_entry(self.graph().and_then(Graph::entry)) | soundness;
         let tag = FileTag(R::FILE as u8);
@@ -96,7 +96,11 @@ impl<R: Rows> VectorIndex<R> {
 }
 
 impl DenseIndex {
-    /// Writes the graph or the inverted file, as [`MultiIndex::write_checkpoint`] does.
+    /// Writes the graph or the inverted file while the index is in use. `pin` is shared by all files of the checkpoint, `stamp` is its
+    /// number.
+    ///
+    /// # Panics
+    /// If the pin is not one of this shard's slots.
     pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
         match self.inverted() {
             Some(inverted) => self.write_inverted(inverted, pin, path, stamp),
@@ -121,26 +125,6 @@ impl DenseIndex {
         let is_inverted = is_inverted_file(path);
         let index = DenseIndex::with_structure(params, is_inverted, |params| DenseIndex::new(slots, params, files));
         if is_inverted { index.read_inverted(path, stamp) } else { index.read_graph(path, stamp) }
-    }
-}
-
-impl MultiIndex {
-    /// Writes the graph while the index is in use. `pin` is shared by all files of the checkpoint, `stamp` is its number.
-    ///
-    /// # Panics
-    /// If the pin is not one of this shard's slots.
-    pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
-        self.write_graph(pin, path, stamp)
-    }
-
-    /// Reads what that has written, for the slots of the same checkpoint.
-    pub fn load(
-        slots: Arc<Slots>,
-        params: IndexParams,
-        path: &Path,
-        stamp: u64,
-    ) -> Result<Restoring<MultiRows>, CheckpointError> {
-        MultiIndex::new(slots, params, None).read_graph(path, stamp)
     }
 }
 

@@ -1,8 +1,9 @@
-//! Finds the nearest dense vectors or multivectors, with an HNSW graph, an inverted file or an exact scan.
+//! Finds the nearest dense vectors or multivectors, with an HNSW graph, an inverted file, centroid lists or an exact scan.
 //!
 //! - `vector_index` defines the index, and `work` is its queue of pending insertions and removals. `cached` tells a shard which
 //!   vectors are in memory.
-//! - `hnsw` and `ivf` implement the two structures, and `convert` and `drift` tell when an index should be replaced.
+//! - `hnsw` and `ivf` implement the structures of dense vectors, and `tokens` that of multivectors.
+//!   `convert` and `drift` tell when an index should be replaced.
 //! - `plan` chooses the strategy of a query, `search` runs it, and `recall` measures the quality of the results.
 //! - `repair` cleans up after removals, `checkpoint` and `saved_rows` save and load the index, and `validate` checks its invariants.
 //! - `offload` hands work to a GPU.
@@ -23,6 +24,7 @@ mod repair;
 mod saved_links;
 mod saved_rows;
 mod search;
+mod tokens;
 mod validate;
 mod vector_index;
 mod work;

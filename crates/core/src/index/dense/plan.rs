@@ -227,7 +227,7 @@ impl<R: Rows> Planner<'_, R> {
     /// to tell which are members.
     pub(super) fn near(&self, ring: Ring) -> Option<f64> {
         let ef = self.ef(ring) as f64;
-        let pays = self.params.filter.is_some() && R::IS_SYMMETRIC && self.index.rows.walked_bytes() > SHORT_BYTES_MAX;
+        let pays = self.params.filter.is_some() && self.index.rows.walked_bytes() > SHORT_BYTES_MAX;
         pays.then(|| ef + (self.passed(ring) - ef).max(0.0) * NEAR_SHARE)
     }
 

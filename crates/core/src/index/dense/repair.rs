@@ -17,12 +17,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use quiver_model::Slot;
 use quiver_paging::slots::{Bitmap, Pin};
 
-use super::ivf::InvertedFile;
 use super::vector_index::VectorIndex;
 use super::work::WorkQueue;
 use crate::index::graph::{Entry, Graph};
-use crate::index::search::{Candidate, Scratch};
-use crate::index::vectors::{DenseRows, Rows};
+use crate::index::search::{Candidate, Scratch, Stop};
+use crate::index::vectors::Rows;
 
 /// Rows of one piece of a sweep.
 const PIECE: usize = 128;
@@ -79,7 +78,11 @@ impl<R: Rows> VectorIndex<R> {
         if begin >= end {
             return;
         }
+        let stop = Stop::of_thread();
         for slot in (begin..end).map(|slot| Slot(slot as u32)) {
+            if stop.poll().is_err() {
+                return;
+            }
             if sweep.is_swept.contains(slot) {
                 continue;
             }
@@ -87,17 +90,17 @@ impl<R: Rows> VectorIndex<R> {
                 self.repair_row(graph, pin, scratch, (slot, level), &sweep.is_swept);
             }
         }
-        if sweep.unfinished.fetch_sub(end - begin, Ordering::AcqRel) == end - begin {
+        if !stop.is_raised() && sweep.unfinished.fetch_sub(end - begin, Ordering::AcqRel) == end - begin {
             self.end_sweep(graph, sweep);
         }
     }
 
-    /// Does a whole sweep of an inverted file, unless another thread does. Returns the number of its slots.
-    pub(super) fn sweep_lists(&self, inverted: &InvertedFile, rows: &DenseRows, sweep: &Sweep) -> usize {
+    /// Does a whole sweep of lists by calling `remove`, unless another thread does. Returns the number of its slots.
+    pub(super) fn sweep_lists(&self, sweep: &Sweep, remove: impl FnOnce(&Bitmap)) -> usize {
         if sweep.next.swap(sweep.bound, Ordering::Relaxed) > 0 {
             return 0;
         }
-        inverted.sweep(rows, &sweep.is_swept);
+        remove(&sweep.is_swept);
         self.finish_repair(&sweep.slots, std::iter::empty());
         sweep.slots.len()
     }
@@ -111,7 +114,14 @@ impl<R: Rows> VectorIndex<R> {
         is_swept: &Bitmap,
     ) {
         let is_lost = |slot: Slot| is_swept.contains(slot);
-        let lost_count = graph.neighbors(owner, level).filter(|slot| is_lost(*slot)).count();
+        let mut successors: Vec<Slot> = graph.neighbors(owner, level).filter(|slot| is_lost(*slot)).collect();
+        let mut lost_count = successors.len();
+        if lost_count > 0 {
+            let work = self.work.lock();
+            successors.iter_mut().for_each(|slot| *slot = work.latest_slot(*slot));
+            successors.retain(|slot| level == 0 && *slot != owner && self.has_links(graph, *slot));
+            lost_count -= successors.len();
+        }
         let added = if lost_count > 0 && self.live.contains(owner) {
             // The neighbor that is gone may have been an outpost.
             graph.outposts.offer(self, pin, owner);
@@ -119,10 +129,13 @@ impl<R: Rows> VectorIndex<R> {
         } else {
             Vec::new()
         };
+        if lost_count > 0 && Stop::of_thread().is_raised() {
+            return;
+        }
         // Locked even if no lost link was seen: a writer that saw its target live may be writing one now.
         let row = graph.edit(owner, level, &self.live);
         row.drop_where(is_lost);
-        for slot in &added {
+        for slot in successors.iter().chain(&added) {
             row.push(*slot);
         }
         drop(row);

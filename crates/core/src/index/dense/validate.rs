@@ -52,7 +52,7 @@ pub enum BrokenIndex {
 
 /// Pruning may make one slot in this many unreachable; the next sweep finds them.
 const UNREACHABLE_ONE_IN: usize = 500;
-/// The same for the dot product and for max_sim, which are not metrics: short vectors have few links to them.
+/// The same for the dot product, which is not a metric: short vectors have few links to them.
 const UNREACHABLE_ONE_IN_DOT: usize = 20;
 
 impl<R: Rows> VectorIndex<R> {
@@ -61,6 +61,11 @@ impl<R: Rows> VectorIndex<R> {
         let linked: BTreeSet<Slot> = self.work.lock().linked().collect();
         if let Some(inverted) = self.inverted() {
             return self.validate_lists(inverted.members(), &linked);
+        }
+        if let Some(tokens) = self.tokens() {
+            let is_lacking =
+                |slot: &Slot| self.live.contains(*slot) && !tokens.covers(*slot, self.slots.generation(*slot));
+            return linked.into_iter().find(is_lacking).map_or(Ok(()), |slot| Err(BrokenIndex::Entries { slot }));
         }
         let Some(graph) = self.graph() else { return Ok(()) };
         if let Some(entry) = graph.entry().filter(|entry| !linked.contains(&entry.slot)) {
@@ -83,7 +88,7 @@ impl<R: Rows> VectorIndex<R> {
         let live: Vec<Slot> = linked.into_iter().filter(|slot| self.live.contains(*slot)).collect();
         let unreachable = live.iter().filter(|slot| !reached.contains(**slot)).count();
         let is_dot = self.params.metric == Metric::Dot;
-        let one_in = if is_dot || !R::IS_SYMMETRIC { UNREACHABLE_ONE_IN_DOT } else { UNREACHABLE_ONE_IN };
+        let one_in = if is_dot { UNREACHABLE_ONE_IN_DOT } else { UNREACHABLE_ONE_IN };
         if unreachable > live.len() / one_in {
             return Err(BrokenIndex::Unreachable { unreachable, linked: live.len() });
         }

@@ -23,13 +23,14 @@ use super::hnsw::{Batch, Progress};
 use super::ivf::{Indexed, InvertedFile};
 use super::recall::Recall;
 use super::repair::Sweep;
+use super::tokens::{ROWS_PER_UNIT, TokenIndex};
 use super::work::{Repairs, SlotState, Stage, WorkQueue};
 use crate::distance::Distances;
 #[cfg(feature = "gpu")]
 use crate::index::gpu::Attachment;
 use crate::index::graph::{Entry, Graph};
 use crate::index::quantization::CodeBuffer;
-use crate::index::search::Scratch;
+use crate::index::search::{Scratch, Stop};
 use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Norms, Rows, VectorSource, VectorStorage};
 use quiver_model::Slot;
 
@@ -91,6 +92,7 @@ pub(super) enum Structure {
     Flat,
     Graph(Box<Graph>),
     Inverted(Box<InvertedFile>),
+    Tokens(Box<TokenIndex>),
 }
 
 /// One unit of work.
@@ -122,6 +124,7 @@ impl<R: Rows> VectorIndex<R> {
     fn with_rows(rows: R, slots: Arc<Slots>, params: IndexParams, files: Option<&IndexFiles>) -> VectorIndex<R> {
         let structure = match params.m {
             0 => Structure::Flat,
+            _ if rows.multi().is_some() => Structure::Tokens(Box::default()),
             _ if params.storage.is_inverted && rows.dense().is_some() => {
                 Structure::Inverted(Box::new(InvertedFile::new(&params)))
             }
@@ -164,6 +167,11 @@ impl<R: Rows> VectorIndex<R> {
         if let Structure::Inverted(inverted) = &self.structure { Some(inverted) } else { None }
     }
 
+    #[inline]
+    pub(super) fn tokens(&self) -> Option<&TokenIndex> {
+        if let Structure::Tokens(tokens) = &self.structure { Some(tokens) } else { None }
+    }
+
     /// The lengths of dense vectors under Dot.
     pub(super) fn norms(&self) -> Option<&Norms> {
         self.rows.dense()?.norms.as_ref()
@@ -175,7 +183,7 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     /// Whether every search scans.
-    pub(super) fn is_flat(&self) -> bool {
+    pub(in crate::index) fn is_flat(&self) -> bool {
         matches!(self.structure, Structure::Flat)
     }
 
@@ -220,7 +228,8 @@ impl<R: Rows> VectorIndex<R> {
         let bytes = size_of_val(work.stages.as_slice()) + work.bound() * BITS_PER_SLOT / 8 + queued * size_of::<Slot>();
         drop(work);
         let links = self.graph().map(Graph::usage).unwrap_or_default();
-        let lists = self.inverted().map(InvertedFile::usage).unwrap_or_default();
+        let lists =
+            self.inverted().map(InvertedFile::usage).or(self.tokens().map(TokenIndex::usage)).unwrap_or_default();
         self.rows.memory() + IndexMemory { links, lists, slots: Usage::in_heap(bytes), ..IndexMemory::default() }
     }
 
@@ -353,7 +362,12 @@ impl<R: Rows> VectorIndex<R> {
     /// 0 means that there is nothing to do. Any number of threads may call it at once.
     pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
         let mut done = if budget > 0 { self.encode_tail() } else { 0 };
-        while done < budget && !self.is_flat() {
+        let stop = Stop::of_thread();
+        while done < budget && !self.is_flat() && stop.poll().is_ok() {
+            // New lists alternate with the other work too.
+            let tokens = self.tokens().filter(|_| self.is_linking.load(Ordering::Relaxed));
+            let renewed = tokens.map_or(0, |tokens| self.renew_lists(tokens, scratch));
+            done += renewed;
             // Linking and repairing alternate, so that neither waits for the other.
             let task = self.next_task(done % 2 == 0);
             let pin = self.slots.pin();
@@ -379,14 +393,22 @@ impl<R: Rows> VectorIndex<R> {
                 (Some(Task::Sweep(sweep)), Structure::Graph(graph)) => self.sweep_some(graph, &pin, scratch, &sweep),
                 // Each slot counts, so that the checkpoint that frees them is due.
                 (Some(Task::Sweep(sweep)), Structure::Inverted(inverted)) => {
-                    done += self.sweep_lists(inverted, self.indexed(&pin).rows, &sweep)
+                    done += self.sweep_lists(&sweep, |swept| inverted.sweep(self.indexed(&pin).rows, swept))
                 }
                 (None, Structure::Inverted(inverted)) if inverted.merge_one(self.indexed(&pin), scratch) => {}
+                (Some(Task::Link(slot, _)), Structure::Tokens(tokens)) => {
+                    done += self.add_tokens(tokens, &pin, scratch, slot)
+                }
+                (Some(Task::Sweep(sweep)), Structure::Tokens(tokens)) => {
+                    done += self.sweep_lists(&sweep, |swept| tokens.sweep(swept))
+                }
+                (None, _) if renewed > 0 => continue,
                 _ => break,
             }
             done += 1;
         }
-        done
+        // The writer has encoded these rows. They count, so that a checkpoint becomes due that spares a start this work.
+        done + self.rows.multi().map_or(0, |rows| rows.take_encoded_rows() / (16 * ROWS_PER_UNIT))
     }
 
     /// Returns the slots of the tail that searches can only compare by reading their vectors from the storage.
@@ -430,7 +452,7 @@ impl<R: Rows> VectorIndex<R> {
         if let Some(batch) = &work.batch {
             return Some(Task::Batch(Arc::clone(batch)));
         }
-        if let Some((slot, stage)) = work.next_link() {
+        if let Some((slot, stage)) = (!self.awaits_lists()).then(|| work.next_link()).flatten() {
             return Some(Task::Link(slot, stage));
         }
         match work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned() {
@@ -450,7 +472,11 @@ impl<R: Rows> VectorIndex<R> {
         std::iter::from_fn(|| work.next_link()).take(count).collect()
     }
 
+    /// Marks a slot as linked. If the thread has been stopped, its links may be incomplete, so it stays unindexed until the next start.
     pub(super) fn finish_link(&self, slot: Slot) {
+        if Stop::of_thread().is_raised() {
+            return;
+        }
         let mut work = self.work.lock();
         work.state(slot).stage = Stage::Linked;
         self.tail.clear(slot);
@@ -473,6 +499,7 @@ impl<R: Rows> VectorIndex<R> {
         let mut work = self.work.lock();
         for slot in repaired {
             work.state(*slot).stage = Stage::Absent;
+            work.moves.remove(slot);
             self.slots.release(*slot);
         }
         self.dead_len.fetch_sub(repaired.len(), Ordering::SeqCst);
@@ -661,6 +688,23 @@ impl DenseIndex {
     fn segments(&self) -> impl Iterator<Item = &Segments> {
         let links = self.graph().map(Graph::segments);
         std::iter::once(self.rows.vector_segments()).chain(self.rows.code_segments()).chain(links)
+    }
+}
+
+impl MultiIndex {
+    /// Returns an empty index whose multivectors are stored in `source`. With `is_unscaled`, their rows are normalized for comparisons.
+    pub(in crate::index) fn with_source(
+        slots: Arc<Slots>,
+        params: IndexParams,
+        source: Box<dyn VectorSource>,
+        is_unscaled: bool,
+    ) -> MultiIndex {
+        let rows = MultiRows::new(&slots, &params, Distances::new(params.metric), None);
+        MultiIndex::with_rows(rows.with_source(source, is_unscaled), slots, params, None)
+    }
+
+    pub(in crate::index) fn rows(&self) -> &MultiRows {
+        &self.rows
     }
 }
 

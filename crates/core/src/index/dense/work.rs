@@ -1,6 +1,6 @@
 //! What the writer and the index threads of a vector index keep of its slots: the stage of each, and what is to be done with them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -33,6 +33,8 @@ pub(super) struct WorkQueue {
     pub(super) batch: Option<Arc<Batch>>,
     /// Dead linked slots that are in no sweep yet.
     pub(super) to_repair: Vec<Slot>,
+    /// The new slot of each vector that has [moved](super::hnsw), until the links to its old one are repaired.
+    pub(super) moves: BTreeMap<Slot, Slot>,
     pub(super) repairs: Repairs,
     /// Slots of a loaded graph whose links were chosen badly: each is linked once more when there is nothing else to do.
     pub(super) to_relink: Range<u32>,
@@ -68,6 +70,13 @@ impl WorkQueue {
             self.stages.resize(slot.index() + 1, SlotState::default());
         }
         &mut self.stages[slot.index()]
+    }
+
+    /// Returns the slot to which the vector of `slot` has moved, or `slot` itself.
+    pub(super) fn latest_slot(&self, slot: Slot) -> Slot {
+        /// A vector that has moved more often without a repair counts as removed.
+        const MOVES_MAX: usize = 64;
+        std::iter::successors(Some(slot), |slot| self.moves.get(slot).copied()).take(MOVES_MAX).last().unwrap_or(slot)
     }
 
     /// The next slot to be linked, and its previous stage.

@@ -6,7 +6,7 @@ use super::nearest::{Candidate, Nearest, Pool};
 use super::ranking::Ranking;
 use super::window::SparseScratch;
 use crate::index::graph::Visited;
-use crate::index::quantization::CodeBuffer;
+use crate::index::quantization::{CodeBuffer, TokenBuffer};
 use crate::index::vectors::QueryBuffer;
 
 /// One thread's working memory, for any index. It grows as needed.
@@ -16,6 +16,7 @@ pub struct Scratch {
     pub(in crate::index) query: QueryBuffer,
     /// For codes.
     pub(in crate::index) code: CodeBuffer,
+    pub(in crate::index) tokens: TokenBuffer,
     pub(in crate::index) visited: Visited,
     pub(in crate::index) pool: Pool,
     pub(in crate::index) nearest: Nearest,

@@ -7,31 +7,41 @@ use quiver_paging::slots::{push_slots, slots_of_word};
 
 use super::list::{Offsets, WINDOW_WORDS, contains, len_of, word_of};
 use super::terms::{FEW_ELIGIBLE, FEW_POSTINGS, Plan, Term};
-use crate::index::search::{Candidate, Nearest, SparseScratch, Sums};
+use crate::index::search::{Candidate, Nearest, SparseScratch, Stop, Stopped, Sums};
+
+/// Polls once for every few lists. A list has at most one entry for each slot of the window, so it takes only microseconds.
+#[inline(always)]
+fn poll_at(term: usize, stop: &Stop) -> Result<(), Stopped> {
+    const TERMS_PER_POLL: usize = 32;
+    if (term + 1).is_multiple_of(TERMS_PER_POLL) { stop.poll() } else { Ok(()) }
+}
 
 /// Adds the bounds of the lists to the sums. Returns the number of entries read.
 #[inline(always)]
-pub(super) fn add(terms: &[Term<'_>], sums: &mut Sums) -> usize {
+pub(super) fn add(terms: &[Term<'_>], sums: &mut Sums, stop: &Stop) -> Result<usize, Stopped> {
     const LINES_AHEAD: usize = 8;
     let mut read = 0;
     for (at, term) in terms.iter().enumerate() {
+        poll_at(at, stop)?;
         if let Some(next) = terms.get(at + 1) {
             next.list.prefetch(LINES_AHEAD);
         }
         term.list.add_bounds(term.weight, &mut sums.0);
         read += term.list.len();
     }
-    read
+    Ok(read)
 }
 
 /// Removes the slots from `eligible` that are in none of the lists.
 #[inline(always)]
-pub(super) fn keep_listed(terms: &[Term<'_>], eligible: &mut Offsets) {
+pub(super) fn keep_listed(terms: &[Term<'_>], eligible: &mut Offsets, stop: &Stop) -> Result<(), Stopped> {
     let mut listed = [0; WINDOW_WORDS];
-    for term in terms {
+    for (at, term) in terms.iter().enumerate() {
+        poll_at(at, stop)?;
         term.list.mark(&mut listed);
     }
     eligible.iter_mut().zip(listed).for_each(|(word, listed)| *word &= listed);
+    Ok(())
 }
 
 /// Offers the offsets of the eligible slots to `best`, which keeps those with the largest sums.
@@ -51,7 +61,13 @@ pub(super) fn offer_largest(sums: &Sums, eligible: &Offsets, best: &mut Nearest)
 ///
 /// Unless `needed` is positive, every eligible slot must be in one of the lists.
 #[inline(always)]
-pub(super) fn collect(plan: &Plan<'_>, needed: f32, eligible: &Offsets, scratch: &mut SparseScratch) -> usize {
+pub(super) fn collect(
+    plan: &Plan<'_>,
+    needed: f32,
+    eligible: &Offsets,
+    scratch: &mut SparseScratch,
+    stop: &Stop,
+) -> Result<usize, Stopped> {
     let SparseScratch { sums, slots, found, .. } = scratch;
     let sums = sums.get_or_insert_default();
     let needed_before = |probed: &[Term<'_>]| needed - probed.iter().fold(0.0, |sum, term| sum + term.gain);
@@ -83,11 +99,12 @@ pub(super) fn collect(plan: &Plan<'_>, needed: f32, eligible: &Offsets, scratch:
     }
     let mut probes = 0;
     for (at, term) in plan.probed.iter().enumerate().rev() {
+        poll_at(at, stop)?;
         probes += found.len();
         term.list.add_bounds_at(term.weight, found);
         keep_reaching(needed_before(&plan.probed[..at]), found);
     }
-    probes
+    Ok(probes)
 }
 
 /// Keeps the candidates whose sums are at least `floor`.

@@ -8,6 +8,7 @@ use quiver_paging::pager::prefetch;
 use super::IndexMap;
 use super::list::{List, ListSummary, Offsets, WeightRange};
 use super::row::Row;
+use crate::index::search::{Stop, Stopped};
 
 /// The average number of heads in a bucket is between half of this number and twice this number.
 const HEADS_PER_BUCKET: usize = 4;
@@ -52,12 +53,16 @@ impl Postings {
     /// Builds the lists of rows, which come with their offsets in ascending order.
     ///
     /// A first pass finds the length and the range of each list, and a second one writes each entry to its final place.
-    pub(super) fn new<'a>(rows: impl Iterator<Item = (usize, Row<'a>)> + Clone) -> Postings {
+    pub(super) fn new<'a>(
+        rows: impl Iterator<Item = (usize, Row<'a>)> + Clone,
+        stop: &Stop,
+    ) -> Result<Postings, Stopped> {
         // Lists are numbered in the order in which their indices appear.
         let mut numbers = IndexMap::default();
         let mut summaries = Vec::new();
         let mut list_of_entry = Vec::with_capacity(rows.clone().map(|(_, row)| row.len()).sum());
         for (_, row) in rows.clone() {
+            stop.poll()?;
             row.for_each(|index, weight| {
                 let number = *numbers.entry(index).or_insert_with(|| {
                     summaries.push(ListSummary::EMPTY);
@@ -85,12 +90,13 @@ impl Postings {
         let mut writers: Vec<_> = summaries.iter().zip(starts).map(|(summary, start)| summary.writer(start)).collect();
         let (mut bytes, mut entry) = (vec![0; end], 0);
         for (offset, row) in rows {
+            stop.poll()?;
             for weight in row.weights() {
                 writers[list_of_entry[entry] as usize].push(&mut bytes, offset, weight);
                 entry += 1;
             }
         }
-        Postings::with_buckets(heads, bytes)
+        Ok(Postings::with_buckets(heads, bytes))
     }
 
     fn with_buckets(heads: Vec<Head>, bytes: Vec<u8>) -> Postings {
@@ -186,7 +192,7 @@ mod tests {
     fn postings_of(vectors: &[Vec<(u32, f32)>]) -> Postings {
         let rows: Vec<_> =
             vectors.iter().map(|entries| Row::pack(&SparseVector::new(entries.clone()).unwrap())).collect();
-        Postings::new(rows.iter().map(|bytes| Row::new(bytes)).enumerate())
+        Postings::new(rows.iter().map(|bytes| Row::new(bytes)).enumerate(), &Stop::new()).unwrap()
     }
 
     fn encoded(postings: &Postings) -> Vec<u8> {

@@ -92,7 +92,7 @@ impl Search<'_> {
                 self.stop.poll()?;
             }
             if self.index.has(slot) {
-                self.score(slot);
+                self.score(slot)?;
             }
         }
         Ok(())
@@ -101,7 +101,7 @@ impl Search<'_> {
     fn read_lists(&mut self, best: &mut Nearest, scratch: &mut SparseScratch) -> Result<(), Stopped> {
         self.cost.steps.add(Strategy::Postings, Reason::Cheapest);
         scratch.pending.clear();
-        // A search that panicked may have left sums behind.
+        // A search that was stopped or panicked may have left sums behind.
         scratch.sums.iter_mut().for_each(|sums| sums.0.fill(0.0));
         let mut next_rescore = RESCORE_GROWTH;
         for window in 0..self.index.window_count() {
@@ -110,24 +110,27 @@ impl Search<'_> {
                 self.rescore(&mut scratch.pending, self.params.k)?;
                 next_rescore *= RESCORE_GROWTH;
             }
-            widest(WindowSearch { search: self, window, best, scratch });
+            widest(WindowSearch { search: self, window, best, scratch })?;
         }
         self.rescore(&mut scratch.pending, usize::MAX)
     }
 
     /// Offers any slot with its exact score.
-    fn score(&mut self, slot: Slot) {
+    fn score(&mut self, slot: Slot) -> Result<(), Stopped> {
+        self.stop.poll()?;
         self.cost.distances += 1;
         if let Some(product) = self.index.dot(self.pin, self.query, slot).flatten() {
             self.nearest.offer(candidate(product, slot));
         }
+        Ok(())
     }
 
     /// Offers slots of windows that were searched with their exact scores.
-    fn score_batch(&mut self, slots: impl Iterator<Item = Slot> + Clone) {
+    fn score_batch(&mut self, slots: impl Iterator<Item = Slot> + Clone) -> Result<(), Stopped> {
         let rows_of = |slot| &self.windows[window_of(slot)].rows;
         slots.clone().for_each(|slot| rows_of(slot).prefetch(offset_of(slot)));
         for slot in slots {
+            self.stop.poll()?;
             if let Some(product) = rows_of(slot).get(offset_of(slot)).and_then(|row| row.dot(self.query)) {
                 self.nearest.offer(candidate(product, slot));
             }
@@ -135,6 +138,7 @@ impl Search<'_> {
             self.cost.rescored += 1;
         }
         self.nearest.worst();
+        Ok(())
     }
 
     /// Scores up to `limit` of the pending slots with the best bounds, and removes them.
@@ -147,10 +151,9 @@ impl Search<'_> {
         pending[..len].sort_unstable();
         // Finding the worst result after a batch takes time in proportion to `k`.
         for batch in pending[..len].chunks(BATCH_MIN.max(self.params.k / 8).min(WINDOW_SLOTS)) {
-            self.stop.poll()?;
             match batch.partition_point(|bound| self.nearest.admits(*bound)) {
                 0 => break,
-                admitted => self.score_batch(batch[..admitted].iter().map(|bound| bound.slot())),
+                admitted => self.score_batch(batch[..admitted].iter().map(|bound| bound.slot()))?,
             }
         }
         pending.drain(..len);
@@ -172,36 +175,36 @@ struct WindowSearch<'a, 'b> {
 }
 
 impl Loop for WindowSearch<'_, '_> {
-    type Output = ();
+    type Output = Result<(), Stopped>;
 
     #[inline(always)]
-    fn run(self) {
+    fn run(self) -> Result<(), Stopped> {
         let WindowSearch { search, window, best, scratch } = self;
         let mut eligible = search.index.members(window, search.params.filter, &mut scratch.slots);
         let contents = search.index.window(window).unwrap_or_default();
         search.windows.push(Arc::clone(&contents));
-        scratch.slots.iter().for_each(|slot| search.score(*slot));
+        scratch.slots.iter().try_for_each(|slot| search.score(*slot))?;
         search.cost.unlinked += scratch.slots.len() as u64;
         let eligible_len = len_of(&eligible);
         if eligible_len == 0 {
-            return;
+            return Ok(());
         }
         let slot_at = |offset: u32| Slot((window * WINDOW_SLOTS) as u32 + offset);
         let terms = Terms::new(&contents.postings, search.query);
         if !terms.are_bounded() {
-            return slots_of(window, &eligible).for_each(|slot| search.score(slot));
+            return slots_of(window, &eligible).try_for_each(|slot| search.score(slot));
         }
         let mut threshold = search.threshold();
         if terms.is_empty() || !search.nearest.admits(candidate(terms.window_bound(), slot_at(0))) {
-            return;
+            return Ok(());
         }
         let slack = terms.slack();
         let plan = terms.plan(threshold - 2.0 * slack, eligible_len);
         let sums = scratch.sums.get_or_insert_default();
-        search.cost.distances += candidates::add(&plan.added, sums) as u64;
+        search.cost.distances += candidates::add(&plan.added, sums, search.stop)? as u64;
         if threshold <= 2.0 * slack {
             // A sum of zero would be enough, but a result must also share an index with the query.
-            candidates::keep_listed(&plan.added, &mut eligible);
+            candidates::keep_listed(&plan.added, &mut eligible, search.stop)?;
         }
         if threshold == f32::NEG_INFINITY {
             // Without a threshold every slot would become pending, so the most promising ones are scored now.
@@ -209,18 +212,24 @@ impl Loop for WindowSearch<'_, '_> {
             candidates::offer_largest(sums, &eligible, best);
             let offsets = best.finish().iter().map(|bound| bound.slot().0);
             offsets.clone().for_each(|offset| eligible[offset as usize / 64] &= !(1 << (offset % 64)));
-            search.score_batch(offsets.map(slot_at));
+            search.score_batch(offsets.map(slot_at))?;
             threshold = search.threshold();
         }
-        search.cost.distances += candidates::collect(&plan, threshold - slack, &eligible, scratch) as u64;
+        search.cost.distances += candidates::collect(&plan, threshold - slack, &eligible, scratch, search.stop)? as u64;
         for (offset, sum) in &scratch.found {
             // The slack would let every tie pass, and there can be very many.
-            let bound = if sum - slack <= threshold { terms.slot_bound(*offset as usize) } else { sum + slack };
+            let bound = if sum - slack <= threshold {
+                search.stop.poll()?;
+                terms.slot_bound(*offset as usize)
+            } else {
+                sum + slack
+            };
             let bound = candidate(bound, slot_at(*offset));
             if search.nearest.admits(bound) {
                 scratch.pending.push(bound);
             }
         }
+        Ok(())
     }
 }
 

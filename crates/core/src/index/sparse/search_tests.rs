@@ -104,3 +104,28 @@ fn ties_are_neither_scored_nor_searched() {
     let cost = cost_of(&fixture, &sparse(&[(1, 0.3)]), None);
     assert_eq!((cost.rescored, cost.distances), (10, 10 + WINDOW_SLOTS as u64));
 }
+
+#[test]
+#[cfg_attr(miri, ignore)]
+fn long_vectors_are_searched_and_indexed_with_a_poll_for_each() {
+    const COUNT: usize = 32;
+    let vector = sparse(&(0..4_096).map(|index| (index, 1.0)).collect::<Vec<_>>());
+    let mut fixture = Fixture::new();
+    (0..COUNT).for_each(|_| _ = fixture.put(&vector));
+    let search_polls = || {
+        let (params, stop) = (SparseParams { k: 10, filter: None }, Stop::counting());
+        fixture.index.search(&fixture.slots.pin(), &mut Scratch::new(), &vector, &params, &stop).unwrap();
+        stop.poll_count()
+    };
+    assert!(search_polls() >= COUNT, "each row of the tail is compared");
+
+    let stop = Stop::new();
+    stop.raise();
+    stop.set_for_thread();
+    assert_eq!((fixture.index.work(1), fixture.index.tail_len()), (0, COUNT));
+    let stop = Stop::counting();
+    stop.set_for_thread();
+    assert_eq!((fixture.index.work(1), fixture.index.tail_len()), (1 + 2 * COUNT, 0));
+    assert!(stop.poll_count() >= COUNT);
+    assert!(search_polls() >= vector.len() / 32, "each list is added");
+}

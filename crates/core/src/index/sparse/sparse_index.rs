@@ -35,6 +35,8 @@ const CREDIT_PER_PUT: usize = 8;
 /// This many vectors that are put into posting lists count as one unit of work, which is the time to link one vector
 /// into a graph.
 const VECTORS_PER_UNIT: usize = 16;
+/// Long vectors count by their entries instead, of which this many are one unit.
+const ENTRIES_PER_UNIT: usize = 2_048;
 
 /// Document frequencies: a number of vectors, and how many of them have each index.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -236,25 +238,35 @@ impl SparseIndex {
     /// Rebuilds posting lists, about `budget` units of work, and returns how many were done; 0 means that there is
     /// nothing to do. Any number of threads may call it at once.
     pub fn work(&self, budget: usize) -> usize {
-        let mut done = 0;
+        let (mut done, stop) = (0, Stop::of_thread());
         while done < budget {
             let Some(window) = self.work.lock().next() else { break };
-            done += 1 + self.build(window) / VECTORS_PER_UNIT;
+            let Ok(units) = self.build(window, &stop) else {
+                self.work.lock().due.push_front(window);
+                break;
+            };
+            done += units;
         }
         done
     }
 
-    /// Rebuilds a window, and returns the number of vectors in it.
-    fn build(&self, window: usize) -> usize {
+    /// Rebuilds a window, and returns the units of work. If it is stopped, it changes nothing.
+    fn build(&self, window: usize, stop: &Stop) -> Result<usize, Stopped> {
         // No slot begins a new generation before the pin is dropped, so exactly the vectors that are read here are
         // removed from the tail.
         let pin = self.slots.pin();
         let live = offsets_in(&self.live, window);
-        let mut rows = Rows::default();
-        let members: Vec<Slot> = slots_of(window, &live)
-            .filter(|slot| self.with_row(&pin, *slot, |row| rows.push(offset_of(*slot), row)).is_some())
-            .collect();
-        let built = Arc::new(Window::new(rows, None));
+        let (mut rows, mut members, mut entries) = (Rows::default(), Vec::<Slot>::new(), 0);
+        for slot in slots_of(window, &live) {
+            stop.poll()?;
+            self.with_row(&pin, slot, |row| {
+                rows.push(offset_of(slot), row);
+                members.push(slot);
+                entries += row.len();
+            });
+        }
+        let postings = rows.postings(stop)?;
+        let built = Arc::new(Window::new(rows, Some(postings)));
         let mut windows = self.windows.write();
         if windows.len() <= window {
             windows.resize_with(window + 1, Arc::default);
@@ -270,7 +282,7 @@ impl SparseIndex {
             *state = WindowState { listed: members.len(), dead, tail, is_due: false };
         }
         work.queue_if_stale(window);
-        members.len()
+        Ok(1 + (members.len() / VECTORS_PER_UNIT).max(entries / ENTRIES_PER_UNIT))
     }
 
     /// Returns the live slots of a window that pass the filter and are not in the tail. Those that are in the tail are put
@@ -321,6 +333,7 @@ impl SparseIndex {
             stop.poll()?;
             let listed = self.members(window, Some(corpus), &mut unlisted);
             for vector in unlisted.iter().filter_map(|slot| self.to_vector(pin, *slot)) {
+                stop.poll()?;
                 counts.vectors += 1;
                 for (having, index) in counts.having.iter_mut().zip(indices) {
                     *having += u64::from(vector.indices().binary_search(index).is_ok());
@@ -329,6 +342,7 @@ impl SparseIndex {
             let Some(window) = self.window(window).filter(|_| len_of(&listed) > 0) else { continue };
             counts.vectors += len_of(&listed) as u64;
             for (having, index) in counts.having.iter_mut().zip(indices) {
+                stop.poll()?;
                 *having += window.postings.list(*index).map_or(0, |list| list.count_in(&listed)) as u64;
             }
         }

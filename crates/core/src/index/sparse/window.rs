@@ -4,6 +4,7 @@ use quiver_paging::pager::prefetch;
 
 use super::postings::Postings;
 use super::row::Row;
+use crate::index::search::{Stop, Stopped};
 
 /// The vectors of a window, by slot and by index.
 #[derive(Debug, Default)]
@@ -25,8 +26,7 @@ impl Window {
     pub(super) fn new(mut rows: Rows, postings: Option<Postings>) -> Window {
         rows.ends.shrink_to_fit();
         rows.bytes.shrink_to_fit();
-        let all = (0..rows.ends.len()).filter_map(|offset| Some((offset, rows.get(offset)?)));
-        Window { postings: postings.unwrap_or_else(|| Postings::new(all)), rows }
+        Window { postings: postings.or_else(|| rows.postings(&Stop::new()).ok()).unwrap_or_default(), rows }
     }
 }
 
@@ -46,6 +46,11 @@ impl Rows {
         let end = *self.ends.get(offset)?;
         let start = offset.checked_sub(1).map_or(0, |previous| self.ends[previous]);
         (start < end).then(|| Row::new(&self.bytes[start..end]))
+    }
+
+    /// Builds the posting lists of these rows.
+    pub(super) fn postings(&self, stop: &Stop) -> Result<Postings, Stopped> {
+        Postings::new((0..self.ends.len()).filter_map(|offset| Some((offset, self.get(offset)?))), stop)
     }
 
     pub(super) fn prefetch(&self, offset: usize) {

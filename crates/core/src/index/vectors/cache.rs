@@ -24,11 +24,12 @@ const REGISTERED_BYTES_MIN: usize = 256 << 10;
 
 /// The storage that has the vectors of an index.
 pub trait VectorSource: Send + Sync {
-    /// Reads the vectors of slots in parallel. Each slot comes with the checksum of its vector, or 0 if that is unknown.
+    /// Reads the vectors of slots in parallel. Each slot comes with the checksum of its vector, or 0 if that is unknown. `len` returns
+    /// the number of values at a position in `wanted`.
     ///
     /// `take` gets a position in `wanted`, the vector and its checksum. That may be a newer vector of the same point. Vectors that have been
     /// deleted or cannot be read are left out.
-    fn read(&self, wanted: &[(Slot, u32)], take: &mut dyn FnMut(usize, &[f32], u32));
+    fn read(&self, wanted: &[(Slot, u32)], len: &dyn Fn(usize) -> usize, take: &mut dyn FnMut(usize, &[f32], u32));
 
     /// Returns whether reads are unlikely to wait for a disk.
     fn is_cached(&self) -> bool;

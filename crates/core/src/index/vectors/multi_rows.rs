@@ -1,40 +1,52 @@
-//! Multivectors as rows of an index.
+//! Multivectors as rows of an index. Memory holds their codes, and the storage of their shard holds the only copy of their values.
+//!
+//! A read from the storage may [fail](super::stored) in the same ways as that of a dense vector.
 
 use std::borrow::Cow;
+use std::cell::Cell;
+use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use quiver_model::stop::{Stop, Stopped};
+use quiver_model::vector::{are_same, normalize};
 use quiver_model::{MultiVector, Slot};
-use quiver_paging::pager::IndexFiles;
+use quiver_paging::pager::{IndexFiles, Usage};
 use quiver_paging::slots::{Pin, SlotValues, Slots, Unused};
 
+use super::cache::VectorSource;
+use super::dense_rows::checksum;
 use super::memory::IndexMemory;
 use super::params::IndexParams;
 use super::rows::{FileKind, QueryBuffer, Rows};
-use crate::distance::{Distances, max_sim_distance};
-use crate::index::quantization::CodeBuffer;
+use crate::distance::{Distances, max_sim_until};
+use crate::index::quantization::{CodeBuffer, TokenCoder, TokenCodes};
 
-/// Multivectors, compared by max_sim.
-///
-/// max_sim is not a metric: each row of A is matched with its nearest row of B, so the distance back is another sum,
-/// and a vector with many rows is near to everything. The graph works nevertheless:
-/// - A walk compares one query with many slots, always in the direction of the search. So it follows exactly the
-///   distance that is asked for.
-/// - A link from A to B is chosen by the distance from A as the query, B stored. It is useful if queries that are near
-///   to A are near to B, which holds as far as A's rows cover the query's. Links from B to A are chosen separately,
-///   with B as the query.
-/// - The heuristic skips a candidate if a chosen neighbor is nearer to it than the slot is. Both distances are to the
-///   candidate, in the direction of links: a short vector is near to many, but few are near to it, and with the other
-///   direction it would lose the last link to it.
-/// - These two distances are sums over different numbers of rows. So distances from a slot are divided by its number of
-///   rows, which makes vectors of two and of fifty rows comparable. Within one walk the factor changes nothing.
-#[derive(Debug)]
+/// Multivectors are read in parallel until they have this many values together.
+const READ_VALUES_MAX: usize = 256 << 10;
+
+/// Multivectors, which are compared by MaxSim. They have no graph, so the methods of [`Rows`] that serve one do no more than they must.
 pub struct MultiRows {
-    dim: usize,
+    pub(in crate::index) coder: TokenCoder,
     kernel: Distances,
-    vectors: SlotValues<MultiVector>,
-    /// Number of vectors written so far, and of their numbers.
+    documents: SlotValues<Arc<Document>>,
+    source: Option<Box<dyn VectorSource>>,
+    /// Whether rows are normalized for comparisons, although they are stored unchanged.
+    is_unscaled: bool,
+    /// The number of multivectors that have been written, and of their rows.
     written: [AtomicU64; 2],
+    /// The number of rows that have been encoded since [`MultiRows::take_encoded_rows`].
+    encoded_rows: AtomicUsize,
+    failed_reads: AtomicU64,
+}
+
+/// What memory holds of one multivector.
+#[derive(Debug)]
+pub(in crate::index) struct Document {
+    pub(in crate::index) codes: TokenCodes,
+    pub(in crate::index) checksum: u32,
+    /// It is present only if the index has no source.
+    vector: Option<Box<MultiVector>>,
 }
 
 /// A multivector as a query.
@@ -45,18 +57,163 @@ pub struct MultiQuery<'a> {
     factor: f32,
 }
 
+impl fmt::Debug for MultiRows {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.debug_struct("MultiRows").field("written", &self.written).finish_non_exhaustive()
+    }
+}
+
+impl MultiRows {
+    /// Leaves the values of all multivectors to `source`. There must be none yet.
+    pub(in crate::index) fn with_source(self, source: Box<dyn VectorSource>, is_unscaled: bool) -> MultiRows {
+        source.expect_reads();
+        MultiRows { source: Some(source), is_unscaled, ..self }
+    }
+
+    pub(in crate::index) fn is_unscaled(&self) -> bool {
+        self.is_unscaled
+    }
+
+    pub(in crate::index) fn failed_reads(&self) -> u64 {
+        self.failed_reads.load(Ordering::SeqCst)
+    }
+
+    pub(in crate::index) fn take_encoded_rows(&self) -> usize {
+        self.encoded_rows.swap(0, Ordering::Relaxed)
+    }
+
+    /// Returns the average number of rows, which is at least 1.
+    pub(in crate::index) fn mean_row_count(&self) -> usize {
+        let [vectors, rows] = self.written.each_ref().map(|count| count.load(Ordering::Relaxed));
+        (rows / vectors.max(1)).max(1) as usize
+    }
+
+    /// The slot must have been seen live under the pin.
+    pub(in crate::index) fn document<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> &'a Arc<Document> {
+        self.documents.get_seen(pin, slot).expect("a slot that was seen live has a multivector")
+    }
+
+    /// Takes the codes of a multivector that the source has.
+    pub(in crate::index) fn restore(&self, slot: Slot, codes: TokenCodes, checksum: u32) {
+        self.put(slot, Arc::new(Document { codes, checksum, vector: None }));
+    }
+
+    pub(in crate::index) fn put(&self, slot: Slot, document: Arc<Document>) {
+        let [vectors, rows] = &self.written;
+        vectors.fetch_add(1, Ordering::Relaxed);
+        rows.fetch_add(document.codes.row_count() as u64, Ordering::Relaxed);
+        self.documents.put(slot, document);
+    }
+
+    /// Returns stored values as they are compared.
+    pub(in crate::index) fn scaled<'a>(&self, stored: &'a [f32]) -> Cow<'a, [f32]> {
+        let mut values = Cow::Borrowed(stored);
+        if self.is_unscaled {
+            values.to_mut().chunks_exact_mut(self.coder.dim()).for_each(normalize);
+        }
+        values
+    }
+
+    /// Passes the stored values of each slot to `take`, with its position in `slots`, unless they cannot be read.
+    pub(in crate::index) fn read_each(
+        &self,
+        (pin, stop): (&Pin<'_>, &Stop),
+        slots: &[Slot],
+        take: &mut dyn FnMut(usize, &[f32]),
+    ) -> Result<(), Stopped> {
+        let len = |slot: Slot| self.document(pin, slot).codes.row_count() * self.coder.dim();
+        let mut first = 0;
+        while let Some(&next) = slots.get(first) {
+            stop.poll()?;
+            let Some(source) = &self.source else {
+                self.document(pin, next).vector.iter().for_each(|vector| take(first, vector.values()));
+                first += 1;
+                continue;
+            };
+            let (mut wanted, mut total) = (Vec::new(), 0);
+            while let Some(&slot) = slots.get(first + wanted.len()).filter(|_| total < READ_VALUES_MAX) {
+                wanted.push((slot, self.document(pin, slot).checksum));
+                total += len(slot);
+            }
+            let mut missing = wanted.len();
+            source.read(&wanted, &|nth| len(wanted[nth].0), &mut |nth, values, sum| {
+                if sum == wanted[nth].1 {
+                    missing -= 1;
+                    take(first + nth, values);
+                }
+            });
+            if missing > 0 {
+                self.failed_reads.fetch_add(missing as u64, Ordering::SeqCst);
+            }
+            first += wanted.len();
+        }
+        stop.poll()
+    }
+
+    /// Returns the multivector of a slot, unless it cannot be read.
+    pub(in crate::index) fn intact_vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Cow<'a, MultiVector>> {
+        if let Some(vector) = &self.document(pin, slot).vector {
+            return Some(Cow::Borrowed(vector));
+        }
+        let mut vector = None;
+        let mut take = |_, values: &[f32]| vector = MultiVector::new(self.coder.dim(), values.to_vec());
+        self.read_each((pin, &Stop::new()), &[slot], &mut take).ok()?;
+        vector.map(Cow::Owned)
+    }
+
+    /// Returns whether a slot has this multivector, bit for bit. Its checksum usually spares reading another one.
+    pub(in crate::index) fn holds(&self, pin: &Pin<'_>, slot: Slot, vector: &MultiVector) -> bool {
+        self.document(pin, slot).checksum == checksum(vector.values())
+            && self.intact_vector(pin, slot).is_some_and(|held| are_same(held.values(), vector.values()))
+    }
+
+    /// Computes the exact distances of `slots`. A multivector that cannot be read is nearer than all others, so that it becomes a hit and
+    /// the caller learns from the storage why it is missing.
+    pub(in crate::index) fn distances(
+        &self,
+        (pin, stop): (&Pin<'_>, &Stop),
+        query: &[f32],
+        slots: &[Slot],
+        out: &mut [f32],
+    ) -> Result<(), Stopped> {
+        out.fill(f32::NEG_INFINITY);
+        self.read_each((pin, stop), slots, &mut |nth, stored| {
+            out[nth] = self.max_sim(query, stored, stop).unwrap_or(f32::INFINITY);
+        })
+    }
+
+    fn max_sim(&self, query: &[f32], stored: &[f32], stop: &Stop) -> Result<f32, Stopped> {
+        max_sim_until(&self.kernel, self.coder.dim(), (query, &self.scaled(stored)), stop)
+    }
+
+    fn zero(&self) -> MultiVector {
+        MultiVector::new(self.coder.dim(), vec![0.0; self.coder.dim()]).expect("an index has at least one dimension")
+    }
+}
+
 impl Rows for MultiRows {
     type Vector = MultiVector;
     type Query<'a> = MultiQuery<'a>;
 
-    /// One at a time: a comparison takes hundreds of rows, and the first that decides is enough.
     const IS_SYMMETRIC: bool = false;
-    /// Reading the vectors is a small part of the work.
     const SCANNED_PER_WALKED: f64 = 1.0;
     const FILE: FileKind = FileKind::MultiGraph;
 
     fn new(slots: &Arc<Slots>, params: &IndexParams, kernel: Distances, _files: Option<&IndexFiles>) -> MultiRows {
-        MultiRows { dim: params.dim, kernel, vectors: SlotValues::new(Arc::clone(slots)), written: Default::default() }
+        MultiRows {
+            coder: TokenCoder::new(params.dim, params.metric),
+            kernel,
+            documents: SlotValues::new(Arc::clone(slots)),
+            source: None,
+            is_unscaled: false,
+            written: Default::default(),
+            encoded_rows: AtomicUsize::new(0),
+            failed_reads: AtomicU64::new(0),
+        }
+    }
+
+    fn multi(&self) -> Option<&MultiRows> {
+        Some(self)
     }
 
     fn numbers(vector: &MultiVector) -> &[f32] {
@@ -64,23 +221,29 @@ impl Rows for MultiRows {
     }
 
     fn fits(&self, vector: &MultiVector) -> bool {
-        vector.dim() == self.dim
+        vector.dim() == self.coder.dim()
     }
 
     fn write(&self, slot: Slot, vector: &MultiVector) {
-        self.vectors.put(slot, vector.clone());
-        let [vectors, numbers] = &self.written;
-        vectors.fetch_add(1, Ordering::Relaxed);
-        numbers.fetch_add(vector.values().len() as u64, Ordering::Relaxed);
+        let (codes, checksum) = (self.coder.encode(&self.scaled(vector.values())), checksum(vector.values()));
+        let vector = self.source.is_none().then(|| Box::new(vector.clone()));
+        self.encoded_rows.fetch_add(codes.row_count(), Ordering::Relaxed);
+        self.put(slot, Arc::new(Document { codes, checksum, vector }));
     }
 
     fn write_placeholder(&self, pin: &Pin<'_>, slot: Slot, neighbor: Option<Slot>) {
-        let zero = || MultiVector::new(self.dim, vec![0.0; self.dim]).expect("one row of a size that is not 0");
-        self.vectors.put(slot, neighbor.map_or_else(zero, |neighbor| self.get_seen(pin, neighbor).clone()));
+        match neighbor {
+            Some(neighbor) => self.put(slot, Arc::clone(self.document(pin, neighbor))),
+            None => self.write(slot, &self.zero()),
+        }
     }
 
     fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, MultiVector> {
-        Cow::Borrowed(self.get_seen(pin, slot))
+        self.intact_vector(pin, slot).unwrap_or_else(|| Cow::Owned(self.zero()))
+    }
+
+    fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
+        self.intact_vector(pin, slot).is_some()
     }
 
     fn query<'a>(&'a self, vector: &'a MultiVector, _room: &'a mut QueryBuffer) -> MultiQuery<'a> {
@@ -102,7 +265,8 @@ impl Rows for MultiRows {
     }
 
     fn slot_query<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> MultiQuery<'a> {
-        let vector = self.get_seen(pin, slot);
+        let vector =
+            self.document(pin, slot).vector.as_ref().expect("only rows without a source are reachable by callers");
         MultiQuery { vector, factor: 1.0 / vector.rows().len() as f32 }
     }
 
@@ -125,8 +289,8 @@ impl Rows for MultiRows {
     }
 
     fn vector_bytes(&self) -> u64 {
-        let [vectors, numbers] = self.written.each_ref().map(|count| count.load(Ordering::Relaxed));
-        numbers * size_of::<f32>() as u64 / vectors.max(1)
+        let [vectors, rows] = self.written.each_ref().map(|count| count.load(Ordering::Relaxed));
+        rows * (self.coder.dim() * size_of::<f32>()) as u64 / vectors.max(1)
     }
 
     fn walked_bytes(&self) -> usize {
@@ -140,9 +304,8 @@ impl Rows for MultiRows {
     }
 
     fn score(&self, pin: &Pin<'_>, query: MultiQuery<'_>, slots: &[Slot], out: &mut [f32]) {
-        slots.iter().for_each(|slot| self.vectors.prefetch(*slot));
-        for (slot, out) in slots.iter().zip(out) {
-            *out = self.distance(query.vector, self.get_seen(pin, *slot)) * query.factor;
+        if self.distances((pin, &Stop::new()), query.vector.values(), slots, out).is_ok() {
+            out.iter_mut().for_each(|distance| *distance *= query.factor);
         }
     }
 
@@ -152,30 +315,33 @@ impl Rows for MultiRows {
     }
 
     fn distance(&self, query: &MultiVector, vector: &MultiVector) -> f32 {
-        max_sim_distance(&self.kernel, query, vector)
-    }
-
-    fn is_intact(&self, _pin: &Pin<'_>, _slot: Slot) -> bool {
-        true
+        assert_eq!(query.dim(), vector.dim());
+        max_sim_until(&self.kernel, query.dim(), (query.values(), &self.scaled(vector.values())), &Stop::new())
+            .unwrap_or(f32::INFINITY)
     }
 
     fn has_files(&self) -> bool {
-        false
+        self.source.is_some()
     }
 
     fn read_ahead(&self, _slots: &[Slot]) {}
 
     fn release(&self, unused: &Unused) {
-        self.vectors.release(unused);
+        self.documents.release(unused);
     }
 
     fn memory(&self) -> IndexMemory {
-        IndexMemory { vectors: self.vectors.usage(|vector| size_of_val(vector.values())), ..IndexMemory::default() }
-    }
-}
-
-impl MultiRows {
-    fn get_seen<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> &'a MultiVector {
-        self.vectors.get_seen(pin, slot).expect("a slot that was seen live or linked has a vector")
+        let row_count = Cell::new(0);
+        let codes = self.documents.usage(|document| {
+            row_count.update(|count| count + document.codes.row_count());
+            size_of::<Document>() + document.codes.heap_bytes()
+        });
+        let bytes = row_count.get() * self.coder.dim() * size_of::<f32>();
+        let stored = Usage { file_bytes: bytes as u64, ..Usage::default() };
+        IndexMemory {
+            vectors: if self.has_files() { stored } else { Usage::in_heap(bytes) },
+            codes,
+            ..IndexMemory::default()
+        }
     }
 }

@@ -15,6 +15,6 @@ pub struct IndexParams {
     pub m: usize,
     /// Candidates kept while a slot's neighbors are searched: the paper's efConstruction.
     pub ef_construction: usize,
-    /// How vectors are stored. Multivectors are always in memory, as f32.
+    /// How vectors are stored. Only the datatype applies to multivectors.
     pub storage: VectorStorage,
 }

@@ -10,6 +10,7 @@ use quiver_paging::slots::{Pin, Slots, Unused};
 
 use super::dense_rows::DenseRows;
 use super::memory::IndexMemory;
+use super::multi_rows::MultiRows;
 use super::params::IndexParams;
 use crate::distance::Distances;
 use crate::index::quantization::CodeBuffer;
@@ -52,6 +53,11 @@ pub trait Rows: Debug + Send + Sync + Sized {
 
     /// The same, if they are dense: only those have inverted files.
     fn dense(&self) -> Option<&DenseRows> {
+        None
+    }
+
+    /// Returns these rows if they are multivectors, which have centroid lists instead of a graph.
+    fn multi(&self) -> Option<&MultiRows> {
         None
     }
 

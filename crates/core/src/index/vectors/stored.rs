@@ -134,7 +134,7 @@ impl DenseRows {
         }
         let wanted: Vec<(Slot, u32)> = slots.iter().map(|slot| (*slot, self.checksum(*slot))).collect();
         let (mut has_failed, mut buffer) = (vec![true; slots.len()], CodeBuffer::default());
-        cache.source.read(&wanted, &mut |nth, vector, sum| {
+        cache.source.read(&wanted, &|_| self.dim, &mut |nth, vector, sum| {
             let (slot, known) = wanted[nth];
             has_failed[nth] = known != 0 && known != sum;
             self.supply(slot, vector, &mut buffer);

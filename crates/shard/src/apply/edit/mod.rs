@@ -25,7 +25,9 @@ use quiver_model::field_index::FieldIndexKind;
 use quiver_model::ids::SlotRange;
 use quiver_model::point::{payload_bytes, vectors_bytes};
 use quiver_model::write::{PointVectors, UpsertMode};
-use quiver_model::{Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, VectorName};
+use quiver_model::{
+    Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, Vector, VectorName,
+};
 use quiver_paging::slots::{Pin, PointLocation};
 use quiver_payload::filter::{CompiledFilter, PointView, TextFields, for_log, has_text_conditions, needs_vectors};
 use quiver_payload::index::{FieldSpec, Signature};
@@ -540,7 +542,7 @@ impl<'a> Edit<'a> {
         Ok(matching)
     }
 
-    /// Whether the point at `location` has all of `vectors` bit for bit, and the stored names of those that it has beside them,
+    /// Returns the stored names of those of `vectors` that the point at `location` has bit for bit, and of those that it has beside them,
     /// dropped ones included. Equal numbers do not suffice: what is stored would depend on which entries are applied together.
     fn compare(
         &self,
@@ -548,19 +550,25 @@ impl<'a> Edit<'a> {
         id: &PointId,
         location: PointLocation,
         vectors: &NamedVectors,
-    ) -> Result<(bool, Vec<VectorName>), StorageError> {
+    ) -> Result<(Vec<VectorName>, Vec<VectorName>), StorageError> {
+        let names_where = |is_same: &dyn Fn(&str, &Vector) -> bool| {
+            vectors
+                .iter()
+                .filter(|(stored, vector)| is_same(stored, vector))
+                .map(|(stored, _)| stored.clone())
+                .collect()
+        };
         if self.columns_match_store {
             let (columns, slot) = (self.state.columns.read(), location.slot);
-            let has_all = vectors
-                .iter()
-                .all(|(stored, vector)| columns.get(stored).is_some_and(|column| column.holds(pin, slot, vector)));
+            let same = names_where(&|stored, vector| {
+                columns.get(stored).is_some_and(|column| column.holds(pin, slot, vector))
+            });
             let others = columns.iter().filter(|(stored, column)| column.has(slot) && !vectors.contains_key(*stored));
-            return Ok((has_all, others.map(|(stored, _)| stored.clone()).collect()));
+            return Ok((same, others.map(|(stored, _)| stored.clone()).collect()));
         }
         let stored = self.state.store.vectors(id)?;
-        let has_all =
-            vectors.iter().all(|(name, vector)| stored.get(name).is_some_and(|stored| stored.is_same(vector)));
-        Ok((has_all, stored.into_keys().filter(|name| !vectors.contains_key(name)).collect()))
+        let same = names_where(&|name, vector| stored.get(name).is_some_and(|stored| stored.is_same(vector)));
+        Ok((same, stored.into_keys().filter(|name| !vectors.contains_key(name)).collect()))
     }
 
     /// To be called before each change of a stored point.
@@ -650,6 +658,7 @@ impl<'a> Edit<'a> {
         let columns = self.state.columns.read();
         let bytes = |column: &Column| match column.dense() {
             Some(index) => index.has(slot).then(|| index.params().dim * size_of::<f32>()),
+            None if let Column::Multi(index) = column => index.vector_len(pin, slot).map(|len| len * size_of::<f32>()),
             None => column.vector(pin, slot).map(|vector| vectors_bytes(&[(String::new(), vector)].into())),
         };
         Some(columns.iter().filter_map(|(stored, column)| Some((stored.clone(), bytes(column)?))).collect())
@@ -676,14 +685,14 @@ impl<'a> Edit<'a> {
         });
         // A later entry may have dropped some of them.
         vectors.iter_mut().for_each(|vectors| self.keep_live(vectors));
-        let (is_unchanged, removed) = match (location, &vectors) {
+        let (unchanged, removed) = match (location, &vectors) {
             (Some(location), Some(new)) => self.compare(pin, &id, location, new)?,
-            _ => (false, Vec::new()),
+            _ => (Vec::new(), Vec::new()),
         };
         removed.iter().for_each(|stored| batch.delete_vector(&id, stored));
         Ok(match (vectors, location) {
             // They keep their slot and their links in the graph, also if others are removed.
-            (vectors, Some(location)) if is_unchanged || vectors.is_none() => {
+            (vectors, Some(location)) if vectors.as_ref().is_none_or(|vectors| vectors.len() == unchanged.len()) => {
                 if let Some(vectors) = vectors.filter(|_| self.state.store.has_damage()) {
                     // They are equal to those in memory. The disk may have damaged them.
                     batch.put_vectors(&id, &vectors);
@@ -695,8 +704,11 @@ impl<'a> Edit<'a> {
             (vectors, location) => {
                 let (vectors, old) = (vectors.unwrap_or_default(), location.map(|at| at.slot));
                 batch.put_head(&id, &PointHead { version, vectors_version: version });
-                batch.put_vectors(&id, &vectors);
-                MemoryUpdate::Put { id, version, vectors_version: version, vectors, payload, old }
+                let is_stored = |stored: &VectorName| unchanged.contains(stored) && !self.state.store.has_damage();
+                for (stored, vector) in vectors.iter().filter(|(stored, _)| !is_stored(stored)) {
+                    batch.put_vector(&id, stored, vector);
+                }
+                MemoryUpdate::Put { id, version, vectors_version: version, vectors, unchanged, payload, old }
             }
         })
     }

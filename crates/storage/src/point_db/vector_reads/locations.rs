@@ -81,7 +81,7 @@ impl Locations {
     }
 
     /// Reads up to `len` bytes for each tag that has a location, and passes them to `take` with the position of the tag.
-    pub(super) fn read(&self, tags: &[u32], len: usize, take: &mut dyn FnMut(usize, &[u8])) {
+    pub(super) fn read(&self, tags: &[u32], len: impl Fn(usize) -> usize, take: &mut dyn FnMut(usize, &[u8])) {
         let (parts, mut locations) = (self.parts.read(), [None; BATCH_MAX]);
         for (tag, location) in tags.iter().zip(&mut locations) {
             *location = parts[*tag as usize % PART_COUNT].get(tag).copied();
@@ -90,7 +90,7 @@ impl Locations {
         let files = self.files.read();
         let read = |(nth, (&tag, location)): (usize, (&u32, Option<Location>))| {
             let (file, offset) = (Arc::clone(files.get(&location?.file)?), u64::from(location?.offset));
-            Some(Read { nth, tag, len: len.min(file.bytes.checked_sub(offset)? as usize), file, offset })
+            Some(Read { nth, tag, len: len(nth).min(file.bytes.checked_sub(offset)? as usize), file, offset })
         };
         let mut reads = Vec::with_capacity(tags.len());
         reads.extend(tags.iter().zip(locations).enumerate().filter_map(read));

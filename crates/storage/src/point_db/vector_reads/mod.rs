@@ -1,4 +1,4 @@
-//! Reads the dense vectors of the indexes that do not keep them in memory.
+//! Reads the dense vectors and multivectors of the indexes that do not keep them in memory.
 //!
 //! RocksDB holds the only copy of a vector, but it reads one value after another, and a lookup costs several times as much as the read
 //! itself. Its files never change, so this module remembers where each vector is, and reads a batch of them from the files in parallel.
@@ -27,21 +27,23 @@ use quiver_model::{PointId, Vector};
 use super::{PointDb, ShardStore, VECTORS};
 use crate::{StorageError, keys, values};
 pub(super) use locations::Locations;
-use reads::{BATCH_MAX, Source};
+use reads::{BATCH_MAX, KEPT_BYTES_MAX, Source};
 
 thread_local! {
     /// Allocating this for each batch would take as long as reading a cached vector.
     static VECTOR: Cell<Vec<f32>> = const { Cell::new(Vec::new()) };
 }
 
-/// The dense vectors of one name.
-#[derive(Clone, Copy, Debug)]
+/// The dense vectors or multivectors of one name.
+#[derive(Clone, Copy)]
 pub struct DenseVectors<'a> {
     /// The stored name.
     pub name: &'a str,
-    pub dimensions: usize,
+    pub is_multi: bool,
+    /// Returns the number of values of the vector at a position in the list of a read.
+    pub len: &'a dyn Fn(usize) -> usize,
     /// The size of the widest datatype in which they may be stored.
-    pub bytes_per_dimension: usize,
+    pub bytes_per_value: usize,
 }
 
 impl ShardStore {
@@ -67,6 +69,7 @@ impl ShardStore {
     ) -> Result<(), StorageError> {
         let mut outcome = Ok(());
         for (first, batch) in (0..).step_by(BATCH_MAX).zip(wanted.chunks(BATCH_MAX)) {
+            let vectors = DenseVectors { len: &|nth| (vectors.len)(first + nth), ..vectors };
             outcome =
                 outcome.and(self.read_batch(vectors, batch, &mut |nth, vector, sum| take(first + nth, vector, sum)));
         }
@@ -75,21 +78,29 @@ impl ShardStore {
 
     fn read_batch(
         &self,
-        DenseVectors { name, dimensions, bytes_per_dimension }: DenseVectors<'_>,
+        DenseVectors { name, is_multi, len, bytes_per_value }: DenseVectors<'_>,
         wanted: &[(PointId, u32)],
         take: &mut dyn FnMut(usize, &[f32], u32),
     ) -> Result<(), StorageError> {
         let key = |nth: usize| keys::vector(self.prefix, &wanted[nth].0, name);
         let tags: Vec<u32> = wanted.iter().enumerate().map(|(nth, (_, checksum))| tag(&key(nth), *checksum)).collect();
         let (mut is_missing, mut vector) = ([true; BATCH_MAX], VECTOR.take());
-        vector.resize(dimensions, 0.0);
-        self.store.locations.read(&tags, values::dense_bytes(dimensions, bytes_per_dimension), &mut |nth, bytes| {
-            if values::decode_dense_prefix(bytes, &mut vector).is_some() && checksum(&vector) == wanted[nth].1 {
-                is_missing[nth] = false;
-                take(nth, &vector, wanted[nth].1);
-            }
-        });
-        VECTOR.set(vector);
+        self.store.locations.read(
+            &tags,
+            |nth| values::dense_bytes(len(nth), bytes_per_value, is_multi),
+            &mut |nth, bytes| {
+                let len = len(nth);
+                vector.resize(vector.len().max(len), 0.0);
+                let vector = &mut vector[..len];
+                if values::decode_dense_prefix(bytes, vector).is_some() && checksum(vector) == wanted[nth].1 {
+                    is_missing[nth] = false;
+                    take(nth, vector, wanted[nth].1);
+                }
+            },
+        );
+        if size_of_val(vector.as_slice()) <= KEPT_BYTES_MAX {
+            VECTOR.set(vector);
+        }
         let missing: Vec<usize> = (0..wanted.len()).filter(|nth| is_missing[*nth]).collect();
         if missing.is_empty() {
             return Ok(());
@@ -101,7 +112,10 @@ impl ShardStore {
             let key = key(nth);
             let decode = |stored: Vec<u8>| self.store.decode(VECTORS, &key, &stored, values::decode_vector);
             match rocks.value(VECTORS, &key).and_then(|stored| stored.map(decode).transpose()) {
-                Ok(Some(Vector::Dense(vector))) if vector.len() == dimensions => take(nth, &vector, checksum(&vector)),
+                Ok(Some(Vector::Dense(vector))) if !is_multi && vector.len() == len(nth) => {
+                    take(nth, &vector, checksum(&vector))
+                }
+                Ok(Some(Vector::Multi(vector))) if is_multi => take(nth, vector.values(), checksum(vector.values())),
                 Ok(_) => {}
                 Err(error) => outcome = outcome.and(Err(error)),
             }

@@ -19,6 +19,10 @@ use super::file::VectorFile;
 
 /// The most reads in a batch.
 pub(super) const BATCH_MAX: usize = 64;
+/// A thread does not keep a larger buffer between reads.
+pub(super) const KEPT_BYTES_MAX: usize = 2 << 20;
+/// Prefetching all of a multivector would evict the one that is being compared.
+const PREFETCHED_BYTES_MAX: usize = 16 << 10;
 /// About this many vectors count as recently read.
 const RECENT_COUNT: usize = 1 << 15;
 /// After this many reads without a miss, the next ones are not expected to wait for the disk.
@@ -91,7 +95,7 @@ impl Reads {
         let (mut cached_count, mut disk_count) = (read_mapped(&mut reads, &mut buffer, take), 0);
         if self.prefers_direct.load(Ordering::Relaxed) {
             let direct = |read: &Read| {
-                let file = (!self.is_recent(read.tag)).then(|| read.file.direct())??;
+                let file = (read.len <= KEPT_BYTES_MAX && !self.is_recent(read.tag)).then(|| read.file.direct())??;
                 Some(DirectRead { nth: read.nth, file, offset: read.offset, len: read.len })
             };
             let mut is_done = [false; BATCH_MAX];
@@ -129,7 +133,9 @@ impl Reads {
                 take(read.nth, &buffer);
             }
         }
-        BUFFER.set(buffer);
+        if buffer.capacity() <= KEPT_BYTES_MAX {
+            BUFFER.set(buffer);
+        }
         Source::PageCache.count(cached_count);
         Source::Disk.count(disk_count);
         if disk_count > 0 {
@@ -161,7 +167,10 @@ fn read_mapped(reads: &mut Vec<Read>, buffer: &mut Vec<u8>, take: &mut dyn FnMut
     for (at, (nth, mapping, offset, len)) in mapped.iter().enumerate() {
         buffer.resize(*len, 0);
         if mapping.read(*offset, buffer) {
-            mapped.get(at + 1).iter().for_each(|(_, mapping, offset, len)| mapping.prefetch(*offset, *len));
+            mapped
+                .get(at + 1)
+                .iter()
+                .for_each(|(_, mapping, offset, len)| mapping.prefetch(*offset, PREFETCHED_BYTES_MAX.min(*len)));
             take(*nth, buffer);
         }
     }

@@ -1,4 +1,4 @@
-//! Finds the dense vectors in the files of the column family `vectors`.
+//! Finds the dense vectors and multivectors in the files of the column family `vectors`.
 //!
 //! Long vectors are in blob files. Short ones, and those that were [loaded in bulk](crate::point_db::bulk), are in the tables. These tables are not compressed, so both kinds of file contain the values
 //! as they were written. RocksDB has no call that returns the offset of a value. If a later version changes its layout, no vectors are found
@@ -19,7 +19,7 @@ const RESTART_INTERVAL: usize = 16;
 const BLOCK_END_BYTES: usize = 4 + 1 + 4;
 /// A key in a table ends with the type of its entry and a sequence number.
 const KEY_END_BYTES: usize = 8;
-/// No key and no dense vector is longer.
+/// No key and no dense vector is longer. A longer multivector in a table is looked up instead.
 const ENTRY_BYTES_MAX: usize = 1 << 20;
 
 /// The [tag] of a vector, and its offset in a file.

@@ -66,8 +66,10 @@ impl Fixture {
     fn read(&self, version: u64) -> (BTreeMap<usize, Vec<f32>>, Result<(), StorageError>) {
         let wanted: Vec<_> =
             (0..=COUNT).map(|id| (point(id), checksum(&vector(id, version, self.dimensions)))).collect();
-        let (vectors, mut found) =
-            (DenseVectors { name: "text", dimensions: self.dimensions, bytes_per_dimension: 4 }, BTreeMap::new());
+        let (vectors, mut found) = (
+            DenseVectors { name: "text", is_multi: false, len: &|_| self.dimensions, bytes_per_value: 4 },
+            BTreeMap::new(),
+        );
         let mut take =
             |nth, vector: &[f32], sum| assert_eq!((found.insert(nth, vector.to_vec()), sum), (None, checksum(vector)));
         let outcome = self.db.shard(ShardId(1)).read_vectors(vectors, &wanted, &mut take);

@@ -79,7 +79,7 @@ impl<R: Rows> VectorIndex<R> {
         const SIZE_MIN: usize = 4;
         // Under Dot this takes a candidate to be as long as the slot, which saves computing its length.
         let guess = |candidate: &Candidate| self.separation(candidate.distance(), scale * scale);
-        let mut rest = candidates.get(SIZE_MIN - 1..).filter(|_| R::IS_SYMMETRIC).unwrap_or_default();
+        let mut rest = candidates.get(SIZE_MIN - 1..).unwrap_or_default();
         while let [before @ .., inner, outer] = rest {
             let limit = guess(outer) / RATIO;
             if guess(inner) < limit
@@ -107,7 +107,7 @@ impl<R: Rows> Walk<'_, R> {
 
     /// How many times farther the last of these candidates is from the query than from those before it.
     fn crowd_ratio(&self, candidates: &[Candidate], scale: f32) -> f32 {
-        let Some([a, b, c, last]) = candidates.last_chunk().filter(|_| R::IS_SYMMETRIC) else { return 0.0 };
+        let Some([a, b, c, last]) = candidates.last_chunk() else { return 0.0 };
         let mut separations = [0.0; PROBE_COUNT];
         self.separations(last.slot(), &[a.slot(), b.slot(), c.slot()], &mut separations);
         separations.sort_unstable_by(f32::total_cmp);

@@ -15,6 +15,8 @@ use crate::index::vectors::Rows;
 
 /// Candidates that are compared exactly to check the estimated distances of all.
 const CHECKED: usize = 8;
+/// A selection that may compute more distances than this polls the stop flag of its thread.
+const UNCHECKED_DISTANCES_MAX: usize = 8_192;
 
 impl<R: Rows> VectorIndex<R> {
     /// Encodes and links `slot`, which was never linked in this generation.
@@ -54,6 +56,9 @@ impl<R: Rows> VectorIndex<R> {
     ) {
         let (level, entry) = (graph.level(slot), graph.entry());
         let level_count = self.choose_neighbors(graph, pin, scratch, slot, candidates);
+        if Stop::of_thread().is_raised() {
+            return;
+        }
         let chosen = std::mem::take(&mut scratch.chosen);
         for (level, neighbors) in chosen.iter().enumerate().take(level_count) {
             neighbors.iter().for_each(|neighbor| graph.prefetch(*neighbor));
@@ -121,7 +126,7 @@ impl<R: Rows> VectorIndex<R> {
         slot: Slot,
         found: Option<&[Slot]>,
     ) -> Result<usize, CodesMislead> {
-        let stop = Stop::new();
+        let stop = Stop::of_thread();
         let mut buffer = std::mem::take(&mut scratch.code);
         let fine = self.rows.slot_query(pin, slot);
         let needs_walk = found.is_none() || graph.level(slot) > 0;
@@ -159,8 +164,9 @@ impl<R: Rows> VectorIndex<R> {
                 scratch.visited.insert(start.slot());
                 let is_candidate = |other: Slot| other != slot && self.live.contains(other);
                 scratch.pool.offer(Candidate::new(start.distance(), start.slot(), is_candidate(start.slot())));
-                let ended = walk.walk_level(scratch, level, is_candidate, &mut cost);
-                debug_assert!(ended.is_ok(), "nothing raises this stop flag");
+                if walk.walk_level(scratch, level, is_candidate, &mut cost).is_err() {
+                    return Ok(0);
+                }
                 nearest_above = Some(scratch.pool.sorted().first().copied().unwrap_or(start));
             }
             if level == 0 {
@@ -240,8 +246,9 @@ impl<R: Rows> VectorIndex<R> {
         let is_candidate = |other: Slot| other != slot && self.live.contains(other);
         let leaders = walk.leaders(scratch, ef, scale, &mut cost).unwrap_or_default();
         scratch.offer_leaders(&leaders, is_candidate);
-        let ended = walk.walk_level(scratch, 0, is_candidate, &mut cost);
-        debug_assert!(ended.is_ok(), "nothing raises this stop flag");
+        if walk.walk_level(scratch, 0, is_candidate, &mut cost).is_err() {
+            return;
+        }
         let found: Vec<Slot> = scratch.pool.sorted().iter().chain(&leaders).map(|of| of.slot()).collect();
         scratch.visited.clear();
         scratch.visited.insert(slot);
@@ -418,7 +425,10 @@ impl<R: Rows> VectorIndex<R> {
         };
         chosen.iter().for_each(|neighbor| drop_nearer_to(*neighbor, &mut rest));
         let (mut last, mut equal_count) = (f32::NAN, 0);
+        // With a large `m` and `ef_construct`, this can take seconds. Callers discard the result once the thread is stopped.
+        let stop = (count * rest.len() > UNCHECKED_DISTANCES_MAX).then(Stop::of_thread);
         while chosen.len() < count
+            && stop.as_ref().is_none_or(|stop| stop.poll().is_ok())
             && let Some(&next) = rest.first()
         {
             chosen.push(next.slot());
@@ -447,6 +457,10 @@ impl<R: Rows> VectorIndex<R> {
         if !self.live.contains(owner) || row.push(target) {
             return;
         }
+        let stop = Stop::of_thread();
+        if stop.is_raised() {
+            return;
+        }
         scratch.fresh.clear();
         scratch.fresh.push(target);
         scratch.fresh.extend(row.neighbors());
@@ -456,6 +470,8 @@ impl<R: Rows> VectorIndex<R> {
         candidates.sort_unstable();
         let mut kept = Vec::with_capacity(graph.degree_max(level));
         self.select(pin, owner, &candidates, graph.degree_max(level), &mut kept);
-        row.replace(&kept);
+        if !stop.is_raised() {
+            row.replace(&kept);
+        }
     }
 }

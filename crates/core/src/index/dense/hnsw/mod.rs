@@ -9,6 +9,7 @@ mod bulk;
 mod crowds;
 mod filtered_walk;
 mod insert;
+mod moves;
 mod outposts;
 mod partitions;
 mod relative;

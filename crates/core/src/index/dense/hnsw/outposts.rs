@@ -22,7 +22,7 @@ impl Outposts {
 
     /// Makes an encoded slot an outpost if it is far enough from the others.
     pub(in crate::index::dense) fn offer<R: Rows>(&self, index: &VectorIndex<R>, pin: &Pin<'_>, slot: Slot) {
-        if !R::IS_SYMMETRIC || self.is_covered(index, pin, slot) {
+        if self.is_covered(index, pin, slot) {
             return;
         }
         let _replacing = self.replacing.lock();

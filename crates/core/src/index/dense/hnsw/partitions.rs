@@ -12,7 +12,7 @@ use quiver_simd::{Loop, widest};
 
 use crate::distance::{Code, CodeMatrix, MatrixQuery, TILE};
 use crate::index::quantization::Codes;
-use crate::index::search::{Candidate, Nearest};
+use crate::index::search::{Candidate, Nearest, Stop};
 
 /// A query probes this many partitions before the others, so that most vectors of the others are beyond its bound.
 const FIRST_PROBES: usize = 4;
@@ -103,7 +103,7 @@ pub(super) fn probes(centroids: &CodeMatrix, queries: &[Query], count: usize) ->
 /// Sorts positions into a tour that always continues with the nearest vector that is left. Long lists are sorted in pieces.
 pub(super) fn tour(codes: OrderedCodes<'_>, positions: &mut [u32]) {
     let (mut matrix, mut members) = (CodeMatrix::new(codes.codes.kernel()), Vec::new());
-    for piece in positions.chunks_mut(TOUR_MAX) {
+    for piece in positions.chunks_mut(TOUR_MAX).take_while(|_| Stop::of_thread().poll().is_ok()) {
         copy_codes(codes, piece, &mut matrix, &mut members);
         let queries = codes.queries(members.iter().map(|(position, _)| *position));
         // A vector that has been removed meanwhile leaves its piece as it is.
@@ -198,7 +198,9 @@ impl<F: FnMut(usize, usize, f32) -> f32> Loop for Scan<'_, F> {
     #[inline(always)]
     fn run(self) {
         let Scan { matrix, queries, chosen, bounds, mut take } = self;
-        for (number, tile) in chosen.chunks(TILE).enumerate() {
+        // A thread that is stopped links nothing, so its results do not matter.
+        let stop = Stop::of_thread();
+        for (number, tile) in chosen.chunks(TILE).enumerate().take_while(|_| stop.poll().is_ok()) {
             for next in chosen.iter().skip((number + 1) * TILE).take(TILE).map(|at| queries[*at].code.components()) {
                 prefetch(next.as_ptr().cast(), next.len().div_ceil(64));
             }

@@ -26,7 +26,7 @@ impl<R: Rows> Search<'_, R> {
         let source = match &index.structure {
             Structure::Graph(graph) => Source::Graph(Walk { index, graph, pin, query, linked: None, stop }),
             Structure::Inverted(ivf) => Source::Ivf(Probe::new((index, ivf), pin, (self.numbers, query), stop)),
-            Structure::Flat => return self.full_scan(scratch, cost),
+            Structure::Flat | Structure::Tokens(_) => return self.full_scan(scratch, cost),
         };
         let (matches, rescored, has_left_crowd) = Default::default();
         let mut rings =

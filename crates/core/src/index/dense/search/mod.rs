@@ -67,6 +67,9 @@ impl<R: Rows> VectorIndex<R> {
     ) -> Result<SlotHits, Stopped> {
         assert!(pin.is_of(&self.slots));
         assert!(self.rows.fits(query));
+        if self.rows.multi().is_some() {
+            return self.search_tokens((pin, scratch, stop), R::numbers(query), params, must_scan);
+        }
         let mut buffer = std::mem::take(&mut scratch.query);
         let last_ring = Ring::of(params.k.min(self.live.count()));
         let (numbers, query) = (R::numbers(query), self.rows.query(query, &mut buffer));

@@ -1,4 +1,4 @@
-//! The graph over multivectors against the exact scan. All random choices have a fixed seed.
+//! The index of multivectors against the exact scan. All random choices have a fixed seed.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,10 +11,10 @@ use super::METRICS;
 use crate::distance::max_sim_distance;
 use crate::index::*;
 
-const DIM: usize = 8;
-const ROWS_MAX: usize = 4;
+const DIM: usize = 40;
+const ROWS_MAX: usize = 48;
 
-/// Documents with a few of 64 topics each; each row is near the center of one of them.
+/// Documents with a few of 256 topics each; each row is near the center of one of them.
 struct Documents {
     topics: Vec<Vec<f32>>,
     metric: Metric,
@@ -24,12 +24,12 @@ struct Documents {
 impl Documents {
     fn new(seed: u64, metric: Metric) -> Documents {
         let mut numbers = Numbers(seed);
-        let topics = (0..64).map(|_| (0..DIM).map(|_| numbers.unit()).collect()).collect();
+        let topics = (0..256).map(|_| (0..DIM).map(|_| numbers.unit()).collect()).collect();
         Documents { topics, metric, numbers }
     }
 
     fn next(&mut self) -> MultiVector {
-        let about: Vec<usize> = (0..3).map(|_| self.numbers.below(self.topics.len())).collect();
+        let about: Vec<usize> = (0..6).map(|_| self.numbers.below(self.topics.len())).collect();
         let mut values = Vec::new();
         for _ in 0..=self.numbers.below(ROWS_MAX) {
             let topic = about[self.numbers.below(about.len())];
@@ -89,9 +89,21 @@ impl Fixture {
         assert_eq!(self.index.tail_len(), 0);
     }
 
-    fn search(&mut self, query: &MultiVector, params: &SearchParams<'_>) -> Vec<(Slot, f32)> {
+    fn found(&mut self, query: &MultiVector, params: &SearchParams<'_>) -> SlotHits {
         let pin = self.slots.pin();
-        self.index.search(&pin, &mut self.scratch, query, params, &Stop::new()).unwrap().hits
+        self.index.search(&pin, &mut self.scratch, query, params, &Stop::new()).unwrap()
+    }
+
+    fn search(&mut self, query: &MultiVector, params: &SearchParams<'_>) -> Vec<(Slot, f32)> {
+        self.found(query, params).hits
+    }
+
+    fn long_query(&mut self) -> MultiVector {
+        std::iter::repeat_with(|| self.documents.next()).find(|query| query.rows().len() > 40).unwrap()
+    }
+
+    fn list_bytes(&self) -> u64 {
+        self.index.memory().lists.memory_bytes
     }
 
     /// The true nearest: compares all eligible vectors.
@@ -106,11 +118,11 @@ impl Fixture {
         all
     }
 
-    /// Share of the true 10 nearest that are found, over 25 queries. Also checks all distances, and that exact searches
+    /// Share of the true 10 nearest that are found, over 10 queries. Also checks all distances, and that exact searches
     /// find all.
     fn recall(&mut self, ef: usize, filter: Option<&Bitmap>) -> f64 {
         let (mut found, mut wanted) = (0, 0);
-        for _ in 0..25 {
+        for _ in 0..10 {
             let query = self.documents.next();
             let truth = self.nearest(&query, 10, filter);
             assert_eq!(self.search(&query, &SearchParams { exact: true, filter, ..approximate(10, ef) }), truth);
@@ -147,11 +159,13 @@ fn few_vectors_are_scanned() {
     let mut fixture = Fixture::new(Metric::Cosine, 2);
     fixture.put_many(1_000);
     fixture.settle();
-    let half = fixture.some_slots(50);
-    let walked = fixture.recall(1, None);
+    let query = fixture.long_query();
+    let steps = |fixture: &mut Fixture| Vec::from_iter(fixture.found(&query, &approximate(10, 16)).cost.steps.iter());
+    assert_eq!(steps(&mut fixture), [(Strategy::Plain, Reason::Cheapest)]);
     fixture.index.tune(Tuning { scan_bytes: u64::MAX, ..Tuning::default() });
-    let scanned = (fixture.recall(1, None), fixture.recall(1, Some(&half)));
-    assert!(walked < 1.0 && scanned == (1.0, 1.0), "{walked} {scanned:?}");
+    assert_eq!(steps(&mut fixture), [(Strategy::Scan, Reason::Few)]);
+    let half = fixture.some_slots(50);
+    assert_eq!((fixture.recall(1, None), fixture.recall(1, Some(&half))), (1.0, 1.0));
 }
 
 #[test]
@@ -162,30 +176,109 @@ fn recall_has_a_floor_for_every_metric_and_filter() {
         fixture.settle();
         fixture.index.validate().unwrap();
         assert_eq!(fixture.index.indexed_len(), 1_200);
-        let recall = fixture.recall(128, None);
+        let recall = fixture.recall(24, None);
         assert!(recall >= 0.95, "{metric:?}: {recall}");
         for percent in [1, 20, 80] {
             let filter = fixture.some_slots(percent);
-            let recall = fixture.recall(128, Some(&filter));
+            let recall = fixture.recall(24, Some(&filter));
             assert!(recall >= 0.95, "{metric:?} {percent} %: {recall}");
         }
     }
 }
 
 #[test]
-fn a_walk_compares_few_vectors_and_more_with_a_larger_ef() {
+fn a_search_compares_the_codes_of_few_documents_and_reads_even_fewer() {
     let mut fixture = Fixture::new(Metric::Cosine, 8);
     fixture.put_many(1_200);
     fixture.settle();
-    let mut cost = |ef| {
-        let query = fixture.documents.next();
-        let pin = fixture.slots.pin();
-        let found =
-            fixture.index.search(&pin, &mut fixture.scratch, &query, &approximate(10, ef), &Stop::new()).unwrap();
-        found.cost.distances
+    let query = fixture.long_query();
+    let [narrow, wide] = [16, 64].map(|ef| fixture.found(&query, &approximate(10, ef)).cost);
+    assert_eq!([narrow, wide].map(|cost| cost.distances - cost.rescored), [32, 128]);
+    let exact = fixture.found(&query, &SearchParams { exact: true, ..approximate(10, 16) }).cost;
+    assert!(wide.rescored < 30 && exact.rescored < 150, "{wide:?} {exact:?}");
+}
+
+#[test]
+fn a_longer_result_begins_with_a_shorter_one_and_can_have_all_documents() {
+    let mut fixture = Fixture::new(Metric::Dot, 8);
+    fixture.put_many(900);
+    fixture.settle();
+    fixture.put_many(20);
+    let query = fixture.long_query();
+    let all = fixture.search(&query, &approximate(usize::MAX, 12));
+    assert_eq!(all.iter().map(|hit| hit.0).collect::<HashSet<_>>().len(), 920);
+    for k in [1, 11, 12, 40, 300] {
+        assert_eq!(fixture.search(&query, &approximate(k, 12)), all[..k]);
+    }
+}
+
+#[test]
+fn reranking_returns_the_best_of_some_documents_with_their_ties() {
+    let mut fixture = Fixture::new(Metric::Cosine, 0);
+    let (mut slots, query) = (fixture.put_many(100), fixture.long_query());
+    for id in 1_000..1_003 {
+        slots.push(fixture.slots.allocate(PointId::Num(id), 1).unwrap());
+        fixture.index.put(slots[slots.len() - 1], &query);
+    }
+    let (truth, pin) = (fixture.nearest(&query, 10, None), fixture.slots.pin());
+    for (k, count) in [(1, 3), (10, 10)] {
+        let context = (&pin, &mut fixture.scratch, &Stop::new());
+        let mut found = fixture.index.rank_among(context, &query, &slots, (k, false)).unwrap();
+        found.hits.sort_by(|a, b| a.1.total_cmp(&b.1).then(a.0.cmp(&b.0)));
+        assert_eq!(found.hits, truth[..count]);
+        assert!(found.cost.rescored < 40, "{:?}", found.cost);
+    }
+}
+
+/// A panel has 16 stored rows, and a block of an exact comparison has 64 by 32.
+#[test]
+fn the_work_between_two_polls_does_not_grow_with_the_rows_of_a_document() {
+    let mut fixture = Fixture::new(Metric::Dot, 0);
+    let mut long = |rows: usize| {
+        MultiVector::new(DIM, (0..rows * DIM).map(|_| fixture.documents.numbers.unit()).collect()).unwrap()
     };
-    let (narrow, wide): (u64, u64) = (0..20).fold((0, 0), |(narrow, wide), _| (narrow + cost(16), wide + cost(64)));
-    assert!(narrow < wide && wide / 20 < 900, "{} and {} distances a search", narrow / 20, wide / 20);
+    let (query, documents) = (long(640), [long(1_600), long(1_600)]);
+    for (id, document) in (1..).zip(&documents) {
+        fixture.index.put(fixture.slots.allocate(PointId::Num(id), 1).unwrap(), document);
+    }
+    let (pin, stop) = (fixture.slots.pin(), Stop::counting());
+    let cost = fixture.index.search(&pin, &mut fixture.scratch, &query, &approximate(1, 16), &stop).unwrap().cost;
+    assert!(stop.poll_count() >= 2 * 100 + cost.rescored as usize * 10 * 50, "{} {cost:?}", stop.poll_count());
+    stop.raise();
+    assert_eq!(fixture.index.search(&pin, &mut fixture.scratch, &query, &approximate(1, 16), &stop), Err(Stopped));
+}
+
+#[test]
+fn documents_count_as_unindexed_until_the_first_lists_are_complete_and_each_step_is_short() {
+    let mut fixture = Fixture::new(Metric::Cosine, 8);
+    fixture.put_many(500);
+    let mut step_count = 0;
+    while fixture.index.tail_len() == 500 {
+        fixture.index.work(&mut fixture.scratch, 1);
+        step_count += 1;
+    }
+    assert!(step_count > 500 && fixture.list_bytes() > 0, "{step_count}");
+    fixture.settle();
+    fixture.index.validate().unwrap();
+}
+
+#[test]
+fn the_lists_follow_a_change_of_model() {
+    let mut fixture = Fixture::new(Metric::Cosine, 8);
+    let old = fixture.put_many(900);
+    fixture.settle();
+    fixture.documents = Documents::new(43, Metric::Cosine);
+    for slot in old {
+        fixture.put();
+        fixture.remove(slot);
+        while fixture.index.work(&mut fixture.scratch, 100) > 0 {}
+    }
+    fixture.index.validate().unwrap();
+    let mut fresh = Fixture { documents: Documents::new(43, Metric::Cosine), ..Fixture::new(Metric::Cosine, 8) };
+    fresh.put_many(900);
+    fresh.settle();
+    let (changed, fresh) = (fixture.recall(12, None), fresh.recall(12, None));
+    assert!(changed >= fresh - 0.03, "{changed} against {fresh}");
 }
 
 #[test]
@@ -193,7 +286,7 @@ fn replacing_every_point_keeps_recall_and_memory() {
     let mut fixture = Fixture::new(Metric::Cosine, 8);
     let mut live = fixture.put_many(800);
     fixture.settle();
-    let fresh = fixture.recall(64, None);
+    let (fresh, list_bytes) = (fixture.recall(64, None), fixture.list_bytes());
     for (at, old) in live.iter_mut().enumerate() {
         let slot = fixture.put();
         fixture.remove(std::mem::replace(old, slot));
@@ -206,6 +299,9 @@ fn replacing_every_point_keeps_recall_and_memory() {
     let churned = fixture.recall(64, None);
     assert!(churned >= fresh - 0.02, "{churned} after {fresh}");
     assert!(fixture.slots.bound() <= 1_000, "{} slots for 800 points", fixture.slots.bound());
+    live.split_off(300).into_iter().for_each(|slot| fixture.remove(slot));
+    fixture.settle();
+    assert!(fixture.list_bytes() < list_bytes * 9 / 10, "{} of {list_bytes}", fixture.list_bytes());
 }
 
 #[test]
@@ -232,7 +328,7 @@ fn the_tail_is_found_unless_only_indexed_points_are_wanted() {
 }
 
 #[test]
-fn vectors_of_very_different_lengths_reach_each_other() {
+fn documents_of_very_different_lengths_are_found() {
     let mut fixture = Fixture::new(Metric::Cosine, 8);
     for n in 0..800 {
         let long: Vec<f32> = (0..if n % 20 == 0 { 40 } else { 1 })
@@ -243,12 +339,12 @@ fn vectors_of_very_different_lengths_reach_each_other() {
     }
     fixture.settle();
     fixture.index.validate().unwrap();
-    let recall = fixture.recall(128, None);
+    let recall = fixture.recall(16, None);
     assert!(recall >= 0.95, "{recall}");
 }
 
 #[test]
-fn a_graph_is_loaded_from_its_checkpoint() {
+fn the_lists_are_loaded_from_their_checkpoint() {
     let folder = tempfile::tempdir().unwrap();
     let (table, graph) = (folder.path().join("slots"), folder.path().join("graph"));
     let mut fixture = Fixture::new(Metric::Cosine, 8);
@@ -276,10 +372,10 @@ fn a_graph_is_loaded_from_its_checkpoint() {
     slots.finish_loading();
     assert_eq!((index.indexed_len(), index.tail_len(), index.repair_len()), (600, 0, 200));
     let mut loaded = Fixture::over(slots, index);
-    let recall = loaded.recall(128, None);
+    let recall = loaded.recall(24, None);
     assert!(recall >= 0.95, "before repair: {recall}");
     loaded.settle();
-    let recall = loaded.recall(128, None);
+    let recall = loaded.recall(24, None);
     assert!(recall >= 0.95, "after repair: {recall}");
     loaded.put_many(200);
     assert_eq!(loaded.slots.bound(), 800, "slots that were lost are used again");
