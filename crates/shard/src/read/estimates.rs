@@ -68,11 +68,11 @@ impl Reader {
             }
             None => Estimate { lower_bound: hit.distance, hit, first_rank: 0 },
         };
-        let hits = self.hits_in(found, query.vector, (column, pin), plan)?;
+        let hits = self.hits_in(found, query, (column, pin), plan)?;
         // A point that has changed since its filter was tested may have its new version here, and rescoring does not test it again.
         let is_candidate = |id: &PointId| hits.iter().any(|(hit, _)| hit.id == *id);
-        let is_current =
-            plan.rest.is_none() || !self.state.replaced.since(plan.mark, is_candidate).iter().any(is_candidate);
+        let has_changed = || self.state.replaced.since(plan.mark, is_candidate).iter().any(is_candidate);
+        let is_current = plan.rest.is_none() || (hits.iter().all(|(_, nth)| nth.is_some()) && !has_changed());
         let complete_below = slots.last().filter(|_| is_current).map_or(f32::NEG_INFINITY, lower_bound);
         Ok(Estimates { candidates: hits.into_iter().map(estimate).collect(), complete_below })
     }

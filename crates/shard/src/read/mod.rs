@@ -36,6 +36,8 @@ pub mod fuzzing;
 #[cfg(test)]
 mod cache_tests;
 #[cfg(test)]
+mod changing_tests;
+#[cfg(test)]
 mod cost_tests;
 #[cfg(test)]
 mod field_tests;

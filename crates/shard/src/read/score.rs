@@ -67,7 +67,7 @@ pub struct Rank<'a> {
     pub order: Metric,
 }
 
-/// The scores of points, by their ids.
+/// The scores of points, with the versions of their vectors, by their ids.
 type Scores = HashMap<PointId, (PointVersion, f32)>;
 
 impl Rank<'_> {
@@ -148,7 +148,7 @@ impl Reader {
     pub(crate) fn rank_with(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
         let Some(column) = self.state.column(rank.using) else { return Ok(Found::default()) };
         let pin = self.state.slots.pin();
-        let (mut cost, failed_reads) = (Cost::default(), column.failed_reads());
+        let (mut cost, failed_reads, since) = (Cost::default(), column.failed_reads(), self.state.moment());
         let found = match rank.among {
             Among::Ids(ids) => {
                 cost.steps.add(Strategy::Scan, Reason::Prefetched);
@@ -194,8 +194,13 @@ impl Reader {
         let is_sorted = found.is_sorted_by_key(|hit| hit.distance);
         let (mut hits, filter) =
             (Vec::with_capacity(found.len()), if let Among::Filter(filter) = rank.among { filter } else { None });
+        let may_be_behind = filter.is_some() && (since.is_none() || self.state.moment() != since);
         for mut hit in found {
-            if self.correct((rank.using, &column, failed_reads), (&pin, filter), &mut hit, distance)? {
+            let is_hit = match may_be_behind && self.is_behind_store(&hit)? {
+                true => self.score_as_stored((rank.using, &column), filter, &mut hit, distance)?,
+                false => self.correct((rank.using, &column, failed_reads), (&pin, filter), &mut hit, distance)?,
+            };
+            if is_hit {
                 hits.push(hit);
             }
         }
@@ -335,8 +340,8 @@ impl Reader {
         (column, pin, stop): (&Column, &Pin<'_>, &Stop),
         id: PointId,
     ) -> Option<(PointId, (PointVersion, f32))> {
-        self.at_location(&id, |PointLocation { slot, version }| {
-            Some((id.clone(), (version, score((column, pin, stop), rank.scoring, slot)?)))
+        self.at_location(&id, |PointLocation { slot, .. }| {
+            Some((id.clone(), (self.state.vectors_version(slot), score((column, pin, stop), rank.scoring, slot)?)))
         })
     }
 

@@ -61,6 +61,10 @@ impl Nearest<'_> {
         Nearest { ef: Some(reduced.max(ef / 3).max(ef.min(EF_MIN))), ..self }
     }
 
+    fn distance_to(&self, column: &Column, stored: &Vector) -> Option<f32> {
+        similarity_as_indexed(column.metric(), self.vector, stored).map(|score| 0.0 - score)
+    }
+
     /// As the column's index takes it.
     fn params<'a>(&self, column: &Column, k: usize, filter: Option<&'a Bitmap>) -> SearchParams<'a> {
         SearchParams {
@@ -116,6 +120,23 @@ impl Reader {
         if column.failed_reads() == failed_reads && (!column.is_on_disk() || is_intact()) {
             return Ok(true);
         }
+        self.score_as_stored((using, column), filter, hit, distance)
+    }
+
+    /// Returns whether the store has other vectors than those by which a hit was found, whose version the hit has. Changes reach the store
+    /// before they reach the memory, so a filter that reads payloads may then have been tested on another version of the point.
+    pub(super) fn is_behind_store(&self, hit: &Hit) -> Result<bool, StorageError> {
+        Ok(self.state.store.head(&hit.id)?.is_none_or(|head| head.vectors_version != hit.version))
+    }
+
+    /// Tests the filter and computes the distance on one stored version of a point. Returns false if that is no hit.
+    pub(super) fn score_as_stored(
+        &self,
+        (using, column): (&str, &Column),
+        filter: Option<&Filter>,
+        hit: &mut Hit,
+        distance: impl Fn(&Vector) -> Option<f32>,
+    ) -> Result<bool, StorageError> {
         let (texts, select) = (self.state.text_fields(), VectorSelector::Names(vec![using.to_owned()]));
         let condition = filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
         let stored =
@@ -274,9 +295,8 @@ impl Reader {
         let is_cut = found.hits.len() >= wanted;
         let mut runs = Runs::default();
         let slots = found.hits.into_iter().map(|(slot, distance)| (slot, distance, runs.add(distance)));
-        let mut hits = self.hits_in(slots, query.vector, (column, pin), plan)?;
-        let distance =
-            |stored: &Vector| similarity_as_indexed(column.metric(), query.vector, stored).map(|score| 0.0 - score);
+        let mut hits = self.hits_in(slots, query, (column, pin), plan)?;
+        let distance = |stored: &Vector| query.distance_to(column, stored);
         if column.is_on_disk() || column.failed_reads() != plan.failed_reads {
             for (mut hit, run) in std::mem::take(&mut hits) {
                 if self.correct(
@@ -306,7 +326,7 @@ impl Reader {
     pub(super) fn hits_in(
         &self,
         slots: impl ExactSizeIterator<Item = (Slot, f32, usize)>,
-        query: &Vector,
+        query: &Nearest<'_>,
         (column, pin): (&Column, &Pin<'_>),
         plan: &SearchPlan,
     ) -> Result<Vec<(Hit, Option<usize>)>, ReadError> {
@@ -330,7 +350,7 @@ impl Reader {
     fn recheck_hits(
         &self,
         hits: &mut Vec<(Hit, Option<usize>)>,
-        query: &Vector,
+        query: &Nearest<'_>,
         (column, pin): (&Column, &Pin<'_>),
         plan: &SearchPlan,
     ) -> Result<(), ReadError> {
@@ -342,9 +362,19 @@ impl Reader {
         hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
         for id in self.passing(plan.rest.as_ref(), replaced)? {
             let current = self.at_location(&id, |PointLocation { slot, .. }| {
-                Some((self.state.vectors_version(slot), column.distance(pin, query, slot)?))
+                Some((self.state.vectors_version(slot), column.distance(pin, query.vector, slot)?))
             });
             hits.extend(current.map(|(version, distance)| (Hit { id, version, distance }, None)));
+        }
+        if let Some(filter) = &plan.rest {
+            let distance = |stored: &Vector| query.distance_to(column, stored);
+            for (mut hit, tag) in std::mem::take(hits) {
+                if !self.is_behind_store(&hit)? {
+                    hits.push((hit, tag));
+                } else if self.score_as_stored((query.using, column), Some(filter), &mut hit, distance)? {
+                    hits.push((hit, None));
+                }
+            }
         }
         let ids = self.state.ids.read();
         for (hit, _) in hits {
