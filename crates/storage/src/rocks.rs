@@ -63,7 +63,7 @@ const LINKS_FOLDER: &str = "links";
 const UNFINISHED_LINKS_FOLDER: &str = "links.tmp";
 /// What a second instance keeps in memory, and open: little, as it reads everything once.
 const LINKS_CACHE_BYTES: usize = 8 << 20;
-const LINKS_OPEN_MAX: i32 = 64;
+const LINKS_OPEN_MAX: i32 = 256;
 
 /// One open RocksDB in its folder.
 pub(crate) struct Rocks {
@@ -371,6 +371,9 @@ fn open_links(folder: &Path, is_direct: bool) -> Result<DB, rocksdb::Error> {
     // Without this, RocksDB cannot open a database that keeps account of its logs (`raftdb`) for reading only.
     options.set_track_and_verify_wals_in_manifest(true);
     options.set_max_open_files(LINKS_OPEN_MAX);
+    // Each point is looked up in all tables of level 0, which pile up while corruption stops compactions. In a cache with many shards,
+    // these tables would evict each other, and be opened again for every point.
+    options.set_table_cache_num_shard_bits(0);
     options.set_use_direct_reads(is_direct);
     let settings = DbSettings { block_cache_bytes: LINKS_CACHE_BYTES, memtable_bytes: 1 << 20, reserve_bytes: 0 };
     // In one shard: a block with a large payload would fit none of many, and be read again for each id in its range.
