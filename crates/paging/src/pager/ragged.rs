@@ -128,6 +128,12 @@ impl<T: Cell + Pod> Ragged<T> {
         self.spans.get(number).map_or(&[], |span| self.heap_of(number).list(span))
     }
 
+    /// Loads the position of a list into the CPU's cache.
+    #[inline]
+    pub fn prefetch(&self, number: u32) {
+        self.spans.prefetch(number);
+    }
+
     /// One item of a list. In a file the others are not verified for it.
     pub fn item(&self, number: u32, nth: usize) -> Option<T> {
         let (span, items) =

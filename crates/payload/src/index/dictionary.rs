@@ -230,6 +230,10 @@ impl Dictionary {
         self.keys.get(number)
     }
 
+    pub(super) fn prefetch_key(&self, number: u32) {
+        self.keys.prefetch(number);
+    }
+
     pub(super) fn number(&self, key: &[u8]) -> Option<u32> {
         self.find(key).1
     }

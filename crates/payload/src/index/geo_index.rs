@@ -134,9 +134,7 @@ impl GeoIndex {
             Shape::Polygon(polygon) => polygon.contains(point),
         };
         if within.len() <= FEW {
-            // The lookups miss the CPU's caches. In a loop of their own, they overlap.
-            let mut points = Vec::with_capacity(within.len() as usize);
-            within.iter().for_each(|slot| points.extend(self.lookup.keys_of(slot).map(|point| (slot, point))));
+            let points = self.lookup.keys_among(within);
             let of_slots = points.chunk_by(|a, b| a.0 == b.0);
             return of_slots
                 .filter_map(|of_slot| Some(of_slot.iter().find(|(_, point)| is_inside(point))?.0))
@@ -283,8 +281,10 @@ mod tests {
             };
             let radius = GeoRadius { center, radius_m: center.distance_m(&points[0]) };
             let bounds = GeoBox { top_left: points[1], bottom_right: points[2] };
-            prop_assert_eq!(index.in_radius(&radius, &all, &Meter::new(&Stop::new())), want(&|point| radius.contains(point)));
-            prop_assert_eq!(index.in_box(&bounds, &all, &Meter::new(&Stop::new())), want(&|point| bounds.contains(point)));
+            let stop = Stop::new();
+            let meter = &Meter::new(&stop);
+            prop_assert_eq!(index.in_radius(&radius, &all, meter), want(&|point| radius.contains(point)));
+            prop_assert_eq!(index.in_box(&bounds, &all, meter), want(&|point| bounds.contains(point)));
         }
 
         #[test]
@@ -313,9 +313,11 @@ mod tests {
                     let passes = |slot: &u32| !is_removed(*slot) && (inside(&at(*slot)) || inside(&at(*slot / 7)));
                     within.iter().filter(passes).collect()
                 };
-                prop_assert_eq!(index.in_radius(&radius, &within, &Meter::new(&Stop::new())), want(&|point| radius.contains(point)));
-                prop_assert_eq!(index.in_box(&bounds, &within, &Meter::new(&Stop::new())), want(&|point| bounds.contains(point)));
-                prop_assert_eq!(index.in_polygon(&polygon, &within, &Meter::new(&Stop::new())), want(&|point| polygon.contains(point)));
+                let stop = Stop::new();
+                let meter = &Meter::new(&stop);
+                prop_assert_eq!(index.in_radius(&radius, &within, meter), want(&|point| radius.contains(point)));
+                prop_assert_eq!(index.in_box(&bounds, &within, meter), want(&|point| bounds.contains(point)));
+                prop_assert_eq!(index.in_polygon(&polygon, &within, meter), want(&|point| polygon.contains(point)));
             }
         }
     }

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use quiver_paging::checkpoint::array;
-use quiver_paging::pager::{Fill, Placement, Usage};
+use quiver_paging::pager::{Fill, Placement, Usage, prefetch};
 use quiver_paging::stored_fields;
 use roaring::RoaringBitmap;
 use uuid::Uuid;
@@ -111,6 +111,21 @@ impl<K: Value> Lookup<K> {
 
     pub(super) fn keys_of(&self, slot: u32) -> impl Iterator<Item = K> {
         self.column.get(slot).iter().map(|number| self.key(*number))
+    }
+
+    /// Returns each value of these slots, in the order of the slots. Reading one misses the CPU's caches three times in a row, so each of
+    /// these steps is done for all values before the next one.
+    pub(super) fn keys_among(&self, slots: &RoaringBitmap) -> Vec<(u32, K)> {
+        let mut numbers = Vec::with_capacity(slots.len() as usize);
+        self.column.each_of(slots, |slot, of_slot| {
+            for number in of_slot {
+                self.dictionary.prefetch_key(*number);
+                numbers.push((slot, *number));
+            }
+        });
+        let keys: Vec<&[u8]> = numbers.iter().map(|(_, number)| self.dictionary.key(*number)).collect();
+        keys.iter().for_each(|key| prefetch(key.as_ptr(), 1));
+        numbers.iter().zip(keys).map(|((slot, _), key)| (*slot, K::decode(key))).collect()
     }
 
     pub(super) fn posting(&self, key: &K::Borrowed) -> Posting<'_> {
