@@ -27,26 +27,45 @@ pub fn max_sim_until(
     const STORED_MAX: usize = 32;
     /// Rows of the query per block.
     const QUERY_MAX: usize = 64;
-    let mut sum = 0.0;
+    /// For this many rows of the query, it pays to copy the stored rows, so that no load spans two cache lines.
+    const ALIGNED_FROM: usize = 8;
+    let (mut sum, mut aligned) = (0.0, Vec::new());
     for query in query.chunks(QUERY_MAX * dim) {
         let mut nearest = [f32::INFINITY; QUERY_MAX];
         for stored in stored.chunks(STORED_MAX * dim) {
             stop.poll()?;
+            let stored = if query.len() >= ALIGNED_FROM * dim { align(stored, &mut aligned) } else { stored };
             let mut rows: [&[f32]; STORED_MAX] = [&[]; STORED_MAX];
             for (target, row) in rows.iter_mut().zip(stored.chunks_exact(dim)) {
                 *target = row;
             }
             let rows = &rows[..stored.len() / dim];
-            let mut out = [0.0; STORED_MAX];
-            let out = &mut out[..rows.len()];
+            let mut out = [f32::INFINITY; STORED_MAX];
             for (nearest, row) in nearest.iter_mut().zip(query.chunks_exact(dim)) {
-                distances.distances(row, rows, out);
-                *nearest = out.iter().copied().fold(*nearest, f32::min);
+                distances.distances(row, rows, &mut out[..rows.len()]);
+                *nearest = least(*nearest, &out);
             }
         }
         sum += nearest.iter().take(query.len() / dim).sum::<f32>();
     }
     Ok(ordered(sum))
+}
+
+/// Returns a copy of the values in `buffer` that begins at a cache line.
+fn align<'a>(values: &[f32], buffer: &'a mut Vec<f32>) -> &'a [f32] {
+    const LINE_BYTES: usize = 64;
+    buffer.resize(values.len() + LINE_BYTES / size_of::<f32>(), 0.0);
+    let first = buffer.as_ptr().addr().wrapping_neg() % LINE_BYTES / size_of::<f32>();
+    let copy = &mut buffer[first..][..values.len()];
+    copy.copy_from_slice(values);
+    copy
+}
+
+/// Returns the smallest of these numbers that is not NaN. It compares several at once, so the length must be a multiple of 8.
+fn least(first: f32, others: &[f32]) -> f32 {
+    let smaller = |a: f32, b: f32| if b < a { b } else { a };
+    let of_lanes = |least: [f32; 8], next: &[f32; 8]| std::array::from_fn(|lane| smaller(least[lane], next[lane]));
+    others.as_chunks().0.iter().fold([first; 8], of_lanes).into_iter().fold(first, smaller)
 }
 
 #[cfg(test)]

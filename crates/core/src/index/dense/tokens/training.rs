@@ -9,6 +9,8 @@ use crate::index::vectors::MultiRows;
 pub(super) const ROWS_PER_STEP: usize = 128;
 const ROUNDS: usize = 3;
 const ROWS_PER_CENTROID: usize = 10;
+/// There are this many centroids for each unit of the square root of the rows. With 4, small shards have a recall of only 0.95.
+const COUNT_PER_ROOT: usize = 16;
 /// Every row is compared with all centroids, so beyond this many their number grows more slowly.
 const USUAL_COUNT: usize = 4_096;
 pub(super) const COUNT_MAX: usize = 16_384;
@@ -33,7 +35,8 @@ pub(super) struct Training {
 impl Training {
     pub(super) fn new(slots: Vec<Slot>, row_count: usize, rows: &MultiRows) -> Training {
         let root = row_count.isqrt();
-        let count = (4 * root).min(root.clamp(USUAL_COUNT, COUNT_MAX)).min(VALUES_MAX / rows.coder.dim()).max(1);
+        let wanted = (COUNT_PER_ROOT * root).min(row_count / ROWS_PER_CENTROID);
+        let count = wanted.min(root.clamp(USUAL_COUNT, COUNT_MAX)).min(VALUES_MAX / rows.coder.dim()).max(1);
         let (random, weights) = (fastrand::Rng::with_seed(row_count as u64), vec![1.0; count]);
         Training { row_count, slots, random, count, sums: Vec::new(), weights, centroids: None, step_count: 0 }
     }
