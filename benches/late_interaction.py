@@ -21,7 +21,7 @@ import grpc  # type: ignore[import-untyped]
 import maxsim_cpu  # type: ignore[import-not-found]
 import numpy as np
 import qdrant_edge as edge  # type: ignore[import-not-found]
-from harness import cli
+from harness import cli, usage
 from harness.datasets import unit
 from harness.limits import limited
 from harness.report import Figures, show, timed
@@ -127,6 +127,7 @@ def load(node: Node, documents: Iterable[np.ndarray], **settings: object) -> Fig
     node.wait_for_index("/collections/c")
     wait_until_idle(node)
     figures = {"CPU time to load and index a document, ms": (cpu_seconds(node) - began) / len(lengths) * 1e3}
+    figures["Of that in the index threads, ms"] = usage.thread_seconds(node.pid, "index-") / len(lengths) * 1e3
     figures["Peak resident memory, MiB"] = node.memory("VmHWM") / 2**20
     node.terminate()
     node.start()

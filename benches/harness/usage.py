@@ -45,6 +45,12 @@ def process_seconds(pid: int) -> float:
     return time.clock_gettime(clock.value) + sum(map(int, status(pid)[13:15])) / os.sysconf("SC_CLK_TCK")
 
 
+def thread_seconds(pid: int, prefix: str) -> float:
+    """Returns the CPU time of the threads whose names begin with the prefix."""
+    threads = [task for task in pathlib.Path(f"/proc/{pid}/task").iterdir() if (task / "comm").read_text().startswith(prefix)]
+    return sum(int((task / "schedstat").read_text().split()[0]) for task in threads) / 1e9
+
+
 def cpu_seconds(root: int) -> float:
     seconds = process_seconds(root)
     for pid in family(root)[1:]:
