@@ -311,6 +311,7 @@ inference:
   #   - sentence-transformers/all-MiniLM-L6-v2
   #   - {name: mine, path: /srv/models/mine, quantized: true}
   #   - {name: nomic-embed-text, url: "http://localhost:11434/v1"}
+  #   - {name: rerank-v3.5, url: "https://api.cohere.com/v2/rerank", api_key_env: COHERE_API_KEY}
   models: []
   # Number of threads that embed the data being written. The same number of threads serves queries. 0 means one per
   # core. These threads have a lower priority than search threads.

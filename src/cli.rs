@@ -6,7 +6,7 @@ use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use quiver_bench as bench;
 use quiver_commands::database::supervisor;
-use quiver_commands::{admin, eval, export, import, migrate, search};
+use quiver_commands::{admin, embed, eval, export, import, migrate, search};
 use quiver_server::config::Flags;
 
 /// A vector database that speaks the Qdrant protocol
@@ -23,6 +23,8 @@ pub(crate) enum Command {
     Serve(Flags),
     /// Import documents, tables and vectors from files
     Import(import::Flags),
+    /// Embed the stored texts of a collection with another model, or add a search by words, while it is in use
+    Embed(embed::Flags),
     /// Search a collection for the passages that answer a question
     Search(search::Flags),
     /// Export the points of a collection to a file

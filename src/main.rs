@@ -10,7 +10,7 @@ use clap::{CommandFactory, Parser};
 use clap_complete::Shell;
 use quiver_bench as bench;
 use quiver_commands::database::supervisor;
-use quiver_commands::{Failure as CommandFailure, admin, eval, export, import, migrate, search};
+use quiver_commands::{Failure as CommandFailure, admin, embed, eval, export, import, migrate, search};
 use quiver_server::config::{self, Flags};
 use quiver_server::{self as server, Build, Failure};
 
@@ -25,6 +25,7 @@ fn main() {
     match Cli::parse().command {
         Command::Serve(flags) => end(serve(&flags), Failure::exit_code),
         Command::Import(flags) => end(import::run_isolated(&flags, &mut io::stdout()), CommandFailure::exit_code),
+        Command::Embed(flags) => end(embed::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Search(flags) => end(search::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Export(flags) => end(export::run(&flags, &mut io::stdout()), CommandFailure::exit_code),
         Command::Migrate(flags) => end(migrate::run(&flags, &mut io::stdout()), CommandFailure::exit_code),

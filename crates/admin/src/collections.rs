@@ -36,6 +36,7 @@ impl Admin {
             let what = format!("shard_number above {SHARDS_PER_COLLECTION_MAX}");
             return Err(EngineError::Unimplemented { what }.into());
         }
+        self.engine.choose_prefixes(&mut config);
         with_deadline(deadline, "creating a collection", async {
             self.begin_expiry(&mut config.expiry).await?;
             let command = MetaCommand::CreateCollection { name: name.clone(), config, created_at: own_time() };

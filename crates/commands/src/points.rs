@@ -7,7 +7,7 @@ use reqwest::Method;
 use reqwest::header::CONTENT_TYPE;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use crate::Failure;
 use crate::client::{ABOVE_RATE, Client};
@@ -70,7 +70,7 @@ fn smaller_size<T>(outcome: &Result<T, Failure>, size: usize) -> Option<usize> {
 }
 
 /// Calls `send` with chunks of at most `size` items, or with smaller ones if strict mode requires that.
-fn in_chunks<T>(
+pub(crate) fn in_chunks<T>(
     mut items: &[T],
     mut size: usize,
     mut send: impl FnMut(&[T]) -> Result<(), Failure>,
@@ -90,6 +90,20 @@ fn in_chunks<T>(
 #[derive(Deserialize)]
 pub(crate) struct Identified {
     pub(crate) id: PointId,
+}
+
+/// A point of which the payload is read, and perhaps some vectors.
+#[derive(Deserialize)]
+pub(crate) struct Record {
+    pub(crate) id: PointId,
+    #[serde(default, deserialize_with = "null_as_empty")]
+    pub(crate) payload: Map<String, Value>,
+    #[serde(default)]
+    pub(crate) vector: Value,
+}
+
+fn null_as_empty<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Map<String, Value>, D::Error> {
+    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 /// One answer of a scroll.
@@ -144,9 +158,24 @@ impl Points<'_> {
         ids: &[&PointId],
         with_content: bool,
     ) -> Result<Vec<T>, Failure> {
+        self.retrieve_parts(shard_key, ids, (with_content, with_content))
+    }
+
+    /// Returns those of the points that exist, without their vectors.
+    pub(crate) fn payloads(self, shard_key: Option<&Value>, ids: &[&PointId]) -> Result<Vec<Record>, Failure> {
+        self.retrieve_parts(shard_key, ids, (true, false))
+    }
+
+    fn retrieve_parts<T: DeserializeOwned>(
+        self,
+        shard_key: Option<&Value>,
+        ids: &[&PointId],
+        (with_payload, with_vector): (bool, bool),
+    ) -> Result<Vec<T>, Failure> {
         let mut found = Vec::new();
         in_chunks(ids, ids.len(), |ids| {
-            let request = json!({ "ids": ids, "with_payload": with_content, "with_vector": with_content, "shard_key": shard_key });
+            let request =
+                json!({ "ids": ids, "with_payload": with_payload, "with_vector": with_vector, "shard_key": shard_key });
             self.post::<Vec<T>>("points", &request).map(|points| found.extend(points))
         })?;
         Ok(found)
@@ -184,11 +213,6 @@ impl Points<'_> {
     }
 
     /// Deletes points, and waits until they are gone.
-    pub(crate) fn delete(self, ids: &[PointId]) -> Result<(), Failure> {
-        self.delete_under(None, ids)
-    }
-
-    /// As [`Points::delete`], for a collection that may have shard keys.
     pub(crate) fn delete_under(self, shard_key: Option<&Value>, ids: &[PointId]) -> Result<(), Failure> {
         in_chunks(ids, IDS_PER_CALL, |ids| {
             let body = json!({ "points": ids, "shard_key": shard_key });
@@ -202,7 +226,8 @@ impl Points<'_> {
         retrying(|| self.client.answer(self.client.http.post(&url).header("quiver-all-tenants", "true").json(body)))
     }
 
-    fn write(self, method: Method, part: &str, body: &[u8]) -> Result<(), Failure> {
+    /// Sends a change, and waits until it is applied.
+    pub(crate) fn write(self, method: Method, part: &str, body: &[u8]) -> Result<(), Failure> {
         let url = format!("{}?wait=true", self.client.at_collection(self.collection, part));
         retrying(|| {
             let request = self.client.http.request(method.clone(), &url).header(CONTENT_TYPE, "application/json");

@@ -16,37 +16,16 @@ use serde_json::{Map, Value};
 
 use crate::explain::{Outline, Stage};
 use crate::seen::TraceRecorder;
+use crate::vector_models::{
+    MODELS_KEY, PREFIXES_KEY, has_prefixes, has_vector, model_of, options_for, standbys, vector_models,
+};
 use crate::{Engine, Error, with_deadline};
 
-/// The member of a collection's `metadata` that has the model of each vector. All clients can set that, and snapshots keep it.
-const MODELS_KEY: &str = "inference_models";
-/// The member that has the default options of the texts for each BM25 vector.
-const OPTIONS_KEY: &str = "inference_options";
+/// The inputs for one model, and the places of their vectors.
+type Batch<'a> = (Vec<Input>, Vec<&'a mut Vector>);
 
 /// A vector that is still to be computed, with its name.
 pub(crate) type Pending<'a> = (&'a str, &'a mut Vector);
-
-/// The vectors that the collection names a model for, with it.
-pub(crate) fn vector_models(config: &CollectionConfig) -> impl Iterator<Item = (&str, &str)> {
-    let all = config.metadata.as_ref().and_then(|metadata| metadata.0.get(MODELS_KEY)?.as_object());
-    let all = all.into_iter().flatten().filter_map(|(name, model)| Some((name.as_str(), model.as_str()?)));
-    all.filter(|(name, _)| config.vectors.by_name.contains_key(*name) || config.sparse_vector(name).is_some())
-}
-
-pub(crate) fn model_of<'a>(config: &'a CollectionConfig, vector: &str) -> Option<&'a str> {
-    vector_models(config).find(|(name, _)| *name == vector).map(|(_, model)| model)
-}
-
-/// The default options of all vectors.
-pub(crate) fn collection_options(config: &CollectionConfig) -> Option<&Value> {
-    config.metadata.as_ref()?.0.get(OPTIONS_KEY)
-}
-
-/// The options of a text for a vector: its own, and the collection's for those that it does not set.
-pub(crate) fn options_for(config: &CollectionConfig, vector: &str, own: &Map<String, Value>) -> Map<String, Value> {
-    let defaults = collection_options(config).and_then(|all| all.get(vector)?.as_object()).into_iter().flatten();
-    defaults.chain(own).filter(|(_, value)| !value.is_null()).map(|(key, value)| (key.clone(), value.clone())).collect()
-}
 
 impl Engine {
     /// The configured models.
@@ -69,15 +48,53 @@ impl Engine {
     ) -> Result<(), Error> {
         let collection = with_deadline(deadline, "waiting for the collection", self.collection_now(collection)).await?;
         let of_texts = self.vectors_of_texts(&collection.config);
-        let mut pending = Vec::new();
-        for vectors in ops.iter_mut().flat_map(PointOp::vectors_mut) {
-            spread(vectors, &of_texts);
-            let all = vectors.iter_mut().map(|(name, vector)| (name.as_str(), vector));
-            pending.extend(all.filter(|(_, vector)| vector.is_pending()));
+        let mut points: Vec<&mut NamedVectors> = ops.iter_mut().flat_map(PointOp::vectors_mut).collect();
+        let mut on_standby: BTreeMap<&str, Vec<(usize, Vector)>> = BTreeMap::new();
+        for (at, vectors) in points.iter_mut().enumerate() {
+            let plain = spread(vectors, &of_texts);
+            for (name, text) in standby_texts(&collection.config, vectors, plain) {
+                on_standby.entry(name).or_default().push((at, text));
+            }
         }
-        let (trace, collections) = (TraceRecorder::current(), std::slice::from_ref(&collection));
-        let of_bm25 = self.infer(&trace, collections, pending, Purpose::Store, deadline).await?;
-        weigh_documents(trace, collection, of_bm25).await
+        let all =
+            points.iter_mut().flat_map(|vectors| vectors.iter_mut()).map(|(name, vector)| (name.as_str(), vector));
+        self.infer_stored(&collection, all.filter(|(_, vector)| vector.is_pending()).collect(), deadline).await?;
+        for (name, mut texts) in on_standby {
+            // No search needs these vectors, so they must not fail the write or use up its time.
+            let halfway = deadline.map(|end| end - end.saturating_duration_since(Instant::now()) / 2);
+            let pending = texts.iter_mut().map(|(_, text)| (name, text)).collect();
+            match self.infer_stored(&collection, pending, halfway).await {
+                Ok(()) => texts.into_iter().for_each(|(at, vector)| _ = points[at].insert(name.to_owned(), vector)),
+                Err(error) => self.warn(format!(
+                    "the standby vector `{name}` was not computed: {error}; `quiver embed` completes it, or drops it"
+                )),
+            }
+        }
+        Ok(())
+    }
+
+    async fn infer_stored(
+        &self,
+        collection: &Arc<Collection>,
+        pending: Vec<Pending<'_>>,
+        deadline: Option<Instant>,
+    ) -> Result<(), Error> {
+        let trace = TraceRecorder::current();
+        let of_bm25 = self.infer(&trace, std::slice::from_ref(collection), pending, Purpose::Store, deadline).await?;
+        weigh_documents(trace, Arc::clone(collection), of_bm25).await
+    }
+
+    /// Makes the vectors of a new collection follow the conventions of their models, unless its metadata decides that. A null there
+    /// stands for the absent member of an earlier collection that is being copied.
+    pub fn choose_prefixes(&self, config: &mut CollectionConfig) {
+        let with_convention = vector_models(config).filter(|(_, model)| self.shared.models.has_convention(model));
+        let names: Vec<Value> = with_convention.map(|(name, _)| name.into()).collect();
+        let Some(metadata) = &mut config.metadata else { return };
+        match metadata.0.get(PREFIXES_KEY) {
+            Some(Value::Null) => _ = metadata.0.remove(PREFIXES_KEY),
+            None if !names.is_empty() => _ = metadata.0.insert(PREFIXES_KEY.to_owned(), names.into()),
+            _ => {}
+        }
     }
 
     /// Replaces each by its numbers. They are for all of `collections`. Texts for BM25 only get the name of their model, and are
@@ -90,7 +107,7 @@ impl Engine {
         purpose: Purpose,
         deadline: Option<Instant>,
     ) -> Result<Vec<Pending<'a>>, Error> {
-        let mut by_model: BTreeMap<String, (Vec<Input>, Vec<&mut Vector>)> = BTreeMap::new();
+        let mut by_model: BTreeMap<(String, bool), Batch<'_>> = BTreeMap::new();
         let mut of_bm25 = Vec::new();
         for (name, vector) in pending {
             let Vector::Pending(inference) = vector else { continue };
@@ -108,16 +125,24 @@ impl Engine {
                 of_bm25.push((name, vector));
                 continue;
             }
-            let (inputs, places) = by_model.entry(std::mem::take(model)).or_default();
+            let is_prefixed = collections.iter().all(|one| has_prefixes(&one.config, name));
+            let (inputs, places) = by_model.entry((std::mem::take(model), is_prefixed)).or_default();
             inputs.push(std::mem::replace(input, Input::Other));
             places.push(vector);
         }
-        for (model, (inputs, places)) in by_model {
+        for ((model, is_prefixed), (inputs, places)) in by_model {
+            if !is_prefixed && self.shared.models.has_convention(&model) {
+                self.warn(format!(
+                    "the model `{model}` expects queries and passages to be marked, but this vector is not in \
+                     `metadata.{PREFIXES_KEY}`, so it finds less; `quiver embed COLLECTION --model {model}` corrects that"
+                ));
+            }
             let _stage = trace.begin_stage(|| {
                 let outline = Outline { limit: Some(inputs.len()), ..Outline::default() };
                 Stage { what: "embedding", outline, ..Stage::default() }
             });
-            let (vectors, tokens) = with_deadline(deadline, "embedding", self.embed(&model, purpose, inputs)).await?;
+            let embedding = self.embed(&model, purpose, is_prefixed, inputs);
+            let (vectors, tokens) = with_deadline(deadline, "embedding", embedding).await?;
             places.into_iter().zip(vectors).for_each(|(place, vector)| *place = vector);
             trace.note_tokens(&model, tokens);
         }
@@ -137,7 +162,13 @@ impl Engine {
     }
 
     /// The vectors, and the number of tokens.
-    async fn embed(&self, model: &str, purpose: Purpose, inputs: Vec<Input>) -> Result<(Vec<Vector>, u64), Error> {
+    async fn embed(
+        &self,
+        model: &str,
+        purpose: Purpose,
+        is_prefixed: bool,
+        inputs: Vec<Input>,
+    ) -> Result<(Vec<Vector>, u64), Error> {
         self.shared.models.kind(model).map_err(|error| self.model_error(error))?;
         let input = |input| match input {
             Input::Text(text) => Ok(models::Input::Text(text)),
@@ -146,7 +177,7 @@ impl Engine {
         };
         let inputs = inputs.into_iter().map(input).collect::<Result<_, _>>()?;
         let Embeddings { vectors, tokens } =
-            self.shared.models.embed(model, purpose, inputs).await.map_err(Error::Model)?;
+            self.shared.models.embed(model, purpose, is_prefixed, inputs).await.map_err(Error::Model)?;
         Ok((vectors.into_iter().map(Vector::Dense).collect(), tokens))
     }
 
@@ -161,15 +192,41 @@ pub(crate) fn wrong_input(why: String) -> Error {
     Error::Model(models::Error::Input(why))
 }
 
-/// Gives a point's text that names neither a vector nor a model to each of these vectors.
-fn spread(vectors: &mut NamedVectors, names: &[String]) {
+/// Gives a point's text that names neither a vector nor a model to each of these vectors, and returns it.
+fn spread(vectors: &mut NamedVectors, names: &[String]) -> Option<Vector> {
     let is_bare = matches!(vectors.get(""), Some(Vector::Pending(inference)) if inference.is_bare());
-    if is_bare
-        && !names.is_empty()
-        && let Some(text) = vectors.remove("")
-    {
-        names.iter().for_each(|name| _ = vectors.entry(name.clone()).or_insert_with(|| text.clone()));
+    let text = (is_bare && !names.is_empty()).then(|| vectors.remove("")).flatten()?;
+    names.iter().for_each(|name| _ = vectors.entry(name.clone()).or_insert_with(|| text.clone()));
+    Some(text)
+}
+
+/// Returns the texts of a point for the standby vectors that it lacks. A text for a replaced vector moves to the successor.
+fn standby_texts<'a>(
+    config: &'a CollectionConfig,
+    vectors: &mut NamedVectors,
+    plain: Option<Vector>,
+) -> Vec<(&'a str, Vector)> {
+    let text_of = |vectors: &NamedVectors, name: &str| match vectors.get(name)? {
+        Vector::Pending(inference) if let Input::Text(text) = &inference.input => {
+            Some(Vector::Pending(Box::new(Inference::bare(text.clone()))))
+        }
+        _ => None,
+    };
+    let mut own = BTreeMap::new();
+    for standby in standbys(config) {
+        if let Some((successor, text)) = standby.replaced_by.zip(text_of(vectors, standby.name)) {
+            vectors.entry(successor.to_owned()).or_insert_with(|| text.clone());
+            // The options of a BM25 text must stay, but a model's name may already be that of the successor.
+            let given = vectors.remove(standby.name).filter(|_| config.sparse_vector(standby.name).is_some());
+            own.insert(standby.name, given.unwrap_or(text));
+        }
     }
+    let lacking = standbys(config).filter(|one| has_vector(config, one.name) && !vectors.contains_key(one.name));
+    let with_text = lacking.filter_map(|standby| {
+        let of_partner = || text_of(vectors, standby.replaces.or(standby.replaced_by)?);
+        Some((standby.name, own.remove(standby.name).or_else(of_partner).or_else(|| plain.clone())?))
+    });
+    with_text.collect()
 }
 
 /// The model for a vector, of the collection's and the request's. Vectors of different models cannot be compared.

@@ -13,6 +13,7 @@
 //!
 //! - who may do what: `access`, `tenant`, `strict`;
 //! - where a call goes: `scope`, `lookup`, `dry_run`, `route`, `several`, `throttle`;
+//! - texts in the place of vectors: `vector_models`, `inference`;
 //! - changes of points: `write` (the whole path), `checks`, `guards`;
 //! - a search: `query` (start here), `context`, `retry`, `barrier`, `fan_out` (one read of all shards), `pool`, `remote`, `merge`;
 //! - other reads: `read`, `versions`, `facet`, `counts`;
@@ -53,6 +54,7 @@ pub mod tenant;
 mod throttle;
 mod token_counts;
 pub mod unindexed;
+mod vector_models;
 pub mod versions;
 mod warnings;
 pub mod write;

@@ -17,9 +17,10 @@ mod download;
 mod hub;
 mod commits;
 mod workers;
+mod conventions;
 mod endpoint;
 mod models;
 
 pub use error::{Error, LoadError};
 pub use models::{Description, Embeddings, Input, Kind, Models, Purpose, Scores};
-pub use settings::{HubSettings, ModelSettings, Settings, Source};
+pub use settings::{ApiKey, HubSettings, ModelSettings, RerankApi, Settings, Source};

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use reqwest::Client;
 
 use crate::commits::Commits;
+use crate::conventions::{self, Convention};
 use crate::endpoint::Endpoint;
 use crate::hub::Repository;
 use crate::item::{Item, Output};
@@ -67,6 +68,10 @@ pub struct Description {
     pub size: Option<usize>,
     /// Of a text, if it is known.
     pub tokens_max: Option<usize>,
+    /// See [`Models::has_convention`].
+    pub has_convention: bool,
+    /// Why its size is not known.
+    pub error: Option<Error>,
 }
 
 /// Vectors in the order of their inputs.
@@ -99,10 +104,15 @@ struct Model {
     size: OnceLock<usize>,
     /// By [`Purpose`].
     prefixes: [String; 2],
+    /// It takes the place of the prefixes, which are then empty, for the callers that ask for it.
+    convention: Option<Convention>,
     /// The vectors of recent queries.
-    cache: Option<Mutex<LruCache<String, Vec<f32>>>>,
+    cache: Option<Mutex<LruCache<CachedQuery, Vec<f32>>>>,
     backend: Backend,
 }
+
+/// A text, and whether it follows the model's convention.
+type CachedQuery = (String, bool);
 
 enum Backend {
     /// With the workers of all local models, by [`Purpose`].
@@ -120,17 +130,13 @@ impl Models {
         let recorded = Commits::read(&settings.commits_file)?;
         let (mut all, mut commits) = (Vec::new(), recorded.clone());
         for one in &settings.models {
-            let failed = |why| LoadError::Model { name: one.name.clone(), why };
-            let backend = Backend::load(one, &settings.hub, http, &workers, &mut commits).await.map_err(failed)?;
-            let model = Model::new(one, backend, settings.cached_queries);
-            model.check().await.map_err(|error| failed(error.to_string()))?;
-            if let (Some(wanted), Some(&size)) = (one.dimensions, model.size.get())
-                && size < wanted
-            {
-                return Err(failed(format!("`dimensions` is {wanted}, but its vectors have only {size}")));
+            match Model::load(one, settings, http, &workers, &mut commits).await {
+                Ok(model) => all.push(model),
+                Err(why) if one.is_optional => {
+                    tracing::warn!(model = one.name, why, "starting without a remembered model")
+                }
+                Err(why) => return Err(LoadError::Model { name: one.name.clone(), why }),
             }
-            tracing::info!(model = one.name, kind = ?model.kind, size = model.size.get(), "serving a model");
-            all.push(model);
         }
         // A server must be able to start on a full disk.
         if commits != recorded
@@ -151,35 +157,46 @@ impl Models {
         self.named(name).map(|model| model.kind)
     }
 
+    /// Whether the model is known to expect prefixes or parameters that it gets only if [`Models::embed`] is asked to add them. Vectors
+    /// that earlier versions have computed lack them.
+    pub fn has_convention(&self, name: &str) -> bool {
+        self.named(name).is_ok_and(|model| model.convention.is_some())
+    }
+
     /// All models. An endpoint that has not answered yet is asked for one vector, to learn its size.
     pub async fn describe(&self) -> Vec<Description> {
         let described = self.all.iter().map(|model| async {
-            if model.kind == Kind::Text && model.size.get().is_none() {
-                let _ = model.compute(Purpose::Search, vec![Input::Text(PROBE.to_owned())]).await;
-            }
-            let (name, size) = (model.name.clone(), model.size.get().copied());
-            Description { name, kind: model.kind, size, tokens_max: model.backend.tokens_max() }
+            let is_unknown = model.kind == Kind::Text && model.size.get().is_none();
+            let error = if is_unknown { model.probe().await.err() } else { None };
+            let (name, size, tokens_max) = (model.name.clone(), model.size.get().copied(), model.backend.tokens_max());
+            Description { name, kind: model.kind, size, tokens_max, has_convention: model.convention.is_some(), error }
         });
         futures::future::join_all(described.collect::<Vec<_>>()).await
     }
 
     /// The vectors of the inputs. Cancel safe: what has not begun is not computed.
-    pub async fn embed(&self, name: &str, purpose: Purpose, inputs: Vec<Input>) -> Result<Embeddings, Error> {
+    pub async fn embed(
+        &self,
+        name: &str,
+        purpose: Purpose,
+        follows_convention: bool,
+        inputs: Vec<Input>,
+    ) -> Result<Embeddings, Error> {
         let model = self.named(name)?;
         let Some(cache) = model.cache.as_ref().filter(|_| purpose == Purpose::Search) else {
-            return model.compute(purpose, inputs).await;
+            return model.compute(purpose, follows_convention, inputs).await;
         };
         let key = |input: &Input| match input {
-            Input::Text(text) if text.len() <= CACHED_TEXT_BYTES_MAX => Some(text.clone()),
+            Input::Text(text) if text.len() <= CACHED_TEXT_BYTES_MAX => Some((text.clone(), follows_convention)),
             Input::Text(_) | Input::Image(_) => None,
         };
-        let keys: Vec<Option<String>> = inputs.iter().map(key).collect();
+        let keys: Vec<Option<CachedQuery>> = inputs.iter().map(key).collect();
         let known: Vec<Option<Vec<f32>>> = keys.iter().map(|key| cache.lock().get(key.as_ref()?).cloned()).collect();
         model.count("quiver_inference_cache_hits_total", known.iter().flatten().count() as u64);
         let unknown = inputs.into_iter().zip(&known).filter(|(_, known)| known.is_none()).map(|(input, _)| input);
-        let Embeddings { vectors, tokens } = model.compute(purpose, unknown.collect()).await?;
+        let Embeddings { vectors, tokens } = model.compute(purpose, follows_convention, unknown.collect()).await?;
         let mut computed = vectors.into_iter();
-        let vector = |(key, known): (Option<String>, Option<Vec<f32>>)| {
+        let vector = |(key, known): (Option<CachedQuery>, Option<Vec<f32>>)| {
             let keep = |vector: &Vec<f32>| drop(key.map(|key| cache.lock().put(key, vector.clone())));
             known.or_else(|| computed.next().inspect(keep))
         };
@@ -203,7 +220,7 @@ impl Models {
                 "one request can count at most {COUNTED_TEXTS_MAX} texts of up to {COUNTED_TEXT_BYTES_MAX} bytes each"
             )));
         }
-        let prefix = &model.prefixes[Purpose::Store as usize];
+        let prefix = model.prefix(Purpose::Store, true);
         let items = texts.into_iter().map(|text| Item::Count(format!("{prefix}{text}")));
         let outputs = workers[Purpose::Store as usize].run(local, items.collect()).await?;
         Ok(outputs.iter().map(|output| output.tokens).collect())
@@ -231,9 +248,9 @@ impl Backend {
     ) -> Result<Backend, String> {
         let ModelSettings { is_quantized, dimensions, .. } = *settings;
         let folder = match &settings.source {
-            Source::Endpoint { url, model, api_key } => {
+            Source::Endpoint { url, model, api_key, rerank_api } => {
                 let names = (settings.name.clone(), model.clone());
-                let endpoint = Endpoint::new(http.clone(), names, url, api_key.clone(), dimensions)?;
+                let endpoint = Endpoint::new(http.clone(), names, (url, *rerank_api), api_key.clone(), dimensions)?;
                 return Ok(Backend::Endpoint(Box::new(endpoint)));
             }
             Source::Hub { repository, revision } => {
@@ -259,38 +276,80 @@ impl Backend {
 }
 
 impl Model {
+    async fn load(
+        own: &ModelSettings,
+        settings: &Settings,
+        http: &Client,
+        workers: &Arc<[Workers; 2]>,
+        commits: &mut Commits,
+    ) -> Result<Model, String> {
+        let backend = Backend::load(own, &settings.hub, http, workers, commits).await?;
+        let model = Model::new(own, backend, settings.cached_queries);
+        model.check().await.map_err(|error| error.to_string())?;
+        if let (Some(wanted), Some(&size)) = (own.dimensions, model.size.get())
+            && size < wanted
+        {
+            return Err(format!("`dimensions` is {wanted}, but its vectors have only {size}"));
+        }
+        tracing::info!(model = own.name, kind = ?model.kind, size = model.size.get(), "serving a model");
+        Ok(model)
+    }
+
     fn new(settings: &ModelSettings, backend: Backend, cached_queries: usize) -> Model {
-        let kind = backend.local().map_or(Kind::Text, LocalModel::kind);
+        let kind = match &backend {
+            Backend::Local(model, _) => model.kind(),
+            Backend::Endpoint(endpoint) => endpoint.rerank_api.map_or(Kind::Text, |_| Kind::Reranker),
+        };
         let size = backend.local().and_then(LocalModel::size).map(OnceLock::from).unwrap_or_default();
         // The E5 models need prefixes, and say so only in prose.
         let is_e5 = matches!(&settings.source, Source::Hub { repository, .. }
             if repository.starts_with("intfloat/") && repository.contains("e5-") && !repository.contains("instruct"));
-        let prefix = |given: &Option<String>, purpose: Purpose, of_e5: &str| {
+        let prefix = |given: &Option<String>, purpose: Purpose| {
             let own = || backend.local()?.prompt(purpose);
-            given.as_deref().or_else(own).or(is_e5.then_some(of_e5)).unwrap_or_default().to_owned()
+            given.as_deref().or_else(own).or(is_e5.then_some(conventions::E5[purpose as usize])).map(str::to_owned)
         };
-        let prefixes = [
-            prefix(&settings.query_prefix, Purpose::Search, "query: "),
-            prefix(&settings.passage_prefix, Purpose::Store, "passage: "),
-        ];
+        let prefixes =
+            [prefix(&settings.query_prefix, Purpose::Search), prefix(&settings.passage_prefix, Purpose::Store)];
+        let convention = (kind == Kind::Text && prefixes == [None, None]).then(|| conventions::of(settings)).flatten();
         let cache = NonZeroUsize::new(cached_queries).map(|count| Mutex::new(LruCache::sparse(count)));
-        Model { name: settings.name.clone(), kind, size, prefixes, cache, backend }
+        let prefixes = prefixes.map(Option::unwrap_or_default);
+        Model { name: settings.name.clone(), kind, size, prefixes, convention, cache, backend }
+    }
+
+    fn prefix(&self, purpose: Purpose, follows_convention: bool) -> &str {
+        match self.convention {
+            Some(Convention::Prefixes(prefixes)) if follows_convention => prefixes[purpose as usize],
+            _ => &self.prefixes[purpose as usize],
+        }
+    }
+
+    async fn probe(&self) -> Result<(), Error> {
+        self.compute(Purpose::Search, true, vec![Input::Text(PROBE.to_owned())]).await.map(drop)
     }
 
     /// Runs a local model of texts once, so that files that do not fit together fail the start and not a request.
     async fn check(&self) -> Result<(), Error> {
         match self.backend.local().map(LocalModel::kind) {
             Some(Kind::Reranker) => self.score(PROBE, &[PROBE]).await.map(drop),
-            Some(Kind::Text) => self.compute(Purpose::Search, vec![Input::Text(PROBE.to_owned())]).await.map(drop),
+            Some(Kind::Text) => self.probe().await,
             Some(Kind::Image) | None => Ok(()),
         }
     }
 
-    async fn compute(&self, purpose: Purpose, inputs: Vec<Input>) -> Result<Embeddings, Error> {
+    async fn compute(
+        &self,
+        purpose: Purpose,
+        follows_convention: bool,
+        inputs: Vec<Input>,
+    ) -> Result<Embeddings, Error> {
         if inputs.is_empty() {
             return Ok(Embeddings::default());
         }
-        let prefix = &self.prefixes[purpose as usize];
+        let prefix = self.prefix(purpose, follows_convention);
+        let parameter = match self.convention {
+            Some(Convention::Parameter(name, values)) if follows_convention => Some((name, values[purpose as usize])),
+            _ => None,
+        };
         let content = |input| match (self.kind, input) {
             (Kind::Text, Input::Text(text)) => Ok(format!("{prefix}{}", self.beginning(&text))),
             (Kind::Image, Input::Image(image)) => Ok(image),
@@ -298,7 +357,7 @@ impl Model {
         };
         let contents: Vec<String> = inputs.into_iter().map(content).collect::<Result<_, _>>()?;
         let embeddings = match &self.backend {
-            Backend::Endpoint(endpoint) => endpoint.embed(purpose, &contents).await?,
+            Backend::Endpoint(endpoint) => endpoint.embed(purpose, &contents, parameter).await?,
             Backend::Local(model, workers) => {
                 let items = contents.into_iter().map(|content| match self.kind {
                     Kind::Image => Item::Image(content),
@@ -316,8 +375,14 @@ impl Model {
     }
 
     async fn score(&self, query: &str, passages: &[&str]) -> Result<Scores, Error> {
-        let (Kind::Reranker, Backend::Local(model, workers)) = (self.kind, &self.backend) else {
-            return Err(self.unfit());
+        let (model, workers) = match (self.kind, &self.backend) {
+            (Kind::Reranker, Backend::Local(model, workers)) => (model, workers),
+            (Kind::Reranker, Backend::Endpoint(endpoint)) => {
+                let scores = endpoint.rerank(query, passages).await?;
+                self.record(passages.len(), scores.tokens);
+                return Ok(scores);
+            }
+            _ => return Err(self.unfit()),
         };
         let query = Arc::<str>::from(self.beginning(query));
         let pairs = passages.iter().map(|passage| Item::Pair(Arc::clone(&query), self.beginning(passage).to_owned()));

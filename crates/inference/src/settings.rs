@@ -34,6 +34,8 @@ pub struct ModelSettings {
     pub query_prefix: Option<String>,
     /// The same for a text that is stored.
     pub passage_prefix: Option<String>,
+    /// Whether the server starts without this model if it cannot be loaded.
+    pub is_optional: bool,
 }
 
 /// Where a model is.
@@ -55,8 +57,29 @@ pub enum Source {
         /// What the endpoint calls the model.
         model: String,
         /// Sent as a bearer token.
-        api_key: Option<String>,
+        api_key: Option<ApiKey>,
+        /// This is set if the endpoint is a reranker, and then `url` is complete.
+        rerank_api: Option<RerankApi>,
     },
+}
+
+/// Where the key of an endpoint is.
+#[derive(Clone)]
+pub enum ApiKey {
+    /// The settings contain it.
+    Value(String),
+    /// It is in the environment variable with this name.
+    Variable(String),
+}
+
+/// The format of a reranker's requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RerankApi {
+    /// Jina, Voyage, vLLM and llama.cpp also use this format.
+    Cohere,
+    /// Hugging Face's Text Embeddings Inference.
+    Tei,
 }
 
 /// How Hugging Face is reached, and where its files are kept.

@@ -19,6 +19,7 @@ mod listen;
 mod logs;
 mod memory;
 mod metrics;
+mod remembered_models;
 mod models;
 mod node_id;
 mod open_files;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use quiver_inference::{HubSettings, Models, Settings};
+use quiver_inference::{HubSettings, ModelSettings, Models, Settings};
 use quiver_tls::{http_client, root_cause};
 
 use super::Failure;
 use super::config::Config;
+use super::remembered_models::remembered;
 use super::settings::threads;
 
 /// Until Hugging Face or an endpoint accepts a connection, and between the parts of its answer.
@@ -15,11 +16,17 @@ const READ_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn load(config: &Config) -> Result<Models, Failure> {
     let inference = &config.inference;
-    if inference.models.is_empty() {
+    let mut models = inference.models().map_err(Failure::Models)?;
+    for model in remembered(&config.storage.storage_path) {
+        if !models.iter().any(|other| other.name.eq_ignore_ascii_case(&model.name)) {
+            models.push(ModelSettings { is_optional: true, ..model });
+        }
+    }
+    if models.is_empty() {
         return Ok(Models::default());
     }
     let settings = Settings {
-        models: inference.models().map_err(Failure::Models)?,
+        models,
         threads: threads(inference.max_threads),
         queue_max: inference.max_queue,
         cached_queries: inference.cached_queries,

@@ -110,6 +110,13 @@ pub(super) async fn delete_vector(call: Call<(String, String)>) -> Envelope<Upda
     answer(call.started, UpdateOut::from(ack))
 }
 
+/// A path cannot have an empty name in it.
+pub(super) async fn delete_unnamed_vector(call: Call<String>) -> Envelope<UpdateOut> {
+    let options = call.write_options()?;
+    let ack = call.with_timeout(call.service.delete_vector(&call.path, String::new(), options)).await??;
+    answer(call.started, UpdateOut::from(ack))
+}
+
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct AliasActions {
     actions: Vec<Action>,

@@ -24,6 +24,12 @@ struct ModelOut {
     size: Option<usize>,
     /// The maximum number of tokens that the model reads from a text, if known. The rest is ignored.
     max_tokens: Option<usize>,
+    /// True if the model expects prefixes or parameters that it gets only for the vectors in a collection's `metadata.inference_prefixes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    needs_prefixes: Option<bool>,
+    /// Why the size of an endpoint's vectors is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -36,13 +42,14 @@ enum KindOut {
 }
 
 pub(super) async fn list(call: Call<()>) -> Envelope<ModelsOut> {
-    let shown = |Description { name, kind, size, tokens_max }| {
+    let shown = |Description { name, kind, size, tokens_max, has_convention, error }| {
         let kind = match kind {
             Kind::Text => KindOut::Text,
             Kind::Image => KindOut::Image,
             Kind::Reranker => KindOut::Reranker,
         };
-        ModelOut { name, kind, size, max_tokens: tokens_max }
+        let (needs_prefixes, error) = (has_convention.then_some(true), error.map(|error| error.to_string()));
+        ModelOut { name, kind, size, max_tokens: tokens_max, needs_prefixes, error }
     };
     call.answer(ModelsOut { models: call.service.models().await.into_iter().map(shown).collect() })
 }

@@ -213,6 +213,15 @@ fn collection_operations() -> Vec<Operation> {
         )
         .grpc("/qdrant.Points/DeleteVectorName")
         .query(WRITE),
+        Operation::new(
+            WriteCollection,
+            DELETE,
+            "/collections/{name}/unnamed-vector",
+            "delete_unnamed_vector",
+            "Drop the vector that has no name",
+            collections::delete_unnamed_vector,
+        )
+        .query(WRITE),
     ]
 }
 

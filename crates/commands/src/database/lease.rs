@@ -75,13 +75,18 @@ impl Lease {
 
     fn start(&self, running: &File, needs: Needs) -> io::Result<()> {
         let mut inference = Inference::read(&self.directory)?;
+        inference.check_trust(&self.directory)?;
         let has_remembered = !inference.models.is_empty();
         let added = needs.model.filter(|model| !inference.has(model));
         inference.models.extend(added.map(Into::into));
         let request = Request {
             program: env::current_exe()?,
             version: concat!("quiver ", env!("CARGO_PKG_VERSION")).to_owned(),
-            settings: if inference.models.is_empty() { json!({}) } else { json!({ "inference": inference }) },
+            settings: if inference.models.is_empty() {
+                json!({})
+            } else {
+                json!({ "inference": { "models": inference.models } })
+            },
         };
         match self.supervise(running, &request)? {
             Some(why) if has_remembered => {
@@ -89,7 +94,9 @@ impl Lease {
             }
             Some(why) => Err(io::Error::other(why)),
             // The server has loaded the model, so a mistyped name is never remembered.
-            None if added.is_some() && needs.access == Access::Write => inference.write(&self.directory),
+            None if added.is_some() && matches!(needs.access, Access::Write | Access::Change) => {
+                inference.write(&self.directory)
+            }
             None => Ok(()),
         }
     }

@@ -47,6 +47,8 @@ pub(crate) enum Access {
     Read,
     /// A missing database is created, and the model is remembered.
     Write,
+    /// The database must exist, and the model is remembered.
+    Change,
     /// A temporary database stands in for a missing one.
     DryRun,
 }
@@ -69,7 +71,9 @@ impl Target {
             _ if path.to_string_lossy().contains("://") => return Err(unusable("it is a URL; pass it with `--url`")),
             _ if is_database(path) => Some(path.as_path()),
             _ if has_files => return Err(unusable("it has files but no Quiver database; name another directory")),
-            Access::Read => return Err(unusable("there is no such database; `quiver import` creates one")),
+            Access::Read | Access::Change => {
+                return Err(unusable("there is no such database; `quiver import` creates one"));
+            }
             Access::Write => Some(path.as_path()),
             Access::DryRun => None,
         };

@@ -153,6 +153,8 @@ impl Supervisor<'_> {
 
         let (mut command, log) = (Command::new(&request.program), open(&self.private(LOG))?);
         command.args(["serve", "--config"]).arg(self.private(SETTINGS));
+        // The server must not add the remembered models by itself.
+        command.env("QUIVER_SUPERVISED", "1");
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         // SAFETY: both calls may be made between fork and exec. They make the server end with its supervisor.
         unsafe {

@@ -1,6 +1,5 @@
 //! Templates: bodies of `points/query` with placeholders for the members of a query.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use serde_json::{Map, Value, json};
@@ -8,6 +7,8 @@ use serde_json::{Map, Value, json};
 use super::Flags;
 use super::files::{self, Query};
 use crate::client::Client;
+use crate::export::settings::{Settings, Standby};
+use crate::transfer::schema::{self, Schema};
 use crate::{Failure, models};
 
 /// The points that words and dense vectors each bring into a fusion, and its constant: as in the server's own hybrid search.
@@ -59,14 +60,14 @@ pub(super) fn chosen(flags: &Flags, client: &Client) -> Result<Vec<Template>, Fa
     let built_in = built_in(flags, client)?;
     let mut bodies = Vec::new();
     for argument in &flags.template {
-        bodies.push(match built_in.get(argument.as_str()) {
-            Some(body) => (argument.clone(), body.clone()),
+        bodies.push(match built_in.iter().find(|(name, _)| name == argument) {
+            Some(template) => template.clone(),
             None if BUILT_IN.contains(&argument.as_str()) => return Err(lacking(argument, flags)),
             None => own(argument)?,
         });
     }
     if bodies.is_empty() {
-        bodies.extend(BUILT_IN.iter().filter_map(|name| Some((name.to_string(), built_in.get(name)?.clone()))));
+        bodies = built_in;
     }
     if bodies.is_empty() {
         return Err(lacking("words", flags));
@@ -110,14 +111,16 @@ fn own(argument: &str) -> Result<(String, Value), Failure> {
     Ok((name, body))
 }
 
-fn built_in(flags: &Flags, client: &Client) -> Result<BTreeMap<&'static str, Value>, Failure> {
-    let info: Value = client.answer(client.http.get(client.at_collection(&flags.collection, "")))?;
-    let config = &info["config"];
+fn built_in(flags: &Flags, client: &Client) -> Result<Vec<(String, Value)>, Failure> {
+    let settings = Settings::of(&Schema::from_info(&schema::info(client, &flags.collection)?)?)?;
+    let is_sparse = |vector: &str| settings.sparse_vectors.contains_key(vector);
+    let by = |vector: &str, model: &str| json!({ "query": { "text": "{{text}}", "model": model }, "using": vector });
     let search = |sparse: bool| {
-        let mut models = config["metadata"]["inference_models"].as_object()?.iter();
-        let (vector, model) =
-            models.find(|(name, _)| config["params"]["sparse_vectors"][name].is_object() == sparse)?;
-        Some(json!({ "query": { "text": "{{text}}", "model": model }, "using": vector }))
+        settings
+            .models()
+            .iter()
+            .find(|(vector, _)| is_sparse(vector) == sparse)
+            .map(|(vector, model)| by(vector, model))
     };
     let limited = |level: &Value, limit: usize| {
         let mut level = level.clone();
@@ -125,10 +128,22 @@ fn built_in(flags: &Flags, client: &Client) -> Result<BTreeMap<&'static str, Val
         level
     };
     let (words, dense) = (search(true), search(false));
-    let both = words.as_ref().zip(dense.as_ref()).map(|(words, dense)| {
+    let fused = |words: &Value, dense: &Value| {
         let prefetch = [words, dense].map(|level| limited(level, PREFETCHED.max(flags.at.get())));
         json!({ "prefetch": prefetch, "query": { "rrf": { "k": RRF_K } } })
-    });
+    };
+    let both = words.as_ref().zip(dense.as_ref()).map(|(words, dense)| fused(words, dense));
+    let (mut on_standby, offered) = (Vec::new(), models::of_kind(client, "text")?);
+    for (vector, Standby { model, .. }) in settings.standby() {
+        if settings.has_vector(&vector) && models::choose(&offered, Some(&model)).is_ok() {
+            let alone = by(&vector, &model);
+            let (kind, hybrid) = match is_sparse(&vector) {
+                true => ("words", dense.as_ref().map(|dense| fused(&alone, dense))),
+                false => ("dense", words.as_ref().map(|words| fused(words, &alone))),
+            };
+            on_standby.extend([(format!("{kind}:{vector}"), Some(alone)), (format!("both:{vector}"), hybrid)]);
+        }
+    }
     let candidates = both.as_ref().or(dense.as_ref()).or(words.as_ref());
     let reranked = candidates.zip(reranker(flags, client)?).map(|(candidates, model)| {
         let mut options = json!({ "timeout_ms": 60_000 });
@@ -138,7 +153,7 @@ fn built_in(flags: &Flags, client: &Client) -> Result<BTreeMap<&'static str, Val
         let query = json!({ "text": "{{text}}", "model": model, "options": options });
         json!({ "prefetch": limited(candidates, flags.candidates.get()), "query": query })
     });
-    let bodies = BUILT_IN.into_iter().zip([words, dense, both, reranked]);
+    let bodies = BUILT_IN.map(str::to_owned).into_iter().zip([words, dense, both, reranked]).chain(on_standby);
     Ok(bodies.filter_map(|(name, body)| Some((name, body?))).collect())
 }
 

@@ -3,12 +3,31 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
 use crate::client::Client;
 use crate::transfer::schema::{self, Schema};
+
+/// The members of a collection's metadata that the server reads. docs/embed.md describes them.
+pub(crate) const MODELS: &str = "inference_models";
+pub(crate) const OPTIONS: &str = "inference_options";
+pub(crate) const PREFIXES: &str = "inference_prefixes";
+pub(crate) const STANDBY: &str = "inference_standby";
+/// The member that has the payload fields of each vector that `quiver embed` has not computed from `text`.
+pub(crate) const FIELDS: &str = "embedded_fields";
+
+/// A vector that writes keep up to date, but that a plain text does not search.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Standby {
+    pub(crate) model: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) replaced_by: Option<String>,
+}
 
 /// A collection's vectors, metadata and payload indexes. It is a typed view of a part of a [`Schema`].
 #[derive(Default, Deserialize)]
@@ -57,8 +76,32 @@ impl Settings {
     pub(crate) fn models(&self) -> BTreeMap<String, String> {
         let vectors =
             self.dense().into_iter().map(|(name, _)| name).chain(self.sparse_vectors.keys().map(String::as_str));
-        let model = |vector: &str| self.metadata.get("inference_models")?[vector].as_str();
+        let model = |vector: &str| self.metadata.get(MODELS)?[vector].as_str();
         vectors.filter_map(|vector| Some((vector.to_owned(), model(vector)?.to_owned()))).collect()
+    }
+
+    /// Returns the entries of standby vectors. Those of replaced vectors remain after these are dropped.
+    pub(crate) fn standby(&self) -> BTreeMap<String, Standby> {
+        let (all, searched) = (self.metadata.get(STANDBY).and_then(Value::as_object), self.models());
+        let entries = all.into_iter().flatten().filter(|(name, _)| !searched.contains_key(*name));
+        entries.filter_map(|(name, entry)| Some((name.clone(), Standby::deserialize(entry).ok()?))).collect()
+    }
+
+    /// Returns the payload fields whose text a vector is computed from.
+    pub(crate) fn text_fields(&self, vector: &str) -> Vec<String> {
+        let recorded = self.metadata.get(FIELDS).and_then(|all| Vec::deserialize(&all[vector]).ok());
+        recorded.unwrap_or_else(|| vec!["text".to_owned()])
+    }
+
+    pub(crate) fn has_vector(&self, name: &str) -> bool {
+        self.dense_params(name).is_some() || self.sparse_vectors.contains_key(name)
+    }
+
+    pub(crate) fn dense_params(&self, name: &str) -> Option<&Map<String, Value>> {
+        match self.vectors.get("size").is_some_and(Value::is_number) {
+            true => name.is_empty().then_some(&self.vectors),
+            false => self.vectors.get(name)?.as_object(),
+        }
     }
 
     /// The name of each vector that is not sparse, and whether it is a multivector.

@@ -7,19 +7,22 @@ use serde_json::{Map, Value, json};
 use super::draft::Draft;
 use super::files::File;
 use super::fit::Window;
+use super::flags::DEFAULT_PASSAGE_CHARS;
 use super::format::Format;
 use super::input::{Input, Stop};
 use super::sample::Languages;
+use super::stamps::fingerprint;
 use super::{Flags, words};
 use crate::client::Client;
-use crate::export::settings::Settings;
+use crate::embed::Say;
+use crate::export::settings::{MODELS, OPTIONS, Settings};
 use crate::models::{self, BM25, Model, is_bm25};
-use crate::{Failure, language, matrices};
+use crate::{Failure, embed, language, matrices};
 
-/// The members of a collection's metadata with the model of each vector, its options, and the settings of imports.
-const MODELS: &str = "inference_models";
-const OPTIONS: &str = "inference_options";
+/// The member of a collection's metadata with the settings of imports.
 const IMPORT: &str = "import";
+/// The setting with the models that the digests in stamps are computed for, once the collection has changed its models.
+const DIGEST_MODELS: &str = "digest_models";
 /// The server takes no more in the options of BM25.
 const LANGUAGES_MAX: usize = 8;
 /// About this many characters make one token of a model.
@@ -32,13 +35,15 @@ const SPARSE: &str = "sparse";
 
 /// What an import has to know of a collection.
 pub(super) struct Collection {
-    dense: Vec<String>,
-    sparse: Vec<String>,
+    vector_count: usize,
+    /// The names that a row's dense vector and its sparse vector get if they have none.
+    bare_names: [String; 2],
     pub(super) has_shard_keys: bool,
     /// The model of each vector that has one.
     models: BTreeMap<String, String>,
+    digest_models: Option<BTreeMap<String, String>>,
     /// The options that the server applies to the stored texts of each vector.
-    pub(super) options: Map<String, Value>,
+    options: Map<String, Value>,
     /// The window of the model that reads the fewest tokens, and the name of its vector.
     window: Option<(String, Window)>,
     /// Its models that are known to work.
@@ -49,17 +54,31 @@ pub(super) struct Collection {
 
 impl Collection {
     /// Returns `None` if it does not exist. If it is searched only by words, it gets a vector for `--model`.
-    pub(super) fn find(client: &Client, flags: &Flags) -> Result<Option<Collection>, Failure> {
+    pub(super) fn find(client: &Client, flags: &Flags, say: Say) -> Result<Option<Collection>, Failure> {
         let Some(mut settings) = Settings::find(client, &flags.collection)? else { return Ok(None) };
         check_language(&settings, flags)?;
         let (name, offered, mut notes) = (&flags.collection, models::of_kind(client, "text")?, Vec::new());
-        if settings.vectors.is_empty() && settings.models().values().any(|model| is_bm25(model)) {
+        if flags.shard_key.is_some() && !settings.has_shard_keys() {
+            return Err(Failure::Refused(format!("`{name}` has no custom sharding; leave out `--shard-key`")));
+        }
+        let standby = settings.standby();
+        let lacks_dense = settings.dense().iter().all(|(vector, _)| {
+            standby.get(*vector).is_some_and(|entry| entry.replaces.is_none() && entry.replaced_by.is_none())
+        });
+        if lacks_dense && settings.models().values().any(|model| is_bm25(model)) {
             let wanted = flags.model.as_deref();
             let lacking = |why| format!("`{name}` has no vector for `{}`, and {why}", wanted.unwrap_or_default());
-            match text_model(&offered, wanted).map_err(lacking).map_err(Failure::Refused)? {
-                Some(model) if wanted.is_some() => notes.push(add_model(client, flags, &mut settings, model)?),
+            match models::choose(&offered, wanted).map_err(lacking).map_err(Failure::Refused)? {
+                Some(model) if wanted.is_some() && flags.dry_run => {
+                    insert_dense(&mut settings, model)?;
+                    notes.push(format!("the stored texts would be embedded with `{}`", model.name));
+                }
+                Some(model) if wanted.is_some() => {
+                    embed::complete(client, name, &model.name, false, say)?;
+                    settings = Settings::find(client, name)?.unwrap_or(settings);
+                }
                 Some(Model { name: model, .. }) => notes.push(format!(
-                    "`{name}` is searched only by words; to search by meaning too, import again with `--model {model}`"
+                    "`{name}` is searched only by words; to search by meaning too, run `quiver embed {name} --model {model}`"
                 )),
                 None => {}
             }
@@ -83,17 +102,17 @@ impl Collection {
         detect: impl FnOnce() -> Languages,
     ) -> Result<Collection, Failure> {
         let (offered, mut notes) = (models::of_kind(client, "text")?, Vec::new());
-        let settings = if first.vectors.is_empty() && !first.is_whole {
-            let model = text_model(&offered, flags.model.as_deref()).map_err(Failure::Refused)?;
+        let mut settings = if first.vectors.is_empty() && !first.is_whole {
+            let model = models::choose(&offered, flags.model.as_deref()).map_err(Failure::Refused)?;
             let is_detected = flags.language.is_empty();
             let given = Languages { frequent: flags.language.clone(), rare: Vec::new() };
             let languages = if is_detected { detect() } else { given };
             notes.push(words::describe(&languages, is_detected));
             for_text(flags, model, &languages)?
         } else {
-            let sharding_method = first.shard_key.as_ref().map(|_| "custom".to_owned());
-            Settings { sharding_method, ..for_vectors(&first.vectors, &distance(flags, file)) }
+            for_vectors(&first.vectors, &distance(flags, file))
         };
+        settings.sharding_method = first.shard_key.as_ref().or(flags.shard_key.as_ref()).map(|_| "custom".to_owned());
         check_language(&settings, flags)?;
         if !flags.dry_run {
             settings.create(client, &flags.collection)?;
@@ -110,9 +129,10 @@ impl Collection {
     ) -> Result<Collection, Failure> {
         let dense: Vec<String> = settings.dense().into_iter().map(|(name, _)| name.to_owned()).collect();
         let mut models = settings.models();
-        let is_new = |model: &&String| {
-            !models.values().any(|known| known.eq_ignore_ascii_case(model) || is_bm25(known) && is_bm25(model))
-        };
+        // A script that names the old model keeps working after a switch.
+        let standby = settings.standby();
+        let replaced = standby.values().filter(|entry| entry.replaced_by.is_some()).map(|entry| &entry.model);
+        let is_new = |model: &&String| !models.values().chain(replaced).any(|known| models::are_same(known, model));
         if let Some(model) = flags.model.as_ref().filter(is_new) {
             match dense.as_slice() {
                 [only] if !models.contains_key(only) => models.insert(only.clone(), model.clone()),
@@ -120,7 +140,7 @@ impl Collection {
                     let (name, models) = (&flags.collection, json!(models));
                     let why = format!("`{name}` has no vector for `{model}`: its models are {models}");
                     return Err(Failure::Refused(format!(
-                        "{why}; leave out `--model`, or import into a new collection"
+                        "{why}; leave out `--model`, or change the model with `quiver embed {name} --model {model}`"
                     )));
                 }
             };
@@ -141,10 +161,21 @@ impl Collection {
         }
         let mut options = settings.metadata.get(OPTIONS).and_then(Value::as_object).cloned().unwrap_or_default();
         options.values_mut().filter_map(Value::as_object_mut).for_each(|options| _ = options.remove("fuzzy"));
-        let sparse = settings.sparse_vectors.keys().cloned().collect();
+        let sparse: Vec<String> =
+            settings.sparse_vectors.keys().filter(|name| !embed::is_source_vector(name)).cloned().collect();
+        let bare_name = |names: &[String]| {
+            let own: Vec<_> =
+                names.iter().filter(|name| !models.contains_key(*name) && !standby.contains_key(*name)).collect();
+            match (names, own.as_slice()) {
+                ([only], _) | (_, &[only]) => only.clone(),
+                _ => String::new(),
+            }
+        };
+        let digest_models = settings.metadata.get(IMPORT).map(|import| import[DIGEST_MODELS].clone());
         Ok(Collection {
-            dense,
-            sparse,
+            vector_count: dense.len() + sparse.len(),
+            bare_names: [bare_name(&dense), bare_name(&sparse)],
+            digest_models: digest_models.and_then(|models| serde_json::from_value(models).ok()),
             has_shard_keys: settings.has_shard_keys(),
             models,
             options,
@@ -155,7 +186,7 @@ impl Collection {
     }
 
     pub(super) fn vector_count(&self) -> usize {
-        self.dense.len() + self.sparse.len()
+        self.vector_count
     }
 
     pub(super) fn window(&self) -> Option<&Window> {
@@ -183,36 +214,80 @@ impl Collection {
         self.models.values().any(|model| !is_bm25(model))
     }
 
-    /// The point's own vectors, and its text for each model whose vector it does not have.
-    pub(super) fn vectors(&self, draft: &mut Draft, file: &File) -> Result<Map<String, Value>, String> {
-        let mut vectors = std::mem::take(&mut draft.vectors);
-        if let Some(bare) = vectors.remove("") {
-            let name = match if bare.is_object() { self.sparse.as_slice() } else { self.dense.as_slice() } {
-                [only] => only.clone(),
-                _ => String::new(),
-            };
-            vectors.insert(name, bare);
+    /// Embeds what this import has written without a vector that the collection has got meanwhile. The server does that by itself only
+    /// for a vector that has replaced another one.
+    pub(super) fn catch_up(&self, client: &Client, flags: &Flags, say: Say) -> Result<(), Failure> {
+        let Some(now) = Settings::find(client, &flags.collection)? else { return Ok(()) };
+        let successors: Vec<String> = now.standby().into_values().filter_map(|entry| entry.replaced_by).collect();
+        let mut added =
+            now.models().into_iter().filter(|(name, _)| !self.models.contains_key(name) && !successors.contains(name));
+        added.try_for_each(|(_, model)| embed::complete(client, &flags.collection, &model, true, say))
+    }
+
+    /// Whether the digest of the vectors changes with all of their inputs. If it does not, any change of the payload may concern them.
+    pub(super) fn has_complete_digests(&self) -> bool {
+        self.digest_models
+            .as_ref()
+            .is_none_or(|models| models.values().any(|model| is_bm25(model)) || !self.takes_text())
+    }
+
+    /// Returns the point's own vectors with its text for each model whose vector it does not have, and a digest of these.
+    pub(super) fn vectors(&self, draft: &mut Draft, file: &File) -> Result<(Map<String, Value>, String), String> {
+        let mut own = std::mem::take(&mut draft.vectors);
+        if let Some(bare) = own.remove("") {
+            own.insert(self.bare_names[usize::from(bare.is_object())].clone(), bare);
         }
-        if draft.has_text() {
-            for (name, model) in &self.models {
-                let (text, options) = if is_bm25(model) && self.options.contains_key(name) {
-                    (draft.searchable(file), None)
-                } else {
-                    let is_weighed = model.eq_ignore_ascii_case(BM25);
-                    (draft.embedded(), is_weighed.then(|| json!({ "avg_len": words::PASSAGE_TOKENS })))
-                };
-                let has_keywords = is_bm25(model) && !draft.keywords.is_empty();
-                let text = if has_keywords { format!("{text}\n{}", draft.keywords) } else { text };
-                vectors.entry(name).or_insert_with(|| json!({ "text": text, "model": model, "options": options }));
-            }
+        if draft.is_whole {
+            return Ok((own, String::new()));
         }
-        if vectors.is_empty() && !draft.is_whole {
+        let digest = |vectors: &Map<String, Value>, options: &Map<String, Value>| {
+            if options.is_empty() { fingerprint(vectors).0 } else { fingerprint(&(vectors, options)).0 }
+        };
+        let of_earlier_models = self.digest_models.as_ref().map(|models| {
+            let mut options = self.options.clone();
+            options.retain(|name, _| models.contains_key(name));
+            let vectors = self.with_texts(own.clone(), models, draft, file);
+            // A collection that had no model still needs digests that tell texts apart.
+            if vectors.is_empty() { fingerprint(&draft.embedded()).0 } else { digest(&vectors, &options) }
+        });
+        let vectors = self.with_texts(own, &self.models, draft, file);
+        if vectors.is_empty() {
             return Err(
                 "the collection has no model for text; specify one with `--model`, or use a new collection".to_owned()
             );
         }
-        Ok(vectors)
+        let digest = of_earlier_models.unwrap_or_else(|| digest(&vectors, &self.options));
+        Ok((vectors, digest))
     }
+
+    fn with_texts(
+        &self,
+        mut vectors: Map<String, Value>,
+        models: &BTreeMap<String, String>,
+        draft: &Draft,
+        file: &File,
+    ) -> Map<String, Value> {
+        for (name, model) in models.iter().filter(|_| draft.has_text()) {
+            let (text, options) = if is_bm25(model) && self.options.contains_key(name) {
+                (draft.searchable(file), None)
+            } else {
+                let is_weighed = model.eq_ignore_ascii_case(BM25);
+                (draft.embedded(), is_weighed.then(|| json!({ "avg_len": words::PASSAGE_TOKENS })))
+            };
+            let has_keywords = is_bm25(model) && !draft.keywords.is_empty();
+            let text = if has_keywords { format!("{text}\n{}", draft.keywords) } else { text };
+            vectors.entry(name).or_insert_with(|| json!({ "text": text, "model": model, "options": options }));
+        }
+        vectors
+    }
+}
+
+/// Returns the member of the metadata that keeps the digests in stamps valid when the models change, so that the next import does not
+/// embed everything again.
+pub(crate) fn keep_digests(settings: &Settings) -> Option<(String, Value)> {
+    let mut import = settings.metadata.get(IMPORT).map_or(Some(Map::new()), |import| import.as_object().cloned())?;
+    import.entry(DIGEST_MODELS).or_insert_with(|| json!(settings.models()));
+    Some((IMPORT.to_owned(), import.into()))
 }
 
 /// Stored words and queries must have the same stemmers, so `--language` cannot change them.
@@ -234,13 +309,16 @@ fn check_language(settings: &Settings, flags: &Flags) -> Result<(), Failure> {
     }
     let own = own.join(", ");
     Err(Failure::Refused(format!(
-        "`{name}` is set up for {own}; leave out `--language`, or import into a new collection"
+        "`{name}` is set up for {own}; leave out `--language`, or change it with `quiver embed {name} --model bm25 --language LANGUAGES`"
     )))
 }
 
 fn for_text(flags: &Flags, model: Option<&Model>, languages: &Languages) -> Result<Settings, Failure> {
     let readable = model.and_then(|model| model.max_tokens?.checked_mul(CHARS_PER_TOKEN)).unwrap_or(usize::MAX);
-    let options = words::options(&languages.frequent, readable.min(flags.passage_chars as usize));
+    let options = words::options(
+        &languages.frequent,
+        readable.min(flags.passage_chars.unwrap_or(DEFAULT_PASSAGE_CHARS) as usize),
+    );
     let mut settings = Settings { indexes: words::indexes(languages), ..Settings::default() };
     settings.sparse_vectors.insert(WORDS.to_owned(), json!({ "modifier": "idf" }));
     settings.metadata.extend([
@@ -254,43 +332,10 @@ fn for_text(flags: &Flags, model: Option<&Model>, languages: &Languages) -> Resu
     Ok(settings)
 }
 
-fn insert_dense(settings: &mut Settings, Model { name, size, .. }: &Model) -> Result<(), Failure> {
-    let unknown = format!("the server does not know the size of `{name}`'s vectors; create the collection first");
-    let size = size.ok_or(Failure::Refused(unknown))?;
-    settings.vectors.insert(DENSE.to_owned(), json!({ "size": size, "distance": "Cosine" }));
-    settings.metadata[MODELS][DENSE] = json!(name);
+fn insert_dense(settings: &mut Settings, model: &Model) -> Result<(), Failure> {
+    settings.vectors.insert(DENSE.to_owned(), json!({ "size": model.known_size()?, "distance": "Cosine" }));
+    settings.metadata[MODELS][DENSE] = json!(model.name);
     Ok(())
-}
-
-/// Adds a dense vector to an existing collection, and returns a note about it.
-fn add_model(client: &Client, flags: &Flags, settings: &mut Settings, model: &Model) -> Result<String, Failure> {
-    insert_dense(settings, model)?;
-    let url = |part: &str| client.at_collection(&flags.collection, part);
-    if !flags.dry_run {
-        // A model without its vector is ignored, so an import that ends between these calls can be repeated.
-        client
-            .response(client.http.patch(url("")).json(&json!({ "metadata": { MODELS: settings.metadata[MODELS] } })))?;
-        let vector = url(&format!("vectors/{DENSE}")) + "?wait=true";
-        client.response(client.http.put(vector).json(&json!({ "dense": settings.vectors[DENSE] })))?;
-    }
-    let (model, is) = (&model.name, if flags.dry_run { "would be" } else { "is" });
-    Ok(format!(
-        "the vector `{DENSE}` {is} added for `{model}`; points from other paths get it when you import those again"
-    ))
-}
-
-/// The wanted model, or else the server's first one for text.
-fn text_model<'a>(offered: &'a [Model], wanted: Option<&str>) -> Result<Option<&'a Model>, String> {
-    let names = json!(offered.iter().map(|model| &model.name).collect::<Vec<_>>());
-    match wanted {
-        None => Ok(offered.first()),
-        Some(name) if is_bm25(name) => Ok(None),
-        Some(name) => offered
-            .iter()
-            .find(|model| model.name.eq_ignore_ascii_case(name))
-            .map(Some)
-            .ok_or_else(|| format!("the server's models for text are {names}; start it with `--model {name}`")),
-    }
 }
 
 fn for_vectors(vectors: &Map<String, Value>, distance: &Value) -> Settings {

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::mem;
+use std::path::Path;
 
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -13,6 +14,9 @@ use super::input::Place;
 use super::passages::{Passage, Splitter, normalized};
 use super::{Flags, record};
 use crate::points::PointId;
+
+/// The column in which a row from another database has its ID there. No file has such a name.
+pub(super) const ID_IN_DUMP: &str = "\0id";
 
 /// A point before the collection has told which vectors it has.
 pub(super) struct Draft {
@@ -72,17 +76,14 @@ impl Draft {
 
     /// The text to embed. A passage often says what it is about only in its heading.
     pub(super) fn embedded(&self) -> String {
-        format!("{}\n{}", self.embedded_heading, self.passage.text).trim_start().to_owned()
+        embedded(&self.embedded_heading, &self.passage.text)
     }
 
     /// The text for BM25, with the name of the file and the title of the document.
     pub(super) fn searchable(&self, file: &File) -> String {
-        let Passage { heading, text, .. } = &self.passage;
         // A row with its own ID keeps its vectors when it moves to another file.
-        let name = file.source.key.file_stem().filter(|_| !self.has_own_id).unwrap_or_default().to_string_lossy();
-        let title = self.payload.get("title").or_else(|| self.payload.get("front_matter")?.get("title"));
-        let title = title.map(words).filter(|title| !heading.contains(title)).unwrap_or_default();
-        format!("{name}\n{title}\n{heading}\n{text}")
+        let path = Some(file.source.key.as_path()).filter(|_| !self.has_own_id);
+        searchable(path, &self.payload, &self.passage.heading, &self.passage.text)
     }
 
     /// A row with an ID or a vector has to stay one point.
@@ -108,6 +109,17 @@ impl Draft {
     }
 }
 
+pub(super) fn embedded(heading: &str, text: &str) -> String {
+    format!("{heading}\n{text}").trim_start().to_owned()
+}
+
+pub(super) fn searchable(file: Option<&Path>, payload: &Map<String, Value>, heading: &str, text: &str) -> String {
+    let name = file.and_then(Path::file_stem).unwrap_or_default().to_string_lossy();
+    let title = payload.get("title").or_else(|| payload.get("front_matter")?.get("title"));
+    let title = title.map(words).filter(|title| !heading.contains(title)).unwrap_or_default();
+    format!("{name}\n{title}\n{heading}\n{text}")
+}
+
 /// Why a row is not taken.
 pub(super) enum Rejection {
     /// It was understood, and has nothing to store.
@@ -120,6 +132,7 @@ pub(super) enum Rejection {
 pub(super) struct Drafter<'a> {
     flags: &'a Flags,
     file: &'a File,
+    chars_max: usize,
     /// The payload fields of the current document.
     pub(super) fields: Map<String, Value>,
     /// How often each content has occurred, so that equal ones get ids of their own.
@@ -127,8 +140,8 @@ pub(super) struct Drafter<'a> {
 }
 
 impl<'a> Drafter<'a> {
-    pub(super) fn new(flags: &'a Flags, file: &'a File) -> Drafter<'a> {
-        Drafter { flags, file, fields: Map::new(), occurrences: HashMap::new() }
+    pub(super) fn new(flags: &'a Flags, file: &'a File, chars_max: usize) -> Drafter<'a> {
+        Drafter { flags, file, chars_max, fields: Map::new(), occurrences: HashMap::new() }
     }
 
     pub(super) fn passage(&mut self, passage: Passage) -> Draft {
@@ -146,6 +159,7 @@ impl<'a> Drafter<'a> {
             let draft = Draft::new(id, of_row(String::new(), String::new()), payload.unwrap_or_default(), vectors);
             return Ok(vec![Draft { has_own_id: true, is_whole: true, lacks_payload, shard_key, ..draft }]);
         }
+        let id_in_dump = row.remove(ID_IN_DUMP).filter(|_| self.flags.id.is_none());
         let columns = row.keys().map(String::as_str);
         let roles = self.flags.roles(columns.clone());
         if let Some(why) = self.flags.lacking(&roles, columns) {
@@ -153,7 +167,7 @@ impl<'a> Drafter<'a> {
         }
         let vectors = vectors(roles.vector.and_then(|column| row.remove(&column)).unwrap_or_default())?;
         let heading = roles.heading.as_ref().map(|column| words(&row[column])).unwrap_or_default();
-        let id = roles.id.map(|column| row[&column].clone());
+        let id = roles.id.map(|column| row[&column].clone()).or(id_in_dump);
         let texts = roles.texts.iter().filter_map(|column| row.remove(column)).map(|value| words(&value));
         let mut text = texts.filter(|text| !text.is_empty()).collect::<Vec<_>>().join("\n\n");
         // The reader of spreadsheets adds the name of the sheet as this column.
@@ -190,7 +204,7 @@ impl<'a> Drafter<'a> {
         if id.is_some() || !vectors.is_empty() {
             return Ok(vec![described(self.draft(id, of_row(heading, text), vectors, row))]);
         }
-        let mut splitter = Splitter::new(self.flags.passage_chars as usize);
+        let mut splitter = Splitter::new(self.chars_max);
         let passages = splitter.push(place, &heading, &text).into_iter().chain(splitter.finish());
         let drafts = passages.map(|part| self.draft(None, of_row(part.heading, part.text), Map::new(), row.clone()));
         Ok(drafts.map(described).collect())
@@ -234,7 +248,7 @@ pub(super) fn uuid_of(bytes: [u8; 16]) -> PointId {
 }
 
 /// The first half of the SHA-256 of some texts.
-pub(super) fn digest(parts: &[&str]) -> [u8; 16] {
+pub(crate) fn digest(parts: &[&str]) -> [u8; 16] {
     let mut hasher = Sha256::new();
     for part in parts {
         hasher.update((part.len() as u64).to_le_bytes());

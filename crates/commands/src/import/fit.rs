@@ -1,16 +1,10 @@
 //! Divides passages until the embedding model reads all of each. The server counts the tokens.
 
-use serde::Deserialize;
-use serde_json::json;
-
 use super::draft::Draft;
 use crate::Failure;
 use crate::client::Client;
-use crate::points::retrying;
+use crate::models::count_tokens;
 
-const TEXTS_PER_CALL: usize = 1000;
-/// No text with more bytes than this for each token of the model fits, so the rest is not sent to be counted.
-const BYTES_PER_TOKEN_MAX: usize = 64;
 /// A part may be this much longer than an even share, so that it can end with a sentence.
 const SLACK: f64 = 1.3;
 
@@ -85,23 +79,6 @@ impl Window {
     }
 
     fn count(&self, client: &Client, texts: impl Iterator<Item = String>) -> Result<Vec<usize>, Failure> {
-        #[derive(Deserialize)]
-        struct Counted {
-            tokens: Vec<usize>,
-        }
-        let bytes_max = self.tokens.saturating_mul(BYTES_PER_TOKEN_MAX);
-        let (texts, mut counts) = (texts.collect::<Vec<_>>(), Vec::new());
-        for texts in texts.chunks(TEXTS_PER_CALL) {
-            let sent: Vec<&str> = texts.iter().map(|text| &text[..text.floor_char_boundary(bytes_max)]).collect();
-            let body = json!({ "model": self.model, "texts": sent });
-            let Counted { tokens } =
-                retrying(|| client.answer(client.http.post(client.at("models/tokens")).json(&body)))?;
-            if tokens.len() != texts.len() {
-                return Err(Failure::Unavailable("the server did not count the tokens of every text".to_owned()));
-            }
-            let at_least = texts.iter().map(|text| text.len().div_ceil(BYTES_PER_TOKEN_MAX));
-            counts.extend(tokens.into_iter().zip(at_least).map(|(counted, at_least)| counted.max(at_least)));
-        }
-        Ok(counts)
+        count_tokens(client, &self.model, self.tokens, &texts.collect::<Vec<_>>())
     }
 }

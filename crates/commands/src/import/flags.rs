@@ -3,14 +3,18 @@
 use std::path::PathBuf;
 
 use encoding_rs::Encoding;
+use serde_json::{Map, Value};
 
 use super::format::Format;
+use super::stamps::{SEQUENCE, STAMP};
 use crate::database::Target;
 
 /// The columns that count as the text, the heading and the vector unless a flag names one, the best first.
 const TEXT_COLUMNS: [&str; 7] = ["text", "content", "page_content", "body", "passage", "abstract", "description"];
 const HEADING_COLUMNS: [&str; 2] = ["heading", "title"];
-const VECTOR_COLUMNS: [&str; 4] = ["vector", "embedding", "embeddings", "emb"];
+pub(super) const VECTOR_COLUMNS: [&str; 4] = ["vector", "embedding", "embeddings", "emb"];
+
+pub(super) const DEFAULT_PASSAGE_CHARS: u32 = 1000;
 
 /// `quiver import`.
 #[derive(Clone, Debug, clap::Args)]
@@ -22,8 +26,8 @@ pub struct Flags {
     /// Files and directories to import
     #[arg(required = true, value_name = "PATH")]
     pub(super) paths: Vec<PathBuf>,
-    /// Embedding model. It is added to a collection that is searched only by
-    /// words [default: the collection's model, or else the server's first model]
+    /// Embedding model. If the collection is searched only by words, its stored texts are embedded
+    /// too [default: the collection's model, or else the server's first model]
     #[arg(long)]
     pub(super) model: Option<String>,
     /// Languages of a new collection, which choose its stemmers and stopwords, such as german, de,en or
@@ -34,9 +38,16 @@ pub struct Flags {
     /// vectors [default: the metric named in the file, or else cosine]
     #[arg(long, ignore_case = true)]
     pub(super) distance: Option<Distance>,
-    /// Maximum length of a passage (chunk), in characters. Passages that the model cannot read whole are divided further
-    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(20..))]
-    pub(super) passage_chars: u32,
+    /// Maximum length of a passage (chunk), in characters. Passages that the model cannot read whole are divided
+    /// further [default: that of the last import of these paths, or else 1000]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(20..))]
+    pub(super) passage_chars: Option<u32>,
+    /// Payload fields for all points, as KEY=VALUE or as a JSON object. May be repeated. Later imports keep them
+    #[arg(long, value_name = "FIELDS", value_parser = metadata)]
+    pub(super) metadata: Vec<Map<String, Value>>,
+    /// Shard key of the points, which is created if necessary. Digits are a number, unless they are in double quotes
+    #[arg(long, value_name = "KEY", value_parser = shard_key)]
+    pub(super) shard_key: Option<Value>,
     /// Name that identifies PATH in the collection, so that a later import can read the same files from another
     /// location. Requires a single PATH
     #[arg(long)]
@@ -75,13 +86,13 @@ pub struct Flags {
     /// Character encoding of all text, such as windows-1252 or shift_jis [default: detected]
     #[arg(long, value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
-    /// Column that holds the text. Repeat the flag to join several columns [default: text, content, body, ...]
+    /// Column that holds the text, which may be a nested path. Repeat the flag to join several columns [default: text, content, body, ...]
     #[arg(long, value_name = "COLUMN", help_heading = "Tables")]
     pub(super) text: Vec<String>,
     /// Column that holds the heading of the text [default: heading, title]
     #[arg(long, value_name = "COLUMN", help_heading = "Tables")]
     pub(super) heading: Option<String>,
-    /// Column that holds the vector [default: vector, embedding, ...]
+    /// Column that holds the vector, which may be a nested path [default: vector, embedding, ...]
     #[arg(long, value_name = "COLUMN", help_heading = "Tables")]
     pub(super) vector: Option<String>,
     /// Column that holds the point ID, or `row` to use the row number. With this flag, each row becomes exactly one
@@ -131,6 +142,10 @@ pub(super) struct Roles {
 }
 
 impl Flags {
+    pub(super) fn all_metadata(&self) -> Map<String, Value> {
+        self.metadata.iter().flatten().map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
     pub(super) fn bytes_max(&self) -> u64 {
         u64::from(self.max_size) << 20
     }
@@ -178,6 +193,23 @@ impl Flags {
         let columns: String = columns.collect::<Vec<_>>().join(", ").chars().take(200).collect();
         Some(format!("{what} among: {columns}; specify one with `--text` or `--vector`"))
     }
+}
+
+fn metadata(text: &str) -> Result<Map<String, Value>, String> {
+    let fields: Map<String, Value> = match text.split_once('=') {
+        _ if text.trim_start().starts_with('{') => serde_json::from_str(text).map_err(|error| error.to_string())?,
+        Some((key, value)) if !key.is_empty() => Map::from_iter([(key.to_owned(), value.into())]),
+        _ => return Err(r#"write it as tenant=acme or as {"year": 2024}"#.to_owned()),
+    };
+    match [STAMP, SEQUENCE, "text", "heading"].into_iter().find(|key| fields.contains_key(*key)) {
+        Some(key) => Err(format!("the import sets the field `{key}` itself")),
+        None => Ok(fields),
+    }
+}
+
+fn shard_key(text: &str) -> Result<Value, &'static str> {
+    let key = serde_json::from_str(text).ok().filter(|key: &Value| key.is_u64() || key.is_string());
+    Some(key.unwrap_or_else(|| text.into())).filter(|key| key != "").ok_or("a shard key must not be empty")
 }
 
 fn encoding(label: &str) -> Result<&'static Encoding, &'static str> {

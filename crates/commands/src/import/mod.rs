@@ -19,16 +19,22 @@ mod draft;
 mod fit;
 mod sample;
 mod words;
+mod stored;
 mod collection;
 mod moves;
+mod earlier_files;
 mod stamps;
+mod tags;
 mod missing;
 mod report;
 mod exports;
 mod upload;
 mod watch;
 
+pub(crate) use collection::keep_digests;
+pub(crate) use draft::digest;
 pub use flags::Flags;
+pub(crate) use stored::{stored_input, words_options};
 
 use std::io::Write;
 
@@ -104,7 +110,8 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload) -> Result<()
         return Ok(upload.report.note(source, "it is skipped, because the collection has no model for text")?);
     }
     let is_export = upload.begin_file(at)?;
-    let (mut drafter, mut document) = (Drafter::new(flags, file), Document::new(flags.passage_chars as usize));
+    let chars_max = upload.passage_chars as usize;
+    let (mut drafter, mut document) = (Drafter::new(flags, file, chars_max), Document::new(chars_max));
     let (mut done_kib, rejected) = (0, upload.report.rejected);
     let mut take = |position: u64, place, item| {
         let kib = (position / 1024).max(done_kib);

@@ -14,7 +14,7 @@ const FILES_MAX: usize = 100;
 /// The bytes of text that are read from all of these files together.
 const SAMPLE_BYTES: usize = 400_000;
 /// A language is detected for each piece of about this size, because one file may have several.
-const PIECE_BYTES: usize = 600;
+pub(super) const PIECE_BYTES: usize = 600;
 /// The share that a language needs. Each further stemmer makes the index larger and matches less precise.
 const SHARE_MIN: f64 = 0.1;
 const LANGUAGES_MAX: usize = 4;
@@ -43,6 +43,10 @@ pub(super) fn languages(listing: &Listing, flags: &Flags, reader: &mut Reader) -
             }
         }
     }
+    by_weight(&weights)
+}
+
+pub(super) fn by_weight(weights: &BTreeMap<String, f64>) -> Languages {
     let weight_min = weights.values().sum::<f64>() * SHARE_MIN;
     let frequent = weights.values().filter(|weight| **weight >= weight_min).count().clamp(1, LANGUAGES_MAX);
     let mut names: Vec<String> = weights.keys().cloned().collect();

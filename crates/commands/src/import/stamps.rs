@@ -10,15 +10,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::draft::{digest, uuid_of};
+use super::earlier_files::EarlierFiles;
 use super::files::Listing;
 use super::moves::{self, Guess, Move};
 use crate::Failure;
-use crate::points::{PointId, Points, retrying};
+use crate::points::{PointId, Points, Record, retrying};
 
 /// The stamp's key in a payload.
 pub(super) const STAMP: &str = "_import";
+/// The payload field with the position of a passage among those of its file.
+pub(super) const SEQUENCE: &str = "sequence";
 /// The payload fields that say where a passage or a row is.
-const LOCATION: [&str; 12] = [
+pub(super) const LOCATION: [&str; 12] = [
     "source",
     "line",
     "end_line",
@@ -41,6 +44,12 @@ pub(super) struct Stamp {
     pub(super) payload: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) sequence: Option<usize>,
+    /// The size of the file's passages, unless that is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) chars: Option<u32>,
+    /// The digest of the last `--metadata`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) metadata: Option<String>,
     /// Whether the point's ID differs from the derived one because of a move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) moved: bool,
@@ -53,11 +62,11 @@ pub(super) struct Stamp {
 }
 
 /// Adds fields to the stamps of stored points. They last until a point is imported again.
-pub(super) fn mark(points: Points, ids: &[PointId], fields: &Value) -> Result<(), Failure> {
+pub(super) fn mark(points: Points, key: Option<&Value>, ids: &[PointId], fields: &Value) -> Result<(), Failure> {
     let client = points.client;
     let url = format!("{}?wait=true", client.at_collection(points.collection, "points/payload"));
     for ids in ids.chunks(1000) {
-        let body = json!({ "payload": fields, "key": STAMP, "points": ids });
+        let body = json!({ "payload": fields, "key": STAMP, "points": ids, "shard_key": key });
         retrying(|| client.response(client.http.post(&url).json(&body)))?;
     }
     Ok(())
@@ -86,32 +95,32 @@ pub(super) struct Earlier {
     /// All such IDs in the collection, also those of other paths.
     reserved: HashSet<PointId>,
     pub(super) guesses: Vec<Guess>,
-    /// The locations of the points that the guesses cover.
+    /// The locations of the points that the guesses cover, and of those whose files are gone.
     locations: HashMap<PointId, String>,
     /// The points that were left behind by moves to other paths, which may now have moved again.
     left_elsewhere: Vec<(PointId, Move)>,
+    pub(super) files: EarlierFiles,
 }
 
 impl Earlier {
-    pub(super) fn read(points: Points, listing: &Listing) -> Result<Earlier, Failure> {
-        #[derive(Deserialize)]
-        struct Stored {
-            id: PointId,
-            #[serde(default)]
-            payload: Option<Map<String, Value>>,
-        }
+    pub(super) fn read(points: Points, key: Option<&Value>, listing: &Listing) -> Result<Earlier, Failure> {
         let (mut earlier, mut others) = (Earlier::default(), HashMap::<String, Option<Vec<Orphan>>>::new());
+        let mut is_gone = HashMap::<String, bool>::new();
         let fields: Vec<&str> = LOCATION.into_iter().chain([STAMP]).collect();
         // Without a filter, for which strict mode would want an index.
-        for page in points.pages::<Stored>(json!({ "limit": 1000, "with_payload": fields, "with_vector": false })) {
-            for Stored { id, payload } in page?.points {
-                let mut payload = payload.unwrap_or_default();
+        for page in
+            points.pages(json!({ "limit": 1000, "with_payload": fields, "with_vector": false, "shard_key": key }))
+        {
+            for Record { id, mut payload, .. } in page?.points {
                 let Some(Ok(stamp)) = payload.remove(STAMP).map(serde_json::from_value::<Stamp>) else { continue };
                 if stamp.moved {
                     earlier.reserved.insert(id.clone());
                 }
                 let if_missing = |file: &String| moves::is_missing(Path::new(file)).then(Vec::new);
                 if listing.covers(Path::new(&stamp.file)) {
+                    if *is_gone.entry(stamp.file.clone()).or_insert_with_key(|file| listing.is_gone(Path::new(file))) {
+                        earlier.locations.insert(id.clone(), Value::Object(payload).to_string());
+                    }
                     earlier.stamps.insert(id, stamp);
                 } else if let Some(orphans) = others.entry(stamp.file.clone()).or_insert_with_key(if_missing) {
                     orphans.push(Orphan { id, stamp, location: Value::Object(payload).to_string() });
@@ -126,7 +135,18 @@ impl Earlier {
             let content = (earlier.present_file(stamp), stamp.vectors.clone());
             earlier.moved.entry(content).or_default().push(id.clone());
         }
+        earlier.files = EarlierFiles::new(&earlier.stamps, |id| earlier.locations.contains_key(id));
         Ok(earlier)
+    }
+
+    /// Lets a new file take over the points of the missing file that has most of these digests of vectors, if there is one.
+    pub(super) fn recognize(&mut self, file: &str, digests: &[&str]) {
+        let mut ids = self.files.recognize(file, digests).to_vec();
+        ids.retain(|id| self.stamps.get(id).is_some_and(|stamp| self.guess_for(stamp).is_none()));
+        ids.sort_by_key(|id| self.stamps[id].sequence);
+        for id in ids.into_iter().rev() {
+            self.moved.entry((file.to_owned(), self.stamps[&id].vectors.clone())).or_default().push(id);
+        }
     }
 
     /// Adds the orphans whose files may have moved to the paths of this import.

@@ -4,36 +4,39 @@ use std::collections::{HashMap, HashSet};
 use std::mem;
 use std::path::Path;
 
-use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::collection::Collection;
 use super::draft::Draft;
+use super::earlier_files::RECOGNIZED_BY;
 use super::exports::{self, Exports};
 use super::files::Listing;
+use super::flags::DEFAULT_PASSAGE_CHARS;
 use super::input::Place;
 use super::missing::Missing;
 use super::reader::Reader;
 use super::report::Report;
-use super::stamps::{Earlier, STAMP, Stamp, fingerprint, mark};
+use super::stamps::{Earlier, SEQUENCE, STAMP, Stamp, fingerprint, mark};
+use super::tags::{self, Leftovers};
 use super::{Flags, sample};
 use crate::Failure;
 use crate::client::Client;
-use crate::points::{PointId, Points};
+use crate::points::{PointId, Points, Record};
+use crate::transfer::schema::Schema;
 
-/// The payload field with the position of a passage among those of its file.
-const SEQUENCE: &str = "sequence";
 /// The points of one call: few if a model has to embed them.
 const BATCH_EMBEDDED: usize = 32;
 const BATCH: usize = 256;
 /// The bytes of payloads at which a batch is full, too.
 const BATCH_BYTES: usize = 4 << 20;
 
-#[derive(Deserialize)]
-struct Stored {
-    id: PointId,
-    #[serde(default)]
-    vector: Value,
+/// A draft with its vectors, before it is compared with the stored points.
+struct Entry {
+    draft: Draft,
+    vectors: Map<String, Value>,
+    /// A whole point has none.
+    stamp: Option<Stamp>,
+    bytes: usize,
 }
 
 /// A change that waits for its batch to fill.
@@ -49,6 +52,17 @@ struct Pending {
     is_partial: bool,
     /// Whether it is a whole point that lacks its payload or some vectors, which an existing point then keeps.
     has_gaps: bool,
+    tags: TagSource,
+}
+
+/// Where the tags of a point come from.
+#[derive(PartialEq)]
+enum TagSource {
+    /// It is a whole point, or its stored fields stay anyway.
+    Nowhere,
+    StoredPoint,
+    /// It is a new point, and gets the tags that all earlier points of its file have.
+    File,
 }
 
 impl Pending {
@@ -94,6 +108,14 @@ pub(super) struct Upload<'a> {
     sampler: Option<Reader>,
     /// The drafts of the current file whose tokens are still to be counted.
     unfitted: Vec<Draft>,
+    /// The first entries of the current file, if it is new and may turn out to have moved.
+    undecided: Option<Vec<Entry>>,
+    /// The size of the current file's passages.
+    pub(super) passage_chars: u32,
+    /// The fields of `--metadata`.
+    metadata: Map<String, Value>,
+    /// The last file that has got a new point, and the tags of its earlier points.
+    file_tags: Option<(usize, Map<String, Value>)>,
     /// The number of points that the current file has given.
     file_points: usize,
     earlier: Earlier,
@@ -117,7 +139,7 @@ impl<'a> Upload<'a> {
         mut report: Report<'a>,
     ) -> Result<Upload<'a>, Failure> {
         let points = Points { client, collection: &flags.collection };
-        let (collection, sampler) = match Collection::find(client, flags) {
+        let (collection, sampler) = match Collection::find(client, flags, &mut |line| Ok(report.line(line)?)) {
             Err(Failure::Unreachable { url, .. }) if flags.dry_run => {
                 report.line(&format!("{url} does not respond, so all points count as new"))?;
                 (None, None)
@@ -125,17 +147,23 @@ impl<'a> Upload<'a> {
             found => (found?, Some(sampler)),
         };
         collection.iter().flat_map(|found| &found.notes).try_for_each(|note| report.line(note))?;
-        // Only whole points can name a shard key, and they need no stamps. Reading those would wake every key.
-        let has_stamps = collection.as_ref().is_some_and(|found| !found.has_shard_keys);
-        let mut earlier = if has_stamps { Earlier::read(points, listing)? } else { Earlier::default() };
+        // Without `--shard-key`, only whole points can name a key, and they need no stamps. Reading those would wake every key.
+        let (key, has_keys) = (flags.shard_key.as_ref(), collection.as_ref().map(|found| found.has_shard_keys));
+        let has_stamps = match (has_keys, key) {
+            (Some(true), Some(_)) => {
+                Schema::of(client, &flags.collection)?.parts_by_key().contains_key(&flags.shard_key)
+            }
+            _ => has_keys == Some(false),
+        };
+        let mut earlier = if has_stamps { Earlier::read(points, key, listing)? } else { Earlier::default() };
         let missing = Missing::find(listing, &earlier.stamps);
         if !flags.dry_run {
             for (file, ids) in missing.marks(listing, &earlier.stamps) {
-                mark(points, &ids, &json!({ "lost_with": file }))?;
+                mark(points, key, &ids, &json!({ "lost_with": file }))?;
             }
         }
         let unchanged = earlier.extract(|stamp| listing.unchanged.contains(Path::new(&stamp.file)));
-        let seen = HashMap::from([(None, unchanged.into_iter().map(|(id, _)| id).collect())]);
+        let seen = HashMap::from([(key.cloned(), unchanged.into_iter().map(|(id, _)| id).collect())]);
         let (filled, incomplete) = Default::default();
         Ok(Upload {
             flags,
@@ -147,6 +175,10 @@ impl<'a> Upload<'a> {
             collection,
             sampler,
             unfitted: Vec::new(),
+            undecided: None,
+            passage_chars: DEFAULT_PASSAGE_CHARS,
+            metadata: flags.all_metadata(),
+            file_tags: None,
             file_points: 0,
             earlier,
             missing,
@@ -165,6 +197,9 @@ impl<'a> Upload<'a> {
     /// Must precede the first draft of each file. Returns whether the file has the settings of an export beside it.
     pub(super) fn begin_file(&mut self, file: usize) -> Result<bool, Failure> {
         let (listed, exists) = (&self.listing.files[file], self.collection.is_some());
+        let (key, earlier) = (listed.source.key_text(), &self.earlier.files);
+        self.passage_chars = self.flags.passage_chars.or(earlier.chars(&key)).unwrap_or(DEFAULT_PASSAGE_CHARS);
+        self.undecided = (earlier.may_have_moved(&key) && !self.flags.keep).then(Vec::new);
         let Some((schema, settings)) = exports::settings_of(listed)? else { return Ok(false) };
         if !exists && self.sampler.is_some() {
             let created = Collection::exported(self.points.client, self.flags, &settings)?;
@@ -197,6 +232,7 @@ impl<'a> Upload<'a> {
     /// Must follow the last draft of each file. Returns the number of the file's points.
     pub(super) fn end_file(&mut self, file: usize) -> Result<usize, Failure> {
         self.fit(file)?;
+        self.decide(file)?;
         self.exports.end_file(file, self.file_points);
         Ok(mem::take(&mut self.file_points))
     }
@@ -220,58 +256,112 @@ impl<'a> Upload<'a> {
             self.report.counts.written += 1;
             return Ok(());
         };
-        let batch_max = if draft.has_text() && collection.embeds() { BATCH_EMBEDDED } else { BATCH };
-        let vectors = match collection.vectors(&mut draft, listed) {
+        let (vectors, digest) = match collection.vectors(&mut draft, listed) {
             Ok(vectors) => vectors,
             Err(why) => return self.reject(file, Some(place), why),
         };
-        let Draft { mut id, mut payload, is_whole, has_own_id, lacks_payload, mut shard_key, .. } = draft;
+        let (mut stamp, mut bytes) = (None, 0);
+        if !draft.is_whole {
+            draft.payload.remove(STAMP);
+            let payload;
+            (payload, bytes) = fingerprint(&draft.payload);
+            let (file, chars) =
+                (listed.source.key_text(), Some(self.passage_chars).filter(|chars| *chars != DEFAULT_PASSAGE_CHARS));
+            let metadata = (!self.metadata.is_empty()).then(|| fingerprint(&self.metadata).0);
+            stamp = Some(Stamp { file, vectors: digest, payload, sequence, chars, metadata, ..Stamp::default() });
+        }
+        let entry = Entry { draft, vectors, stamp, bytes };
+        let Some(undecided) = &mut self.undecided else { return self.compare(file, entry) };
+        undecided.push(entry);
+        if undecided.len() >= RECOGNIZED_BY { self.decide(file) } else { Ok(()) }
+    }
+
+    fn decide(&mut self, file: usize) -> Result<(), Failure> {
+        let Some(entries) = self.undecided.take() else { return Ok(()) };
+        let digests: Vec<&str> =
+            entries.iter().filter_map(|entry| Some(entry.stamp.as_ref()?.vectors.as_str())).collect();
+        self.earlier.recognize(&self.listing.files[file].source.key_text(), &digests);
+        entries.into_iter().try_for_each(|entry| self.compare(file, entry))
+    }
+
+    /// Adds an entry to the batch, unless the collection has it already.
+    fn compare(&mut self, file: usize, Entry { draft, vectors, mut stamp, bytes }: Entry) -> Result<(), Failure> {
+        let (source, place) = (&self.listing.files[file].source, draft.passage.place);
+        let Some(collection) = &self.collection else { return Ok(()) };
+        let batch_max = if draft.has_text() && collection.embeds() { BATCH_EMBEDDED } else { BATCH };
+        let Draft { mut id, mut payload, is_whole, has_own_id, lacks_payload, shard_key, .. } = draft;
         let has_gaps = is_whole && (lacks_payload || vectors.len() < collection.vector_count());
+        let mut shard_key = self.flags.shard_key.clone().or(shard_key);
         if shard_key.take_if(|_| !collection.has_shard_keys).is_some() {
             self.report.count("left out: the shard keys, because the collection has no custom sharding");
         }
-        let (mut stamp, mut bytes) = (None, 0);
-        if !is_whole {
-            payload.remove(STAMP);
-            let options = &collection.options;
-            let (vectors, _) =
-                if options.is_empty() { fingerprint(&vectors) } else { fingerprint(&(&vectors, options)) };
-            let of_payload;
-            (of_payload, bytes) = fingerprint(&payload);
-            let file = listed.source.key_text();
-            let stamp = stamp.insert(Stamp { file, vectors, payload: of_payload, sequence, ..Stamp::default() });
-            if !has_own_id && let Some(other) = self.earlier.other_id(&id, stamp, &payload) {
-                (id, stamp.moved) = (other, true);
-            }
+        if let Some(stamp) = stamp.as_mut().filter(|_| !has_own_id)
+            && let Some(other) = self.earlier.other_id(&id, stamp, &payload)
+        {
+            (id, stamp.moved) = (other, true);
         }
         if !self.seen.entry(shard_key.clone()).or_default().insert(id.clone()) {
-            return Ok(self.report.reject_at(&listed.source, place, format!("an earlier row has the id {id}, too"))?);
+            return Ok(self.report.reject_at(source, place, format!("an earlier row has the id {id}, too"))?);
         }
         self.filled.insert(file);
-        let earlier = self.earlier.take(&id, stamp.as_ref().map(|stamp| stamp.vectors.as_str()));
+        let stored = self.earlier.stamps.get(&id);
+        if let Some(stamp) = stamp.as_mut().filter(|stamp| stamp.metadata.is_none()) {
+            stamp.metadata = stored.and_then(|stored| stored.metadata.clone());
+        }
+        let (is_stored, has_same_payload) =
+            (stored.is_some(), stored.zip(stamp.as_ref()).is_some_and(|(old, new)| old.payload == new.payload));
+        let digest = stamp.as_ref().filter(|_| has_same_payload || collection.has_complete_digests());
+        let earlier = self.earlier.take(&id, digest.map(|stamp| stamp.vectors.as_str()));
         if earlier.is_some() && earlier == stamp {
             self.report.counts.unchanged += 1;
             return Ok(());
         }
-        // A new sequence number or path is no reason to drop the keys that an application has added.
-        let is_partial = earlier.as_ref().zip(stamp.as_ref()).is_some_and(|(old, new)| old.payload == new.payload);
+        let is_partial = earlier.is_some() && has_same_payload;
         if is_partial {
             payload.clear();
         }
-        payload.extend(sequence.map(|sequence| (SEQUENCE.to_owned(), sequence.into())));
+        let tags = match () {
+            () if is_whole || is_partial => TagSource::Nowhere,
+            () if is_stored => TagSource::StoredPoint,
+            () => TagSource::File,
+        };
+        payload.extend(
+            stamp.as_ref().and_then(|stamp| stamp.sequence).map(|sequence| (SEQUENCE.to_owned(), sequence.into())),
+        );
         payload.extend(stamp.map(|stamp| (STAMP.to_owned(), json!(stamp))));
         self.batch_bytes += bytes;
-        self.batch.push(Pending {
-            file,
-            place,
-            id,
-            payload,
-            vectors: earlier.is_none().then_some(vectors),
-            is_partial: is_partial || lacks_payload,
-            has_gaps,
-            shard_key,
-        });
+        let (vectors, is_partial) = (earlier.is_none().then_some(vectors), earlier.is_some() || lacks_payload);
+        self.batch.push(Pending { file, place, id, payload, vectors, is_partial, has_gaps, shard_key, tags });
         if self.batch.len() >= batch_max || self.batch_bytes >= BATCH_BYTES { self.flush() } else { Ok(()) }
+    }
+
+    /// Completes the payloads of the batch with their tags and with `--metadata`.
+    fn add_tags(&mut self) -> Result<(), Failure> {
+        let key = self.flags.shard_key.as_ref();
+        let ids: Vec<_> =
+            self.batch.iter().filter(|point| point.tags == TagSource::StoredPoint).map(|point| &point.id).collect();
+        let mut stored: HashMap<_, _> =
+            self.points.payloads(key, &ids)?.into_iter().map(|point| (point.id, point.payload)).collect();
+        for point in &mut self.batch {
+            if let Some(payload) = stored.remove(&point.id) {
+                let Leftovers { tags, outdated } = Leftovers::new(payload, &point.payload);
+                match point.is_partial {
+                    // A null removes a field.
+                    true => point.payload.extend(outdated.into_iter().map(|key| (key, Value::Null))),
+                    false => point.payload.extend(tags),
+                }
+            } else if point.tags == TagSource::File {
+                if self.file_tags.as_ref().is_none_or(|(file, _)| *file != point.file) {
+                    let ids = self.earlier.files.ids(&self.listing.files[point.file].source.key_text());
+                    self.file_tags = Some((point.file, tags::shared(self.points, key, ids, &point.payload)?));
+                }
+                for (key, value) in self.file_tags.iter().flat_map(|(_, tags)| tags) {
+                    point.payload.entry(key).or_insert_with(|| value.clone());
+                }
+            }
+            point.payload.extend(self.metadata.clone());
+        }
+        Ok(())
     }
 
     /// Lists a file or a part of it as not taken, and keeps the file's earlier points.
@@ -287,6 +377,11 @@ impl<'a> Upload<'a> {
     /// Removal comes last, so that a search finds the old text until the new one is there.
     pub(super) fn finish(&mut self) -> Result<(), Failure> {
         self.flush()?;
+        if let Some(collection) =
+            self.collection.as_ref().filter(|_| self.report.counts.written > 0 && !self.flags.dry_run)
+        {
+            collection.catch_up(self.points.client, self.flags, &mut |line| Ok(self.report.line(line)?))?;
+        }
         self.earlier
             .guesses
             .iter()
@@ -294,7 +389,7 @@ impl<'a> Upload<'a> {
             .try_for_each(|guess| self.report.moved(guess))?;
         if !self.flags.dry_run {
             for (paths, ids) in self.earlier.left_behind() {
-                mark(self.points, &ids, &json!({ "left_by": paths }))?;
+                mark(self.points, self.flags.shard_key.as_ref(), &ids, &json!({ "left_by": paths }))?;
             }
         }
         if self.flags.keep {
@@ -335,11 +430,14 @@ impl<'a> Upload<'a> {
             }
         }
         self.report.counts.removed = gone.len() as u64;
-        if self.flags.dry_run { Ok(()) } else { self.points.delete(&gone) }
+        if self.flags.dry_run { Ok(()) } else { self.points.delete_under(self.flags.shard_key.as_ref(), &gone) }
     }
 
     fn flush(&mut self) -> Result<(), Failure> {
         self.batch_bytes = 0;
+        if !self.flags.dry_run {
+            self.add_tags()?;
+        }
         let (mut whole, payloads): (Vec<_>, Vec<_>) =
             self.batch.drain(..).partition(|pending| pending.vectors.is_some());
         if self.flags.dry_run {
@@ -364,7 +462,7 @@ impl<'a> Upload<'a> {
         let key = batch.first().and_then(|point| point.shard_key.as_ref());
         let with_gaps = || batch.iter().filter(|point| point.has_gaps && self.existed);
         let ids: Vec<_> = with_gaps().map(|point| &point.id).collect();
-        let found = self.points.retrieve::<Stored>(key, &ids, with_gaps().any(Pending::has_vectors))?;
+        let found = self.points.retrieve::<Record>(key, &ids, with_gaps().any(Pending::has_vectors))?;
         let stored: HashMap<PointId, Value> = found.into_iter().map(|point| (point.id, point.vector)).collect();
         let (updated, replaced): (Vec<&Pending>, Vec<&Pending>) =
             batch.iter().partition(|point| stored.get(&point.id).is_some_and(|vectors| !point.covers(vectors)));

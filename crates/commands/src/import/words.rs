@@ -8,7 +8,7 @@ use crate::language::{self, ENGLISH};
 /// The tokens of a usual passage, without stopwords. BM25's own 256 finds less: docs/eval.md, "Relevance of the default settings".
 pub(super) const PASSAGE_TOKENS: usize = 100;
 /// The limit on characters that gives such passages.
-const PASSAGE_CHARS: usize = 1000;
+pub(super) const PASSAGE_CHARS: usize = 1000;
 /// A script without spaces gives about this many times the tokens: one for each letter and each pair of letters.
 const UNSPACED_FACTOR: usize = 5;
 /// The dictionaries of these payload fields correct the typos of a query.

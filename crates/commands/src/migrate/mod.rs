@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use self::server::Server;
 use self::source::{Distance, Source};
 use crate::Failure;
-use crate::client::{Client, Connection};
+use crate::database::{Access, Needs, Target};
 
 /// `quiver migrate`.
 #[derive(Debug, clap::Args)]
@@ -61,13 +61,14 @@ pub struct Flags {
     #[arg(long, value_name = "FILE")]
     from_ca_cert: Option<PathBuf>,
     #[command(flatten)]
-    connection: Connection,
+    target: Target,
 }
 
 /// Runs `quiver migrate`.
 pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
-    let client = Client::new(&flags.connection)?;
+    // A mistyped source must not leave an empty database behind.
     let (sources, server) = open(flags)?;
+    let client = &flags.target.open(Needs { model: None, access: Access::Write })?.client;
     let (mut copies, mut problems) = (BTreeMap::new(), Vec::new());
     let wanted: Vec<String> = match server.as_ref().map(Server::aliases).transpose()? {
         Some(aliases) => flags.collection.iter().flat_map(|name| aliases.resolve(name)).collect(),
@@ -75,7 +76,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
     };
     for mut source in chosen(sources, &wanted, flags)? {
         let name = flags.name.clone().unwrap_or_else(|| source.name().to_owned());
-        match copy::run(&mut *source, &client, &name, flags, out) {
+        match copy::run(&mut *source, client, &name, flags, out) {
             Ok(()) => drop(copies.insert(source.name().to_owned(), name)),
             // What hinders one collection need not hinder the others.
             Err(failure @ (Failure::Refused(_) | Failure::File { .. })) => problems.push(format!("{name}: {failure}")),
@@ -83,7 +84,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
         }
     }
     if let Some(server) = server.filter(|_| !copies.is_empty()) {
-        problems.extend(aliases::copy(&client, &server.aliases()?, &copies, flags.overwrite, out)?);
+        problems.extend(aliases::copy(client, &server.aliases()?, &copies, flags.overwrite, out)?);
     }
     if problems.is_empty() { Ok(()) } else { Err(Failure::Refused(problems.join("\n"))) }
 }

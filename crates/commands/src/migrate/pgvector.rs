@@ -90,7 +90,7 @@ pub(super) fn tables(flags: &Flags) -> Result<Vec<Box<dyn Source>>, Failure> {
     if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
         config.password(password);
     }
-    config.connect_timeout(Duration::from_secs(flags.connection.timeout));
+    config.connect_timeout(Duration::from_secs(flags.target.connection.timeout));
     if flags.from_ca_cert.is_some() {
         config.ssl_mode(SslMode::Require);
     }

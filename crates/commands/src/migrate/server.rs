@@ -40,7 +40,7 @@ impl Server {
             api_key: Some(key),
             ca_cert: flags.from_ca_cert.clone(),
             cert: None,
-            timeout: flags.connection.timeout,
+            timeout: flags.target.connection.timeout,
         };
         Client::with_proxy(&connection).map(|client| Server { client }).map_err(of_source)
     }

@@ -6,6 +6,7 @@ use serde::Deserialize;
 use serde_json::Value;
 use unicode_width::UnicodeWidthChar;
 
+use crate::embed::TEXT_FIELDS;
 use crate::terminal::{is_command, printable};
 
 pub(super) const FRAGMENT_CHARS: usize = 300;
@@ -93,7 +94,10 @@ fn cells(text: &str, style: &'static str) -> Vec<Cell> {
 
 /// The best part of the text. A point without a text shows the beginning of its payload.
 fn fragment(hit: &Value) -> Vec<Cell> {
-    let whole = scalar(&hit["payload"]["text"]).unwrap_or_else(|| hit["payload"].to_string());
+    let whole = TEXT_FIELDS
+        .iter()
+        .find_map(|field| scalar(&hit["payload"][field]))
+        .unwrap_or_else(|| hit["payload"].to_string());
     let beginning = |_| Highlight { fragment: whole.chars().take(FRAGMENT_CHARS).collect(), ..Highlight::default() };
     let Highlight { fragment, offset, matches } = Highlight::deserialize(&hit["highlight"]).unwrap_or_else(beginning);
     let (whole, mut shown) = (cells(whole.trim_end(), PLAIN), cells(&fragment, PLAIN));

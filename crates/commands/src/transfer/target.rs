@@ -8,6 +8,7 @@ use super::parts::Part;
 use super::schema::Schema;
 use crate::Failure;
 use crate::client::Client;
+use crate::export::settings::{MODELS, PREFIXES};
 use crate::points::retrying;
 
 /// These settings follow after the points. Strict mode would hinder the copying, a TTL would overwrite `_written_at`, a server
@@ -39,6 +40,12 @@ impl Target<'_> {
         settings.retain(|name, value| name == "vectors" || !(is_unset(value) || LATE.contains(&name.as_str())));
         if let Some(origin) = origin {
             settings.insert("metadata".to_owned(), self.metadata(source, origin.into()));
+        }
+        // Otherwise the server would add prefixes to the queries of vectors that were computed without them.
+        if let Some(Value::Object(metadata)) = settings.get_mut("metadata")
+            && metadata.contains_key(MODELS)
+        {
+            metadata.entry(PREFIXES).or_insert(Value::Null);
         }
         self.client.response(self.client.http.put(self.client.at_collection(self.name, "")).json(&settings)).map(drop)
     }

@@ -20,8 +20,9 @@ use quiver_text::{Highlighter, Tokenizer};
 use super::resolve::{Level, Resolved};
 use super::typos::{Correction, text_index};
 use super::words::word_searches;
-use crate::inference::{vector_models, wrong_input};
+use crate::inference::wrong_input;
 use crate::route::CollectionRoute;
+use crate::vector_models::vector_models;
 use crate::{Engine, Error, ReadOptions};
 
 /// Each way to tokenize reads all texts once more, so only this many different BM25 searches of a query count.

@@ -9,8 +9,9 @@ use quiver_model::text_options::Names;
 use quiver_model::{CollectionConfig, Vector};
 use serde::Deserialize;
 
-use crate::inference::{Pending, collection_options, model_of, wrong_input};
+use crate::inference::{Pending, wrong_input};
 use crate::route::CollectionRoute;
+use crate::vector_models::{collection_options, model_of, successor};
 use crate::{Engine, Error, ReadOptions};
 
 /// What a hybrid search takes of each vector, unless more hits are wanted; and how it fuses them. docs/eval.md, "Relevance of the default settings",
@@ -45,6 +46,16 @@ impl Engine {
         offset: usize,
     ) -> Result<(), Error> {
         level.prefetch.iter_mut().try_for_each(|prefetch| self.interpret_texts(config, prefetch, 0))?;
+        let is_plain_text = match &level.ranking {
+            Ranking::Nearest(Target::Vector(Vector::Pending(inference))) => inference.is_bare(),
+            other => matches!(other, Ranking::Text { .. }),
+        };
+        if is_plain_text
+            && !level.using.is_empty()
+            && let Some(successor) = successor(config, &level.using)
+        {
+            successor.clone_into(&mut level.using);
+        }
         let has_model = |using: &str| match using {
             "" => !self.vectors_of_texts(config).is_empty(),
             name => model_of(config, name).is_some(),

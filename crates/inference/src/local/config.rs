@@ -47,6 +47,12 @@ impl Config {
         self.architectures.iter().any(|name| name.ends_with("ForSequenceClassification"))
     }
 
+    /// Whether it makes a vector for each token, as ColBERT and ColPali do.
+    pub(super) fn is_late_interaction(&self) -> bool {
+        const FAMILIES: [&str; 4] = ["colbert", "colpali", "colqwen", "colidefics"];
+        self.architectures.iter().any(|name| FAMILIES.iter().any(|family| name.to_lowercase().contains(family)))
+    }
+
     /// Whether it is a language model in which only the last token sees the whole text.
     pub(super) fn is_causal(&self) -> bool {
         self.architectures.first().is_some_and(|name| name.ends_with("ForCausalLM")) && self.is_causal != Some(false)

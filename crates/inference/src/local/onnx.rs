@@ -1,6 +1,9 @@
 //! Text models of any architecture, exported to ONNX. They are run by ONNX Runtime, which is loaded when the first one is.
 
-use std::path::Path;
+use std::ffi::{CStr, OsString};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
 use ort::environment::Environment;
@@ -73,17 +76,33 @@ impl Onnx {
 pub(super) fn runtime() -> Result<&'static Environment, String> {
     static RUNTIME: OnceLock<Result<Environment, String>> = OnceLock::new();
     let runtime = RUNTIME.get_or_init(|| {
-        let by_system = format!("libonnxruntime{}", std::env::consts::DLL_SUFFIX);
-        let library = ort::init_from(std::env::var_os(LIBRARY_VARIABLE).unwrap_or(by_system.into()));
+        let library = std::env::var_os(LIBRARY_VARIABLE).unwrap_or_else(installed_library);
         let advice = |error| {
             format!(
-                "it needs ONNX Runtime. Run `pip install onnxruntime`, and set {LIBRARY_VARIABLE} to the \
-                 `libonnxruntime` file in that package's `capi` folder: {error}"
+                "it needs ONNX Runtime. Run `pip install onnxruntime`, or set {LIBRARY_VARIABLE} to the \
+                 `libonnxruntime` file: {error}"
             )
         };
-        library.map_err(advice)?.with_telemetry(false).build().map_err(|error| error.to_string())
+        ort::init_from(library).map_err(advice)?.with_telemetry(false).build().map_err(|error| error.to_string())
     });
     runtime.as_ref().map_err(String::clone)
+}
+
+/// Returns the system's library if there is one. Otherwise it asks the Python next to this program, and then the one on the `PATH`.
+fn installed_library() -> OsString {
+    const NAME: &CStr = c"libonnxruntime.so";
+    const FIND: &str = "import glob, importlib.util as u; \
+        print(glob.glob(glob.escape(u.find_spec('onnxruntime').submodule_search_locations[0]) + '/capi/libonnxruntime.*')[0], end='')";
+    let ask = |python: PathBuf| {
+        // Python imports from its working directory first, which must not be one with other people's files.
+        let output = Command::new(python).args(["-c", FIND]).current_dir("/").stdin(Stdio::null()).output().ok()?;
+        output.status.success().then(|| OsString::from_vec(output.stdout))
+    };
+    let beside = std::env::current_exe().map(|program| program.with_file_name("python3"));
+    // SAFETY: the name is a C string, and this library is about to be loaded anyway.
+    let is_missing = unsafe { libc::dlopen(NAME.as_ptr(), libc::RTLD_LAZY) }.is_null();
+    let mut pythons = beside.into_iter().chain(["python3".into()]).filter(|_| is_missing);
+    pythons.find_map(ask).unwrap_or_else(|| OsString::from_vec(NAME.to_bytes().into()))
 }
 
 fn session(path: &Path) -> Result<Session, String> {

@@ -2,15 +2,19 @@
 
 use std::path::Path;
 
+use serde_json::Value;
+
 use super::config::{Config, optional};
 use super::onnx;
 use super::pipeline::Pipeline;
 use super::pooling::Step;
-use crate::files::{CONFIG, ONNX, SAFETENSORS, TOKENIZER};
+use crate::files::{CONFIG, ONNX, PROMPTS, SAFETENSORS, TOKENIZER};
 
 const SAVE_ADVICE: &str =
     "Run `SentenceTransformer(NAME).save(FOLDER)` in Python, and set the model's `path` to that directory";
 const ENDPOINT_ADVICE: &str = "serve it with an OpenAI-compatible server and set the model's `url`";
+const LATE_INTERACTION: &str = "it is a late-interaction (ColBERT) model, which makes a vector for each token, and the server \
+    computes only one vector per text. Compute its multivectors in the client, as docs/vectors.md describes";
 
 pub(super) struct Plan {
     pub(super) config: Config,
@@ -33,6 +37,14 @@ pub(crate) fn weight_files(
 impl Plan {
     pub(super) fn read(folder: &Path, has: &dyn Fn(&str) -> bool, is_quantized: bool) -> Result<Plan, String> {
         let config: Config = optional(folder, CONFIG)?.unwrap_or_default();
+        // PyLate saves a plain encoder, and names the kind of model in another file.
+        let general: Value = optional(folder, PROMPTS)?.unwrap_or_default();
+        if config.is_late_interaction()
+            || general["model_type"] == "ColBERT"
+            || general["similarity_fn_name"] == "MaxSim"
+        {
+            return Err(LATE_INTERACTION.to_owned());
+        }
         let pipeline = (!config.takes_images()).then(|| Pipeline::read(folder, &config)).transpose();
         let pipeline = pipeline.map_err(|why| format!("{why}. To use this model, {ENDPOINT_ADVICE}"))?;
         let plan = Plan { weights: encoder_weights(&config, has, is_quantized)?, config, pipeline };

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use quiver_inference::{ModelSettings, Source};
+use quiver_inference::{ApiKey, ModelSettings, RerankApi, Source};
 use quiver_model::inference::is_bm25;
 use quiver_tls::is_http;
 use serde::de::value::MapAccessDeserializer;
@@ -44,6 +44,10 @@ struct Model {
     path: Option<PathBuf>,
     url: Option<String>,
     api_key: Option<String>,
+    /// The environment variable that has the key.
+    api_key_env: Option<String>,
+    /// The format of a reranker's endpoint.
+    api: Option<RerankApi>,
     #[serde(default)]
     quantized: bool,
     dimensions: Option<usize>,
@@ -64,7 +68,15 @@ impl Inference {
                 return Err(format!("`dimensions` of the model `{name}` must be at least 1"));
             }
             let source = model.source().map_err(|why| format!("the model `{name}` {why}"))?;
-            all.push(ModelSettings { name, source, is_quantized, dimensions, query_prefix, passage_prefix });
+            all.push(ModelSettings {
+                name,
+                source,
+                is_quantized,
+                dimensions,
+                query_prefix,
+                passage_prefix,
+                is_optional: false,
+            });
         }
         Ok(all)
     }
@@ -72,10 +84,22 @@ impl Inference {
 
 impl Model {
     fn source(&self) -> Result<Source, &'static str> {
-        let Model { name, model, revision, path, url, api_key, quantized, .. } = self.clone();
+        let Model { name, model, revision, path, url, api_key, api_key_env, api, quantized, dimensions, .. } =
+            self.clone();
+        let rerank_api = api.or_else(|| url.as_deref().and_then(rerank_api));
         match (path, url) {
             (Some(_), Some(_)) => Err("must have either a `path` or a `url`, not both"),
             (_, None) if api_key.is_some() => Err("has an `api_key` and no `url`"),
+            (_, None) if api_key_env.is_some() => Err("has an `api_key_env` and no `url`"),
+            (_, None) if api.is_some() => Err("has an `api` and no `url`"),
+            _ if api_key.is_some() && api_key_env.is_some() => {
+                Err("must have either an `api_key` or an `api_key_env`, not both")
+            }
+            // The value is not repeated, because it may be the key itself.
+            _ if api_key_env.as_deref().is_some_and(|name| !is_variable(name)) => {
+                Err("has an `api_key_env` that is not the name of an environment variable")
+            }
+            _ if rerank_api.is_some() && dimensions.is_some() => Err("is a reranker, so it has no `dimensions`"),
             (None, None) => {
                 let (repository, revision) = (model.unwrap_or(name), revision.unwrap_or_else(|| "main".to_owned()));
                 match is_hub_name(&repository) && is_hub_name(&revision) && repository.split('/').count() <= 2 {
@@ -88,9 +112,23 @@ impl Model {
             (Some(path), None) => Ok(Source::Folder(path)),
             (None, Some(url)) if !is_http(&url) => Err("has a `url` that begins with neither http:// nor https://"),
             (None, Some(_)) if quantized => Err("is computed by its endpoint, so it cannot be `quantized` here"),
-            (None, Some(url)) => Ok(Source::Endpoint { url, model: model.unwrap_or(name), api_key }),
+            (None, Some(url)) => {
+                let api_key = api_key.map(ApiKey::Value).or(api_key_env.map(ApiKey::Variable));
+                Ok(Source::Endpoint { url, model: model.unwrap_or(name), api_key, rerank_api })
+            }
         }
     }
+}
+
+/// Recognizes a reranker by its path. Only that of Text Embeddings Inference has no version.
+fn rerank_api(url: &str) -> Option<RerankApi> {
+    let base =
+        url.split('?').next()?.trim_end_matches('/').strip_suffix("/rerank").filter(|base| !base.ends_with('/'))?;
+    Some(if base.ends_with("/v1") || base.ends_with("/v2") { RerankApi::Cohere } else { RerankApi::Tei })
+}
+
+fn is_variable(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
 }
 
 /// These become parts of URLs and paths.

@@ -23,6 +23,7 @@ use super::issuer_keys::KeySource;
 
 pub use collection_defaults::{Collection, HnswIndex, Optimizers};
 pub use flags::{Flags, collection_snapshot, ip_address};
+pub(crate) use inference::Entry;
 pub use inference::Inference;
 pub use load::{ConfigError, Source, load, load_sources, optional_number};
 pub(super) use names::{nearest, variable};

@@ -163,6 +163,9 @@ async fn text_collection(api: &Api) -> Result<Value, Refusal> {
         "metadata": {"inference_models": {"words": "qdrant/bm25"}, "inference_options": {"words": words}},
     });
     if let Some(model) = models(api, "text").await?.first() {
+        if let Some(why) = model["error"].as_str() {
+            return Err(Refusal { status: StatusCode::SERVICE_UNAVAILABLE, message: why.to_owned() });
+        }
         settings["vectors"]["dense"] = json!({"size": model["size"], "distance": "Cosine"});
         settings["metadata"]["inference_models"]["dense"] = model["name"].clone();
     }

@@ -6,6 +6,7 @@ use std::io::BufRead;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::dumps::Dump;
 use super::rows::{ERROR_RESPONSE, flatten, is_error_response};
 use super::{Lines, jsonl, lenient_json};
 use crate::import::decode;
@@ -25,6 +26,12 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     }
     let fields: BTreeMap<String, &RawValue> = serde_json::from_str(text).unwrap_or_default();
     let has_records = |text: &str| is_array_of_objects(text) && is_record(input, &text[1..]);
+    let records = records_in_response(&fields);
+    if records.first().is_some_and(|first| is_record(input, first.trim_start_matches('['))) {
+        let mut lines = Lines::new(text);
+        let mut line_of = |part: &str| lines.at(part.as_ptr().addr() - text.as_ptr().addr());
+        return records.into_iter().try_for_each(|part| jsonl::read_values(input, part, line_of(part), sink));
+    }
     // A data set may have a description beside its records, and a record may have a list of comments.
     let own = input.flags.roles(fields.keys().map(String::as_str));
     let has_own = own.vector.is_some()
@@ -56,6 +63,18 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     Ok(())
 }
 
+/// Returns the hits of a search response of Elasticsearch, or each record of a fetch response of Pinecone, in the order of the text.
+fn records_in_response<'a>(fields: &BTreeMap<String, &'a RawValue>) -> Vec<&'a str> {
+    let members = |key: &str| -> BTreeMap<String, &RawValue> {
+        fields.get(key).and_then(|value| serde_json::from_str(value.get()).ok()).unwrap_or_default()
+    };
+    let hits = members("hits").remove("hits").filter(|_| fields.contains_key("took"));
+    let fetched = members("vectors").into_values().filter(|_| fields.contains_key("namespace"));
+    let mut records: Vec<&str> = hits.into_iter().chain(fetched).map(RawValue::get).collect();
+    records.sort_by_key(|record| record.as_ptr());
+    records
+}
+
 /// JSON Lines often have this extension, and may be too large for memory.
 fn has_record_per_line(input: &Input) -> Result<bool, Stop> {
     let lines = decode::open(input, decode::encoding(input)?)?.lines().map_while(Result::ok);
@@ -66,5 +85,7 @@ fn has_record_per_line(input: &Input) -> Result<bool, Stop> {
 /// Whether the text begins with an object that has a text or a vector.
 fn is_record(input: &Input, text: &str) -> bool {
     let first = serde_json::Deserializer::from_str(text).into_iter().next();
-    matches!(first, Some(Ok(Value::Object(row))) if is_whole_point(&row) || input.flags.finds_content(row.keys().map(String::as_str)))
+    let Some(Ok(Value::Object(row))) = first else { return false };
+    let row = Dump::default().row(row, input.flags);
+    is_whole_point(&row) || input.flags.finds_content(row.keys().map(String::as_str))
 }

@@ -17,6 +17,7 @@ mod notebook;
 mod subtitles;
 mod attachment;
 mod mail;
+mod dumps;
 mod rows;
 mod dates;
 mod cells;

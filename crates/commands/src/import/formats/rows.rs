@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 
+use super::dumps::Dump;
 use super::inline::remove_base64;
 use crate::import::draft::is_whole_point;
 use crate::import::format::Format;
@@ -16,20 +17,27 @@ pub(super) struct Rows<'a> {
     joins_columns: Option<bool>,
     /// The text columns of the first row that had them all.
     texts: Vec<String>,
+    dump: Dump,
 }
 
 impl<'a> Rows<'a> {
     pub(super) fn new(input: &'a Input<'a>) -> Rows<'a> {
         // The objects of a `.json` file often differ from each other, so the first says nothing about the rest.
-        Rows { input, joins_columns: (input.format == Format::Json).then_some(true), texts: Vec::new() }
+        Rows {
+            input,
+            joins_columns: (input.format == Format::Json).then_some(true),
+            texts: Vec::new(),
+            dump: Dump::default(),
+        }
     }
 
     /// `position` returns where a column is in the file.
-    pub(super) fn item(&mut self, mut row: Map<String, Value>, position: impl Fn(&str) -> Option<usize>) -> Item {
+    pub(super) fn item(&mut self, row: Map<String, Value>, position: impl Fn(&str) -> Option<usize>) -> Item {
         if self.input.depth > 0 {
             return Item::paragraph(labeled(&row, position));
         }
         let flags = self.input.flags;
+        let mut row = self.dump.row(row, flags);
         if self.texts.is_empty() && flags.finds_content(row.keys().map(String::as_str)) {
             self.texts = flags.roles(row.keys().map(String::as_str)).texts;
         } else if (flags.names_content() || self.joins_columns == Some(false))

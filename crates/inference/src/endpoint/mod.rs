@@ -1,16 +1,19 @@
-//! A model behind an API like OpenAI's `/embeddings`.
+//! Calls a model over HTTP, repeats failed calls, and explains why they failed. `embeddings` and `reranking` have the formats.
+
+mod embeddings;
+mod reranking;
 
 use std::time::Duration;
 
-use futures::future::try_join_all;
-use reqwest::{Client, Response, Url};
+use reqwest::{Client, Response, StatusCode, Url};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::sync::Semaphore;
 
 use crate::error::root_cause;
 use crate::retry::{Backoff, retry_after};
-use crate::{Embeddings, Error, Purpose};
+use crate::{ApiKey, Error, Purpose, RerankApi};
 
 /// Texts in one call: what Hugging Face's server takes by default. Others take more.
 const TEXTS_PER_CALL_MAX: usize = 32;
@@ -31,23 +34,12 @@ pub(crate) struct Endpoint {
     /// The model's name here, and at the endpoint.
     names: (String, String),
     url: Url,
-    api_key: Option<String>,
+    /// The error has the name of a variable that is not set. It fails only requests, because other collections may not need this model.
+    api_key: Result<Option<String>, String>,
     dimensions: Option<usize>,
+    pub(crate) rerank_api: Option<RerankApi>,
     /// By [`Purpose`].
     permits: [Semaphore; 2],
-}
-
-#[derive(Deserialize)]
-struct Answer {
-    data: Vec<Embedding>,
-    usage: Option<Usage>,
-}
-
-#[derive(Deserialize)]
-struct Embedding {
-    #[serde(default)]
-    index: usize,
-    embedding: Vec<f32>,
 }
 
 #[derive(Deserialize)]
@@ -62,31 +54,31 @@ impl Endpoint {
     pub(crate) fn new(
         http: Client,
         names: (String, String),
-        url: &str,
-        api_key: Option<String>,
+        (url, rerank_api): (&str, Option<RerankApi>),
+        api_key: Option<ApiKey>,
         dimensions: Option<usize>,
     ) -> Result<Endpoint, String> {
         let mut url = Url::parse(url).map_err(|error| format!("its `url` is invalid: {error}"))?;
-        url.set_path(&format!("{}/embeddings", url.path().trim_end_matches('/').trim_end_matches("/embeddings")));
-        Ok(Endpoint { http, names, url, api_key, dimensions, permits: [CALLS_MAX; 2].map(Semaphore::new) })
-    }
-
-    pub(crate) async fn embed(&self, purpose: Purpose, texts: &[String]) -> Result<Embeddings, Error> {
-        let calls: Vec<_> = texts.chunks(TEXTS_PER_CALL_MAX).map(|texts| self.call_patiently(purpose, texts)).collect();
-        let mut all = Embeddings::default();
-        for Answer { mut data, usage } in try_join_all(calls).await? {
-            data.sort_by_key(|one| one.index);
-            all.vectors.extend(data.into_iter().map(|one| one.embedding));
-            all.tokens += usage.and_then(|usage| usage.total_tokens).unwrap_or(0);
+        if rerank_api.is_none() {
+            url.set_path(&format!("{}/embeddings", url.path().trim_end_matches('/').trim_end_matches("/embeddings")));
         }
-        Ok(all)
+        let value = |key| match key {
+            ApiKey::Value(key) => Ok(key),
+            ApiKey::Variable(name) => std::env::var(&name).ok().filter(|key| !key.is_empty()).ok_or(name),
+        };
+        let api_key = api_key.map(value).transpose();
+        if let Err(variable) = &api_key {
+            tracing::warn!(model = names.0, variable, "the variable with the key of a model's endpoint is not set");
+        }
+        Ok(Endpoint { http, names, url, api_key, dimensions, rerank_api, permits: [CALLS_MAX; 2].map(Semaphore::new) })
     }
 
-    async fn call_patiently(&self, purpose: Purpose, texts: &[String]) -> Result<Answer, Error> {
+    /// `what` names the expected content of the response in errors.
+    async fn call_patiently<T: DeserializeOwned>(&self, purpose: Purpose, body: Value, what: &str) -> Result<T, Error> {
         let _permit = self.permits[purpose as usize].acquire().await;
         let (mut backoff, mut failures) = (Backoff::default(), 0);
         loop {
-            let (error, least) = match self.call(texts).await {
+            let (error, least) = match self.call(&body, what).await {
                 Ok(answer) => return Ok(answer),
                 Err((error, None)) => return Err(error),
                 Err((error, Some(least))) => (error, least),
@@ -98,13 +90,11 @@ impl Endpoint {
         }
     }
 
-    async fn call(&self, texts: &[String]) -> Result<Answer, Failure> {
-        let mut body = json!({"model": self.names.1, "input": texts});
-        if let Some(dimensions) = self.dimensions {
-            body["dimensions"] = dimensions.into();
-        }
-        let mut request = self.http.post(self.url.clone()).json(&body);
-        if let Some(key) = &self.api_key {
+    async fn call<T: DeserializeOwned>(&self, body: &Value, what: &str) -> Result<T, Failure> {
+        let mut request = self.http.post(self.url.clone()).json(body);
+        let unset =
+            |name| (self.error(format!("needs a key, but the server was started without the variable {name}")), None);
+        if let Some(key) = self.api_key.as_ref().map_err(unset)? {
             request = request.bearer_auth(key);
             if self.url.query_pairs().any(|(name, _)| name == AZURE_VERSION) {
                 request = request.header("api-key", key);
@@ -116,30 +106,23 @@ impl Endpoint {
         if !response.status().is_success() {
             return Err(self.refusal(response).await);
         }
-        let unexpected = |what: String| (self.error(format!("answers {what}")), None);
         let cut_off = |why: String| (self.error(format!("has cut off its response: {why}")), Some(Duration::ZERO));
         let body = response.bytes().await.map_err(|error| cut_off(root_cause(error)))?;
-        let answer: Answer = serde_json::from_slice(&body).map_err(|error| match error.is_eof() {
+        serde_json::from_slice(&body).map_err(|error| match error.is_eof() {
             true => cut_off(error.to_string()),
-            false => unexpected(format!("no embeddings: {error}")),
-        })?;
-        if answer.data.len() != texts.len() {
-            return Err(unexpected(format!("{} embeddings for {} texts", answer.data.len(), texts.len())));
-        }
-        if let Some(wanted) = self.dimensions
-            && let Some(size) = answer.data.iter().map(|one| one.embedding.len()).find(|size| *size != wanted)
-        {
-            return Err(unexpected(format!("vectors of size {size}, although `dimensions` is {wanted}")));
-        }
-        Ok(answer)
+            false => (self.error(format!("answers no {what}: {error}; {}", self.url_advice())), None),
+        })
     }
 
     /// The client sees the endpoint's message only if it is about the input. Other messages may describe the operator's account.
     async fn refusal(&self, response: Response) -> Failure {
         let (status, pause) = (response.status(), retry_after(response.headers()));
-        let words = self.message(&response.text().await.unwrap_or_default());
-        let model = self.names.0.clone();
+        let body = response.text().await.unwrap_or_default();
+        let (model, words) = (self.names.0.clone(), self.message(&body));
         tracing::warn!(model, %status, words, "a model endpoint rejected a request");
+        if let Some(cause) = self.lasting_cause(status, &body.to_lowercase()) {
+            return (self.error(format!("answers {status}: {cause}")), None);
+        }
         // llama.cpp reports a text that is too long as a server error.
         let is_too_long = words.contains("input") && words.contains("is too large");
         match status.as_u16() {
@@ -154,6 +137,30 @@ impl Endpoint {
         }
     }
 
+    /// Explains an error that the operator has to fix, without quoting the response.
+    fn lasting_cause(&self, status: StatusCode, body: &str) -> Option<String> {
+        let (has, model) = (|phrases: &[&str]| phrases.iter().any(|phrase| body.contains(phrase)), &self.names.1);
+        Some(match status.as_u16() {
+            code if code == 402 || has(&["insufficient_quota", "insufficient_balance"]) => {
+                "the quota or the credit of the account is used up".to_owned()
+            }
+            401 | 403 if self.api_key == Ok(None) => "it needs a key; set `api_key_env` or `api_key`".to_owned(),
+            401 => "it does not accept the key".to_owned(),
+            403 => "the key is not allowed to use this model".to_owned(),
+            404 if has(&["pull"]) => format!("it does not have the model; run `ollama pull {model}`"),
+            404 if has(&["model", "deployment"]) && !has(&["<html"]) => format!("it does not have the model `{model}`"),
+            404 | 405 => self.url_advice().to_owned(),
+            _ => return None,
+        })
+    }
+
+    fn url_advice(&self) -> &'static str {
+        match self.rerank_api {
+            Some(_) => "check the model's `url` and `api`",
+            None => "check the model's `url`, which usually ends in `/v1`",
+        }
+    }
+
     /// The message in the body of an error, without the secrets that it may quote.
     fn message(&self, body: &str) -> String {
         let json: Value = serde_json::from_str(body).unwrap_or_default();
@@ -161,7 +168,8 @@ impl Endpoint {
         let message = places.iter().find_map(|place| json.pointer(place)?.as_str()).unwrap_or(body);
         let parameters =
             self.url.query_pairs().filter(|(name, _)| name != AZURE_VERSION).map(|(_, value)| value.into_owned());
-        let secrets = self.api_key.iter().cloned().chain(self.url.password().map(str::to_owned)).chain(parameters);
+        let secrets =
+            self.api_key.iter().flatten().cloned().chain(self.url.password().map(str::to_owned)).chain(parameters);
         let hidden = secrets
             .filter(|secret| !secret.is_empty())
             .fold(message.to_owned(), |text, secret| text.replace(&secret, "***"));
