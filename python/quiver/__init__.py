@@ -2,6 +2,7 @@
 
 from ._adding import add_texts, add_texts_async
 from ._clients import Address, address, connect, connect_async
+from ._embedding import drop_vector, embed_texts
 from ._errors import ConditionFailed, QuiverError
 from ._importing import import_files
 from ._models import Bucket, Fragment, Highlight, Hit, QueryResult, Span, Stats, VersionedRecord
@@ -41,6 +42,8 @@ __all__ = [
     "connect_async",
     "copy_collection",
     "count_distinct",
+    "drop_vector",
+    "embed_texts",
     "fork_collection",
     "import_files",
     "offload",

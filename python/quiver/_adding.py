@@ -11,7 +11,7 @@ from qdrant_client import AsyncQdrantClient, QdrantClient
 from . import _languages
 from ._calls import Call, Operation, run, run_async
 from ._errors import warn
-from ._text_collection import Model, embedded, is_bm25, offered_models, prepare
+from ._text_collection import Model, embedded, is_bm25, offered_models, prepare, read
 from ._where import plain
 
 Id = int | str
@@ -45,8 +45,8 @@ def add_texts(
         metadata: A dictionary for each text, or one dictionary for all of them.
         ids: An integer or a string for each text. A text replaces the point with its ID. By default, the ID is derived from the
             text and its metadata, so adding the same again changes nothing.
-        model: The embedding model of a collection that has none yet. A new collection defaults to the server's first model for text.
-            With "bm25", or if the server has no model, it is searched by words alone.
+        model: The embedding model of a collection that has none yet, with which its stored texts are then embedded too. A new collection
+            defaults to the server's first model for text. With "bm25", or if the server has no model, it is searched by words alone.
         language: The languages of a new collection, such as "german" or ["de", "en"]. The default is English.
 
     Raises:
@@ -127,6 +127,10 @@ def adding(name: str, points: list[tuple[Id, Payload]], model: str | None, langu
             too_long += yield from count_too_long(narrowest, [embedded(payload) for _, payload in batch])
         body = [{"id": key, "vector": collection.vectors(payload), "payload": payload} for key, payload in batch]
         yield Call("PUT", name, "/points", {"points": body}, wait=True)
+    # The server computes a vector that was added meanwhile only if it has replaced another one.
+    now = yield from read(name)
+    if now.models.keys() - collection.models.keys() - {entry.get("replaced_by") for entry in now.standby.values()}:
+        return (yield from adding(name, points, None, []))
     if narrowest and too_long:
         warn(
             f"`{narrowest['name']}` reads only the first {narrowest['max_tokens']} tokens of a text, which cuts off {too_long} of these "

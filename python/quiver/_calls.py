@@ -1,18 +1,20 @@
 """Runs an operation of several REST calls with either kind of client, so that it needs to be written only once.
 
-An operation is a generator. It yields each call, and receives the call's result or its error.
+An operation is a generator. It yields each call, and receives the call's result or its error. It can also yield a function that blocks.
 """
 
+import asyncio
 import dataclasses
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from typing import Any, TypeVar
 
 from qdrant_client import AsyncQdrantClient, QdrantClient
-from qdrant_client.http.exceptions import UnexpectedResponse
 
 from ._requests import Response
 
 T = TypeVar("T")
+# The attribute of a client in which searches keep the settings of collections.
+CACHE = "_quiver_collections"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,7 +33,8 @@ class Call:
         return dict(type_=Response, method=self.method, url=url, path_params={"name": self.collection}, params=params, json=self.body)
 
 
-Operation = Generator[Call, Any, T]
+Blocking = Callable[[QdrantClient | AsyncQdrantClient], Any]
+Operation = Generator[Call | Blocking, Any, T]
 
 
 def run(client: QdrantClient, operation: Operation[T]) -> T:
@@ -45,8 +48,8 @@ def run(client: QdrantClient, operation: Operation[T]) -> T:
             result: T = done.value
             return result
         try:
-            outcome = client.http.client.request(**call.arguments()).result
-        except UnexpectedResponse as error:
+            outcome = client.http.client.request(**call.arguments()).result if isinstance(call, Call) else call(client)
+        except Exception as error:
             outcome = error
 
 
@@ -61,10 +64,13 @@ async def run_async(client: AsyncQdrantClient, operation: Operation[T]) -> T:
             result: T = done.value
             return result
         try:
-            outcome = (await client.http.client.request(**call.arguments())).result
-        except UnexpectedResponse as error:
+            if isinstance(call, Call):
+                outcome = (await client.http.client.request(**call.arguments())).result
+            else:
+                outcome = await asyncio.to_thread(call, client)
+        except Exception as error:
             outcome = error
 
 
-def resume(operation: Operation[Any], outcome: Any) -> Call:
-    return operation.throw(outcome) if isinstance(outcome, UnexpectedResponse) else operation.send(outcome)
+def resume(operation: Operation[Any], outcome: Any) -> Call | Blocking:
+    return operation.throw(outcome) if isinstance(outcome, Exception) else operation.send(outcome)

@@ -1,6 +1,7 @@
 """Finds the `quiver` program."""
 
 import importlib.metadata
+import importlib.util
 import os
 from pathlib import Path
 
@@ -24,4 +25,12 @@ def find() -> str:
 
 def environment() -> dict[str, str]:
     """Returns the environment without server settings, which are meant for another server."""
-    return {name: value for name, value in os.environ.items() if not name.startswith("QUIVER__")}
+    return onnx_runtime() | {name: value for name, value in os.environ.items() if not name.startswith("QUIVER__")}
+
+
+def onnx_runtime() -> dict[str, str]:
+    """Returns the variable that names the library of this interpreter's `onnxruntime`, if that is installed."""
+    package = importlib.util.find_spec("onnxruntime")
+    directories = (package and package.submodule_search_locations) or []
+    files = [file for directory in directories for file in Path(directory).glob("capi/libonnxruntime.*")]
+    return {"ORT_DYLIB_PATH": str(files[0])} if files else {}

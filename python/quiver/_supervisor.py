@@ -106,7 +106,11 @@ class Supervisor:
         command = [self.request["program"], "serve", "--config", self.private / SETTINGS]
         with open(self.private / LOG, "ab") as log:
             offset = log.tell()
-            server = subprocess.Popen(command, stdout=log, stderr=log, pass_fds=[self.running], preexec_fn=end_with_supervisor)
+            # The server must not add the remembered models by itself.
+            environment = os.environ | {"QUIVER_SUPERVISED": "1"}
+            server = subprocess.Popen(
+                command, env=environment, stdout=log, stderr=log, pass_fds=[self.running], preexec_fn=end_with_supervisor
+            )
         try:
             self.ports = self.wait_for_ports(server, offset)
             yield server

@@ -7,10 +7,12 @@ import dataclasses
 import math
 from typing import Any
 
+from qdrant_client import AsyncQdrantClient, QdrantClient
 from qdrant_client.http.exceptions import UnexpectedResponse
 
 from . import _languages
 from ._calls import Call, Operation
+from ._embedding import embed_texts
 from ._errors import QuiverError, warn
 
 BM25, DENSE, WORDS = "qdrant/bm25", "dense", "words"
@@ -34,16 +36,30 @@ class TextCollection:
     options: dict[str, Any]
     has_dense: bool
     indexed: set[str]
+    # The vectors that are compared by cosine.
+    cosine: set[str]
+    # The entries of `inference_standby`.
+    standby: dict[str, Any]
+    # The payload fields of each vector that is not computed from `text`.
+    fields: dict[str, list[str]]
 
     def check(self, offered: dict[str, Model], using: str | None = None) -> None:
         """Raises an error that says what to do if the server cannot embed a text for these vectors."""
         if not self.models:
-            raise QuiverError(f"`{self.name}` cannot embed texts, because `metadata.inference_models` names no model for its vectors.")
-        if using is not None and using not in self.models:
+            raise QuiverError(
+                f"`{self.name}` cannot embed texts, because `metadata.inference_models` names no model for its vectors. "
+                "`embed_texts` adds one."
+            )
+        if using is not None and using not in self.models | self.standby:
             raise QuiverError(f"`{self.name}` has no vector `{using}` with a model. `using` takes {' or '.join(self.models)}.")
         for vector, model in self.models.items():
             if using in (None, vector) and not is_bm25(model) and model.lower() not in offered:
                 raise QuiverError(f"`{self.name}` needs the model `{model}`. {advice(model)}")
+
+    def cosine_vector(self, using: str | None) -> str | None:
+        """Returns the first vector of a text search that is compared by cosine."""
+        searched = self.models if using is None else [self.standby.get(using, {}).get("replaced_by", using)]
+        return next((vector for vector in searched if vector in self.cosine), None)
 
     def vectors(self, payload: dict[str, Any]) -> dict[str, Any]:
         """A model reads the heading and the text. A search by words also covers the title."""
@@ -79,9 +95,15 @@ def read(name: str) -> Operation[TextCollection]:
     info = yield Call("GET", name)
     params, metadata = info["config"]["params"], info["config"].get("metadata") or {}
     dense = params.get("vectors") or {}
-    vectors = [*([""] if isinstance(dense.get("size"), int) else dense), *(params.get("sparse_vectors") or {})]
+    dense = {"": dense} if isinstance(dense.get("size"), int) else dense
+    vectors = [*dense, *(params.get("sparse_vectors") or {})]
     models = {vector: model for vector, model in (metadata.get("inference_models") or {}).items() if vector in vectors and model}
-    return TextCollection(name, models, metadata.get("inference_options") or {}, bool(dense), set(info["payload_schema"]))
+    standby = metadata.get("inference_standby") or {}
+    # A first model that is not searched yet has an entry without a partner.
+    has_dense = any(standby.get(vector, {}).keys() != {"model"} for vector in dense)
+    cosine = {vector for vector, params in dense.items() if params["distance"] == "Cosine"}
+    options, indexed = metadata.get("inference_options") or {}, set(info["payload_schema"])
+    return TextCollection(name, models, options, has_dense, indexed, cosine, standby, metadata.get("embedded_fields") or {})
 
 
 def prepare(name: str, offered: dict[str, Model], wanted: str | None, languages: list[str]) -> Operation[TextCollection]:
@@ -96,9 +118,11 @@ def prepare(name: str, offered: dict[str, Model], wanted: str | None, languages:
     if model and not collection.has_dense and any(map(is_bm25, collection.models.values())):
         if wanted:
             return (yield from add_model(collection, model))
-        warn(f"`{name}` is searched only by words. To search by meaning too, add its texts again with model={model['name']!r}.")
-    if model and wanted and wanted.lower() not in map(str.lower, collection.models.values()):
-        raise QuiverError(f"`{name}` has no vector for `{wanted}`. Leave out `model`, or use a new collection.")
+        warn(f"`{name}` is searched only by words. To search by meaning too, call `embed_texts` with model={model['name']!r}.")
+    # A program that names the old model keeps working after a switch.
+    replaced = [entry["model"] for entry in collection.standby.values() if "replaced_by" in entry]
+    if model and wanted and wanted.lower() not in map(str.lower, [*collection.models.values(), *replaced]):
+        raise QuiverError(f"`{name}` has no vector for `{wanted}`. Leave out `model`, or change the model with `embed_texts`.")
     return collection
 
 
@@ -156,14 +180,24 @@ def create(name: str, model: Model | None, languages: list[str]) -> Operation[Te
 
 
 def add_model(collection: TextCollection, model: Model) -> Operation[TextCollection]:
-    """A model without its vector is ignored, so this can be repeated if it ends between the two calls."""
-    params, models = dense_params(model), collection.models | {DENSE: model["name"]}
-    yield Call("PATCH", collection.name, "", {"metadata": {"inference_models": models}})
-    yield Call("PUT", collection.name, f"/vectors/{DENSE}", {"dense": params}, wait=True)
-    return dataclasses.replace(collection, models=models, has_dense=True)
+    """The stored texts get the vector first. Otherwise the few that have one would rank first for every query."""
+
+    def embed(client: QdrantClient | AsyncQdrantClient) -> str | None:
+        try:
+            embed_texts(client, collection.name, model["name"], text="text", flags=["--force"])
+        except QuiverError as error:
+            return str(error)
+        return None
+
+    dense_params(model)
+    failure = yield embed
+    collection = yield from read(collection.name)
+    if not collection.has_dense:
+        warn(f"`{collection.name}` is still searched only by words. Call `embed_texts` to complete its vectors. {failure}")
+    return collection
 
 
 def dense_params(model: Model) -> dict[str, Any]:
     if not model.get("size"):
-        raise QuiverError(f"The server does not know the size of the vectors of `{model['name']}`. Check that its endpoint responds.")
+        raise QuiverError(f"`{model['name']}` cannot be used: {model.get('error') or 'its endpoint has not responded'}.")
     return {"size": model["size"], "distance": "Cosine"}
