@@ -10,7 +10,7 @@ import { fileURLToPath } from "node:url";
 const REPOSITORY = resolve(dirname(fileURLToPath(import.meta.url)), "..", "..");
 const READY_TIMEOUT_MS = 60_000;
 
-function findBinary() {
+export function findBinary() {
   if (process.env.QUIVER_BINARY) return resolve(process.env.QUIVER_BINARY);
   const target = process.env.CARGO_TARGET_DIR ?? join(REPOSITORY, "target");
   const builds = ["release", "debug"].map((profile) => join(target, profile, "quiver")).filter((path) => existsSync(path));

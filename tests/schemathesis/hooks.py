@@ -21,7 +21,7 @@ DIM = 4
 SCRATCH = [f"made-{number}" for number in range(4)]
 #: Operations that would change the fixture for later requests.
 CHANGING = {"create_collection", "update_collection", "delete_collection", "recover_from_snapshot",
-            "recover_from_uploaded_snapshot", "create_vector_name", "delete_vector_name"}
+            "recover_from_uploaded_snapshot", "create_vector_name", "delete_vector_name", "delete_unnamed_vector"}
 FIELDS = {"city": "keyword", "count": "integer", "price": "float", "at": "datetime", "place": "geo", "text": "text",
           "yes": "bool", "ref": "uuid"}
 

@@ -1,10 +1,10 @@
-"""The commands `export`, `import` and `migrate`."""
+"""The commands `export`, `import`, `embed` and `migrate`."""
 
 import json
 
 from checks import assert_equal, compare, read_aliases, read_points, read_schema
 from client import API_KEY, Client
-from dice import NAMES
+from dice import NAMES, WORDS
 from model import assume, matches
 from step import Step
 
@@ -54,6 +54,44 @@ class EditExport(Step):
         client.command("export", self.name, file, *self.flags)
         file.write_text("".join(json.dumps(self.edited(json.loads(line))) + "\n" for line in file.read_text().splitlines()))
         client.command("import", self.name, file)
+
+
+class Embed(Step):
+    """Adds a search by words, and changes its language, which replaces the vector. Then it removes what that has added."""
+
+    ways, role, weight = ("command",), "sequence", 0.5
+
+    def draw(self, dice, model):
+        self.name, self.word, self.switch_later = dice.name(model), dice.choice(WORDS), dice.chance(0.5)
+
+    def apply(self, model):
+        assume(not model.is_free(self.name) and len(model.resolve(self.name)) == 1)
+        assume(any("text" in point["payload"] for point in model.get(self.name).points.values()))
+
+    def run(self, client, stage, model):
+        collection, (name,) = model.get(self.name), model.resolve(self.name)
+
+        def embed(language, *flags):
+            client.command("embed", self.name, "--model", "bm25", "--text", "text", "--restart-ttl", "--language", language, *flags)
+
+        def check(using=None):
+            for key in collection.keys:
+                body = {"query": {"text": self.word}, "using": using, "shard_key": key, "limit": 5000}
+                found = {hit["id"] for hit in client.call("POST", f"/collections/{name}/points/query", body)["points"]}
+                texts = {at[1]: point["payload"].get("text", "") for at, point in collection.points_of(key).items()}
+                assert_equal("points with a word", found, {at for at, text in texts.items() if self.word in text.split()})
+
+        embed("english")
+        if self.switch_later:
+            embed("none", "--no-switch")
+            check()
+        embed("none")
+        check()
+        client.command("embed", self.name, "--drop", "words")
+        check("words")
+        client.call("DELETE", f"/collections/{name}/vectors/words_2?wait=true")
+        added = ["inference_models", "inference_options", "inference_standby", "import"]
+        client.call("PATCH", f"/collections/{name}", {"metadata": dict.fromkeys(added)})
 
 
 class Migrate(Carry):
