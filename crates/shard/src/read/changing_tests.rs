@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use quiver_core::index::{QuantizationParams, Stop};
 use quiver_model::write::UpsertMode;
-use quiver_model::{Metric, Point, PointId, PointOp, ShardId, Vector};
+use quiver_model::{Filter, Metric, Point, PointId, PointOp, ShardId, Vector};
 use quiver_storage::{PointDb, PointHead};
 use serde_json::json;
 
@@ -34,7 +34,9 @@ fn a_filter_and_a_score_are_of_the_same_version_of_a_point() {
     batch.put_vector(&id, "", &new);
     state.store.commit(batch).unwrap();
 
-    let (filter, stop, codes) = (Some(&color_is("blue")), Stop::new(), QuantizationParams::default());
+    // A required value would be looked up in the signatures, which are in memory.
+    let is_not_red = Filter { must_not: color_is("red").must, ..Filter::default() };
+    let (filter, stop, codes) = (Some(&is_not_red), Stop::new(), QuantizationParams::default());
     let nearest =
         Nearest { using: "", vector: &query, filter, k: 1, ef: None, exact: false, indexed_only: false, codes };
     let scoring = &Scoring::Nearest(query.clone());
