@@ -137,7 +137,8 @@ def test_mistakes_are_named(server: Server, docs: None, tmp_path: pathlib.Path, 
 
 def test_built_in_templates_follow_from_the_collection_and_the_models(server: Server, tmp_path: pathlib.Path) -> None:
     """A mock stands for a server with models."""
-    config = {"params": {"sparse_vectors": {"a": {}}}, "metadata": {"inference_models": {"a": "qdrant/bm25", "b": "mini"}}}
+    params = {"vectors": {"b": {"size": 2, "distance": "Cosine"}}, "sparse_vectors": {"a": {}}}
+    config = {"params": params, "metadata": {"inference_models": {"a": "qdrant/bm25", "b": "mini"}}}
     models = [{"name": "mini", "kind": "text"}, {"name": "cross", "kind": "reranker"}]
     results = {"/models": {"models": models}, "/collections/c": {"config": config}, "/collections/c/points/query": {"points": [{"id": 1}]}}
     bodies = []

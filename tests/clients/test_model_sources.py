@@ -91,7 +91,7 @@ def test_an_endpoint_gets_batches_and_is_asked_again():
         statuses += [429, 500]
         assert vectors(server, "m", ["a"]) == [[3, 1]]
         statuses += [401]
-        with pytest.raises(Refused, match="503.*model `m` answers 401 Unauthorized$"):
+        with pytest.raises(Refused, match="503.*model `m` answers 401 Unauthorized: it does not accept the key$"):
             vectors(server, "m", ["a"])
         assert "is wrong" in server.log_tail() and "secret" not in server.log_tail()
 

@@ -232,8 +232,8 @@ def test_text_that_is_not_embedded_whole_is_named(embedder: Importer) -> None:
 def test_a_model_is_added_after_a_first_import(embedder: Importer) -> None:
     files = copied(embedder, "tail.md", "german.txt")
     embedder.run(*files, "--model", "qdrant/bm25")
-    assert "would be added" in embedder.run(*files, "--model", MULTILINGUAL, "--dry-run")
-    assert f"import again with `--model {MULTILINGUAL}`" in embedder.run(*files)
+    assert "would be embedded" in embedder.run(*files, "--model", MULTILINGUAL, "--dry-run")
+    assert f"`quiver embed {embedder.name} --model {MULTILINGUAL}`" in embedder.run(*files)
     embedder.run(*files, "--model", MULTILINGUAL)
     assert all(set(point["vector"]) == {"dense", "words"} for point in embedder.points())
     assert sources(embedder, "old buildings")[0] == "german.txt"

@@ -70,6 +70,7 @@ impl Collection {
             let lacking = |why| format!("`{name}` has no vector for `{}`, and {why}", wanted.unwrap_or_default());
             match models::choose(&offered, wanted).map_err(lacking).map_err(Failure::Refused)? {
                 Some(model) if wanted.is_some() && flags.dry_run => {
+                    settings.metadata.extend(keep_digests(&settings));
                     insert_dense(&mut settings, model)?;
                     notes.push(format!("the stored texts would be embedded with `{}`", model.name));
                 }
