@@ -90,7 +90,7 @@ def test_searches_switch_at_once_and_the_old_vectors_remain(collection, mock):
     collection.check("dense_2", "new")
 
     assert "not on standby" in collection.embed("--drop", "dense_2", code=2)
-    assert "0 texts embedded" in collection.embed("--model", "old") and collection.searched_model() == "old"
+    assert "0 texts embedded" in collection.embed("--model", "old", "--reuse") and collection.searched_model() == "old"
     collection.embed("--drop", "dense_2")
     assert collection.vector_names() == {"dense"}
 
@@ -258,9 +258,57 @@ def test_a_collection_without_a_model_tells_later_imports_apart(collection):
 def test_the_searched_vector_gets_writes_while_a_change_is_undone(collection):
     collection.create(3)
     collection.embed("--model", "new")
-    collection.embed("--model", "old", "--no-switch")
+    collection.embed("--model", "old", "--reuse", "--no-switch")
     collection.put({3: "later"}, vector=lambda text: {"dense": {"text": text, "model": "old"}})
     collection.check("dense_2", "new")
+
+
+def test_going_back_does_not_reuse_the_vector_of_an_older_text(collection):
+    collection.create(3)
+    collection.embed("--model", "new")
+    collection.call("POST", "/points/payload", {"payload": {"text": "edited"}, "points": [1]})
+    collection.call("PUT", "/points/vectors", {"points": [{"id": 1, "vector": {"dense_2": embed("new", "edited")}}]})
+    collection.embed("--model", "old")
+    collection.check("dense_3", "old")
+
+
+@pytest.mark.parametrize("missing", [0, 1])
+def test_searches_do_not_switch_to_a_failing_model(collection, mock, missing):
+    collection.create(3)
+    collection.embed("--model", "new")
+    if missing:
+        collection.put({3: "later"}, vector=lambda text: {"dense_2": embed("new", text)})
+    mock.hook = lambda body: (401, {}) if body["model"] == "old" else None
+    assert "401" in collection.embed("--model", "old", "--reuse", code=2)
+    mock.hook = None
+    assert collection.searched_model() == "new"
+
+
+def test_a_drop_loses_no_point_and_fails_no_write(collection, mock):
+    collection.create(3)
+    collection.embed("--model", "new")
+    collection.put({3: "later"}, vector=lambda text: {"dense": embed("old", text)})
+    assert "1 points have" in collection.embed("--drop", "dense", code=2)
+    collection.embed("--model", "new")
+
+    def drop(body):
+        if body["model"] == "old":
+            mock.hook = None
+            collection.embed("--drop", "dense")
+
+    mock.hook = drop
+    collection.put({4: "during the drop"})
+    assert collection.vector_names() == {"dense_2"} and len(collection.points()) == 5
+    collection.check("dense_2", "new")
+
+
+def test_vectors_of_two_models_are_not_adopted(collection):
+    collection.call("PUT", "", {"vectors": {"size": 8, "distance": "Cosine"}})
+    fields = ["page_content"] * 99 + ["text"]
+    vectors = [embed("new" if at < 50 else "third", f"text {at}") for at in range(100)]
+    points = [{"id": at, "vector": vectors[at], "payload": {fields[at]: f"text {at}"}} for at in range(100)]
+    collection.call("PUT", "/points", {"points": points})
+    assert "100 texts embedded" in collection.embed("--model", "new", "--text", "page_content")
 
 
 def test_another_field_and_stale_vectors_are_embedded_again(collection):

@@ -46,7 +46,8 @@ impl Engine {
         ops: &mut [PointOp],
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
-        let collection = with_deadline(deadline, "waiting for the collection", self.collection_now(collection)).await?;
+        let current = || with_deadline(deadline, "waiting for the collection", self.collection_now(collection));
+        let collection = current().await?;
         let of_texts = self.vectors_of_texts(&collection.config);
         let mut points: Vec<&mut NamedVectors> = ops.iter_mut().flat_map(PointOp::vectors_mut).collect();
         let mut on_standby: BTreeMap<&str, Vec<(usize, Vector)>> = BTreeMap::new();
@@ -59,15 +60,22 @@ impl Engine {
         let all =
             points.iter_mut().flat_map(|vectors| vectors.iter_mut()).map(|(name, vector)| (name.as_str(), vector));
         self.infer_stored(&collection, all.filter(|(_, vector)| vector.is_pending()).collect(), deadline).await?;
-        for (name, mut texts) in on_standby {
+        for (name, texts) in &mut on_standby {
             // No search needs these vectors, so they must not fail the write or use up its time.
             let halfway = deadline.map(|end| end - end.saturating_duration_since(Instant::now()) / 2);
-            let pending = texts.iter_mut().map(|(_, text)| (name, text)).collect();
-            match self.infer_stored(&collection, pending, halfway).await {
-                Ok(()) => texts.into_iter().for_each(|(at, vector)| _ = points[at].insert(name.to_owned(), vector)),
-                Err(error) => self.warn(format!(
+            let pending = texts.iter_mut().map(|(_, text)| (*name, text)).collect();
+            if let Err(error) = self.infer_stored(&collection, pending, halfway).await {
+                texts.clear();
+                self.warn(format!(
                     "the standby vector `{name}` was not computed: {error}; `quiver embed` completes it, or drops it"
-                )),
+                ));
+            }
+        }
+        if !on_standby.is_empty() {
+            // A vector may have been dropped while the models were running.
+            let now = current().await?;
+            for (name, texts) in on_standby.into_iter().filter(|(name, _)| has_vector(&now.config, name)) {
+                texts.into_iter().for_each(|(at, vector)| _ = points[at].insert(name.to_owned(), vector));
             }
         }
         Ok(())
@@ -218,7 +226,13 @@ fn standby_texts<'a>(
             vectors.entry(successor.to_owned()).or_insert_with(|| text.clone());
             // The options of a BM25 text must stay, but a model's name may already be that of the successor.
             let given = vectors.remove(standby.name).filter(|_| config.sparse_vector(standby.name).is_some());
-            own.insert(standby.name, given.unwrap_or(text));
+            match standby.replaces {
+                // It is being completed to be searched again, so the failure of its model must not go unnoticed.
+                Some(_) if has_vector(config, standby.name) => {
+                    vectors.insert(standby.name.to_owned(), given.unwrap_or(text))
+                }
+                _ => own.insert(standby.name, given.unwrap_or(text)),
+            };
         }
     }
     let lacking = standbys(config).filter(|one| has_vector(config, one.name) && !vectors.contains_key(one.name));

@@ -1,23 +1,32 @@
 //! Recognizes stored vectors that a model has computed elsewhere, so that they need not be computed again.
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::texts::{Sample, Texts};
 use crate::Failure;
-use crate::points::{Points, Record};
+use crate::points::{PointId, Points, Record};
 
-const COMPARED_POINTS: usize = 8;
+const COMPARED_POINTS: usize = 32;
 /// How far a vector may be from the one that the server computes, relative to its length. This allows for 8-bit weights.
 const ERROR_MAX: f64 = 0.15;
 
-/// Searches for some points by their own texts, and returns whether each has the score of an equal vector.
+/// Searches for random points by their own texts, and returns whether each has the score of an equal vector.
 pub(super) fn is_of_model(
     points: Points,
     (vector, distance): (&str, &str),
     model: &str,
     (texts, sample): (&Texts, &Sample),
 ) -> Result<bool, Failure> {
-    let ids: Vec<_> = sample.points.iter().take(COMPARED_POINTS).map(|point| &point.id).collect();
+    let request = json!({ "query": { "sample": "random" }, "limit": COMPARED_POINTS, "shard_key": sample.shard_key });
+    let random: Value = match points.post("points/query", &request) {
+        Err(Failure::Refused(_)) => return Ok(false),
+        found => found?,
+    };
+    let random =
+        random["points"].as_array().into_iter().flatten().filter_map(|point| PointId::deserialize(&point["id"]).ok());
+    let random: Vec<PointId> = random.collect();
+    let ids: Vec<_> = random.iter().collect();
     let mut is_confirmed = false;
     for point in points.retrieve::<Record>(sample.shard_key.as_ref(), &ids, true)? {
         let stored = point.vector.get(vector).unwrap_or(&point.vector).as_array();

@@ -62,10 +62,14 @@ struct Options {
     /// Compute new vectors although the searched ones are of this model, for example after texts were changed without them
     #[arg(long)]
     again: bool,
+    /// Go back to the old vectors of this model, and compute only the missing ones. They are outdated where a text was
+    /// changed by a write that did not compute them
+    #[arg(long, conflicts_with = "again")]
+    reuse: bool,
     /// Compute the new vectors, but let text searches go on with the old ones, so that `quiver eval` can compare both
     #[arg(long)]
     no_switch: bool,
-    /// Switch even if some points cannot get the new vector
+    /// Switch, or drop the old vector, even if some points lack the new one
     #[arg(long, conflicts_with = "no_switch")]
     force: bool,
     /// Go on although writing the vectors restarts the TTL of every point
@@ -85,7 +89,7 @@ pub fn run(flags: &Flags, out: &mut dyn Write) -> Result<(), Failure> {
         (Some(model), _) => embed(points, model, &flags.options, say),
         (None, vector) => {
             let vector = vector.as_deref().unwrap_or_default();
-            Vectors::read(points)?.drop_standby(vector)?;
+            Vectors::read(points)?.drop_standby(vector, flags.options.force)?;
             say(&format!("{}: the vector `{vector}` is dropped", flags.collection))
         }
     }
@@ -137,7 +141,7 @@ fn embed(points: Points, model: &str, options: &Options, say: Say) -> Result<(),
     let is_complete = outcome.refused.is_empty() && outcome.only_old == 0;
     let switches = !change.is_searched && !options.no_switch && (is_complete || options.force);
     if switches {
-        Vectors::read(points)?.switch(&change)?;
+        Vectors::read(points)?.switch(&change, sample.shard_key.as_ref())?;
         outcome = pass.run(outcome)?;
     }
     if switches || change.is_searched {

@@ -62,14 +62,17 @@ impl Texts {
 
     /// Returns what an import of the point would give to a model or to BM25, or `None` if it has no text.
     pub(super) fn input(&self, point: &Record, is_for_words: bool) -> Option<String> {
-        let text = Some(self.text(&point.payload)).filter(|text| !text.is_empty())?;
+        // `add_texts` and imports write the field `text`, whatever the other points have.
+        let mut texts = [self, &Texts::of(["text"])].map(|texts| texts.text(&point.payload)).into_iter();
+        let text = texts.find(|text| !text.is_empty())?;
         Some(import::stored_input(point, &text, is_for_words))
     }
 
     /// Returns a filter that matches the point for as long as its text stays the same.
     pub(super) fn unchanged(&self, point: &Record) -> Value {
         let mut must = vec![json!({ "has_id": [point.id] })];
-        for field in self.fields.iter().map(String::as_str).chain(["heading", "title"]) {
+        let fallback = self.text(&point.payload).is_empty().then_some("text");
+        for field in self.fields.iter().map(String::as_str).chain(fallback).chain(["heading", "title"]) {
             let (keys, value) =
                 nested::find(&point.payload, field).unwrap_or_else(|| (field.split('.').collect(), &Value::Null));
             let key = nested::quoted(keys);

@@ -86,11 +86,14 @@ impl<'a> Vectors<'a> {
             let partner = entry.replaces.as_ref().or(entry.replaced_by.as_ref());
             is_wanted(vector, &entry.model)
                 && partner == replaces.as_ref()
-                && (entry.replaced_by.is_none() || settings.has_vector(vector) && !options.again)
+                && (entry.replaced_by.is_none() || settings.has_vector(vector) && options.reuse)
         };
         let resumed = standby.iter().find(is_resumed).map(|(vector, _)| vector.clone());
         if let Some(vector) = resumed.as_ref().filter(|vector| settings.has_vector(vector)) {
             return Ok(change(vector, replaces));
+        }
+        if options.reuse {
+            return Err(Failure::Refused(format!("`--reuse` finds no old vectors of `{name}`; leave it out")));
         }
         let Some(model) = model else {
             let words = self.words_options(replaces.as_deref(), options, texts);
@@ -224,7 +227,11 @@ impl<'a> Vectors<'a> {
     }
 
     /// Lets text searches use the new vector, and puts the old one on standby.
-    pub(super) fn switch(&self, Change { vector, model, replaces, .. }: &Change) -> Result<(), Failure> {
+    pub(super) fn switch(
+        &self,
+        Change { vector, model, replaces, .. }: &Change,
+        shard_key: Option<&Value>,
+    ) -> Result<(), Failure> {
         let (mut searched, mut standby) = (self.member(MODELS), self.settings.standby());
         let is_unchanged =
             self.settings.has_vector(vector) && replaces.as_ref().is_none_or(|old| searched.contains_key(old));
@@ -232,6 +239,16 @@ impl<'a> Vectors<'a> {
             return Err(Failure::Refused(
                 "another command has changed the vectors meanwhile; run this one again".to_owned(),
             ));
+        }
+        if !is_bm25(model) {
+            // A model that has stopped responding would fail every search. No cache has this text.
+            let text = format!("probe {}", fastrand::u64(..));
+            let query = json!({ "query": { "text": text, "model": model }, "using": vector, "limit": 1, "shard_key": shard_key });
+            match self.points.post::<Value>("points/query", &query) {
+                // Strict mode may not allow this search.
+                Ok(_) | Err(Failure::Refused(_)) => {}
+                Err(failure) => return Err(failure),
+            }
         }
         standby.remove(vector);
         if let Some(old) = replaces
@@ -250,7 +267,7 @@ impl<'a> Vectors<'a> {
         self.send(Method::DELETE, Some(&format!("{vector}{SOURCE_SUFFIX}")), &json!({}))
     }
 
-    pub(super) fn drop_standby(&self, vector: &str) -> Result<(), Failure> {
+    pub(super) fn drop_standby(&self, vector: &str, is_forced: bool) -> Result<(), Failure> {
         let mut standby = self.settings.standby();
         let Some(entry) = standby.remove(vector) else {
             let names: Vec<&String> = standby.keys().filter(|name| self.settings.has_vector(name)).collect();
@@ -260,6 +277,16 @@ impl<'a> Vectors<'a> {
                 json!(names)
             )));
         };
+        if let Some(new) = entry.replaced_by.as_ref().filter(|_| !is_forced && self.settings.has_vector(vector)) {
+            let only_old = json!({ "must": [{ "has_vector": vector }], "must_not": [{ "has_vector": new }] });
+            if let count @ 1.. = self.points.count(None, Some(&only_old))? {
+                return Err(Failure::Refused(format!(
+                    "{count} points have {} but not {}; run `quiver embed` with the new model again, or pass `--force`",
+                    shown(vector),
+                    shown(new)
+                )));
+            }
+        }
         self.send(Method::DELETE, Some(vector), &json!({}))?;
         self.drop_source(vector)?;
         match entry.replaced_by {

@@ -42,7 +42,7 @@ pub struct Flags {
     /// further [default: that of the last import of these paths, or else 1000]
     #[arg(long, value_parser = clap::value_parser!(u32).range(20..))]
     pub(super) passage_chars: Option<u32>,
-    /// Payload fields for all points, as KEY=VALUE or as a JSON object. May be repeated. Later imports keep them
+    /// Payload fields for all points, as KEY=VALUE or as a JSON object. May be repeated. Later imports keep them for these files
     #[arg(long, value_name = "FIELDS", value_parser = metadata)]
     pub(super) metadata: Vec<Map<String, Value>>,
     /// Shard key of the points, which is created if necessary. Digits are a number, unless they are in double quotes
@@ -201,7 +201,7 @@ fn metadata(text: &str) -> Result<Map<String, Value>, String> {
         Some((key, value)) if !key.is_empty() => Map::from_iter([(key.to_owned(), value.into())]),
         _ => return Err(r#"write it as tenant=acme or as {"year": 2024}"#.to_owned()),
     };
-    match [STAMP, SEQUENCE, "text", "heading"].into_iter().find(|key| fields.contains_key(*key)) {
+    match [STAMP, SEQUENCE, "text", "heading", "source"].into_iter().find(|key| fields.contains_key(*key)) {
         Some(key) => Err(format!("the import sets the field `{key}` itself")),
         None => Ok(fields),
     }
