@@ -36,3 +36,22 @@ test("rows and code are lines, and the import's own field is folded away", async
   expect(await code.innerText()).toContain("\n        kettle.heat()");
   await page.screenshot({ path: info.outputPath("data.png"), fullPage: true });
 });
+
+test("a passage without a heading is titled by its file and its page", async ({ page, start }) => {
+  const server = await start();
+  await server.call("PUT", "/collections/files", {
+    sparse_vectors: { words: {} },
+    metadata: { inference_models: { words: "qdrant/bm25" } },
+  });
+  const payloads = [
+    { text: "The kettle boils.", source: "docs/manual.pdf", page: 3, heading: "" },
+    { text: "The kettle is made of steel and has a lid.", source: "docs/manual.pdf", page: 4, heading: "Parts" },
+  ];
+  await server.call("PUT", "/collections/files/points?wait=true", {
+    points: payloads.map((payload, id) => ({ id, vector: payload.text, payload })),
+  });
+
+  await open(page, server, "search");
+  await search(page, "Text", "kettle");
+  await expect(page.locator("article header strong")).toHaveText(["manual.pdf, page 3", "Parts"]);
+});

@@ -11,6 +11,7 @@ import { HighlightedText, hasLines, Lines, UserText } from "../ui/text";
 import { valuesOf } from "./describe";
 
 const TITLES = ["title", "name", "word", "heading", "label", "question"];
+const PLACES = ["page", "slide", "chapter", "message", "row", "line", "paragraph"];
 const MEMBERS_SHOWN = 8;
 /** `quiver import` keeps its own state in this field, so it is shown only on request. */
 const INTERNAL = "_import";
@@ -24,6 +25,14 @@ const textAt = (payload: Payload, field: string): string =>
   valuesOf(payload)
     .flatMap(([path, value]) => (path === field && typeof value === "string" ? [value] : []))
     .join("\n");
+
+/** Returns the file and the place of an imported passage, as in "manual.pdf, page 3". */
+function origin(payload: Payload): string | undefined {
+  if (typeof payload.source !== "string" || !payload.source) return undefined;
+  const unit = PLACES.find((name) => typeof payload[name] === "number");
+  const file = payload.source.replace(/^.*\/(?=.)/, "");
+  return unit ? `${file}, ${unit} ${payload[unit]}` : file;
+}
 
 /** Another server learns who looks at its pictures, so they are loaded only when asked for. */
 function Picture({ name, source }: { name: string; source: string }) {
@@ -51,6 +60,7 @@ export function Card({ point, highlighted, rank, aside, children }: CardProps) {
   const [isWhole, setWhole] = useState(false);
   const payload = point.payload ?? {};
   const title = TITLES.find((name) => typeof payload[name] === "string" && payload[name]);
+  const label = title ? String(payload[title]) : origin(payload);
   const picture = Object.entries(payload).find(([, value]) => isEmbedded(value) || isLinked(value));
   const marked = highlighted && point.highlight?.matches.length ? highlighted : undefined;
   const markedText = marked ? textAt(payload, marked) : "";
@@ -69,9 +79,7 @@ export function Card({ point, highlighted, rank, aside, children }: CardProps) {
       <div class="stack">
         <header class="row">
           {rank}
-          {title && (
-            <strong>{marked === title ? fragment : <UserText text={String(payload[title])} max={120} />}</strong>
-          )}
+          {label && <strong>{title && marked === title ? fragment : <UserText text={label} max={120} />}</strong>}
           <span class="muted id">
             id <UserText text={id} max={60} />
           </span>
