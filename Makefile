@@ -35,7 +35,7 @@ check: ## Run the quick checks: lints, unit tests and a part of the protocol sui
 	@scripts/check
 
 test: ## Run every check that a change must pass
-	@scripts/setup build python node network gpu browser
+	@scripts/setup build python node network gpu browser ocr
 	@scripts/test
 
 release-check: ## Run the checks of a release: the commands of the README, packages, the rolling upgrade, the longest tests, optional features and advisories

@@ -22,7 +22,7 @@ pub(crate) enum Command {
     /// Run the server
     Serve(Flags),
     /// Import documents, tables and vectors from files
-    Import(import::Flags),
+    Import(Box<import::Flags>),
     /// Embed the stored texts of a collection with another model, or add a search by words, while it is in use
     Embed(embed::Flags),
     /// Search a collection for the passages that answer a question

@@ -79,6 +79,12 @@ def test_imports_highlights_and_typos(quiver_client, tmp_path):
         quiver.import_files(quiver_client, "c", tmp_path / "missing.txt")
 
 
+def test_an_import_runs_a_converter(quiver_client, tmp_path):
+    (tmp_path / "a.doc").write_text("The violin.")
+    quiver.import_files(quiver_client, "c", tmp_path, converters={"doc": ["sed", "s/The violin/A cello's bow/", "{input}"]})
+    assert [point.payload["text"] for point in quiver_client.scroll("c")[0]] == ["A cello's bow."]
+
+
 def test_an_import_gets_its_options(quiver_client, tmp_path):
     for name in ("a.txt", "b.txt"):
         (tmp_path / name).write_text("The violin is a musical instrument.")

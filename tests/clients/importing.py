@@ -49,10 +49,10 @@ class Importer:
             assert [row[1:] for row in found if row[0] == path] == sorted(want), path
 
 
-def pdf(*pages: str, annotations: str = "") -> bytes:
+def pdf(*pages: str, annotations: str = "", catalog: str = "") -> bytes:
     """A document with these streams of operators. Each page has the given annotations."""
     kids = " ".join(f"{4 + 2 * number} 0 R" for number in range(len(pages)))
-    objects = ["<</Type/Catalog/Pages 2 0 R>>", f"<</Type/Pages/Kids[{kids}]/Count {len(pages)}/MediaBox[0 0 600 800]>>"]
+    objects = [f"<</Type/Catalog/Pages 2 0 R{catalog}>>", f"<</Type/Pages/Kids[{kids}]/Count {len(pages)}/MediaBox[0 0 600 800]>>"]
     objects.append("<</Type/Font/Subtype/Type1/BaseFont/Helvetica/Encoding/WinAnsiEncoding>>")
     for page in pages:
         content = f"{len(objects) + 2} 0 R"

@@ -162,7 +162,7 @@ def test_a_killed_command_resumes(collection, mock):
     is_killed.set()
     assert collection.searched_model() == "old"
     collection.embed("--model", "new")
-    assert 76 <= len(mock.take_texts("new")) <= 108
+    assert 76 <= sum(text.startswith("text") for text in mock.take_texts("new")) <= 108
     collection.check("dense_2", "new")
 
 

@@ -216,7 +216,7 @@ def test_letters_of_different_sizes_are_not_duplicates(importer):
 def test_the_title_of_a_slide_is_not_continued_by_the_next(importer):
     slides = [page((20, 50, 200, title), (10, 50, 300, LAUNCH)) for title in ["Files", "debian/rules"]]
     importer.run(importer.write("a.pdf", pdf(*slides)))
-    assert importer.texts() == [f"Files\n\n{LAUNCH}", f"debian/rules\n\n{LAUNCH}"]
+    assert importer.values("heading", "text") == [("Files", LAUNCH), ("debian/rules", LAUNCH)]
 
 
 def test_only_widely_spaced_pages_continue_sentences_after_a_gap(importer):

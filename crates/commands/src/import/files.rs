@@ -93,9 +93,9 @@ impl Listing {
                         .to_owned(),
                 ));
             } else if metadata.is_dir() {
-                listing.walk(&root, &mut Selection::new(flags, path)?, flags.format);
+                listing.walk(&root, &mut Selection::new(flags, path)?, flags);
             } else if metadata.is_file() {
-                let format = flags.format.or_else(|| format::by_name(path)).unwrap_or(Format::Text);
+                let format = flags.format_of(path).unwrap_or(Format::Text);
                 listing.files.push(File::new(root.clone(), format, &metadata));
             } else {
                 return Err(unusable("it is neither a file nor a directory; save it to a file first".to_owned()));
@@ -115,7 +115,7 @@ impl Listing {
         Ok(listing)
     }
 
-    fn walk(&mut self, folder: &Source, selection: &mut Selection, forced: Option<Format>) {
+    fn walk(&mut self, folder: &Source, selection: &mut Selection, flags: &Flags) {
         let entries = match fs::read_dir(&folder.path).and_then(Iterator::collect::<io::Result<Vec<_>>>) {
             Ok(entries) => entries,
             Err(error) => return self.unreadable.push((folder.clone(), error.to_string())),
@@ -139,13 +139,14 @@ impl Listing {
                 self.ignored.extend((!is_excluded).then_some(source));
                 continue;
             }
-            match (fs::metadata(&source.path), forced.or_else(|| format::by_name(&name))) {
+            match (fs::metadata(&source.path), flags.format_of(&name)) {
                 (Err(error), _) => self.unreadable.push((source, error.to_string())),
                 // Links to folders may form a cycle.
-                _ if is_directory => selection.within(&name, |selection| self.walk(&source, selection, forced)),
+                _ if is_directory => selection.within(&name, |selection| self.walk(&source, selection, flags)),
                 (Ok(found), _) if !found.is_file() => {}
                 (Ok(found), Some(format)) => {
-                    let is_incidental = forced.is_none() && matches!(format, Format::Code | Format::Json | Format::Xml);
+                    let is_incidental =
+                        flags.format.is_none() && matches!(format, Format::Code | Format::Json | Format::Xml);
                     self.files.push(File { is_incidental, ..File::new(source, format, &found) });
                 }
                 (Ok(_), None) => *self.skipped.entry(format::ending(&name).1).or_default() += 1,

@@ -1,11 +1,12 @@
 //! The flags of `quiver import`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use encoding_rs::Encoding;
 use serde_json::{Map, Value};
 
-use super::format::Format;
+use super::converter::Converter;
+use super::format::{self, Format};
 use super::stamps::{SEQUENCE, STAMP};
 use crate::database::Target;
 
@@ -80,6 +81,16 @@ pub struct Flags {
     /// Seconds that a parser may work without producing output; one second is added for each MiB of the file
     #[arg(long, value_name = "SECONDS", default_value_t = 60, help_heading = "Limits")]
     pub(super) parse_timeout: u32,
+    /// Program that turns one type of file into Markdown or HTML, as in 'pdf=PROGRAM {input}'. It prints the result, or writes it
+    /// to the directory {output}. No shell is used. May be repeated
+    #[arg(long, value_name = "EXTENSIONS=COMMAND", value_parser = Converter::parse, help_heading = "Other programs")]
+    pub(super) convert: Vec<Converter>,
+    /// Seconds that a converter may take for one file
+    #[arg(long, value_name = "SECONDS", default_value_t = 900, help_heading = "Other programs")]
+    pub(super) convert_timeout: u32,
+    /// Tesseract's languages for scanned pages, such as deu+eng, or none to leave these pages out [default: eng]
+    #[arg(long, value_name = "LANGUAGES", help_heading = "Other programs")]
+    pub(super) ocr: Option<String>,
     /// Format of all files [default: detected from the file names]
     #[arg(long)]
     pub(super) format: Option<Format>,
@@ -144,6 +155,15 @@ pub(super) struct Roles {
 impl Flags {
     pub(super) fn all_metadata(&self) -> Map<String, Value> {
         self.metadata.iter().flatten().map(|(key, value)| (key.clone(), value.clone())).collect()
+    }
+
+    pub(super) fn converter(&self, path: &Path) -> Option<&Converter> {
+        self.convert.iter().rfind(|converter| converter.takes(path))
+    }
+
+    /// Returns the format that a file is read in, unless its name does not tell.
+    pub(super) fn format_of(&self, path: &Path) -> Option<Format> {
+        self.converter(path).map(|_| Format::Converted).or(self.format).or_else(|| format::by_name(path))
     }
 
     pub(super) fn bytes_max(&self) -> u64 {

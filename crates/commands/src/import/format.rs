@@ -43,6 +43,9 @@ pub(super) enum Format {
     Fvecs,
     Bvecs,
     Hdf5,
+    /// What a converter has made of a file.
+    #[value(skip)]
+    Converted,
 }
 
 /// The name in lower case without `.gz`, as what is before its last dot and what is after it.

@@ -123,6 +123,9 @@ pub(super) struct Notes {
     pub(super) lines: BTreeSet<String>,
     /// The kinds of text that were left out on purpose. Many files share them, so each kind is reported once.
     pub(super) omitted: BTreeSet<String>,
+    /// Whether another program has read it, so that later imports should skip it while it is unchanged.
+    pub(super) is_costly: bool,
+    pub(super) has_unread_scans: bool,
 }
 
 /// Why a file is not read to its end.
@@ -151,19 +154,30 @@ pub(super) type Sink<'a> = &'a mut dyn FnMut(Place, Item) -> Result<(), Stop>;
 
 /// A file that is being read.
 pub(super) struct Input<'a> {
-    path: &'a Path,
+    pub(super) path: &'a Path,
     pub(super) format: Format,
     size: u64,
     pub(super) flags: &'a Flags,
     /// The number of emails that it is attached to, one within the other.
     pub(super) depth: usize,
+    /// Whether it is read only to detect its language.
+    pub(super) is_sample: bool,
     pub(super) notes: RefCell<Notes>,
     position: Rc<Cell<u64>>,
 }
 
 impl<'a> Input<'a> {
     pub(super) fn new(path: &'a Path, format: Format, size: u64, flags: &'a Flags) -> Input<'a> {
-        Input { path, format, size, flags, depth: 0, notes: RefCell::default(), position: Rc::default() }
+        Input {
+            path,
+            format,
+            size,
+            flags,
+            depth: 0,
+            is_sample: false,
+            notes: RefCell::default(),
+            position: Rc::default(),
+        }
     }
 
     pub(super) fn note(&self, line: String) {

@@ -4,6 +4,8 @@
 
 mod flags;
 mod format;
+mod program;
+mod converter;
 mod selection;
 mod files;
 mod input;
@@ -25,6 +27,7 @@ mod moves;
 mod earlier_files;
 mod stamps;
 mod tags;
+mod costly;
 mod missing;
 mod report;
 mod exports;
@@ -110,6 +113,11 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload) -> Result<()
         return Ok(upload.report.note(source, "it is skipped, because the collection has no model for text")?);
     }
     let is_export = upload.begin_file(at)?;
+    let digest = upload.input_digest(at);
+    if upload.skip_if_unchanged(at, digest.as_deref()) {
+        upload.report.progress.advance(file.size.div_ceil(1024));
+        return Ok(());
+    }
     let chars_max = upload.passage_chars as usize;
     let (mut drafter, mut document) = (Drafter::new(flags, file, chars_max), Document::new(chars_max));
     let (mut done_kib, rejected) = (0, upload.report.rejected);
@@ -148,7 +156,7 @@ fn import_file(at: usize, reader: &mut Reader, upload: &mut Upload) -> Result<()
         Err(Stop::File(why)) => upload.reject(at, None, why)?,
         Err(Stop::Import(failure)) => return Err(failure),
     }
-    let points = upload.end_file(at)?;
+    let points = upload.end_file(at, digest, &notes)?;
     upload.report.notes(source, notes)?;
     if points == 0 && !is_export && upload.report.rejected == rejected {
         upload.report.note(source, "it has no text, so no point was created")?;

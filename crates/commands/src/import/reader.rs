@@ -14,7 +14,7 @@ use std::{env, thread};
 use serde::{Deserialize, Serialize};
 
 use super::files::File;
-use super::format::Format;
+use super::format::{self, Format};
 use super::input::{Input, Item, Notes, Place, Stop};
 use super::{Flags, formats};
 
@@ -32,6 +32,7 @@ struct Request {
     path: OsString,
     format: Format,
     size: u64,
+    is_sample: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -52,7 +53,46 @@ impl Reader {
     }
 
     pub(super) fn read(&mut self, file: &File, flags: &Flags, take: Take) -> (Result<(), Stop>, Notes) {
-        let request = Request { path: file.source.path.clone().into(), format: file.format, size: file.size };
+        self.convert_and_read(file, false, flags, take)
+    }
+
+    /// Reads just enough to tell the language, and so runs other programs as little as possible.
+    pub(super) fn sample(&mut self, file: &File, flags: &Flags, take: Take) {
+        // The import itself reports what is wrong with the file.
+        let _ = self.convert_and_read(file, true, flags, take);
+    }
+
+    fn convert_and_read(
+        &mut self,
+        file: &File,
+        is_sample: bool,
+        flags: &Flags,
+        take: Take,
+    ) -> (Result<(), Stop>, Notes) {
+        let (path, size) = (&file.source.path, file.size);
+        let built_in = format::by_name(path).filter(|_| is_sample && file.format == Format::Converted);
+        let request = Request { path: path.into(), format: built_in.unwrap_or(file.format), size, is_sample };
+        let Some(converter) = flags.converter(path).filter(|_| request.format == Format::Converted) else {
+            return self.send(request, flags, take);
+        };
+        let convert = || {
+            let input = Input::new(path, file.format, size, flags);
+            input.check_whole()?;
+            let converted = converter.run(path, input.open()?, Duration::from_secs(flags.convert_timeout.into()));
+            let converted = converted.map_err(|error| Stop::File(format!("its converter has failed: {error}")))?;
+            Ok((converted.path.metadata()?.len(), converted))
+        };
+        match convert() {
+            Ok((converted_size, converted)) => {
+                let request = Request { path: (&converted.path).into(), size: converted_size, ..request };
+                let (outcome, notes) = self.send(request, flags, &mut |_, place, item| take(size, place, item));
+                (outcome, Notes { is_costly: true, ..notes })
+            }
+            Err(stop) => (Err(stop), Notes::default()),
+        }
+    }
+
+    fn send(&mut self, request: Request, flags: &Flags, take: Take) -> (Result<(), Stop>, Notes) {
         let Reader::Isolated(idle) = self else { return parse(&request, flags, take) };
         let ended = idle.take().map_or_else(Child::start, Ok).and_then(|mut child| {
             let ended = child.read(&request, flags, take)?;
@@ -64,7 +104,8 @@ impl Reader {
 }
 
 fn parse(request: &Request, flags: &Flags, take: Take) -> (Result<(), Stop>, Notes) {
-    let input = Input::new(Path::new(&request.path), request.format, request.size, flags);
+    let mut input = Input::new(Path::new(&request.path), request.format, request.size, flags);
+    input.is_sample = request.is_sample;
     (formats::read(&input, &mut |place, item| take(input.position(), place, item)), input.notes.take())
 }
 

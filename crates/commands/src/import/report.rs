@@ -113,7 +113,7 @@ impl Report<'_> {
         self.line(&format!("{}: {note}", name(source)))
     }
 
-    pub(super) fn notes(&mut self, source: &Source, Notes { lines, omitted }: Notes) -> io::Result<()> {
+    pub(super) fn notes(&mut self, source: &Source, Notes { lines, omitted, .. }: Notes) -> io::Result<()> {
         omitted.into_iter().for_each(|kind| self.omitted.entry(kind).or_default().push(name(source)));
         lines.iter().try_for_each(|line| self.note(source, line))
     }

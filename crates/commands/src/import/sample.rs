@@ -6,11 +6,14 @@ use serde_json::Value;
 
 use super::Flags;
 use super::files::{File, Listing};
+use super::format::{self, Format};
 use super::input::{Block, Item, Stop};
 use super::reader::Reader;
 use crate::language;
 
 const FILES_MAX: usize = 100;
+/// At most this many files are converted for the sample, because the import converts them again.
+const CONVERSIONS_MAX: usize = 5;
 /// The bytes of text that are read from all of these files together.
 const SAMPLE_BYTES: usize = 400_000;
 /// A language is detected for each piece of about this size, because one file may have several.
@@ -31,7 +34,14 @@ pub(super) fn languages(listing: &Listing, flags: &Flags, reader: &mut Reader) -
     let flags = Flags { parse_timeout: flags.parse_timeout.min(PARSE_SECONDS_MAX), ..flags.clone() };
     let (all, count) = (listing.files.len(), listing.files.len().min(FILES_MAX));
     let mut weights = BTreeMap::<String, f64>::new();
+    let mut conversions = 0;
     for file in (0..count).map(|at| &listing.files[at * all / count]) {
+        if file.format == Format::Converted && format::by_name(&file.source.path).is_none() {
+            conversions += 1;
+            if conversions > CONVERSIONS_MAX {
+                continue;
+            }
+        }
         let text = beginning(file, &flags, reader, SAMPLE_BYTES / count);
         let mut rest = text.as_str();
         while !rest.is_empty() {
@@ -56,8 +66,7 @@ pub(super) fn by_weight(weights: &BTreeMap<String, f64>) -> Languages {
 
 fn beginning(file: &File, flags: &Flags, reader: &mut Reader, bytes_max: usize) -> String {
     let mut text = String::new();
-    // The import itself reports what is wrong with the file.
-    let _ = reader.read(file, flags, &mut |_, _, item| {
+    reader.sample(file, flags, &mut |_, _, item| {
         match item {
             Item::Block(Block::Paragraph(words) | Block::Heading(_, words) | Block::Title(words)) => text += &words,
             Item::Row(row) => {

@@ -50,6 +50,9 @@ pub(super) struct Stamp {
     /// The digest of the last `--metadata`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) metadata: Option<String>,
+    /// It is set once all points of a converted or scanned file are stored, and tells whether the file has to be read again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) read_from: Option<String>,
     /// Whether the point's ID differs from the derived one because of a move.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) moved: bool,

@@ -12,13 +12,13 @@ use super::earlier_files::RECOGNIZED_BY;
 use super::exports::{self, Exports};
 use super::files::Listing;
 use super::flags::DEFAULT_PASSAGE_CHARS;
-use super::input::Place;
+use super::input::{Notes, Place};
 use super::missing::Missing;
 use super::reader::Reader;
 use super::report::Report;
 use super::stamps::{Earlier, SEQUENCE, STAMP, Stamp, fingerprint, mark};
 use super::tags::{self, Leftovers};
-use super::{Flags, sample};
+use super::{Flags, costly, sample};
 use crate::Failure;
 use crate::client::Client;
 use crate::points::{PointId, Points, Record};
@@ -118,6 +118,9 @@ pub(super) struct Upload<'a> {
     file_tags: Option<(usize, Map<String, Value>)>,
     /// The number of points that the current file has given.
     file_points: usize,
+    /// Their IDs, if the file may be costly to read, and whether its earlier points were.
+    file_ids: Option<Vec<PointId>>,
+    was_costly: bool,
     earlier: Earlier,
     missing: Missing,
     /// The IDs so far, by their shard keys.
@@ -180,6 +183,8 @@ impl<'a> Upload<'a> {
             metadata: flags.all_metadata(),
             file_tags: None,
             file_points: 0,
+            file_ids: None,
+            was_costly: false,
             earlier,
             missing,
             seen,
@@ -229,11 +234,50 @@ impl<'a> Upload<'a> {
         if self.unfitted.len() >= BATCH_EMBEDDED { self.fit(file) } else { Ok(()) }
     }
 
+    /// Returns the digest by which a file that is costly to read is recognized as unchanged.
+    pub(super) fn input_digest(&self, file: usize) -> Option<String> {
+        costly::digest(&self.listing.files[file], self.flags, self.passage_chars)
+    }
+
+    /// Returns whether all points of the file are stored, and are from this input.
+    pub(super) fn skip_if_unchanged(&mut self, file: usize, digest: Option<&str>) -> bool {
+        (self.file_ids, self.was_costly) = (digest.map(|_| Vec::new()), false);
+        let Some(digest) = digest else { return false };
+        let marks = costly::marks(&self.earlier, &self.listing.files[file].source.key_text());
+        self.was_costly = marks.keys().any(Option::is_some);
+        let metadata = Some(fingerprint(&self.metadata).0).filter(|_| !self.metadata.is_empty());
+        let is_current = |(mark, ids): &(Option<&str>, Vec<PointId>)| {
+            *mark == Some(&costly::mark(digest, ids.len()))
+                && ids.iter().all(|id| metadata.is_none() || self.earlier.stamps[id].metadata == metadata)
+        };
+        let Some((_, ids)) = marks.into_iter().find(is_current) else { return false };
+        self.report.counts.unchanged += ids.len() as u64;
+        ids.iter().for_each(|id| _ = self.earlier.stamps.remove(id));
+        self.seen.entry(self.flags.shard_key.clone()).or_default().extend(ids);
+        self.filled.insert(file);
+        true
+    }
+
     /// Must follow the last draft of each file. Returns the number of the file's points.
-    pub(super) fn end_file(&mut self, file: usize) -> Result<usize, Failure> {
+    pub(super) fn end_file(&mut self, file: usize, digest: Option<String>, notes: &Notes) -> Result<usize, Failure> {
         self.fit(file)?;
         self.decide(file)?;
         self.exports.end_file(file, self.file_points);
+        if notes.has_unread_scans && self.was_costly {
+            self.incomplete.insert(file);
+        }
+        if let Some((digest, ids)) = digest.zip(self.file_ids.take()).filter(|_| notes.is_costly && !self.flags.dry_run)
+        {
+            self.flush()?;
+            if !self.incomplete.contains(&file) {
+                mark(
+                    self.points,
+                    self.flags.shard_key.as_ref(),
+                    &ids,
+                    &json!({ "read_from": costly::mark(&digest, ids.len()) }),
+                )?;
+            }
+        }
         Ok(mem::take(&mut self.file_points))
     }
 
@@ -304,6 +348,7 @@ impl<'a> Upload<'a> {
             return Ok(self.report.reject_at(source, place, format!("an earlier row has the id {id}, too"))?);
         }
         self.filled.insert(file);
+        self.file_ids.iter_mut().for_each(|ids| ids.push(id.clone()));
         let stored = self.earlier.stamps.get(&id);
         if let Some(stamp) = stamp.as_mut().filter(|stamp| stamp.metadata.is_none()) {
             stamp.metadata = stored.and_then(|stored| stored.metadata.clone());
@@ -312,6 +357,7 @@ impl<'a> Upload<'a> {
             (stored.is_some(), stored.zip(stamp.as_ref()).is_some_and(|(old, new)| old.payload == new.payload));
         let digest = stamp.as_ref().filter(|_| has_same_payload || collection.has_complete_digests());
         let earlier = self.earlier.take(&id, digest.map(|stamp| stamp.vectors.as_str()));
+        let earlier = earlier.map(|earlier| Stamp { read_from: None, ..earlier });
         if earlier.is_some() && earlier == stamp {
             self.report.counts.unchanged += 1;
             return Ok(());

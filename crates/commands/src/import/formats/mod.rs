@@ -6,6 +6,7 @@ mod text;
 mod code;
 mod markdown;
 mod html;
+mod converted;
 mod pdf;
 mod xml;
 mod archive;
@@ -54,6 +55,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         Format::Text => text::read,
         Format::Markdown => markdown::read,
         Format::Html => html::read,
+        Format::Converted => converted::read,
         Format::Pdf => pdf::read,
         Format::Docx => office::read_docx,
         Format::Pptx => office::read_pptx,

@@ -90,6 +90,8 @@ pub(super) struct Grid {
     pub(super) caption: String,
     /// Whether the file says that the first row is not a header.
     pub(super) lacks_header: bool,
+    /// Whether the marked rows are the whole header, so that nothing is guessed.
+    pub(super) is_header_exact: bool,
     rows: Vec<Row>,
     own_bytes: usize,
     added_bytes: usize,
@@ -149,7 +151,8 @@ impl Grid {
         let Some(first) = next.rows.first() else { return false };
         let is_repeated = self.rows.iter().take(header::ROWS_MAX).any(|row| row.texts(false) == first.texts(false));
         let is_like_last = first.has_numbers() || !self.rows.last().is_some_and(Row::has_numbers);
-        width(&self.rows) == width(&next.rows) && !is_repeated && is_like_last
+        let has_header = if next.is_header_exact { first.is_header } else { !is_like_last };
+        width(&self.rows) == width(&next.rows) && !is_repeated && !has_header
     }
 
     pub(super) fn append(&mut self, next: Grid) {
@@ -159,11 +162,11 @@ impl Grid {
     /// Returns the items with the numbers of their places. A single row, or a single column without a header, gives paragraphs.
     pub(super) fn finish(self) -> Vec<(u64, Item)> {
         const OVERFLOW: &str = "too many cells of a table are merged, so its columns may be out of line from here on";
-        let Grid { caption, lacks_header, mut rows, overflow, .. } = self;
+        let Grid { caption, lacks_header, is_header_exact, mut rows, overflow, .. } = self;
         let mut items = Vec::from_iter(overflow.map(|at| (at, Item::Note(OVERFLOW.to_owned()))));
         let start = rows.first().map_or(0, |row| row.at);
         rows.retain(|row| row.own().next().is_some());
-        let titles = header::title_count(&rows);
+        let titles = if is_header_exact { 0 } else { header::title_count(&rows) };
         if rows.len() - titles < 2 || (header::marked_count(&rows) == 0 && !rows.iter().any(Row::is_wide)) {
             items.extend((!caption.is_empty()).then(|| (start, Item::paragraph(caption))));
             items.extend(rows.iter().map(Row::paragraph));
@@ -182,7 +185,10 @@ impl Grid {
         let caption = [caption].into_iter().chain(own_titles).collect::<Vec<_>>().join("\n").trim().to_owned();
 
         let is_data = titles > 0 && rows[titles - 1].is_header && !header::may_follow_marked_title(&rows[titles]);
-        let count = header::row_count(&rows[titles..], !lacks_header && !is_data);
+        let count = match is_header_exact {
+            true => header::marked_count(&rows),
+            false => header::row_count(&rows[titles..], !lacks_header && !is_data),
+        };
         let width = width(&rows);
         let mut header: Vec<String> = rows[titles..][..count].iter().map(|row| row.line(true, width)).collect();
         if header.iter().map(String::len).sum::<usize>() > HEADER_BYTES_MAX {
@@ -203,18 +209,18 @@ fn width(rows: &[Row]) -> usize {
 /// Whether the texts of a row could name columns: less than a third of them are numbers, or these are a series.
 pub(super) fn are_labels<'a>(texts: impl Iterator<Item = &'a str>) -> bool {
     let (numbers, words): (Vec<&str>, Vec<&str>) = texts.partition(|text| is_number(text));
-    2 * numbers.len() < words.len() || is_series(&numbers)
+    numbers.is_empty() || 2 * numbers.len() < words.len() || is_series(&numbers)
 }
 
 /// Whether numbers rise by a fixed step or factor, as in 1, 2, 4. They may start again for each group of columns.
-fn is_series(numbers: &[&str]) -> bool {
+pub(super) fn is_series(numbers: &[&str]) -> bool {
     let Ok(numbers) =
         numbers.iter().map(|text| text.parse().map(|number: u32| u64::from(number))).collect::<Result<Vec<_>, _>>()
     else {
         return false;
     };
     let is_regular = |three: &[u64]| three[0] + three[2] == 2 * three[1] || three[0] * three[2] == three[1] * three[1];
-    numbers.chunk_by(|a, b| a < b).all(|run| run.len() > 2 && run.windows(3).all(is_regular))
+    !numbers.is_empty() && numbers.chunk_by(|a, b| a < b).all(|run| run.len() > 2 && run.windows(3).all(is_regular))
 }
 
 /// Whether a cell holds an amount. A year does not count, because headers often are years.

@@ -129,6 +129,14 @@ impl OpenTable {
     }
 
     fn end_row(&mut self) {
+        // Financial reports give the closing bracket of a negative amount its own cell, so that the digits line up.
+        for at in 1..self.row.len() {
+            let amount = &self.row[at - 1].0.text;
+            if matches!(self.row[at].0.text.as_str(), ")" | ")%") && amount.contains('(') && !amount.contains(')') {
+                let bracket = std::mem::take(&mut self.row[at].0.text);
+                self.row[at - 1].0.text += &bracket;
+            }
+        }
         let Some(last) = self.row.iter().rfind(|(cell, _)| !cell.text.is_empty()).or(self.row.last()) else { return };
         let is_header = self.is_in_head || last.1;
         if self.row.len() > 1 && !std::mem::replace(&mut self.has_rows, true) {

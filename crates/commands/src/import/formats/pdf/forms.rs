@@ -27,7 +27,7 @@ pub(super) fn with_values(glyphs: Vec<Glyph>, mut fields: Vec<Field>) -> Vec<Gly
         } else {
             let (text, x, y) =
                 (if name.is_empty() { text } else { format!(" {name}:{text}") }, bounds.x0, bounds.y0 + SIZE);
-            (usize::MAX, Glyph { text, angle: 0, x, y, end: bounds.x1, size: SIZE, is_near_edge: false })
+            (usize::MAX, Glyph { text, x, y, end: bounds.x1, size: SIZE, ..Glyph::default() })
         });
     }
     ranked.extend(glyphs.into_iter().enumerate().map(|(at, glyph)| (3 * at + 1, glyph)));

@@ -12,30 +12,108 @@ const WORD_GAP: f64 = 0.11;
 /// A wider gap may separate the cells of a table.
 const CELL_GAP: f64 = 1.05;
 
-/// The cells of a table, row by row.
-pub(super) type Rows = Vec<Vec<grid::Cell>>;
+/// A wider gap separates two numbers, or the names of two columns in a narrow table.
+const PART_GAP: f64 = 0.5;
+/// Proportional fonts make these characters narrow or wide.
+const UNEVEN: &str = "fijlrtI.,:;!()[]{}/'-mwMW";
+const ITALIC_SLANT: f64 = 0.09;
+/// This many dots in a row only lead the eye to the next cell.
+const LEADER_DOTS_MIN: usize = 5;
+
+#[derive(Clone)]
+pub(super) struct Table {
+    pub(super) rows: Vec<Vec<grid::Cell>>,
+    /// The number of header rows, unless that is to be guessed from the texts.
+    pub(super) header: Option<usize>,
+}
 
 pub(super) struct Line {
     /// Its parts between wide gaps. There is at least one.
     pub(super) cells: Vec<Cell>,
+    pub(super) angle: i32,
     pub(super) y: f64,
     pub(super) size: f64,
     /// The size of its first glyph, which is smaller for the number of a footnote or of a list item.
     pub(super) first_size: f64,
+    /// The weight that nearly all of its glyphs have at least.
+    pub(super) weight: f64,
+    pub(super) is_italic: bool,
+    /// The width of its characters, if its font is monospaced.
+    pub(super) pitch: Option<f64>,
+    /// The level of the heading that the document's tags put it in.
+    pub(super) level: Option<u8>,
     pub(super) is_near_edge: bool,
     /// The table that it stands for, if it is not a line of text.
-    pub(super) table: Option<Rows>,
+    pub(super) table: Option<Table>,
 }
 
+#[derive(Clone, Default)]
 pub(super) struct Cell {
     pub(super) text: String,
     pub(super) x: f64,
     pub(super) end: f64,
+    /// Its pieces between narrower gaps, if there are several.
+    pub(super) parts: Vec<Cell>,
+}
+
+impl Cell {
+    pub(super) fn middle(&self) -> f64 {
+        self.x.midpoint(self.end)
+    }
+
+    /// Returns whether it holds an amount, possibly with a short unit or the mark of a footnote. Years and dates do not count.
+    pub(super) fn is_value(&self) -> bool {
+        let is_year = |digits: &str| digits.len() == 4 && (digits.starts_with("19") || digits.starts_with("20"));
+        let count = |test: fn(&char) -> bool| self.text.chars().filter(test).count();
+        self.text.chars().find(|c| c.is_alphanumeric()).is_some_and(|c| c.is_ascii_digit())
+            && count(char::is_ascii_digit) >= count(|c| c.is_alphabetic())
+            && !self.text.split(|c: char| !c.is_ascii_digit() && c != '.').any(is_year)
+    }
+
+    fn absorb(&mut self, next: &Cell, separator: &str) {
+        self.text.extend([separator, &next.text]);
+        self.end = next.end;
+    }
 }
 
 impl Line {
     pub(super) fn text(&self) -> String {
         self.cells.iter().map(|cell| cell.text.as_str()).collect::<Vec<_>>().join(" ")
+    }
+
+    pub(super) fn left(&self) -> f64 {
+        self.cells.iter().map(|cell| cell.x).fold(f64::MAX, f64::min)
+    }
+
+    pub(super) fn right(&self) -> f64 {
+        self.cells.iter().map(|cell| cell.end).fold(f64::MIN, f64::max)
+    }
+
+    /// Counts the amounts after its first cell.
+    pub(super) fn values(&self) -> usize {
+        self.cells.iter().skip(1).filter(|cell| cell.is_value()).count()
+    }
+
+    pub(super) fn is_bolder_than(&self, weight: f64) -> bool {
+        weight > 0.0 && self.weight > 1.28 * weight
+    }
+
+    /// Sorts its cells, and gives amounts their currency signs and closing brackets, which tables often set apart.
+    pub(super) fn tidy(&mut self) {
+        self.cells.sort_by(|a, b| a.x.total_cmp(&b.x));
+        self.cells.dedup_by(|next, kept| {
+            let is_sign = matches!(kept.text.as_str(), "$" | "€" | "£" | "¥") && next.is_value();
+            let is_end = kept.is_value()
+                && matches!(next.text.as_str(), ")" | ")%" | "%")
+                && next.x - kept.end < 2.0 * self.size;
+            if is_sign {
+                kept.x = next.x;
+            }
+            if is_sign || is_end {
+                kept.absorb(next, "");
+            }
+            is_sign || is_end
+        });
     }
 }
 
@@ -61,17 +139,64 @@ fn line(glyphs: &[&Glyph]) -> Option<Line> {
         glyphs.sort_by(|a, b| a.x.total_cmp(&b.x));
     }
     let mut visible: Vec<usize> = (0..glyphs.len()).filter(|at| !glyphs[*at].text.trim().is_empty()).collect();
-    let is_near = |a: &Glyph, b: &Glyph| (-3.0..CELL_GAP).contains(&((b.x - a.end) / a.size.max(b.size)));
-    let cell = |members: &[usize]| {
+    let is_dot = |at: &usize| matches!(glyphs[*at].text.as_str(), "." | "·" | "...");
+    let is_leader = |run: &&[usize]| {
+        run.iter().map(|at| glyphs[*at].text.chars().count()).sum::<usize>() >= LEADER_DOTS_MIN && run.len() > 1
+    };
+    visible =
+        visible.chunk_by(|a, b| is_dot(a) && is_dot(b)).filter(|run| !is_leader(run)).flatten().copied().collect();
+    let (first, last) = (glyphs[*visible.first()?], glyphs[*visible.last()?]);
+    let widths = || visible.iter().map(|at| (glyphs[*at].end - glyphs[*at].x) / glyphs[*at].size);
+    let width = widths().next()?;
+    let is_monospaced = (0.49..0.62).contains(&width)
+        && widths().all(|other| (other - width).abs() < 0.01)
+        && visible.iter().any(|at| UNEVEN.contains(&glyphs[*at].text));
+    let is_within = |gap_max: f64| {
+        let glyphs = &glyphs;
+        move |a: &usize, b: &usize| {
+            (-3.0..gap_max).contains(&((glyphs[*b].x - glyphs[*a].end) / glyphs[*a].size.max(glyphs[*b].size)))
+        }
+    };
+    let piece = |members: &[usize]| {
         let glyphs = &glyphs[members[0]..=members[members.len() - 1]];
         let text = if is_right_to_left { logical_order(&words(glyphs)) } else { words(glyphs) };
-        Cell { text: one_line(&text), x: glyphs[0].x, end: glyphs[glyphs.len() - 1].end }
+        Cell { text: one_line(&text), x: glyphs[0].x, end: glyphs[glyphs.len() - 1].end, parts: Vec::new() }
     };
-    let cells = visible.chunk_by(|a, b| is_near(glyphs[*a], glyphs[*b])).map(cell).collect();
-    let first_size = glyphs[*visible.first()?].size;
+    let mut cells = Vec::new();
+    for members in visible.chunk_by(is_within(CELL_GAP)) {
+        let parts: Vec<&[usize]> = members.chunk_by(is_within(PART_GAP)).collect();
+        let parts: Vec<Cell> = parts
+            .iter()
+            .filter(|_| parts.len() > 1 && !is_right_to_left && !is_monospaced)
+            .map(|part| piece(part))
+            .collect();
+        let is_amount = |part: &Cell| part.is_value() || ["$", "-", "–", "—"].contains(&part.text.as_str());
+        match parts.iter().rposition(|part| !is_amount(part)).map_or(0, |label| label + 1) {
+            labels if labels <= 1 && parts.len() > labels + 1 => cells.extend(parts),
+            _ => cells.push(Cell { parts, ..piece(members) }),
+        }
+    }
+    let mut weights: Vec<f64> = visible.iter().map(|at| glyphs[*at].face.weight).collect();
+    weights.sort_by(f64::total_cmp);
+    let is_italic = 3 * visible.iter().filter(|at| glyphs[**at].face.slant > ITALIC_SLANT).count() > 2 * visible.len();
     visible.sort_by(|a, b| glyphs[*a].size.total_cmp(&glyphs[*b].size));
-    let usual = glyphs[*visible.get(visible.len() / 2)?];
-    Some(Line { cells, y: usual.y, size: usual.size, first_size, is_near_edge: usual.is_near_edge, table: None })
+    let Glyph { angle, y, size, is_near_edge, .. } = *glyphs[visible[visible.len() / 2]];
+    let (weight, pitch) = (weights[weights.len() / 6], is_monospaced.then_some(width * size));
+    let mut line = Line {
+        cells,
+        angle,
+        y,
+        size,
+        first_size: first.size,
+        weight,
+        is_italic,
+        pitch,
+        level: last.level,
+        is_near_edge,
+        table: None,
+    };
+    line.tidy();
+    Some(line)
 }
 
 /// Returns the text of some glyphs from left to right.
@@ -108,6 +233,13 @@ fn words(glyphs: &[&Glyph]) -> String {
                     text.push(' ');
                 }
                 match glyph.text.as_str() {
+                    // Some fonts call their only hyphen a soft one. It may disappear only where it divides a word at the end of a line.
+                    "\u{ad}"
+                        if glyph.end - glyph.x > 0.15 * glyph.size
+                            && (at + 1 < glyphs.len() || !text.ends_with(char::is_alphabetic)) =>
+                    {
+                        text.push('-');
+                    }
                     "ı" if accent.is_some() => text.push('i'),
                     ligature if ligature.contains(runs_leftwards) => text.extend(ligature.chars().rev()),
                     other => text.push_str(other),
@@ -146,7 +278,7 @@ pub(super) fn is_unspaced(c: char) -> bool {
     matches!(c, '\u{3001}'..='\u{30ff}' | '\u{3400}'..='\u{9fff}')
 }
 
-fn runs_leftwards(c: char) -> bool {
+pub(super) fn runs_leftwards(c: char) -> bool {
     matches!(c, '\u{590}'..='\u{8ff}') && !c.is_numeric()
 }
 

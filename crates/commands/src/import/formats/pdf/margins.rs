@@ -9,8 +9,11 @@ const ROWS_MAX: usize = 3;
 /// It is at least this many font sizes away from the other lines.
 const DISTANCE_MIN: f64 = 1.6;
 
-/// What a running line shares with those on other pages: its height, some text, and its number minus that of its page.
-type Pattern = (i64, String, Option<i64>);
+/// Among more numbers than these, only a single counter is recognized.
+const COUNTERS_MAX: usize = 5;
+
+/// What a running line shares with those on other pages: its height, some text, and each counter minus the number of its page.
+type Pattern = (i64, String, Vec<i64>);
 
 /// Returns whether anything was removed.
 pub(super) fn remove(pages: &mut [Vec<Line>]) -> bool {
@@ -67,16 +70,26 @@ fn outer_lines(lines: &[Line], sign: f64) -> Vec<usize> {
 fn patterns(line: &Line, page: usize) -> HashSet<Pattern> {
     let (text, offset) = (line.text(), |digits: &str| Some(i64::from(digits.parse::<u16>().ok()?) - page as i64));
     let mut patterns = HashSet::new();
-    for digits in text.split(|c: char| !c.is_ascii_digit()) {
-        let start = digits.as_ptr().addr() - text.as_ptr().addr();
-        let rest = || [&text[..start], &text[start + digits.len()..]].concat();
-        patterns.extend(offset(digits).map(|offset| (height(line), rest(), Some(offset))));
+    let start = |digits: &str| digits.as_ptr().addr() - text.as_ptr().addr();
+    let numbers = text.split(|c: char| !c.is_ascii_digit());
+    let numbers: Vec<_> =
+        numbers.filter_map(|digits| Some((start(digits)..start(digits) + digits.len(), offset(digits)?))).collect();
+    let choices: Vec<Vec<usize>> = match numbers.len() {
+        count @ ..=COUNTERS_MAX => {
+            (1..1 << count).map(|set| (0..count).filter(|at| set >> at & 1 == 1).collect()).collect()
+        }
+        count => (0..count).map(|at| vec![at]).collect(),
+    };
+    for counters in choices {
+        let mut rest = text.clone();
+        counters.iter().rev().for_each(|at| rest.replace_range(numbers[*at].0.clone(), ""));
+        patterns.insert((height(line), rest, counters.iter().map(|at| numbers[*at].1).collect()));
     }
     // Beside a page number in a corner, the title of the current section may change.
     for corner in [line.cells.first(), line.cells.last()].into_iter().flatten() {
         let digits = corner.text.split(" / ").next().unwrap_or_default();
-        patterns.extend(offset(digits).map(|offset| (height(line), String::new(), Some(offset))));
+        patterns.extend(offset(digits).map(|offset| (height(line), String::new(), vec![offset])));
     }
-    patterns.insert((height(line), text, None));
+    patterns.insert((height(line), text, Vec::new()));
     patterns
 }

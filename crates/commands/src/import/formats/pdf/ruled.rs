@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use hayro_interpret::kurbo::{Point, Vec2};
 
-use super::glyphs::Glyph;
-use super::lines::{self, Line};
+use super::glyphs::{CLIPPED, Glyph};
+use super::lines::{self, Line, Table};
 use super::paragraphs::append;
 use super::rules::{Lattice, Rules};
-use crate::import::formats::grid::{Cell, is_number};
+use crate::import::formats::grid::{Cell, are_labels, is_number};
 
 /// A box with more glyphs is a part of the page's layout.
 const CELL_GLYPHS_MAX: usize = 2000;
@@ -22,7 +22,7 @@ pub(super) fn lines_and_tables(glyphs: &[Glyph], rules: &Rules) -> Vec<Line> {
     let middles: Vec<Point> = words.iter().map(|word| middle(word)).collect();
     let (mut is_taken, mut tables) = (vec![false; words.len()], BTreeMap::new());
     for lattice in rules.lattices() {
-        let free = (0..words.len()).filter(|at| !is_taken[*at]);
+        let free = (0..words.len()).filter(|at| !is_taken[*at] && words[*at][0].angle < CLIPPED / 2);
         let inside: Vec<(usize, usize)> = free.filter_map(|at| Some((at, lattice.cell_at(middles[at])?))).collect();
         let mut cells = BTreeMap::<usize, Vec<Glyph>>::new();
         inside.iter().for_each(|(at, cell)| cells.entry(*cell).or_default().extend_from_slice(words[*at]));
@@ -90,8 +90,21 @@ fn table(lattice: &Lattice, glyphs: &BTreeMap<usize, Vec<Glyph>>) -> Option<Line
     if rows.len() <= 3 && columns.len() <= 3 && cells.values().flatten().all(|line| line.is_near_edge) {
         return None;
     }
-    let empty = lines::Cell { text: String::new(), ..first.cells[0] };
-    Some(Line { cells: vec![empty], is_near_edge: false, table: Some(rows), ..*first })
+    let (x, end) = cells
+        .values()
+        .flatten()
+        .fold((f64::MAX, f64::MIN), |(x, end), line| (x.min(line.left()), end.max(line.right())));
+    // A first row with amounts is data, unless it is bolder than the end of the table.
+    let has_amounts = rows[0].iter().skip(1).any(|cell| is_number(&cell.text))
+        && !are_labels(rows[0].iter().map(|cell| cell.text.as_str()).filter(|text| !text.is_empty()));
+    let is_bold = cells.values().flatten().next_back().is_some_and(|last| first.is_bolder_than(last.weight));
+    let table = Table { rows, header: has_amounts.then_some(usize::from(is_bold)) };
+    Some(Line {
+        cells: vec![lines::Cell { x, end, ..lines::Cell::default() }],
+        is_near_edge: false,
+        table: Some(table),
+        ..*first
+    })
 }
 
 /// Puts their text into the cells of a row. If they hold columns of values without lines between them, that gives several rows.

@@ -13,10 +13,10 @@ const SLOTS_MAX: usize = 20_000;
 
 /// A horizontal or vertical line. It lies `at` one coordinate, and runs along the other.
 #[derive(Clone, Copy)]
-struct Rule {
-    at: f64,
-    from: f64,
-    to: f64,
+pub(super) struct Rule {
+    pub(super) at: f64,
+    pub(super) from: f64,
+    pub(super) to: f64,
 }
 
 impl Rule {
@@ -57,9 +57,26 @@ impl Rules {
         }
     }
 
+    /// Returns the lines that run along text with this angle, in that text's coordinates.
+    pub(super) fn along(&self, angle: i32) -> Vec<Rule> {
+        let turned = |turn: fn(&Rule) -> Rule| self.vertical.iter().map(turn).collect();
+        match angle {
+            0 => self.horizontal.clone(),
+            90 => turned(|rule| Rule { at: -rule.at, ..*rule }),
+            -90 => turned(|rule| Rule { at: rule.at, from: -rule.to, to: -rule.from }),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Joins the parts of each line, so that those of many pages can be kept. A small gap stays, because it may separate groups of columns.
+    pub(super) fn compacted(&self) -> Rules {
+        let compact = |parts| Some(joined(parts, 1.0)).filter(|rules| rules.len() <= RULES_MAX).unwrap_or_default();
+        Rules { horizontal: compact(&self.horizontal), vertical: compact(&self.vertical) }
+    }
+
     /// Returns a lattice for each group of lines that touch each other.
     pub(super) fn lattices(&self) -> Vec<Lattice> {
-        let (mut rest, mut groups) = ([joined(&self.horizontal), joined(&self.vertical)], Vec::new());
+        let (mut rest, mut groups) = ([joined(&self.horizontal, NEAR), joined(&self.vertical, NEAR)], Vec::new());
         if rest.iter().any(|rules| rules.len() > RULES_MAX) {
             return Vec::new();
         }
@@ -93,7 +110,7 @@ fn continues(below: &Group, above: &Group) -> Option<bool> {
 }
 
 /// Joins the parts in which lines are drawn.
-fn joined(parts: &[Rule]) -> Vec<Rule> {
+fn joined(parts: &[Rule], gap_max: f64) -> Vec<Rule> {
     let (mut parts, mut rules) = (parts.to_vec(), Vec::<Rule>::new());
     parts.sort_by(|a, b| a.at.total_cmp(&b.at));
     for level in parts.chunk_by_mut(|a, b| b.at - a.at <= NEAR) {
@@ -101,7 +118,7 @@ fn joined(parts: &[Rule]) -> Vec<Rule> {
         level.sort_by(|a, b| a.from.total_cmp(&b.from));
         for part in level {
             match rules[first..].last_mut() {
-                Some(rule) if rule.reaches(part.from) => rule.to = rule.to.max(part.to),
+                Some(rule) if part.from <= rule.to + gap_max => rule.to = rule.to.max(part.to),
                 _ => rules.push(Rule { at, ..*part }),
             }
         }

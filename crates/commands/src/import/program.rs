@@ -1,0 +1,63 @@
+//! Runs another program without a shell, and ends it with all its children if it takes too long.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::mpsc;
+use std::time::Duration;
+use std::{env, thread};
+
+/// A failure quotes at most this much from the end of the program's standard error.
+const QUOTED_BYTES_MAX: i64 = 300;
+
+/// Looks a name up in `PATH`. It skips relative entries, because the working directory may be the one that is imported.
+pub(super) fn find(name: &str) -> io::Result<PathBuf> {
+    let candidates = match name.contains('/') {
+        true => vec![PathBuf::from(name)],
+        false => env::split_paths(&env::var_os("PATH").unwrap_or_default())
+            .filter(|one| one.is_absolute())
+            .map(|one| one.join(name))
+            .collect(),
+    };
+    let is_program =
+        |path: &PathBuf| path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0);
+    candidates
+        .into_iter()
+        .find(is_program)
+        .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, format!("there is no program `{name}`")))
+}
+
+/// Returns the standard output of a program that has succeeded.
+pub(super) fn run(command: &mut Command, timeout: Duration) -> io::Result<File> {
+    let (mut output, mut errors) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    command.stdout(output.try_clone()?).stderr(errors.try_clone()?).process_group(0);
+    // In its own group, the program does not get the terminal's Ctrl+C.
+    #[cfg(target_os = "linux")]
+    // SAFETY: `prctl` is a plain system call, which may be made between `fork` and `exec`.
+    unsafe {
+        command.pre_exec(|| Ok(_ = libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL)));
+    }
+    let (mut child, (sender, ended)) = (command.spawn()?, mpsc::channel());
+    let group = -(child.id() as libc::pid_t);
+    thread::spawn(move || sender.send(child.wait()));
+    let Ok(status) = ended.recv_timeout(timeout) else {
+        // SAFETY: `kill` accesses no memory.
+        unsafe { libc::kill(group, libc::SIGKILL) };
+        return Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("it was stopped after {} seconds", timeout.as_secs()),
+        ));
+    };
+    let status = status?;
+    if status.success() {
+        return output.rewind().map(|()| output);
+    }
+    let mut end = Vec::new();
+    errors.seek(SeekFrom::End(-QUOTED_BYTES_MAX)).or_else(|_| errors.seek(SeekFrom::Start(0)))?;
+    errors.read_to_end(&mut end)?;
+    let end = String::from_utf8_lossy(&end).split_whitespace().collect::<Vec<_>>().join(" ");
+    Err(io::Error::other(format!("it ended with {status}{}{end}", if end.is_empty() { "" } else { ": " })))
+}

@@ -1,0 +1,92 @@
+"""The layout of PDF pages: headings, reading order, tables without lines, and scans."""
+
+import json
+import os
+import pathlib
+import shutil
+
+import pytest
+from importing import pdf
+
+LAYOUTS = pathlib.Path(__file__).with_name("documents") / "layouts"
+EXPECTED = json.loads((LAYOUTS / "expected.json").read_text())
+BODY = "The parts cool down before you wipe them with a dry cloth."
+
+
+def text_at(x, y, text, size=10, mode=0):
+    """With mode 2, the outlines are drawn too, which is how programs imitate bold type."""
+    return f"BT /F {size} Tf {mode} Tr {x} {800 - y} Td ({text}) Tj ET "
+
+
+def table(rows, top=200, xs=(50, 200, 300, 400, 500), pitch=14):
+    return "".join(text_at(x, top + pitch * at, text) for at, row in enumerate(rows) for x, text in zip(xs, row, strict=False) if text)
+
+
+def passages(importer):
+    return [(heading, text) for _, heading, text in importer.values("sequence", "heading", "text")]
+
+
+@pytest.mark.parametrize("file", EXPECTED)
+def test_a_sample_has_the_expected_passages(importer, file):
+    importer.run(str(LAYOUTS / file))
+    expected, texts = EXPECTED[file], importer.texts()
+    assert [part for part in expected["must_contain"] if not any(part in text for text in texts)] == []
+    assert [part for part in expected["must_not_contain"] if any(part in text for text in texts)] == []
+    assert all(part in text for part in expected.get("every_passage_must_contain", []) for text in texts)
+    for part, heading in expected.get("heading_of_passage_with", {}).items():
+        assert [found for found, text in passages(importer) if part in text] == [heading]
+
+
+def test_headings_are_nested_by_size_weight_and_number(importer):
+    lines = [("Stoves", 16, 0), (BODY, 10, 0), ("1 Care", 10, 2), (BODY, 10, 0), ("1.1 Seals", 10, 2), (BODY, 10, 0)]
+    lines += [("Never use water.", 10, 2), ("2 Repair", 10, 2), (BODY, 10, 0)]
+    importer.run(importer.write("a.pdf", pdf("".join(text_at(50, 200 + 25 * at, *line) for at, line in enumerate(lines)))))
+    assert [heading for heading, _ in passages(importer)] == ["Stoves", "Stoves > 1 Care", "Stoves > 1 Care > 1.1 Seals", "Stoves > 2 Repair"]
+
+
+def test_tags_make_headings_of_plain_type(importer):
+    texts = ["Stoves", BODY, "Care", BODY, "Repair", BODY]
+    page = "".join(f"/Span <</MCID {at}>> BDC {text_at(50, 200 + 12 * at, text)} EMC " for at, text in enumerate(texts))
+    elements = " ".join(f"<</S/{kind}/Pg 4 0 R/K {at}>>" for at, kind in enumerate(["Top", "P", "H2", "P", "H2", "P"]))
+    importer.run(importer.write("a.pdf", pdf(page, catalog=f"/StructTreeRoot<</RoleMap<</Top/H1>>/K[{elements}]>>")))
+    assert passages(importer) == [("Stoves", BODY), ("Stoves > Care", BODY), ("Stoves > Repair", BODY)]
+
+
+def test_the_left_column_is_read_first(importer):
+    def column(x, side):
+        return "".join(text_at(x, 200 + 12 * at, f"This is line {at} of the column on the {side} side.") for at in range(3))
+
+    importer.run(importer.write("a.pdf", pdf(column(320, "right") + column(50, "left"))))
+    (text,) = importer.texts()
+    assert text.rindex("left") < text.index("right")
+
+
+def test_a_row_of_data_is_not_repeated_as_a_header(importer):
+    rows = [[f"Boat {'abcdefghij'[n // 10]}{'abcdefghij'[n % 10]}", "Old yard", "North side", "paid"] for n in range(40)]
+    importer.run(importer.write("a.pdf", pdf(table(rows, pitch=10))), "--passage-chars", "300")
+    assert sorted(line for text in importer.texts() for line in text.splitlines()) == [" | ".join(row) for row in rows]
+
+
+def test_amounts_keep_their_signs_and_lose_their_leaders(importer):
+    rows = [["", "2031", "", "2030"], ["Sales" + " ." * 20, "$", "8,120", "$", "7,040"], ["Result", "", "310", "", "95"]]
+    page = table(rows[:1], xs=(50, 240, 0, 340)) + table(rows[1:], top=214, xs=(50, 200, 240, 300, 340))
+    importer.run(importer.write("a.pdf", pdf(page)))
+    assert importer.texts() == ["| 2031 | 2030\nSales | $8,120 | $7,040\nResult | 310 | 95"]
+
+
+def test_a_scan_without_tesseract_is_named_and_keeps_its_points(importer, monkeypatch):
+    scan = (LAYOUTS / "scan.pdf").read_bytes()
+    importer.write("docs/scan.pdf", scan)
+    importer.run("docs")
+    # A program in the imported directory must not be taken for Tesseract.
+    shutil.copy("/bin/false", importer.folder / "tesseract")
+    monkeypatch.setenv("PATH", os.pathsep.join([".", ""]))
+    assert "1 unchanged" in importer.run("docs")
+    importer.write("docs/scan.pdf", scan + b"\n")
+    assert "scan.pdf: page 1: it may be a scan, and reading it needs Tesseract (the package tesseract-ocr)" in importer.run("docs")
+    assert any("boiler" in text for text in importer.texts())
+
+
+def test_an_unknown_language_of_a_scan_is_reported(importer):
+    assert "Tesseract cannot read it" in importer.run(str(LAYOUTS / "scan.pdf"), "--ocr", "absent", code=2)
+    assert "`--ocr none` leaves it out" in importer.run(str(LAYOUTS / "scan.pdf"), "--ocr", "none")
