@@ -3,6 +3,7 @@
 import json
 import subprocess
 import threading
+import time
 
 import mock_models
 import pytest
@@ -175,6 +176,18 @@ def test_an_incomplete_vector_is_not_searched(collection, mock):
     assert collection.searched_model() == "old"
     collection.embed("--model", "new", "--force")
     assert collection.searched_model() == "new"
+
+
+def test_batches_shrink_for_a_slow_model(mock, tmp_path):
+    settings = {"INFERENCE__MODELS": json.dumps(mock.models("old", "new")), "SERVICE__REQUEST_TIMEOUT_S": "3"}
+    with Server(settings=settings) as server:
+        slow = Collection(server, "slow", tmp_path)
+        slow.create(8)
+        mock.hook = lambda body: time.sleep(4 if len(body["input"]) > 4 else 0)
+        try:
+            assert "8 texts embedded" in slow.embed("--model", "new")
+        finally:
+            mock.hook = None
 
 
 def test_a_failing_standby_model_does_not_fail_writes(collection, mock):

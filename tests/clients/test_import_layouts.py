@@ -74,6 +74,13 @@ def test_amounts_keep_their_signs_and_lose_their_leaders(importer):
     assert importer.texts() == ["| 2031 | 2030\nSales | $8,120 | $7,040\nResult | 310 | 95"]
 
 
+def test_no_amount_loses_its_point_or_gets_the_sign_of_another(importer):
+    rows = [["Metal", "Price", "Unit", "Count"], ["Lead ........ .25", "", "€", "3"], ["Tin", "12.50", "€", "4"]]
+    importer.run(importer.write("a.pdf", pdf(table(rows, xs=(50, 95, 200, 300)))))
+    (text,) = importer.texts()
+    assert ".25" in text and "Tin | 12.50 | € | 4" in text
+
+
 def test_a_scan_without_tesseract_is_named_and_keeps_its_points(importer, monkeypatch):
     scan = (LAYOUTS / "scan.pdf").read_bytes()
     importer.write("docs/scan.pdf", scan)

@@ -102,6 +102,7 @@ write-collection:
     DELETE /collections/*/index/*                       qdrant.Points/DeleteFieldIndex
     PUT    /collections/*/vectors/*                     qdrant.Points/CreateVectorName
     DELETE /collections/*/vectors/*                     qdrant.Points/DeleteVectorName
+    DELETE /collections/*/unnamed-vector
     POST   /collections/*/snapshots                     qdrant.Snapshots/Create
     DELETE /collections/*/snapshots/*                   qdrant.Snapshots/Delete
     POST   /collections/*/shards/*/snapshots

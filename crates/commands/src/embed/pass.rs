@@ -7,7 +7,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::texts::Texts;
-use super::vectors::Change;
+use super::vectors::{Change, TIMEOUT};
 use crate::models::{count_tokens, is_bm25};
 use crate::points::{PointId, Points, Record, in_chunks};
 use crate::progress::Progress;
@@ -171,7 +171,7 @@ impl Pass<'_> {
         Ok(outcome)
     }
 
-    /// An endpoint refuses a batch for one text, so halves are tried until that text is alone.
+    /// An endpoint refuses a batch for one text, so halves are tried until that text is alone. They also help a model that is too slow.
     fn write_or_divide(
         &self,
         key: Option<&Value>,
@@ -179,7 +179,11 @@ impl Pass<'_> {
         refused: &mut BTreeMap<PointId, String>,
     ) -> Result<(), Failure> {
         match (in_chunks(batch, batch.len(), |some| self.write(key, some)), batch) {
-            (Err(Failure::Refused(why)), _) if !why.contains("the endpoint of model") => Err(Failure::Refused(why)),
+            (Err(Failure::Refused(why)), _)
+                if !(why.contains("the endpoint of model") || why.starts_with(TIMEOUT) && batch.len() > 1) =>
+            {
+                Err(Failure::Refused(why))
+            }
             (Err(Failure::Refused(why)), [(point, _)]) => Ok(_ = refused.insert(point.id.clone(), why)),
             (Err(Failure::Refused(_)), _) => {
                 batch.chunks(batch.len().div_ceil(2)).try_for_each(|half| self.write_or_divide(key, half, refused))

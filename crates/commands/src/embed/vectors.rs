@@ -16,6 +16,8 @@ use crate::{Failure, import, language};
 /// A new vector has a companion with this suffix until the switch. It is a sparse vector that holds a hash of the embedded text, so it
 /// is written together with the new vector, survives a change of the payload, and is erased by an upsert.
 const SOURCE_SUFFIX: &str = "_text_hash";
+/// The server's message begins like this if a request has taken too long.
+pub(super) const TIMEOUT: &str = "Timeout";
 /// The settings that a new vector takes over from the one that it replaces.
 const INHERITED: [&str; 3] = ["hnsw_config", "quantization_config", "on_disk"];
 
@@ -246,8 +248,8 @@ impl<'a> Vectors<'a> {
             let query = json!({ "query": { "text": text, "model": model }, "using": vector, "limit": 1, "shard_key": shard_key });
             match self.points.post::<Value>("points/query", &query) {
                 // Strict mode may not allow this search.
-                Ok(_) | Err(Failure::Refused(_)) => {}
-                Err(failure) => return Err(failure),
+                Err(Failure::Refused(why)) if !why.starts_with(TIMEOUT) => {}
+                found => drop(found?),
             }
         }
         standby.remove(vector);

@@ -13,14 +13,15 @@ use std::{env, thread};
 /// A failure quotes at most this much from the end of the program's standard error.
 const QUOTED_BYTES_MAX: i64 = 300;
 
-/// Looks a name up in `PATH`. It skips relative entries, because the working directory may be the one that is imported.
+/// Returns the absolute entries of `PATH`. The working directory may be the one that is imported, so no program may come from it.
+fn directories() -> Vec<PathBuf> {
+    env::split_paths(&env::var_os("PATH").unwrap_or_default()).filter(|directory| directory.is_absolute()).collect()
+}
+
 pub(super) fn find(name: &str) -> io::Result<PathBuf> {
     let candidates = match name.contains('/') {
         true => vec![PathBuf::from(name)],
-        false => env::split_paths(&env::var_os("PATH").unwrap_or_default())
-            .filter(|one| one.is_absolute())
-            .map(|one| one.join(name))
-            .collect(),
+        false => directories().into_iter().map(|directory| directory.join(name)).collect(),
     };
     let is_program =
         |path: &PathBuf| path.metadata().is_ok_and(|found| found.is_file() && found.permissions().mode() & 0o111 != 0);
@@ -33,6 +34,7 @@ pub(super) fn find(name: &str) -> io::Result<PathBuf> {
 /// Returns the standard output of a program that has succeeded.
 pub(super) fn run(command: &mut Command, timeout: Duration) -> io::Result<File> {
     let (mut output, mut errors) = (tempfile::tempfile()?, tempfile::tempfile()?);
+    command.env("PATH", env::join_paths(directories()).map_err(io::Error::other)?);
     command.stdout(output.try_clone()?).stderr(errors.try_clone()?).process_group(0);
     // In its own group, the program does not get the terminal's Ctrl+C.
     #[cfg(target_os = "linux")]

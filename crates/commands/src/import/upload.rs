@@ -246,9 +246,11 @@ impl<'a> Upload<'a> {
         let marks = costly::marks(&self.earlier, &self.listing.files[file].source.key_text());
         self.was_costly = marks.keys().any(Option::is_some);
         let metadata = Some(fingerprint(&self.metadata).0).filter(|_| !self.metadata.is_empty());
+        let is_settled = |stamp: &Stamp| {
+            stamp.lost_with.is_none() && stamp.left_by.is_none() && (metadata.is_none() || stamp.metadata == metadata)
+        };
         let is_current = |(mark, ids): &(Option<&str>, Vec<PointId>)| {
-            *mark == Some(&costly::mark(digest, ids.len()))
-                && ids.iter().all(|id| metadata.is_none() || self.earlier.stamps[id].metadata == metadata)
+            *mark == Some(&costly::mark(digest, ids.len())) && ids.iter().all(|id| is_settled(&self.earlier.stamps[id]))
         };
         let Some((_, ids)) = marks.into_iter().find(is_current) else { return false };
         self.report.counts.unchanged += ids.len() as u64;
@@ -263,7 +265,7 @@ impl<'a> Upload<'a> {
         self.fit(file)?;
         self.decide(file)?;
         self.exports.end_file(file, self.file_points);
-        if notes.has_unread_scans && self.was_costly {
+        if notes.has_unread_scans && self.was_costly && !self.flags.prune {
             self.incomplete.insert(file);
         }
         if let Some((digest, ids)) = digest.zip(self.file_ids.take()).filter(|_| notes.is_costly && !self.flags.dry_run)

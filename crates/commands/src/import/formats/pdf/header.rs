@@ -94,7 +94,7 @@ fn spans(
             .find(is_own)
             .and_then(|rule| among(&|column| (rule.from..rule.to).contains(&column.middle())));
         let is_covered =
-            |column: &Column| owner(column) == Some(at) && column.overlap(cell) > 0.25 * (column.end - column.x);
+            |column: &Column| column.overlap(cell) > 0.25 * (column.end - column.x) && owner(column) == Some(at);
         let nearest = columns::nearest(cell, columns);
         let own = among(&is_covered).unwrap_or(nearest..nearest + 1);
         let is_off_center = columns[nearest].overlap(cell) < 0.5 * (cell.end - cell.x) && !names[nearest].is_empty();

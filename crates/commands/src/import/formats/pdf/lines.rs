@@ -73,6 +73,7 @@ impl Cell {
     fn absorb(&mut self, next: &Cell, separator: &str) {
         self.text.extend([separator, &next.text]);
         self.end = next.end;
+        self.parts.clear();
     }
 }
 
@@ -101,8 +102,11 @@ impl Line {
     /// Sorts its cells, and gives amounts their currency signs and closing brackets, which tables often set apart.
     pub(super) fn tidy(&mut self) {
         self.cells.sort_by(|a, b| a.x.total_cmp(&b.x));
+        let is_currency = |cell: &Cell| matches!(cell.text.as_str(), "$" | "€" | "£" | "¥");
+        let has_leading_signs = self.cells.iter().position(is_currency) < self.cells.iter().position(Cell::is_value);
         self.cells.dedup_by(|next, kept| {
-            let is_sign = matches!(kept.text.as_str(), "$" | "€" | "£" | "¥") && next.is_value();
+            // A sign between two amounts may belong to the left one, unless that has its own.
+            let is_sign = is_currency(kept) && next.is_value() && has_leading_signs;
             let is_end = kept.is_value()
                 && matches!(next.text.as_str(), ")" | ")%" | "%")
                 && next.x - kept.end < 2.0 * self.size;
@@ -138,13 +142,8 @@ fn line(glyphs: &[&Glyph]) -> Option<Line> {
     if is_right_to_left {
         glyphs.sort_by(|a, b| a.x.total_cmp(&b.x));
     }
-    let mut visible: Vec<usize> = (0..glyphs.len()).filter(|at| !glyphs[*at].text.trim().is_empty()).collect();
-    let is_dot = |at: &usize| matches!(glyphs[*at].text.as_str(), "." | "·" | "...");
-    let is_leader = |run: &&[usize]| {
-        run.iter().map(|at| glyphs[*at].text.chars().count()).sum::<usize>() >= LEADER_DOTS_MIN && run.len() > 1
-    };
-    visible =
-        visible.chunk_by(|a, b| is_dot(a) && is_dot(b)).filter(|run| !is_leader(run)).flatten().copied().collect();
+    let visible: Vec<usize> = (0..glyphs.len()).filter(|at| !glyphs[*at].text.trim().is_empty()).collect();
+    let mut visible = without_leaders(&glyphs, &visible);
     let (first, last) = (glyphs[*visible.first()?], glyphs[*visible.last()?]);
     let widths = || visible.iter().map(|at| (glyphs[*at].end - glyphs[*at].x) / glyphs[*at].size);
     let width = widths().next()?;
@@ -197,6 +196,24 @@ fn line(glyphs: &[&Glyph]) -> Option<Line> {
     };
     line.tidy();
     Some(line)
+}
+
+/// Removes the rows of dots from the positions of the visible glyphs. The decimal point in ".... .25" stays.
+fn without_leaders(glyphs: &[&Glyph], visible: &[usize]) -> Vec<usize> {
+    let gap = |a: usize, b: usize| (glyphs[b].x - glyphs[a].end) / glyphs[a].size;
+    let is_dot = |at: usize| matches!(glyphs[at].text.as_str(), "." | "·" | "...");
+    let kept = |run: &[usize]| {
+        let dots: usize = run.iter().map(|at| glyphs[*at].text.chars().count()).sum();
+        let [.., before, last] = *run else { return run.to_vec() };
+        let has_digit = glyphs
+            .get(last + 1)
+            .is_some_and(|next| next.text.starts_with(char::is_numeric) && gap(last, last + 1) < WORD_GAP);
+        match dots >= LEADER_DOTS_MIN {
+            true => Vec::from_iter((has_digit && gap(before, last) > gap(run[0], run[1]) + WORD_GAP).then_some(last)),
+            false => run.to_vec(),
+        }
+    };
+    visible.chunk_by(|a, b| is_dot(*a) && is_dot(*b) && gap(*a, *b) < CELL_GAP).flat_map(kept).collect()
 }
 
 /// Returns the text of some glyphs from left to right.

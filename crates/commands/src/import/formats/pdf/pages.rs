@@ -72,13 +72,14 @@ pub(super) fn read(input: &Input, pdf: &Pdf, tags: Tags, sink: Sink) -> Result<P
 /// Returns the words in the images of a page that it does not have as text, or else what the report says about it.
 fn read_scan(input: &Input, page: &Page, known: &[Glyph]) -> Result<Vec<Glyph>, Item> {
     let languages = input.flags.ocr.as_deref();
-    let obstacle = match languages {
-        Some("none") => Some("`--ocr none` leaves it out"),
-        _ => program::find(scans::PROGRAM).err().map(|_| "reading it needs Tesseract (the package tesseract-ocr)"),
-    };
-    if let Some(why) = obstacle {
+    let unread = |why: &str| Err(Item::Note(format!("it may be a scan, and {why}")));
+    if input.depth > 0 {
+        return unread("those in attachments are not read");
+    } else if languages == Some("none") {
+        return unread("`--ocr none` leaves it out");
+    } else if program::find(scans::PROGRAM).is_err() {
         input.notes.borrow_mut().has_unread_scans = true;
-        return Err(Item::Note(format!("it may be a scan, and {why}")));
+        return unread("reading it needs Tesseract (the package tesseract-ocr)");
     }
     input.notes.borrow_mut().is_costly = true;
     let timeout = Duration::from_secs(input.flags.parse_timeout.into());

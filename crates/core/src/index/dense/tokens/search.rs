@@ -25,7 +25,8 @@ const CANDIDATES_PER_EF: usize = 2;
 const USUAL_PAIRS: usize = 32 * 64;
 /// Each row of the query probes one list for this many units of `ef`, within the limits of [`PROBES`].
 const EF_PER_PROBE: usize = 4;
-const PROBES: (usize, usize) = (8, 512);
+/// The rows of one meaning may be spread over a dozen lists, so fewer probes would miss many of them.
+const PROBES: (usize, usize) = (24, 512);
 /// If no more documents than this many times the candidates are eligible, scanning them costs about as much as probing.
 const SCANNED_PER_CANDIDATE: usize = 2;
 
