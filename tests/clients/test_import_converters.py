@@ -35,7 +35,11 @@ def convert(importer):
     command = shlex.join([sys.executable, str(importer.folder / importer.write("program/convert.py", PROGRAM))])
     # Without a collection, the sample for its language would add calls.
     importer.run(importer.write("first.txt", "The kettle boils."))
-    return lambda *flags, arguments="{input}", code=0: importer.run("docs", "--convert", f"doc,PDF={command} {arguments}", *flags, code=code)
+
+    def run(*flags, arguments="{input}", code=0):
+        return importer.run("docs", "--convert", f"doc,PDF={command} {arguments}", *flags, code=code)
+
+    return run
 
 
 def calls(importer):

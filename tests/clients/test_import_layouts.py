@@ -41,7 +41,8 @@ def test_headings_are_nested_by_size_weight_and_number(importer):
     lines = [("Stoves", 16, 0), (BODY, 10, 0), ("1 Care", 10, 2), (BODY, 10, 0), ("1.1 Seals", 10, 2), (BODY, 10, 0)]
     lines += [("Never use water.", 10, 2), ("2 Repair", 10, 2), (BODY, 10, 0)]
     importer.run(importer.write("a.pdf", pdf("".join(text_at(50, 200 + 25 * at, *line) for at, line in enumerate(lines)))))
-    assert [heading for heading, _ in passages(importer)] == ["Stoves", "Stoves > 1 Care", "Stoves > 1 Care > 1.1 Seals", "Stoves > 2 Repair"]
+    expected = ["Stoves", "Stoves > 1 Care", "Stoves > 1 Care > 1.1 Seals", "Stoves > 2 Repair"]
+    assert [heading for heading, _ in passages(importer)] == expected
 
 
 def test_tags_make_headings_of_plain_type(importer):
