@@ -13,6 +13,7 @@ EXCUSED = {
     "It chains the three requests of the step rewind_partially. tests/clients/test_snapshots.py tests it.": [
         "recover_partial_snapshot_from",
     ],
+    "It is delete_vector_name for the empty name. tests/clients/test_embed.py tests it.": ["delete_unnamed_vector"],
     "It only describes collections or lists snapshots.": [
         *(f"Collections/{name}" for name in ("Get", "List", "CollectionExists", "CollectionClusterInfo", "ListShardKeys")),
         *("Collections/ListAliases", "Collections/ListCollectionAliases", "Snapshots/List", "Snapshots/ListFull"),
