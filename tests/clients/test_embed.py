@@ -179,6 +179,7 @@ def test_an_incomplete_vector_is_not_searched(collection, mock):
 
 
 def test_batches_shrink_for_a_slow_model(mock, tmp_path):
+    mock.hook = None
     settings = {"INFERENCE__MODELS": json.dumps(mock.models("old", "new")), "SERVICE__REQUEST_TIMEOUT_S": "3"}
     with Server(settings=settings) as server:
         slow = Collection(server, "slow", tmp_path)
