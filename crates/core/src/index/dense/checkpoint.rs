@@ -181,6 +181,10 @@ impl<R: Rows> Restoring<R> {
             self.stored.iter().filter(|slot| !self.index.has(*slot)).for_each(|slot| rows.cancel_loading(slot));
         }
         self.index.mark_lost_dead();
+        if let Some(rows) = self.index.rows.multi() {
+            let all = (0..self.index.slots.bound() as u32).map(Slot);
+            all.filter(|slot| !self.index.has(*slot)).for_each(|slot| rows.remove(slot));
+        }
         self.index.encode_linked();
         if let (Some(inverted), Some(rows)) = (self.index.inverted(), self.index.rows.dense()) {
             inverted.finish_loading(rows);

@@ -290,13 +290,14 @@ impl<R: Rows> VectorIndex<R> {
         }
         #[cfg(feature = "gpu")]
         self.gpu.note_put(slot);
-        self.live.set(slot);
         let stage = if is_linked || self.is_flat() { Stage::Linked } else { Stage::Tail };
         if stage == Stage::Tail {
             self.graph().iter().for_each(|graph| graph.grow_to(slot));
             self.tail.set(slot);
             self.plan_link(&mut work, slot);
         }
+        // A live slot that is not in the tail counts as linked, so this comes last.
+        self.live.set(slot);
         *work.state(slot) = SlotState { stage, generation };
         work.changes += 1;
     }
@@ -332,6 +333,7 @@ impl<R: Rows> VectorIndex<R> {
         if !self.live.clear(slot) {
             return false;
         }
+        self.rows.multi().iter().for_each(|rows| rows.remove(slot));
         work.changes += 1;
         if self.is_flat() {
             work.state(slot).stage = Stage::Absent;

@@ -105,6 +105,11 @@ impl MultiRows {
         self.documents.put(slot, document);
     }
 
+    /// Stops counting the multivector of a dead slot. This must precede the release of the slot, after which no pin protects it.
+    pub(in crate::index) fn remove(&self, slot: Slot) {
+        self.documents.remove(slot);
+    }
+
     /// Returns stored values as they are compared.
     pub(in crate::index) fn scaled<'a>(&self, stored: &'a [f32]) -> Cow<'a, [f32]> {
         let mut values = Cow::Borrowed(stored);

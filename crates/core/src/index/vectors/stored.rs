@@ -105,8 +105,8 @@ impl DenseRows {
         if ![0, sum].contains(&self.checksum(slot)) {
             return;
         }
-        let codes = self.codes().filter(|_| cache.is_admitted());
-        let second_part = codes.map(|codes| codes.second_part(vector, buffer));
+        // The cache may be admitted at any moment until its lock is taken.
+        let second_part = self.codes().map(|codes| codes.second_part(vector, buffer));
         cache.supply(slot, |gets_copy| {
             if gets_copy {
                 self.write_copy(slot, vector, true);

@@ -281,6 +281,16 @@ fn the_lists_follow_a_change_of_model() {
     assert!(changed >= fresh - 0.03, "{changed} against {fresh}");
 }
 
+/// A free slot may be reused at any moment, so measuring the memory must not read its multivector.
+#[test]
+fn removed_multivectors_are_not_measured() {
+    let mut fixture = Fixture::new(Metric::Dot, 8);
+    let slots = fixture.put_many(20);
+    assert!(fixture.index.memory().vectors.memory_bytes > 0);
+    slots.into_iter().for_each(|slot| fixture.remove(slot));
+    assert_eq!(fixture.index.memory().vectors.memory_bytes, 0);
+}
+
 #[test]
 fn replacing_every_point_keeps_recall_and_memory() {
     let mut fixture = Fixture::new(Metric::Cosine, 8);

@@ -96,8 +96,9 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Returns the number of rows that it has assigned to centroids.
     fn assign(&self, lists: &Lists, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) -> Result<usize, Stopped> {
-        let (rows, generation) = (self.multi_rows(), self.slots.generation(slot));
-        if !self.live.contains(slot) || lists.centroids_of(slot, generation).is_some() {
+        // The generation is stable only once the slot has been seen live.
+        let (rows, is_live, generation) = (self.multi_rows(), self.live.contains(slot), self.slots.generation(slot));
+        if !is_live || lists.centroids_of(slot, generation).is_some() {
             return Ok(0);
         }
         let codes = &rows.document(pin, slot).codes;
