@@ -47,9 +47,9 @@ const RANGE_NS_PER_POINT: f64 = 0.7;
 /// The additional candidates of a search take about `SEARCH_NS / sqrt(share of matches)`.
 const SEARCH_NS: f64 = 250_000.0;
 
-/// The share of the points that match an indexed filter is estimated from this many slots, and must be at least `SHARE_MIN`. The larger
-/// sample is taken if the matches may be few enough for a scan.
-const SAMPLED_SLOTS: [u64; 2] = [128, 2_048];
+/// The share of the points that match an indexed filter is estimated from this many slots, and must be at least `SHARE_MIN`. The sample
+/// grows while the matches may be few enough for a scan.
+const SAMPLED_SLOTS: [u64; 4] = [128, 256, 1_024, 2_048];
 
 const SHARE_MIN: f64 = 0.05;
 
@@ -171,15 +171,16 @@ impl CandidateSearch<'_> {
             // Few matches are scanned, which gives an exact result.
             share >= SHARE_MIN.max(scanned_share) && evaluation_ns > SEARCH_NS / share.sqrt()
         };
-        let mut share = 1.0;
+        let (mut share, mut tested, mut matching) = (1.0, RoaringBitmap::new(), RoaringBitmap::new());
         for count in SAMPLED_SLOTS {
             if !pays_at(share) {
                 break;
             }
             let mut sample: RoaringBitmap = spread_evenly(count, reader.state.slots.bound() as u64).collect();
             sample &= reader.state.fields.read().present();
-            let size = sample.len().max(count / 2);
-            let matching = self.passing_indexes(sample)?;
+            matching |= self.passing_indexes(&sample - &tested)?;
+            tested |= sample;
+            let size = tested.len().max(count / 2);
             share = matching.len() as f64 / size as f64;
             let with_vector = matching.iter().filter(|slot| column.has(Slot(*slot))).count();
             if pays_at(share) && shows_share_above(scanned_share, with_vector as u64, size) {
