@@ -94,10 +94,10 @@ storage:
   # Snapshot directory.
   snapshots_path: ./snapshots
   snapshots_config:
-    # Where to store completed snapshots: local (in snapshots_path) or s3.
+    # Where to store completed snapshots: local (in snapshots_path) or s3 (in a bucket of any cloud).
     snapshots_storage: local
-    # S3 bucket on AWS, or on an S3-compatible service at endpoint_url. Omitted values are taken from the AWS_...
-    # environment variables, an AWS profile, or the role of the pod or machine. See docs/snapshots.md.
+    # The bucket is the name of an S3 bucket, az://CONTAINER@ACCOUNT on Azure, or gs://BUCKET on Google Cloud. Omitted
+    # values are taken from the cloud's environment variables, or the identity of the pod or machine. See docs/snapshots.md.
     #s3_config:
       #bucket: my-snapshots
       #region: eu-central-1
@@ -212,7 +212,7 @@ storage:
 backups:
   # Directory shared by all nodes. Create it yourself inside the mounted file system; the server does not create it.
   #path: /mnt/backups/quiver
-  # S3 bucket to use instead of a directory. The settings are the same as for snapshots.
+  # Bucket to use instead of a directory. The settings are the same as for snapshots.
   #s3_config:
     #bucket: my-backups
     #region: eu-central-1
@@ -275,7 +275,7 @@ tls:
   # This node's certificate, followed by any intermediate certificates, and its private key.
   #cert: /etc/quiver/tls/cert.pem
   #key: /etc/quiver/tls/key.pem
-  # Trusted certificate authorities (CAs). They are used to verify other nodes, client certificates, S3 endpoints,
+  # Trusted certificate authorities (CAs). They are used to verify other nodes, client certificates, buckets,
   # snapshot URLs, jwt_issuer and the trace collector.
   #ca_cert: /etc/quiver/tls/ca.pem
   # The server checks these files for changes every 5 seconds, or every cert_ttl seconds if that is shorter. New

@@ -416,7 +416,7 @@ export const t = {
     lacks: "Missing",
     noBackups: "Backups are not configured",
     noBackupsHint:
-      "Set a directory in backups.path or an S3 bucket in backups.s3_config. You can then restore any point in time within the last week here.",
+      "Set a directory in backups.path or a bucket in backups.s3_config. You can then restore any point in time within the last week here.",
     silent: "not responding",
     holds: (replicas: string, leads: string) => `replicas: ${replicas}, leading: ${leads}`,
     leadsCluster: "cluster leader",

@@ -49,7 +49,7 @@ tls:
   # the nodes of a running release.
   allowPlainNodes: false
 
-# Quiver's settings, as in packaging/config.yaml. Secrets are not accepted here (put S3 credentials in extraEnv). Neither are
+# Quiver's settings, as in packaging/config.yaml. Secrets are not accepted here (put bucket keys in extraEnv). Neither are
 # the settings that the chart manages: addresses, paths, and all of `cluster` except replace_after_s, replace_damaged and
 # read_leases. In a new installation, storage.collection.replication_factor defaults to 3, or to replicaCount if that is lower.
 config:
@@ -105,7 +105,7 @@ networkPolicy:
   enabled: false
   # Who can reach REST and gRPC, as the `from` of a NetworkPolicy. Empty allows everyone. Remember to include Prometheus.
   clients: []
-  # What pods can connect to besides each other and DNS, as the `egress` of a NetworkPolicy. Examples are an S3 bucket for
+  # What pods can connect to besides each other and DNS, as the `egress` of a NetworkPolicy. Examples are a bucket for
   # snapshots and the token issuer. null allows everything.
   egress: null
 
@@ -141,6 +141,7 @@ serviceAccount:
   create: true
   # Defaults to the release's full name, or to `default` if create is false.
   name: ""
+  # These give the pods a cloud identity for their bucket; see "Workload identity" in README.md.
   annotations: {}
 
 # See docs/sizing.md for sizing. The memory request equals the limit, so that other pods cannot push the index out of

@@ -172,6 +172,13 @@ def test_every_value_has_an_effect(checked, name):
     assert objects != checked(beside, without)
 
 
+def test_an_azure_identity_gives_the_pods_the_label_that_aks_needs(checked):
+    identity, label = {"serviceAccount": {"annotations": {"azure.workload.identity/client-id": "id"}}}, "azure.workload.identity/use"
+    assert label not in pod(checked({}))["metadata"]["labels"]
+    assert pod(checked(identity))["metadata"]["labels"][label] == "true"
+    assert pod(checked(identity, {"podLabels": {label: "false"}}))["metadata"]["labels"][label] == "false"
+
+
 def test_pods_do_not_depend_on_the_number_of_replicas(checked):
     three, five, seven = (checked({"replicaCount": count}) for count in (3, 5, 7))
     assert pod(three) == pod(five) == pod(seven)

@@ -76,7 +76,7 @@ def die_with_parent():
 class Server:
     """A context manager. `settings`: more settings as environment variables without `QUIVER__`; `arguments`: more arguments
     of `quiver serve`; `environment`: more variables; `ca_cert`: who signed its certificate, if clients have to encrypt. It
-    inherits no variables of AWS and OpenTelemetry."""
+    inherits no variables of the clouds and OpenTelemetry."""
 
     #: Seconds that a start and a stop may take.
     ready_timeout_s, stop_timeout_s = READY_TIMEOUT_S, STOP_TIMEOUT_S
@@ -121,7 +121,8 @@ class Server:
 
     def spawn(self):
         """Starts the process without waiting for it."""
-        environment = {name: value for name, value in os.environ.items() if not name.startswith(("QUIVER__", "AWS_", "OTEL_"))}
+        foreign = ("QUIVER__", "AWS_", "AZURE_", "GOOGLE_", "GCE_", "OTEL_")
+        environment = {name: value for name, value in os.environ.items() if not name.startswith(foreign)}
         environment |= {
             "QUIVER__SERVICE__HOST": "127.0.0.1",
             "QUIVER__SERVICE__HTTP_PORT": str(self.http_port),

@@ -104,7 +104,7 @@ def test_an_upload_without_a_response_is_retried_and_delays_no_other_shard(proxy
         wait_until(lambda: lag(server) == 0)
         (hung_at, _), *_, (retried_at, fault) = uploads(1, began)
         assert fault is None and retried_at - hung_at < 30
-        assert "a request to S3 has failed or timed out" in server.log_tail()
+        assert "a request to the bucket has failed or timed out" in server.log_tail()
 
 
 def test_a_snapshot_and_its_recovery_outlast_server_errors(proxy):

@@ -1,4 +1,4 @@
-"""docs/backups.md: `quiver backup` with a bucket on a local moto server."""
+"""docs/backups.md: `quiver backup` with a bucket on moto and on Azurite."""
 
 import datetime
 import re
@@ -8,32 +8,23 @@ import time
 import pytest
 from qdrant_client import models
 
+import clouds
 from conftest import connect
 from quiver_server import Server
 from rest_calls import Refused, call
-from test_snapshots import ThreadedMoto, fetch
 
 POINTS = 2000
-# All moto servers of a process have the same buckets.
-BUCKET = "archive"
 
 
-def settings(address, bucket=BUCKET):
-    s3 = {"BUCKET": bucket, "REGION": "us-east-1", "ACCESS_KEY": "key", "SECRET_KEY": "secret", "ENDPOINT_URL": address}
-    return {f"BACKUPS__S3_CONFIG__{name}": value for name, value in s3.items()}
-
-
-@pytest.fixture(scope="module")
-def bucket():
-    """The address of an S3 server with an empty bucket."""
-    with ThreadedMoto() as address:
-        fetch(f"{address}/{BUCKET}", "PUT")
-        yield address
+@pytest.fixture(scope="module", params=[clouds.aws, clouds.azure])
+def bucket(request, tmp_path_factory):
+    with request.param(tmp_path_factory.mktemp("bucket")) as running:
+        yield running
 
 
 @pytest.fixture(scope="module")
 def server(bucket):
-    with Server(settings=settings(bucket)) as running:
+    with Server(**bucket.for_backups()) as running:
         yield running
 
 
@@ -76,8 +67,7 @@ def backup(server, *arguments, code=0):
 
 def size(bucket):
     """Bytes in the bucket."""
-    listed = fetch(f"{bucket}/{BUCKET}?list-type=2").decode()
-    return sum(int(number) for number in re.findall("<Size>([0-9]+)</Size>", listed))
+    return sum(bucket.sizes().values())
 
 
 def test_the_second_backup_is_small(bucket, server, client, filled):
@@ -153,7 +143,7 @@ def test_a_wrong_delete_is_undone_here_and_in_another_cluster(bucket, server, cl
     assert contents(client, alias) == wanted
     refused = backup(server, "restore", filled, "--to", moment, code=2)
     assert "already exists" in refused and "--as" in refused and "--replace" in refused
-    with Server(settings=settings(bucket)) as other:
+    with Server(**bucket.for_backups()) as other:
         cluster = re.search("--cluster ([^ \n]+)", backup(other, "list"))[1]
         backup(other, "restore", filled, "--to", moment, "--cluster", cluster)
         connected = connect(other, "grpc")
@@ -161,8 +151,8 @@ def test_a_wrong_delete_is_undone_here_and_in_another_cluster(bucket, server, cl
         connected.close()
 
 
-def test_a_missing_bucket_fails_backups_and_nothing_else():
-    with ThreadedMoto() as address, Server(settings=settings(address, "nowhere")) as server:
+def test_a_missing_bucket_fails_backups_and_nothing_else(bucket):
+    with Server(**bucket.for_backups(BUCKET=bucket.config["BUCKET"].replace("://", "://no"))) as server:
         client = connect(server, "rest")
         client.create_collection("c", models.VectorParams(size=4, distance=models.Distance.DOT))
         upsert(client, "c", range(100), "first")

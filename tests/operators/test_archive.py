@@ -8,9 +8,12 @@ import itertools
 import re
 import shutil
 import threading
+from time import sleep
 
+import clouds
 import pytest
 from deployment import TEN, assert_points, eventually, start, stop, wait_for_voters
+from node import Clock
 from rest_calls import call
 
 
@@ -184,6 +187,24 @@ def test_a_deleted_point_of_a_quiet_woken_shard_leaves_the_archive(bucket, s3_se
 
     assert objects_with_secret() == []
     assert restored(server, "shop", back_up(server), "ann") == TEN
+
+
+@pytest.mark.parametrize("cloud", [clouds.azure, clouds.google])
+def test_old_backups_are_deleted_in_other_clouds(site, tmp_path, cloud):
+    clock = Clock(tmp_path / "clock")
+    with cloud(tmp_path) as bucket:
+        arguments = bucket.for_backups()
+        environment = arguments["environment"] | {"LD_PRELOAD": str(Clock.build(tmp_path)), "QUIVER_TEST_CLOCK": str(clock.path)}
+        server = with_tenants(site.node(arguments["settings"] | {"BACKUPS__KEEP": 1, "BACKUPS__EVERY_HOURS": 0}, environment=environment))
+        *_, newest = (back_up(server) for _ in range(3))
+
+        def is_cleaned():
+            clock.set(monotonic_jump_s=3600)
+            sleep(2)
+            return sum("/backups/" in name for name in bucket.sizes()) == 1
+
+        eventually(is_cleaned)
+        assert restored(server, "shop", newest, "ann") == TEN
 
 
 def test_an_unreadable_image_fails_checks_and_backups(bucket, s3_server):

@@ -5,7 +5,7 @@ pub mod snapshots;
 pub mod backups;
 pub mod scrub;
 
-mod bucket_client;
+mod bucket;
 mod download;
 mod error;
 mod install;
@@ -17,12 +17,13 @@ pub use backups::{
     ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule, BackupScheduleDiff, BackupSettings,
     BackupTask, BegunTask, Existing, ImageCheck, MissingImage, OwnArchive, Restore, RestoredKeys,
 };
+pub use bucket::{BucketAddress, S3Settings};
 pub use error::{Error, Gap};
 pub use scrub::ScrubSettings;
 pub use scrub::Scrubber;
 pub use snapshots::Snapshots;
 pub use snapshots::{
-    AllowedHost, AllowedHostError, OtherCopy, Receiving, S3Settings, ShardManifest, SnapshotBody, SnapshotCounts,
+    AllowedHost, AllowedHostError, OtherCopy, Receiving, ShardManifest, SnapshotBody, SnapshotCounts,
     SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery, UrlRules,
 };
 

@@ -14,7 +14,7 @@ use tokio_util::io::ReaderStream;
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 /// The usual size of a part of an upload.
 const PART_BYTES: usize = 32 << 20;
-/// S3 allows no more parts than this.
+/// S3 and Google Cloud Storage allow no more parts than this.
 const PARTS_MAX: u64 = 10_000;
 /// After this many parts (156 GiB), each [`PartSize::Growing`] is larger than the one before. All parts together then have 6 TiB.
 const EQUAL_PARTS: usize = 5_000;
@@ -66,11 +66,21 @@ pub(crate) async fn upload<T, E>(
 ) -> object_store::Result<Result<T, E>> {
     let mut upload = store.put_multipart(path).await?;
     let sent = async {
-        let sending = parts(chunks, part_size).map(|part| upload.put_part(part)).buffer_unordered(PARTS_AT_ONCE_MAX);
-        sending.try_collect::<()>().await?;
+        let mut size = 0;
+        let sending = parts(chunks, part_size).map(|part| {
+            size += part.content_length() as u64;
+            upload.put_part(part)
+        });
+        sending.buffer_unordered(PARTS_AT_ONCE_MAX).try_collect::<()>().await?;
         let verdict = verdict.await;
-        if verdict.is_ok() {
-            upload.complete().await?;
+        if verdict.is_ok()
+            && let Err(error) = upload.complete().await
+        {
+            // Azure refuses the retry of this request if it has succeeded and only its response was lost.
+            let may_be_complete = error.to_string().contains("InvalidBlockList");
+            if !may_be_complete || !store.head(path).await.is_ok_and(|object| object.size == size) {
+                return Err(error);
+            }
         }
         Ok(verdict)
     };
@@ -195,11 +205,30 @@ pub(crate) mod tests {
         assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 
+    #[tokio::test]
+    async fn an_upload_whose_completion_azure_refuses_has_succeeded_if_the_object_is_whole() {
+        let respond = async |method: Method, uri: axum::http::Uri| match uri.query() {
+            Some("comp=blocklist") => (StatusCode::BAD_REQUEST, "<Code>InvalidBlockList</Code>").into_response(),
+            _ => {
+                let headers = [("etag", "1"), ("last-modified", "Fri, 01 Jan 2027 00:00:00 GMT")];
+                (headers, if method == Method::HEAD { "data" } else { "" }).into_response()
+            }
+        };
+        let (bucket, secret_key) = ("az://c@a".to_owned(), Some("a2V5".to_owned()));
+        let settings = S3Settings { bucket, secret_key, ..bucket_with(Router::new().fallback(respond)).await };
+        let (store, path) = (settings.open().unwrap(), Path::from("object"));
+        for (content, is_whole) in [("data", true), ("other data", false)] {
+            let chunks = futures::stream::iter([content.into()]);
+            let outcome = upload(&*store, &path, PartSize::Growing, chunks, async { Ok::<(), ()>(()) }).await;
+            assert_eq!(outcome.is_ok(), is_whole, "{outcome:?}");
+        }
+    }
+
     #[test]
     fn the_largest_upload_has_more_than_6_tib() {
         let sizes = || (0..10_000).map(|number| PartSize::of_stream(None).bytes(number));
         assert!(sizes().sum::<usize>() > 6 << 40);
-        assert!(sizes().all(|bytes| bytes <= 5 << 30), "S3's largest part");
+        assert!(sizes().all(|bytes| bytes <= 4_000 << 20), "Azure's largest block");
     }
 
     #[test]

@@ -16,7 +16,6 @@ use quiver_runtime::task;
 use tokio_util::io::ReaderStream;
 
 use crate::S3Settings;
-use crate::bucket_client::open_bucket;
 use crate::download::{Chunks, Digest};
 use crate::objects::{CHUNK_BYTES, PartSize, found, in_parts, upload};
 
@@ -37,7 +36,7 @@ pub(crate) struct Object {
 impl Place {
     /// The bucket is not contacted before its first use.
     pub(crate) fn bucket(settings: &S3Settings) -> io::Result<Place> {
-        Ok(Place::Bucket(Arc::new(open_bucket(settings).map_err(io::Error::other)?)))
+        settings.open().map(Place::Bucket)
     }
 
     /// Returns the place below these nested directories. A bucket has their names percent-encoded.

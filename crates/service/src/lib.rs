@@ -27,10 +27,10 @@ pub use quiver_admin::{
 };
 pub use quiver_backup::{
     AllowedHost, AllowedHostError, ArchivedCluster, ArchivedCollection, Backup, BackupPlace, BackupSchedule,
-    BackupScheduleDiff, BackupSettings, BackupTask, BegunTask, Error as BackupError, Existing, Gap, ImageCheck,
-    MissingImage, OtherCopy, OwnArchive, Receiving, Restore, RestoredKeys, S3Settings, ScrubSettings, ShardManifest,
-    SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf, StartupRecovery,
-    UrlRules,
+    BackupScheduleDiff, BackupSettings, BackupTask, BegunTask, BucketAddress, Error as BackupError, Existing, Gap,
+    ImageCheck, MissingImage, OtherCopy, OwnArchive, Receiving, Restore, RestoredKeys, S3Settings, ScrubSettings,
+    ShardManifest, SnapshotBody, SnapshotCounts, SnapshotDescription, SnapshotPlace, SnapshotSource, SnapshotsOf,
+    StartupRecovery, UrlRules,
 };
 pub use quiver_cluster::{ChangeError, ColdTotals, NodeState, expiry_rules};
 pub use quiver_control::{

@@ -24,7 +24,12 @@ spec:
   template:
     metadata:
       labels:
-        {{- with .Values.podLabels }}
+        {{- $labels := deepCopy (.Values.podLabels | default dict) }}
+        {{- /* AKS gives a pod the identity of its service account only if the pod has this label. */}}
+        {{- if hasKey (.Values.serviceAccount.annotations | default dict) "azure.workload.identity/client-id" }}
+        {{- $labels = merge $labels (dict "azure.workload.identity/use" "true") }}
+        {{- end }}
+        {{- with $labels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- include "quiver.selectorLabels" . | nindent 8 }}

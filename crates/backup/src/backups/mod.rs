@@ -163,7 +163,7 @@ impl Archiving {
     pub(crate) fn open(settings: BackupSettings) -> Result<Archiving, OpenError> {
         let path = match &settings.place {
             BackupPlace::Folder(path) => path.clone(),
-            BackupPlace::S3(bucket) => PathBuf::from(format!("s3://{}", bucket.bucket)),
+            BackupPlace::S3(bucket) => PathBuf::from(bucket.url()),
         };
         Ok(Archiving {
             archive: Archive::open(&settings.place, &settings.prefix, settings.previous.as_ref())

@@ -1,7 +1,7 @@
 //! Snapshots of collections, single shards and the whole node, each in one file. See docs/snapshots.md and docs/protocol.md,
 //! "Snapshots".
 //!
-//! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `catalog`, `s3_settings`, `create`, `source`,
+//! Reading order: `format` (the bytes), `store` (folder or bucket, and unfinished files), `catalog`, `create`, `source`,
 //! `parts` (shards on other nodes), `url` (downloads, and which are allowed), `recover`, `fill`, `settings`, `graphs`, `seal`, `images`,
 //! `cold`. Of partial snapshots: `ranges`, `one_shard`, `partial`, `merge`.
 //!
@@ -33,7 +33,6 @@ mod partial;
 pub mod parts;
 pub mod ranges;
 pub mod recover;
-mod s3_settings;
 pub(crate) mod seal;
 mod settings;
 mod source;
@@ -45,7 +44,6 @@ mod work_directory;
 pub use merge::OtherCopy;
 pub use ranges::ShardManifest;
 pub use recover::{SnapshotSource, StartupRecovery};
-pub use s3_settings::S3Settings;
 pub use store::{Receiving, SnapshotBody, SnapshotPlace};
 pub use tally::SnapshotCounts;
 pub use url::{AllowedHost, AllowedHostError, UrlRules};

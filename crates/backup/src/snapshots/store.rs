@@ -27,14 +27,13 @@ use uuid::Uuid;
 use super::catalog::{Catalog, checksum_key};
 use super::format::{Written, hex};
 use super::lineage::Lineage;
-use super::s3_settings::S3Settings;
 use super::source::Source;
 use super::url::UrlRules;
 use super::work_directory::WorkDirectory;
 use super::{SnapshotDescription, SnapshotError, joined};
 use crate::objects::{PartSize, upload};
 use crate::place::Place;
-use crate::{EngineError, Error};
+use crate::{EngineError, Error, S3Settings};
 
 pub(super) const SUFFIX: &str = ".snapshot";
 pub(super) const CHECKSUM_SUFFIX: &str = ".checksum";
@@ -168,7 +167,7 @@ pub struct SnapshotStore {
 }
 
 struct Bucket {
-    /// `s3://BUCKET`.
+    /// Its URL, such as `s3://BUCKET`.
     address: String,
     part_size: PartSize,
 }
@@ -212,7 +211,7 @@ impl SnapshotStore {
             SnapshotPlace::Local => (Place::Directory(root.clone()), None),
             SnapshotPlace::S3(settings) => {
                 let part_size = PartSize::of_stream(settings.endpoint_url.as_deref());
-                (Place::bucket(&settings)?, Some(Bucket { address: format!("s3://{}", settings.bucket), part_size }))
+                (Place::bucket(&settings)?, Some(Bucket { address: settings.url(), part_size }))
             }
         };
         let (turns, downloads) = (Turns::new(), Arc::new(Turns::new()));

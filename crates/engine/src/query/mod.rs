@@ -2,7 +2,6 @@
 //!
 //! A plain search runs through the three functions of this file from top to bottom. It continues in `Engine::gather`, and reaches
 //! the shard through [`LevelRead`]. On the way, `resolve` validates it and `result_fields` attaches payloads and vectors to its hits.
-//! docs/internals/queries.md lists the whole path.
 //!
 //! The other modules are branches for the queries that need them:
 //!

@@ -1,12 +1,24 @@
 //! Checks what the types of settings do not: ranges, and settings that need or exclude each other.
 
 use quiver_api::rest::Hosts;
-use quiver_service::AllowedHost;
+use quiver_service::{AllowedHost, BucketAddress};
 use quiver_tls::is_http;
 use tracing_subscriber::EnvFilter;
 
 use super::{Backups, Config, Listen, S3, SnapshotsStorage, peer_address};
 use crate::issuer_keys::{self, KeySource};
+
+/// Returns the names of the settings that [`check_bucket`] may refuse in a section.
+macro_rules! bucket_keys {
+    ($section:literal) => {
+        [
+            concat!($section, ".s3_config.bucket"),
+            concat!($section, ".s3_config.access_key"),
+            concat!($section, ".s3_config.secret_key"),
+            concat!($section, ".s3_config.endpoint_url"),
+        ]
+    };
+}
 
 /// Checks everything that the types do not. The error has the key and the reason.
 pub(super) fn check(config: &Config) -> Result<(), (&'static str, String)> {
@@ -221,8 +233,7 @@ fn check_snapshots(config: &Config) -> Result<(), (&'static str, String)> {
             "it is required with `snapshots_storage: s3`".into(),
         ));
     }
-    let keys = ["storage.snapshots_config.s3_config.access_key", "storage.snapshots_config.s3_config.endpoint_url"];
-    check_s3(&snapshots.s3_config, keys)?;
+    check_bucket(&snapshots.s3_config, bucket_keys!("storage.snapshots_config"))?;
     let hosts = &snapshots.url_recovery.allowed_hosts;
     let key = "storage.snapshots_config.url_recovery.allowed_hosts";
     for host in hosts {
@@ -238,7 +249,7 @@ fn check_backups(backups: &Backups) -> Result<(), (&'static str, String)> {
     if backups.path.is_some() && backups.s3_config.bucket().is_some() {
         return Err(("backups.path", "backups are in the bucket of backups.s3_config".to_owned()));
     }
-    check_s3(&backups.s3_config, ["backups.s3_config.access_key", "backups.s3_config.endpoint_url"])?;
+    check_bucket(&backups.s3_config, bucket_keys!("backups"))?;
     let Backups { prefix, previous, .. } = backups;
     for (key, prefix) in [("backups.prefix", prefix), ("backups.previous.prefix", &previous.prefix)] {
         if prefix.split('/').any(|name| name == "." || name == "..") {
@@ -246,7 +257,7 @@ fn check_backups(backups: &Backups) -> Result<(), (&'static str, String)> {
         }
     }
     let place = |path: &Option<_>, s3: &S3| {
-        (path.clone(), s3.bucket().map(|bucket| (bucket.to_owned(), s3.endpoint_url.clone())))
+        (path.clone(), s3.bucket().map(|bucket| (bucket.parse::<BucketAddress>(), s3.endpoint_url.clone())))
     };
     let (old, new) = (place(&previous.path, &previous.s3_config), place(&backups.path, &backups.s3_config));
     let why = match old {
@@ -259,15 +270,29 @@ fn check_backups(backups: &Backups) -> Result<(), (&'static str, String)> {
         _ => None,
     };
     why.map_or(Ok(()), |why| Err(("backups.previous", why.to_owned())))?;
-    check_s3(&previous.s3_config, ["backups.previous.s3_config.access_key", "backups.previous.s3_config.endpoint_url"])
+    check_bucket(&previous.s3_config, bucket_keys!("backups.previous"))
 }
 
-/// `keys`: the names of `access_key` and `endpoint_url`.
-fn check_s3(s3: &S3, [access_key, endpoint_url]: [&'static str; 2]) -> Result<(), (&'static str, String)> {
-    let is_empty = |text: &Option<String>| text.as_deref().is_none_or(str::is_empty);
-    if is_empty(&s3.access_key) != is_empty(&s3.secret_key) {
-        return Err((access_key, "access_key and secret_key must be set together".into()));
-    }
+fn check_bucket(
+    s3: &S3,
+    [bucket, access_key, secret_key, endpoint_url]: [&'static str; 4],
+) -> Result<(), (&'static str, String)> {
+    const FOR_GOOGLE: &str =
+        "Google Cloud Storage uses workload identity, or the file in GOOGLE_APPLICATION_CREDENTIALS";
+    let address = s3.bucket().unwrap_or_default().parse::<BucketAddress>().map_err(|why| (bucket, why.to_owned()))?;
+    let is_set = |text: &Option<String>| text.as_deref().is_some_and(|text| !text.is_empty());
+    let refusal = match (address, is_set(&s3.access_key), is_set(&s3.secret_key)) {
+        (BucketAddress::S3 { .. }, true, false) | (BucketAddress::S3 { .. }, false, true) => {
+            Some((access_key, "access_key and secret_key must be set together"))
+        }
+        (BucketAddress::Azure { .. }, true, _) => {
+            Some((access_key, "Azure takes only the account's key, as secret_key"))
+        }
+        (BucketAddress::Google { .. }, true, _) => Some((access_key, FOR_GOOGLE)),
+        (BucketAddress::Google { .. }, _, true) => Some((secret_key, FOR_GOOGLE)),
+        _ => None,
+    };
+    refusal.map_or(Ok(()), |(key, why)| Err((key, why.to_owned())))?;
     if s3.endpoint_url.as_deref().is_some_and(|url| !is_http(url)) {
         return Err((endpoint_url, "it must begin with http:// or https://".into()));
     }

@@ -350,15 +350,15 @@ pub enum SnapshotsStorage {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct S3 {
-    /// The bucket's name.
+    /// The name of an S3 bucket, `gs://BUCKET` or `az://CONTAINER@ACCOUNT`.
     pub bucket: Option<String>,
     /// The bucket's region.
     pub region: Option<String>,
     /// Credentials. By default they are looked up in the same places as by AWS's own tools.
     pub access_key: Option<String>,
-    /// Required with `access_key`.
+    /// Required with `access_key`. On Azure, this is the key of the storage account.
     pub secret_key: Option<String>,
-    /// The URL of an S3-compatible service other than AWS.
+    /// The URL of the service, if that is not the cloud's public one.
     pub endpoint_url: Option<String>,
 }
 

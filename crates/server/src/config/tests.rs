@@ -386,6 +386,10 @@ fn backups_have_one_place() {
     refused("history_days: 0", "history_days");
     check_error("backups: {s3_config: {secret_key: b}}", "", "setting `backups.s3_config.access_key` in ");
     refused("s3_config: {endpoint_url: minio}", "s3_config.endpoint_url");
+    refused("s3_config: {bucket: 'az://container'}", "s3_config.bucket");
+    refused("s3_config: {bucket: 'az://c@a', access_key: a, secret_key: b}", "s3_config.access_key");
+    refused("s3_config: {bucket: 'gs://b', secret_key: b}", "s3_config.secret_key");
+    refused("s3_config: {bucket: 's3://b'}, previous: {s3_config: {bucket: b}}", "previous");
     let env = "QUIVER__BACKUPS__S3_CONFIG__BUCKET=b QUIVER__BACKUPS__ARCHIVE_INTERVAL_S=5";
     let backups = load_from("", env, Flags::default()).unwrap().backups;
     assert_eq!((backups.s3_config.bucket(), backups.archive_interval_s), (Some("b"), 5));

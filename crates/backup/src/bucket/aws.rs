@@ -1,77 +1,37 @@
-//! Settings of a bucket. Those that are not configured are read from the environment (`AWS_...`), then from a profile, as AWS's
+//! Settings of an S3 bucket. Those that are not configured are read from the environment (`AWS_...`), then from a profile, as AWS's
 //! own tools do. Credentials that are in neither come from a web identity, the container's or the instance's metadata service.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::{env, fmt, fs};
+use std::{env, fs};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, Checksum};
-use object_store::{Certificate, ClientOptions, StaticCredentialProvider};
-use quiver_tls::scheme_of;
+use object_store::{ClientOptions, StaticCredentialProvider};
+
+use super::{S3Settings, for_endpoint};
 
 /// Profile settings for sources of credentials that are not supported.
 const UNSUPPORTED_SOURCES: [&str; 5] =
     ["source_profile", "credential_source", "credential_process", "sso_session", "sso_start_url"];
 
-/// A bucket and how to access it.
-#[derive(Clone, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the fields name themselves")]
-pub struct S3Settings {
-    pub bucket: String,
-    pub region: Option<String>,
-    /// Used only together with `secret_key`.
-    pub access_key: Option<String>,
-    pub secret_key: Option<String>,
-    /// For services other than AWS. Begins with `http://` or `https://`.
-    pub endpoint_url: Option<String>,
-    /// PEM file of authorities that are trusted beside the system's. It is read when the bucket is opened.
-    pub ca_cert: Option<PathBuf>,
-}
-
-/// The secret stays out of logs.
-impl fmt::Debug for S3Settings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("S3Settings")
-            .field("bucket", &self.bucket)
-            .field("region", &self.region)
-            .field("access_key", &self.access_key)
-            .field("endpoint_url", &self.endpoint_url)
-            .finish_non_exhaustive()
+pub(super) fn builder(settings: &S3Settings, bucket: &str, options: ClientOptions) -> AmazonS3Builder {
+    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
+    if let Some(region) = &settings.region {
+        builder = builder.with_region(region);
     }
-}
-
-impl S3Settings {
-    /// The authorities in `ca_cert`.
-    pub(crate) fn authorities(&self) -> object_store::Result<Vec<Certificate>> {
-        let Some(path) = &self.ca_cert else { return Ok(Vec::new()) };
-        let pem = fs::read(path).map_err(|error| {
-            let source = format!("cannot read {}: {error}", path.display()).into();
-            object_store::Error::Generic { store: "S3", source }
-        })?;
-        Certificate::from_pem_bundle(&pem)
+    if let Some(endpoint) = &settings.endpoint_url {
+        // This key wins over the one that `with_endpoint` sets, and the environment may have set it.
+        builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
     }
-
-    pub(crate) fn builder(&self, client: ClientOptions) -> AmazonS3Builder {
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(&self.bucket);
-        if let Some(region) = &self.region {
-            builder = builder.with_region(region);
-        }
-        if let Some(endpoint) = &self.endpoint_url {
-            // This key wins over the one that `with_endpoint` sets, and the environment may have set it.
-            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
-        }
-        if let (Some(key_id), Some(secret_key)) = (self.access_key.clone(), self.secret_key.clone()) {
-            // Without a token: one from the environment would belong to other keys.
-            let credential = AwsCredential { key_id, secret_key, token: None };
-            builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(credential)));
-        }
-        let builder = with_profile(builder, &profile());
-        let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
-        let endpoint = endpoint.iter().find_map(|key| builder.get_config_value(key));
-        let builder = with_checksums(builder, endpoint.as_deref());
-        let is_plain = endpoint.is_some_and(|endpoint| scheme_of(&endpoint).as_deref() == Some("http"));
-        builder.with_client_options(client.with_allow_http(is_plain))
+    if let (Some(key_id), Some(secret_key)) = (settings.access_key.clone(), settings.secret_key.clone()) {
+        // Without a token: one from the environment would belong to other keys.
+        let credential = AwsCredential { key_id, secret_key, token: None };
+        builder = builder.with_credentials(Arc::new(StaticCredentialProvider::new(credential)));
     }
+    let builder = with_profile(builder, &profile());
+    let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+    let endpoint = endpoint.iter().find_map(|key| builder.get_config_value(key));
+    with_checksums(builder, endpoint.as_deref()).with_client_options(for_endpoint(options, endpoint.as_deref()))
 }
 
 /// Lets uploads to AWS carry checksums, which buckets with Object Lock require. Some other services refuse them.
