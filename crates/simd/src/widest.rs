@@ -34,9 +34,9 @@ fn with_avx512<L: Loop>(of: L) -> L::Output {
 }
 
 /// # Safety
-/// The processor has AVX2.
+/// The processor has AVX2 and FMA.
 #[cfg(target_arch = "x86_64")]
-#[target_feature(enable = "avx2")]
+#[target_feature(enable = "avx2,fma")]
 fn with_avx2<L: Loop>(of: L) -> L::Output {
     of.run()
 }

@@ -1,9 +1,19 @@
 //! How two multivectors are compared: max_sim, the late interaction of ColBERT (Khattab and Zaharia 2020).
 
-use quiver_model::MultiVector;
 use quiver_model::stop::{Stop, Stopped};
+use quiver_model::{Metric, MultiVector};
+use quiver_simd::{Loop, widest};
 
 use super::{Distances, ordered};
+
+/// The distances of this many rows of the query are added up before they are added to the total.
+const QUERY_MAX: usize = 64;
+/// A matrix product compares this many rows of the query at once, each in one lane of a register.
+const LANES: usize = 16;
+/// It compares them with this many stored rows at once. Their sums fill most registers of AVX2 and NEON.
+const ROWS_AT_ONCE: usize = 6;
+/// With fewer rows in the query or in the stored vector, transposing the query takes longer than a matrix product saves.
+const PRODUCT_ROWS_MIN: (usize, usize) = (12, 48);
 
 /// The sum over the query's rows of the distance to the nearest stored row: max_sim with its sign changed. Not
 /// symmetric.
@@ -25,16 +35,16 @@ pub fn max_sim_until(
     /// Stored rows per block. With 128 numbers each they fill half of the L1 cache, and stay there while the query's
     /// rows are compared with them.
     const STORED_MAX: usize = 32;
-    /// Rows of the query per block.
-    const QUERY_MAX: usize = 64;
-    /// For this many rows of the query, it pays to copy the stored rows, so that no load spans two cache lines.
-    const ALIGNED_FROM: usize = 8;
-    let (mut sum, mut aligned) = (0.0, Vec::new());
+    let is_product = matches!(distances.metric, Metric::Cosine | Metric::Dot);
+    let is_large = query.len() >= PRODUCT_ROWS_MIN.0 * dim && stored.len() >= PRODUCT_ROWS_MIN.1 * dim;
+    if is_product && is_large && distances.has_fused_products {
+        return by_matrix_product(distances, dim, (query, stored), stop);
+    }
+    let mut sum = 0.0;
     for query in query.chunks(QUERY_MAX * dim) {
         let mut nearest = [f32::INFINITY; QUERY_MAX];
         for stored in stored.chunks(STORED_MAX * dim) {
             stop.poll()?;
-            let stored = if query.len() >= ALIGNED_FROM * dim { align(stored, &mut aligned) } else { stored };
             let mut rows: [&[f32]; STORED_MAX] = [&[]; STORED_MAX];
             for (target, row) in rows.iter_mut().zip(stored.chunks_exact(dim)) {
                 *target = row;
@@ -51,14 +61,79 @@ pub fn max_sim_until(
     Ok(ordered(sum))
 }
 
-/// Returns a copy of the values in `buffer` that begins at a cache line.
-fn align<'a>(values: &[f32], buffer: &'a mut Vec<f32>) -> &'a [f32] {
-    const LINE_BYTES: usize = 64;
-    buffer.resize(values.len() + LINE_BYTES / size_of::<f32>(), 0.0);
-    let first = buffer.as_ptr().addr().wrapping_neg() % LINE_BYTES / size_of::<f32>();
-    let copy = &mut buffer[first..][..values.len()];
-    copy.copy_from_slice(values);
-    copy
+/// Finds the best stored row for each row of the query by a matrix product. That rounds differently, so the usual kernel then computes
+/// the distance of each such pair.
+fn by_matrix_product(
+    distances: &Distances,
+    dim: usize,
+    (query, stored): (&[f32], &[f32]),
+    stop: &Stop,
+) -> Result<f32, Stopped> {
+    let (mut sum, mut columns) = (0.0, vec![Lanes([0.0; LANES]); dim]);
+    for query in query.chunks(QUERY_MAX * dim) {
+        let mut of_block = 0.0;
+        for query in query.chunks(LANES * dim) {
+            for (lane, row) in query.chunks_exact(dim).enumerate() {
+                columns.iter_mut().zip(row).for_each(|(column, x)| column.0[lane] = *x);
+            }
+            let best = widest(BestRows { columns: &columns, stored, stop })?;
+            for (row, best) in query.chunks_exact(dim).zip(best) {
+                of_block += distances.distance(row, &stored[best as usize * dim..][..dim]);
+            }
+        }
+        sum += of_block;
+    }
+    Ok(ordered(sum))
+}
+
+/// One dimension of several rows of the query.
+#[derive(Clone, Copy)]
+#[repr(align(64))]
+struct Lanes([f32; LANES]);
+
+/// Returns for each lane the number of the stored row with the largest dot product.
+struct BestRows<'a> {
+    columns: &'a [Lanes],
+    stored: &'a [f32],
+    stop: &'a Stop,
+}
+
+impl Loop for BestRows<'_> {
+    type Output = Result<[u32; LANES], Stopped>;
+
+    #[inline(always)]
+    fn run(self) -> Self::Output {
+        let BestRows { columns, stored, stop } = self;
+        let (dim, mut largest, mut best) = (columns.len(), [f32::NEG_INFINITY; LANES], [0; LANES]);
+        let count = stored.len() / dim;
+        for first in (0..count).step_by(ROWS_AT_ONCE) {
+            if first % (4 * ROWS_AT_ONCE) == 0 {
+                stop.poll()?;
+            }
+            // The last rows overlap with those before them.
+            let first = first.min(count - ROWS_AT_ONCE);
+            let mut rows: [&[f32]; ROWS_AT_ONCE] = [&[]; ROWS_AT_ONCE];
+            for (at, row) in rows.iter_mut().enumerate() {
+                *row = &stored[(first + at) * dim..][..dim];
+            }
+            let mut sums = [[0.0_f32; LANES]; ROWS_AT_ONCE];
+            #[allow(clippy::needless_range_loop, reason = "with iterators, the compiler loads a column in pieces")]
+            for dimension in 0..dim {
+                for at in 0..ROWS_AT_ONCE {
+                    let (column, x) = (&columns[dimension].0, rows[at][dimension]);
+                    sums[at] = std::array::from_fn(|lane| column[lane].mul_add(x, sums[at][lane]));
+                }
+            }
+            for (number, sums) in (first as u32..).zip(sums) {
+                for lane in 0..LANES {
+                    let is_better = sums[lane] > largest[lane];
+                    largest[lane] = if is_better { sums[lane] } else { largest[lane] };
+                    best[lane] = if is_better { number } else { best[lane] };
+                }
+            }
+        }
+        Ok(best)
+    }
 }
 
 /// Returns the smallest of these numbers that is not NaN. It compares several at once, so the length must be a multiple of 8.
@@ -70,8 +145,6 @@ fn least(first: f32, others: &[f32]) -> f32 {
 
 #[cfg(test)]
 mod tests {
-    use quiver_model::Metric;
-
     use super::*;
 
     fn multi(rows: &[[f32; 2]]) -> MultiVector {
@@ -88,6 +161,17 @@ mod tests {
         assert_eq!(distance(Metric::Manhattan), 1.0 + 2.0);
         let back = max_sim_distance(&Distances::scalar(Metric::Dot), &stored, &query);
         assert_eq!(back, -(3.0 + 2.0 + 8.0), "the roles differ");
+    }
+
+    #[test]
+    fn a_matrix_product_gives_the_score_of_comparing_every_pair() {
+        let (distances, mut rng) = (Distances::new(Metric::Dot), fastrand::Rng::with_seed(1));
+        let by_pairs = Distances { has_fused_products: false, ..distances };
+        for (query_count, count, dim) in [(12, 48, 1), (17, 49, 7), (32, 59, 128), (70, 55, 33)] {
+            let [query, stored] = [query_count, count]
+                .map(|count| MultiVector::new(dim, (0..count * dim).map(|_| rng.f32() - 0.5).collect()).unwrap());
+            assert_eq!(max_sim_distance(&distances, &query, &stored), max_sim_distance(&by_pairs, &query, &stored));
+        }
     }
 
     #[test]

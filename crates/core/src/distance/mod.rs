@@ -33,6 +33,8 @@ type Kernel = fn(query: &[f32], rows: &[&[f32]], out: &mut [f32]);
 pub struct Distances {
     metric: Metric,
     kernel: Kernel,
+    /// Whether a fused multiply-add is one instruction, and may be used.
+    has_fused_products: bool,
 }
 
 impl Distances {
@@ -43,13 +45,14 @@ impl Distances {
 
     /// With instructions that the processor has. The compiler makes those of NEON of the scalar kernel.
     fn with(metric: Metric, simd: Simd) -> Distances {
-        match simd {
+        let kernel = match simd {
             #[cfg(target_arch = "x86_64")]
-            Simd::Avx2 | Simd::AvxVnni => Distances { metric, kernel: x86::kernel_avx2(metric) },
+            Simd::Avx2 | Simd::AvxVnni => x86::kernel_avx2(metric),
             #[cfg(target_arch = "x86_64")]
-            Simd::Avx512 | Simd::Avx512Vnni => Distances { metric, kernel: x86::kernel_avx512(metric) },
-            _ => Distances::scalar(metric),
-        }
+            Simd::Avx512 | Simd::Avx512Vnni => x86::kernel_avx512(metric),
+            _ => Distances::scalar(metric).kernel,
+        };
+        Distances { metric, kernel, has_fused_products: simd != Simd::Scalar }
     }
 
     /// The scalar kernel: the same result on every machine, bit for bit.
@@ -59,7 +62,7 @@ impl Distances {
             Metric::Euclid => scalar::euclid,
             Metric::Manhattan => scalar::manhattan,
         };
-        Distances { metric, kernel }
+        Distances { metric, kernel, has_fused_products: false }
     }
 
     /// The metric these are distances of.
