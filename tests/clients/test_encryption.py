@@ -24,7 +24,7 @@ PROGRAM = pathlib.Path(__file__).with_name("encrypted.js")
 POINTS = [models.PointStruct(id=at, vector=[at, 1.0], payload={"tenant": "ann" if at < 4 else "bob"}) for at in range(1, 7)]
 
 
-def token(access: str | list[dict[str, object]], key: str = KEY, seconds: int = 600) -> str:
+def token(access: str | list[dict[str, object]], key: str = KEY, seconds: int = 7200) -> str:
     """As an operator makes it, with PyJWT."""
     return jwt.encode({"access": access, "exp": int(time.time()) + seconds}, key, algorithm="HS256")
 

@@ -56,19 +56,25 @@ pub(super) async fn read_token(place: &Place, directory: &str) -> Result<Option<
 /// Replaces the token while this node leads the `meta` group, and otherwise keeps its claim up to date. It runs until the service is dropped.
 pub(super) async fn keep_claim(backups: Weak<Backups>) {
     let mut last: Option<((bool, u64), Instant)> = None;
+    let mut holders: Option<Vec<NodeId>> = None;
     while let Some(backups) = backups.upgrade().filter(|backups| backups.control.is_serving()) {
         let Ok(archiving) = backups.archiving() else { return };
         // This also shows that the archived `meta` log is that of this cluster.
         let leads = archiving.known(META_GROUP).is_some() && backups.control.is_meta_leader();
         let role = (leads, archiving.claim.lock().epoch);
-        if last.is_none_or(|(before, at)| before != role || at.elapsed() >= TOKEN_INTERVAL) {
+        // When the cluster grows, those who know the token may become a minority, which could be lost.
+        let is_at_risk = holders.as_ref().is_some_and(|nodes| !backups.control.is_meta_quorum(nodes.iter().copied()));
+        if is_at_risk || last.is_none_or(|(before, at)| before != role || at.elapsed() >= TOKEN_INTERVAL) {
             last = Some((role, Instant::now()));
-            let result =
-                if leads { backups.replace_token(None).await } else { backups.own_directory().await.map(drop) };
+            let result = match leads {
+                true => backups.replace_token(None).await.map(Some),
+                false => backups.own_directory().await.map(|_| None),
+            };
             // The archiver reports the failures that matter.
-            if let Err(error) = result {
+            holders = result.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot renew the claim to the archive's directory");
-            }
+                None
+            });
         }
         drop(backups);
         tokio::time::sleep(TICK).await;
@@ -184,16 +190,17 @@ impl Backups {
         Ok(())
     }
 
-    /// Uploads a new token to `place`, which by default is where the directory is.
-    pub(super) async fn replace_token(&self, place: Option<&Place>) -> Result<(), Error> {
+    /// Uploads a new token to `place`, which by default is where the directory is. It returns the nodes that know the token.
+    pub(super) async fn replace_token(&self, place: Option<&Place>) -> Result<Vec<NodeId>, Error> {
         let ((directory, old), new) = (self.confirm_directory().await?, Uuid::new_v4().as_u64_pair().1);
         // The old one is repeated, so that failed uploads do not push it out.
         let remembered = self.ask_nodes::<()>(ArchiveRequest::Remember([new].into_iter().chain(old).collect())).await;
-        if !self.control.is_meta_quorum(remembered.into_keys()) {
+        if !self.control.is_meta_quorum(remembered.keys().copied()) {
             return Err(failed("too few nodes have stored the archive's new token"));
         }
         let store = place.unwrap_or(self.archiving()?.archive.place()).store().await.map_err(failed)?;
-        store.put(&Path::from(format!("{directory}/{OWNER}")), new.to_string().into()).await.map(drop).map_err(failed)
+        store.put(&Path::from(format!("{directory}/{OWNER}")), new.to_string().into()).await.map_err(failed)?;
+        Ok(remembered.into_keys().collect())
     }
 
     /// Returns the nodes that are not lost, including this one.
