@@ -8,11 +8,11 @@ import itertools
 import re
 import shutil
 import threading
-from time import sleep
+from time import monotonic, sleep
 
 import clouds
 import pytest
-from deployment import TEN, assert_points, eventually, start, stop, wait_for_voters
+from deployment import TEN, assert_points, connect_nodes, eventually, start, stop, wait_for_voters
 from node import Clock
 from rest_calls import call
 
@@ -187,6 +187,23 @@ def test_a_deleted_point_of_a_quiet_woken_shard_leaves_the_archive(bucket, s3_se
 
     assert objects_with_secret() == []
     assert restored(server, "shop", back_up(server), "ann") == TEN
+
+
+def test_a_cluster_that_has_just_grown_keeps_its_directory_without_its_first_node(site, tmp_path):
+    first, *others = nodes = connect_nodes([site.node({"BACKUPS__PATH": tmp_path}) for _ in range(3)])
+    for node in nodes:
+        node.settings["CLUSTER__BOOTSTRAP"] = first.uri
+    start(first)
+    owner = eventually(lambda: next(tmp_path.glob("*/owner"), None))
+    token = owner.read_text()
+    start(*others)
+    wait_for_voters(nodes)
+    # Only the first node knows the old token. Its regular replacement is due 15 seconds after it was written.
+    until = monotonic() + 5
+    eventually(lambda: owner.read_text() != token or monotonic() > until)
+    first.kill()
+    eventually(lambda: back_up(others[0]))
+    assert list(tmp_path.glob("*/owner")) == [owner]
 
 
 @pytest.mark.parametrize("cloud", [clouds.azure, clouds.google])
