@@ -1,4 +1,4 @@
-"""docs/snapshots.md: snapshots, backups and cold shards on Azure and Google Cloud."""
+"""docs/snapshots.md: snapshots, cold shards and workload identity on Azure and Google Cloud."""
 
 import json
 
