@@ -9,10 +9,10 @@ use quiver_storage::{PointDb, PointHead};
 use serde_json::json;
 
 use crate::tests::{DB, color_is, payload, settings};
-use crate::{Among, Entry, Nearest, Rank, Scoring, Shard, encode_command};
+use crate::{Among, Entry, Hit, Nearest, Rank, Scoring, Shard, encode_command};
 
 #[test]
-fn a_filter_and_a_score_are_of_the_same_version_of_a_point() {
+fn the_filter_the_score_and_the_version_of_a_hit_belong_together() {
     let dir = tempfile::tempdir().unwrap();
     let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
     let shard = Shard::open(db.shard(ShardId(1)), settings(dir.path(), false)).unwrap();
@@ -43,6 +43,6 @@ fn a_filter_and_a_score_are_of_the_same_version_of_a_point() {
     let rank = Rank { using: "", scoring, among: Among::Filter(filter), k: 1, order: metric };
     let expected = -crate::similarity(metric, &query, &new).unwrap();
     for found in [shard.search(&nearest, &stop), shard.rank(&rank, &stop)] {
-        assert_eq!(found.unwrap().hits.iter().map(|hit| hit.distance).collect::<Vec<_>>(), [expected]);
+        assert_eq!(found.unwrap().hits, [Hit { id: id.clone(), version: 2, distance: expected }]);
     }
 }

@@ -467,7 +467,9 @@ fn a_long_list_is_prepared_once_for_many_points() {
     let is_even = Condition::Field(FieldCondition { key: "color".parse().unwrap(), predicates });
     let ids: Vec<PointId> = (0..POINTS).map(PointId::Num).collect();
     let filter = Filter { must: vec![is_even.clone()], ..Filter::default() };
-    assert_eq!(shard.reader.passing(Some(&filter), ids.clone()).unwrap().len() as u64, POINTS / 2);
+    let mut passing = 0;
+    shard.reader.score_changed((ids.clone(), Some(&filter)), |_| Some(0.0), |_, _, _| passing += 1).unwrap();
+    assert_eq!(passing, POINTS / 2);
     let (is_late, mut late) = (Condition::HasId([PointId::Num(7), PointId::Num(8)].into()), Vec::new());
     let inspected = shard.inspect(&ids, (&[&is_even, &is_late], true), &Stop::new(), &mut |point| {
         if (point.holds)(&is_even) && (point.holds)(&is_late) {

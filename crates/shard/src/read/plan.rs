@@ -260,20 +260,6 @@ impl Reader {
         condition.try_matches(&PointView { id, payload, has_vector: &|name| self.state.has_vector(id, name) })
     }
 
-    /// Those of `ids` that pass the filter with their stored payloads. Ids of deleted points may be among them.
-    pub(super) fn passing(&self, filter: Option<&Filter>, ids: Vec<PointId>) -> Result<Vec<PointId>, ReadError> {
-        let Some(filter) = filter.filter(|filter| !filter.is_empty() && !ids.is_empty()) else { return Ok(ids) };
-        let texts = self.state.text_fields();
-        let condition = CompiledFilter::with_texts(filter, &texts);
-        let mut passing = Vec::new();
-        for id in ids {
-            if self.passes(&condition, &id)? {
-                passing.push(id);
-            }
-        }
-        Ok(passing)
-    }
-
     pub(crate) fn count(&self, filter: Option<&Filter>, stop: &Stop) -> Result<u64, ReadError> {
         let Some(filter) = filter.filter(|filter| !filter.is_empty()) else {
             return Ok(self.state.point_count());

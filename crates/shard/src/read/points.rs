@@ -13,7 +13,7 @@ use quiver_model::{
 };
 use quiver_paging::slots::{Pin, PointLocation};
 use quiver_payload::filter::CompiledFilter;
-use quiver_storage::StorageError;
+use quiver_storage::{ReadView, StorageError};
 
 use super::Reader;
 use super::batch_len::in_batches;
@@ -98,7 +98,7 @@ impl Reader {
                 return Ok(records);
             }
         }
-        self.get_stored(ids, condition(), with_payload, with_vectors)
+        self.get_stored(&self.state.store.view(), ids, condition(), (with_payload, with_vectors))
     }
 
     /// Reads payloads from the store and vectors from the index: consistent if nothing has changed meanwhile. `None` if
@@ -159,13 +159,12 @@ impl Reader {
     /// Reads everything from one view of the store.
     pub(super) fn get_stored(
         &self,
+        view: &ReadView<'_>,
         ids: &[PointId],
         condition: Option<&CompiledFilter<'_>>,
-        with_payload: &PayloadSelector,
-        with_vectors: &VectorSelector,
+        (with_payload, with_vectors): (&PayloadSelector, &VectorSelector),
     ) -> Result<Vec<Record>, StorageError> {
         let columns: BTreeSet<VectorName> = self.state.columns.read().keys().cloned().collect();
-        let view = self.state.store.view();
         let mut records = Vec::with_capacity(ids.len());
         for id in ids {
             let Some((payload, stored)) = view.point(id)? else { continue };

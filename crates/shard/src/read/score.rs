@@ -207,11 +207,7 @@ impl Reader {
         if is_sorted {
             sort_hits(&mut hits, rank.order);
         }
-        let locations = self.state.ids.read();
-        for hit in &mut hits {
-            // A point that was deleted meanwhile existed when the read started.
-            hit.version = locations.get(&hit.id).map_or(hit.version, |location| location.version);
-        }
+        self.set_point_versions(hits.iter_mut());
         Ok(Found { hits, cost })
     }
 
@@ -327,9 +323,11 @@ impl Reader {
         for id in &replaced {
             scores.remove(id);
         }
-        for id in self.passing(filter, replaced)? {
-            scores.extend(self.score_of(rank, (column, pin, stop), id));
-        }
+        self.score_changed(
+            (replaced, filter),
+            |slot| score((column, pin, stop), rank.scoring, slot),
+            |id, version, score| _ = scores.insert(id, (version, score)),
+        )?;
         Ok(scores)
     }
 

@@ -129,7 +129,8 @@ impl Reader {
         Ok(self.state.store.head(&hit.id)?.is_none_or(|head| head.vectors_version != hit.version))
     }
 
-    /// Tests the filter and computes the distance on one stored version of a point. Returns false if that is no hit.
+    /// Tests the filter and computes the distance on one stored version of a point, which becomes the version of the hit. Returns false if
+    /// that is no hit.
     pub(super) fn score_as_stored(
         &self,
         (using, column): (&str, &Column),
@@ -139,12 +140,50 @@ impl Reader {
     ) -> Result<bool, StorageError> {
         let (texts, select) = (self.state.text_fields(), VectorSelector::Names(vec![using.to_owned()]));
         let condition = filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
-        let stored =
-            self.get_stored(std::slice::from_ref(&hit.id), condition.as_ref(), &PayloadSelector::None, &select)?;
+        let (view, ids) = (self.state.store.view(), std::slice::from_ref(&hit.id));
+        let stored = self.get_stored(&view, ids, condition.as_ref(), (&PayloadSelector::None, &select))?;
         let vector = stored.first().and_then(|record| record.vectors.as_ref()?.get(using));
         let corrected = vector.and_then(|vector| distance(&column.scaled(vector)));
-        hit.distance = corrected.unwrap_or(hit.distance);
-        Ok(corrected.is_some())
+        let Some((distance, head)) = corrected.zip(view.head(&hit.id)?) else { return Ok(false) };
+        (hit.distance, hit.version) = (distance, head.version);
+        Ok(true)
+    }
+
+    /// Gives hits that have the versions of their vectors those of their points. If a point has other vectors by now, its hit keeps the
+    /// version that was scored, because a search across shards relies on that to notice the change.
+    pub(super) fn set_point_versions<'a>(&self, hits: impl Iterator<Item = &'a mut Hit>) {
+        let ids = self.state.ids.read();
+        for hit in hits {
+            let scored = ids.get(&hit.id).filter(|location| self.state.vectors_version(location.slot) == hit.version);
+            hit.version = scored.map_or(hit.version, |location| location.version);
+        }
+    }
+
+    /// Scores the current slots of changed points that pass the filter, and passes each score on with the version of the slot's vectors.
+    ///
+    /// The filter is tested on the store after the slot has been chosen. So both are of the same vectors, unless the hit
+    /// [is behind the store](Reader::is_behind_store) afterwards.
+    pub(super) fn score_changed(
+        &self,
+        (ids, filter): (Vec<PointId>, Option<&Filter>),
+        score: impl Fn(Slot) -> Option<f32>,
+        mut take: impl FnMut(PointId, PointVersion, f32),
+    ) -> Result<(), ReadError> {
+        let texts = self.state.text_fields();
+        let filter = filter.filter(|filter| !filter.is_empty() && !ids.is_empty());
+        let condition = filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
+        for id in ids {
+            let scored = self.at_location(&id, |PointLocation { slot, .. }| {
+                match condition.as_ref().map_or(Ok(true), |condition| self.passes(condition, &id)) {
+                    Ok(true) => Some(Ok(Some((self.state.vectors_version(slot), score(slot)?)))),
+                    other => Some(other.map(|_| None)),
+                }
+            });
+            if let Some((version, score)) = scored.transpose()?.flatten() {
+                take(id, version, score);
+            }
+        }
+        Ok(())
     }
 
     /// The number of shards that share the `ef` of an unfiltered search. The `ef` of a recall target is measured for this shard alone.
@@ -360,12 +399,11 @@ impl Reader {
         let is_hit = |id: &PointId| hits.binary_search_by(|(hit, _)| hit.id.cmp(id)).is_ok();
         let replaced = self.state.replaced.since(plan.mark, |id| plan.rest.is_some() && is_hit(id));
         hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
-        for id in self.passing(plan.rest.as_ref(), replaced)? {
-            let current = self.at_location(&id, |PointLocation { slot, .. }| {
-                Some((self.state.vectors_version(slot), column.distance(pin, query.vector, slot)?))
-            });
-            hits.extend(current.map(|(version, distance)| (Hit { id, version, distance }, None)));
-        }
+        self.score_changed(
+            (replaced, plan.rest.as_ref()),
+            |slot| column.distance(pin, query.vector, slot),
+            |id, version, distance| hits.push((Hit { id, version, distance }, None)),
+        )?;
         if let Some(filter) = &plan.rest {
             let distance = |stored: &Vector| query.distance_to(column, stored);
             for (mut hit, tag) in std::mem::take(hits) {
@@ -376,11 +414,7 @@ impl Reader {
                 }
             }
         }
-        let ids = self.state.ids.read();
-        for (hit, _) in hits {
-            // A point that was deleted during the search existed when it started.
-            hit.version = ids.get(&hit.id).map_or(hit.version, |location| location.version);
-        }
+        self.set_point_versions(hits.iter_mut().map(|(hit, _)| hit));
         Ok(())
     }
 
@@ -563,6 +597,21 @@ mod tests {
         assert_eq!(distance, Some(36.0));
         assert_eq!(shard.reader.at_location(&PointId::Num(8), |_| Some(())), None);
         assert_eq!(shard.reader.at_location(&PointId::Num(7), |_| None::<()>), None);
+    }
+
+    #[test]
+    fn a_hit_keeps_the_version_that_was_scored_if_its_point_has_other_vectors_by_now() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+        let shard = Shard::open(db.shard(ShardId(3)), settings(dir.path(), false)).unwrap();
+        put(&shard, 1, &[(7, 1.0), (8, 1.0)]);
+        put(&shard, 2, &[(7, 3.0)]);
+        let payload = Payload([("seen".to_owned(), serde_json::Value::Bool(true))].into_iter().collect());
+        let mark = PointOp::SetPayload { select: PointSelector::Ids(vec![PointId::Num(8)]), payload, key: None };
+        shard.apply(&[Entry { index: 3, command: Some(&encode_command(&mark)) }], b"3").unwrap();
+        let mut hits = [7, 8].map(|id| Hit { id: PointId::Num(id), version: 1, distance: 4.0 });
+        shard.reader.set_point_versions(hits.iter_mut());
+        assert_eq!(hits.map(|hit| hit.version), [1, 3]);
     }
 
     #[test]
