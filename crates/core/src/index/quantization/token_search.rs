@@ -273,24 +273,24 @@ impl Loop for BestRows<'_> {
             #[inline(always)]
             |panel, row, gains| {
                 let best = &mut best[row * count..][..count];
-                let mut better = 0_u32;
-                for (lane, gain) in gains.iter().enumerate() {
-                    better |= u32::from(*gain > best[count - 1].0) << lane;
-                }
-                while better != 0 {
-                    let lane = better.trailing_zeros() as usize;
-                    better &= better - 1;
-                    let mut at = count;
-                    while at > 0 && best[at - 1].0 < gains[lane] {
-                        at -= 1;
-                        best[(at + 1).min(count - 1)] = best[at];
-                    }
-                    if let Some(place) = best.get_mut(at) {
-                        *place = (gains[lane], (panel * PANEL + lane) as u32);
-                    }
+                if gains.iter().fold(false, |is_any, gain| is_any | (*gain > best[count - 1].0)) {
+                    insert_better(best, panel, &gains);
                 }
             },
         )
+    }
+}
+
+/// Inserts the rows of a panel that are better than the last of `best`. If this were inlined, the compiler would not keep all gains of a
+/// panel in one register.
+#[inline(never)]
+fn insert_better(best: &mut [(f32, u32)], panel: usize, gains: &[f32; PANEL]) {
+    for (number, gain) in ((panel * PANEL) as u32..).zip(gains) {
+        if best.last().is_some_and(|(last, _)| gain > last) {
+            let at = best.partition_point(|(other, _)| other >= gain);
+            best.copy_within(at..best.len() - 1, at + 1);
+            best[at] = (*gain, number);
+        }
     }
 }
 
