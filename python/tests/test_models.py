@@ -111,7 +111,7 @@ def test_a_key_comes_from_its_variable_and_is_never_stored(tmp_path, mock, monke
     monkeypatch.setenv("TEST_KEY", "the first secret")
     with quiver.connect(own, models=mock.models("new", api_key_env="TEST_KEY")) as client:
         quiver.add_texts(client, "c", TEXTS)
-        assert not any(b"secret" in file.read_bytes() for file in own.rglob("*") if file.is_file() and file.stat().st_size < 10**7)
+    assert not any(b"secret" in file.read_bytes() for file in own.rglob("*") if file.is_file() and file.stat().st_size < 10**7)
     assert "kettle" in command("search", "c", "kettle", "--database", own, TEST_KEY="the next secret").stdout
     assert mock.requests[-1][1]["Authorization"] == "Bearer the next secret"
     assert "without the variable TEST_KEY" in command("search", "c", "kettle", "--database", own, TEST_KEY="").stderr

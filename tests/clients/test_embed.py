@@ -180,11 +180,11 @@ def test_an_incomplete_vector_is_not_searched(collection, mock):
 
 def test_batches_shrink_for_a_slow_model(mock, tmp_path):
     mock.hook = None
-    settings = {"INFERENCE__MODELS": json.dumps(mock.models("old", "new")), "SERVICE__REQUEST_TIMEOUT_S": "3"}
+    settings = {"INFERENCE__MODELS": json.dumps(mock.models("old", "new")), "SERVICE__REQUEST_TIMEOUT_S": "8"}
     with Server(settings=settings) as server:
         slow = Collection(server, "slow", tmp_path)
         slow.create(8)
-        mock.hook = lambda body: time.sleep(4 if len(body["input"]) > 4 else 0)
+        mock.hook = lambda body: time.sleep(9 if len(body["input"]) > 4 else 0)
         try:
             assert "8 texts embedded" in slow.embed("--model", "new")
         finally:

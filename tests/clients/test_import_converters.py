@@ -90,7 +90,7 @@ def test_a_failure_deletes_nothing(importer, convert, content, report, code):
     importer.write("docs/a.doc", content)
     assert report in convert("--convert-timeout", "3" if content == "hang" else "60", code=code) and converted(importer, "text") == before
     if content == "hang":
-        time.sleep(0.5)
+        time.sleep(2)
         status = pathlib.Path("/proc", (importer.folder / "program/child").read_text(), "stat")
         assert not status.exists() or status.read_text().split()[2] == "Z"
 

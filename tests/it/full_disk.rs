@@ -219,7 +219,13 @@ async fn a_group_refuses_writes_below_the_disk_reserve_and_recovers() {
     node.shutdown().await.unwrap();
     drop((group, node, store, points, logs));
 
-    let points = PointDb::open(&device.path().join("kvdb"), &db_settings(RESERVE_BYTES)).unwrap();
+    // The last tasks of the group may hold the database for a little longer.
+    let points = loop {
+        match PointDb::open(&device.path().join("kvdb"), &db_settings(RESERVE_BYTES)) {
+            Err(error) if error.is_open_in_this_process() => tokio::time::sleep(Duration::from_millis(10)).await,
+            opened => break opened.unwrap(),
+        }
+    };
     check_points(&points.shard(ShardId(1)), &acknowledged);
 }
 

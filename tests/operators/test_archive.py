@@ -201,6 +201,8 @@ def test_a_cluster_that_has_just_grown_keeps_its_directory_without_its_first_nod
     # Only the first node knows the old token. Its regular replacement is due 15 seconds after it was written.
     until = monotonic() + 5
     eventually(lambda: owner.read_text() != token or monotonic() > until)
+    # The new nodes are listed as voters a moment before they can form a majority without the first one.
+    sleep(2)
     first.kill()
     eventually(lambda: back_up(others[0]))
     assert list(tmp_path.glob("*/owner")) == [owner]

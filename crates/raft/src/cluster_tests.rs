@@ -178,8 +178,8 @@ pub(crate) async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-/// The logs of a node that was shut down: calls of other nodes may hold them for a little longer.
-async fn reopen_logs(folder: &Path) -> Arc<LogDb> {
+/// Opens the logs of a node that was shut down. Its last tasks, or requests of other nodes, may hold them for a little longer.
+pub(crate) async fn reopen_logs(folder: &Path) -> Arc<LogDb> {
     let mut logs = None;
     wait_until("the logs are released", || {
         logs = LogDb::open(folder, &db_settings()).ok();

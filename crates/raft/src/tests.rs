@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::testing::*;
 use super::*;
 use crate::applier::{Applier, Progress};
-use crate::cluster_tests::wait_until;
+use crate::cluster_tests::{reopen_logs, wait_until};
 use crate::encoding::{Command, Entry, LogId, Types, Vote, encode_position, log_id};
 use crate::flusher::Flusher;
 use crate::log_store::LogStore;
@@ -162,7 +162,7 @@ async fn a_clean_restart_replays_nothing() {
     assert!(matches!(group.propose(vec![1]).await, Err(ProposeError::Unavailable { .. })));
     drop((group, node));
     let left = machine.after_crash();
-    let node = Node::new(open_logs(folder.path()), settings());
+    let node = Node::new(reopen_logs(folder.path()).await, settings());
     node.start_group(SHARD, left.clone()).await.unwrap();
     assert_eq!(sorted(left.commands()), numbers(0..20));
     assert_eq!(left.batches.lock().iter().sum::<usize>(), 1, "only the blank entry of the new term");

@@ -97,9 +97,10 @@ async fn a_full_queue_refuses_at_once_and_counts_requests_not_jobs() {
 fn the_length_of_the_queue_is_reported_when_requests_come_and_go() {
     let recorder = PrometheusBuilder::new().build_recorder();
     metrics::with_local_recorder(&recorder, || {
-        // Without threads, so that jobs are taken here only.
-        let pool = SearchPool::new(0, 4, PATIENT).unwrap();
-        pool.shared.state.lock().queue = Queue::new(1);
+        // Closing ends the threads, so that jobs are taken only here.
+        let pool = SearchPool::new(1, 4, PATIENT).unwrap();
+        pool.close();
+        pool.shared.state.lock().is_closed = false;
         let check = |length: usize| {
             let (line, reported) = (format!("quiver_search_queue_requests {length}"), recorder.handle().render());
             assert!(reported.lines().any(|reported| reported == line), "{line}:\n{reported}");
@@ -209,7 +210,8 @@ async fn a_passed_deadline_stops_the_job_and_is_a_timeout() {
         })
         .await;
     assert!(matches!(result, Err(Error::Timeout { what: "slow" })), "{result:?}");
-    stopped.recv().unwrap();
+    // A job that has not begun by then is dropped with its sender.
+    assert_ne!(stopped.recv_timeout(PATIENT), Err(std_mpsc::RecvTimeoutError::Timeout));
 }
 
 #[tokio::test]
