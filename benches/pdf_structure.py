@@ -11,7 +11,8 @@ Headings: the distinct parts of a file's `heading` fields are compared with the 
 with `class=optional` count neither as missed nor as wrong.
 
 Words: a word is lost as often as it occurs less often than with the first reader, not counting repeated headings and table headers.
-It is gone if it is also too rare in the text without spaces, so that it has not just been joined or divided differently.
+It is gone if it is also too rare in the whole text without spaces, so that it has not just been joined or divided differently, or
+taken for a repeated header.
 """
 
 import html
@@ -150,8 +151,8 @@ def words(document: Document) -> list[str]:
 
 def score_words(first: Document, later: Document) -> tuple[Counter[str], Counter[str]]:
     """Returns the words that are lost, and those of them that are gone."""
-    before, after = Counter(words(first)), words(later)
-    lost, joined = before - Counter(after), "".join(after)
+    before = Counter(words(first))
+    lost, joined = before - Counter(words(later)), key(" ".join(later.headings + later.passages))
     return lost, +Counter({word: before[word] - joined.count(word) for word in lost})
 
 

@@ -22,6 +22,10 @@ def table(rows, top=200, xs=(50, 200, 300, 400, 500), pitch=14):
     return "".join(text_at(x, top + pitch * at, text) for at, row in enumerate(rows) for x, text in zip(xs, row, strict=False) if text)
 
 
+def rules(*ys):
+    return "".join(f"45 {800 - y} m 555 {800 - y} l S " for y in ys)
+
+
 def passages(importer):
     return [(heading, text) for _, heading, text in importer.values("sequence", "heading", "text")]
 
@@ -66,6 +70,44 @@ def test_a_row_of_data_is_not_repeated_as_a_header(importer):
     rows = [[f"Boat {'abcdefghij'[n // 10]}{'abcdefghij'[n % 10]}", "Old yard", "North side", "paid"] for n in range(40)]
     importer.run(importer.write("a.pdf", pdf(table(rows, pitch=10))), "--passage-chars", "300")
     assert sorted(line for text in importer.texts() for line in text.splitlines()) == [" | ".join(row) for row in rows]
+
+
+def test_wrapped_cells_between_horizontal_lines_form_rows(importer):
+    page = table([["Plant", "Compounds", "Salt", "Size", "Shape"]]) + rules(188, 206, 330)
+    for at in range(4):
+        cells = [["Inula", "helenium"], ["santin and", "tannins"], ["Copper", "sulfate"], [f"3{at}"], ["Round"]]
+        page += "".join(table([[line] for line in cell], 222 + 28 * at, [50, 200, 300, 400, 500][n:], 11) for n, cell in enumerate(cells))
+    importer.run(importer.write("a.pdf", pdf(page)))
+    rows = [f"Inula helenium | santin and tannins | Copper sulfate | 3{at} | Round" for at in range(4)]
+    assert importer.texts() == ["\n".join(["Plant | Compounds | Salt | Size | Shape", *rows])]
+
+
+def test_a_label_between_two_rows_does_not_join_their_amounts(importer):
+    page = table([["Variable", "Group", "Count", "Percent"]]) + table([["", "Male", "285", "21.8"]], top=220)
+    page += text_at(50, 227, "Sex") + table([["", "Female", "1020", "78.2"], ["Age", "All", "21", "100"]], top=234)
+    importer.run(importer.write("a.pdf", pdf(page + rules(188, 206, 254))))
+    assert importer.texts() == ["Variable | Group | Count | Percent\nSex | Male | 285 | 21.8\n| Female | 1020 | 78.2\nAge | All | 21 | 100"]
+
+
+def test_centered_names_do_not_make_groups_of_their_neighbors(importer):
+    head = table([["", "Crude", "", "Adjusted"], ["", "", "p", "", "p"], ["", "(CI)", "", "(CI)"]], pitch=7)
+    rows = [["Male", "0.97", "0.91", "0.66", "0.20"], ["Resident", "2.22", "0.01", "3.35", "0.04"]]
+    importer.run(importer.write("a.pdf", pdf(head + table(rows, top=234) + rules(188, 220, 254))))
+    assert importer.texts()[0].startswith("| Crude (CI) | p | Adjusted (CI) | p\nMale | 0.97")
+
+
+@pytest.mark.parametrize(("caption", "is_repeated"), [("Table 1 (continued)", True), ("Table 2: Other oils", False)])
+def test_a_header_is_repeated_only_under_the_caption_of_a_continued_table(importer, caption, is_repeated):
+    first = table([["Oil", "Index", "Share"], ["Thujene", "929", "0.71"], ["Pinene", "935", "10.34"]])
+    second = text_at(50, 170, caption) + table([["Geranial", "1236", "12.08"], ["Geraniol", "1258", "9.55"]])
+    importer.run(importer.write("a.pdf", pdf(first, second)))
+    (text,) = [text for text in importer.texts() if "Geranial | 1236 | 12.08" in text]
+    assert ("Oil | Index | Share\nGeranial" in text) == is_repeated
+
+
+def test_a_soft_hyphen_after_a_hyphen_does_not_double_it(importer):
+    importer.run(importer.write("a.pdf", pdf(text_at(50, 200, "The wild-\xadtype plant."))))
+    assert importer.texts() == ["The wild-type plant."]
 
 
 def test_amounts_keep_their_signs_and_lose_their_leaders(importer):

@@ -46,10 +46,20 @@ pub(super) fn of(table: &[Line], header: usize) -> Vec<Column> {
         }
     }
     columns.sort_by(|a, b| a.x.total_cmp(&b.x));
+    // Labels that are wrapped and centered vertically may never stand on the line of their amounts.
+    let is_label = |cell: &&Cell| columns.first().is_some_and(|first| cell.end < first.x);
+    let labels = table[header..].iter().map(|line| &line.cells[0]).filter(is_label).map(Column::of);
+    let labels = labels.reduce(|all, one| Column { x: all.x.min(one.x), end: all.end.max(one.end) });
+    columns.splice(..0, labels);
     // A centered dash and a right-aligned number do not overlap, but then no row has both.
     columns.dedup_by(|right, left| {
         let has = |line: &Line, column: &Column| line.cells.iter().position(|cell| column.overlap(cell) >= 0.0);
         let is_same = !table.iter().any(|line| has(line, left).zip(has(line, right)).is_some_and(|(a, b)| a != b));
+        let is_named = |own: &Column, other: &Column| {
+            let mut names = table[..header].iter().flat_map(|line| &line.cells);
+            names.any(|cell| own.overlap(cell) >= 0.0 && other.overlap(cell) < 0.0)
+        };
+        let is_same = is_same && !(is_named(left, right) && is_named(right, left));
         if is_same {
             left.widen(*right);
         }
@@ -72,7 +82,8 @@ pub(super) fn divided(line: &Line, columns: &[Column]) -> Vec<Cell> {
             cells.push(cell.clone());
             continue;
         }
-        for same in cell.parts.chunk_by(|a, b| nearest(a, columns) == nearest(b, columns)) {
+        let is_last_word = |part: &Cell| part.end == cell.end && touched(part) == 0 && !part.is_value();
+        for same in cell.parts.chunk_by(|a, b| nearest(a, columns) == nearest(b, columns) || is_last_word(b)) {
             let text = same.iter().map(|part| part.text.as_str()).collect::<Vec<_>>().join(" ");
             cells.push(Cell { text, x: same[0].x, end: same[same.len() - 1].end, parts: Vec::new() });
         }

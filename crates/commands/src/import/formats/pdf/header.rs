@@ -35,10 +35,18 @@ pub(super) fn rows(lines: &[Line], columns: &[Column], rules: &[Rule]) -> Vec<Ve
             .iter()
             .filter(|rule| below.is_some_and(|below| (line.y..below.y - 0.5 * below.size).contains(&rule.at)))
             .collect();
-        let spans = spans(&cells, (&columns, &names), &underlines, line.size);
-        for (cell, span) in cells.iter().zip(spans) {
-            let under =
-                groups.iter_mut().filter(|group| group.columns.start < span.end && span.start < group.columns.end);
+        // Names that are centered vertically stand between the lines of their neighbors, so these cannot be labels of groups.
+        let is_among_names = groups.is_empty() && below.is_some_and(|below| below.y - line.y < 0.75 * line.size);
+        let blank = vec![String::new(); names.len()];
+        let spans = spans(&cells, (&columns, if is_among_names { &blank } else { &names }), &underlines, line.size);
+        for (cell, span) in cells.iter().zip(spans.clone()) {
+            let is_over =
+                |group: &Group, span: &Range<usize>| group.columns.start < span.end && span.start < group.columns.end;
+            let under = groups
+                .iter_mut()
+                .filter(|group| is_over(group, &span))
+                // Several cells over a label name the columns, for which the label gives a unit.
+                .filter(|group| span.len() > 1 || spans.iter().filter(|other| is_over(group, other)).count() == 1);
             match under.max_by_key(|group| group.level) {
                 Some(group) if group.columns.start <= span.start && span.end <= group.columns.end => {
                     prepend(&mut group.text, &cell.text)

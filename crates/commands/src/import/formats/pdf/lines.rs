@@ -27,6 +27,12 @@ pub(super) struct Table {
     pub(super) header: Option<usize>,
 }
 
+impl Table {
+    pub(super) fn width(&self) -> usize {
+        self.rows.iter().map(|row| row.iter().map(|cell| cell.columns).sum()).max().unwrap_or(0)
+    }
+}
+
 pub(super) struct Line {
     /// Its parts between wide gaps. There is at least one.
     pub(super) cells: Vec<Cell>,
@@ -43,6 +49,8 @@ pub(super) struct Line {
     /// The level of the heading that the document's tags put it in.
     pub(super) level: Option<u8>,
     pub(super) is_near_edge: bool,
+    /// A number that it shares with the other lines between the horizontal lines of one table.
+    pub(super) frame: Option<usize>,
     /// The table that it stands for, if it is not a line of text.
     pub(super) table: Option<Table>,
 }
@@ -61,13 +69,8 @@ impl Cell {
         self.x.midpoint(self.end)
     }
 
-    /// Returns whether it holds an amount, possibly with a short unit or the mark of a footnote. Years and dates do not count.
     pub(super) fn is_value(&self) -> bool {
-        let is_year = |digits: &str| digits.len() == 4 && (digits.starts_with("19") || digits.starts_with("20"));
-        let count = |test: fn(&char) -> bool| self.text.chars().filter(test).count();
-        self.text.chars().find(|c| c.is_alphanumeric()).is_some_and(|c| c.is_ascii_digit())
-            && count(char::is_ascii_digit) >= count(|c| c.is_alphabetic())
-            && !self.text.split(|c: char| !c.is_ascii_digit() && c != '.').any(is_year)
+        is_value(&self.text)
     }
 
     fn absorb(&mut self, next: &Cell, separator: &str) {
@@ -75,6 +78,15 @@ impl Cell {
         self.end = next.end;
         self.parts.clear();
     }
+}
+
+/// Returns whether a text is an amount, possibly with a short unit or the mark of a footnote. Years and dates do not count.
+pub(super) fn is_value(text: &str) -> bool {
+    let is_year = |digits: &str| digits.len() == 4 && (digits.starts_with("19") || digits.starts_with("20"));
+    let count = |test: fn(&char) -> bool| text.chars().filter(test).count();
+    text.chars().find(|c| c.is_alphanumeric()).is_some_and(|c| c.is_ascii_digit())
+        && count(char::is_ascii_digit) >= count(|c| c.is_alphabetic())
+        && !text.split(|c: char| !c.is_ascii_digit() && c != '.').any(is_year)
 }
 
 impl Line {
@@ -93,6 +105,14 @@ impl Line {
     /// Counts the amounts after its first cell.
     pub(super) fn values(&self) -> usize {
         self.cells.iter().skip(1).filter(|cell| cell.is_value()).count()
+    }
+
+    pub(super) fn has_value(&self) -> bool {
+        self.cells.iter().any(Cell::is_value)
+    }
+
+    pub(super) fn is_prose(&self) -> bool {
+        self.cells.len() == 1 && self.right() - self.left() > 17.0 * self.size
     }
 
     pub(super) fn is_bolder_than(&self, weight: f64) -> bool {
@@ -192,6 +212,7 @@ fn line(glyphs: &[&Glyph]) -> Option<Line> {
         pitch,
         level: last.level,
         is_near_edge,
+        frame: None,
         table: None,
     };
     line.tidy();
@@ -250,6 +271,7 @@ fn words(glyphs: &[&Glyph]) -> String {
                     text.push(' ');
                 }
                 match glyph.text.as_str() {
+                    "\u{ad}" if text.ends_with('-') => {}
                     // Some fonts call their only hyphen a soft one. It may disappear only where it divides a word at the end of a line.
                     "\u{ad}"
                         if glyph.end - glyph.x > 0.15 * glyph.size

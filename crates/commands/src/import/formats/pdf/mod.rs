@@ -14,11 +14,14 @@ mod lines;
 mod ruled;
 mod pages;
 mod margins;
+mod frames;
 mod order;
 mod columns;
 mod header;
+mod body;
 mod tables;
 mod paragraphs;
+mod continued;
 mod bookmarks;
 mod headings;
 
@@ -72,14 +75,17 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
     let is_heading = |page: usize, text: &str| bookmarks_of(page).iter().any(|bookmark| bookmark.is_shown_by(text));
     let mut open_width = None;
     let joined = |(page, lines): (usize, _)| {
-        let paragraphs =
-            paragraphs::of_page((&order::arranged(lines), &rules[page]), usual.as_ref(), open_width, |text| {
-                is_heading(page, text)
-            });
-        open_width = paragraphs.last().and_then(|last| last.table.as_ref()?.rows.iter().map(Vec::len).max());
+        let paragraphs = paragraphs::of_page(
+            (&order::arranged(lines, &rules[page]), &rules[page]),
+            usual.as_ref(),
+            open_width,
+            |text| is_heading(page, text),
+        );
+        open_width = continued::last_table(&paragraphs).map(Table::width);
         paragraphs
     };
     let mut pages: Vec<Vec<Paragraph>> = pages.into_iter().enumerate().map(joined).collect();
+    continued::repeat_headers(&mut pages);
     usual.inspect(|usual| usual.choose(&mut pages));
     let levels = Levels::of(&pages);
     // A table is held back until it is known whether the next page continues it.

@@ -1,6 +1,8 @@
 //! Puts the lines of a page into reading order. Their positions decide, and the order of drawing settles what these leave open.
 
+use super::frames;
 use super::lines::{Line, runs_leftwards};
+use super::rules::Rules;
 
 /// A page with more blocks is a map or a drawing, and keeps its order.
 const BLOCKS_MAX: usize = 1500;
@@ -28,8 +30,7 @@ impl Block {
     fn new(lines: Vec<Line>) -> Block {
         let most = |test: fn(&Line) -> bool| 2 * lines.iter().filter(|line| test(line)).count() >= lines.len();
         let least = |of: fn(&Line) -> f64| lines.iter().map(of).fold(f64::MAX, f64::min);
-        let is_prose = lines[0].table.is_some()
-            || (lines.len() > 1 && most(|line| line.cells.len() == 1 && line.right() - line.left() > 17.0 * line.size));
+        let is_prose = lines[0].table.is_some() || (lines.len() > 1 && most(Line::is_prose));
         Block {
             left: least(Line::left),
             right: -least(|line| -line.right()),
@@ -62,6 +63,7 @@ impl Block {
         };
         match (self.shares_rows(other), self.shares_columns(other)) {
             _ if self.is_prose || other.is_prose => false,
+            (true, _) if self.lines[0].frame != other.lines[0].frame => false,
             (true, true) => true,
             (true, false) => {
                 (is_next && is_small)
@@ -74,14 +76,21 @@ impl Block {
     }
 }
 
-pub(super) fn arranged(lines: Vec<Line>) -> Vec<Line> {
+pub(super) fn arranged(mut lines: Vec<Line>, rules: &Rules) -> Vec<Line> {
+    frames::mark(&mut lines, rules);
     let mut runs: Vec<Vec<Line>> = Vec::new();
     for line in lines {
-        match runs.last_mut().filter(|run| run.last().is_some_and(|above| is_followed_by(above, &line))) {
+        let run = match line.frame {
+            Some(_) => runs.iter_mut().rfind(|run| run[0].frame == line.frame),
+            None => runs.last_mut().filter(|run| run.last().is_some_and(|above| is_followed_by(above, &line))),
+        };
+        match run {
             Some(run) => run.push(line),
             None => runs.push(vec![line]),
         }
     }
+    let runs: Vec<Vec<Line>> =
+        runs.into_iter().map(|run| if run[0].frame.is_some() { rows(run) } else { run }).collect();
     if runs.len() > BLOCKS_MAX {
         return runs.into_iter().flatten().collect();
     }
@@ -96,6 +105,7 @@ fn is_followed_by(above: &Line, line: &Line) -> bool {
         && (above.values() > 0) == (line.values() > 0)
         && above.table.is_none()
         && line.table.is_none()
+        && above.frame.is_none()
 }
 
 /// Makes one block of each table with amounts that is drawn by columns or by cells.

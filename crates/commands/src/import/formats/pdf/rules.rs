@@ -68,6 +68,11 @@ impl Rules {
         }
     }
 
+    /// Like [`Rules::along`], but a line that has small gaps counts as one.
+    pub(super) fn unbroken_along(&self, angle: i32) -> Vec<Rule> {
+        joined(&self.along(angle), NEAR)
+    }
+
     /// Joins the parts of each line, so that those of many pages can be kept. A small gap stays, because it may separate groups of columns.
     pub(super) fn compacted(&self) -> Rules {
         let compact = |parts| Some(joined(parts, 1.0)).filter(|rules| rules.len() <= RULES_MAX).unwrap_or_default();

@@ -2,12 +2,11 @@
 
 use std::ops::Range;
 
-use super::columns::{self, Column};
-use super::header;
+use super::body::{self, is_ruled};
 use super::lines::{Line, Table};
-use super::paragraphs::append;
 use super::rules::{Rule, Rules};
-use crate::import::formats::grid::{self, is_series};
+use super::{columns, header};
+use crate::import::formats::grid::is_series;
 use crate::import::formats::inline::table_row;
 use crate::import::table::is_caption;
 
@@ -30,21 +29,29 @@ pub(super) fn find(lines: &[Line], rules: &Rules, open_width: Option<usize>) -> 
 }
 
 fn next_row(lines: &[Line], at: usize) -> Option<usize> {
-    let (row, rest) = (&lines[at], &lines[at + 1..]);
-    if are_aligned(row, rest.first()?) {
+    let (last, rest) = (&lines[at], &lines[at + 1..]);
+    if last.frame.is_some() && last.frame == rest.first()?.frame {
         return Some(at + 1);
     }
+    // The last line of a frame may be the rest of a single cell.
+    let mut own = lines[..=at].iter().rev().take_while(|line| last.frame.is_some() && line.frame == last.frame);
+    let row = own.find(|line| line.cells.len() > 1).unwrap_or(last);
     let shared = |line: &Line| gaps(row).filter(|gap| has_gap(line, *gap)).count();
-    let count =
-        rest.iter().take(BRIDGED_LINES_MAX + 1).position(|line| shared(line) > usize::from(line.values() == 0))?;
-    let last_gap = gaps(row).last()?;
+    let count = match are_aligned(row, rest.first()?) {
+        true => 0,
+        false => {
+            rest.iter().take(BRIDGED_LINES_MAX + 1).position(|line| shared(line) > usize::from(line.values() == 0))?
+        }
+    };
+    let has_own_header = rest[count].frame.is_some() && rest[count].values() == 0;
+    let last_gap = gaps(row).last().filter(|_| !has_own_header && !is_caption(&row.text()))?;
     let is_close = |pair: &[Line]| (0.0..3.2 * row.size).contains(&(pair[1].y - pair[0].y));
     let is_inside = |line: &Line| {
         let is_prose = line.cells.iter().any(|cell| cell.x < row.cells[0].end && cell.end > last_gap.1);
         !is_prose && line.table.is_none() && line.size < 1.15 * row.size && !is_caption(&line.text())
     };
-    (rest[..count].iter().all(is_inside) && lines[at..=at + 1 + count].windows(2).all(is_close))
-        .then_some(at + 1 + count)
+    let is_bridged = rest[..count].iter().all(is_inside) && lines[at..=at + 1 + count].windows(2).all(is_close);
+    (are_aligned(row, &rest[0]) || is_bridged).then_some(at + 1 + count)
 }
 
 /// Returns how many of some aligned lines come before the header of another table.
@@ -68,7 +75,8 @@ fn table(lines: &[Line], start: usize, rules: &Rules, open_width: Option<usize>)
         .filter(|aligned| aligned.len() > 1 || (open_width.is_some() && aligned[0].values() > 0))?;
     let rules = &rules.along(aligned[0].angle);
     let rows = || aligned.iter().filter(|line| line.cells.len() > 1);
-    let has_values = 3 * rows().filter(|line| line.values() > 0).count() > rows().count();
+    let share = if aligned[aligned.len() / 2].frame.is_some() { 8 } else { 3 };
+    let has_values = share * rows().filter(|line| line.values() > 0).count() > rows().count();
     let count = header_lines(aligned, rules, has_values, open_width);
     let (body, mut columns) = (&aligned[count..], columns::of(aligned, count));
     // Lists and code have aligned gaps too, but seldom three columns or amounts.
@@ -97,18 +105,8 @@ fn table(lines: &[Line], start: usize, rules: &Rules, open_width: Option<usize>)
     header::add_empty_columns(head, &mut columns);
     let mut rows = header::rows(head, &columns, rules);
     let header = Some(rows.len());
-    rows.extend(body_rows(body, &columns));
+    rows.extend(body::rows(body, &columns, rules));
     Some((first, Table { rows, header }))
-}
-
-/// Returns whether a line across all of a table lies between two lines of text.
-fn is_ruled(rules: &[Rule], (above, below): (&Line, &Line), table: &[Line]) -> bool {
-    let (left, right) =
-        table.iter().fold((f64::MAX, f64::MIN), |(x, end), line| (x.min(line.left()), end.max(line.right())));
-    let is_between = |rule: &Rule| (above.y..below.y - 0.4 * below.size).contains(&rule.at);
-    rules
-        .iter()
-        .any(|rule| is_between(rule) && rule.from < left + 2.0 * above.size && rule.to > right - 2.0 * above.size)
 }
 
 /// Counts the lines of a header. They have no amounts above amounts, or are bold, or have a line below them.
@@ -117,7 +115,8 @@ fn header_lines(table: &[Line], rules: &[Rule], has_values: bool, open_width: Op
     let ruled: Vec<usize> = (1..end).filter(|at| is_ruled(rules, (&table[at - 1], &table[*at]), table)).collect();
     let mut weights: Vec<f64> = table[table.len() / 2..].iter().map(|line| line.weight).collect();
     weights.sort_by(f64::total_cmp);
-    let bold = table[..end].iter().position(|line| !line.is_bolder_than(weights[weights.len() / 3])).unwrap_or(0);
+    let is_bold = |line: &Line| line.is_bolder_than(weights[weights.len() / 3]) && line.weight > 0.85 * table[0].weight;
+    let bold = table[..end].iter().position(|line| !is_bold(line)).unwrap_or(0);
     let marked =
         ruled.first().filter(|at| !ruled.contains(&(**at + 1)) && 2 * **at <= table.len()).copied().unwrap_or(bold);
     let mut counts: Vec<usize> = table.iter().map(Line::values).filter(|count| *count > 0).collect();
@@ -130,9 +129,14 @@ fn header_lines(table: &[Line], rules: &[Rule], has_values: bool, open_width: Op
     };
     let Some(data) = table[..end].iter().position(is_data) else { return marked };
     let is_indented = |line: &Line| line.left() > table[table.len() - 1].cells[0].end;
+    // A line may also run between the labels of groups and the names of their columns.
+    let names_columns =
+        |at: usize| at < data && table[..at].iter().all(|line| 2 * line.cells.len() <= table[at].cells.len());
+    let begins_with_name =
+        |line: &&Line| line.cells.len() > 1 && !is_indented(line) && line.cells[0].text.starts_with(char::is_uppercase);
     let mut count = match ruled.iter().rfind(|at| **at <= data) {
-        Some(at) if !is_indented(&table[*at]) || table[*at].cells.len() == 1 => *at,
-        None if *usual > 1 && (data + 1..=data + 2).contains(&marked) && (data == 0 || bold <= marked) => marked,
+        Some(at) if table[*at].cells.len() == 1 || !(is_indented(&table[*at]) || names_columns(*at)) => *at,
+        None if *usual > 1 && (data + 1..=data + 2).contains(&marked) => marked,
         // A single word above a single column of amounts may as well be a missing value on a later page.
         None if *usual == 1
             && marked == 0
@@ -142,6 +146,8 @@ fn header_lines(table: &[Line], rules: &[Rule], has_values: bool, open_width: Op
             0
         }
         _ if data == 0 && is_indented(&table[0]) && table.len() > 2 && !is_indented(&table[1]) => 1,
+        // The lines of a wrapped header seldom all begin with a new name.
+        None if marked == 0 && table[..data].iter().filter(begins_with_name).count() > 2 => 0,
         _ => data,
     };
     // The title of the first section is not a part of the header.
@@ -153,55 +159,6 @@ fn header_lines(table: &[Line], rules: &[Rule], has_values: bool, open_width: Op
         count -= 1;
     }
     count
-}
-
-/// Returns the rows of the data. It joins the lines of wrapped cells.
-fn body_rows(lines: &[Line], columns: &[Column]) -> Vec<Vec<grid::Cell>> {
-    let mut rows: Vec<Vec<String>> = Vec::new();
-    let filled = |row: &[String]| row.iter().filter(|text| !text.is_empty()).count();
-    // The lines of a cell are often closer than the rows.
-    let mut distances: Vec<f64> = lines.windows(2).map(|pair| pair[1].y - pair[0].y).collect();
-    distances.sort_by(f64::total_cmp);
-    let tight = distances.get(distances.len() * 3 / 4).map_or(0.0, |distance| 0.87 * distance);
-    let texts: Vec<Vec<String>> = lines.iter().map(|line| columns::texts(line, columns)).collect();
-    let longest = texts.iter().filter(|row| filled(row) > 1).map(|row| row[0].len()).max().unwrap_or(0);
-    for (at, (line, row)) in lines.iter().zip(texts).enumerate() {
-        let is_wrapped = |above: &[String]| {
-            let is_tight = line.y - lines[at - 1].y < tight;
-            let is_rest = |(text, above): (&String, &String)| {
-                let is_open =
-                    above.ends_with(['–', '±', ',']) || above.matches('(').count() > above.matches(')').count();
-                let is_word =
-                    text.starts_with(char::is_lowercase) || (is_tight && text.starts_with(char::is_alphabetic));
-                text.is_empty()
-                    || (!above.is_empty() && (is_word || is_open || (is_tight && text.starts_with(['(', '[']))))
-            };
-            // The lines of a cell that is centered vertically stand between those of its neighbors.
-            let is_between = line.y - lines[at - 1].y < 0.8 * line.size;
-            let ends_label = filled(above) == 1
-                && !above[0].is_empty()
-                && !above[0].ends_with(':')
-                && row[0].starts_with(char::is_lowercase);
-            // A label is wrapped only if its next word did not fit. Otherwise this is the title of a section.
-            let had_room = 4 * (above[0].len() + row[0].split(' ').next().map_or(0, str::len)) < 3 * longest;
-            let is_title = filled(&row) == 1 && !row[0].is_empty() && had_room && !is_tight;
-            is_between
-                || ends_label && !lines[at - 1].is_bolder_than(line.weight)
-                || !is_title
-                    && filled(&row) < filled(above)
-                    && (is_tight || filled(&row) == 1 || row[0].is_empty())
-                    && row.iter().zip(above).all(is_rest)
-        };
-        match rows.last_mut().filter(|above| is_wrapped(above)) {
-            Some(above) => above
-                .iter_mut()
-                .zip(&row)
-                .filter(|(_, text)| !text.is_empty())
-                .for_each(|(above, text)| append(above, text)),
-            None => rows.push(row),
-        }
-    }
-    rows.into_iter().map(|row| row.into_iter().map(grid::Cell::new).collect()).collect()
 }
 
 /// Returns the text of each line whose gaps line up with those of a neighbor, with its cells in their columns. Code has no cells.
