@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use prost::bytes::Buf;
 use prost::{DecodeError, Message};
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
 use tonic_prost::ProstEncoder;
@@ -33,6 +34,9 @@ pub fn inspected<T>(inspector: Arc<dyn Inspect>, call: impl Future<Output = T>) 
 /// What the two buffers of a call begin with, instead of 8 KiB: up to here the allocator has memory ready for each thread. They
 /// grow to a larger message at once.
 const BUFFER_BYTES: usize = 1_000;
+
+/// Decoding takes several milliseconds per megabyte. For a larger message than this, the thread first hands its other tasks to another one.
+const INLINE_BYTES_MAX: usize = 128 << 10;
 
 /// The second number is tonic's own, and concerns streams only.
 fn buffer_settings() -> BufferSettings {
@@ -85,9 +89,16 @@ impl<U: Message + Default> Decoder for StrictDecoder<U> {
             return U::decode(&message[..]).map(Some).map_err(malformed);
         };
         inspector.admit(message.len())?;
-        let decoded = U::decode(&message[..]).map_err(|error| inspector.malformed(&error))?;
-        inspector.check(&message)?;
-        Ok(Some(decoded))
+        let decode = || {
+            let decoded = U::decode(&message[..]).map_err(|error| inspector.malformed(&error))?;
+            inspector.check(&message)?;
+            Ok(Some(decoded))
+        };
+        let has_workers = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
+        match message.len() > INLINE_BYTES_MAX && Handle::try_current().is_ok_and(has_workers) {
+            true => tokio::task::block_in_place(decode),
+            false => decode(),
+        }
     }
 
     fn buffer_settings(&self) -> BufferSettings {

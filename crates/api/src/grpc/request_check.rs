@@ -39,3 +39,42 @@ impl Inspect for RequestCheck {
 fn format_error(cause: impl Display) -> Status {
     grpc_status(ApiError::malformed(format_args!("Format error in protobuf body: {cause}")))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use prost::Message;
+    use quiver_proto::codec::{Codec, inspected};
+    use tonic::codec::{Codec as _, Streaming};
+
+    use super::*;
+
+    /// Accepts a message only if another task runs before its check ends.
+    struct WaitsForTask;
+
+    impl Inspect for WaitsForTask {
+        fn admit(&self, _bytes: usize) -> Result<(), Status> {
+            Ok(())
+        }
+
+        fn check(&self, _message: &[u8]) -> Result<(), Status> {
+            let (sender, has_run) = std::sync::mpsc::channel();
+            tokio::spawn(async move { sender.send(()) });
+            has_run.recv_timeout(Duration::from_secs(30)).map_err(format_error)
+        }
+
+        fn malformed(&self, error: &DecodeError) -> Status {
+            format_error(error)
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_a_large_message_is_decoded() {
+        let message = "x".repeat(1 << 20).encode_to_vec();
+        let body = axum::body::Body::from([&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat());
+        let mut request = Streaming::new_request(Codec::<(), String>::default().decoder(), body, None, None);
+        let decoding = tokio::spawn(inspected(Arc::new(WaitsForTask), async move { request.message().await }));
+        assert_eq!(decoding.await.unwrap().unwrap().map(|text| text.len()), Some(1 << 20));
+    }
+}
