@@ -57,6 +57,14 @@ def test_pages_headings_and_names(importer, convert):
     assert calls(importer) == ["input.pdf"]
 
 
+def test_a_header_of_two_rows_is_repeated_although_markdown_marks_one(importer, convert):
+    rows = "".join(f"|Group {letter}|60{at}|48.{at}|\n" for at, letter in enumerate("ABCDEFGHIJKLMNOPQRST"))
+    importer.write("docs/a.pdf", f"|Sleep|Patients||\n|-|-|-|\n||Count|Share|\n{rows}")
+    convert("--passage-chars", "200")
+    texts = [text for _, text in converted(importer, "text")]
+    assert len(texts) > 1 and all(text.startswith("Sleep | Patients\n| Count | Share\nGroup") for text in texts)
+
+
 def test_html_in_the_output_directory(importer, convert):
     importer.write("docs/a.doc", "<h1>Care</h1><p>Descale it.")
     convert(arguments="{input} {output}")

@@ -12,6 +12,7 @@ use super::grid::{Cell, Grid};
 use super::inline::{HIDDEN, Position, mark_position, one_line};
 use super::{Lines, html};
 use crate::import::decode;
+use crate::import::format::Format;
 use crate::import::input::{Input, Item, Place, Sink, Stop};
 use literals::{Tags, is_false_emphasis};
 
@@ -69,11 +70,9 @@ pub(super) fn blocks(input: &Input, source: &str, sink: Sink) -> Result<(), Stop
             Event::End(row @ (TagEnd::TableHead | TagEnd::TableRow)) => {
                 // The parser drops the cells for which the header has no column.
                 let surplus = source.get(cell_end..range.end).unwrap_or_default().split('|');
-                grid.push(
-                    lines.at(range.start),
-                    row == TagEnd::TableHead,
-                    cells.drain(..).chain(surplus.skip(1).map(Cell::new)),
-                );
+                // A converter has to mark exactly one row, also where the header has several rows or is on another page.
+                let is_header = row == TagEnd::TableHead && input.format != Format::Converted;
+                grid.push(lines.at(range.start), is_header, cells.drain(..).chain(surplus.skip(1).map(Cell::new)));
             }
             Event::End(TagEnd::Table) => {
                 input.reached(range.end, source.len());
