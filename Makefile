@@ -2,7 +2,7 @@
 # (~/.cache/quiver, or $QUIVER_CACHE), so a second clone is warm.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help setup build package demo rag stop clean-demo check test tests release-check lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz bench-databases bench bench-requests gpu-bench
+.PHONY: help setup build package demo rag stop clean-demo check test tests release-check lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz memory-order bench-databases bench bench-requests gpu-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -88,6 +88,10 @@ install-test: ## Install the last commit with cargo, as a user would, and test i
 fuzz: ## Run the fuzz targets (10 minutes per target, two at a time)
 	@scripts/setup build
 	@scripts/fuzz
+
+memory-order: ## Check the lock-free code with loom, and run the concurrent tests under ThreadSanitizer
+	@scripts/setup build
+	@scripts/memory-order
 
 bench-databases: ## Benchmark the server against pgvector, Redis, Chroma and Qdrant Edge; ARGS=--help lists the options
 	@scripts/setup build python

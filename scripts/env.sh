@@ -88,6 +88,16 @@ use_cargo_tool() {
     PATH="$prefix/bin:$PATH"
 }
 
+# Lets `cargo -Zbuild-std` compile the standard library, whose sources come from rustup or else from conda-forge.
+use_standard_library_sources() {
+    export RUSTC_BOOTSTRAP=1
+    if [[ -d "$(rustc --print sysroot)/lib/rustlib/src" ]] || rustup component add rust-src 2>/dev/null; then return; fi
+    grep -qF "/rust-src-$(rustc -V | cut -d' ' -f2)-" .config/conda/rust-sources.*.lock ||
+        fail "this toolchain lacks the component rust-src, and .config/conda pins that of another version"
+    __CARGO_TESTS_ONLY_SRC_ROOT="$(scripts/conda rust-sources)/lib/rustlib/src/rust/library"
+    export __CARGO_TESTS_ONLY_SRC_ROOT
+}
+
 # Many tests wait for a timer or a disk, so more of them run at once than there are cores.
 export NEXTEST_TEST_THREADS="${NEXTEST_TEST_THREADS:-$(($(nproc) * 3))}"
 

@@ -527,9 +527,9 @@ fn many_stored_points_are_changed_in_parts() {
         let entries: Vec<Entry<'_>> =
             (last + 1..).zip(&commands).map(|(index, command)| Entry { index, command: Some(command) }).collect();
         last += ops.len() as u64;
-        let before = shard.state.change_clock.load(Ordering::Acquire);
+        let before = shard.moment().unwrap().0;
         let outcomes = shard.apply(&entries, &last.to_be_bytes()).unwrap();
-        ((shard.state.change_clock.load(Ordering::Acquire) - before) / 2, outcomes.last().unwrap().changed)
+        ((shard.moment().unwrap().0 - before) / 2, outcomes.last().unwrap().changed)
     };
     let point = |n| {
         let vectors = [("other".to_owned(), Vector::Dense(vec![1.0; DIM]))].into();
@@ -793,14 +793,14 @@ fn points_that_do_not_pass_are_left_out_also_while_others_change() {
         shown
     };
     let by = |since| Some(FoundBy { filter: &blue, since });
-    for _ in 0..2 {
+    for is_changing in [false, true] {
+        // While a batch is being written, the store alone is read.
+        let _changing = is_changing.then(|| shard.state.change_clock.begin());
         // Vectors tell of a point, too.
         for with_payload in [&nothing, &PayloadSelector::None] {
             assert_eq!(found(by(None), with_payload), ids[1..]);
             assert_eq!(found(None, with_payload), ids);
         }
-        // As if a batch was being written: then the store alone is read.
-        shard.state.change_clock.fetch_add(1, Ordering::AcqRel);
     }
 
     let before = shard.moment();

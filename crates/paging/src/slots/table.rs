@@ -16,13 +16,14 @@
 //! What it deliberately does not do: map ids to slots (the shard does), or know vectors.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use quiver_model::{PointId, PointVersion, Slot};
 use roaring::RoaringBitmap;
 
 use super::bitmap::{Bitmap, LiveBits, slots_of_word};
+use super::epochs::Epochs;
 use super::slot_ids::SlotIds;
 use crate::pager::{Arena, Cell, Fill, IndexFiles, Usage};
 
@@ -45,9 +46,8 @@ pub struct Slots {
     holds: Arena<AtomicU32>,
     live: LiveBits,
     next: AtomicU32,
-    epoch: AtomicU64,
-    /// Number of pins of the current epoch and of the one before, by parity.
-    pins: [AtomicU64; 2],
+    /// Its readers are the pins. It is advanced under the lock of `idle`.
+    epochs: Epochs,
     /// Locked briefly by the writer and to release slots, never by a search.
     idle: Mutex<Idle>,
 }
@@ -115,8 +115,7 @@ impl Slots {
             holds: Arena::new(2),
             live: LiveBits::new(),
             next: AtomicU32::new(0),
-            epoch: AtomicU64::new(0),
-            pins: [AtomicU64::new(0), AtomicU64::new(0)],
+            epochs: Epochs::default(),
             idle: Mutex::new(Idle::default()),
         }
     }
@@ -151,23 +150,12 @@ impl Slots {
         if idle.waiting.is_empty() {
             return;
         }
-        self.advance();
-        self.advance();
-        let epoch = self.epoch.load(Ordering::SeqCst);
-        while let Some((_, slot)) = idle.waiting.pop_front_if(|(since, _)| *since + 2 <= epoch) {
+        let first_open = self.epochs.advance();
+        while let Some((_, slot)) = idle.waiting.pop_front_if(|(since, _)| *since < first_open) {
             idle.free.insert(slot.0);
         }
         if idle.waiting.is_empty() {
             idle.waiting.shrink_to(WAITING_KEPT);
-        }
-    }
-
-    /// Ends the current epoch if the previous one has no pins. Called under the `idle` lock, so later pins see
-    /// everything that was released before.
-    fn advance(&self) {
-        let epoch = self.epoch.load(Ordering::SeqCst);
-        if self.pins[(epoch as usize + 1) % 2].load(Ordering::SeqCst) == 0 {
-            self.epoch.store(epoch + 1, Ordering::SeqCst);
         }
     }
 
@@ -298,29 +286,18 @@ impl Slots {
     /// Keeps the identity of all slots until the pin is dropped.
     #[inline]
     pub fn pin(&self) -> Pin<'_> {
-        loop {
-            let epoch = self.epoch.load(Ordering::SeqCst);
-            let pins = &self.pins[epoch as usize % 2];
-            pins.fetch_add(1, Ordering::SeqCst);
-            // Counted in the current epoch, which from here on ends at most once before the pin is dropped.
-            if self.epoch.load(Ordering::SeqCst) == epoch {
-                return Pin { slots: self, epoch };
-            }
-            pins.fetch_sub(1, Ordering::SeqCst);
-        }
+        Pin { slots: self, epoch: self.epochs.enter() }
     }
 
     /// Returns the current moment, for [`Slots::have_pins_ended`].
     pub fn epoch(&self) -> Epoch {
-        Epoch(self.epoch.load(Ordering::SeqCst))
+        Epoch(self.epochs.current())
     }
 
     /// Returns whether all pins that existed at that moment have been dropped.
     pub fn have_pins_ended(&self, since: Epoch) -> bool {
         let _idle = self.idle.lock();
-        self.advance();
-        self.advance();
-        since.0 + 2 <= self.epoch.load(Ordering::SeqCst)
+        since.0 < self.epochs.advance()
     }
 
     /// Adds a hold on `slot`, which is not reused before the matching [`Slots::release`].
@@ -337,8 +314,7 @@ impl Slots {
         assert_ne!(before, 0, "slot {} is released once too often", slot.0);
         if before == 1 {
             let mut idle = self.idle.lock();
-            let epoch = self.epoch.load(Ordering::SeqCst);
-            idle.waiting.push_back((epoch, slot));
+            idle.waiting.push_back((self.epochs.current(), slot));
         }
     }
 
@@ -408,7 +384,7 @@ impl Pin<'_> {
 impl Drop for Pin<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.slots.pins[self.epoch as usize % 2].fetch_sub(1, Ordering::SeqCst);
+        self.slots.epochs.leave(self.epoch);
     }
 }
 

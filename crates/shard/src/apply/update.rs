@@ -1,7 +1,7 @@
 //! Updates the memory of a shard after a batch of changes was written: slots, vectors, ids and field indexes.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 
 use quiver_model::point::{payload_bytes, vectors_bytes};
 use quiver_model::{NamedVectors, Payload, PointId, PointVersion, Slot, VectorName};
@@ -19,22 +19,6 @@ const UPDATE_POINTS_MAX: usize = 1_024;
 const UPDATE_BYTES_MAX: usize = 1 << 20;
 /// The vectors of points that move to other slots are read until they have this size.
 const MOVED_BYTES_MAX: usize = 8 << 20;
-
-/// While this exists, store and memory may differ.
-pub(super) struct Changing<'a>(&'a AtomicU64);
-
-impl Changing<'_> {
-    pub(super) fn begin(clock: &AtomicU64) -> Changing<'_> {
-        clock.fetch_add(1, Ordering::AcqRel);
-        Changing(clock)
-    }
-}
-
-impl Drop for Changing<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_add(1, Ordering::AcqRel);
-    }
-}
 
 /// What the memory needs of a payload that has changed.
 pub(super) struct NewPayload {
@@ -101,7 +85,7 @@ impl Applier {
             let (id, unchanged) = (id.clone(), Vec::new());
             updates.push(MemoryUpdate::Put { id, version, vectors_version, vectors, unchanged, payload: None, old });
         }
-        let _changing = Changing::begin(&self.state.change_clock);
+        let _changing = self.state.change_clock.begin();
         self.update_memory(updates)
     }
 
@@ -287,7 +271,7 @@ impl Applier {
                 break;
             }
         }
-        let _changing = Changing::begin(&self.state.change_clock);
+        let _changing = self.state.change_clock.begin();
         self.update_memory(updates)
     }
 

@@ -31,6 +31,7 @@ use crate::apply::Applier;
 use crate::read::Reader;
 use crate::resharding::ReshardingState;
 use crate::state::capacity::Capacity;
+use crate::state::change_clock::ChangeClock;
 use crate::state::dropped::{Dropped, Sweep};
 use crate::state::field_set::{Abandoned, FieldSet, expiry_in};
 use crate::state::id_ranges::IdRanges;
@@ -105,7 +106,7 @@ pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join
         ids: RwLock::new(ids),
         columns: RwLock::new(columns),
         fields: RwLock::new(fields),
-        change_clock: AtomicU64::new(0),
+        change_clock: ChangeClock::default(),
         replaced: Replaced::default(),
         demands: Mutex::default(),
         sweep: Mutex::new(opening.sweep),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quick_cache::sync::Cache;
 use quiver_core::index::Stop;
@@ -235,7 +235,6 @@ impl Reader {
         let ids: Vec<PointId> = missing.iter().map(|((id, _), _)| id.clone()).collect();
         let stored = self.read_payloads(&ids)?;
         // The payloads belong to the versions in `points` only if nothing has changed in between.
-        fence(Ordering::Acquire);
         let cache = cache.filter(|_| self.state.moment() == since);
         for ((point, payload), stored) in missing.into_iter().zip(stored) {
             if let (Some(cache), Some(json)) = (cache, &stored)

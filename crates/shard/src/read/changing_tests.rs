@@ -1,7 +1,5 @@
 //! Tests searches that run while a change has reached the store, but not yet the memory.
 
-use std::sync::atomic::Ordering;
-
 use quiver_core::index::{QuantizationParams, Stop};
 use quiver_model::write::UpsertMode;
 use quiver_model::{Filter, Metric, Point, PointId, PointOp, ShardId, Vector};
@@ -27,7 +25,7 @@ fn the_filter_the_score_and_the_version_of_a_hit_belong_together() {
     shard.apply(&[Entry { index: 1, command: Some(&command) }], &[1]).unwrap();
 
     let state = &shard.reader.state;
-    state.change_clock.fetch_add(1, Ordering::AcqRel);
+    let _changing = state.change_clock.begin();
     let mut batch = state.store.batch();
     batch.put_head(&id, &PointHead { version: 2, vectors_version: 2 });
     batch.put_payload(&id, &payload(json!({"color": "blue"})));

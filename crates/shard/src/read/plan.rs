@@ -6,7 +6,6 @@
 //! difference is everything, and all payloads are scanned, unless their signatures rule out most of them (`required_values`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{Ordering, fence};
 
 use quiver_core::index::{Column, Stop, Stopped};
 use quiver_model::filter::{EffectivePredicates, FieldCondition, MinShould, Predicate, Range};
@@ -446,8 +445,6 @@ impl<'a> Planner<'a> {
     fn has_every_point(&self, column: &Column) -> bool {
         let before = self.state.moment();
         let has_all = column.live_len() as u64 == self.fields.present().len();
-        // The read above must not be reordered after this.
-        fence(Ordering::Acquire);
         has_all && before.is_some() && self.state.moment() == before
     }
 

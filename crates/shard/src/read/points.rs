@@ -2,7 +2,6 @@
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
-use std::sync::atomic::{Ordering, fence};
 
 use quiver_core::index::Stop;
 use quiver_model::payload::{PayloadForm, ResultPayload, parse_keys};
@@ -85,8 +84,6 @@ impl Reader {
         // Then all of them pass, if nothing changes while they are read.
         let is_known = before.is_some() && since == before;
         let records = self.get_fast(ids, if is_known { None } else { condition() }, wanted)?;
-        // The reads above must not be reordered after this.
-        fence(Ordering::Acquire);
         let is_unchanged = before.is_some() && self.state.moment() == before;
         if is_unchanged && let Some(records) = records {
             return Ok(records);

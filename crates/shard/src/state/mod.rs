@@ -31,6 +31,7 @@
 
 pub(crate) mod automatic;
 pub(crate) mod capacity;
+pub(crate) mod change_clock;
 mod changed_slots;
 pub(crate) mod dropped;
 pub(crate) mod field_set;
@@ -42,7 +43,7 @@ pub(crate) mod vector_source;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{self, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, RwLock};
@@ -58,6 +59,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::resharding::ReshardingState;
 use automatic::{Automation, Demand};
+use change_clock::ChangeClock;
+pub use change_clock::Moment;
 use dropped::{Dropped, Sweep};
 use field_set::FieldSet;
 use lost::LostPoints;
@@ -87,9 +90,7 @@ pub(crate) struct State {
     pub(crate) fields: RwLock<FieldSet>,
 
     // What reads need to know about concurrent writes.
-    /// Odd while a batch is written to the store and then to memory: until both are done, they may have different
-    /// versions of a point.
-    pub(crate) change_clock: AtomicU64,
+    pub(crate) change_clock: ChangeClock,
     pub(crate) replaced: Replaced,
 
     // The work that reads and writes leave for maintenance.
@@ -177,8 +178,7 @@ impl State {
     }
 
     pub(crate) fn moment(&self) -> Option<Moment> {
-        let clock = self.change_clock.load(Ordering::Acquire);
-        clock.is_multiple_of(2).then_some(Moment(clock))
+        self.change_clock.moment()
     }
 
     pub(crate) fn point_count(&self) -> u64 {
@@ -282,15 +282,6 @@ pub struct ShardStatus {
     pub tail_vector_count: u64,
     /// Log index of the last applied command.
     pub applied_index: u64,
-}
-
-/// A moment at which no point of a shard was being changed. Until the next change it is the same.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Moment(u64);
-
-impl Moment {
-    /// The moment of a shard that has not changed since it was opened.
-    pub(crate) const OPENED: Moment = Moment(0);
 }
 
 thread_local! {

@@ -33,7 +33,7 @@ use quiver_payload::filter::{CompiledFilter, PointView, TextFields, for_log, has
 use quiver_payload::index::{FieldSpec, Signature};
 use quiver_storage::{PointHead, ShardBatch, StorageError};
 
-use super::update::{Changing, MemoryUpdate, NewPayload};
+use super::update::{MemoryUpdate, NewPayload};
 use super::{Applier, BEFORE_PARTS, Entry};
 use crate::command::{Command, LazyPoint, PART_BYTES_MAX, Upsert, decode, split_guard};
 use crate::lazy_payload::LazyPayload;
@@ -630,7 +630,7 @@ impl<'a> Edit<'a> {
             Some(position) => batch.set_position(position),
             None => batch.put_entry(BEFORE_PARTS, &state.store.position()?.unwrap_or_default()),
         }
-        let changing = (!updates.is_empty()).then(|| Changing::begin(&state.change_clock));
+        let changing = (!updates.is_empty()).then(|| state.change_clock.begin());
         state.store.commit(batch)?;
         applier.update_memory(updates)?;
         drop(changing);
