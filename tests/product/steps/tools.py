@@ -116,7 +116,10 @@ class Migrate(Carry):
 
 
 class ImportDirectory(Step):
-    """Imports a directory several times while its files come and go. A subdirectory that has lost all files may be unmounted."""
+    """Imports a directory several times while its files come and go. A subdirectory that has lost all files may be unmounted.
+
+    The first file of each subdirectory needs a converter.
+    """
 
     ways, weight = ("command",), 0.5
 
@@ -124,21 +127,22 @@ class ImportDirectory(Step):
         self.rounds = []
         for number in range(3):
             # Every file that appears is beside the same first file, so it cannot be taken for a marker in a mount point.
-            files = [f"{folder}/{at}.txt" for folder in dice.some(["one", "two"], 2) for at in range(dice.randint(1, 3))]
+            names = ["0.doc", "1.txt", "2.txt"]
+            files = [f"{folder}/{name}" for folder in dice.some(["one", "two"], 2) for name in names[: dice.randint(1, 3)]]
             flag = dice.choice([None, None, "--prune", "--keep"])
             self.rounds.append({"files": ["index.txt", *files], "flag": flag, "cold": number > 0 and dice.chance(0.5)})
 
     def run(self, client, stage, model):
         root, expected = stage.directory(), set()
         for one in self.rounds:
-            for file in root.rglob("*.txt"):
+            for file in root.rglob("*.*"):
                 file.unlink()
             for file in one["files"]:
                 (root / file).parent.mkdir(exist_ok=True)
                 (root / file).write_text(file)
             if one["cold"]:
                 client.call("POST", "/collections/files/offload", {})
-            client.command("import", "files", root, *filter(None, [one["flag"]]))
+            client.command("import", "files", root, "--convert", "doc=cat {input}", *filter(None, [one["flag"]]))
             unmounted = {file for file in expected if not any((root / file).parent.iterdir())}
             expected = set(one["files"]) | {None: unmounted, "--prune": set(), "--keep": expected}[one["flag"]]
             found = [point["payload"]["text"] for point in read_points(client, "files", [None]).values()]
