@@ -11,12 +11,18 @@ use crate::{Among, Entry, Hit, Nearest, Rank, Scoring, Shard, encode_command};
 
 #[test]
 fn the_filter_the_score_and_the_version_of_a_hit_belong_together() {
+    check_search_during_change(true);
+    check_search_during_change(false);
+}
+
+fn check_search_during_change(is_moved: bool) {
     let dir = tempfile::tempdir().unwrap();
     let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
     let shard = Shard::open(db.shard(ShardId(1)), settings(dir.path(), false)).unwrap();
     let metric: Metric = shard.reader.state.column("").unwrap().metric();
     let dimensions = shard.reader.state.column("").unwrap().dense().unwrap().params().dim;
-    let [query, old, new] = [1.0, 2.0, 5.0].map(|value| Vector::Dense(vec![value; dimensions]));
+    let [query, old, new] =
+        [1.0, 2.0, if is_moved { 5.0 } else { 2.0 }].map(|value| Vector::Dense(vec![value; dimensions]));
     let id = PointId::Num(1);
     let point =
         Point { id: id.clone(), vectors: [(String::new(), old)].into(), payload: payload(json!({"color": "red"})) };
@@ -27,7 +33,7 @@ fn the_filter_the_score_and_the_version_of_a_hit_belong_together() {
     let state = &shard.reader.state;
     let _changing = state.change_clock.begin();
     let mut batch = state.store.batch();
-    batch.put_head(&id, &PointHead { version: 2, vectors_version: 2 });
+    batch.put_head(&id, &PointHead { version: 2, vectors_version: 1 + u64::from(is_moved) });
     batch.put_payload(&id, &payload(json!({"color": "blue"})));
     batch.put_vector(&id, "", &new);
     state.store.commit(batch).unwrap();

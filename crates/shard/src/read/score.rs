@@ -67,7 +67,7 @@ pub struct Rank<'a> {
     pub order: Metric,
 }
 
-/// The scores of points, with the versions of their vectors, by their ids.
+/// The scores of points, with their versions, by their ids.
 type Scores = HashMap<PointId, (PointVersion, f32)>;
 
 impl Rank<'_> {
@@ -170,6 +170,7 @@ impl Reader {
                     scores.extend(self.score_of(rank, (&column, &pin, stop), id.clone()));
                 }
                 cost.distances += (scores.len() - ranked_count) as u64;
+                self.set_point_versions(scores.iter_mut().map(|(id, (version, _))| (id, version)));
                 rank.best(scores)
             }
             Among::Filter(filter) => {
@@ -207,7 +208,6 @@ impl Reader {
         if is_sorted {
             sort_hits(&mut hits, rank.order);
         }
-        self.set_point_versions(hits.iter_mut());
         Ok(Found { hits, cost })
     }
 
@@ -317,6 +317,7 @@ impl Reader {
                 }
             }
         })?;
+        self.set_point_versions(scores.iter_mut().map(|(id, (version, _))| (id, version)));
         // A point that was replaced meanwhile may have been found at its old slot, or not at all. One that changed in its
         // slot may no longer match.
         let replaced = self.state.replaced.since(mark, |id| filter.is_some() && scores.contains_key(id));

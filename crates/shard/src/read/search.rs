@@ -123,10 +123,10 @@ impl Reader {
         self.score_as_stored((using, column), filter, hit, distance)
     }
 
-    /// Returns whether the store has other vectors than those by which a hit was found, whose version the hit has. Changes reach the store
-    /// before they reach the memory, so a filter that reads payloads may then have been tested on another version of the point.
+    /// Returns whether the store has another version of a point than its hit. Changes reach the store before they reach the memory, so a
+    /// filter that reads payloads may then have been tested on that version.
     pub(super) fn is_behind_store(&self, hit: &Hit) -> Result<bool, StorageError> {
-        Ok(self.state.store.head(&hit.id)?.is_none_or(|head| head.vectors_version != hit.version))
+        Ok(self.state.store.head(&hit.id)?.is_none_or(|head| head.version != hit.version))
     }
 
     /// Tests the filter and computes the distance on one stored version of a point, which becomes the version of the hit. Returns false if
@@ -149,19 +149,21 @@ impl Reader {
         Ok(true)
     }
 
-    /// Gives hits that have the versions of their vectors those of their points. If a point has other vectors by now, its hit keeps the
-    /// version that was scored, because a search across shards relies on that to notice the change.
-    pub(super) fn set_point_versions<'a>(&self, hits: impl Iterator<Item = &'a mut Hit>) {
+    /// Replaces the versions of the vectors that were scored by those of their points. If a point has other vectors by now, the version
+    /// stays, because a search across shards relies on it to notice the change.
+    ///
+    /// Under a filter, this must precede the search for changed points, so that no hit gets a version that has not been tested.
+    pub(super) fn set_point_versions<'a>(&self, hits: impl Iterator<Item = (&'a PointId, &'a mut PointVersion)>) {
         let ids = self.state.ids.read();
-        for hit in hits {
-            let scored = ids.get(&hit.id).filter(|location| self.state.vectors_version(location.slot) == hit.version);
-            hit.version = scored.map_or(hit.version, |location| location.version);
+        for (id, version) in hits {
+            let scored = ids.get(id).filter(|location| self.state.vectors_version(location.slot) == *version);
+            *version = scored.map_or(*version, |location| location.version);
         }
     }
 
-    /// Scores the current slots of changed points that pass the filter, and passes each score on with the version of the slot's vectors.
+    /// Scores the changed points that pass the filter, and passes each score on with the version of its point.
     ///
-    /// The filter is tested on the store after the slot has been chosen. So both are of the same vectors, unless the hit
+    /// The filter is tested on the store after the version has been chosen. So it has seen that version, unless the hit
     /// [is behind the store](Reader::is_behind_store) afterwards.
     pub(super) fn score_changed(
         &self,
@@ -169,13 +171,13 @@ impl Reader {
         score: impl Fn(Slot) -> Option<f32>,
         mut take: impl FnMut(PointId, PointVersion, f32),
     ) -> Result<(), ReadError> {
-        let texts = self.state.text_fields();
         let filter = filter.filter(|filter| !filter.is_empty() && !ids.is_empty());
-        let condition = filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
+        let texts = filter.map(|_| self.state.text_fields());
+        let condition = filter.zip(texts.as_deref()).map(|(filter, texts)| CompiledFilter::with_texts(filter, texts));
         for id in ids {
-            let scored = self.at_location(&id, |PointLocation { slot, .. }| {
+            let scored = self.at_location(&id, |PointLocation { slot, version }| {
                 match condition.as_ref().map_or(Ok(true), |condition| self.passes(condition, &id)) {
-                    Ok(true) => Some(Ok(Some((self.state.vectors_version(slot), score(slot)?)))),
+                    Ok(true) => Some(Ok(Some((version, score(slot)?)))),
                     other => Some(other.map(|_| None)),
                 }
             });
@@ -396,6 +398,7 @@ impl Reader {
         // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
         hits.sort_by(|(a, _), (b, _)| a.id.cmp(&b.id).then(b.version.cmp(&a.version)));
         hits.dedup_by(|(a, _), (b, _)| a.id == b.id);
+        self.set_point_versions(hits.iter_mut().map(|(hit, _)| (&hit.id, &mut hit.version)));
         let is_hit = |id: &PointId| hits.binary_search_by(|(hit, _)| hit.id.cmp(id)).is_ok();
         let replaced = self.state.replaced.since(plan.mark, |id| plan.rest.is_some() && is_hit(id));
         hits.retain(|(hit, _)| replaced.binary_search(&hit.id).is_err());
@@ -414,7 +417,6 @@ impl Reader {
                 }
             }
         }
-        self.set_point_versions(hits.iter_mut().map(|(hit, _)| hit));
         Ok(())
     }
 
@@ -610,7 +612,7 @@ mod tests {
         let mark = PointOp::SetPayload { select: PointSelector::Ids(vec![PointId::Num(8)]), payload, key: None };
         shard.apply(&[Entry { index: 3, command: Some(&encode_command(&mark)) }], b"3").unwrap();
         let mut hits = [7, 8].map(|id| Hit { id: PointId::Num(id), version: 1, distance: 4.0 });
-        shard.reader.set_point_versions(hits.iter_mut());
+        shard.reader.set_point_versions(hits.iter_mut().map(|hit| (&hit.id, &mut hit.version)));
         assert_eq!(hits.map(|hit| hit.version), [1, 3]);
     }
 
