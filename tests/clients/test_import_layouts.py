@@ -96,7 +96,7 @@ def test_centered_names_do_not_make_groups_of_their_neighbors(importer):
     assert importer.texts()[0].startswith("| Crude (CI) | p | Adjusted (CI) | p\nMale | 0.97")
 
 
-@pytest.mark.parametrize(("caption", "is_repeated"), [("Table 1 (continued)", True), ("Table 2: Other oils", False)])
+@pytest.mark.parametrize(("caption", "is_repeated"), [("Table 1 (continued)", True), ("Table 2: Control group", False)])
 def test_a_header_is_repeated_only_under_the_caption_of_a_continued_table(importer, caption, is_repeated):
     first = table([["Oil", "Index", "Share"], ["Thujene", "929", "0.71"], ["Pinene", "935", "10.34"]])
     second = text_at(50, 170, caption) + table([["Geranial", "1236", "12.08"], ["Geraniol", "1258", "9.55"]])

@@ -73,7 +73,7 @@ pub(super) async fn keep_claim(backups: Weak<Backups>) {
             // The archiver reports the failures that matter.
             holders = result.unwrap_or_else(|error| {
                 tracing::debug!(%error, "cannot renew the claim to the archive's directory");
-                holders.take()
+                holders.take().filter(|_| leads)
             });
         }
         drop(backups);

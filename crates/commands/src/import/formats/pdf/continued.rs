@@ -17,18 +17,23 @@ pub(super) fn repeat_headers(pages: &mut [Vec<Paragraph>]) {
     for at in 1..pages.len() {
         let ([.., earlier], [page, ..]) = pages.split_at_mut(at) else { continue };
         let Some((above, first)) = last_table(earlier).zip(outer_table(page.iter())) else { continue };
-        let is_continued = |text: &str| text.to_lowercase().contains("cont");
-        let has_own_caption = page[..first].iter().any(|one| is_caption(&one.text) && !is_continued(&one.text));
+        let has_own_title =
+            page[..first].iter().any(|one| (is_caption(&one.text) || one.look.is_some()) && !says_continued(&one.text));
         // Without any text in between, both parts become one table.
         let is_apart = first > 0 || earlier.last().is_some_and(|last| last.table.is_none());
-        if let Some(table) = page[first].table.as_mut().filter(|_| is_apart && !has_own_caption)
-            && table.header == Some(0)
+        if let Some(table) = page[first].table.as_mut().filter(|_| is_apart && !has_own_title)
+            && let (Some(0), Some(count)) = (table.header, above.header)
             && table.width() == above.width()
         {
-            table.rows.splice(..0, above.rows[..above.header.unwrap_or(0)].iter().cloned());
-            table.header = above.header;
+            table.rows.splice(..0, above.rows[..count].iter().cloned());
+            table.header = Some(count);
         }
     }
+}
+
+fn says_continued(text: &str) -> bool {
+    let is_word = |word: &str| matches!(word, "cont" | "contd" | "continued" | "continuation");
+    text.to_lowercase().split(|c: char| !c.is_alphabetic()).any(is_word)
 }
 
 /// Returns the position of the first table, unless there is much text before it.

@@ -10,6 +10,8 @@ use crate::import::table::is_caption;
 const NEAR: f64 = 5.0;
 /// A table is at least this many points wide.
 const WIDTH_MIN: f64 = 100.0;
+/// More lines of text between two rules are a map or a drawing.
+const LINES_MAX: usize = 2_000;
 /// A frame has at least this many amounts. Without any, a table is better read in the order of drawing.
 const VALUES_MIN: usize = 4;
 
@@ -46,7 +48,10 @@ fn band(lines: &[Line], angle: i32, [top, bottom]: &[Rule; 2]) -> Vec<usize> {
     };
     let is_prose = |line: &&Line| line.is_prose() && line.right() - line.left() > 0.4 * (top.to - top.from);
     let prose_count = own().filter(is_prose).count();
-    if own().any(is_foreign) || (prose_count > 1 && prose_count >= own().filter(|line| line.has_value()).count()) {
+    if members.len() > LINES_MAX
+        || own().any(is_foreign)
+        || (prose_count > 1 && prose_count >= own().filter(|line| line.has_value()).count())
+    {
         return Vec::new();
     }
     members

@@ -85,8 +85,8 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
         paragraphs
     };
     let mut pages: Vec<Vec<Paragraph>> = pages.into_iter().enumerate().map(joined).collect();
-    continued::repeat_headers(&mut pages);
     usual.inspect(|usual| usual.choose(&mut pages));
+    continued::repeat_headers(&mut pages);
     let levels = Levels::of(&pages);
     // A table is held back until it is known whether the next page continues it.
     let mut open = Grid::default();
