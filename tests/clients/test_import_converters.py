@@ -65,6 +65,18 @@ def test_a_header_of_two_rows_is_repeated_although_markdown_marks_one(importer, 
     assert len(texts) > 1 and all(text.startswith("Sleep | Patients\n| Count | Share\nGroup") for text in texts)
 
 
+def test_a_renamed_file_keeps_its_points_while_its_converter_fails(importer, convert):
+    importer.write("docs/stays.txt", "The kettle stays.")
+    importer.write("docs/a.doc", GUIDE)
+    convert()
+    before = converted(importer, "text")
+    (importer.folder / "docs/a.doc").unlink()
+    importer.write("docs/b.doc", "fail")
+    assert "may be its new name" in convert(code=2) and converted(importer, "text") == before
+    importer.write("docs/b.doc", GUIDE)
+    assert "2 removed" in convert()
+
+
 def test_html_in_the_output_directory(importer, convert):
     importer.write("docs/a.doc", "<h1>Care</h1><p>Descale it.")
     convert(arguments="{input} {output}")

@@ -12,6 +12,7 @@ use super::earlier_files::RECOGNIZED_BY;
 use super::exports::{self, Exports};
 use super::files::Listing;
 use super::flags::DEFAULT_PASSAGE_CHARS;
+use super::format::{self, Format};
 use super::input::{Notes, Place};
 use super::missing::Missing;
 use super::reader::Reader;
@@ -447,6 +448,10 @@ impl<'a> Upload<'a> {
         let mut is_known: HashMap<String, bool> = files
             .map(|(at, file)| (file.source.key_text(), self.filled.contains(&at) && !self.incomplete.contains(&at)))
             .collect();
+        let unconverted: HashSet<String> = (self.incomplete.iter().map(|at| &self.listing.files[*at]))
+            .filter(|file| file.format == Format::Converted)
+            .map(|file| format::ending(&file.source.path).1)
+            .collect();
         let mut gone = Vec::new();
         for (id, stamp) in self.earlier.extract(|_| true) {
             match (self.earlier.guess_for(&stamp), self.missing.lost.get(&stamp.file)) {
@@ -458,6 +463,13 @@ impl<'a> Upload<'a> {
                 (_, Some(directory)) if !self.flags.prune => {
                     self.report
                         .hold(directory, "a directory that has lost all its files may be a disk that is not mounted");
+                    continue;
+                }
+                _ if !self.flags.prune
+                    && self.missing.deleted.contains(&stamp.file)
+                    && unconverted.contains(&format::ending(Path::new(&stamp.file)).1) =>
+                {
+                    self.report.hold(Path::new(&stamp.file), "a file that could not be converted may be its new name");
                     continue;
                 }
                 _ => {}
