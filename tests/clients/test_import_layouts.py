@@ -110,6 +110,11 @@ def test_a_soft_hyphen_after_a_hyphen_does_not_double_it(importer):
     assert importer.texts() == ["The wild-type plant."]
 
 
+def test_a_word_does_not_continue_in_distant_text_of_another_size(importer):
+    importer.run(importer.write("a.pdf", pdf(text_at(50, 200, "The area of all store-", size=8) + text_at(50, 240, "fuel is burned."))))
+    assert importer.texts() == ["The area of all store-\n\nfuel is burned."]
+
+
 def test_amounts_keep_their_signs_and_lose_their_leaders(importer):
     rows = [["", "2031", "", "2030"], ["Sales" + " ." * 20, "$", "8,120", "$", "7,040"], ["Result", "", "310", "", "95"]]
     page = table(rows[:1], xs=(50, 240, 0, 340)) + table(rows[1:], top=214, xs=(50, 200, 240, 300, 340))

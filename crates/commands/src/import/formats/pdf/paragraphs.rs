@@ -63,7 +63,9 @@ pub(super) fn of_page(
             paragraphs.push(next);
             continue;
         };
-        let (is_hyphenated, is_continued) = (is_hyphenated(&open.text, &next.text), open.is_continued_by(&next));
+        // A caption in two columns may end in a hyphen above the main text.
+        let is_hyphenated = is_hyphenated(&open.text, &next.text) && (is_near || open.has_size_of(&next));
+        let is_continued = open.is_continued_by(&next);
         let is_heading = (open.size > 1.05 * next.size && is_bookmarked(&open.text))
             || (next.size > 1.05 * open.size && is_bookmarked(&next.text))
             || (open.look != next.look && !is_hyphenated && !is_continued);
