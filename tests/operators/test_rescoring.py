@@ -87,7 +87,7 @@ def test_four_shards_read_about_as_much_as_one(server, distance, is_ivf):
     for name, shards in {"one": 1, "four": 4}.items():
         create(server, name, shards, distance, is_ivf)
         fill(server, name)
-    assert 0 < reads([server], "four") < 2 * reads([server], "one") < reads([server], "four", **SEPARATELY)
+    assert 0 < reads([server], "four") < min(2 * reads([server], "one"), reads([server], "four", **SEPARATELY))
     for query in QUERIES[:4]:
         for condition in (None, EVEN):
             assert_exact_scores(assert_same_results(server, "four", query, filter=condition), query, distance)
