@@ -1,7 +1,9 @@
 """Searches whose vectors are on disk read few of them, and give the same results as if each shard had rescored by itself."""
 
 import concurrent.futures
+import contextlib
 import re
+import threading
 
 import jwt
 import numpy as np
@@ -10,8 +12,8 @@ from deployment import eventually, start
 from rest_calls import call
 
 COUNT, DIM = 4_800, 32
-#: Vectors that have not been flushed never count as cached, so these tests do not depend on the page cache.
-UNCACHED = {"STORAGE__VECTOR_CACHE_MB": 0}
+#: Shards share their rescoring only while their vectors do not count as cached, which is sure only until those are flushed.
+UNCACHED = {"STORAGE__VECTOR_CACHE_MB": 0, "STORAGE__CHECKPOINT_INTERVAL_S": 3_600}
 #: With any quantization parameter, each shard rescores its own candidates.
 SEPARATELY = {"params": {"quantization": {"oversampling": 1.001}}}
 VECTORS, QUERIES = (np.random.default_rng(count).integers(-50, 50, (count, DIM)) for count in (COUNT, 10))
@@ -76,10 +78,37 @@ def assert_same_results(node, name, query, **options):
     return hits
 
 
+@contextlib.contextmanager
+def never_idle(node, replicas=1):
+    """Keeps writing to another collection, because a node flushes its vectors after a few seconds without writes."""
+    call(node, "PUT", "/collections/busy", {"vectors": {"size": 2, "distance": "Dot"}, "hnsw_config": {"m": 0}, "replication_factor": replicas})
+
+    def keep_writing():
+        while not is_done.wait(0.3):
+            node.write("busy", [0])
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        is_done = threading.Event()
+        writing = pool.submit(keep_writing)
+        try:
+            yield
+        finally:
+            is_done.set()
+            writing.result()
+
+
 @pytest.fixture
 def server(site):
     start(node := site.node(UNCACHED))
-    return node
+    with never_idle(node):
+        yield node
+
+
+@pytest.fixture
+def nodes(site):
+    nodes = site.cluster(UNCACHED)
+    with never_idle(nodes[0], replicas=3):
+        yield nodes
 
 
 @pytest.mark.parametrize(("distance", "is_ivf"), [("Cosine", False), ("Dot", False), ("Euclid", True)])
@@ -87,14 +116,14 @@ def test_four_shards_read_about_as_much_as_one(server, distance, is_ivf):
     for name, shards in {"one": 1, "four": 4}.items():
         create(server, name, shards, distance, is_ivf)
         fill(server, name)
-    assert 0 < reads([server], "four") < min(2 * reads([server], "one"), reads([server], "four", **SEPARATELY))
+    assert 0 < reads([server], "four") < min(2 * reads([server], "one"), reads([server], "four", **SEPARATELY) / 2)
     for query in QUERIES[:4]:
         for condition in (None, EVEN):
             assert_exact_scores(assert_same_results(server, "four", query, filter=condition), query, distance)
 
 
-def test_remote_shards_with_batches_and_prefetches(site):
-    node, *_ = nodes = site.cluster(UNCACHED)
+def test_remote_shards_with_batches_and_prefetches(nodes):
+    node = nodes[0]
     create(node, "c", 4)
     fill(node, "c")
     for options in ({}, {"with_payload": True}):
