@@ -171,23 +171,30 @@ pub(crate) fn decode_dense(bytes: &[u8]) -> Option<Vec<f32>> {
 }
 
 /// Returns the length of a stored dense vector or multivector with so many values.
-pub(crate) fn dense_bytes(len: usize, bytes_per_value: usize, is_multi: bool) -> usize {
-    2 + usize::from(is_multi) * size_of::<u32>() + len * bytes_per_value
+pub(crate) const fn dense_bytes(len: usize, bytes_per_value: usize, is_multi: bool) -> usize {
+    2 + is_multi as usize * size_of::<u32>() + len * bytes_per_value
 }
 
-/// Decodes the dense vector or the multivector with which `bytes` begin into `out`, which has as many values.
-pub(crate) fn decode_dense_prefix(bytes: &[u8], out: &mut [f32]) -> Option<()> {
+/// Returns the `len` values of the dense vector or the multivector with which `bytes` begin. They are copied to `spare` unless they are
+/// stored as `f32` and aligned.
+pub(crate) fn decode_dense_prefix<'a>(bytes: &'a [u8], len: usize, spare: &'a mut Vec<f32>) -> Option<&'a [f32]> {
     match split_numbers(bytes)? {
         (NUMBERS_F32, rest) => {
-            let numbers = rest.as_chunks().0.get(..out.len())?;
-            out.iter_mut().zip(numbers).for_each(|(out, number)| *out = f32::from_le_bytes(*number));
+            let numbers: &[[u8; 4]] = rest.as_chunks().0.get(..len)?;
+            if cfg!(target_endian = "little")
+                && let Ok(values) = bytemuck::try_cast_slice(numbers.as_flattened())
+            {
+                return Some(values);
+            }
+            spare.clear();
+            spare.extend(numbers.iter().map(|number| f32::from_le_bytes(*number)));
         }
         (number_type, rest) => {
-            let len = out.len() * if number_type == NUMBERS_F16 { 2 } else { 1 };
-            out.copy_from_slice(&decode_values(number_type, rest.get(..len)?).ok()?);
+            let len = len * if number_type == NUMBERS_F16 { 2 } else { 1 };
+            *spare = decode_values(number_type, rest.get(..len)?).ok()?;
         }
     }
-    Some(())
+    Some(spare)
 }
 
 fn decode_values(number_type: u8, bytes: &[u8]) -> Result<Vec<f32>, DecodeError> {

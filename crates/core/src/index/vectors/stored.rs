@@ -99,7 +99,8 @@ impl DenseRows {
 
     /// Takes the vector of a slot, if that is waiting for it.
     pub(in crate::index) fn supply(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) {
-        let Some(cache) = self.cache.as_deref().filter(|cache| cache.waiting().contains(slot)) else { return };
+        let is_waiting = |cache: &&VectorCache| cache.waiting().count() > 0 && cache.waiting().contains(slot);
+        let Some(cache) = self.cache.as_deref().filter(is_waiting) else { return };
         let sum = checksum(vector);
         // The point may have got another vector and this slot since the caller has read it.
         if ![0, sum].contains(&self.checksum(slot)) {

@@ -11,8 +11,6 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::RwLock;
-
 use super::direct::DirectFile;
 use super::mapping::Mapping;
 use super::records::{self, Record};
@@ -99,22 +97,19 @@ pub(super) struct VectorFile {
     misses: AtomicU64,
     /// Whether it has been read since the last call of [`VectorFile::follow_page_cache`].
     is_read: AtomicBool,
-    mapping: RwLock<Option<Arc<Mapping>>>,
 }
 
 impl VectorFile {
     pub(super) fn new(Listed { path, bytes, .. }: Listed, stays_open: bool) -> VectorFile {
-        let (cached, direct, misses, is_read, mapping) = Default::default();
-        VectorFile { path, bytes, stays_open, cached, direct, misses, is_read, mapping }
+        let (cached, direct, misses, is_read) = Default::default();
+        VectorFile { path, bytes, stays_open, cached, direct, misses, is_read }
     }
 
-    /// Notes a read, and returns the mapping that should serve it, if there is one.
-    pub(super) fn begin_read(&self) -> Option<Arc<Mapping>> {
+    pub(super) fn note_read(&self) {
         // The flag is read first, so that searches do not contend for its cache line.
         if !self.is_read.load(Ordering::Relaxed) {
             self.is_read.store(true, Ordering::Relaxed);
         }
-        self.mapping.read().clone()
     }
 
     /// Opens the file for reads through the page cache, without read-ahead. This fails if RocksDB has just deleted it.
@@ -140,34 +135,25 @@ impl VectorFile {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Loads the file into the page cache if its misses have cost as many I/O operations as that takes.
-    pub(super) fn load_if_missed(&self) {
-        if self.misses.load(Ordering::Relaxed) > self.bytes / BYTES_PER_OPERATION {
+    /// Loads the file into the page cache if its misses have cost as many I/O operations as that takes, and returns whether it did.
+    pub(super) fn load_if_missed(&self) -> bool {
+        let is_due = self.misses.load(Ordering::Relaxed) > self.bytes / BYTES_PER_OPERATION;
+        if is_due {
             let input = File::open(&self.path).map(|file| BufReader::with_capacity(BYTES_PER_OPERATION as usize, file));
             // Errors are reported by those who read the vectors.
             let _ = input.and_then(|mut input| io::copy(&mut input, &mut io::sink()));
             self.misses.store(0, Ordering::Relaxed);
-            self.follow_page_cache();
         }
+        is_due
     }
 
     /// If the file is in use, this maps or unmaps it, depending on whether it is in the page cache.
-    pub(super) fn follow_page_cache(&self) {
+    pub(super) fn follow_page_cache(&self, mapping: &mut Option<Arc<Mapping>>) {
         if self.is_read.swap(false, Ordering::Relaxed) {
-            let current = self.mapping.read().clone();
-            self.set_mapping(match current {
+            *mapping = match mapping.take() {
                 Some(mapping) => mapping.is_cached().then_some(mapping),
                 None => File::open(&self.path).ok().and_then(|file| Mapping::of_cached(&file)).map(Arc::new),
-            });
+            };
         }
-    }
-
-    pub(super) fn set_mapping(&self, mapping: Option<Arc<Mapping>>) {
-        // Unmapping takes a while, so the previous one outlives the lock.
-        let _previous = std::mem::replace(&mut *self.mapping.write(), mapping);
-    }
-
-    pub(super) fn is_mapped(&self) -> bool {
-        self.mapping.read().is_some()
     }
 }

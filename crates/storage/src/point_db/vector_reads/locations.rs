@@ -12,6 +12,7 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 use rocksdb::properties;
 
 use super::file::{Listed, VectorFile};
+use super::mapping::Mapping;
 use super::reads::{BATCH_MAX, Read, Reads};
 use crate::StorageError;
 use crate::point_db::VECTORS;
@@ -27,6 +28,8 @@ const DESCRIPTORS_ONE_IN: u64 = 4;
 const UNMAPPED_CHECKS_MAX: usize = 8;
 
 type Part = HashMap<u32, Location, foldhash::fast::RandomState>;
+/// The files that have vectors, by their numbers, each with its mapping if it has one.
+type Files = BTreeMap<u32, (Arc<VectorFile>, Option<Arc<Mapping>>)>;
 
 #[derive(Clone, Copy)]
 struct Location {
@@ -40,8 +43,8 @@ pub(in crate::point_db) struct Locations {
     /// The locations by the tags of their vectors. A writer holds the lock for one part at a time. With a lock for each part, the cache
     /// misses of a batch of lookups could not overlap.
     parts: RwLock<[Part; PART_COUNT]>,
-    /// The files that have vectors, by their numbers.
-    files: RwLock<BTreeMap<u32, Arc<VectorFile>>>,
+    /// Only an update changes this. A batch of reads shares the whole map, which costs less than sharing each file.
+    files: RwLock<Arc<Files>>,
     known: Mutex<Known>,
     reads: Reads,
 }
@@ -87,14 +90,15 @@ impl Locations {
             *location = parts[*tag as usize % PART_COUNT].get(tag).copied();
         }
         drop(parts);
-        let files = self.files.read();
+        let files = self.files();
         let read = |(nth, (&tag, location)): (usize, (&u32, Option<Location>))| {
-            let (file, offset) = (Arc::clone(files.get(&location?.file)?), u64::from(location?.offset));
-            Some(Read { nth, tag, len: len(nth).min(file.bytes.checked_sub(offset)? as usize), file, offset })
+            let ((file, mapping), offset) = (files.get(&location?.file)?, u64::from(location?.offset));
+            let len = len(nth).min(file.bytes.checked_sub(offset)? as usize);
+            file.note_read();
+            Some(Read { nth, tag, file, mapping: mapping.as_deref(), offset, len })
         };
         let mut reads = Vec::with_capacity(tags.len());
         reads.extend(tags.iter().zip(locations).enumerate().filter_map(read));
-        drop(files);
         self.reads.run(reads, take);
     }
 
@@ -124,28 +128,49 @@ impl Locations {
         }
         let file_bytes = self.file_bytes();
         self.reads.set_memory(page_cache_bytes, file_bytes);
-        let files: Vec<Arc<VectorFile>> = self.files.read().values().cloned().collect();
-        let (mapped, unmapped): (Vec<_>, Vec<_>) = files.into_iter().partition(|file| file.is_mapped());
+        let mut files = Files::clone(&self.files());
         if file_bytes > page_cache_bytes {
-            mapped.iter().for_each(|file| file.set_mapping(None));
-            return Ok(());
+            files.values_mut().for_each(|(_, mapping)| *mapping = None);
+        } else {
+            known.turn += 1;
+            self.follow_page_cache(&mut files, known.turn, is_stopped);
         }
-        unmapped.iter().take_while(|_| !is_stopped()).for_each(|file| file.load_if_missed());
-        known.turn += 1;
-        for (files, count) in [(&mapped, 1), (&unmapped, UNMAPPED_CHECKS_MAX)] {
-            let due = files.iter().cycle().skip(known.turn * count % files.len().max(1));
-            due.take(count.min(files.len())).for_each(|file| file.follow_page_cache());
-        }
-        // If the kernel has evicted one file, it has probably evicted others, and their page faults would block async workers.
-        if mapped.iter().any(|file| !file.is_mapped()) {
-            self.reads.end_streak();
-            mapped.iter().for_each(|file| file.follow_page_cache());
-        }
+        self.set_files(files);
         Ok(())
     }
 
+    /// Loads the files that reads keep missing, and maps or unmaps those whose turn it is.
+    fn follow_page_cache(&self, files: &mut Files, turn: usize, is_stopped: &dyn Fn() -> bool) {
+        let (mut mapped, mut unmapped): (Vec<_>, Vec<_>) =
+            files.values_mut().partition(|(_, mapping)| mapping.is_some());
+        for (file, mapping) in unmapped.iter_mut().take_while(|_| !is_stopped()) {
+            if file.load_if_missed() {
+                file.follow_page_cache(mapping);
+            }
+        }
+        for (files, count) in [(&mut mapped, 1), (&mut unmapped, UNMAPPED_CHECKS_MAX)] {
+            let first = turn * count % files.len().max(1);
+            files.rotate_left(first);
+            files.iter_mut().take(count).for_each(|(file, mapping)| file.follow_page_cache(mapping));
+        }
+        // If the kernel has evicted one file, it has probably evicted others, and their page faults would block async workers.
+        if mapped.iter().any(|(_, mapping)| mapping.is_none()) {
+            self.reads.end_streak();
+            mapped.iter_mut().for_each(|(file, mapping)| file.follow_page_cache(mapping));
+        }
+    }
+
+    fn files(&self) -> Arc<Files> {
+        Arc::clone(&self.files.read())
+    }
+
+    fn set_files(&self, files: Files) {
+        // Unmapping takes a while, so the previous files outlive the lock.
+        let _previous = std::mem::replace(&mut *self.files.write(), Arc::new(files));
+    }
+
     fn file_bytes(&self) -> u64 {
-        self.files.read().values().map(|file| file.bytes).sum()
+        self.files().values().map(|(file, _)| file.bytes).sum()
     }
 
     fn add(&self, listed: Listed, directory: &Path) {
@@ -154,7 +179,7 @@ impl Locations {
             return;
         }
         let stays_open = (self.files.read().len() as u64) < descriptor_limit() / DESCRIPTORS_ONE_IN / 2;
-        self.files.write().insert(number, Arc::new(VectorFile::new(listed, stays_open)));
+        Arc::make_mut(&mut self.files.write()).insert(number, (Arc::new(VectorFile::new(listed, stays_open)), None));
         let part_of = |[tag, _]: &[u32; 2]| *tag as usize % PART_COUNT;
         records.sort_unstable_by_key(part_of);
         for records in records.chunk_by(|one, other| part_of(one) == part_of(other)) {
@@ -171,8 +196,8 @@ impl Locations {
     }
 
     fn remove_all_but(&self, in_use: &BTreeSet<u32>, directory: &Path) {
-        let removed: BTreeMap<u32, _> =
-            self.files.write().extract_if(.., |number, _| !in_use.contains(number)).collect();
+        let removed: Files =
+            Arc::make_mut(&mut self.files.write()).extract_if(.., |number, _| !in_use.contains(number)).collect();
         for number in (0..PART_COUNT).filter(|_| !removed.is_empty()) {
             self.change_part(number, |part| {
                 part.retain(|_, location| !removed.contains_key(&location.file));

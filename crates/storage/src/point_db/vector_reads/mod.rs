@@ -83,23 +83,22 @@ impl ShardStore {
         take: &mut dyn FnMut(usize, &[f32], u32),
     ) -> Result<(), StorageError> {
         let key = |nth: usize| keys::vector(self.prefix, &wanted[nth].0, name);
-        let tags: Vec<u32> = wanted.iter().enumerate().map(|(nth, (_, checksum))| tag(&key(nth), *checksum)).collect();
-        let (mut is_missing, mut vector) = ([true; BATCH_MAX], VECTOR.take());
+        let (mut tags, mut is_missing, mut spare) = ([0; BATCH_MAX], [true; BATCH_MAX], VECTOR.take());
+        wanted.iter().enumerate().for_each(|(nth, (_, checksum))| tags[nth] = tag(&key(nth), *checksum));
         self.store.locations.read(
-            &tags,
+            &tags[..wanted.len()],
             |nth| values::dense_bytes(len(nth), bytes_per_value, is_multi),
             &mut |nth, bytes| {
-                let len = len(nth);
-                vector.resize(vector.len().max(len), 0.0);
-                let vector = &mut vector[..len];
-                if values::decode_dense_prefix(bytes, vector).is_some() && checksum(vector) == wanted[nth].1 {
+                if let Some(vector) = values::decode_dense_prefix(bytes, len(nth), &mut spare)
+                    && checksum(vector) == wanted[nth].1
+                {
                     is_missing[nth] = false;
                     take(nth, vector, wanted[nth].1);
                 }
             },
         );
-        if size_of_val(vector.as_slice()) <= KEPT_BYTES_MAX {
-            VECTOR.set(vector);
+        if spare.capacity() * size_of::<f32>() <= KEPT_BYTES_MAX {
+            VECTOR.set(spare);
         }
         let missing: Vec<usize> = (0..wanted.len()).filter(|nth| is_missing[*nth]).collect();
         if missing.is_empty() {

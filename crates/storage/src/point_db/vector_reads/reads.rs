@@ -9,13 +9,15 @@ use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use metrics::counter;
 
 use super::direct::{self, DirectRead};
 use super::file::VectorFile;
+use super::mapping::Mapping;
+use crate::values;
 
 /// The most reads in a batch.
 pub(super) const BATCH_MAX: usize = 64;
@@ -54,11 +56,12 @@ impl Source {
     }
 }
 
-pub(super) struct Read {
+pub(super) struct Read<'a> {
     /// The position of the vector in the caller's list.
     pub(super) nth: usize,
     pub(super) tag: u32,
-    pub(super) file: Arc<VectorFile>,
+    pub(super) file: &'a VectorFile,
+    pub(super) mapping: Option<&'a Mapping>,
     pub(super) offset: u64,
     pub(super) len: usize,
 }
@@ -87,14 +90,15 @@ impl Reads {
     }
 
     /// Passes the bytes of each read to `take`. Those that fail are left out.
-    pub(super) fn run(&self, mut reads: Vec<Read>, take: &mut dyn FnMut(usize, &[u8])) {
+    pub(super) fn run(&self, mut reads: Vec<Read<'_>>, take: &mut dyn FnMut(usize, &[u8])) {
         if reads.is_empty() {
             return;
         }
         let mut buffer = BUFFER.take();
-        let (mut cached_count, mut disk_count) = (read_mapped(&mut reads, &mut buffer, take), 0);
+        let (mut cached_count, mut disk_count) = (read_mapped(&reads, &mut buffer, take), 0);
+        reads.retain(|read| read.mapping.is_none());
         if self.prefers_direct.load(Ordering::Relaxed) {
-            let direct = |read: &Read| {
+            let direct = |read: &Read<'_>| {
                 let file = (read.len <= KEPT_BYTES_MAX && !self.is_recent(read.tag)).then(|| read.file.direct())??;
                 Some(DirectRead { nth: read.nth, file, offset: read.offset, len: read.len })
             };
@@ -107,11 +111,11 @@ impl Reads {
         }
         let mut started = Vec::new();
         for (read, file) in reads.iter().filter_map(|read| Some((read, read.file.cached()?))) {
-            buffer.resize(read.len, 0);
-            match read_without_waiting(&file, &mut buffer, read.offset) {
+            let bytes = aligned(&mut buffer, read.len);
+            match read_without_waiting(&file, bytes, read.offset) {
                 Ok(true) => {
                     cached_count += 1;
-                    take(read.nth, &buffer);
+                    take(read.nth, bytes);
                     continue;
                 }
                 Ok(false) => {
@@ -128,9 +132,9 @@ impl Reads {
             started.push((read, file));
         }
         for (read, file) in started {
-            buffer.resize(read.len, 0);
-            if file.read_exact_at(&mut buffer, read.offset).is_ok() {
-                take(read.nth, &buffer);
+            let bytes = aligned(&mut buffer, read.len);
+            if file.read_exact_at(bytes, read.offset).is_ok() {
+                take(read.nth, bytes);
             }
         }
         if buffer.capacity() <= KEPT_BYTES_MAX {
@@ -152,29 +156,34 @@ impl Reads {
     }
 }
 
-/// Runs and removes the reads of mapped files, and returns their number.
-fn read_mapped(reads: &mut Vec<Read>, buffer: &mut Vec<u8>, take: &mut dyn FnMut(usize, &[u8])) -> usize {
-    let mut mapped = Vec::with_capacity(reads.len());
-    reads.retain(|read| {
-        let Some(mapping) = read.file.begin_read() else { return true };
-        mapped.push((read.nth, mapping, read.offset as usize, read.len));
-        false
-    });
+/// Runs the reads of mapped files, and returns their number.
+fn read_mapped(reads: &[Read<'_>], buffer: &mut Vec<u8>, take: &mut dyn FnMut(usize, &[u8])) -> usize {
+    let mapped = reads.iter().filter_map(|read| Some((read.nth, read.mapping?, read.offset as usize, read.len)));
     // The CPU looks up the pages of all vectors at once, and then fetches each vector while the previous one is compared.
-    for (_, mapping, offset, len) in &mapped {
-        [*offset, offset + len].into_iter().for_each(|at| mapping.prefetch(at, 1));
+    for (_, mapping, offset, len) in mapped.clone() {
+        [offset, offset + len].into_iter().for_each(|at| mapping.prefetch(at, 1));
     }
-    for (at, (nth, mapping, offset, len)) in mapped.iter().enumerate() {
-        buffer.resize(*len, 0);
-        if mapping.read(*offset, buffer) {
-            mapped
-                .get(at + 1)
-                .iter()
-                .for_each(|(_, mapping, offset, len)| mapping.prefetch(*offset, PREFETCHED_BYTES_MAX.min(*len)));
-            take(*nth, buffer);
+    let mut later = mapped.clone().skip(1);
+    for (nth, mapping, offset, len) in mapped.clone() {
+        let bytes = aligned(buffer, len);
+        let is_read = mapping.read(offset, bytes);
+        if let Some((_, mapping, offset, len)) = later.next() {
+            mapping.prefetch(offset, PREFETCHED_BYTES_MAX.min(len));
+        }
+        if is_read {
+            take(nth, bytes);
         }
     }
-    mapped.len()
+    mapped.count()
+}
+
+/// Returns `len` bytes of the buffer in which the values of a dense vector begin on a cache line, so that they can be compared in place.
+fn aligned(buffer: &mut Vec<u8>, len: usize) -> &mut [u8] {
+    const LINE_BYTES: usize = 64;
+    const HEADER_BYTES: usize = values::dense_bytes(0, 0, false);
+    buffer.resize(buffer.len().max(len + LINE_BYTES), 0);
+    let start = buffer.as_ptr().wrapping_add(HEADER_BYTES).align_offset(LINE_BYTES);
+    &mut buffer[start..start + len]
 }
 
 /// Fills the buffer from the page cache. It returns false if that lacks some of the bytes.
