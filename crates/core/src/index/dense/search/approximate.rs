@@ -8,8 +8,8 @@ use crate::index::dense::ivf::Probe;
 use crate::index::dense::plan::{Plan, Planner};
 use crate::index::dense::vector_index::Structure;
 use crate::index::quantization::{CodeBuffer, CodesMislead, Errors, length};
-use crate::index::search::{Candidate, Cost, Pool, Reason, Ring, Scratch, Stopped, Strategy};
-use crate::index::vectors::{DenseRows, Rows, SHORTER_BY};
+use crate::index::search::{Candidate, Cost, Reason, Ring, Scratch, Stopped, Strategy};
+use crate::index::vectors::{Rows, SHORTER_BY};
 
 impl<R: Rows> Search<'_, R> {
     /// Ranks the hits from `ring` on. If the graph or the IVF index finds too few, or becomes too costly, a scan takes over.
@@ -47,21 +47,6 @@ impl<R: Rows> Search<'_, R> {
     fn may_miss_short_vectors(&self, hit: Candidate) -> bool {
         let Some(norms) = self.index.norms().filter(|_| hit.distance() > 0.0 && !self.is_scanned) else { return false };
         length(R::numbers(&self.index.rows.vector(self.pin, hit.slot()))) > norms.shortest() * SHORTER_BY
-    }
-
-    /// Returns the candidates that the caller has no use for, in ascending order, if it can tell. `needed` of them will certainly be
-    /// taken from the pool. The others are tested only if reading a vector waits for a disk, because most of them are never taken.
-    fn unwanted(&self, pool: &Pool, needed: usize) -> Option<Vec<Slot>> {
-        /// About this many more are taken, because of the errors of their estimates.
-        const SPARE: usize = 16;
-        let Rescoring::Only(keep) = self.rescoring else { return None };
-        let reads_disk = self.index.rows.dense().is_some_and(DenseRows::reads_disk);
-        let count = if reads_disk { usize::MAX } else { needed.saturating_add(SPARE) };
-        let mut tested: Vec<Slot> = pool.within_reach().take(count).map(Candidate::slot).collect();
-        tested.sort_unstable();
-        let wanted = keep(tested.clone());
-        tested.retain(|slot| wanted.binary_search(slot).is_err());
-        Some(tested)
     }
 
     #[inline]
@@ -286,7 +271,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             None => 0,
         };
         let is_costly = search.index.rows.has_files();
-        let unwanted = search.unwanted(pool, count_min.saturating_sub(rescored.count));
+        let mut unwanted = search.rescoring.unwanted();
         while let Some(next) = pool.first() {
             // Candidates that the caller does not want are not compared, so they show nothing about the errors.
             let may_end = rescored.count >= count_min && (unwanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
@@ -305,7 +290,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 if ranking.has(candidate.slot()) {
                     continue;
                 }
-                if unwanted.as_ref().is_none_or(|unwanted| unwanted.binary_search(&candidate.slot()).is_err()) {
+                if unwanted.as_mut().is_none_or(|unwanted| !unwanted.contains(candidate, pool)) {
                     estimates[fresh.len()] = candidate.distance();
                     fresh.push(candidate.slot());
                     // The caller looks up the IDs of the hits next.
@@ -341,6 +326,18 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             return Ok(());
         }
         // All were rescored, so slots that were not kept may be as near. If few were kept per result, that is expected.
-        rescored.errors.check(if rescored.count >= PER_HIT * ring.end() { 0.5 } else { 2.0 })
+        let share = if rescored.count >= PER_HIT * ring.end() { 0.5 } else { 2.0 };
+        if let Some(unwanted) = unwanted.filter(|_| rescored.errors.check(share).is_err()) {
+            // The few errors of the wanted candidates may be large by chance, and giving up the codes costs thousands of reads.
+            let sample = unwanted.sample(PER_HIT * ERRORS_MIN);
+            fresh.clear();
+            fresh.extend(sample.clone().map(Candidate::slot));
+            search.index.score(search.pin, search.query, fresh, distances);
+            let pairs = sample.zip(&*distances).filter(|(_, distance)| **distance != f32::NEG_INFINITY);
+            pairs.for_each(|(candidate, distance)| rescored.errors.add(candidate.distance(), *distance));
+            cost.distances += fresh.len() as u64;
+            cost.rescored += fresh.len() as u64;
+        }
+        rescored.errors.check(share)
     }
 }

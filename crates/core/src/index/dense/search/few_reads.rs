@@ -10,7 +10,7 @@ use crate::distance::CodeBits;
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::quantization::length;
 use crate::index::search::{
-    Candidate, QuantizationParams, Scratch, SearchParams, SlotEstimate, SlotHits, Stop, Stopped,
+    Candidate, Pool, QuantizationParams, Scratch, SearchParams, SlotEstimate, SlotHits, Stop, Stopped,
 };
 
 /// Returns those of some slots that the caller wants, in ascending order.
@@ -24,6 +24,44 @@ pub(super) enum Rescoring<'a> {
     Only(Keep<'a>),
     /// None. They are listed in [`Scratch::deferred`].
     Deferred,
+}
+
+impl<'a> Rescoring<'a> {
+    pub(super) fn unwanted(self) -> Option<Unwanted<'a>> {
+        let Rescoring::Only(keep) = self else { return None };
+        Some(Unwanted { keep, last_tested: None, slots: Vec::new(), skipped: Vec::new() })
+    }
+}
+
+/// Tells which candidates the caller has no use for. It tests them in batches as they leave the pool, because many never do.
+pub(super) struct Unwanted<'a> {
+    keep: Keep<'a>,
+    last_tested: Option<Candidate>,
+    /// The unwanted slots of the last batch, in ascending order.
+    slots: Vec<Slot>,
+    skipped: Vec<Candidate>,
+}
+
+impl Unwanted<'_> {
+    /// The candidate must be the one that was last taken from the pool.
+    pub(super) fn contains(&mut self, candidate: Candidate, pool: &Pool) -> bool {
+        const BATCH: usize = 48;
+        if self.last_tested < Some(candidate) {
+            let batch = std::iter::once(candidate).chain(pool.within_reach()).take(BATCH);
+            self.slots = batch.inspect(|tested| self.last_tested = Some(*tested)).map(Candidate::slot).collect();
+            self.slots.sort_unstable();
+            let wanted = (self.keep)(self.slots.clone());
+            self.slots.retain(|slot| wanted.binary_search(slot).is_err());
+        }
+        let is_unwanted = self.slots.binary_search(&candidate.slot()).is_ok();
+        self.skipped.extend(is_unwanted.then_some(candidate));
+        is_unwanted
+    }
+
+    /// Returns up to `count` of the unwanted candidates, evenly spread.
+    pub(super) fn sample(&self, count: usize) -> impl Iterator<Item = Candidate> + Clone {
+        self.skipped.iter().copied().step_by(self.skipped.len().div_ceil(count).max(1))
+    }
 }
 
 impl DenseIndex {
