@@ -3,18 +3,28 @@
 //! Carbonell, Goldstein: "The Use of MMR, Diversity-Based Reranking for Reordering Documents and Producing Summaries"
 //! (SIGIR 1998).
 
+use std::collections::HashSet;
+use std::sync::Arc;
+
 use quiver_core::index::{Stop, Stopped};
 use quiver_model::vector::normalize_rows;
 use quiver_model::{Metric, PayloadSelector, Vector, VectorSelector};
 use quiver_shard::{ReadError, similarity};
 
 use super::result_fields::ResultFields;
-use crate::fan_out::{Fetch, FetchRead, FetchedPoints};
+use crate::explain::Outline;
+use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, PartOf};
 use crate::merge::ScoredHit;
+use crate::{Error, Tenant};
 
-/// Picks diverse hits among the candidates.
-pub(super) struct MmrRead {
-    pub(super) candidates: Vec<ScoredHit>,
+/// Picks diverse hits among those of a search. Both are one read, so that the vectors which the search has compared are still in the
+/// CPU's cache when they are fetched.
+pub(super) struct MmrRead<S> {
+    pub(super) search: Arc<S>,
+    pub(super) picker: Picker,
+}
+
+pub(super) struct Picker {
     pub(super) query: Vector,
     pub(super) using: String,
     pub(super) metric: Metric,
@@ -23,21 +33,48 @@ pub(super) struct MmrRead {
     pub(super) count: usize,
 }
 
-impl FetchRead for MmrRead {
-    const WHAT: &'static str = "diversifying";
+impl<S: FanOutRead<Merged = Vec<ScoredHit>> + Clone> FanOutRead for MmrRead<S> {
+    const WHAT: &'static str = S::WHAT;
+    type PerShard = S::PerShard;
+    type Merged = Vec<ScoredHit>;
     type Output = Vec<ScoredHit>;
     const SHOWS_POINTS: bool = false;
 
-    fn fetch(&self) -> Option<Fetch> {
-        let with_vectors = VectorSelector::Names(vec![self.using.clone()]);
-        ResultFields { with_payload: PayloadSelector::None, with_vectors }.fetch(&self.candidates, None)
+    fn outline(&self) -> Outline {
+        self.search.outline()
     }
 
-    fn finish(&self, mut found: FetchedPoints, stop: &Stop) -> Result<Vec<ScoredHit>, ReadError> {
+    fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {
+        Ok(MmrRead { search: Arc::new(Arc::unwrap_or_clone(self.search).of_tenant(tenant)?), ..self })
+    }
+
+    fn per_shard(read: &Arc<Self>, count: usize) -> Vec<Arc<S::PerShard>> {
+        S::per_shard(&read.search, count)
+    }
+
+    fn merge(&self, parts: Vec<PartOf<S>>, context: &MergeContext) -> Result<Merged<Vec<ScoredHit>>, Error> {
+        let (mut merged, mut seen) = (self.search.merge(parts, context)?, HashSet::new());
+        // Of an id under several shard keys the best point is the candidate.
+        merged.value.retain(|hit| seen.insert((hit.id.clone(), hit.origin)));
+        if merged.value.len() >= 2 {
+            let with_vectors = VectorSelector::Names(vec![self.picker.using.clone()]);
+            merged.fetch =
+                ResultFields { with_payload: PayloadSelector::None, with_vectors }.fetch(&merged.value, None);
+        }
+        Ok(merged)
+    }
+
+    fn finish(&self, hits: Vec<ScoredHit>, found: FetchedPoints, stop: &Stop) -> Result<Vec<ScoredHit>, ReadError> {
+        if hits.len() < 2 { Ok(hits) } else { self.picker.pick(hits, found, stop) }
+    }
+}
+
+impl Picker {
+    fn pick(&self, hits: Vec<ScoredHit>, mut found: FetchedPoints, stop: &Stop) -> Result<Vec<ScoredHit>, ReadError> {
         let mut vector_of =
             |hit: &ScoredHit| found.take_at(hit.place, &hit.id)?.vectors.unwrap_or_default().remove(&self.using);
         let mut candidates: Vec<(ScoredHit, Vector)> =
-            self.candidates.iter().filter_map(|hit| Some((hit.clone(), vector_of(hit)?))).collect();
+            hits.into_iter().filter_map(|hit| vector_of(&hit).map(|vector| (hit, vector))).collect();
         if self.is_unscaled {
             for (_, vector) in &mut candidates {
                 stop.poll()?;

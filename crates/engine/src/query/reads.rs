@@ -21,7 +21,7 @@ use crate::several::Origins;
 use crate::{Error, Tenant};
 
 /// Ranks the points of a collection, or some of them, for one level of a query.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct LevelRead {
     pub core: Arc<Core>,
     /// The results of the level's prefetches in this shard, each point once; `None`: it has none.
@@ -387,6 +387,7 @@ impl FanOutRead for LevelRead {
 
 /// Ranks the results of a level's prefetches, each in the shard that found it: under another shard key its id may be that of
 /// another point.
+#[derive(Clone)]
 pub struct AmongRead {
     /// In the order of the shards; they differ in their points only.
     of_shards: Vec<Arc<LevelRead>>,

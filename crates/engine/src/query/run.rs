@@ -1,6 +1,5 @@
 //! Runs a resolved tree of levels from its leaves to the root (docs/protocol.md, "Prefetches").
 
-use std::collections::HashSet;
 use std::future::Future;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::Pin;
@@ -10,7 +9,7 @@ use quiver_model::query::Mmr;
 use quiver_model::{Condition, Filter, ScoredPoint, Vector, VectorParams};
 
 use super::batch::run_parts;
-use super::mmr::MmrRead;
+use super::mmr::{MmrRead, Picker};
 use super::reads::{AmongRead, LevelRead};
 use super::rescoring::RescoringRead;
 use super::resolve::{Level, Resolved};
@@ -129,20 +128,7 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<ScoredHit>, Error> {
         let wanted = mmr.candidates_limit.unwrap_or(page.limit);
-        let mut candidates = if level.prefetches.is_empty() {
-            let read = LevelRead::new(Arc::clone(&level.core), wanted);
-            self.gather_one(route, read, options).await?
-        } else {
-            self.gather_one(route, AmongRead::new(&level.core, lists, route.shards.len(), wanted), options).await?
-        };
-        // Of an id under several shard keys the best point is the candidate.
-        let mut seen = HashSet::new();
-        candidates.retain(|hit| seen.insert((hit.id.clone(), hit.origin)));
-        if candidates.len() < 2 {
-            return Ok(candidates);
-        }
-        let read = MmrRead {
-            candidates,
+        let picker = Picker {
             query: query.clone(),
             using: level.core.using.clone(),
             metric: level.core.metric,
@@ -150,7 +136,13 @@ impl Engine {
             lambda: 1.0 - mmr.diversity,
             count: page.needed(),
         };
-        self.gather_one(route, read, options).await
+        if level.prefetches.is_empty() {
+            let search = Arc::new(LevelRead::new(Arc::clone(&level.core), wanted));
+            self.gather_one(route, MmrRead { search, picker }, options).await
+        } else {
+            let search = Arc::new(AmongRead::new(&level.core, lists, route.shards.len(), wanted));
+            self.gather_one(route, MmrRead { search, picker }, options).await
+        }
     }
 }
 
