@@ -19,6 +19,7 @@ mod x86;
 
 pub(crate) use codes::matrix::{CodeMatrix, Line, MatrixQuery, PANEL, PanelKernel, TILE, panel_kernel, words};
 pub use codes::{Code, CodeBits, CodeDistances, CodeTerms, I32_SUM_DIM_MAX};
+pub(crate) use max_sim::MaxSimQuery;
 pub use max_sim::{max_sim_distance, max_sim_until};
 use quiver_model::Metric;
 pub use quiver_simd::Simd;

@@ -115,6 +115,8 @@ impl<'a> TokenQuery<'a> {
     ) -> Result<(), Stopped> {
         let (width, (all_steps, all_lengths)) = (self.coder.width, codes.row_terms());
         lines.resize(width / 4, Line::default());
+        let tiles: Vec<[&[i8]; TILE]> =
+            self.z.chunks_exact(TILE * width).map(|z| std::array::from_fn(|at| &z[at * width..][..width])).collect();
         for (number, (panel, of_rows)) in self.coder.panels(codes).zip(all_steps.chunks(PANEL)).enumerate() {
             stop.poll()?;
             prefetch(panel.as_ptr_range().end, panel.len() / size_of::<Line>());
@@ -122,12 +124,9 @@ impl<'a> TokenQuery<'a> {
             let steps = padded(of_rows, 0.0);
             let lengths = if has_lengths { &all_lengths[number * PANEL..] } else { &[0.0; PANEL][..] };
             let lengths = padded(&lengths[..of_rows.len()], f32::INFINITY);
-            for (tile, (z, terms)) in
-                self.z.chunks_exact(TILE * width).zip(self.terms.as_chunks::<TILE>().0).enumerate()
-            {
-                let z = std::array::from_fn(|at| &z[at * width..][..width]);
+            for (tile, (z, terms)) in tiles.iter().zip(self.terms.as_chunks::<TILE>().0).enumerate() {
                 // SAFETY: each row has four bytes per line, the width is that of a panel, and the kernel was chosen for this CPU.
-                let sums = unsafe { (self.coder.kernel)(&z, lines) };
+                let sums = unsafe { (self.coder.kernel)(z, lines) };
                 for (at, (sums, [step, zero])) in sums.iter().zip(terms).enumerate() {
                     let mut gains = [0.0; PANEL];
                     for lane in 0..PANEL {
@@ -266,15 +265,19 @@ impl Loop for BestRows<'_> {
     #[inline(always)]
     fn run(self) -> Self::Output {
         let BestRows { query, codes, has_lengths, count, best, lines, stop } = self;
+        let mut bounds = vec![f32::NEG_INFINITY; query.terms.len()];
         query.each_gain(
             (codes, has_lengths),
             lines,
             stop,
             #[inline(always)]
             |panel, row, gains| {
-                let best = &mut best[row * count..][..count];
-                if gains.iter().fold(false, |is_any, gain| is_any | (*gain > best[count - 1].0)) {
-                    insert_better(best, panel, &gains);
+                let bound = &mut bounds[row];
+                if gains.iter().fold(false, |is_any, gain| is_any | (*gain > *bound)) {
+                    let best = &mut best[row * count..][..count];
+                    // With a copy, the gains are stored only in this rare case.
+                    insert_better(best, panel, &{ gains });
+                    *bound = best[count - 1].0;
                 }
             },
         )

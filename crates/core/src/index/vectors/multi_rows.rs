@@ -19,7 +19,7 @@ use super::dense_rows::checksum;
 use super::memory::IndexMemory;
 use super::params::IndexParams;
 use super::rows::{FileKind, QueryBuffer, Rows};
-use crate::distance::{Distances, max_sim_until};
+use crate::distance::{Distances, MaxSimQuery, max_sim_until};
 use crate::index::quantization::{CodeBuffer, TokenCoder, TokenCodes};
 
 /// Multivectors are read in parallel until they have this many values together.
@@ -177,18 +177,18 @@ impl MultiRows {
     pub(in crate::index) fn distances(
         &self,
         (pin, stop): (&Pin<'_>, &Stop),
-        query: &[f32],
+        query: &MaxSimQuery<'_>,
         slots: &[Slot],
         out: &mut [f32],
     ) -> Result<(), Stopped> {
         out.fill(f32::NEG_INFINITY);
         self.read_each((pin, stop), slots, &mut |nth, stored| {
-            out[nth] = self.max_sim(query, stored, stop).unwrap_or(f32::INFINITY);
+            out[nth] = query.distance(&self.scaled(stored), stop).unwrap_or(f32::INFINITY);
         })
     }
 
-    fn max_sim(&self, query: &[f32], stored: &[f32], stop: &Stop) -> Result<f32, Stopped> {
-        max_sim_until(&self.kernel, self.coder.dim(), (query, &self.scaled(stored)), stop)
+    pub(in crate::index) fn exact_query<'a>(&'a self, values: &'a [f32]) -> MaxSimQuery<'a> {
+        MaxSimQuery::new(&self.kernel, self.coder.dim(), values)
     }
 
     fn zero(&self) -> MultiVector {
@@ -309,7 +309,7 @@ impl Rows for MultiRows {
     }
 
     fn score(&self, pin: &Pin<'_>, query: MultiQuery<'_>, slots: &[Slot], out: &mut [f32]) {
-        if self.distances((pin, &Stop::new()), query.vector.values(), slots, out).is_ok() {
+        if self.distances((pin, &Stop::new()), &self.exact_query(query.vector.values()), slots, out).is_ok() {
             out.iter_mut().for_each(|distance| *distance *= query.factor);
         }
     }

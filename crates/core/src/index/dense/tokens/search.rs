@@ -8,7 +8,7 @@ use quiver_model::{Metric, MultiVector, Slot};
 use quiver_paging::slots::{Bitmap, Pin};
 
 use super::lists::Lists;
-use crate::distance::{PANEL, TILE};
+use crate::distance::{MaxSimQuery, PANEL, TILE};
 use crate::index::dense::vector_index::{MultiIndex, VectorIndex};
 use crate::index::quantization::{TokenBuffer, TokenQuery};
 use crate::index::search::{Candidate, Cost, Reason, Ring, Scratch, SearchParams, SlotHits, Stop, Stopped, Strategy};
@@ -35,7 +35,7 @@ struct Ranker<'a> {
     rows: &'a MultiRows,
     pin: &'a Pin<'a>,
     stop: &'a Stop,
-    values: &'a [f32],
+    exact_query: MaxSimQuery<'a>,
     query: TokenQuery<'a>,
     buffer: &'a mut TokenBuffer,
     /// It is `None` if the codes give no bounds.
@@ -57,7 +57,8 @@ impl<'a> Ranker<'a> {
         let (rows, (bounded, exact, found)) = (index.multi_rows(), Default::default());
         let query = TokenQuery::new(&rows.coder, &rows.coder.rotate(values));
         let deviations = (index.params.metric != Metric::Manhattan).then_some(deviations);
-        Ranker { rows, pin, stop, values, query, buffer: &mut scratch.tokens, deviations, bounded, exact, found }
+        let (exact_query, buffer) = (rows.exact_query(values), &mut scratch.tokens);
+        Ranker { rows, pin, stop, exact_query, query, buffer, deviations, bounded, exact, found }
     }
 
     /// Adds candidates, which must have been seen live under the pin. `hit_count` is the number of hits that will be ranked next.
@@ -95,7 +96,7 @@ impl<'a> Ranker<'a> {
         let slots: Vec<Slot> =
             std::iter::from_fn(|| self.bounded.pop()).take(count).map(|next| next.0.slot()).collect();
         let mut distances = vec![0.0; slots.len()];
-        self.rows.distances((self.pin, self.stop), self.values, &slots, &mut distances)?;
+        self.rows.distances((self.pin, self.stop), &self.exact_query, &slots, &mut distances)?;
         self.exact
             .extend(slots.iter().zip(distances).map(|(slot, distance)| Reverse(Candidate::new(distance, *slot, true))));
         self.found.cost.distances += slots.len() as u64;
