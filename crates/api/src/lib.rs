@@ -18,6 +18,7 @@ mod expiry;
 mod headers;
 mod preconditions;
 mod reserved_key;
+mod large_responses;
 pub mod offload;
 pub mod grpc;
 pub mod inference;

@@ -71,8 +71,8 @@ pub use query::{Candidate, CompiledFormula, FormulaError, HitsAndTotal, Prefetch
 pub use reach::{Reach, WOKEN_SHARDS};
 pub use scope::Scope;
 pub use seen::{
-    CallTrace, Identity, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far, with_trace,
-    with_trace_or,
+    CallTrace, Identity, note_caller, note_invalid, note_name, note_tokens, plan_so_far, response_bytes_so_far,
+    tokens_so_far, with_trace, with_trace_or,
 };
 pub use strict::{RateExceeded, RetryLater, Violation};
 pub use tenant::Tenant;

@@ -333,6 +333,12 @@ pub fn tokens_so_far() -> BTreeMap<String, u64> {
     TraceRecorder::current().with(|notes| notes.tokens.clone()).unwrap_or_default()
 }
 
+/// Returns the memory that the response to the current call takes so far.
+pub fn response_bytes_so_far() -> usize {
+    let bytes = |trace: &TraceRecorder| trace.with(|notes| notes.answer.as_ref().map(|memory| memory.bytes()))?;
+    CURRENT.try_with(bytes).ok().flatten().unwrap_or(0)
+}
+
 /// Begins a stage of the current call, if its plan has room for it.
 pub(crate) fn begin_stage(stage: impl FnOnce() -> Stage) -> Option<OpenStage> {
     TraceRecorder::current().begin_stage(stage)

@@ -41,7 +41,7 @@ pub use quiver_engine::{
     Error as EngineError, FieldStats, Forbidden, FormulaError, HitsAndTotal, Identity, Need, Outline, PartPlan,
     RateExceeded, ReadOptions, RequiredPoint, RetryLater, Rights, SHARDS_PER_COLLECTION_MAX, Scope, ScrollPage,
     ShardAnswer, Stage, StatsRequest, Tenant, UnindexedField, Violation, WOKEN_SHARDS, Warning, WriteAck, WriteOptions,
-    WriteStatus, forwarding_warnings, note_caller, note_invalid, note_name, note_tokens, plan_so_far, tokens_so_far,
-    with_trace, with_trace_or,
+    WriteStatus, forwarding_warnings, note_caller, note_invalid, note_name, note_tokens, plan_so_far,
+    response_bytes_so_far, tokens_so_far, with_trace, with_trace_or,
 };
 pub use quiver_raft::NoRoom;

@@ -23,6 +23,7 @@ use super::status::grpc_status;
 use super::unknown_fields;
 use crate::auth::{self, Keys};
 use crate::connections::{self, ConnectionState};
+use crate::large_responses::{self, LargeBody};
 use crate::plan::{self, PLAN_HEADER};
 use crate::responses::{ResponseEvent, Responses};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
@@ -116,9 +117,10 @@ impl Middleware {
         let unknown_fields = unknown_fields::Check::new(checked, self.state.refuses_unknown_fields);
         let check = Arc::new(RequestCheck { memory, unknown_fields });
         let call = inspected(Arc::clone(&check) as _, tower::Service::call(&mut self.routes, request));
-        let outcome = AssertUnwindSafe(call).catch_unwind().await;
+        let outcome = AssertUnwindSafe(large_responses::handle(call)).catch_unwind().await;
         check.unknown_fields.warn(&self.state.service);
         match outcome {
+            Ok(Ok(response)) if large_responses::is_large() => response.map(|body| Body::new(LargeBody(body))),
             Ok(Ok(response)) => response,
             Ok(Err(never)) => match never {},
             Err(_) => refusal(panicked(method)),

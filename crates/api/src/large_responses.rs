@@ -1,0 +1,59 @@
+//! Keeps the encoding of a large response from delaying other requests. Ten thousand embeddings take about half a second as JSON.
+//!
+//! The thread of such a request first hands the other tasks of its async worker to another thread.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll};
+
+use hyper::body::{Body, Frame, SizeHint};
+use quiver_service::response_bytes_so_far;
+use tokio::runtime::{Handle, RuntimeFlavor};
+
+/// A response that takes up to this much memory is encoded in a few milliseconds.
+const INLINE_BYTES_MAX: usize = 512 << 10;
+
+/// Returns whether the current request has read a large response.
+pub(crate) fn is_large() -> bool {
+    response_bytes_so_far() > INLINE_BYTES_MAX
+}
+
+/// Runs a handler. The search pool reads the points while the handler waits, so their size is known before it encodes them.
+pub(crate) async fn handle<T>(handler: impl Future<Output = T>) -> T {
+    let mut handler = pin!(handler);
+    poll_fn(|context| match is_large() {
+        true => off_worker(|| handler.as_mut().poll(context)),
+        false => handler.as_mut().poll(context),
+    })
+    .await
+}
+
+fn off_worker<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::MultiThread => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
+/// The body of a large gRPC response, which tonic encodes only when it is polled.
+pub(crate) struct LargeBody<B>(pub(crate) B);
+
+impl<B: Body + Unpin> Body for LargeBody<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        off_worker(|| Pin::new(&mut self.0).poll_frame(context))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.0.size_hint()
+    }
+}
