@@ -56,7 +56,7 @@ def pdf(*pages: str, annotations: str = "", catalog: str = "") -> bytes:
     objects.append("<</Type/Font/Subtype/Type1/BaseFont/Helvetica/Encoding/WinAnsiEncoding>>")
     for page in pages:
         content = f"{len(objects) + 2} 0 R"
-        resources = f"<</Font<</F 3 0 R>>/XObject<</Self {content}>>>>"
+        resources = f"<</Font<</F 3 0 R/Italic<</Type/Font/Subtype/Type1/BaseFont/Helvetica-Oblique>>>>/XObject<</Self {content}>>>>"
         objects.append(f"<</Type/Page/Parent 2 0 R/Resources{resources}/Annots[{annotations}]/Contents {content}>>")
         objects.append(f"<</Length {len(page)}>>\nstream\n{page}\nendstream")
     text, table = "%PDF-1.4\n", "0000000000 65535 f \n"

@@ -49,6 +49,13 @@ def test_headings_are_nested_by_size_weight_and_number(importer):
     assert [heading for heading, _ in passages(importer)] == expected
 
 
+def test_an_italic_line_inside_a_sentence_is_no_heading(importer):
+    lines = ["Wipe the parts of the stove after every meal with", "Grandmother Brand Polish", "And a dry cloth.", "Repair", BODY, BODY]
+    drawn = [text_at(50, 200 + 12 * at, line).replace("/F", "/Italic" if at in (1, 3) else "/F") for at, line in enumerate(lines)]
+    importer.run(importer.write("a.pdf", pdf("".join(drawn))))
+    assert [(heading or "", text) for heading, text in passages(importer)] == [("", " ".join(lines[:3])), ("Repair", f"{BODY} {BODY}")]
+
+
 def test_tags_make_headings_of_plain_type(importer):
     texts = ["Stoves", BODY, "Care", BODY, "Repair", BODY]
     page = "".join(f"/Span <</MCID {at}>> BDC {text_at(50, 200 + 12 * at, text)} EMC " for at, text in enumerate(texts))

@@ -65,7 +65,7 @@ pub(super) fn of_page(
         };
         // A caption in two columns may end in a hyphen above the main text.
         let is_hyphenated = is_hyphenated(&open.text, &next.text) && (is_near || open.has_size_of(&next));
-        let is_continued = open.is_continued_by(&next);
+        let is_continued = open.is_continued_by(&next) || (is_near && open.is_interrupted_by(&next));
         let is_heading = (open.size > 1.05 * next.size && is_bookmarked(&open.text))
             || (next.size > 1.05 * open.size && is_bookmarked(&next.text))
             || (open.look != next.look && !is_hyphenated && !is_continued);
@@ -99,6 +99,12 @@ impl Paragraph {
     fn is_continued_by(&self, next: &Paragraph) -> bool {
         let is_inner = |c: char| c.is_lowercase() || is_unspaced(c);
         self.may_be_continued_by(next) && next.text.starts_with(is_inner)
+    }
+
+    /// Italics may fill most of a line in the middle of a sentence.
+    fn is_interrupted_by(&self, next: &Paragraph) -> bool {
+        let is_italic = matches!(next.look, Some(Look::Type { is_bold: false, is_upright: false, .. }));
+        self.look.is_none() && is_italic && self.text.len() > 40 && self.may_be_continued_by(next)
     }
 
     fn may_be_continued_by(&self, next: &Paragraph) -> bool {
