@@ -3,23 +3,28 @@
 import gzip
 import pathlib
 import shlex
+import subprocess
 import sys
-import time
 
 import pytest
+from rest_calls import wait_until
 
 # It records each call, and does what the file says.
 PROGRAM = """
-import pathlib, subprocess, sys
+import os, pathlib, signal, subprocess, sys
 here, text = pathlib.Path(__file__).parent, pathlib.Path(sys.argv[1]).read_bytes().decode()
 with (here / "calls").open("a") as calls:
     print(pathlib.Path(sys.argv[1]).name, file=calls)
 if text == "fail":
     print("Half a page")
     sys.exit("the font is missing")
-if text == "hang":
+if text == "flood":
+    os.pwrite(1, b"x", 1 << 30)
+if text in ("hang", "interrupt"):
     child = subprocess.Popen(["sleep", "100"])
     (here / "child").write_text(str(child.pid))
+    if text == "interrupt":
+        os.kill(os.getppid(), signal.SIGKILL)
     child.wait()
 if len(sys.argv) > 2:
     print("Converting")
@@ -101,7 +106,14 @@ def test_only_changed_and_incomplete_files_are_converted_again(importer, convert
 
 
 @pytest.mark.parametrize(
-    ("content", "report", "code"), [("fail", "the font is missing", 2), ("hang", "stopped after 3 seconds", 2), ("", "it has no text", 0)]
+    ("content", "report", "code"),
+    [
+        ("fail", "the font is missing", 2),
+        ("flood", "File too large", 2),
+        ("hang", "stopped after 3 seconds", 2),
+        ("interrupt", "", -9),
+        ("", "it has no text", 0),
+    ],
 )
 def test_a_failure_deletes_nothing(importer, convert, content, report, code):
     importer.write("docs/a.doc", GUIDE)
@@ -109,10 +121,9 @@ def test_a_failure_deletes_nothing(importer, convert, content, report, code):
     before = converted(importer, "text")
     importer.write("docs/a.doc", content)
     assert report in convert("--convert-timeout", "3" if content == "hang" else "60", code=code) and converted(importer, "text") == before
-    if content == "hang":
-        time.sleep(2)
-        status = pathlib.Path("/proc", (importer.folder / "program/child").read_text(), "stat")
-        assert not status.exists() or status.read_text().split()[2] == "Z"
+    if content in ("hang", "interrupt"):
+        command = pathlib.Path("/proc", (importer.folder / "program/child").read_text(), "cmdline")
+        wait_until(lambda: subprocess.run(["cat", command], capture_output=True).stdout == b"")
 
 
 def test_an_import_without_the_converter_keeps_its_points(importer, convert):

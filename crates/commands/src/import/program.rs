@@ -1,17 +1,43 @@
-//! Runs another program without a shell, and ends it with all its children if it takes too long.
+//! Runs another program without a shell, and leaves none of its processes behind.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 use std::{env, thread};
 
 /// A failure quotes at most this much from the end of the program's standard error.
 const QUOTED_BYTES_MAX: i64 = 300;
+/// The kernel ends a program that writes a larger file, so that one in an endless loop cannot fill the disk.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// A process group that is killed when this is dropped, and also when the import is interrupted or killed.
+struct Group(Child);
+
+impl Group {
+    /// Its leader waits until its standard input is closed.
+    fn new() -> io::Result<Group> {
+        let mut leader = Command::new("/bin/sh");
+        leader
+            .args(["-c", "read _; kill -KILL 0"])
+            .env_clear()
+            .stdin(Stdio::piped())
+            .process_group(0)
+            .spawn()
+            .map(Group)
+    }
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        // This closes the input first.
+        let _ = self.0.wait();
+    }
+}
 
 /// Returns the absolute entries of `PATH`. The working directory may be the one that is imported, so no program may come from it.
 fn directories() -> Vec<PathBuf> {
@@ -35,19 +61,16 @@ pub(super) fn find(name: &str) -> io::Result<PathBuf> {
 pub(super) fn run(command: &mut Command, timeout: Duration) -> io::Result<File> {
     let (mut output, mut errors) = (tempfile::tempfile()?, tempfile::tempfile()?);
     command.env("PATH", env::join_paths(directories()).map_err(io::Error::other)?);
-    command.stdout(output.try_clone()?).stderr(errors.try_clone()?).process_group(0);
-    // In its own group, the program does not get the terminal's Ctrl+C.
-    #[cfg(target_os = "linux")]
-    // SAFETY: `prctl` is a plain system call, which may be made between `fork` and `exec`.
+    let group = Group::new()?;
+    command.stdout(output.try_clone()?).stderr(errors.try_clone()?).process_group(group.0.id() as i32);
+    let limit = libc::rlimit { rlim_cur: FILE_BYTES_MAX, rlim_max: FILE_BYTES_MAX };
+    // SAFETY: `setrlimit` is a plain system call, which may be made between `fork` and `exec`. It fails only if the limit is lower already.
     unsafe {
-        command.pre_exec(|| Ok(_ = libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL)));
+        command.pre_exec(move || Ok(_ = libc::setrlimit(libc::RLIMIT_FSIZE, &raw const limit)));
     }
     let (mut child, (sender, ended)) = (command.spawn()?, mpsc::channel());
-    let group = -(child.id() as libc::pid_t);
     thread::spawn(move || sender.send(child.wait()));
     let Ok(status) = ended.recv_timeout(timeout) else {
-        // SAFETY: `kill` accesses no memory.
-        unsafe { libc::kill(group, libc::SIGKILL) };
         return Err(io::Error::new(
             io::ErrorKind::TimedOut,
             format!("it was stopped after {} seconds", timeout.as_secs()),
