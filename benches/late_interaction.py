@@ -11,6 +11,7 @@ import itertools
 import json
 import math
 import multiprocessing
+import os
 import pathlib
 import tempfile
 import time
@@ -270,6 +271,23 @@ def load_forever(port: int, first: int) -> None:
         Client(port).upsert("c", ((number, {"tokens": page}) for number, page in enumerate(pages_of(10**9, first), first)))
 
 
+@contextlib.contextmanager
+def raised_priority(steps: int) -> Iterator[None]:
+    """Lowers the nice value of all threads of this process, but not that of the server or of the other clients."""
+    usual = os.getpriority(os.PRIO_PROCESS, 0)
+
+    def set_all(value: int) -> None:
+        for thread in os.listdir("/proc/self/task"):
+            with contextlib.suppress(ProcessLookupError):
+                os.setpriority(os.PRIO_PROCESS, int(thread), value)
+
+    set_all(usual - steps)
+    try:
+        yield
+    finally:
+        set_all(usual)
+
+
 def p99_ms(node: Node, seconds: float, label: str) -> Figures:
     """Alternates searches and lookups in the collection `other`."""
     client, rng, end = Client(node.grpc_port), np.random.default_rng(len(label)), time.monotonic() + seconds
@@ -288,14 +306,15 @@ def means_of(numbers: range) -> Iterator[tuple[int, dict[str, np.ndarray]]]:
     return ((number, {"mean": np.tile(rng.standard_normal(16), DIMENSIONS // 16)}) for number in numbers)
 
 
-def isolate(node: Node, seconds: float) -> Figures:
+def isolate(node: Node, seconds: float, priority: int) -> Figures:
     client = Client(node.grpc_port)
     node.call("PUT", "/collections/other", {"vectors": {"mean": MEAN}})
     node.call("PUT", "/collections/c", {"vectors": {"tokens": TOKENS}, "optimizers_config": {"indexing_threshold": 0}})
     client.upsert("other", means_of(range(20_000)))
     client.upsert("c", ((number, {"tokens": page}) for number, page in enumerate(pages_of(400))))
     wait_until_idle(node)
-    figures = p99_ms(node, seconds, "at rest")
+    with raised_priority(priority):
+        figures = p99_ms(node, seconds, "at rest")
 
     with contextlib.suppress(grpc.RpcError):
         client.points.Query(query("c", np.concatenate(list(pages_of(4, 1))), params=pb.SearchParams(exact=True)), timeout=0.3)
@@ -310,7 +329,8 @@ def isolate(node: Node, seconds: float) -> Figures:
         for process in others:
             process.start()
         time.sleep(20)
-        figures |= p99_ms(node, seconds, "under load")
+        with raised_priority(priority):
+            figures |= p99_ms(node, seconds, "under load")
         client.upsert("other", means_of(range(20_000, 22_000)))
         began = time.monotonic()
         while node.metric("quiver_tail_vectors(?={[^}]*other)") and time.monotonic() - began < 60:
@@ -332,7 +352,7 @@ def isolation(arguments: argparse.Namespace) -> None:
     with started(arguments) as nodes:
         columns = []
         for node in nodes:
-            columns.append(isolate(node, arguments.seconds))
+            columns.append(isolate(node, arguments.seconds, arguments.priority))
             node.kill()
         show(*columns)
 
@@ -378,6 +398,7 @@ def main() -> None:
     of_pages.number("--pages", 100, "the number of pages")
     of_pages.number("--limit-mb", 0, "the memory limit; 0 means none")
     of_isolation.number("--seconds", 15.0, "the duration of each measurement")
+    of_isolation.number("--priority", 0, "raise the priority of the measuring client by this, so that it does not wait for a core (root)")
     of_second.number("--points", 8_000, "the number of points")
     arguments = parser.parse_args()
     arguments.part(arguments)

@@ -98,6 +98,11 @@ def main() -> None:
             shutil.copytree(loader.storage, node.storage, copy_function=copy_file)
             node.start()
         wait_until_idle(*nodes)
+        # The new build may have converted the indexes, and would save them during the measurement.
+        for node in nodes:
+            node.terminate()
+            node.start()
+        wait_until_idle(*nodes)
         for node in nodes:
             # A node maps its files when it first reads them.
             node.cache_files("kvdb")
