@@ -2,7 +2,7 @@
 # (~/.cache/quiver, or $QUIVER_CACHE), so a second clone is warm.
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help setup build package demo rag stop clean-demo check test tests release-check lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz memory-order bench-databases bench bench-requests gpu-bench
+.PHONY: help setup build package demo rag stop clean-demo check test tests release-check lint fmt oracle frameworks schemathesis console-test crash cluster-test chart install-test fuzz memory-order arm-test bench-databases bench bench-requests gpu-bench
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' Makefile
@@ -14,7 +14,7 @@ build: ## Build the release binary, with the web console
 	@scripts/setup build
 	@scripts/build
 
-package: ## Build a Python wheel, a Debian package and a tarball, and print their paths
+package: ## Build a Python wheel, a Debian package and a tarball, and print their paths; TARGET_ARCH=aarch64 cross-builds them
 	@scripts/setup build package python
 	@scripts/package
 
@@ -92,6 +92,10 @@ fuzz: ## Run the fuzz targets (10 minutes per target, two at a time)
 memory-order: ## Check the lock-free code with loom, and run the concurrent tests under ThreadSanitizer
 	@scripts/setup build
 	@scripts/memory-order
+
+arm-test: ## Cross-build the packages for aarch64, and test them under an emulator
+	@scripts/setup build package python emulator
+	@scripts/arm-test
 
 bench-databases: ## Benchmark the server against pgvector, Redis, Chroma and Qdrant Edge; ARGS=--help lists the options
 	@scripts/setup build python

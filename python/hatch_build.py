@@ -13,6 +13,6 @@ class AddServer(BuildHookInterface):  # type: ignore[misc]
         if not binary:
             raise RuntimeError("The wheel needs a compiled server. Run `make package`, or set QUIVER_BINARY.")
         build_data["pure_python"] = False
-        build_data["tag"] = f"py3-none-linux_{platform.machine()}"
+        build_data["tag"] = f"py3-none-linux_{os.environ.get('TARGET_ARCH', platform.machine())}"
         build_data["shared_scripts"] = {binary: "quiver"}
         build_data["extra_metadata"] = {os.path.join(self.root, "..", "LICENSE"): "LICENSE"}

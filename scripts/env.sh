@@ -13,6 +13,10 @@ unset PYTHONDONTWRITEBYTECODE
 # The Python suites start servers while gRPC channels are open, and gRPC's fork handlers may abort the child before its exec.
 export GRPC_ENABLE_FORK_SUPPORT=0
 
+# The architecture to build for. On x86-64 Linux, it may be set to aarch64.
+export TARGET_ARCH="${TARGET_ARCH:-$(uname -m)}"
+is_cross_build() { [[ "$TARGET_ARCH" != "$(uname -m)" ]]; }
+
 # All builds but release builds link the RocksDB in this directory, which scripts/rocksdb fills with a prebuilt library.
 rocksdb_version="$(sed -n '/^name = "librocksdb-sys"$/{n;s/^version = "\(.*\)"$/\1/p}' Cargo.lock)"
 checksum() { sha256sum | cut -c1-8; }
@@ -20,16 +24,17 @@ prebuilt_rocksdb="$QUIVER_CACHE/rocksdb-$rocksdb_version-prebuilt-$(cat scripts/
 export ROCKSDB_LIB_DIR="${ROCKSDB_LIB_DIR:-$prebuilt_rocksdb}"
 # With ROCKSDB_STATIC a crate takes it in. Without, only the linker needs it, so it can be compiled beside the crates; but then it
 # follows the libraries that it uses, which GNU's linker does not accept. Rust has another one on this platform.
-if [[ "$(uname -sm)" == "Linux x86_64" ]]; then unset ROCKSDB_STATIC; else export ROCKSDB_STATIC=1; fi
+if [[ "$(uname -s) $TARGET_ARCH" == "Linux x86_64" ]]; then unset ROCKSDB_STATIC; else export ROCKSDB_STATIC=1; fi
 
 # Packages and benchmarks call this before they build. It selects a compiler that targets glibc 2.28, unless $CXX names another one,
 # and a RocksDB that is compiled from source, because the prebuilt library does not use the CPU's CRC instructions.
 use_release_toolchain() {
     local prefix
-    if [[ -z "${CXX:-}" ]]; then
+    if is_cross_build; then
+        use_cross_toolchain
+    elif [[ -z "${CXX:-}" ]]; then
         if prefix="$(scripts/conda compiler)"; then
-            export CC="$prefix/bin/x86_64-conda-linux-gnu-cc" CXX="$prefix/bin/x86_64-conda-linux-gnu-c++"
-            export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_LINKER="$CC"
+            use_conda_compiler "$prefix"
         else
             echo "The system's compiler is used instead, so the binary may not run with an older glibc than this machine's." >&2
             export CXX=c++
@@ -39,6 +44,29 @@ use_release_toolchain() {
         ROCKSDB_LIB_DIR="$QUIVER_CACHE/rocksdb-$rocksdb_version-source-$(cat scripts/compile-rocksdb - <<<"$CXX" | checksum)"
     fi
 }
+
+use_conda_compiler() { # use_conda_compiler PREFIX
+    export CC="$1/bin/$TARGET_ARCH-conda-linux-gnu-cc" CXX="$1/bin/$TARGET_ARCH-conda-linux-gnu-c++"
+    export "CARGO_TARGET_${TARGET_ARCH^^}_UNKNOWN_LINUX_GNU_LINKER=$CC"
+}
+
+# Makes Cargo build for $TARGET_ARCH, and run programs and tests under qemu-user.
+use_cross_toolchain() {
+    local prefix
+    prefix="$(scripts/conda "compiler-for-$TARGET_ARCH")"
+    use_conda_compiler "$prefix"
+    export AR="${CC%cc}ar" STRIP="${CC%cc}strip" HOST_CC=cc HOST_CXX=c++ HOST_AR=ar
+    export CARGO_BUILD_TARGET="$TARGET_ARCH-unknown-linux-gnu" QEMU_LD_PREFIX="$prefix/$TARGET_ARCH-conda-linux-gnu/sysroot"
+    export "BINDGEN_EXTRA_CLANG_ARGS_${CARGO_BUILD_TARGET//-/_}=--sysroot=$QEMU_LD_PREFIX"
+    export "CARGO_TARGET_${TARGET_ARCH^^}_UNKNOWN_LINUX_GNU_RUNNER=qemu-$TARGET_ARCH"
+    if [[ ! -d "$(rustc --print target-libdir --target "$CARGO_BUILD_TARGET")" ]] && ! rustup target add "$CARGO_BUILD_TARGET" 2>/dev/null; then
+        use_standard_library_sources
+        export CARGO_UNSTABLE_BUILD_STD=std
+    fi
+}
+
+# Runs a program that was built for $TARGET_ARCH. A cross build needs use_release_toolchain first.
+run_built() { if is_cross_build; then "qemu-$TARGET_ARCH" "$@"; else "$@"; fi; }
 
 # Prints the directory with the sources of a dependency: crate_sources NAME
 crate_sources() {

@@ -22,13 +22,11 @@ jobs:
 
   packages:
     strategy:
-      fail-fast: false
       matrix:
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
-    runs-on: ${{ matrix.runner }}
-    # The test suites run only on x86-64, so a failure on aarch64 leaves its packages out and does not stop the release.
-    continue-on-error: ${{ endsWith(matrix.runner, '-arm') }}
-    timeout-minutes: 120
+        architecture: [x86_64, aarch64]
+    # The packages for aarch64 are cross-built, because that compiler has the old glibc.
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v6
         with:
@@ -36,27 +34,46 @@ jobs:
           fetch-depth: 0
       - name: the tag is the version
         run: grep -Fx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      # The x86-64 packages need only glibc 2.28. Those for aarch64 need the glibc of the system that builds them.
       - name: make package
+        env:
+          TARGET_ARCH: ${{ matrix.architecture }}
         run: |
-          docker run --rm --volume "$PWD:/quiver" --workdir /quiver --env QUIVER_CACHE=/quiver/cache debian:bookworm bash -euc '
+          docker run --rm --volume "$PWD:/quiver" --workdir /quiver --env QUIVER_CACHE=/quiver/cache --env TARGET_ARCH debian:bookworm bash -euc '
             apt-get update
             apt-get install --yes --no-install-recommends ca-certificates git make
             git config --global --add safe.directory /quiver
             make package'
       - name: the wheel opens a database
+        if: matrix.architecture == 'x86_64'
         run: |
           python3 -m venv "$RUNNER_TEMP/venv"
           "$RUNNER_TEMP/venv/bin/pip" install cache/packages/*.whl
           "$RUNNER_TEMP/venv/bin/python" -c 'import quiver; assert quiver.connect().create_collection("test", {})'
       - uses: actions/upload-artifact@v6
         with:
-          name: ${{ matrix.runner }}
+          name: ${{ matrix.architecture }}
           path: cache/packages/*
           if-no-files-found: error
 
+  arm:
+    needs: packages
+    strategy:
+      matrix:
+        # The first runs the packages natively. Only the second can run both architectures, for the mixed cluster.
+        runner: [ubuntu-24.04-arm, ubuntu-24.04]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 240
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v7
+        with:
+          name: aarch64
+          path: ${{ runner.temp }}/packages
+      - run: scripts/setup build python emulator
+      - run: scripts/arm-test "$RUNNER_TEMP/packages"
+
   release:
-    needs: [check, packages]
+    needs: [check, arm]
     runs-on: ubuntu-latest
     timeout-minutes: 15
     permissions:
@@ -71,21 +88,43 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --generate-notes packages/*
 
-  image:
-    # So that there is no image of a version whose packages could not be made.
-    needs: [check, packages]
-    runs-on: ubuntu-latest
-    timeout-minutes: 120
+  images:
+    # So that there is no image of a version whose packages have failed.
+    needs: [check, arm]
+    strategy:
+      matrix:
+        include:
+          - {architecture: amd64, runner: ubuntu-24.04}
+          - {architecture: arm64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 180
     permissions:
       contents: read
       packages: write
     steps:
       - uses: actions/checkout@v6
-      - name: build and push
+      - name: build, start and push
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
-          image="ghcr.io/${GITHUB_REPOSITORY,,}"
+          image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}-${{ matrix.architecture }}"
+          docker build --build-arg QUIVER_COMMIT="$GITHUB_SHA" --tag "$image" .
+          docker run --detach --network host "$image"
+          curl --fail --retry 10 --retry-all-errors --request PUT --json '{}' http://127.0.0.1:6333/collections/test
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          docker build --build-arg QUIVER_COMMIT="$GITHUB_SHA" --tag "$image:${GITHUB_REF_NAME#v}" --tag "$image:latest" .
-          docker push --all-tags "$image"
+          docker push "$image"
+
+  image:
+    needs: images
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    permissions:
+      packages: write
+    steps:
+      - name: one image for both architectures
+        env:
+          GH_TOKEN: ${{ github.token }}
+        run: |
+          image="ghcr.io/${GITHUB_REPOSITORY,,}" version="${GITHUB_REF_NAME#v}"
+          docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+          docker buildx imagetools create --tag "$image:$version" --tag "$image:latest" "$image:$version"-{amd64,arm64}

@@ -26,8 +26,9 @@ pub(crate) struct Server {
 }
 
 /// `quiver serve` on free ports. `settings` are environment variables without their prefix, and those of OpenTelemetry.
+/// `$QUIVER_BINARY` may name another build, as in the other suites.
 pub(crate) fn command(folder: &Path, settings: &[(&str, &str)]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quiver"));
+    let mut command = Command::new(std::env::var_os("QUIVER_BINARY").unwrap_or(env!("CARGO_BIN_EXE_quiver").into()));
     for (name, _) in std::env::vars_os() {
         if ["QUIVER__", "OTEL_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);

@@ -14,12 +14,8 @@ from deployment import Deployment  # noqa: E402
 
 @pytest.fixture
 def site():
-    deployment = Deployment()
-    yield deployment
-    for number, node in enumerate(deployment.nodes):
-        # pytest shows this only if the test has failed.
-        print(f"--- node {number} at {node.uri}\n{node.log_tail(8000)}")
-        node.close()
+    with Deployment() as deployment:
+        yield deployment
 
 
 @pytest.fixture

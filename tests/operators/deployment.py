@@ -125,6 +125,15 @@ class Deployment:
     def __init__(self):
         self.nodes = []
 
+    def __enter__(self):
+        return self
+
+    def __exit__(self, *_):
+        for number, node in enumerate(self.nodes):
+            # pytest shows this only if the test has failed.
+            print(f"--- node {number} at {node.uri}\n{node.log_tail(8000)}")
+            node.close()
+
     def node(self, settings=None, snapshot=None, **options):
         """Returns a node that has not been started yet."""
         node = Node(settings=settings, **options)
