@@ -24,7 +24,7 @@ jobs:
     strategy:
       matrix:
         architecture: [x86_64, aarch64]
-    # The packages for aarch64 are cross-built, because that compiler has the old glibc.
+    # The packages for aarch64 are cross-built, because conda-forge's cross compiler targets glibc 2.28.
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:

@@ -11,7 +11,7 @@ from rest_calls import wait_until
 
 # It records each call, and does what the file says.
 PROGRAM = """
-import os, pathlib, signal, subprocess, sys
+import os, pathlib, signal, time, subprocess, sys
 here, text = pathlib.Path(__file__).parent, pathlib.Path(sys.argv[1]).read_bytes().decode()
 with (here / "calls").open("a") as calls:
     print(pathlib.Path(sys.argv[1]).name, file=calls)
@@ -19,11 +19,14 @@ if text == "fail":
     print("Half a page")
     sys.exit("the font is missing")
 if text == "flood":
+    signal.signal(signal.SIGXFSZ, signal.SIG_DFL)
     os.pwrite(1, b"x", 1 << 30)
 if text in ("hang", "interrupt"):
     child = subprocess.Popen(["sleep", "100"])
     (here / "child").write_text(str(child.pid))
     if text == "interrupt":
+        # The import starts its watcher right after this program.
+        time.sleep(1)
         os.kill(os.getppid(), signal.SIGKILL)
     child.wait()
 if len(sys.argv) > 2:
@@ -109,7 +112,7 @@ def test_only_changed_and_incomplete_files_are_converted_again(importer, convert
     ("content", "report", "code"),
     [
         ("fail", "the font is missing", 2),
-        ("flood", "File too large", 2),
+        ("flood", "more than 1 GiB", 2),
         ("hang", "stopped after 3 seconds", 2),
         ("interrupt", "", -9),
         ("", "it has no text", 0),

@@ -28,7 +28,8 @@ pub(crate) struct Server {
 /// `quiver serve` on free ports. `settings` are environment variables without their prefix, and those of OpenTelemetry.
 /// `$QUIVER_BINARY` may name another build, as in the other suites.
 pub(crate) fn command(folder: &Path, settings: &[(&str, &str)]) -> Command {
-    let mut command = Command::new(std::env::var_os("QUIVER_BINARY").unwrap_or(env!("CARGO_BIN_EXE_quiver").into()));
+    let other = std::env::var_os("QUIVER_BINARY").filter(|path| !path.is_empty());
+    let mut command = Command::new(other.unwrap_or(env!("CARGO_BIN_EXE_quiver").into()));
     for (name, _) in std::env::vars_os() {
         if ["QUIVER__", "OTEL_"].iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
             command.env_remove(name);

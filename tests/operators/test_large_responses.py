@@ -1,6 +1,6 @@
 """A large response is not encoded on an async worker, where it would delay the requests of other clients."""
 
-import pathlib
+import subprocess
 
 import pytest
 from deployment import eventually, start, stop
@@ -18,10 +18,10 @@ def test_another_thread_takes_over_the_only_worker(site, prefer_grpc):
     start(node)
 
     def threads():
-        return [path.read_text() for path in pathlib.Path(f"/proc/{node.process.pid}/task").glob("*/comm")].count("serve\n")
+        return subprocess.run(f"cat /proc/{node.process.pid}/task/*/comm", shell=True, capture_output=True).stdout.split().count(b"serve")
 
     client = QdrantClient(node.url, grpc_port=node.grpc_port, prefer_grpc=prefer_grpc, check_compatibility=False)
-    eventually(lambda: threads() == 1)
+    eventually(lambda: client.scroll("c", limit=1) and threads() == 1)
     assert len(client.scroll("c")[0]) == 8
     assert threads() > 1
     client.close()

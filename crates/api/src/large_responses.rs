@@ -18,7 +18,12 @@ pub(crate) fn is_large() -> bool {
     response_bytes_so_far() > INLINE_BYTES_MAX
 }
 
-/// Runs a handler. The search pool reads the points while the handler waits, so their size is known before it encodes them.
+/// Serializes the response of a REST handler.
+pub(crate) fn to_json(serialize: &dyn Fn() -> serde_json::Result<Vec<u8>>) -> serde_json::Result<Vec<u8>> {
+    if is_large() { off_worker(serialize) } else { serialize() }
+}
+
+/// Runs a gRPC handler. The search pool reads the points while the handler waits, so their size is known before it converts them.
 pub(crate) async fn handle<T>(handler: impl Future<Output = T>) -> T {
     let mut handler = pin!(handler);
     poll_fn(|context| match is_large() {

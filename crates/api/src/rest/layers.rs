@@ -30,7 +30,7 @@ use super::paths::Paths;
 use super::{Rest, RestSettings, cross_origin};
 use crate::responses::{CLIENT_GONE, NO_ROUTE, ResponseEvent};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
-use crate::{auth, connections, large_responses};
+use crate::{auth, connections};
 
 const APPLIED_INDEX: HeaderName = HeaderName::from_static(APPLIED_INDEX_HEADER);
 
@@ -202,7 +202,7 @@ async fn observe(State(settings): State<Arc<RestSettings>>, request: Request, ne
     let origin = settings.responses.origin(&request);
     let event = |status, collection| ResponseEvent { method, route, status, started, collection };
     let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
-    let (mut response, seen) = with_trace_or(started, large_responses::handle(next.run(request)), given_up).await;
+    let (mut response, seen) = with_trace_or(started, next.run(request), given_up).await;
     // Requests for all collections are not counted for any.
     let collection = seen.collection_id().filter(|_| route.starts_with(OF_A_COLLECTION));
     settings.responses.note(event(response.status().as_u16(), collection), origin.as_ref(), &seen);

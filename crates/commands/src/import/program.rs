@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::PermissionsExt;
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::mpsc;
@@ -15,28 +15,43 @@ const QUOTED_BYTES_MAX: i64 = 300;
 /// The kernel ends a program that writes a larger file, so that one in an endless loop cannot fill the disk.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// A process group that is killed when this is dropped, and also when the import is interrupted or killed.
-struct Group(Child);
+/// The process group of a program. It is killed when this is dropped.
+struct Group {
+    id: libc::pid_t,
+    /// If the import is interrupted or killed, the input of this shell is closed, and it kills the group. Some containers have no shell.
+    watcher: Option<Child>,
+}
 
 impl Group {
-    /// Its leader waits until its standard input is closed.
-    fn new() -> io::Result<Group> {
-        let mut leader = Command::new("/bin/sh");
-        leader
-            .args(["-c", "read _; kill -KILL 0"])
-            .env_clear()
-            .stdin(Stdio::piped())
-            .process_group(0)
-            .spawn()
-            .map(Group)
+    fn of(leader: &Child) -> Group {
+        let (id, mut shell) = (leader.id() as libc::pid_t, Command::new("/bin/sh"));
+        shell.arg("-c").arg(format!("read _; kill -s KILL -- -{id}")).env_clear().process_group(0);
+        Group { id, watcher: shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok() }
     }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // This closes the input first.
-        let _ = self.0.wait();
+        // SAFETY: `kill` accesses no memory.
+        unsafe { libc::kill(-self.id, libc::SIGKILL) };
+        if let Some(watcher) = &mut self.watcher {
+            let _ = watcher.kill().and_then(|()| watcher.wait());
+        }
     }
+}
+
+/// Runs in the new process before it executes the program.
+fn restrict() -> io::Result<()> {
+    let mut limit = libc::rlimit { rlim_cur: FILE_BYTES_MAX, rlim_max: FILE_BYTES_MAX };
+    // SAFETY: these calls access only `limit`.
+    unsafe {
+        libc::getrlimit(libc::RLIMIT_FSIZE, &raw mut limit);
+        limit.rlim_cur = limit.rlim_cur.min(FILE_BYTES_MAX);
+        libc::setrlimit(libc::RLIMIT_FSIZE, &raw const limit);
+        #[cfg(target_os = "linux")]
+        libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
+    }
+    Ok(())
 }
 
 /// Returns the absolute entries of `PATH`. The working directory may be the one that is imported, so no program may come from it.
@@ -61,14 +76,10 @@ pub(super) fn find(name: &str) -> io::Result<PathBuf> {
 pub(super) fn run(command: &mut Command, timeout: Duration) -> io::Result<File> {
     let (mut output, mut errors) = (tempfile::tempfile()?, tempfile::tempfile()?);
     command.env("PATH", env::join_paths(directories()).map_err(io::Error::other)?);
-    let group = Group::new()?;
-    command.stdout(output.try_clone()?).stderr(errors.try_clone()?).process_group(group.0.id() as i32);
-    let limit = libc::rlimit { rlim_cur: FILE_BYTES_MAX, rlim_max: FILE_BYTES_MAX };
-    // SAFETY: `setrlimit` is a plain system call, which may be made between `fork` and `exec`. It fails only if the limit is lower already.
-    unsafe {
-        command.pre_exec(move || Ok(_ = libc::setrlimit(libc::RLIMIT_FSIZE, &raw const limit)));
-    }
-    let (mut child, (sender, ended)) = (command.spawn()?, mpsc::channel());
+    command.stdout(output.try_clone()?).stderr(errors.try_clone()?).process_group(0);
+    // SAFETY: `restrict` makes only plain system calls, which may be made between `fork` and `exec`.
+    let (mut child, (sender, ended)) = (unsafe { command.pre_exec(restrict) }.spawn()?, mpsc::channel());
+    let _group = Group::of(&child);
     thread::spawn(move || sender.send(child.wait()));
     let Ok(status) = ended.recv_timeout(timeout) else {
         return Err(io::Error::new(
@@ -79,6 +90,9 @@ pub(super) fn run(command: &mut Command, timeout: Duration) -> io::Result<File> 
     let status = status?;
     if status.success() {
         return output.rewind().map(|()| output);
+    }
+    if status.signal() == Some(libc::SIGXFSZ) {
+        return Err(io::Error::other("it wrote a file of more than 1 GiB"));
     }
     let mut end = Vec::new();
     errors.seek(SeekFrom::End(-QUOTED_BYTES_MAX)).or_else(|_| errors.seek(SeekFrom::Start(0)))?;
