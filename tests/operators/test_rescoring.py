@@ -54,7 +54,7 @@ def reads(nodes, name, **options):
         return sum(float(n) for node in nodes for n in re.findall(r"(?m)^quiver_vector_reads_total\S* (.*)$", node.page("/metrics")))
 
     # Threads keep the vectors that they have just read, so no query is repeated.
-    queries = RNG.integers(-50, 50, (8, DIM))
+    queries = RNG.integers(-50, 50, (32, DIM))
     return np.median(np.diff([search(nodes[0], name, query, **options) and total() for query in queries]))
 
 
@@ -81,7 +81,8 @@ def assert_same_results(node, name, query, **options):
 @contextlib.contextmanager
 def never_idle(node, replicas=1):
     """Keeps writing to another collection, because a node flushes its vectors after a few seconds without writes."""
-    call(node, "PUT", "/collections/busy", {"vectors": {"size": 2, "distance": "Dot"}, "hnsw_config": {"m": 0}, "replication_factor": replicas})
+    config = {"vectors": {"size": 2, "distance": "Dot"}, "hnsw_config": {"m": 0}, "replication_factor": replicas}
+    call(node, "PUT", "/collections/busy", config)
 
     def keep_writing():
         while not is_done.wait(0.3):
