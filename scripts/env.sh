@@ -57,6 +57,8 @@ use_cross_toolchain() {
     use_conda_compiler "$prefix"
     export AR="${CC%cc}ar" STRIP="${CC%cc}strip" HOST_CC=cc HOST_CXX=c++ HOST_AR=ar
     export CARGO_BUILD_TARGET="$TARGET_ARCH-unknown-linux-gnu" QEMU_LD_PREFIX="$prefix/$TARGET_ARCH-conda-linux-gnu/sysroot"
+    QEMU_SET_ENV="LD_LIBRARY_PATH=$(dirname "$("$CC" -print-file-name=libgcc_s.so.1)")"
+    export QEMU_SET_ENV
     export "BINDGEN_EXTRA_CLANG_ARGS_${CARGO_BUILD_TARGET//-/_}=--sysroot=$QEMU_LD_PREFIX"
     export "CARGO_TARGET_${TARGET_ARCH^^}_UNKNOWN_LINUX_GNU_RUNNER=qemu-$TARGET_ARCH"
     if [[ ! -d "$(rustc --print target-libdir --target "$CARGO_BUILD_TARGET")" ]] && ! rustup target add "$CARGO_BUILD_TARGET" 2>/dev/null; then
