@@ -42,11 +42,6 @@ def write(node, numbers):
     eventually(lambda: call(node, "PUT", "/collections/c/points?wait=true", {"points": list(map(point, numbers))}))
 
 
-def is_indexed(node, name="c"):
-    info = call(node, "GET", f"/collections/{name}")
-    return info["status"] == "green" and info["indexed_vectors_count"] >= COUNT
-
-
 def contents(node, name="c", **params):
     """Returns all points of this node's replica, and the results of every index."""
 
@@ -76,7 +71,8 @@ def test_a_data_directory_a_snapshot_and_a_backup_open_on_the_other(site, tmp_pa
     start(first := site.node(settings, binary=BINARIES[writer]))
     create(first)
     write(first, range(COUNT))
-    eventually(lambda: is_indexed(first))
+    # A tenth of the points also have a multivector and a sparse vector.
+    eventually(lambda: call(first, "GET", "/collections/c")["indexed_vectors_count"] == COUNT + 2 * COUNT // 10)
     # With so few candidates, only the same graph gives the same results.
     approximate, exact = contents(first, hnsw_ef=10), contents(first, exact=True)
     assert approximate != exact
@@ -88,7 +84,7 @@ def test_a_data_directory_a_snapshot_and_a_backup_open_on_the_other(site, tmp_pa
     start(second := site.node(settings, binary=BINARIES[reader], storage=first.storage))
     assert_same(contents(second, hnsw_ef=10), approximate)
     httpx.post(f"{second.url}/collections/uploaded/snapshots/upload", files={"snapshot": file}, timeout=WAIT_S).raise_for_status()
-    call(second, "POST", "/backups/restore", {"collection": "c", "name": backup, "to": "restored"})
+    call(second, "POST", "/backups/restore", {"collection": "c", "name": "restored", "to": backup})
     assert second.metric("quiver_restored_images_total") == 2
     for name in ("uploaded", "restored"):
         assert_same(contents(second, name, exact=True), exact)
