@@ -13,8 +13,8 @@ unset PYTHONDONTWRITEBYTECODE
 # The Python suites start servers while gRPC channels are open, and gRPC's fork handlers may abort the child before its exec.
 export GRPC_ENABLE_FORK_SUPPORT=0
 
-# The architecture to build for. On x86-64 Linux, it may be set to aarch64.
-export TARGET_ARCH="${TARGET_ARCH:-$(uname -m)}"
+# The architecture to build for. On x86-64 Linux, it may be set to aarch64. The default is not exported, because make passes it to compilers.
+TARGET_ARCH="${TARGET_ARCH:-$(uname -m)}"
 is_cross_build() { [[ "$TARGET_ARCH" != "$(uname -m)" ]]; }
 
 # All builds but release builds link the RocksDB in this directory, which scripts/rocksdb fills with a prebuilt library.
