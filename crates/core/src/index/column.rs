@@ -273,6 +273,18 @@ impl Column {
         vector.map(|vector| vector.ok_or(NotIntact)).transpose()
     }
 
+    /// Like [`Column::intact_vector`] for several slots. Vectors that are not in memory are read in parallel.
+    pub fn intact_vectors(&self, pin: &Pin<'_>, slots: &[Slot]) -> Result<Vec<Option<Vector>>, NotIntact> {
+        if let Column::Dense(index) = self
+            && index.is_evicted()
+        {
+            let checked = |vector: Option<Vec<f32>>| vector.map(Vector::Dense).ok_or(NotIntact);
+            return index.read_intact(slots).into_iter().map(|vector| vector.map(checked).transpose()).collect();
+        }
+        self.read_ahead(slots.iter().copied());
+        slots.iter().map(|slot| self.intact_vector(pin, *slot)).collect()
+    }
+
     /// See [`DenseIndex::failed_reads`].
     pub fn failed_reads(&self) -> u64 {
         match self {

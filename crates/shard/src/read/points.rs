@@ -3,7 +3,7 @@
 use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
-use quiver_core::index::Stop;
+use quiver_core::index::{NotIntact, Stop};
 use quiver_model::payload::{PayloadForm, ResultPayload, parse_keys};
 use quiver_model::point::vectors_bytes;
 use quiver_model::vector::split_stored_name;
@@ -135,22 +135,14 @@ impl Reader {
                 payloads
             }
         };
-        if *with_vectors != VectorSelector::None {
-            let columns = self.state.columns.read();
-            let chosen = columns.iter().filter(|(stored, _)| is_chosen(with_vectors, split_stored_name(stored).0));
-            chosen.for_each(|(_, column)| column.read_ahead(points.iter().map(|(_, location)| location.slot)));
+        let (mut records, mut slots) = (Vec::with_capacity(points.len()), Vec::with_capacity(points.len()));
+        for ((id, location), payload) in points.into_iter().zip(payloads) {
+            // Those without a payload have been deleted meanwhile, or do not pass.
+            let Some(payload) = payload else { continue };
+            records.push(new_record(id, payload, (*with_vectors != VectorSelector::None).then(NamedVectors::new)));
+            slots.push(location.slot);
         }
-        // Those without a payload have been deleted meanwhile, or do not pass.
-        let present_points =
-            points.into_iter().zip(payloads).filter_map(|(location, payload)| Some((location, payload?)));
-        let record = |((id, PointLocation { slot, .. }), payload)| {
-            let vectors = match with_vectors {
-                VectorSelector::None => None,
-                select => Some(self.select_vectors(&pin, slot, select)?),
-            };
-            Some(new_record(id, payload, vectors))
-        };
-        Ok(present_points.map(record).collect())
+        Ok(self.add_vectors(&mut records, (&pin, &slots), with_vectors).is_ok().then_some(records))
     }
 
     /// Reads everything from one view of the store.
@@ -179,15 +171,24 @@ impl Reader {
         Ok(records)
     }
 
-    /// `None` if a faulty device has changed one of them.
-    fn select_vectors(&self, pin: &Pin<'_>, slot: Slot, select: &VectorSelector) -> Option<NamedVectors> {
+    /// Adds the selected vectors of each slot to the record at the same position.
+    fn add_vectors(
+        &self,
+        records: &mut [Record],
+        (pin, slots): (&Pin<'_>, &[Slot]),
+        select: &VectorSelector,
+    ) -> Result<(), NotIntact> {
+        if *select == VectorSelector::None {
+            return Ok(());
+        }
         let columns = self.state.columns.read();
         let named = columns.iter().map(|(stored, column)| (split_stored_name(stored).0, column));
-        let mut vectors = NamedVectors::new();
         for (name, column) in named.filter(|(name, _)| is_chosen(select, name)) {
-            vectors.extend(column.intact_vector(pin, slot).ok()?.map(|vector| (name.to_owned(), vector)));
+            for (record, vector) in records.iter_mut().zip(column.intact_vectors(pin, slots)?) {
+                record.vectors.get_or_insert_default().extend(vector.map(|vector| (name.to_owned(), vector)));
+            }
         }
-        Some(vectors)
+        Ok(())
     }
 
     pub(crate) fn versions_of(&self, ids: &[PointId]) -> Vec<(PointId, PointVersion)> {

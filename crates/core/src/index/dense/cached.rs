@@ -76,6 +76,17 @@ impl DenseIndex {
         self.has(slot).then(|| self.rows.intact_vector(pin, slot))
     }
 
+    /// Like [`DenseIndex::intact_vector`] for several slots, whose vectors are read from the source in parallel.
+    pub(in crate::index) fn read_intact(&self, slots: &[Slot]) -> Vec<Option<Option<Vec<f32>>>> {
+        let (positions, live): (Vec<usize>, Vec<Slot>) =
+            slots.iter().enumerate().filter(|(_, slot)| self.has(**slot)).unzip();
+        let mut vectors = vec![None; slots.len()];
+        for (nth, vector) in positions.into_iter().zip(self.rows.read_intact(&live)) {
+            vectors[nth] = Some(vector);
+        }
+        vectors
+    }
+
     /// Returns whether a slot has this vector, bit for bit.
     pub(in crate::index) fn holds(&self, pin: &Pin<'_>, slot: Slot, vector: &[f32]) -> bool {
         self.has(slot) && self.rows.holds(pin, slot, vector)

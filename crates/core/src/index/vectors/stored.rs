@@ -128,6 +128,15 @@ impl DenseRows {
         self.cache.iter().for_each(|cache| self.read(cache, slots, &mut |nth, vector, _| take(nth, vector)));
     }
 
+    /// Reads the vectors of slots for a caller that keeps them. One that cannot be read, or does not match its checksum, is `None`.
+    pub(in crate::index) fn read_intact(&self, slots: &[Slot]) -> Vec<Option<Vec<f32>>> {
+        let mut vectors = vec![None; slots.len()];
+        if let Some(cache) = &self.cache {
+            self.read(cache, slots, &mut |nth, vector, is_right| vectors[nth] = is_right.then(|| vector.to_vec()));
+        }
+        vectors
+    }
+
     /// Passes each vector that the source returns to `take`, with its position in `slots` and whether it is the right one.
     fn read(&self, cache: &VectorCache, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32], bool)) {
         if slots.is_empty() {

@@ -1,5 +1,6 @@
 //! The index against exact search. All random choices have a fixed seed.
 
+mod few_reads;
 mod hard_data;
 mod multi;
 mod ranking;
