@@ -141,19 +141,18 @@ async fn make_room(spill: &Arc<Spill>, unmoved: &mut Vec<Part>) {
 async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
     let (mut was_short, mut trimmed) = (false, None::<Instant>);
     let mut unmoved = Part::ALL.to_vec();
-    // A system that says it may fail to for a while, as when too many files are open.
-    let mut known = used();
-    if known.is_none() {
-        tracing::warn!(
+    let Some(mut used_bytes) = used() else {
+        return tracing::warn!(
             "the memory use cannot be measured: writes are not refused before the system runs out of memory"
         );
-    }
-    while let Some(mut used_bytes) = known {
+    };
+    loop {
         // First, so that no write is refused while there is something to move.
         if let Some(spill) = memory.spill() {
             make_room(spill, &mut unmoved).await;
-            used_bytes = used().unwrap_or(used_bytes);
         }
+        // A measurement may fail for a while, as when too many files are open.
+        used_bytes = used().unwrap_or(used_bytes);
         let is_trim_due = trimmed.is_none_or(|trimmed| trimmed.elapsed() >= TRIM_INTERVAL);
         if is_trim_due && memory.is_lacking(used_bytes) {
             // Blocks for as long as it takes.
@@ -173,7 +172,6 @@ async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
         }
         was_short = is_short;
         tokio::time::sleep(MEASURE_INTERVAL).await;
-        known = used().or(known);
     }
 }
 

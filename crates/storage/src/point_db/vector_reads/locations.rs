@@ -2,7 +2,7 @@
 //!
 //! It has an entry for every dense vector in RocksDB's files, including overwritten ones, and none for those that are still in a memtable.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const UNMAPPED_CHECKS_MAX: usize = 8;
 
 type Part = HashMap<u32, Location, foldhash::fast::RandomState>;
 /// The files that have vectors, by their numbers, each with its mapping if it has one.
-type Files = BTreeMap<u32, (Arc<VectorFile>, Option<Arc<Mapping>>)>;
+type Files = HashMap<u32, (Arc<VectorFile>, Option<Arc<Mapping>>), foldhash::fast::RandomState>;
 
 #[derive(Clone, Copy)]
 struct Location {
@@ -197,7 +197,7 @@ impl Locations {
 
     fn remove_all_but(&self, in_use: &BTreeSet<u32>, directory: &Path) {
         let removed: Files =
-            Arc::make_mut(&mut self.files.write()).extract_if(.., |number, _| !in_use.contains(number)).collect();
+            Arc::make_mut(&mut self.files.write()).extract_if(|number, _| !in_use.contains(number)).collect();
         for number in (0..PART_COUNT).filter(|_| !removed.is_empty()) {
             self.change_part(number, |part| {
                 part.retain(|_, location| !removed.contains_key(&location.file));
