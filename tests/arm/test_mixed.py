@@ -123,3 +123,8 @@ def test_a_mixed_cluster_agrees(site):
         node.log_path.write_text("")
     eventually(lambda: all("verified all stored data" in log(node) for node in nodes))
     assert not [line for node in nodes for line in re.findall(r".*(?:differ|not compared|damaged).*", log(node))]
+
+    # That silence means that the Arm node has sent its digests. Each node compares one shard of this collection.
+    call(nodes[0], "PUT", "/collections/spread", {"vectors": {}, "shard_number": 3, "replication_factor": 3})
+    kill(nodes[1])
+    eventually(lambda: any("sent no digests" in log(node) for node in nodes))

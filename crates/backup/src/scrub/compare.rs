@@ -89,9 +89,10 @@ impl Scrub {
             let state = control.state();
             matches!(state.layout().replicas(id), [first, _, ..] if *first == control.node_id())
         };
-        let mut from = None;
+        let (mut from, mut is_complete) = (None, true);
         while is_ours() {
             let answers = self.ask_replicas(id, from.clone()).await?;
+            is_complete &= answers.digests.len() >= answers.voter_count;
             let mut next = answers.next.clone();
             if !answers.are_equal() {
                 let again = self.ask_replicas(id, from).await?;
@@ -108,6 +109,10 @@ impl Scrub {
             if from.is_none() {
                 break;
             }
+        }
+        if !is_complete {
+            let (collection, shard) = self.names_of(id);
+            tracing::info!(collection, shard, "a replica of a shard sent no digests, and was not compared");
         }
         Ok(())
     }
