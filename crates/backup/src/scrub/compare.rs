@@ -42,6 +42,10 @@ struct Answers {
 }
 
 impl Answers {
+    fn are_complete(&self) -> bool {
+        self.digests.len() >= self.voter_count
+    }
+
     fn are_equal(&self) -> bool {
         let mut digests = self.digests.values();
         let first = digests.next();
@@ -92,10 +96,11 @@ impl Scrub {
         let (mut from, mut is_complete) = (None, true);
         while is_ours() {
             let answers = self.ask_replicas(id, from.clone()).await?;
-            is_complete &= answers.digests.len() >= answers.voter_count;
+            is_complete &= answers.are_complete();
             let mut next = answers.next.clone();
             if !answers.are_equal() {
                 let again = self.ask_replicas(id, from).await?;
+                is_complete &= again.are_complete();
                 if let Some(difference) = difference(&answers, &again) {
                     self.report(id, difference).await;
                     return Ok(());
