@@ -22,7 +22,7 @@ def test_install_and_rolling_restart(release):
 
 
 def test_upgrade_from_the_last_release(release, tmp_path):
-    commit = re.search(r"(?m)^commit=(\w+)$", (REPOSITORY / "scripts" / "released-binary").read_text())[1]
+    commit = (REPOSITORY / "tests" / "compat" / "releases.txt").read_text().split()[-1]
     subprocess.run(f"git archive {commit} helm/quiver | tar --extract --directory {tmp_path}", shell=True, cwd=REPOSITORY, check=True)
     release.install({"image": {"tag": "released"}}, chart=tmp_path / "helm" / "quiver")
     release.create(replication_factor=3)
@@ -32,7 +32,7 @@ def test_upgrade_from_the_last_release(release, tmp_path):
     with release.load("upgrade of the image"):
         release.upgrade({"image": {"tag": "new"}})
     assert release.nodes() == nodes
-    assert release.create("later") == 1
+    assert release.create("later") == 3
 
 
 def test_scaling_up_and_down(release):
