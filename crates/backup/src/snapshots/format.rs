@@ -7,7 +7,7 @@
 //! 2. per collection: its name, configuration and shards ([`CollectionHeader`], JSON);
 //! 3. per shard of it: its position in that list (4 bytes), then its points as upserts, encoded as in a shard's log;
 //!    in format 6, the parts of its graphs ([`GraphPart`], postcard) come before and after the points;
-//!    in format 7, there may also be [sealed blocks](super::seal) before, between and after the blocks of points;
+//!    in format 7, there may also be sealed blocks (`seal`) before, between and after the blocks of points;
 //! 4. at the end the number of points (8 bytes). A file without it is truncated; data after it are an error.
 //!
 //! A shard on another node is sent as a *part*: the same first 8 bytes, its blocks of points, and the number of points. Its
