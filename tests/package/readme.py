@@ -42,7 +42,7 @@ class Reader:
         self.clone, self.log, venv = folder / "quiver", folder / "output", folder / "venv"
         subprocess.run(["git", "clone", "--quiet", ROOT, self.clone], check=True)
         subprocess.run([sys.executable, "-m", "venv", venv], check=True)
-        settings = ("QUIVER__", "QUIVER_DATA", "QUIVER_HTTP_PORT", "QUIVER_GRPC_PORT", "DOCUMENTS", "PYTEST_", "MAKE")
+        settings = ("QUIVER__", "QUIVER_DATA", "QUIVER_HTTP_PORT", "QUIVER_GRPC_PORT", "DOCUMENTS", "PYTEST_", "MAKE", "SKIP_STEPS")
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith(settings)}
         self.environment["PATH"] = f"{venv}/bin:{os.environ['PATH']}"
         self.binary = self.environment.pop("QUIVER_BINARY", "")
