@@ -8,6 +8,7 @@ import base64
 import contextlib
 import dataclasses
 import json
+import logging
 import ssl
 import subprocess
 import threading
@@ -65,6 +66,7 @@ class Bucket:
 @contextlib.contextmanager
 def serving(application, tls=None):
     """Yields the host and port of a WSGI application."""
+    logging.getLogger("werkzeug").setLevel(logging.ERROR)
     server = make_server("127.0.0.1", 0, application, threaded=True, ssl_context=tls)
     threading.Thread(target=server.serve_forever, args=[0.1], daemon=True).start()
     try:
@@ -141,7 +143,7 @@ def azure(directory):
         with contextlib.suppress(OSError):
             return bucket.send("PUT", f"{endpoint}/container?restype=container") is not None
 
-    with subprocess.Popen(command, cwd=directory, preexec_fn=die_with_parent) as process:
+    with subprocess.Popen(command, cwd=directory, stdout=subprocess.DEVNULL, preexec_fn=die_with_parent) as process:
         try:
             wait_until(has_container)
             yield bucket

@@ -68,6 +68,8 @@ def episode(seed, nodes, without=()):
     featured = list(dict.fromkeys(featured + [name for name in ("offload", "restart") if dice.chance(0.5)]))
     racing = 0 if "race" in without else dice.choice([0.1, 0.5, 0.9])
     offloading = dice.choice([0, 0, 0.5])
+    if "advance_clock" not in featured and dice.chance(0.4):
+        script.add("move_archive")
     while len(script.turns) < TURNS:
         while not script.model.collections:
             script.add("create")

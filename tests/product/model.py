@@ -74,10 +74,12 @@ class Model:
     saved: dict = dataclasses.field(default_factory=dict)
     #: How many days the clocks are ahead, or None if they were never changed.
     days_ahead: int | None = None
+    #: Where the archive is: in a directory, or in a bucket of `clouds.py`.
+    archive: str = "directory"
 
     def copy(self):
         collections = {name: one.copy() for name, one in self.collections.items()}
-        return Model(self.nodes, collections, dict(self.aliases), dict(self.saved), self.days_ahead)
+        return Model(self.nodes, collections, dict(self.aliases), dict(self.saved), self.days_ahead, self.archive)
 
     def resolve(self, name):
         """Returns the collections' own names for a name, an alias or a list such as `a|b`."""

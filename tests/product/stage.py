@@ -1,10 +1,12 @@
 """The nodes, the archive and the files of one episode."""
 
+import contextlib
 import functools
 import pathlib
 import shutil
 import tempfile
 
+import clouds
 from client import API_KEY, Client
 from deployment import Deployment, connect_nodes, start, wait_for_voters
 from node import Clock
@@ -18,11 +20,29 @@ def clock_library():
     return Clock.build(pathlib.Path(scratch.name))
 
 
+class Archive:
+    """An empty directory or bucket, and the settings and environment variables with which a node uses it."""
+
+    def __init__(self, kind, directory):
+        self.resources = contextlib.ExitStack()
+        self.resources.callback(shutil.rmtree, directory)
+        self.settings, self.environment = {"BACKUPS__PATH": directory}, {}
+        if kind != "directory":
+            arguments = self.resources.enter_context(getattr(clouds, kind)(directory)).for_backups()
+            self.settings, self.environment = arguments["settings"], arguments["environment"]
+
+    def as_previous(self):
+        return {name.replace("BACKUPS__", "BACKUPS__PREVIOUS__"): value for name, value in self.settings.items()}
+
+    def close(self):
+        self.resources.close()
+
+
 class Stage(Deployment):
     def __init__(self):
         super().__init__()
         self.root = pathlib.Path(tempfile.mkdtemp(dir=scratch.name))
-        self.archive, self.clock = self.directory(), Clock(self.root / "clock")
+        self.archive, self.clock = Archive("directory", self.directory()), Clock(self.root / "clock")
         #: The nodes that the model describes. `nodes` also has copies and other servers.
         self.members = []
         #: The member that a step has left stopped.
@@ -35,13 +55,13 @@ class Stage(Deployment):
 
     def node(self, settings=None, snapshot=None, **options):
         environment = {"LD_PRELOAD": str(clock_library()), "QUIVER_TEST_CLOCK": str(self.clock.path)}
-        node = super().node(ACCESS | (settings or {}), snapshot, environment=environment, **options)
+        node = super().node(ACCESS | (settings or {}), snapshot, environment=environment | self.archive.environment, **options)
         node.headers = {"api-key": API_KEY}
         return node
 
     @property
     def backups(self):
-        return {"BACKUPS__PATH": self.archive, "BACKUPS__EVERY_HOURS": 0}
+        return self.archive.settings | {"BACKUPS__EVERY_HOURS": 0}
 
     def open(self, count):
         # These read their quantized vectors from the database, as large shards do. The others keep them in memory.
@@ -72,6 +92,7 @@ class Stage(Deployment):
     def close(self):
         for node in self.nodes:
             node.close()
+        self.archive.close()
         shutil.rmtree(self.root)
 
 

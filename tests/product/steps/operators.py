@@ -1,5 +1,6 @@
 """What happens to processes, volumes, addresses, clocks and the archive."""
 
+import contextlib
 import shutil
 import signal
 import time
@@ -8,7 +9,7 @@ from checks import assert_equal, compare, soon, wait_until_settled
 from client import Client
 from deployment import eventually, kill, set_bootstrap, start, stop, wait_for_voters
 from model import assume
-from stage import start_together
+from stage import Archive, start_together
 from step import Step
 
 from .archive import Carry
@@ -162,21 +163,29 @@ class StagingCopy(Carry):
 
 
 class MoveArchive(Step):
-    goes_with, weight = ("offload", "note_time", "restore"), 0.2
+    ways, goes_with, weight = ("directory", "aws", "azure", "google"), ("offload", "note_time", "restore"), 0.2
 
     def apply(self, model):
-        assume(model.days_ahead is None)
+        # A node trusts the certificate, or asks the token service, of only one emulator of each cloud.
+        assume(model.days_ahead is None and (self.via == "directory" or self.via != model.archive))
+        model.archive = self.via
         model.forget("volumes")
 
     def run(self, client, stage, model):
-        old, stage.archive = stage.archive, stage.directory()
-        for node in stage.members:
-            stop(node)
-            node.configure("BACKUPS", stage.backups | {"BACKUPS__PREVIOUS__PATH": old})
-            start(node)
-            node.configure("BACKUPS", stage.backups)
-        eventually(lambda: all(node.metric("quiver_archive_moving") == 0 for node in stage.members))
-        shutil.rmtree(old)
+        old, stage.archive = stage.archive, Archive(self.via, stage.directory())
+        with contextlib.closing(old):
+            for node in stage.members:
+                stop(node)
+                node.environment |= stage.archive.environment
+                node.configure("BACKUPS", stage.backups | old.as_previous())
+                start(node)
+            eventually(lambda: all(node.metric("quiver_archive_moving") == 0 for node in stage.members))
+            for node in stage.members:
+                node.settings = {name: value for name, value in node.settings.items() if name not in old.as_previous()} | stage.backups
+                # A deleted directory is noticed at once, but a node would wait for an emulator that has ended.
+                if model.archive != "directory":
+                    stop(node)
+                    start(node)
 
 
 class AdvanceClock(Step):
@@ -188,6 +197,8 @@ class AdvanceClock(Step):
         self.days = dice.choice([1, 1, 365])
 
     def apply(self, model):
+        # A cloud refuses requests that are signed with a wrong time.
+        assume(model.archive == "directory")
         model.days_ahead = (model.days_ahead or 0) + self.days
         model.forget("time", "volumes")
         model.saved = {at: state.copy() for at, state in model.saved.items()}
