@@ -53,6 +53,15 @@ def test_a_snapshot_of_several_parts_is_recovered_by_another_node_and_deleted(bu
             call(first, "DELETE", f"/collections/large/snapshots/{made['name']}")
 
 
+def test_a_missing_bucket_is_not_taken_for_a_deleted_snapshot(bucket):
+    name = bucket.config["BUCKET"].replace("://", "://no")
+    with Server(**bucket.for_snapshots(BUCKET=name)) as server:
+        fill(server, "c", 100)
+        for request in [("GET", "a.snapshot"), ("PUT", "recover", {"location": f"{name}/c/a.snapshot"})]:
+            with pytest.raises(Refused, match="`s3_config.bucket` does not exist"):
+                call(server, request[0], f"/collections/c/snapshots/{request[1]}", *request[2:])
+
+
 def test_a_cold_collection_wakes_after_a_crash(bucket):
     with Server(**bucket.for_backups()) as server:
         fill(server, "cold", 200)

@@ -37,7 +37,7 @@ impl FromStr for BucketAddress {
         };
         match &address {
             _ if name.contains('/') => {
-                Err("it must name a bucket without a path; for backups, use the setting `prefix`")
+                Err("it must name a bucket without a path; for backups, use the setting `backups.prefix`")
             }
             _ if name.is_empty() => Err(EXPECTED),
             BucketAddress::Azure { container, account } if container.is_empty() || !is_account(account) => {

@@ -65,13 +65,25 @@ impl Catalog {
     }
 
     async fn open_key(&self, key: Path) -> io::Result<Option<SnapshotBody>> {
-        let Some(Object { name, size, .. }) = self.0.head(&key).await? else { return Ok(None) };
+        let Some(Object { name, size, .. }) = self.head(&key).await? else { return Ok(None) };
         Ok(existing(self.0.read(key, size).await)?.map(|chunks| SnapshotBody { name, size: Some(size), chunks }))
     }
 
     pub(super) async fn find(&self, name: &str) -> io::Result<Option<(Path, Object)>> {
         let Some(key) = Path::parse(name).ok().filter(|_| is_name(name)) else { return Ok(None) };
-        Ok(self.0.head(&key).await?.map(|object| (key, object)))
+        Ok(self.head(&key).await?.map(|object| (key, object)))
+    }
+
+    /// A missing bucket would look like a deleted snapshot. Only the error of a listing tells them apart.
+    async fn head(&self, key: &Path) -> io::Result<Option<Object>> {
+        let object = self.0.head(key).await?;
+        if let (None, Place::Bucket(store)) = (&object, &self.0)
+            && let Err(error) = store.list_with_delimiter(Some(key)).await
+            && ["NoSuchBucket", "ContainerNotFound"].iter().any(|code| error.to_string().contains(code))
+        {
+            return Err(io::Error::other("the bucket or container in `s3_config.bucket` does not exist"));
+        }
+        Ok(object)
     }
 
     /// Returns `None` if the checksum is missing or cannot be read, or if a power failure has emptied it.

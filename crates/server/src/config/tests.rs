@@ -388,6 +388,7 @@ fn backups_have_one_place() {
     refused("s3_config: {endpoint_url: minio}", "s3_config.endpoint_url");
     refused("s3_config: {bucket: 'az://container'}", "s3_config.bucket");
     refused("s3_config: {bucket: 'az://c@a', access_key: a, secret_key: b}", "s3_config.access_key");
+    refused("s3_config: {bucket: 'az://c@a', secret_key: 'not base64!!'}", "s3_config.secret_key");
     refused("s3_config: {bucket: 'gs://b', secret_key: b}", "s3_config.secret_key");
     refused("s3_config: {bucket: 's3://b'}, previous: {s3_config: {bucket: b}}", "previous");
     let env = "QUIVER__BACKUPS__S3_CONFIG__BUCKET=b QUIVER__BACKUPS__ARCHIVE_INTERVAL_S=5";
