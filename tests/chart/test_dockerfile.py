@@ -17,6 +17,8 @@ import chart
 ROOT = chart.REPOSITORY
 #: The libraries of libstdc++6 and its dependencies libgcc-s1 and libc6.
 LIBRARIES = {"libstdc++.so.6", "libgcc_s.so.1", "libm.so.6", "libc.so.6", "ld-linux-x86-64.so.2", "ld-linux-aarch64.so.1"}
+# A release build targets glibc 2.28, in which these two were separate. libc6 still has them.
+LIBRARIES |= {"libdl.so.2", "libpthread.so.0"}
 
 
 def instructions(text):
