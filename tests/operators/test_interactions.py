@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import threading
+import time
 
 import httpx
 import pytest
@@ -77,6 +78,23 @@ def test_a_restore_does_not_follow_an_alias_that_has_moved(site, tmp_path):
     change_alias("create_alias", collection_name="blue")
     node.command(*restore, "--replace")
     assert node.ids("live") == [1, 2]
+
+
+def test_a_recovery_keeps_a_replication_factor_that_is_set_meanwhile(site):
+    start(node := site.node())
+    node.create("c", range(1_000))
+    location = f"c/{call(node, 'POST', '/collections/c/snapshots')['name']}"
+    began = time.monotonic()
+    call(node, "PUT", "/collections/c/snapshots/recover", {"location": location})
+    seconds = time.monotonic() - began
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        # The change comes at every stage of the recovery, and either order of the two requests keeps it.
+        for stage, factor in enumerate([2, 1, 3] * 7):
+            recovery = pool.submit(call, node, "PUT", "/collections/c/snapshots/recover", {"location": location})
+            time.sleep(seconds * stage / 20)
+            call(node, "PATCH", "/collections/c", {"params": {"replication_factor": factor}})
+            recovery.result()
+            assert call(node, "GET", "/collections/c")["config"]["params"]["replication_factor"] == factor
 
 
 def test_a_restore_keeps_replication_factors_that_were_raised(site, tmp_path):

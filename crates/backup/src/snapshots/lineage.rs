@@ -54,19 +54,17 @@ impl Snapshots {
         lineage.map(|Lineage(since)| LineageRecord { owner: created_at, since })
     }
 
-    /// Proposes a command that completes a recovery. If it replaces a collection, the new one keeps its snapshots.
-    pub(super) async fn change_keeping_lineage(&self, command: &MetaCommand) -> Result<(), Error> {
-        if let MetaCommand::ReplaceCollection { from, to } = command {
-            let created_at = self.engine.collection_now(from).await?.created_at;
-            let record = self.lineage_record(to, created_at);
-            // The first version cannot store the setting, which must not prevent a recovery.
-            if record.is_some() && self.control.check_after_first_version("a lineage is stored").await.is_ok() {
-                let mut diff = CollectionConfigDiff::default();
-                diff.set_lineage(record);
-                self.control.change_meta(&MetaCommand::UpdateCollection { name: from.clone(), diff }).await?;
-            }
+    /// Replaces the collection `to` by `from`, which keeps the snapshots of `to`. Returns the index of that log entry.
+    pub(super) async fn replace_keeping_lineage(&self, from: &str, to: &str) -> Result<u64, Error> {
+        let created_at = self.engine.collection_now(from).await?.created_at;
+        let record = self.lineage_record(to, created_at);
+        // The first version cannot store the setting, which must not prevent a recovery.
+        if record.is_some() && self.control.check_after_first_version("a lineage is stored").await.is_ok() {
+            let mut diff = CollectionConfigDiff::default();
+            diff.set_lineage(record);
+            self.control.change_meta(&MetaCommand::UpdateCollection { name: from.to_owned(), diff }).await?;
         }
-        self.control.change_meta(command).await?;
-        Ok(())
+        let replace = MetaCommand::ReplaceCollection { from: from.to_owned(), to: to.to_owned() };
+        Ok(self.control.change_meta(&replace).await?.0)
     }
 }

@@ -181,7 +181,7 @@ impl Snapshots {
         let temporaries = self.fill_temporaries(vec![Temporary { config, keys, images }], read).await?;
         // That may have taken hours, in which a caller has created the collection anew.
         let filled = self.check_name_free(&target, replaces).map(drop);
-        let commands = vec![self.naming(&temporaries[0], target, replaces).await];
+        let commands = vec![(self.naming(&temporaries[0], target, replaces).await, Some(header.config()))];
         self.replace_or_drop(filled, &temporaries, commands).await
     }
 
@@ -245,7 +245,7 @@ impl Snapshots {
             created_index: target.created_index,
             shard,
         };
-        self.replace_or_drop(Ok(()), &temporaries, vec![replace]).await
+        self.replace_or_drop(Ok(()), &temporaries, vec![(replace, None)]).await
     }
 
     /// Recovers snapshots at start. Each file is recovered completely or not at all. Fails if a collection or alias exists,
@@ -305,10 +305,10 @@ impl Snapshots {
         // They are named one by one, and by now other nodes may have created some.
         let filled = check_names_free();
         for (temporary, (header, _)) in temporaries.iter().zip(&found.collections) {
-            commands.push(self.naming(temporary, header.name.clone(), replaces).await);
+            commands.push((self.naming(temporary, header.name.clone(), replaces).await, Some(header.config())));
         }
         let of_both = |(alias, collection)| AliasAction::Create { alias, collection };
-        commands.push(MetaCommand::UpdateAliases { actions: aliases.into_iter().map(of_both).collect() });
+        commands.push((MetaCommand::UpdateAliases { actions: aliases.into_iter().map(of_both).collect() }, None));
         self.replace_or_drop(filled, &temporaries, commands).await
     }
 
@@ -345,27 +345,27 @@ impl Snapshots {
         Ok(Local { path: part.path.clone(), _part: Some(part) })
     }
 
-    /// Runs `commands` if the temporary collections were filled; deletes these on any error.
+    /// Runs `commands` if the temporary collections were filled; deletes these on any error. A command that names a collection comes with
+    /// the settings in its snapshot.
     async fn replace_or_drop(
         &self,
         filled: Result<(), Error>,
         temporaries: &[CollectionName],
-        commands: Vec<MetaCommand>,
+        commands: Vec<(MetaCommand, Option<&CollectionConfig>)>,
     ) -> Result<(), Error> {
-        let mut outcome = filled;
-        for command in commands {
-            if outcome.is_ok() {
-                let changed = match &command {
-                    MetaCommand::ReplaceCollection { from, to } => self.changed_settings(from, to),
-                    _ => None,
-                };
-                outcome = self.change_keeping_lineage(&command).await;
-                if let Some(text) = changed.filter(|_| outcome.is_ok()) {
-                    tracing::warn!("{text}");
-                    self.engine.warn(text);
+        let run = async {
+            filled?;
+            for command in commands {
+                match command {
+                    (MetaCommand::ReplaceCollection { from, to }, Some(saved)) => {
+                        self.replace_collection(&from, &to, saved).await?
+                    }
+                    (command, _) => _ = self.control.change_meta(&command).await?,
                 }
             }
-        }
+            Ok(())
+        };
+        let outcome: Result<(), Error> = run.await;
         self.drop_temporaries(if outcome.is_err() { temporaries } else { &[] }).await.and(outcome)
     }
 }

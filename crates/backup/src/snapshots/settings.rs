@@ -1,16 +1,75 @@
 //! The settings of a collection that a recovery replaces. No shard loses replicas, and the client is told about all other changes.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
 
-use quiver_cluster::{Collection, MetaState};
-use quiver_model::collection::{CollectionConfig, Expiry, ShardKey};
+use quiver_cluster::{Collection, MetaCommand, MetaState};
+use quiver_control::ControlPlane;
+use quiver_model::collection::{CollectionConfig, CollectionConfigDiff, Expiry, ShardKey};
 use quiver_model::datetime::Timestamp;
+use quiver_raft::ArchivedEntry;
+use quiver_runtime::task;
 use serde_json::{Map, Value};
 
 use super::format::{CollectionHeader, KeyHeader};
-use crate::Snapshots;
+use super::{failed, joined};
+use crate::{Error, Snapshots};
+
+/// The replication factor and the write consistency factor.
+type Factors = [u32; 2];
 
 impl Snapshots {
+    /// Replaces the collection `to` by the temporary collection `from`, whose snapshot has the settings `saved`. The factors of `to` may
+    /// have changed since `from` was created.
+    pub(super) async fn replace_collection(&self, from: &str, to: &str, saved: &CollectionConfig) -> Result<(), Error> {
+        let seen = self.control.state_with_index()?;
+        if let Some(temporary) = seen.0.collection(from) {
+            self.change_factors(from, factors(&temporary.config), kept_factors(&seen.0, to, saved)).await?;
+        }
+        let changed = self.changed_settings(from, to);
+        let replaced_at = self.replace_keeping_lineage(from, to).await?;
+        self.keep_late_factors(seen, replaced_at, to, saved).await;
+        if let Some(text) = changed {
+            tracing::warn!("{text}");
+            self.engine.warn(text);
+        }
+        Ok(())
+    }
+
+    /// The log entry `replaced_at` has replaced a collection, with the factors that it had in the state `seen`. This keeps those that
+    /// a client has set in between.
+    pub(crate) async fn keep_late_factors(
+        &self,
+        seen: (Arc<MetaState>, u64),
+        replaced_at: u64,
+        name: &str,
+        saved: &CollectionConfig,
+    ) {
+        let (control, used) = (Arc::clone(&self.control), kept_factors(&seen.0, name, saved));
+        let kept = async {
+            let last = joined(task::spawn_blocking(move || replay(&control, seen, replaced_at)).await)?;
+            self.change_factors(name, used, kept_factors(&last, name, saved)).await
+        };
+        if let Err(error) = kept.await {
+            let text = format!("if the `replication_factor` of {name} has just been changed, check it: {error}");
+            tracing::warn!("{text}");
+            self.engine.warn(text);
+        }
+    }
+
+    /// Changes each factor of a collection that still has its `old` value.
+    async fn change_factors(&self, name: &str, old: Factors, new: Factors) -> Result<(), Error> {
+        let now = self.control.state().collection(name).map(|collection| factors(&collection.config));
+        let changed = |nth: usize| (old[nth] != new[nth] && now?[nth] == old[nth]).then_some(new[nth]);
+        let (replication_factor, write_consistency_factor) = (changed(0), changed(1));
+        if replication_factor.or(write_consistency_factor).is_some() {
+            let diff = CollectionConfigDiff { replication_factor, write_consistency_factor, ..Default::default() };
+            self.control.change_meta(&MetaCommand::UpdateCollection { name: name.to_owned(), diff }).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the settings and the shard keys with which a snapshot is recovered as `target`.
     pub(super) fn recovered_settings(
         &self,
@@ -45,7 +104,7 @@ impl Snapshots {
     }
 
     /// Returns a warning that names the settings of `target` that change if `temporary` replaces it.
-    pub(super) fn changed_settings(&self, temporary: &str, target: &str) -> Option<String> {
+    fn changed_settings(&self, temporary: &str, target: &str) -> Option<String> {
         let state = self.control.state();
         let (new, old) = (by_name(&state.collection(temporary)?.config), by_name(&state.collection(target)?.config));
         let changed: BTreeSet<&String> =
@@ -54,6 +113,33 @@ impl Snapshots {
         (!names.is_empty())
             .then(|| format!("the recovery has changed these settings of {target}: {}", names.join(", ")))
     }
+}
+
+/// Returns the state just before the log entry `end`, from an earlier state and its index. It blocks.
+fn replay(control: &ControlPlane, (state, index): (Arc<MetaState>, u64), end: u64) -> Result<MetaState, Error> {
+    let mut state = Arc::unwrap_or_clone(state);
+    for index in index + 1..end {
+        let record = control.meta_entries(index, 1)?.pop().filter(|record| record.index == index);
+        let record = record.ok_or_else(|| failed(io::Error::other("the log of recent changes has been purged")))?;
+        if let Some(command) = ArchivedEntry::decode(record).map_err(failed)?.command {
+            // A refused command has changed nothing.
+            let _ = state.apply_encoded(index, &command)?;
+        }
+    }
+    Ok(state)
+}
+
+fn factors(config: &CollectionConfig) -> Factors {
+    [config.replication_factor, config.write_consistency_factor]
+}
+
+/// Returns the factors of a collection with the settings `saved` that replaces the collection `name` of this state.
+fn kept_factors(state: &MetaState, name: &str, saved: &CollectionConfig) -> Factors {
+    let mut config = saved.clone();
+    if let Some(present) = state.collection(name) {
+        keep_replicas(state, present, &mut config, std::iter::empty());
+    }
+    factors(&config)
 }
 
 /// Raises the replication factors of `config` and of its shard keys to those of the collection `present`, whose shards they replace.

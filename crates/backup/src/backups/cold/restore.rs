@@ -48,13 +48,15 @@ impl Backups {
         let control = &self.control;
         control.check_data_format(COLD_DATA_FORMAT, "cold shards").await?;
         let mut parts = self.restored_parts(moment, state, collection, failures).await?;
-        let (mut config, now) = (collection.config.clone(), control.state());
-        if let Some(present) = now.collection(&name) {
-            keep_replicas(&now, present, &mut config, key_factors(&mut parts));
+        let (mut config, seen) = (collection.config.clone(), control.state_with_index()?);
+        if let Some(present) = seen.0.collection(&name) {
+            keep_replicas(&seen.0, present, &mut config, key_factors(&mut parts));
         }
         let created_at = own_time();
         config.set_lineage(self.snapshots.lineage_record(&name, created_at));
-        control.change_cold(&ColdCommand::Restore { name, config, created_at, parts, replaces }).await?;
+        let restore = ColdCommand::Restore { name: name.clone(), config, created_at, parts, replaces };
+        let replaced_at = control.change_cold(&restore).await?;
+        self.snapshots.keep_late_factors(seen, replaced_at, &name, &collection.config).await;
         Ok(control.reconcile_all_nodes().await?)
     }
 
