@@ -99,6 +99,25 @@ def test_deleted_and_overwritten_points_are_erased_within_a_week(site, tmp_path,
         assert [{key: one[key] for key in kept[0]} for one in sorted(found, key=lambda one: one["id"])] == kept
 
 
+def test_an_erasure_goes_on_soon_after_the_archive_has_caught_up(site, tmp_path):
+    clock = Clock(tmp_path / "clock")
+    environment = {"LD_PRELOAD": str(Clock.build(tmp_path)), "QUIVER_TEST_CLOCK": str(clock.path)}
+    settings = {"LOG_LEVEL": "info,quiver_control::erasure=debug", "BACKUPS__PATH": tmp_path, "BACKUPS__ARCHIVE_INTERVAL_S": 3_600}
+    start(node := site.node(settings, environment=environment))
+    call(node, "PUT", "/collections/c", {"vectors": {"dense": {"size": 256, "distance": "Dot"}}, "sparse_vectors": {"sparse": {}}})
+    call(node, "POST", "/backups")
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": [point(0)]})
+    node.delete("c", [0])
+    wait_for_log([node], SCHEDULED, 1)
+    clock.set(6 * DAY_S)
+    wait_for_log([node], SCHEDULED, 2)
+    clock.set(7 * DAY_S)
+    wait_for_log([node], "keeps its log for the archive", 1)
+    assert traces(node, point(0))
+    call(node, "POST", "/backups")
+    eventually(lambda: not traces(node, point(0)))
+
+
 def test_a_copy_deletes_the_unfinished_snapshots_of_its_original_only_after_a_crash(site, tmp_path):
     settings = {"STORAGE__SNAPSHOTS_PATH": tmp_path}
     start(original := site.node(settings))

@@ -24,7 +24,9 @@ const INTERVAL_S: u64 = 6 * DAY_S;
 const DELAY_S: u64 = DAY_S;
 /// A pass begins up to this much earlier, so that the nodes of a cluster do not all work at once.
 const JITTER_S: u64 = DAY_S / 2;
-const RETRY_INTERVAL: Duration = Duration::from_secs(600);
+/// The pause after a failure doubles between these limits. Most causes pass quickly, such as a new leader that has yet to ask the archive.
+const RETRY_MIN: Duration = Duration::from_secs(2);
+const RETRY_MAX: Duration = Duration::from_secs(600);
 /// How long a replica may take to apply its log, and to purge it.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -59,6 +61,7 @@ impl ControlPlane {
         // Without a schedule, the next pass begins at once and covers all shards.
         let mut schedule: Schedule = read_entry(&self.logs, ENTRY).ok().flatten().unwrap_or_default();
         self.membership.spawn(async move {
+            let mut pause = RETRY_MIN;
             loop {
                 tokio::time::sleep(disk_space::TICK).await;
                 let Some(control) = weak.upgrade() else { return };
@@ -67,7 +70,10 @@ impl ControlPlane {
                 {
                     drop(control);
                     tracing::warn!(%error, "cannot erase all deleted points yet; retrying later");
-                    tokio::time::sleep(RETRY_INTERVAL).await;
+                    tokio::time::sleep(pause).await;
+                    pause = RETRY_MAX.min(pause * 2);
+                } else {
+                    pause = RETRY_MIN;
                 }
             }
         });
