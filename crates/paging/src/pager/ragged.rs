@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytemuck::{Pod, Zeroable};
 use roaring::RoaringBitmap;
 
-use super::arena::Cell;
+use super::arena::{Cell, prefetch};
 use super::array::{Array, Placement};
 use super::segments::Usage;
 
@@ -128,10 +128,21 @@ impl<T: Cell + Pod> Ragged<T> {
         self.spans.get(number).map_or(&[], |span| self.heap_of(number).list(span))
     }
 
-    /// Loads the position of a list into the CPU's cache.
-    #[inline]
-    pub fn prefetch(&self, number: u32) {
-        self.spans.prefetch(number);
+    /// Returns the lists with these numbers. Reading one misses the CPU's caches for its position and then for its items, so each of these
+    /// is prefetched for a batch of lists.
+    pub fn get_each(&self, numbers: impl IntoIterator<Item = u32>) -> impl Iterator<Item = &[T]> {
+        const BATCH: usize = 32;
+        let mut numbers = numbers.into_iter().fuse().inspect(|number| self.spans.prefetch(*number));
+        let next_batch = move || {
+            let (mut batch, mut lists) = ([0; BATCH], [&[][..]; BATCH]);
+            let len = batch.iter_mut().zip(&mut numbers).map(|(kept, number)| *kept = number).count();
+            for (list, number) in lists.iter_mut().zip(&batch[..len]) {
+                *list = self.get(*number);
+                prefetch(list.as_ptr().cast(), 1);
+            }
+            (len > 0).then(|| lists.into_iter().take(len))
+        };
+        std::iter::from_fn(next_batch).flatten()
     }
 
     /// One item of a list. In a file the others are not verified for it.
@@ -292,6 +303,9 @@ mod tests {
             }
             assert!(compacting_count > 100, "{compacting_count}");
             assert!(map.iter().all(|(number, list)| lists.get(*number) == list));
+            for count in [0, 1, 32, 33, map.len()] {
+                assert!(lists.get_each(map.keys().copied().take(count)).eq(map.values().take(count)));
+            }
             assert_eq!(lists.usage().file_bytes > 0, is_on_disk);
         }
     }

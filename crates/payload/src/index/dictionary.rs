@@ -230,8 +230,9 @@ impl Dictionary {
         self.keys.get(number)
     }
 
-    pub(super) fn prefetch_key(&self, number: u32) {
-        self.keys.prefetch(number);
+    /// Returns the values with these numbers, faster than one by one.
+    pub(super) fn keys(&self, numbers: impl IntoIterator<Item = u32>) -> impl Iterator<Item = &[u8]> {
+        self.keys.get_each(numbers)
     }
 
     pub(super) fn number(&self, key: &[u8]) -> Option<u32> {
@@ -240,7 +241,16 @@ impl Dictionary {
 
     /// Empty if no value has this number.
     pub(super) fn posting_of(&self, number: u32) -> Posting<'_> {
-        match self.postings.get(number) {
+        self.posting_in(self.postings.get(number))
+    }
+
+    /// Returns the slots of all values with these numbers.
+    pub(super) fn slots_of(&self, numbers: impl IntoIterator<Item = u32>) -> RoaringBitmap {
+        union(self.postings.get_each(numbers).map(|list| self.posting_in(list)))
+    }
+
+    fn posting_in<'a>(&'a self, list: &'a [u32]) -> Posting<'a> {
+        match list {
             [set @ SET..=u32::MAX] => Posting::Many(&self.sets[(set ^ SET) as usize]),
             few => Posting::Few(few),
         }
@@ -259,7 +269,7 @@ impl Dictionary {
     /// The slots of the values that begin with these bytes.
     pub(super) fn beginning_with(&self, first: &[u8]) -> RoaringBitmap {
         let numbers = self.order.iter_from(self.find(first).0).map(|pair| pair.number);
-        union(numbers.take_while(|number| self.key(*number).starts_with(first)).map(|number| self.posting_of(number)))
+        self.slots_of(numbers.take_while(|number| self.key(*number).starts_with(first)))
     }
 
     /// The numbers of the values that match a word with typos.

@@ -7,7 +7,7 @@ use quiver_paging::checkpoint::array;
 use quiver_paging::pager::Placement;
 use roaring::RoaringBitmap;
 
-use super::dictionary::{set_of, union};
+use super::dictionary::set_of;
 use super::lookup::{Lookup, Value};
 use super::meter::Meter;
 
@@ -140,7 +140,7 @@ impl GeoIndex {
                 .filter_map(|of_slot| Some(of_slot.iter().find(|(_, point)| is_inside(point))?.0))
                 .collect();
         }
-        let (mut inside, dictionary) = (Vec::new(), &self.lookup.dictionary);
+        let (mut inside, mut near, dictionary) = (Vec::new(), Vec::new(), &self.lookup.dictionary);
         for envelope in shape.envelopes() {
             let (mut squares, has): (Vec<Square>, _) = (envelope.squares().collect(), envelope.test());
             while let Some(square) = squares.pop() {
@@ -150,15 +150,14 @@ impl GeoIndex {
                     Some(true) => inside.extend(points().map(|pair| pair.number)),
                     Some(false) => {}
                     None if can_split && points().nth(TESTED_MAX).is_some() => squares.extend(square.quarters()),
-                    None => {
-                        let near = points().filter(|pair| has(pair.key)).map(|pair| pair.number);
-                        inside.extend(near.filter(|number| is_inside(&self.lookup.key(*number))));
-                    }
+                    None => near.extend(points().filter(|pair| has(pair.key)).map(|pair| pair.number)),
                 }
             }
         }
+        let points = near.iter().zip(dictionary.keys(near.iter().copied()).map(GeoPoint::decode));
+        inside.extend(points.filter(|(_, point)| is_inside(point)).map(|(number, _)| number));
         // In ascending order, the postings are read with fewer cache misses.
-        union(set_of(inside).iter().map(|number| dictionary.posting_of(number))) & within
+        dictionary.slots_of(set_of(inside)) & within
     }
 }
 

@@ -4,7 +4,7 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 
 use quiver_paging::checkpoint::array;
-use quiver_paging::pager::{Fill, Placement, Usage, prefetch};
+use quiver_paging::pager::{Fill, Placement, Usage};
 use quiver_paging::stored_fields;
 use roaring::RoaringBitmap;
 use uuid::Uuid;
@@ -113,19 +113,14 @@ impl<K: Value> Lookup<K> {
         self.column.get(slot).iter().map(|number| self.key(*number))
     }
 
-    /// Returns each value of these slots, in the order of the slots. Reading one misses the CPU's caches three times in a row, so each of
-    /// these steps is done for all values before the next one.
+    /// Returns each value of these slots, in the order of the slots.
     pub(super) fn keys_among(&self, slots: &RoaringBitmap) -> Vec<(u32, K)> {
         let mut numbers = Vec::with_capacity(slots.len() as usize);
-        self.column.each_of(slots, |slot, of_slot| {
-            for number in of_slot {
-                self.dictionary.prefetch_key(*number);
-                numbers.push((slot, *number));
-            }
-        });
-        let keys: Vec<&[u8]> = numbers.iter().map(|(_, number)| self.dictionary.key(*number)).collect();
-        keys.iter().for_each(|key| prefetch(key.as_ptr(), 1));
-        numbers.iter().zip(keys).map(|((slot, _), key)| (*slot, K::decode(key))).collect()
+        self.column.each_of(slots, |slot, of_slot| numbers.extend(of_slot.iter().map(|number| (slot, *number))));
+        let (mut found, keys) =
+            (Vec::with_capacity(numbers.len()), self.dictionary.keys(numbers.iter().map(|pair| pair.1)));
+        found.extend(numbers.iter().zip(keys).map(|((slot, _), key)| (*slot, K::decode(key))));
+        found
     }
 
     pub(super) fn posting(&self, key: &K::Borrowed) -> Posting<'_> {
@@ -152,7 +147,7 @@ impl<K: Value> Lookup<K> {
         let mut numbers: Vec<u32> = keys.filter_map(|key| self.dictionary.number(K::encode(key).as_ref())).collect();
         // Sorted: there may be a million, and as many values in a slot.
         numbers.sort_unstable();
-        let mut other = indexed - union(numbers.iter().map(|number| self.dictionary.posting_of(*number)));
+        let mut other = indexed - self.dictionary.slots_of(numbers.iter().copied());
         let is_other = |number: &u32| numbers.binary_search(number).is_err();
         let several = self.column.several().filter(|(_, of_slot)| of_slot.iter().any(is_other));
         other.extend(several.map(|(slot, _)| slot));
