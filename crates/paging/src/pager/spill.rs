@@ -114,9 +114,12 @@ impl Spill {
     /// now and then, as others take memory, too.
     pub fn make_room(&self) {
         let _moving = self.moving.lock();
-        let displaced_bytes = self.caches.balance(self.measure_room());
+        let (mut room, before) = (self.measure_room(), self.caches.pending_bytes());
+        let displaced_bytes = self.caches.balance(room);
         self.moved_bytes[Part::Vectors as usize].fetch_add(displaced_bytes, Ordering::Relaxed);
-        let mut room = self.measure_room();
+        if room < 0 || self.caches.pending_bytes() != before {
+            room = self.measure_room();
+        }
         let candidates = if room < 0 { self.candidates() } else { Vec::new() };
         for (part, segments) in candidates {
             while room < 0
