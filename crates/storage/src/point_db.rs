@@ -421,6 +421,12 @@ fn schema(settings: &DbSettings, compacts: bool) -> Schema {
     options.set_advise_random_on_open(false);
     let families = FAMILIES.map(|name| {
         let mut family = table_options(name, settings, Some(&cache));
+        if name == PAYLOADS {
+            // Numbers and UUIDs are evenly spread, so this finds a block with fewer cache misses. For other keys, RocksDB falls back to a
+            // binary search. The files stay the same.
+            let search = "block_based_table_factory={index_block_search_type=kInterpolation}";
+            family = family.get_options_from_string(search).unwrap_or(family);
+        }
         family.set_disable_auto_compactions(!compacts);
         family.set_level_zero_file_num_compaction_trigger(NEW_TABLES_MAX);
         family.add_compact_on_deletion_collector_factory(0, 0, DELETIONS_COMPACTED_FROM);
