@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use object_store::azure::AzureAccessKey;
+
 /// Other tools write this after the account of an Azure container.
 const AZURE_DOMAIN: &str = ".blob.core.windows.net";
 
@@ -45,6 +47,13 @@ impl FromStr for BucketAddress {
             }
             _ => Ok(address),
         }
+    }
+}
+
+impl BucketAddress {
+    /// Returns whether the service can use this secret key. That of Azure is in Base64.
+    pub fn accepts_secret_key(&self, key: &str) -> bool {
+        !matches!(self, BucketAddress::Azure { .. }) || AzureAccessKey::try_new(key).is_ok()
     }
 }
 

@@ -281,9 +281,7 @@ fn check_bucket(
         "Google Cloud Storage uses workload identity, or the file in GOOGLE_APPLICATION_CREDENTIALS";
     let address = s3.bucket().unwrap_or_default().parse::<BucketAddress>().map_err(|why| (bucket, why.to_owned()))?;
     let is_set = |text: &Option<String>| text.as_deref().is_some_and(|text| !text.is_empty());
-    let is_base64 = |text: &str| {
-        text.len().is_multiple_of(4) && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte))
-    };
+    let is_malformed = s3.secret_key.as_deref().is_some_and(|key| !address.accepts_secret_key(key));
     let refusal = match (address, is_set(&s3.access_key), is_set(&s3.secret_key)) {
         (BucketAddress::S3 { .. }, true, false) | (BucketAddress::S3 { .. }, false, true) => {
             Some((access_key, "access_key and secret_key must be set together"))
@@ -291,8 +289,8 @@ fn check_bucket(
         (BucketAddress::Azure { .. }, true, _) => {
             Some((access_key, "Azure takes only the account's key, as secret_key"))
         }
-        (BucketAddress::Azure { .. }, _, true) if !s3.secret_key.as_deref().is_some_and(is_base64) => {
-            Some((secret_key, "the key of an Azure storage account is in Base64"))
+        (BucketAddress::Azure { .. }, _, true) if is_malformed => {
+            Some((secret_key, "the key of an Azure storage account must be in Base64"))
         }
         (BucketAddress::Google { .. }, true, _) => Some((access_key, FOR_GOOGLE)),
         (BucketAddress::Google { .. }, _, true) => Some((secret_key, FOR_GOOGLE)),
