@@ -80,17 +80,22 @@ def test_a_restore_does_not_follow_an_alias_that_has_moved(site, tmp_path):
     assert node.ids("live") == [1, 2]
 
 
-def test_a_recovery_keeps_a_replication_factor_that_is_set_meanwhile(site):
-    start(node := site.node())
-    node.create("c", range(1_000))
-    location = f"c/{call(node, 'POST', '/collections/c/snapshots')['name']}"
+@pytest.mark.parametrize(("kind", "count"), [("snapshot", 1_000), ("snapshot", 1), ("fork", 1)])
+def test_a_recovery_keeps_a_replication_factor_that_is_set_meanwhile(site, tmp_path, kind, count):
+    """Most changes come while the points are written. With a single point, many come just before the collection is replaced."""
+    start(node := site.node({"BACKUPS__PATH": tmp_path}))
+    node.create("c", range(count))
+    if kind == "snapshot":
+        request = "PUT", "/collections/c/snapshots/recover", {"location": f"c/{call(node, 'POST', '/collections/c/snapshots')['name']}"}
+    else:
+        request = "POST", "/backups/restore", {"collection": "c", "replace": True, "fork": True, "to": call(node, "POST", "/backups")["time"]}
     began = time.monotonic()
-    call(node, "PUT", "/collections/c/snapshots/recover", {"location": location})
+    call(node, *request)
     seconds = time.monotonic() - began
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         # The change comes at every stage of the recovery, and either order of the two requests keeps it.
         for stage, factor in enumerate([2, 1, 3] * 7):
-            recovery = pool.submit(call, node, "PUT", "/collections/c/snapshots/recover", {"location": location})
+            recovery = pool.submit(call, node, *request)
             time.sleep(seconds * stage / 20)
             call(node, "PATCH", "/collections/c", {"params": {"replication_factor": factor}})
             recovery.result()
