@@ -88,7 +88,8 @@ def test_a_recovery_keeps_a_replication_factor_that_is_set_meanwhile(site, tmp_p
     if kind == "snapshot":
         request = "PUT", "/collections/c/snapshots/recover", {"location": f"c/{call(node, 'POST', '/collections/c/snapshots')['name']}"}
     else:
-        request = "POST", "/backups/restore", {"collection": "c", "replace": True, "fork": True, "to": call(node, "POST", "/backups")["time"]}
+        moment = call(node, "POST", "/backups")["time"]
+        request = "POST", "/backups/restore", {"collection": "c", "replace": True, "fork": True, "to": moment}
     began = time.monotonic()
     call(node, *request)
     seconds = time.monotonic() - began
