@@ -63,10 +63,12 @@ class Embed(Step):
 
     def draw(self, dice, model):
         self.name, self.word, self.switch_later = dice.name(model), dice.choice(WORDS), dice.chance(0.5)
+        self.label = dice.label()
 
     def apply(self, model):
         assume(not model.is_free(self.name) and len(model.resolve(self.name)) == 1)
         assume(any("text" in point["payload"] for point in model.get(self.name).points.values()))
+        model.get(self.name).added["words"] = self.label
 
     def run(self, client, stage, model):
         collection, (name,) = model.get(self.name), model.resolve(self.name)
