@@ -114,6 +114,13 @@ fn recommend(shard: &Shard, example: &Vector, exact: bool) -> Result<Found, Read
     shard.rank_with(&rank, &SearchOptions { exact, ..SearchOptions::default() }, &Stop::new())
 }
 
+/// Returns the ten best of all points, which are given by their IDs, as after a prefetch or a search across shards.
+fn rerank(shard: &Shard, scoring: &Scoring) -> Result<Vec<Hit>, ReadError> {
+    let ids: Vec<PointId> = (0..POINTS).map(PointId::Num).collect();
+    let rank = Rank { using: "wide", scoring, among: Among::Ids(&ids), k: 10, order: Metric::Dot };
+    shard.rank_with(&rank, &SearchOptions::default(), &Stop::new()).map(|found| found.hits)
+}
+
 fn delete(ids: impl Iterator<Item = u64>) -> PointOp {
     PointOp::Delete { select: PointSelector::Ids(ids.map(PointId::Num).collect()) }
 }
@@ -267,6 +274,21 @@ fn a_search_between_the_two_steps_of_a_write_returns_only_exact_distances() {
 }
 
 #[test]
+fn a_point_that_is_being_deleted_takes_no_place_in_a_ranking() {
+    let node = Node::filled(VectorStorage::default(), 0);
+    let (query, shard) = (Vector::Dense(embedding(u64::MAX, 1)), &node.fixture.shard);
+    let rankings =
+        || [recommend(shard, &query, true).unwrap().hits, rerank(shard, &Scoring::Nearest(query.clone())).unwrap()];
+    let before = rankings();
+    let far = (0..POINTS).map(PointId::Num).find(|id| before[0].iter().all(|hit| hit.id != *id)).unwrap();
+    let mut batch = shard.state.store.batch();
+    batch.delete_point(&far).unwrap();
+    shard.state.store.commit(batch).unwrap();
+    // Another thread has none of the vectors that this one has read.
+    assert_eq!(std::thread::scope(|scope| scope.spawn(rankings).join().unwrap()), before);
+}
+
+#[test]
 fn a_long_recommendation_reads_its_candidates_once() {
     let mut node = Node::filled(VectorStorage::default(), 0);
     node.put(POINTS..POINTS + 100, 0, 1);
@@ -293,14 +315,19 @@ fn a_request_that_needs_a_corrupted_vector_fails() {
                 node.fixture.shard.get(std::slice::from_ref(&point.id), &PayloadSelector::None, &VectorSelector::All);
             found.map(|found| assert_eq!(found[0].vectors.as_ref(), Some(&point.vectors))).is_err()
         });
-        let search = |vector| search(&node.fixture.shard, vector, false, QuantizationParams::default());
-        let failed = failed.map(|point| &point.vectors["wide"]);
-        failed
-            .flat_map(|vector| [search(vector), recommend(&node.fixture.shard, vector, true).map(|found| found.hits)])
-            .collect::<Vec<_>>()
+        let shard = &node.fixture.shard;
+        let requests = |vector: &Vector| {
+            [
+                search(shard, vector, false, QuantizationParams::default()),
+                recommend(shard, vector, true).map(|found| found.hits),
+                rerank(shard, &Scoring::Nearest(vector.clone())),
+                rerank(shard, &Scoring::SumScores { positive: vec![vector.clone()], negative: Vec::new() }),
+            ]
+        };
+        failed.flat_map(|point| requests(&point.vectors["wide"])).collect::<Vec<_>>()
     };
     let searches = std::thread::scope(|scope| scope.spawn(failed_requests).join().unwrap());
-    assert!((2..=4).contains(&searches.len()));
+    assert!((4..=8).contains(&searches.len()));
     assert!(
         searches.iter().all(|found| matches!(found, Err(ReadError::Storage(error)) if error.is_damage())),
         "{searches:?}"

@@ -70,13 +70,18 @@ pub struct Rank<'a> {
 /// The scores of points, with their versions, by their ids.
 type Scores = HashMap<PointId, (PointVersion, f32)>;
 
+/// The score of a vector that could not be read. It is the best one, so that the point stays on every shortlist until the store tells
+/// whether it has changed or is corrupted.
+const UNREAD: f32 = f32::INFINITY;
+
 impl Rank<'_> {
-    /// The best of these points, best first.
-    fn best(&self, scores: Scores) -> Vec<Hit> {
-        let hits = scores.into_iter().map(|(id, (version, score))| Hit { id, version, distance: 0.0 - score });
-        let mut hits: Vec<Hit> = hits.collect();
-        keep_best(&mut hits, self.k, self.order);
-        hits
+    fn filter(&self) -> Option<&Filter> {
+        if let Among::Filter(filter) = self.among { filter } else { None }
+    }
+
+    /// Returns the distance of a hit with this vector, which is scaled as in the column.
+    fn distance_to(&self, column: &Column, stored: &Vector) -> Option<f32> {
+        self.scoring.score(|example| similarity_as_indexed(column.metric(), example, stored)).map(|score| 0.0 - score)
     }
 }
 
@@ -171,7 +176,7 @@ impl Reader {
                 }
                 cost.distances += (scores.len() - ranked_count) as u64;
                 self.set_point_versions(scores.iter_mut().map(|(id, (version, _))| (id, version)));
-                rank.best(scores)
+                self.best(rank, &column, scores)?
             }
             Among::Filter(filter) => {
                 let mark = self.state.replaced.mark();
@@ -187,14 +192,10 @@ impl Reader {
         // A score that was interrupted is missing.
         stop.poll()?;
         note_search(&cost, None);
-        let distance = |stored: &Vector| {
-            let score = rank.scoring.score(|example| similarity_as_indexed(column.metric(), example, stored));
-            score.map(|score| 0.0 - score)
-        };
+        let distance = |stored: &Vector| rank.distance_to(&column, stored);
         // An approximate ranking keeps its order, in which a point that was found late follows worse ones.
         let is_sorted = found.is_sorted_by_key(|hit| hit.distance);
-        let (mut hits, filter) =
-            (Vec::with_capacity(found.len()), if let Among::Filter(filter) = rank.among { filter } else { None });
+        let (mut hits, filter) = (Vec::with_capacity(found.len()), rank.filter());
         let may_be_behind = filter.is_some() && (since.is_none() || self.state.moment() != since);
         for mut hit in found {
             let is_hit = match may_be_behind && self.is_behind_store(&hit)? {
@@ -209,6 +210,20 @@ impl Reader {
             sort_hits(&mut hits, rank.order);
         }
         Ok(Found { hits, cost })
+    }
+
+    /// Returns the best of these points, best first. Those that are [`UNREAD`] are scored from the store before they can displace others.
+    fn best(&self, rank: &Rank<'_>, column: &Column, scores: Scores) -> Result<Vec<Hit>, ReadError> {
+        let distance = |stored: &Vector| rank.distance_to(column, stored);
+        let mut hits = Vec::with_capacity(scores.len());
+        for (id, (version, score)) in scores {
+            let mut hit = Hit { id, version, distance: 0.0 - score };
+            if score != UNREAD || self.score_as_stored((rank.using, column), rank.filter(), &mut hit, distance)? {
+                hits.push(hit);
+            }
+        }
+        keep_best(&mut hits, rank.k, rank.order);
+        Ok(hits)
     }
 
     /// Scores those of the points that may be among the nearest to a multivector, and returns the IDs that it has not judged. For any
@@ -261,7 +276,7 @@ impl Reader {
         let Shortlister { rank, column, pin, matching, stop, .. } = *points;
         let compare = |slots: &Bitmap, cost: &mut Cost| -> Result<Vec<Hit>, ReadError> {
             cost.distances += slots.count() as u64;
-            Ok(rank.best(self.scores(rank, (column, pin), (slots, filter, mark), stop)?))
+            self.best(rank, column, self.scores(rank, (column, pin), (slots, filter, mark), stop)?)
         };
         let confirm = |likely: Option<Likely>, cost: &mut Cost| -> Result<Option<Vec<Hit>>, ReadError> {
             let Some(likely) = likely else { return Ok(None) };
@@ -413,12 +428,12 @@ pub struct Inspected<'a> {
     pub holds: &'a dyn Fn(&Condition) -> bool,
 }
 
-/// Returns `None` if the slot has no score, or if `stop` has interrupted a comparison of multivectors.
+/// Returns `None` if the slot has no score, or if `stop` has interrupted a comparison of multivectors. The score may be [`UNREAD`].
 pub(super) fn score((column, pin, stop): (&Column, &Pin<'_>, &Stop), scoring: &Scoring, slot: Slot) -> Option<f32> {
-    match scoring {
+    let failed_reads = column.failed_reads();
+    let score = match scoring {
         scoring if let Column::Multi(index) = column => {
-            // As in `score_each`, a multivector that cannot be read gets the best score.
-            let Some(stored) = index.scaled_values(pin, slot)? else { return Some(f32::INFINITY) };
+            let Some(stored) = index.scaled_values(pin, slot)? else { return Some(UNREAD) };
             let (kernel, dim) = (Distances::new(column.metric()), index.params().dim);
             scoring.score(|example| match example {
                 Vector::Multi(rows) if rows.dim() == dim => {
@@ -435,15 +450,16 @@ pub(super) fn score((column, pin, stop): (&Column, &Pin<'_>, &Stop), scoring: &S
             score_dense((column, &Distances::new(column.metric())), scoring, &index.vector(pin, slot)?)
         }
         scoring => scoring.score(|example| column.similarity(pin, example, slot)),
-    }
+    };
+    // A dense index compares zeros in place of a vector that it cannot read.
+    score.map(|score| if column.failed_reads() == failed_reads { score } else { UNREAD })
 }
 
 fn score_dense((column, kernel): (&Column, &Distances), scoring: &Scoring, vector: &[f32]) -> Option<f32> {
     scoring.score(|example| Some(0.0 - kernel.distance(column.dense_for(example)?.1, vector)))
 }
 
-/// Passes each of `slots` that has a score to `take`. A vector that cannot be read gets the best score, so that it becomes a hit, and
-/// the caller learns from the store why it is missing.
+/// Passes each of `slots` that has a score to `take`. The score may be [`UNREAD`].
 pub(super) fn score_each(
     (column, pin): (&Column, &Pin<'_>),
     scoring: &Scoring,
@@ -457,7 +473,7 @@ pub(super) fn score_each(
         stop.poll()?;
         batch.clear();
         batch.extend(slots.by_ref().take(READ_AHEAD));
-        let mut scores = [Some(f32::INFINITY); READ_AHEAD];
+        let mut scores = [Some(UNREAD); READ_AHEAD];
         match column.dense().filter(|index| index.is_evicted()) {
             _ if batch.is_empty() => return Ok(()),
             Some(index) => index

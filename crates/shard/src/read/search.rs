@@ -526,7 +526,7 @@ pub(super) struct SearchPlan {
     /// When the search began.
     since: Option<Moment>,
     /// The count that the column had then.
-    failed_reads: u64,
+    pub(super) failed_reads: u64,
     /// Excluded from the hits; few.
     pub(super) excluded: BTreeSet<PointId>,
     /// The rest of the filter.

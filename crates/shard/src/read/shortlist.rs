@@ -94,7 +94,8 @@ impl Shortlister<'_> {
                 continue;
             };
             cost.distances += 1;
-            if score((column, pin, stop), rank.scoring, slot) == Some(0.0) {
+            // Only a vector that could not be read scores more than 0.
+            if score((column, pin, stop), rank.scoring, slot) >= Some(0.0) {
                 slots.set(slot);
                 count += 1;
             }
