@@ -304,6 +304,31 @@ fn a_long_recommendation_reads_its_candidates_once() {
 }
 
 #[test]
+fn a_vector_that_was_unreadable_while_it_was_indexed_is_found_after_a_restart() {
+    let plain = VectorStorage::default();
+    for storage in [plain, VectorStorage { is_inverted: true, ..plain }] {
+        let mut node = Node::new(storage, 0);
+        node.put(0..300, 0, 1);
+        node.locate();
+        crate::state::lost::tests::damage(node.fixture.folder.path(), "blob");
+        // Another thread has none of the vectors that this one has read.
+        let shard = &node.fixture.shard;
+        std::thread::scope(|scope| _ = scope.spawn(|| while shard.index_work(64) > 0 {}));
+        assert!(shard.loading_failure().is_some());
+        let saved = shard.checkpoint();
+        // This flips the same bits back.
+        crate::state::lost::tests::damage(node.fixture.folder.path(), "blob");
+        node.fixture.reopen_without_checkpoint();
+        node.fixture.settle();
+        for (id, point) in &node.fixture.reference.0 {
+            let hits = search(&node.fixture.shard, &point.vectors["wide"], false, QuantizationParams::default());
+            assert_eq!(hits.unwrap()[0].id, *id, "{storage:?}");
+        }
+        assert!(saved.is_err_and(|error| error.is_damage()));
+    }
+}
+
+#[test]
 fn a_request_that_needs_a_corrupted_vector_fails() {
     let node = Node::filled(VectorStorage::default(), 0);
     node.locate();

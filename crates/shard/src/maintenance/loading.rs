@@ -82,6 +82,11 @@ impl Maintenance {
     /// Fails if a vector cannot be read.
     pub(crate) fn load_all_vectors(&self) -> Result<(), StorageError> {
         while self.loading_failure().is_none() && self.load_vectors() {}
+        self.check_reads()
+    }
+
+    /// Fails if the store has returned an error for a vector since the shard was opened.
+    pub(super) fn check_reads(&self) -> Result<(), StorageError> {
         self.loading_failure().cloned().map_or(Ok(()), Err)
     }
 
