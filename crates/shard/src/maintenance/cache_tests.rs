@@ -304,6 +304,34 @@ fn a_long_recommendation_reads_its_candidates_once() {
 }
 
 #[test]
+fn a_discovery_does_not_read_the_candidates_that_violate_a_pair() {
+    let mut node = Node::filled(VectorStorage::default(), 0);
+    node.put(POINTS..POINTS + 100, 0, 1);
+    node.fixture.settle();
+    let (shard, mut found_count) = (&node.fixture.shard, 0);
+    let discover = |target: &Vector, pair, exact| {
+        let scoring = &Scoring::Discover { target: target.clone(), pairs: vec![pair] };
+        let rank = Rank { using: "wide", scoring, among: Among::Filter(None), k: 15, order: Metric::Dot };
+        shard.rank_with(&rank, &SearchOptions { exact, ..SearchOptions::default() }, &Stop::new()).unwrap().hits
+    };
+    for seed in 0..40 {
+        let [target, a, b] = [0, 1, 2].map(|nth| Vector::Dense(embedding(u64::MAX - 3 * seed - nth, 1)));
+        let [found, all] = [false, true].map(|exact| discover(&target, (a.clone(), b.clone()), exact));
+        found_count += found.iter().filter(|hit| all.contains(hit)).count();
+    }
+    assert!(found_count >= 594, "{found_count} of 600");
+
+    // The negative example is a candidate, and any read of it fails.
+    let target = Vector::Dense(embedding(u64::MAX, 1));
+    let near = recommend(shard, &target, true).unwrap().hits[40].id.clone();
+    let pair = (target.clone(), node.fixture.reference.0[&near].vectors["wide"].clone());
+    let (expected, mut batch) = (discover(&target, pair.clone(), true), shard.state.store.batch());
+    batch.delete_point(&near).unwrap();
+    shard.state.store.commit(batch).unwrap();
+    assert_eq!((discover(&target, pair, false), node.index().failed_reads()), (expected, 0));
+}
+
+#[test]
 fn a_vector_that_was_unreadable_while_it_was_indexed_is_found_after_a_restart() {
     let plain = VectorStorage::default();
     for storage in [plain, VectorStorage { is_inverted: true, ..plain }] {

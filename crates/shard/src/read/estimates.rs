@@ -37,7 +37,7 @@ pub struct Estimate {
     pub first_rank: usize,
 }
 
-fn lower_bound(estimate: &SlotEstimate) -> f32 {
+pub(super) fn lower_bound(estimate: &SlotEstimate) -> f32 {
     Some(estimate.distance - DEVIATIONS * estimate.error).filter(|bound| bound.is_finite()).unwrap_or(f32::NEG_INFINITY)
 }
 

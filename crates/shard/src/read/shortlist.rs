@@ -4,15 +4,16 @@
 //! these score higher than any farther point could, they are the result; otherwise the searches are repeated for more points. This
 //! works with every kind of dense index and filter, and is as accurate as those searches.
 
-use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, Stop};
+use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotEstimate, Stop};
 use quiver_model::query::{Direction, SearchOptions};
 use quiver_model::{Metric, Slot, Vector};
 use quiver_paging::slots::{Bitmap, Pin};
 
+use super::estimates::lower_bound;
 use super::examples::Likely;
 use super::score::{Rank, Scoring, score, score_each};
 use crate::ReadError;
-use crate::state::{State, with_scratch};
+use crate::state::{READ_AHEAD, State, with_scratch};
 
 /// Finding a point with the index costs about as much as scoring this many in a scan.
 pub(super) const SCORED_PER_FOUND: usize = 16;
@@ -20,6 +21,8 @@ pub(super) const SCORED_PER_FOUND: usize = 16;
 const ESTIMATED_MIN: usize = 64;
 /// Such a search divides its hit count by this, and leaves that many of its last hits out of the bound on the remaining points.
 const SPARE_ONE_IN: usize = 8;
+/// A context query reads at least this many vectors in parallel.
+const CONTEXT_BATCH_MIN: usize = 8;
 
 /// A vector to search for. A similarity to it, multiplied by `scale`, is the argument of [`Scoring::max_beyond`].
 pub(super) struct Probe {
@@ -37,7 +40,7 @@ pub(super) struct Shortlister<'a> {
 }
 
 impl Shortlister<'_> {
-    /// Returns the `count` nearest points of each probe.
+    /// Returns the `count` nearest points of each probe, except some that cannot score higher than the bound on all other points.
     pub(super) fn near(
         &self,
         probes: &[Probe],
@@ -56,7 +59,7 @@ impl Shortlister<'_> {
             filter: Some(matching),
             codes: QuantizationParams { is_ignored: options.ignores_quantization, ..QuantizationParams::default() },
         };
-        let (mut slots, mut beyond) = (Bitmap::new(matching.bound()), Some(f32::INFINITY));
+        let (mut candidates, mut beyond) = (Vec::new(), Some(f32::INFINITY));
         for probe in probes {
             let estimated = match column.dense_for(&probe.vector).filter(|_| count >= ESTIMATED_MIN) {
                 Some((index, vector)) => {
@@ -64,18 +67,53 @@ impl Shortlister<'_> {
                 }
                 None => None,
             };
+            let is_exact = estimated.is_none();
             // Points just beyond the last estimate may really be nearer, so an earlier one has to bound them.
-            let bounding = count - 1 - estimated.as_ref().map_or(0, |_| count / SPARE_ONE_IN);
+            let bounding = count - 1 - if is_exact { 0 } else { count / SPARE_ONE_IN };
             let search = || with_scratch(|scratch| column.search(pin, scratch, &probe.vector, &params, stop));
             let found = estimated.map_or_else(search, Ok)?;
             cost.count(&found.cost);
             cost.steps = found.cost.steps;
-            found.hits.iter().for_each(|(slot, _)| _ = slots.set(*slot));
+            candidates
+                .extend(found.hits.iter().map(|(slot, distance)| (*slot, is_exact.then(|| distance * probe.scale))));
             // A search that returns fewer hits has found every point.
             let bound = found.hits.get(bounding).filter(|_| found.hits.len() >= count);
             beyond = beyond.zip(bound).map(|(least, (_, last))| least.min(last * probe.scale));
         }
+        candidates.retain(|(_, exact)| !exact.zip(beyond).is_some_and(|(distance, beyond)| distance > beyond));
+        let mut candidates: Vec<Slot> = candidates.into_iter().map(|(slot, _)| slot).collect();
+        if let (Scoring::Discover { target, pairs }, Some(beyond)) = (rank.scoring, beyond) {
+            candidates = self.discoverable(&candidates, (target, pairs), beyond, &params).unwrap_or(candidates);
+        }
+        let mut slots = Bitmap::new(matching.bound());
+        candidates.into_iter().for_each(|slot| _ = slots.set(slot));
         Ok(Likely { slots, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) })
+    }
+
+    /// A point beats the bound of a discovery only if it is nearer to the target than `beyond` and satisfies every pair. This returns the
+    /// candidates whose quantized vectors allow that, or `None` if it would save no reads.
+    fn discoverable(
+        &self,
+        candidates: &[Slot],
+        (target, pairs): (&Vector, &[(Vector, Vector)]),
+        beyond: f32,
+        params: &SearchParams<'_>,
+    ) -> Option<Vec<Slot>> {
+        let estimate = |example: &Vector, slots: &[Slot]| {
+            self.stop.poll().ok()?;
+            let (index, vector) = self.column.dense_for(example)?;
+            with_scratch(|scratch| index.estimate((self.pin, scratch), vector, params, slots))
+        };
+        let within = |limit: f32| move |one: SlotEstimate| (lower_bound(&one) <= limit).then_some(one.slot);
+        let mut slots: Vec<Slot> = estimate(target, candidates)?.into_iter().filter_map(within(beyond)).collect();
+        for (positive, negative) in pairs {
+            let sides = estimate(positive, &slots)?.into_iter().zip(estimate(negative, &slots)?);
+            // The errors add up fully if the two examples lie in opposite directions.
+            let differences =
+                sides.map(|(a, b)| SlotEstimate { distance: a.distance - b.distance, error: a.error + b.error, ..a });
+            slots = differences.filter_map(within(0.0)).collect();
+        }
+        Some(slots)
     }
 
     /// A context query gives its best score, 0, to every point that satisfies all pairs, and ties go to the largest IDs. This
@@ -86,25 +124,30 @@ impl Shortlister<'_> {
             return Ok(None);
         }
         let (view, seen_max) = (state.store.view(), matching.count() / 4);
+        let mut ids = view.iter_ids(None, Direction::Desc, seen_max as u64).take(seen_max).fuse();
         let (mut slots, mut count) = (Bitmap::new(matching.bound()), 0);
-        for id in view.iter_ids(None, Direction::Desc, seen_max as u64).take(seen_max) {
-            stop.poll()?;
-            let location = id?.and_then(|id| state.location_of(&id));
-            let Some(slot) = location.map(|location| location.slot).filter(|slot| matching.contains(*slot)) else {
-                continue;
-            };
-            cost.distances += 1;
+        while count < rank.k {
+            let mut batch = Vec::new();
+            while batch.len() < (rank.k - count).clamp(CONTEXT_BATCH_MIN, READ_AHEAD)
+                && let Some(id) = ids.next()
+            {
+                stop.poll()?;
+                let location = id?.and_then(|id| state.location_of(&id));
+                batch.extend(location.map(|location| location.slot).filter(|slot| matching.contains(*slot)));
+            }
+            if batch.is_empty() {
+                return Ok(None);
+            }
+            column.read_ahead(batch.iter().copied());
             // Only a vector that could not be read scores more than 0.
-            if score((column, pin, stop), rank.scoring, slot) >= Some(0.0) {
+            let satisfies = |slot: &Slot| score((column, pin, stop), rank.scoring, *slot) >= Some(0.0);
+            for slot in batch.into_iter().inspect(|_| cost.distances += 1).filter(satisfies).take(rank.k - count) {
                 slots.set(slot);
                 count += 1;
             }
-            if count == rank.k {
-                // Other points with a score of 0 lose the tie.
-                return Ok(Some(Likely { slots, others_max: Some(0.0_f32.next_down()) }));
-            }
         }
-        Ok(None)
+        // Other points with a score of 0 lose the tie.
+        Ok(Some(Likely { slots, others_max: Some(0.0_f32.next_down()) }))
     }
 
     /// Scores all points, and returns the best ones. It is faster than ranking all of them, because it does not look up their IDs.

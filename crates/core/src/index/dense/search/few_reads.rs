@@ -114,7 +114,7 @@ impl DenseIndex {
         }
         deferred.sort_unstable_by_key(|(candidate, first_rank)| (candidate.slot(), *first_rank));
         deferred.dedup_by_key(|(candidate, _)| candidate.slot());
-        let query_length = length(&query.iter().zip(center).map(|(x, center)| x - center).collect::<Vec<_>>());
+        let query_length = distance_from(center, query);
         let estimate = |&(candidate, first_rank): &(Candidate, usize)| {
             let slot = candidate.slot();
             let code = self.encoded.contains(slot).then(|| codes.first_part(pin, slot));
@@ -124,9 +124,32 @@ impl DenseIndex {
         Ok((found, deferred.iter().map(estimate).collect()))
     }
 
+    /// Compares a query with the quantized vectors of `slots`. It returns `None` if their vectors are in memory, or one of them has no code.
+    pub fn estimate(
+        &self,
+        (pin, scratch): (&Pin<'_>, &mut Scratch),
+        query: &[f32],
+        params: &SearchParams<'_>,
+        slots: &[Slot],
+    ) -> Option<Vec<SlotEstimate>> {
+        let can_estimate = self.can_skip_reads(params) && slots.iter().all(|slot| self.encoded.contains(*slot));
+        let codes = self.rows.codes().filter(|_| can_estimate && query.len() == self.params.dim)?;
+        let (query_length, mut distances) = (distance_from(codes.center()?, query), vec![0.0; slots.len()]);
+        codes.estimate(pin, codes.code_query(query, &mut scratch.code), slots, &mut distances);
+        let estimate = |(&slot, distance)| {
+            let error = codes.kernel().walk_error(codes.first_part(pin, slot), query_length);
+            SlotEstimate { slot, distance, error, first_rank: 0 }
+        };
+        Some(slots.iter().zip(distances).map(estimate).collect())
+    }
+
     /// Estimates from single bits rule out too little, and a client that sets quantization parameters decides what is rescored.
     fn can_skip_reads(&self, params: &SearchParams<'_>) -> bool {
         let are_precise = self.rows.codes().is_some_and(|codes| codes.bits() != CodeBits::One);
         self.is_evicted() && are_precise && params.codes == QuantizationParams::default()
     }
+}
+
+fn distance_from(center: &[f32], query: &[f32]) -> f32 {
+    length(&query.iter().zip(center).map(|(x, center)| x - center).collect::<Vec<_>>())
 }
