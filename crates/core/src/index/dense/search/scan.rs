@@ -117,9 +117,10 @@ impl<R: Rows> Search<'_, R> {
             None => f32::INFINITY,
         };
         let mut near = std::mem::take(&mut scratch.bounded);
-        let mut compare = |nearest: &mut Nearest, near: &mut Vec<(f32, Slot)>| {
+        let by_bound = |a: &(f32, Slot), b: &(f32, Slot)| a.0.total_cmp(&b.0);
+        let mut compare_all = |nearest: &mut Nearest, near: &mut [(f32, Slot)]| {
             if is_sorted {
-                near.sort_unstable_by(|a, b| a.0.total_cmp(&b.0));
+                near.sort_unstable_by(by_bound);
             }
             for near in near.chunks(if is_sorted { BATCH / 2 } else { BATCH }) {
                 let max = if is_sorted { bound_max(nearest) } else { f32::INFINITY };
@@ -138,6 +139,17 @@ impl<R: Rows> Search<'_, R> {
                 scored.for_each(|(slot, distance)| nearest.offer(Candidate::new(distance, *slot, true)));
                 compared += count as u64;
             }
+        };
+        let first_count = BATCH.max(self.params.k);
+        let mut compare = |nearest: &mut Nearest, near: &mut Vec<(f32, Slot)>| {
+            if is_sorted && near.len() > first_count {
+                // The most promising vectors rule out most others, which then need not be sorted.
+                compare_all(nearest, near.select_nth_unstable_by(first_count, by_bound).0);
+                near.drain(..first_count);
+                let max = bound_max(nearest);
+                near.retain(|(bound, _)| *bound <= max);
+            }
+            compare_all(nearest, near);
             near.clear();
             bound_max(nearest)
         };
