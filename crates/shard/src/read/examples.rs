@@ -7,17 +7,17 @@
 use std::borrow::Cow;
 
 use quiver_core::index::gpu::Anchor;
-use quiver_core::index::{Column, QuantizationParams, SearchParams, Stop};
-use quiver_model::{Metric, Vector};
+use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, Stop};
+use quiver_model::{Metric, Slot, Vector};
 use quiver_paging::slots::{Bitmap, Pin};
 
-use super::score::{Rank, Scoring, scaled_sigmoid};
+use super::score::{Rank, Scoring, scaled_sigmoid, score_each};
 use super::search::Hit;
 use crate::ReadError;
 
 /// Points that may be the best.
 pub(super) struct Likely {
-    pub(super) slots: Bitmap,
+    pub(super) scores: Vec<(Slot, f32)>,
     /// No other point scores higher. None: there are no others.
     pub(super) others_max: Option<f32>,
 }
@@ -37,6 +37,7 @@ pub(super) fn likely(
     (column, pin): (&Column, &Pin<'_>),
     matching: &Bitmap,
     stop: &Stop,
+    cost: &mut Cost,
 ) -> Result<Option<Likely>, ReadError> {
     let Some(index) = column.dense() else { return Ok(None) };
     let params = SearchParams {
@@ -57,7 +58,8 @@ pub(super) fn likely(
         slots.set(*slot);
     }
     let beyond = found.iter().try_fold(f32::INFINITY, |least, near| Some(least.min(near.beyond?)));
-    Ok(Some(Likely { slots, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) }))
+    let scores = score_each((column, pin, stop), rank.scoring, slots.iter(), cost)?;
+    Ok(Some(Likely { scores, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) }))
 }
 
 impl Scoring {

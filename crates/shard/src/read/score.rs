@@ -13,7 +13,7 @@ use quiver_core::distance::{Distances, distance, max_sim_distance, max_sim_until
 use quiver_core::index::{Column, Cost, Reason, Stop, Strategy};
 use quiver_model::query::SearchOptions;
 use quiver_model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
-use quiver_paging::slots::{Bitmap, Pin, PointLocation};
+use quiver_paging::slots::{Pin, PointLocation};
 use quiver_payload::filter::CompiledFilter;
 use serde::{Deserialize, Serialize};
 
@@ -274,29 +274,30 @@ impl Reader {
         /// The first round finds the usual ten points, and one more that bounds the others.
         const FIRST_ROUND: usize = 11;
         let Shortlister { rank, column, pin, matching, stop, .. } = *points;
-        let compare = |slots: &Bitmap, cost: &mut Cost| -> Result<Vec<Hit>, ReadError> {
-            cost.distances += slots.count() as u64;
-            self.best(rank, column, self.scores(rank, (column, pin), (slots, filter, mark), stop)?)
+        let best_of = |scored: &[(Slot, f32)]| {
+            self.best(rank, column, self.scores(rank, (column, pin), (scored, filter, mark), stop)?)
         };
-        let confirm = |likely: Option<Likely>, cost: &mut Cost| -> Result<Option<Vec<Hit>>, ReadError> {
+        let compare_all =
+            |cost: &mut Cost| best_of(&score_each((column, pin, stop), rank.scoring, matching.iter(), cost)?);
+        let confirm = |likely: Option<Likely>| -> Result<Option<Vec<Hit>>, ReadError> {
             let Some(likely) = likely else { return Ok(None) };
-            Ok(Some(compare(&likely.slots, cost)?).filter(|hits| likely.has_best(hits, rank.k)))
+            Ok(Some(best_of(&likely.scores)?).filter(|hits| likely.has_best(hits, rank.k)))
         };
-        if let Some(hits) = confirm(likely(rank, (column, pin), matching, stop)?, cost)? {
+        if let Some(hits) = confirm(likely(rank, (column, pin), matching, stop, cost)?)? {
             cost.steps.add(Strategy::Scan, Reason::Gpu);
             return Ok(hits);
         }
         let point_count = matching.count();
         if point_count < SHORTLISTED_MIN {
             cost.steps.add(Strategy::Scan, Reason::Only);
-            return compare(matching, cost);
+            return compare_all(cost);
         }
         let probes = if options.exact { Vec::new() } else { rank.scoring.probes(column) };
         // Each round only appends to the ranking, and the rounds do not depend on `k`. So a longer result begins with a shorter one.
         let (mut ranking, mut count) = (Vec::new(), FIRST_ROUND);
         while !probes.is_empty() && count <= point_count / SCORED_PER_FOUND / probes.len() {
             let likely = points.near(&probes, count, options, cost)?;
-            let mut hits = compare(&likely.slots, cost)?;
+            let mut hits = best_of(&likely.scores)?;
             hits.retain(|hit| likely.others_max.is_none_or(|max| 0.0 - hit.distance > max));
             append_new(&mut ranking, hits, rank.k);
             if ranking.len() == rank.k || likely.others_max.is_none() {
@@ -305,25 +306,27 @@ impl Reader {
             count *= 6;
         }
         cost.steps.add(Strategy::Scan, if options.exact { Reason::Exact } else { Reason::Only });
-        if let Some(hits) = confirm(points.satisfying_context(cost)?, cost)? {
+        if let Some(hits) = confirm(points.satisfying_context(cost)?)? {
             return Ok(hits);
         }
         // This shortlist fails only if some of its points have changed in the meantime.
-        let best = confirm(Some(points.best_of_all(cost)?), cost)?.map_or_else(|| compare(matching, cost), Ok)?;
+        let best = confirm(Some(points.best_of_all(cost)?))?.map_or_else(|| compare_all(cost), Ok)?;
         append_new(&mut ranking, best, rank.k);
         Ok(ranking)
     }
 
-    /// The scores of the points in `slots`, and of all that match `filter` and were replaced since `mark`.
+    /// The scores of the points in `scored`, and of all that match `filter` and were replaced since `mark`.
     fn scores(
         &self,
         rank: &Rank<'_>,
         (column, pin): (&Column, &Pin<'_>),
-        (slots, filter, mark): (&Bitmap, Option<&Filter>, Mark),
+        (scored, filter, mark): (&[(Slot, f32)], Option<&Filter>, Mark),
         stop: &Stop,
     ) -> Result<Scores, ReadError> {
         let mut scores = Scores::new();
-        score_each((column, pin), rank.scoring, slots, stop, &mut |slot, score| {
+        // A point may have been deleted since it was scored.
+        for &(slot, score) in scored.iter().filter(|(slot, _)| column.has(*slot)) {
+            stop.poll()?;
             if let Some((id, version)) = self.state.slots.get(slot) {
                 // Both slots of a point that was replaced meanwhile may be found; the newer one counts.
                 let newest = scores.entry(id).or_insert((version, score));
@@ -331,7 +334,7 @@ impl Reader {
                     *newest = (version, score);
                 }
             }
-        })?;
+        }
         self.set_point_versions(scores.iter_mut().map(|(id, (version, _))| (id, version)));
         // A point that was replaced meanwhile may have been found at its old slot, or not at all. One that changed in its
         // slot may no longer match.
@@ -429,7 +432,7 @@ pub struct Inspected<'a> {
 }
 
 /// Returns `None` if the slot has no score, or if `stop` has interrupted a comparison of multivectors. The score may be [`UNREAD`].
-pub(super) fn score((column, pin, stop): (&Column, &Pin<'_>, &Stop), scoring: &Scoring, slot: Slot) -> Option<f32> {
+fn score((column, pin, stop): (&Column, &Pin<'_>, &Stop), scoring: &Scoring, slot: Slot) -> Option<f32> {
     let failed_reads = column.failed_reads();
     let score = match scoring {
         scoring if let Column::Multi(index) = column => {
@@ -459,23 +462,23 @@ fn score_dense((column, kernel): (&Column, &Distances), scoring: &Scoring, vecto
     scoring.score(|example| Some(0.0 - kernel.distance(column.dense_for(example)?.1, vector)))
 }
 
-/// Passes each of `slots` that has a score to `take`. The score may be [`UNREAD`].
+/// Returns those of `slots` that have a score, in the same order. A score may be [`UNREAD`].
 pub(super) fn score_each(
-    (column, pin): (&Column, &Pin<'_>),
+    (column, pin, stop): (&Column, &Pin<'_>, &Stop),
     scoring: &Scoring,
-    slots: &Bitmap,
-    stop: &Stop,
-    take: &mut dyn FnMut(Slot, f32),
-) -> Result<(), ReadError> {
-    let (mut slots, kernel) = (slots.iter().filter(|slot| column.has(*slot)), Distances::new(column.metric()));
-    let mut batch = Vec::with_capacity(READ_AHEAD);
+    slots: impl IntoIterator<Item = Slot>,
+    cost: &mut Cost,
+) -> Result<Vec<(Slot, f32)>, ReadError> {
+    let (mut slots, kernel) = (slots.into_iter().filter(|slot| column.has(*slot)), Distances::new(column.metric()));
+    let (mut batch, mut scored) = (Vec::with_capacity(READ_AHEAD), Vec::new());
     loop {
         stop.poll()?;
         batch.clear();
         batch.extend(slots.by_ref().take(READ_AHEAD));
+        cost.distances += batch.len() as u64;
         let mut scores = [Some(UNREAD); READ_AHEAD];
         match column.dense().filter(|index| index.is_evicted()) {
-            _ if batch.is_empty() => return Ok(()),
+            _ if batch.is_empty() => return Ok(scored),
             Some(index) => index
                 .read_each(&batch, &mut |nth, vector| scores[nth] = score_dense((column, &kernel), scoring, vector)),
             None => {
@@ -488,7 +491,7 @@ pub(super) fn score_each(
         }
         // A point may have been deleted while its vector was read.
         let found = batch.iter().zip(scores).filter_map(|(slot, score)| Some((*slot, score?)));
-        found.filter(|(slot, _)| column.has(*slot)).for_each(|(slot, score)| take(slot, score));
+        scored.extend(found.filter(|(slot, _)| column.has(*slot)));
     }
 }
 

@@ -11,7 +11,7 @@ use quiver_paging::slots::{Bitmap, Pin};
 
 use super::estimates::lower_bound;
 use super::examples::Likely;
-use super::score::{Rank, Scoring, score, score_each};
+use super::score::{Rank, Scoring, score_each};
 use crate::ReadError;
 use crate::state::{READ_AHEAD, State, with_scratch};
 
@@ -82,12 +82,13 @@ impl Shortlister<'_> {
         }
         candidates.retain(|(_, exact)| !exact.zip(beyond).is_some_and(|(distance, beyond)| distance > beyond));
         let mut candidates: Vec<Slot> = candidates.into_iter().map(|(slot, _)| slot).collect();
+        candidates.sort_unstable();
+        candidates.dedup();
         if let (Scoring::Discover { target, pairs }, Some(beyond)) = (rank.scoring, beyond) {
             candidates = self.discoverable(&candidates, (target, pairs), beyond, &params).unwrap_or(candidates);
         }
-        let mut slots = Bitmap::new(matching.bound());
-        candidates.into_iter().for_each(|slot| _ = slots.set(slot));
-        Ok(Likely { slots, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) })
+        let scores = score_each((column, pin, stop), rank.scoring, candidates, cost)?;
+        Ok(Likely { scores, others_max: beyond.map(|distance| rank.scoring.max_beyond(distance)) })
     }
 
     /// A point beats the bound of a discovery only if it is nearer to the target than `beyond` and satisfies every pair. This returns the
@@ -125,10 +126,10 @@ impl Shortlister<'_> {
         }
         let (view, seen_max) = (state.store.view(), matching.count() / 4);
         let mut ids = view.iter_ids(None, Direction::Desc, seen_max as u64).take(seen_max).fuse();
-        let (mut slots, mut count) = (Bitmap::new(matching.bound()), 0);
-        while count < rank.k {
+        let mut scores = Vec::new();
+        while scores.len() < rank.k {
             let mut batch = Vec::new();
-            while batch.len() < (rank.k - count).clamp(CONTEXT_BATCH_MIN, READ_AHEAD)
+            while batch.len() < (rank.k - scores.len()).clamp(CONTEXT_BATCH_MIN, READ_AHEAD)
                 && let Some(id) = ids.next()
             {
                 stop.poll()?;
@@ -138,29 +139,22 @@ impl Shortlister<'_> {
             if batch.is_empty() {
                 return Ok(None);
             }
-            column.read_ahead(batch.iter().copied());
+            let scored = score_each((column, pin, stop), rank.scoring, batch, cost)?;
             // Only a vector that could not be read scores more than 0.
-            let satisfies = |slot: &Slot| score((column, pin, stop), rank.scoring, *slot) >= Some(0.0);
-            for slot in batch.into_iter().inspect(|_| cost.distances += 1).filter(satisfies).take(rank.k - count) {
-                slots.set(slot);
-                count += 1;
-            }
+            scores.extend(scored.into_iter().filter(|(_, score)| *score >= 0.0).take(rank.k - scores.len()));
         }
         // Other points with a score of 0 lose the tie.
-        Ok(Some(Likely { slots, others_max: Some(0.0_f32.next_down()) }))
+        Ok(Some(Likely { scores, others_max: Some(0.0_f32.next_down()) }))
     }
 
     /// Scores all points, and returns the best ones. It is faster than ranking all of them, because it does not look up their IDs.
     pub(super) fn best_of_all(&self, cost: &mut Cost) -> Result<Likely, ReadError> {
         let Shortlister { rank, column, pin, matching, stop, .. } = *self;
-        let mut scores: Vec<(f32, Slot)> = Vec::new();
-        score_each((column, pin), rank.scoring, matching, stop, &mut |slot, score| scores.push((score, slot)))?;
-        cost.distances += scores.len() as u64;
+        let mut scores = score_each((column, pin, stop), rank.scoring, matching.iter(), cost)?;
         let least =
-            (rank.k < scores.len()).then(|| scores.select_nth_unstable_by(rank.k, |a, b| b.0.total_cmp(&a.0)).1.0);
-        let mut slots = Bitmap::new(matching.bound());
-        scores.iter().filter(|(score, _)| Some(*score) >= least).for_each(|(_, slot)| _ = slots.set(*slot));
-        Ok(Likely { slots, others_max: least.map(f32::next_down) })
+            (rank.k < scores.len()).then(|| scores.select_nth_unstable_by(rank.k, |a, b| b.1.total_cmp(&a.1)).1.1);
+        scores.retain(|(_, score)| Some(*score) >= least);
+        Ok(Likely { scores, others_max: least.map(f32::next_down) })
     }
 }
 
