@@ -39,8 +39,8 @@ mod column;
 
 pub use column::{Column, NotIntact, RestoringColumn, VectorSettings};
 pub use dense::{
-    BrokenIndex, DenseIndex, Keep, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
-    VectorIndex,
+    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
+    VectorIndex, Wanted,
 };
 pub use quantization::{CodeBuffer, CodeQuery};
 pub use search::{

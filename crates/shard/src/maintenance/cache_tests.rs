@@ -6,15 +6,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use quiver_core::distance::CodeBits;
-use quiver_core::index::{DenseIndex, IndexParams, QuantizationParams, Stop, Tuning, VectorStorage};
+use quiver_core::index::{
+    DenseIndex, IndexParams, QuantizationParams, SearchParams, Stop, Tuning, VectorStorage, Wanted,
+};
 use quiver_model::collection::Datatype;
 use quiver_model::query::SearchOptions;
-use quiver_model::{Metric, PayloadSelector, PointId, PointOp, PointSelector, ShardId, Vector, VectorSelector};
+use quiver_model::{Metric, PayloadSelector, PointId, PointOp, PointSelector, ShardId, Slot, Vector, VectorSelector};
 use quiver_paging::checkpoint::Join;
 use quiver_paging::pager::Spill;
 
 use super::compact_tests::Fixture;
 use super::{checkpoint, open_lazily};
+use crate::state::with_scratch;
 use crate::*;
 
 /// Such vectors count toward the budget, are stored in blob files, and have codes in two parts.
@@ -329,6 +332,40 @@ fn a_discovery_does_not_read_the_candidates_that_violate_a_pair() {
     batch.delete_point(&near).unwrap();
     shard.state.store.commit(batch).unwrap();
     assert_eq!((discover(&target, pair, false), node.index().failed_reads()), (expected, 0));
+}
+
+#[test]
+fn a_context_query_and_an_exact_recommendation_score_each_point_once() {
+    let mut node = Node::filled(VectorStorage::default(), 0);
+    node.put(POINTS..POINTS + 100, 0, 1);
+    let (shard, example) = (&node.fixture.shard, Vector::Dense(embedding(u64::MAX, 1)));
+    // Every point satisfies this pair.
+    let scoring = &Scoring::Context { pairs: vec![(example.clone(), Vector::Dense(vec![-100.0; DIM]))] };
+    let rank = Rank { using: "wide", scoring, among: Among::Filter(None), k: 10, order: Metric::Dot };
+    let Found { hits, cost } = shard.rank(&rank, &Stop::new()).unwrap();
+    assert!(hits.into_iter().map(|hit| hit.id).eq((POINTS + 90..POINTS + 100).rev().map(PointId::Num)));
+    assert_eq!((cost.distances, recommend(shard, &example, true).unwrap().cost.distances), (10, POINTS + 100));
+}
+
+#[test]
+fn a_search_for_some_points_ends_when_it_has_enough_of_them() {
+    let node = Node::filled(VectorStorage::default(), 0);
+    let (index, pin, codes) = (node.index(), node.fixture.shard.state.slots.pin(), QuantizationParams::default());
+    let params = SearchParams { k: 200, ef: 64, exact: false, indexed_only: false, filter: None, codes };
+    let is_wanted = |slot: &Slot| slot.0.is_multiple_of(4);
+    let keep = &|slots: Vec<Slot>| slots.into_iter().filter(is_wanted).collect();
+    for seed in 0..10 {
+        let query = embedding(u64::MAX - seed, 1);
+        let [mut first, mut all] = [10, usize::MAX].map(|count| {
+            let wanted = Wanted { keep, count };
+            with_scratch(|scratch| index.search_for_some((&pin, scratch), &query, &params, wanted, &Stop::new()))
+                .unwrap()
+        });
+        assert!(first.cost.rescored < all.cost.rescored, "{:?} against {:?}", first.cost, all.cost);
+        first.hits.retain(|(slot, _)| is_wanted(slot));
+        all.hits.retain(|(slot, _)| is_wanted(slot));
+        assert_eq!(first.hits[..10], all.hits[..10]);
+    }
 }
 
 #[test]

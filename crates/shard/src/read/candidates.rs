@@ -6,11 +6,12 @@
 //! A search with fewer matches than `full_scan_threshold` must be exact. The matches are not counted here, so a search is approximate
 //! only if a sample shows that there are enough of them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use quiver_core::index::{Column, Cost, Keep, Reason, SearchParams, SlotHits, Steps, Stop, Strategy};
+use quiver_core::index::{Column, Cost, Reason, SearchParams, SlotHits, Steps, Stop, Strategy, Wanted};
 use quiver_model::filter::Predicate;
 use quiver_model::{Condition, Filter, PointId, Slot, Vector};
 use quiver_paging::slots::{Bitmap, Pin};
@@ -205,21 +206,16 @@ impl CandidateSearch<'_> {
                 // A search for a large part of the shard would take longer than evaluating the filter.
                 let last = first.saturating_mul(4).min(reader.state.point_count() as usize / 8);
                 // Each slot is tested once, so one that the search has not rescored never becomes a hit.
-                let known = RefCell::new((RoaringBitmap::new(), RoaringBitmap::new()));
-                let matching = |slots: RoaringBitmap| {
-                    let (tested, passed) = &mut *known.borrow_mut();
-                    *passed |= self.passing_indexes(&slots - &*tested)?;
-                    *tested |= &slots;
-                    Ok(slots & &*passed)
-                };
+                let (known, failure) = (RefCell::new(TestedSlots::default()), Cell::new(None));
                 let keep = |mut slots: Vec<Slot>| {
-                    slots.sort_unstable();
-                    let sorted = RoaringBitmap::from_sorted_iter(slots.iter().map(|slot| slot.0)).ok();
-                    // After an error all are rescored, and the test of the hits reports it.
-                    sorted.and_then(|all| matching(all).ok()).map_or(slots, |kept| kept.iter().map(Slot).collect())
+                    if let Err(error) = self.retain_matches(&mut slots, &mut known.borrow_mut()) {
+                        failure.set(Some(error));
+                    }
+                    slots
                 };
-                self.widen((query, params), first..=last, Some(&keep), &mut |hits| {
-                    matching(hits.iter().map(|(slot, _)| slot.0).collect())
+                self.widen((query, params), first..=last, Some(Wanted { keep: &keep, count: params.k }), &mut |hits| {
+                    let matches = keep(hits.iter().map(|(slot, _)| *slot).collect());
+                    failure.take().map_or_else(|| Ok(matches.iter().map(|slot| slot.0).collect()), Err)
                 })
             }
             LazyFilter::Unindexed { certain, undecided_count, must_scan, .. } => {
@@ -270,20 +266,22 @@ impl CandidateSearch<'_> {
     }
 
     /// Searches for four times as many points each time, within `counts`. `matching` returns at least the first `k` matches among hits.
-    /// `keep` returns the matches among any slots, if that costs less than reading their vectors.
+    /// `wanted` is given if testing a slot costs less than reading its vector.
     fn widen(
         &self,
         (query, params): (&Vector, &SearchParams<'_>),
         counts: RangeInclusive<usize>,
-        keep: Option<Keep<'_>>,
+        wanted: Option<Wanted<'_>>,
         matching: Matching<'_>,
     ) -> Result<Option<SlotHits>, ReadError> {
         let CandidateSearch { column, pin, stop, .. } = *self;
         let (mut count, mut cost) = ((*counts.start()).max(1), Cost::default());
         while count <= *counts.end() {
             let wider = SearchParams { k: count, ..*params };
-            let mut found = with_scratch(|scratch| match (column.dense_for(query), keep) {
-                (Some((index, query)), Some(keep)) => index.search_for_some((pin, scratch), query, &wider, keep, stop),
+            let mut found = with_scratch(|scratch| match (column.dense_for(query), wanted) {
+                (Some((index, query)), Some(wanted)) => {
+                    index.search_for_some((pin, scratch), query, &wider, wanted, stop)
+                }
                 _ => column.search(pin, scratch, query, &wider, stop),
             })?;
             found.cost.count(&cost);
@@ -296,6 +294,18 @@ impl CandidateSearch<'_> {
             (cost, count) = (found.cost, count * 4);
         }
         Ok(None)
+    }
+
+    /// Removes the slots that do not match. It tests only those that are not `known` yet.
+    fn retain_matches(&self, slots: &mut Vec<Slot>, known: &mut TestedSlots) -> Result<(), ReadError> {
+        let mut untested: Vec<Slot> = slots.iter().copied().filter(|slot| !known.contains_key(slot)).collect();
+        if !untested.is_empty() {
+            untested.sort_unstable();
+            let matching = self.passing_indexes(untested.iter().map(|slot| slot.0).collect())?;
+            known.extend(untested.into_iter().map(|slot| (slot, matching.contains(slot.0))));
+        }
+        slots.retain(|slot| known[slot]);
+        Ok(())
     }
 
     /// Evaluates the filter for these slots only.
@@ -317,6 +327,9 @@ impl CandidateSearch<'_> {
         Ok(matching)
     }
 }
+
+/// Whether each slot that has been tested matches the filter.
+type TestedSlots = HashMap<Slot, bool, foldhash::fast::FixedState>;
 
 type Matching<'a> = &'a mut dyn FnMut(&[(Slot, f32)]) -> Result<RoaringBitmap, ReadError>;
 

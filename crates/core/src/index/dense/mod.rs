@@ -34,7 +34,7 @@ pub use ivf::VECTORS_SUFFIX;
 pub(super) use ivf::is_inverted_file;
 pub use recall::RecallStats;
 pub use saved_links::SavedLinks;
-pub use search::Keep;
+pub use search::Wanted;
 pub use validate::BrokenIndex;
 pub use vector_index::{DenseIndex, MultiIndex, Tuning, VectorIndex};
 pub use work::Repairs;

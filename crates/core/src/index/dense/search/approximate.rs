@@ -168,7 +168,8 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             return Next::End(Outcome::Found);
         }
         scratch.ranking.add_ring(found);
-        if scratch.ranking.ranked().len() >= search.params.k.min(search.eligible) {
+        let ranked = scratch.ranking.ranked();
+        if ranked.len() >= search.params.k.min(search.eligible) || search.rescoring.has_enough(ranked) {
             return Next::End(Outcome::Found);
         }
         if count <= self.ring.end() {

@@ -13,29 +13,40 @@ use crate::index::search::{
     Candidate, Pool, QuantizationParams, Scratch, SearchParams, SlotEstimate, SlotHits, Stop, Stopped,
 };
 
-/// Returns those of some slots that the caller wants, in ascending order.
-pub type Keep<'a> = &'a dyn Fn(Vec<Slot>) -> Vec<Slot>;
+/// The hits that the caller of a search has a use for.
+#[derive(Clone, Copy)]
+pub struct Wanted<'a> {
+    /// Returns those of some slots that the caller wants, in the same order.
+    pub keep: &'a dyn Fn(Vec<Slot>) -> Vec<Slot>,
+    /// The caller needs only the first so many of them.
+    pub count: usize,
+}
 
 /// Which of its best candidates a search compares by their original vectors.
 #[derive(Clone, Copy)]
 pub(super) enum Rescoring<'a> {
     All,
-    /// Those that this function keeps.
-    Only(Keep<'a>),
+    Only(Wanted<'a>),
     /// None. They are listed in [`Scratch::deferred`].
     Deferred,
 }
 
 impl<'a> Rescoring<'a> {
     pub(super) fn unwanted(self) -> Option<Unwanted<'a>> {
-        let Rescoring::Only(keep) = self else { return None };
-        Some(Unwanted { keep, last_tested: None, slots: Vec::new(), skipped: Vec::new() })
+        let Rescoring::Only(wanted) = self else { return None };
+        Some(Unwanted { wanted, last_tested: None, slots: Vec::new(), skipped: Vec::new() })
+    }
+
+    /// Returns whether the caller has no use for hits after these.
+    pub(super) fn has_enough(self, ranked: &[Candidate]) -> bool {
+        let Rescoring::Only(Wanted { keep, count }) = self else { return false };
+        ranked.len() >= count && keep(ranked.iter().copied().map(Candidate::slot).collect()).len() >= count
     }
 }
 
 /// Tells which candidates the caller has no use for. It tests them in batches as they leave the pool, because many never do.
 pub(super) struct Unwanted<'a> {
-    keep: Keep<'a>,
+    wanted: Wanted<'a>,
     last_tested: Option<Candidate>,
     /// The unwanted slots of the last batch, in ascending order.
     slots: Vec<Slot>,
@@ -50,7 +61,7 @@ impl Unwanted<'_> {
             let batch = std::iter::once(candidate).chain(pool.within_reach()).take(BATCH);
             self.slots = batch.inspect(|tested| self.last_tested = Some(*tested)).map(Candidate::slot).collect();
             self.slots.sort_unstable();
-            let wanted = (self.keep)(self.slots.clone());
+            let wanted = (self.wanted.keep)(self.slots.clone());
             self.slots.retain(|slot| wanted.binary_search(slot).is_err());
         }
         let is_unwanted = self.slots.binary_search(&candidate.slot()).is_ok();
@@ -65,17 +76,17 @@ impl Unwanted<'_> {
 }
 
 impl DenseIndex {
-    /// Like [`DenseIndex::search`], but only the hits that `keep` returns are sure to have exact distances. It is called only if the
-    /// vectors are not in memory, because reading one then takes longer than that test.
+    /// Like [`DenseIndex::search`], but only the wanted hits are sure to have exact distances, and the result may end after enough of
+    /// them. Hits are tested only if the vectors are not in memory, because reading one then takes longer than that test.
     pub fn search_for_some(
         &self,
         (pin, scratch): (&Pin<'_>, &mut Scratch),
         query: &[f32],
         params: &SearchParams<'_>,
-        keep: Keep<'_>,
+        wanted: Wanted<'_>,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
-        let rescoring = if self.can_skip_reads(params) { Rescoring::Only(keep) } else { Rescoring::All };
+        let rescoring = if self.can_skip_reads(params) { Rescoring::Only(wanted) } else { Rescoring::All };
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
     }
 

@@ -10,8 +10,8 @@ mod scan;
 
 use quiver_paging::slots::{BLOCK_WORDS, Bitmap, Pin};
 
-pub use self::few_reads::Keep;
 use self::few_reads::Rescoring;
+pub use self::few_reads::Wanted;
 use super::plan::{Method, Planner};
 use super::vector_index::VectorIndex;
 use crate::index::quantization::CodeBuffer;
