@@ -62,7 +62,8 @@ fn reads_for_some(
     stored.lock().reads.clear();
     let keep = |slots: Vec<Slot>| slots.into_iter().filter(&is_wanted).collect();
     let pin = fixture.slots.pin();
-    fixture.index.search_for_some((&pin, &mut fixture.scratch), query, params, &keep, &Stop::new()).unwrap();
+    let wanted = Wanted { keep: &keep, count: params.k };
+    fixture.index.search_for_some((&pin, &mut fixture.scratch), query, params, wanted, &Stop::new()).unwrap();
     std::mem::take(&mut stored.lock().reads)
 }
 
