@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use quiver_cluster::{ChangeError, Collection, MetaCommand, MetaState, ReshardingCommand};
 use quiver_control::{self as control, own_time};
-use quiver_engine::read::{ANY_REPLICA, Count};
 use quiver_engine::route::CollectionRoute;
 use quiver_engine::{SHARDS_PER_COLLECTION_MAX, with_deadline};
 use quiver_model::{CollectionConfig, CollectionName};
@@ -148,10 +147,9 @@ impl Admin {
         // Shards that do not run or answer yet have no points.
         let shards = copy.collection.shards.iter().filter_map(|id| self.control.shard_route(source, *id).ok());
         let children = CollectionRoute { shards: shards.collect(), ..route.clone() };
-        let counts =
-            self.engine.read_all_shards(&children, Count { filter: None }, ANY_REPLICA).await.unwrap_or_default();
+        let point_count = self.engine.count_passively(&children, None).await.unwrap_or_default();
         let to = if copy.is_in_place { &source.name } else { &copy.collection.name };
-        Some(CopyReport { to: to.clone(), point_count: counts.into_iter().sum() })
+        Some(CopyReport { to: to.clone(), point_count })
     }
 }
 

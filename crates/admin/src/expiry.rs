@@ -5,7 +5,7 @@
 use quiver_control::ReadKind;
 use quiver_core::index::Stop;
 use quiver_engine::fan_out::ShardRead;
-use quiver_engine::read::{ANY_REPLICA, Count};
+use quiver_engine::read::ANY_REPLICA;
 use quiver_engine::route::CollectionRoute;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
@@ -33,8 +33,8 @@ impl Admin {
             return Ok(None);
         }
         let expired = self.engine.read_all_shards(route, ExpiredCount(self.control.read_time()), ANY_REPLICA).await?;
-        let live = self.engine.read_all_shards(route, Count { filter: None }, ANY_REPLICA).await?;
-        Ok(Some(ExpiryCounts { live: live.into_iter().sum(), expired: expired.into_iter().sum() }))
+        let live = self.engine.count_passively(route, None).await?;
+        Ok(Some(ExpiryCounts { live, expired: expired.into_iter().sum() }))
     }
 }
 

@@ -152,10 +152,13 @@ pub enum ReadKind {
 }
 
 impl ReadKind {
-    /// Returns whether only reports and backups make such reads, which do not keep a shard from becoming cold.
+    /// Returns whether only reports, quotas and backups make such reads, which do not keep a shard from becoming cold.
     pub fn is_report(self) -> bool {
         use ReadKind::*;
-        matches!(self, Stats | Memory | MemoryParts | Sizes | FieldBuilt | Dropped | Versions | ExpiredCount)
+        matches!(
+            self,
+            Stats | Memory | MemoryParts | Sizes | TenantSizes | FieldBuilt | Dropped | Versions | ExpiredCount
+        )
     }
 }
 

@@ -16,7 +16,7 @@
 //! - texts in the place of vectors: `vector_models`, `inference`;
 //! - changes of points: `write` (the whole path), `checks`, `guards`;
 //! - a search: `query` (start here), `context`, `retry`, `barrier`, `fan_out` (one read of all shards), `pool`, `remote`, `merge`;
-//! - other reads: `read`, `versions`, `facet`, `counts`;
+//! - other reads: `read`, `versions`, `facet`, `counts`, `passive_count`;
 //! - what is recorded about a request: `seen`, `explain`, `warnings`, `unindexed`.
 //!
 //! The protocols of clients are in `quiver-api`, and `quiver-control` decides where shards run.
@@ -39,6 +39,7 @@ mod inference;
 mod lookup;
 pub mod merge;
 mod options;
+pub mod passive_count;
 pub mod pool;
 pub mod query;
 mod reach;

@@ -17,6 +17,7 @@ use quiver_engine::Error;
 use quiver_engine::counts::ValueStatsRead;
 use quiver_engine::facet::Facet;
 use quiver_engine::fan_out::Get;
+use quiver_engine::passive_count::is_passive_count;
 use quiver_engine::query::{CorpusCounts, FormulaRead, LevelRead, SpellingsRead, TextCounts};
 use quiver_engine::read::{Count, ScrollRead};
 use quiver_engine::remote::{LatestReply, ReadFailure, ReadReply};
@@ -152,7 +153,7 @@ impl Parts {
         body: &[u8],
         until: Instant,
     ) -> Result<(u64, Vec<u8>), Error> {
-        if !kind.is_report() {
+        if !kind.is_report() && !is_passive_count(kind, body) {
             replica.note_request();
         }
         let parts = self.run_reads(replica, kind, body, until).await?;

@@ -212,8 +212,7 @@ impl Engine {
                 self.sizes(whole, SizesRead::new(strict.config)).await?
             } else {
                 // Their number is known without reading any point.
-                let counts = self.read_all_shards(whole, Count { filter: None }, ANY_REPLICA).await?;
-                Sizes { points: counts.into_iter().sum(), ..Sizes::default() }
+                Sizes { points: self.count_passively(whole, None).await?, ..Sizes::default() }
             };
             if let Some(cold) = &whole.cold {
                 sizes.points += cold.counts.points;

@@ -42,7 +42,8 @@ impl Engine {
         let whole = &self.active_route(route).await?;
         // A dry run cannot tell new points from replaced ones.
         if let Some(limit) = point_limit.filter(|_| !route.context.is_dry_run()) {
-            self.admit_points((route, whole), scope, ops, limit).await?;
+            let count = self.count_passively(whole, Some(tenant.within(None))).await?;
+            self.admit_points(route, scope, ops, (count, limit)).await?;
         }
         if has_byte_limit {
             let read = TenantSizesRead { filter: tenant.filter().clone(), of_all: SizesRead::new(strict.config) };
@@ -52,13 +53,13 @@ impl Engine {
         Ok(())
     }
 
-    /// Fails if upserts would leave the tenant with more than `limit` points.
+    /// Fails if upserts would take the tenant from `count` points to more than `limit`.
     async fn admit_points(
         &self,
-        (route, whole): (&CollectionRoute, &CollectionRoute),
+        route: &CollectionRoute,
         scope: &Scope,
         ops: &[PointOp],
-        limit: u64,
+        (count, limit): (u64, u64),
     ) -> Result<(), Error> {
         let mut upserted: Vec<(CollectionRoute, BTreeSet<PointId>)> = Vec::new();
         // Together, as a batch may have thousands of changes, several of them of the same point.
@@ -73,7 +74,7 @@ impl Engine {
                 upserted.extend(targets.into_iter().map(|target| (target, ids.clone())));
             }
         }
-        let room = limit.saturating_sub(self.gather_one(whole, Count { filter: None }, ANY_REPLICA).await?);
+        let room = limit.saturating_sub(count);
         let mut added: u64 = upserted.iter().map(|(_, ids)| ids.len() as u64).sum();
         for (target, ids) in upserted {
             // Which of them are new matters only close to the limit.
