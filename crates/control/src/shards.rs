@@ -192,7 +192,7 @@ impl RunningShard {
     /// Does index work on the calling thread. False: there was nothing to do.
     pub fn index_work(&self, budget: usize) -> bool {
         let Some(_files) = lock_unless_removed(&self.removed) else {
-            self.idle_generation.store(self.work_generation(), Ordering::Release);
+            self.idle_generation.fetch_max(self.work_generation(), Ordering::AcqRel);
             return false;
         };
         let work_generation = self.work_generation();
@@ -213,7 +213,8 @@ impl RunningShard {
             // Another thread may have found nothing only because this one held the rest.
             self.signal_index_work();
         } else {
-            self.idle_generation.store(work_generation, Ordering::Release);
+            // Another thread may have started later and finished earlier.
+            self.idle_generation.fetch_max(work_generation, Ordering::AcqRel);
         }
         self.progressed.notify_waiters();
         done > 0 || is_loading
