@@ -161,6 +161,8 @@ def test_a_move_right_after_a_restore_leaves_no_gap(site, tmp_path):
 def test_restores_work_while_a_node_is_down(site, tmp_path):
     first, second, third = nodes = site.cluster({"BACKUPS__PATH": tmp_path})
     first.create("c", range(LARGE))
+    # A node whose replica lags behind would let another node write and seal the shard.
+    assert_points(nodes, "c", list(range(LARGE)))
     own, of_third, time = snapshot(first), snapshot(third), back_up(first)
     # The first installation switches the data format, which needs all nodes.
     upload(second, "own", own)
