@@ -12,7 +12,7 @@ from time import monotonic, sleep
 
 import clouds
 import pytest
-from deployment import TEN, assert_points, connect_nodes, eventually, start, stop, wait_for_voters
+from deployment import TEN, assert_points, connect_nodes, eventually, kill, start, stop, wait_for_voters
 from node import Clock
 from rest_calls import call
 
@@ -169,6 +169,40 @@ def test_a_stop_right_after_an_offload_leaves_no_gap(server, how):
 
     assert restored(server, "shop", between, "ann") == [*TEN, 10]
     assert not any(collection["gaps"] for collection in own_archive(server)["collections"])
+
+
+REMOVALS = {
+    "collection": ("DELETE", "/collections/shop"),
+    "key": ("POST", "/collections/shop/shards/delete", {"shard_key": "ann"}),
+    "restore": ("POST", "/backups/restore", {"collection": "other", "name": "shop", "replace": True}),
+    "fork": ("POST", "/backups/restore", {"collection": "other", "name": "shop", "replace": True, "fork": True}),
+}
+
+
+@pytest.mark.parametrize(("removal", "size"), [*((removal, 1) for removal in REMOVALS), ("collection", 3)])
+def test_a_kill_right_after_a_removal_leaves_no_gap(bucket, site, removal, size):
+    settings = bucket.settings | {"BACKUPS__EVERY_HOURS": 0}
+    start(*(nodes := site.cluster(settings) if size > 1 else [site.node(settings)]))
+    node = nodes[0]
+    node.create("other")
+    node.create("shop", tenants=["bob"])
+    # In the cluster, another node leads the shard than the one that gets the requests.
+    placement = {"replication_factor": 1, "placement": [nodes[1].peer_id()]} if size > 1 else {}
+    call(node, "PUT", "/collections/shop/shards", {"shard_key": "ann"} | placement)
+    back_up(node)
+    node.write("shop", TEN, "ann")
+    before = now()
+    bucket.before_request = lambda method, path: sleep(0.05 if method == "PUT" else 0)
+    call(node, *REMOVALS[removal])
+    kill(*nodes)
+    start(*nodes)
+
+    assert restored(node, "shop", before, "ann") == TEN
+
+
+def test_a_deletion_succeeds_while_the_archive_is_not_writable(bucket, s3_server):
+    bucket.is_forbidden = lambda method, path: method == "PUT"
+    assert call(s3_server, "DELETE", "/collections/shop?timeout=20")
 
 
 def test_a_deleted_point_of_a_quiet_woken_shard_leaves_the_archive(bucket, s3_server):

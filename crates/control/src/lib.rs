@@ -8,8 +8,8 @@
 //! - restored and copied volumes: `timeline`, `relocation`, `divergence` and `archive_tokens`;
 //! - what should be: `meta` (changes of the cluster's state), `meta_lease` (how new this node's copy of it is), `leader_tasks`
 //!   (places replicas, and changes the members of groups), `missing_room` (where they cannot go), `resharding`;
-//! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `removed_shards`, `background` (builds their
-//!   indexes), `reclaim` and `disk_space` (give back memory and disk space), `erasure` (of deleted points);
+//! - this node's shards: `topology` (starts and removes them), `opening`, `shards`, `closed_shards`, `retiring_shards`, `removed_shards`,
+//!   `background` (builds their indexes), `reclaim` and `disk_space` (give back memory and disk space), `erasure` (of deleted points);
 //! - cold shards: `offload`, `waking` and `founding`;
 //! - for calls: `route` (where a shard is), `peer_requests`, `turns` and `mean_time` (what has to wait), `health`, `gpu`;
 //! - what other crates see of this node: `gate`, `local_replicas`, `node_storage` and `node_status`.
@@ -66,6 +66,7 @@ mod removal;
 mod removed_shards;
 mod replacement;
 mod resharding;
+mod retiring_shards;
 mod room;
 mod route;
 mod settings;
@@ -329,7 +330,6 @@ impl ControlPlane {
             read_cache: Arc::new(quiver_shard::ReadCache::new(settings.block_cache_bytes / 2)),
             start_pauses: Pauses::default(),
             leave_pauses: Pauses::default(),
-            retired: Mutex::default(),
             removed,
             reconciled: Mutex::default(),
             known_nodes,

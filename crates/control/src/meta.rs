@@ -144,9 +144,11 @@ impl ControlPlane {
     }
 
     /// As [`ControlPlane::reconcile`], on every reachable node, so that a client sees the change on whichever node it asks next.
+    /// Each node also [archives the shards that the change has removed](ControlPlane::wait_for_removed_logs).
     pub async fn reconcile_all_nodes(&self) -> Result<(), Error> {
         self.reconcile().await?;
         self.wait_for_other_nodes().await;
+        self.wait_for_removed_logs().await;
         Ok(())
     }
 

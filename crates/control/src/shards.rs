@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use crate::Error;
 use crate::closed_shards::ClosedShards;
 use crate::offload::Usage;
+use crate::retiring_shards::RetiringShards;
 use crate::turns::Turns;
 use crate::write_pacing::WritePacing;
 
@@ -307,6 +308,7 @@ pub struct Shards {
     reconciled_index: AtomicU64,
     /// Some running shards are to be removed soon.
     is_retiring: AtomicBool,
+    pub(crate) retiring: RetiringShards,
     pub closed: ClosedShards,
     /// When no group had stopped. Locked while they are looked at.
     looked_at: Mutex<Option<Instant>>,

@@ -50,10 +50,6 @@ const PROPOSE_DROPS_MAX: Duration = Duration::from_secs(10);
 const LEAVE_MAX: Duration = Duration::from_secs(1);
 /// Least pause before a shard that could not be started or left is retried.
 const RETRY_AFTER: Duration = Duration::from_secs(4);
-/// How long a replaced shard still answers, so that calls on their way to it get a clear refusal.
-const RETIRED_SHARD_TTL: Duration = Duration::from_secs(2);
-/// How long the leader of a shard that is to be removed keeps it for an archive that lacks the end of its log.
-const ARCHIVE_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long a removal waits for the calls that still use the shard.
 const READERS_MAX: Duration = Duration::from_secs(2);
 const READERS_POLL: Duration = Duration::from_millis(2);
@@ -97,8 +93,6 @@ pub(crate) struct Topology {
     pub(crate) replay_indexes: Arc<AutomaticIndexLimits>,
     pub(crate) start_pauses: Pauses,
     pub(crate) leave_pauses: Pauses,
-    /// Shards that are to be removed, with the time at which this was noticed.
-    pub(crate) retired: Mutex<BTreeMap<ShardId, Instant>>,
     /// Shards that were removed.
     pub(crate) removed: RemovedShards,
     /// The `meta` state that all shards here follow. `None`: there is something left to do. Locked briefly.
@@ -274,16 +268,9 @@ impl Topology {
     /// the archive gets the rest of the logs that this node leads.
     fn retiring(&self, kept: &BTreeSet<ShardId>, is_concerned: &dyn Fn(&ShardId) -> bool) -> BTreeSet<ShardId> {
         let table = self.shards.table();
-        let mut retired = self.retired.lock();
-        retired.retain(|id, _| table.running.contains_key(id) && !kept.contains(id));
-        let mut is_needed = |id: ShardId, running: &RunningShard| {
-            let since = retired.entry(id).or_insert_with(Instant::now).elapsed();
-            let lacks_archive = running.group.is_archived() && running.group.status().is_leader;
-            let is_refusing = running.shard().fenced().is_some() && since < RETIRED_SHARD_TTL;
-            is_refusing || (lacks_archive && since < ARCHIVE_WAIT_MAX)
-        };
+        self.shards.retiring.retain(|id| table.running.contains_key(id) && !kept.contains(id));
         let removed = table.running.iter().filter(|(id, _)| is_concerned(id) && !kept.contains(*id));
-        removed.filter(|(id, running)| is_needed(**id, running)).map(|(id, _)| *id).collect()
+        removed.filter(|(_, running)| self.shards.retiring.retire(running)).map(|(id, _)| *id).collect()
     }
 
     /// Those of `shards`, which are placed on other nodes, whose groups may still count on the replica here.

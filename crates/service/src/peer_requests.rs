@@ -91,6 +91,7 @@ impl Parts {
             PeerRequest::ArchiveReport => Ok(encode(&self.backups.archive_report().map_err(|error| error.to_string()))),
             PeerRequest::CatchUp { meta_index } => {
                 self.control.catch_up_to(meta_index).await.map_err(|error| error.to_string())?;
+                self.control.wait_for_removed_logs().await;
                 Ok(Vec::new())
             }
             PeerRequest::Members { shard } => {

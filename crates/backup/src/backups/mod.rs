@@ -160,7 +160,7 @@ pub struct Archiving {
 }
 
 impl Archiving {
-    pub(crate) fn open(settings: BackupSettings) -> Result<Archiving, OpenError> {
+    pub(crate) fn open(settings: BackupSettings, wake: Arc<Notify>) -> Result<Archiving, OpenError> {
         let path = match &settings.place {
             BackupPlace::Folder(path) => path.clone(),
             BackupPlace::S3(bucket) => PathBuf::from(bucket.url()),
@@ -171,7 +171,7 @@ impl Archiving {
             interval: settings.interval,
             schedule: settings.schedule,
             schedule_change: tokio::sync::Mutex::default(),
-            wake: Arc::default(),
+            wake,
             wake_states: Arc::default(),
             led: Mutex::default(),
             log_progress: Mutex::default(),
@@ -225,7 +225,8 @@ pub struct Backups {
 impl Backups {
     /// Opens the archive that the settings name. Without one, all operations fail with [`Error::NoArchive`].
     pub fn open(snapshots: &Snapshots, settings: Option<BackupSettings>) -> Result<Backups, OpenError> {
-        let state = settings.map(Archiving::open).transpose()?.map(Arc::new);
+        let open = |settings| Archiving::open(settings, snapshots.control.archiver_signal());
+        let state = settings.map(open).transpose()?.map(Arc::new);
         let (engine, control) = (snapshots.engine.clone(), Arc::clone(&snapshots.control));
         Ok(Backups { state, snapshots: snapshots.clone(), engine, control })
     }
