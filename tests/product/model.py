@@ -76,10 +76,12 @@ class Model:
     days_ahead: int | None = None
     #: Where the archive is: in a directory, or in a bucket of `clouds.py`.
     archive: str = "directory"
+    #: All values that `days_ahead` has been advanced to.
+    days_seen: frozenset = frozenset()
 
     def copy(self):
         collections = {name: one.copy() for name, one in self.collections.items()}
-        return Model(self.nodes, collections, dict(self.aliases), dict(self.saved), self.days_ahead, self.archive)
+        return Model(self.nodes, collections, dict(self.aliases), dict(self.saved), self.days_ahead, self.archive, self.days_seen)
 
     def resolve(self, name):
         """Returns the collections' own names for a name, an alias or a list such as `a|b`."""

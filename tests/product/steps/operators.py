@@ -1,6 +1,7 @@
 """What happens to processes, volumes, addresses, clocks and the archive."""
 
 import contextlib
+import datetime
 import shutil
 import signal
 import time
@@ -200,6 +201,9 @@ class AdvanceClock(Step):
         # A cloud refuses requests that are signed with a wrong time.
         assume(model.archive == "directory")
         model.days_ahead = (model.days_ahead or 0) + self.days
+        # A TTL that was set on this day would expire nothing, because to the server, the clock has only been behind in between.
+        assume(model.days_ahead not in model.days_seen)
+        model.days_seen |= {model.days_ahead}
         model.forget("time", "volumes")
         model.saved = {at: state.copy() for at, state in model.saved.items()}
         for state in [model, *model.saved.values()]:
@@ -225,20 +229,23 @@ class CorrectClock(Step):
         wait_until_settled(stage.members)
         for name in expiring:
             wait_for_deletion_of_expired(client, name)
-        set_clocks(stage, 0)
+        set_clocks(stage, 0, expiring)
         for name, collection in expiring.items():
             for key in collection.keys:
                 if points := [point | {"id": at[1]} for at, point in collection.points_of(key).items()]:
                     client.rest.upsert(name, {"points": points, "shard_key": key})
 
 
-def set_clocks(stage, days):
+def set_clocks(stage, days, with_ttl=()):
     """Returns when every node writes the new time into points. The nodes of a cluster have to agree on it first."""
 
     def check(client):
         client.rest.upsert("clock", {"points": [{"id": 0, "vector": {}}]})
         written_at = client.rest.payload("clock", 0)["_written_at"]
         assert_equal("time", round((written_at - time.time()) / DAY_S), days)
+        for name in with_ttl:
+            since = datetime.datetime.fromisoformat(client.rest.info(name)["ttl_since"])
+            assert since.timestamp() < written_at + DAY_S / 2, f"the TTL of {name} still starts in the future"
 
     # The other server would keep points that were written at the wrong time.
     if other := vars(stage).pop("other_server", None):
