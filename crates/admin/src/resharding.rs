@@ -52,6 +52,8 @@ impl Admin {
         deadline: Option<Instant>,
     ) -> Result<(), Error> {
         self.run(deadline, "starting a resharding", async {
+            // A resharding ends in the background, so the client may have seen its end on another node before this one has.
+            self.control.sync_meta().await?;
             let (state, known) = self.latest(collection).await?;
             let is_custom = known.is_custom_sharded();
             if key.is_some() != is_custom {
@@ -123,7 +125,7 @@ impl Admin {
                 changes.changed().await.map_err(|_| control::Error::stopping())?;
             }
             let is_done = now().is_some_and(|one| resharding.children.iter().all(|child| one.shards.contains(child)));
-            self.control.reconcile().await?;
+            self.control.reconcile_all_nodes().await?;
             if is_done { Ok(()) } else { Err(Error::NoResharding) }
         })
         .await
