@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import shutil
 import time
 
 import pytest
@@ -270,3 +271,27 @@ def test_most_addresses_change_at_once(nodes, count):
     start(nodes[2])
     assert_one_cluster(nodes)
     assert [node.peer_id() for node in nodes] == ids
+
+
+def replace_volume(node):
+    """Returns as soon as the new node reports that it has a vote."""
+    kill(node)
+    shutil.rmtree(node.storage)
+    start(node)
+    eventually(lambda: call(node, "GET", "/cluster")["raft_info"]["is_voter"])
+
+
+def test_a_replacement_loses_its_volume_too(nodes):
+    for _ in range(3):
+        replace_volume(nodes[2])
+    assert_points(nodes, "books", TEN)
+
+
+def test_the_next_volume_is_lost_as_soon_as_the_replacement_is_complete(nodes):
+    def states(node):
+        return [replica["state"] for replica in call(node, "GET", "/collections/books/cluster")["local_shards"]]
+
+    for node in reversed(nodes):
+        replace_volume(node)
+        eventually(lambda node=node: states(node) == ["Active"])
+    assert_points(nodes, "books", TEN)

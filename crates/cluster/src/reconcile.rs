@@ -1,8 +1,8 @@
 //! Plans the membership changes that bring a Raft group to its desired members, one step at a time. Pure; the group's
 //! leader carries out the steps.
 //!
-//! No voter is removed before all desired members are voters, so redundancy never drops. Each step is planned from the
-//! current state, so a failure between two steps does no harm.
+//! No voter that responds is removed before all desired members are voters, so redundancy never drops. Each step is planned
+//! from the current state, so a failure between two steps does no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub struct GroupView {
     pub voters: BTreeSet<NodeId>,
     /// Members without a vote.
     pub learners: BTreeSet<NodeId>,
-    /// The last log index that each member is known to have.
+    /// The last log index that each member is known to have. Members that do not respond are missing.
     pub matched: BTreeMap<NodeId, u64>,
     /// The last entry of the leader's log.
     pub last_index: u64,
@@ -46,6 +46,19 @@ impl GroupView {
     pub fn is_caught_up(&self, node: NodeId) -> bool {
         node == self.leader || self.matched.get(&node).is_some_and(|matched| matched + LAG_MAX >= self.last_index)
     }
+
+    /// Returns the voters after the promotion of the learners `ready`.
+    ///
+    /// Each of them takes the vote of an unwanted member that does not respond. Otherwise that member would be one of four voters
+    /// for a moment, and the loss of its replacement would leave the two others without a quorum. A pair only grows, because it
+    /// cannot decide anything without both of its voters.
+    fn voters_with(&self, ready: &BTreeSet<NodeId>, wanted: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let is_silent = |node: &NodeId| *node != self.leader && !self.matched.contains_key(node);
+        let count = if self.voters.len() > 2 { ready.len() } else { 0 };
+        let replaced: BTreeSet<NodeId> =
+            self.voters.difference(wanted).copied().filter(is_silent).take(count).collect();
+        self.voters.difference(&replaced).chain(ready).copied().collect()
+    }
 }
 
 /// The next step towards the members `wanted`, of which the first should lead and the first `voters_max` have a vote.
@@ -66,7 +79,7 @@ pub fn next_step(group: &GroupView, wanted: &[NodeId], voters_max: usize) -> Opt
     let ready: BTreeSet<NodeId> =
         want_vote.iter().copied().filter(|node| !group.voters.contains(node) && group.is_caught_up(*node)).collect();
     if !ready.is_empty() {
-        return Some(Step::SetVoters(group.voters.union(&ready).copied().collect()));
+        return Some(Step::SetVoters(group.voters_with(&ready, &want_vote)));
     }
     if !want_vote.is_subset(&group.voters) {
         // Some learners have not caught up yet.
@@ -136,6 +149,21 @@ mod tests {
         }
         let (all, rest) = ([1, 2, 3, 4].into(), [2, 3, 4].into());
         assert_eq!(steps, [Step::AddLearner(4), Step::SetVoters(all), Step::TransferLeader(4), Step::SetVoters(rest)]);
+    }
+
+    #[test]
+    fn a_new_voter_takes_the_vote_of_an_unwanted_member_that_is_silent() {
+        let promoted = |voters: &[NodeId], silent: &[NodeId], wanted: &[NodeId]| {
+            let mut group = group(voters, &[9]);
+            group.matched.retain(|node, _| !silent.contains(node));
+            let step = next_step(&group, wanted, 5).unwrap();
+            Vec::from_iter(after(group, &step).voters)
+        };
+        assert_eq!(promoted(&[1, 2, 3], &[3], &[1, 2, 9]), [1, 2, 9]);
+        assert_eq!(promoted(&[1, 2, 3, 4, 5], &[4, 5], &[1, 2, 3, 9]), [1, 2, 3, 5, 9]);
+        assert_eq!(promoted(&[1, 2, 3], &[3], &[1, 3, 9]), [1, 2, 3, 9], "the silent member is wanted");
+        assert_eq!(promoted(&[1, 2, 3], &[1], &[2, 3, 9]), [1, 2, 3, 9], "the leader stays");
+        assert_eq!(promoted(&[1, 2], &[2], &[1, 9]), [1, 2, 9], "a pair only grows");
     }
 
     #[test]

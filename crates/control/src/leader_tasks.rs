@@ -255,7 +255,10 @@ impl LeaderTasks {
 
     /// Takes the next step towards the wanted members, if there is one.
     async fn step(&self, group: &Group, wanted: &[NodeId], voters_max: usize) {
-        let Some(step) = next_step(&group_view(group, self.id), wanted, voters_max) else { return };
+        let mut view = group_view(group, self.id);
+        // A lost node will not respond again, even if it did a moment ago.
+        view.matched.retain(|id, _| !self.meta.state().layout().is_lost(*id));
+        let Some(step) = next_step(&view, wanted, voters_max) else { return };
         // A node without room would refuse writes. It leads all the same if this one has to leave the group.
         if let Step::TransferLeader(next) = step
             && wanted.contains(&self.id)

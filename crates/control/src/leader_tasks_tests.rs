@@ -741,6 +741,27 @@ async fn one_of_two_voters_can_go_on_alone_though_a_third_one_was_to_come() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_is_reported_as_a_learner_until_its_promotion_is_complete() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::connected(open_logs(directory.path()), settings(), Arc::new(Connected::default()));
+    let (own, unreachable) = (node.id().unwrap(), 7);
+    let group = node.start_group(SHARD, Arc::new(TestMachine::default())).await.unwrap();
+    group.change(Change::AddLearner(Peer { id: unreachable, address: String::new() })).await.unwrap();
+    let joint_consensus = async {
+        while group.members().next_voters.is_none() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        changed = group.change(Change::SetVoters([own, unreachable].into())) => panic!("the change ended: {changed:?}"),
+        () = joint_consensus => {}
+    }
+    let report = crate::MembersReport::of(&group);
+    assert_eq!((report.voters, report.learners), ([own].into(), [unreachable].into()));
+    node.shutdown().await.unwrap();
+}
+
 /// The tasks of a node that leads the `meta` group, to which a node is away as soon as it is silent.
 async fn leader_tasks(node: &Node, points: &Path) -> LeaderTasks {
     let meta = Arc::new(Meta::open(PointDb::open(points, &db_settings()).unwrap().shard(META_GROUP)).unwrap());

@@ -38,9 +38,9 @@ impl ControlPlane {
             let voters = self.state().layout().founders(shard, self.node_id);
             return Some(Remains { voters, leader: None, log_end: 0 });
         }
-        let members = MembersReport::of(&self.replicas().running(shard)?.group);
-        let (voters, log_end) = (members.voters.into_iter().collect(), self.logs.bounds(shard).indexes.end);
-        Some(Remains { voters, leader: members.leader, log_end })
+        let group = &self.replicas().running(shard)?.group;
+        let (voters, leader) = (group.members().voters.into_keys().collect(), MembersReport::of(group).leader);
+        Some(Remains { voters, leader, log_end: self.logs.bounds(shard).indexes.end })
     }
 
     /// Asks all remaining nodes of a group about it, and fails unless each of them responds.

@@ -178,7 +178,7 @@ impl MembersReport {
     }
 
     pub fn of(group: &Group) -> MembersReport {
-        let members = group.members();
+        let members = group.reported_members();
         MembersReport {
             leader: members.leader.filter(|_| has_quorum(group)),
             voters: members.voters.into_keys().collect(),

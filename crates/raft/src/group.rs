@@ -425,6 +425,17 @@ impl Group {
         }
     }
 
+    /// Returns the members as operators see them. A node that is being promoted counts as a learner, because the group needs a
+    /// majority of its earlier voters until the change is complete.
+    pub fn reported_members(&self) -> GroupMembers {
+        let mut members = self.members();
+        let metrics = self.raft.metrics();
+        if let [earlier, _, ..] = &metrics.borrow_watched().membership_config.membership().get_joint_config()[..] {
+            members.learners.extend(members.voters.extract_if(.., |id, _| !earlier.contains(id)));
+        }
+        members
+    }
+
     /// On the leader: the nodes whose replicas get no snapshot for want of room.
     pub fn no_room(&self) -> BTreeMap<u64, NoRoom> {
         self.progress.no_room()

@@ -104,7 +104,9 @@ impl Service {
 /// Active and missing replicas of a shard. Without a replica on this node, those on nodes that are alive count as active.
 fn replicas(layout: &Layout, held: &BTreeMap<ShardId, HeldReplica>, shard: ShardId) -> (usize, usize) {
     let voters = match held.get(&shard) {
-        Some(HeldReplica::Running(running)) if running.group.is_active_voter() => Some(running.group.members().voters),
+        Some(HeldReplica::Running(running)) if running.group.is_active_voter() => {
+            Some(running.group.reported_members().voters)
+        }
         _ => None,
     };
     let counts = |node: &&NodeId| {
