@@ -193,11 +193,16 @@ mod tests {
             voters in proptest::collection::btree_set(1..9u64, 1..6),
             learners in proptest::collection::btree_set(1..9u64, 0..4),
             wanted in proptest::sample::subsequence((1..9u64).collect::<Vec<_>>(), 1..6).prop_shuffle(),
+            silent_count in 0..3usize,
             lost_steps: u16,
         ) {
             let voters: Vec<NodeId> = voters.into_iter().collect();
             let learners: Vec<NodeId> = learners.into_iter().filter(|node| !voters.contains(node)).collect();
             let mut group = group(&voters, &learners);
+            // A minority of the voters never responds. It includes neither the leader nor a wanted member.
+            let unwanted = voters[1..].iter().copied().filter(|node| !wanted.contains(node));
+            let silent: BTreeSet<NodeId> = unwanted.take(silent_count.min((voters.len() - 1) / 2)).collect();
+            group.matched.retain(|node, _| !silent.contains(node));
             let least = voters.len().min(wanted.len());
             let mut done = false;
             for turn in 0..60 {
@@ -211,7 +216,14 @@ mod tests {
                     continue;
                 };
                 if let Step::TransferLeader(to) = step {
-                    prop_assert!(group.voters.contains(&to));
+                    prop_assert!(group.voters.contains(&to) && !silent.contains(&to));
+                }
+                if let Step::SetVoters(next) = &step {
+                    let grows = next.len() > group.voters.len();
+                    prop_assert!(!grows || next.is_disjoint(&silent), "{:?} keeps one of {:?}", next, silent);
+                    let is_complete = wanted.iter().all(|node| group.voters.contains(node));
+                    let removes_only_silent = group.voters.difference(next).all(|node| silent.contains(node));
+                    prop_assert!(is_complete || removes_only_silent, "{:?} removes a voter of {:?} early", next, group);
                 }
                 // Some steps fail without any effect.
                 if lost_steps >> (turn % 16) & 1 == 0 || turn > 40 {

@@ -22,6 +22,7 @@ mod world;
 use std::cell::Cell;
 use std::future::Future;
 use std::num::NonZero;
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -155,14 +156,17 @@ fn variable(name: &str) -> Option<u64> {
     Some(value.parse().unwrap_or_else(|_| panic!("{name} is {value:?}, which is not a number")))
 }
 
-/// Runs the plan with several seeds, on all cores. All must end well. Returns their number and what happened.
-///
 /// `QUIVER_SIMULATION_SEED=S` runs that seed alone, `QUIVER_SIMULATION_SEEDS=N` the first N instead of the first few.
-fn check_seeds(plan: &'static Plan, default_count: u64) -> (u64, Counts) {
-    let seeds = match variable("QUIVER_SIMULATION_SEED") {
+fn seeds(default_count: u64) -> Range<u64> {
+    match variable("QUIVER_SIMULATION_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..variable("QUIVER_SIMULATION_SEEDS").unwrap_or(default_count),
-    };
+    }
+}
+
+/// Runs the plan with several seeds, on all cores. All must end well. Returns their number and what happened.
+fn check_seeds(plan: &'static Plan, default_count: u64) -> (u64, Counts) {
+    let seeds = seeds(default_count);
     let (begin, count) = (Instant::now(), seeds.end - seeds.start);
     let (next, runs) = (AtomicU64::new(seeds.start), Mutex::new(Vec::new()));
     let work = || {
@@ -235,34 +239,33 @@ fn every_seed_ends_well_with_many_reads_under_leases() {
     assert!(count < 6 || sum.leased_reads > sum.reads / 4, "{sum:?}");
 }
 
-#[test]
-fn entries_of_a_single_node_reach_followers_that_start_later() {
-    for seed in variable("QUIVER_SIMULATION_SEED").map_or(0..20, |seed| seed..seed + 1) {
-        let outcome = executor::run(seed, is_verbose(), scenarios::late_followers());
-        if let Err(failure) = outcome.result.and_then(|result| result) {
+/// Runs a scenario with several seeds, and fails with the first error.
+fn check_scenario<F: Future<Output = Result<(), String>> + 'static>(scenario: fn() -> F, default_count: u64) {
+    for seed in seeds(default_count) {
+        if let Err(failure) = executor::run(seed, is_verbose(), scenario()).result.flatten() {
             panic!("seed {seed}: {failure}");
         }
     }
+}
+
+#[test]
+fn the_next_disk_may_be_lost_as_soon_as_a_replacement_reports_its_vote() {
+    check_scenario(scenarios::successive_disk_losses, 10);
+}
+
+#[test]
+fn entries_of_a_single_node_reach_followers_that_start_later() {
+    check_scenario(scenarios::late_followers, 20);
 }
 
 #[test]
 fn a_leader_without_a_majority_does_not_prevent_an_election() {
-    for seed in variable("QUIVER_SIMULATION_SEED").map_or(0..3, |seed| seed..seed + 1) {
-        let outcome = executor::run(seed, is_verbose(), scenarios::partly_isolated_leader());
-        if let Err(failure) = outcome.result.and_then(|result| result) {
-            panic!("seed {seed}: {failure}");
-        }
-    }
+    check_scenario(scenarios::partly_isolated_leader, 3);
 }
 
 #[test]
 fn the_outcome_of_a_command_is_known_after_all_replicas_were_stopped() {
-    for seed in variable("QUIVER_SIMULATION_SEED").map_or(0..5, |seed| seed..seed + 1) {
-        let outcome = executor::run(seed, is_verbose(), scenarios::stopped_after_a_lost_answer());
-        if let Err(failure) = outcome.result.and_then(|result| result) {
-            panic!("seed {seed}: {failure}");
-        }
-    }
+    check_scenario(scenarios::stopped_after_a_lost_answer, 5);
 }
 
 /// After how long another replica leads, for some seeds, in groups that are awake and in such that sleep.

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::checks::Counts;
 use super::executor::{ENVIRONMENT, current};
 use super::machine::NUMBER_BYTES;
-use super::world::{Crash, NodeId, World};
+use super::world::{ALIVE_WITHIN, Crash, NodeId, World};
 use super::{Mutant, cold, temp_folder};
 use crate::testing::settings;
 use crate::{Change, Group, ProposeError, Settings, runtime};
@@ -170,8 +170,8 @@ pub(super) async fn random_faults(
     for id in ids.into_iter().filter(|_| plan.has_readers) {
         current().spawn_detached(ENVIRONMENT, keep_reading(Arc::clone(&world), id, faults_end));
     }
-    let (kinds, next_id, lost) = (plan.faults, HOST_COUNT + 1, BTreeSet::new());
-    let mut faults = Faults { world: Arc::clone(&world), folder: folder.path().to_owned(), kinds, next_id, lost };
+    let (kinds, next_id) = (plan.faults, HOST_COUNT + 1);
+    let mut faults = Faults { world: Arc::clone(&world), folder: folder.path().to_owned(), kinds, next_id };
     faults.run_until(faults_end).await;
     let recovered = runtime::timeout(RECOVERY_MAX, async {
         join_all(clients).await;
@@ -304,8 +304,6 @@ struct Faults {
     folder: std::path::PathBuf,
     kinds: &'static [&'static str],
     next_id: NodeId,
-    /// Those whose disks were lost, or said to be.
-    lost: BTreeSet<NodeId>,
 }
 
 impl Faults {
@@ -422,23 +420,14 @@ impl Faults {
         if !is_settled || layout.wanted.len() < 3 || !layout.leaving.is_empty() || !layout.wanted.contains(&id) {
             return false;
         }
-        self.remove(id);
+        self.world.remove_host(id);
         self.put_new_in_place_of(id);
         true
     }
 
-    fn remove(&self, id: NodeId) {
-        self.world.crash(id, Crash::PowerCut);
-        self.world.remove_host(id);
-    }
-
     fn put_new_in_place_of(&mut self, id: NodeId) {
-        let new = self.next_id;
+        self.world.add_replacement(id, self.next_id, &self.folder);
         self.next_id += 1;
-        self.world.add_host(new, &self.folder);
-        self.world.boot(new);
-        let wanted = self.world.layout().wanted.into_iter().map(|other| if other == id { new } else { other });
-        self.world.want(wanted.collect());
     }
 
     /// As [`Faults::replace`], also in a group of two voters: the others are told of the loss, again and again. Only while all
@@ -457,11 +446,11 @@ impl Faults {
             return false;
         }
         if current().happens(75) {
-            self.remove(id);
+            self.world.remove_host(id);
         }
         self.put_new_in_place_of(id);
-        self.lost.insert(id);
-        for node in self.world.hosts().into_iter().filter(|node| !self.lost.contains(node)) {
+        self.world.declare_lost(id);
+        for node in self.world.hosts().into_iter().filter(|node| !self.world.layout().lost.contains(node)) {
             let world = Arc::clone(&self.world);
             // Some learn it late, when others have replaced the node.
             let pause_max = choose(&[500, 8_000]).unwrap();
@@ -630,6 +619,30 @@ pub(super) async fn three_replicas(is_asleep: bool) -> (tempfile::TempDir, World
     }
     runtime::sleep(up_to(8_000)).await;
     (folder, guard)
+}
+
+/// One of three replicas loses its disk. As soon as its replacement reports that it is a voter, the next disk is lost.
+pub(super) async fn successive_disk_losses() -> Result<(), String> {
+    let (folder, guard) = three_replicas(current().happens(50)).await;
+    let world = &guard.0;
+    let done = runtime::timeout(RECOVERY_MAX, async {
+        assert!(write(world, 1, false, 1, None).await);
+        for new in 4..8 {
+            let old = choose(&world.hosts()).unwrap();
+            world.remove_host(old);
+            // The leader either is told of the loss, or notices the silence.
+            if current().happens(50) {
+                world.declare_lost(old);
+            } else {
+                runtime::sleep(2 * ALIVE_WITHIN).await;
+            }
+            world.add_replacement(old, new, folder.path());
+            let is_voter = |group: Group| group.reported_members().voters.contains_key(&new);
+            wait_until(|| world.group(new).is_some_and(|(_, group, _)| is_voter(group))).await;
+        }
+        recover(world).await;
+    });
+    done.await.map_err(|_| format!("the group did not recover: {}", describe(world)))
 }
 
 /// How long a group takes for a write, or a read, that one of its nodes is asked for.

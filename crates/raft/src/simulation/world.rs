@@ -31,6 +31,8 @@ const DELAY_MAX: Duration = Duration::from_millis(5);
 const LOOK_MAX: Duration = Duration::from_millis(300);
 /// The timeout of one membership change.
 const STEP_MAX: Duration = Duration::from_secs(30);
+/// A leader ignores the progress of a member that has been silent for longer, as in `control::leader_tasks`.
+pub(super) const ALIVE_WITHIN: Duration = Duration::from_secs(2);
 /// The longest time that loading an image takes, and how often the bucket fails.
 const LOAD_MAX: Duration = Duration::from_secs(3);
 const LOAD_FAILURE_PERCENT: u32 = 30;
@@ -66,6 +68,8 @@ pub(super) struct Layout {
     pub(super) wanted: Vec<NodeId>,
     /// The nodes that should not have a replica any more, but may still be members.
     pub(super) leaving: BTreeSet<NodeId>,
+    /// The nodes whose disks were declared lost, which may have been a mistake.
+    pub(super) lost: BTreeSet<NodeId>,
     /// The initial members; empty once one of them has left.
     founders: Vec<NodeId>,
     /// Whether the founders begin with [`MachineState::image`].
@@ -101,7 +105,7 @@ pub(super) fn peer(id: NodeId) -> Peer {
 
 impl World {
     pub(super) fn new(settings: Settings, mutant: Option<Mutant>, founders: Vec<NodeId>) -> Arc<World> {
-        let layout = Layout { wanted: founders.clone(), leaving: BTreeSet::new(), founders, has_origin: false };
+        let layout = Layout { wanted: founders.clone(), founders, ..Layout::default() };
         let state = Mutex::new(State { layout, ..State::default() });
         Arc::new(World { settings, mutant, state, checks: Mutex::default() })
     }
@@ -131,6 +135,7 @@ impl World {
 
     /// Removes a node for good.
     pub(super) fn remove_host(&self, id: NodeId) {
+        self.crash(id, Crash::PowerCut);
         self.state.lock().hosts.remove(&id);
     }
 
@@ -145,6 +150,17 @@ impl World {
         layout.leaving.extend(gone);
         layout.leaving.retain(|id| !wanted.contains(id));
         layout.wanted = wanted;
+    }
+
+    pub(super) fn declare_lost(&self, id: NodeId) {
+        self.state.lock().layout.lost.insert(id);
+    }
+
+    /// Starts the node `new` with an empty disk, and gives it the place of `old` in the layout.
+    pub(super) fn add_replacement(self: &Arc<World>, old: NodeId, new: NodeId, folder: &Path) {
+        self.add_host(new, folder);
+        self.boot(new);
+        self.want(self.layout().wanted.into_iter().map(|id| if id == old { new } else { id }).collect());
     }
 
     /// Records that a node is no longer a member.
@@ -369,7 +385,9 @@ impl World {
 
     /// As `control::leader_tasks` does.
     async fn lead(&self, id: NodeId, group: &Group, wanted: &[NodeId], leaving: &BTreeSet<NodeId>) {
-        let members = group.members();
+        let (mut members, lost) = (group.members(), self.layout().lost);
+        let responds = |id: &NodeId| members.heard.get(id).is_some_and(|ago| *ago < ALIVE_WITHIN);
+        members.matched.retain(|id, _| responds(id) && !lost.contains(id));
         let view = GroupView {
             leader: id,
             voters: members.voters.keys().copied().collect(),
