@@ -32,7 +32,7 @@ const RETURN_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Presence {
     /// A random number of the process.
     process: u64,
-    /// How many sleeping leaders have ended without handing over.
+    /// How many leaders have ended while their followers may have been asleep.
     ended: u64,
 }
 
@@ -88,7 +88,7 @@ impl Contacts {
 
     /// The replica of a group here ends, though the group goes on.
     pub(crate) fn note_ended(&self, group: &Group) {
-        if group.sleep.is_asleep() && group.status().is_leader {
+        if group.may_have_sleeping_followers() {
             self.ended.fetch_add(1, Ordering::AcqRel);
         }
     }

@@ -26,6 +26,7 @@ use crate::contacts::Contacts;
 use crate::encoding::{Command, CommittedLeaderId, NodeId, Snapshot, Types, Vote};
 use crate::flusher::Flusher;
 use crate::heartbeats::Heartbeats;
+use crate::leadership_transfer::LeadershipTransfer;
 use crate::lease::WaitingRead;
 use crate::operations::{CommandRequest, CommandResponse, InFlight, Lookup, OperationIds};
 use crate::pacing::Pacing;
@@ -69,6 +70,7 @@ pub struct Group {
     pub(crate) sleep: Arc<Sleep>,
     pub(crate) pacing: Arc<Pacing>,
     pub(crate) heartbeats: Arc<Heartbeats>,
+    pub(crate) transfer: Arc<LeadershipTransfer>,
     pub(crate) ballots: Arc<Ballots>,
     pub(crate) contacts: Weak<Contacts>,
     /// The leader has not confirmed yet that this node has a vote: the membership in its own log may be outdated.
@@ -365,14 +367,7 @@ impl Group {
                 let removal = ChangeMembers::RemoveNodes([id].into());
                 self.unless_stopped(self.raft.change_membership(removal, false)).await
             }
-            // openraft accepts no writes during a leadership transfer, and resumes only once another node leads.
-            Change::TransferLeader(to) if to == self.node_id || !self.members().voters.contains_key(&to) => {
-                return Err(self.unavailable(format!("node {to} is not another voter")));
-            }
-            Change::TransferLeader(to) => {
-                let told = self.raft.trigger().transfer_leader(to).await;
-                return told.map_err(|_| self.unavailable("its Raft group has stopped"));
-            }
+            Change::TransferLeader(to) => return self.transfer_leadership(to).await,
         };
         let changed = changed.unwrap_or(Err(RaftError::Fatal(Fatal::Stopped)));
         changed.map(|_| ()).map_err(|error| self.refused(error))
@@ -556,7 +551,7 @@ impl Group {
         self.is_alone.load(Ordering::Acquire)
     }
 
-    fn check_leads(&self) -> Result<(), ProposeError> {
+    pub(crate) fn check_leads(&self) -> Result<(), ProposeError> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         match (&metrics.running_state, metrics.state.is_leader()) {

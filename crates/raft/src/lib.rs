@@ -41,6 +41,7 @@ mod group;
 mod heartbeats;
 mod history;
 mod joining;
+mod leadership_transfer;
 mod lease;
 mod removed_replica;
 mod log_store;

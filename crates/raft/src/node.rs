@@ -24,6 +24,7 @@ use crate::flusher::Flusher;
 use crate::group::Group;
 use crate::heartbeats::Heartbeats;
 use crate::history::{self, History};
+use crate::leadership_transfer::repeat_transfers;
 use crate::lease::{WAITING_READS_MAX, WaitingRead, serve_waiting_reads};
 use crate::log_store::{LogStore, io_error, last_log_id};
 use crate::operations::OperationIds;
@@ -334,6 +335,7 @@ impl Node {
             transport: self.transport.clone(),
             is_alone: is_alone.clone(),
             has_others: Arc::default(),
+            transfer: Arc::default(),
             sleep,
             pacing: Arc::clone(&self.pacing),
             heartbeats,
@@ -561,8 +563,9 @@ impl Running {
 async fn supervise(group: Group, read_queue: mpsc::Receiver<WaitingRead>) {
     group.has_others.notified().await;
     // Boxed: lone voters need no memory for it.
-    Box::pin(futures::future::join3(
+    Box::pin(futures::future::join4(
         replace_ended_leaders(&group),
+        repeat_transfers(&group),
         rest_when_idle(&group),
         serve_waiting_reads(&group, read_queue),
     ))

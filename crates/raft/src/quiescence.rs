@@ -62,13 +62,15 @@ pub(crate) struct Sleep {
     agreements: AtomicU64,
     /// When it last woke to lead.
     woken_at: Mutex<Option<Instant>>,
+    /// When it last asked its followers to sleep.
+    asked_at: Mutex<Option<Instant>>,
 }
 
 impl Default for Sleep {
     fn default() -> Sleep {
-        let (used_at, woken_at) = (Mutex::new(Instant::now()), Mutex::default());
-        let (state, is_lingering) = (Mutex::new(State::Awake), AtomicBool::new(false));
-        Sleep { state, is_lingering, changed: Notify::new(), used_at, agreements: AtomicU64::new(0), woken_at }
+        let (state, used_at) = (Mutex::new(State::Awake), Mutex::new(Instant::now()));
+        let (is_lingering, changed, agreements, woken_at, asked_at) = Default::default();
+        Sleep { state, is_lingering, changed, used_at, agreements, woken_at, asked_at }
     }
 }
 
@@ -229,6 +231,17 @@ impl Group {
         silences.get(voters.len() / 2).copied()
     }
 
+    /// Returns whether this replica has put its followers to sleep, and does not know that all of them have woken since.
+    pub(crate) fn may_have_sleeping_followers(&self) -> bool {
+        let Some(asked_ago) = self.sleep.asked_at.lock().map(|at| at.elapsed()) else { return false };
+        let is_asleep = self.sleep.is_asleep();
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // Only a leader has these metrics, and it keeps them when an error stops it.
+        let mut followers = metrics.heartbeat.iter().flatten().filter(|(id, _)| **id != self.node_id);
+        followers.any(|(_, acknowledged)| is_asleep || acknowledged.is_none_or(|at| at.elapsed() >= asked_ago))
+    }
+
     /// The leader asks whether this member can sleep.
     pub(crate) fn fall_asleep(&self, request: &SleepRequest) -> bool {
         let leader = {
@@ -254,6 +267,9 @@ impl Group {
     /// Lets the group sleep if this node leads it and it has nothing to do. Returns whether its members agreed, if they were asked.
     pub(crate) async fn try_to_sleep(&self) -> Option<bool> {
         let began = *self.sleep.used_at.lock();
+        if self.pending_successor().is_some() {
+            return None;
+        }
         let contacts = self.contacts.upgrade()?;
         let (request, answering) = self.can_sleep(contacts.presence())?;
         let body = wire::encode(&request).ok()?;
@@ -271,6 +287,7 @@ impl Group {
         }
         // First, so that no heartbeat of its own wakes the others.
         self.set_state(State::Asleep);
+        *self.sleep.asked_at.lock() = Some(Instant::now());
         let asked =
             there.iter().map(|peer| client::ask::<bool>(self, peer, MessageKind::Sleep, body.clone(), AGREEMENT_MAX));
         let mut all_agree = true;

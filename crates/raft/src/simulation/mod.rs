@@ -17,6 +17,7 @@ mod machine;
 mod network;
 pub(crate) mod runtime;
 mod scenarios;
+mod sleep_tests;
 mod world;
 
 use std::cell::Cell;

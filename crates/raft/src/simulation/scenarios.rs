@@ -603,9 +603,13 @@ pub(super) async fn stopped_after_a_lost_answer() -> Result<(), String> {
 
 /// Three replicas, of which the first leads, maybe while the group sleeps.
 pub(super) async fn three_replicas(is_asleep: bool) -> (tempfile::TempDir, WorldGuard) {
+    three_replicas_with(settings(), is_asleep).await
+}
+
+pub(super) async fn three_replicas_with(settings: Settings, is_asleep: bool) -> (tempfile::TempDir, WorldGuard) {
     let folder = tempfile::tempdir_in(temp_folder()).unwrap();
     let everyone: Vec<NodeId> = vec![1, 2, 3];
-    let world = World::new(settings(), None, everyone.clone());
+    let world = World::new(settings, None, everyone.clone());
     let guard = WorldGuard(Arc::clone(&world));
     current().set_blocking_max(Duration::from_millis(20));
     for id in &everyone {
