@@ -1,6 +1,7 @@
 """Decides whether the results of steps that ran at the same time are those of some serial order."""
 
 import itertools
+import json
 
 from checks import assert_equal, read_aliases, read_points, read_schema, soon, wait_until_settled
 from client import Client
@@ -26,6 +27,10 @@ def can_race(one, other):
     # A tenant's write skips a point that becomes shared during the request, whereas either serial order would write or refuse it.
     if one.role == other.role == "write" and (one.token or other.token):
         return False
+    # A vector disappears from one shard after another, so a filter on it may select only some of its points.
+    for drop, read in ((one, other), (other, one)):
+        if drop.do == "drop_vector" and read.role == "read" and f'"has_vector": "{drop.vector}"' in json.dumps(vars(read)):
+            return False
     # A copy reserves its new name before there is a collection that a recovery could replace.
     if {one.do, other.do} == {"copy", "recover"} and one.to == other.to:
         return False
@@ -47,6 +52,19 @@ def predict(model, steps):
     return list(serial_orders(model, steps))[0][0]
 
 
+def explains(expected, step, result):
+    """Returns whether a step's result fits a serial order. A retrieval sees each point either before or after a vector is dropped."""
+    wanted = expected[step]
+    if step.do != "retrieve" or not isinstance(wanted, dict) or not isinstance(result, dict):
+        return wanted == result
+    dropped = {other.vector for other, outcome in expected.items() if other.do == "drop_vector" and outcome is None}
+
+    def versions(point):
+        return point, point | {"vector": {name: one for name, one in point["vector"].items() if name not in dropped}}
+
+    return result.keys() == wanted.keys() and all(result[at] in versions(point) for at, point in wanted.items())
+
+
 def possible_models(model, results):
     """Returns the final models of the orders that explain the results."""
     known = {step: result for step, result in results.items() if result != UNKNOWN}
@@ -56,7 +74,7 @@ def possible_models(model, results):
         for count in range(len(unknown) + 1)
         for applied in itertools.combinations(unknown, count)
         for state, expected in serial_orders(model, [*known, *applied])
-        if all(expected[step] == result for step, result in known.items())
+        if all(explains(expected, step, result) for step, result in known.items())
     ]
     if not models:
         _, expected = next(serial_orders(model, known))
