@@ -255,6 +255,10 @@ class ColdFaults(VolumeFaults):
             self.cluster.wait_placed()
             return super().inject(kind)
 
+    def clone_needs_quorum(self, has_timeline: bool) -> bool:
+        """A shard that is waking may be on none of the volumes yet, and only a quorum of its nodes can start it from its image."""
+        return True
+
     def use_clone(self, copy: Node) -> None:
         """The clone also offloads its changed shards, into the archive that it shares with the original."""
         super().use_clone(copy)

@@ -139,11 +139,14 @@ class VolumeFaults(Faults):
                 copy.wipe()
         return f"{what}; {exited} exited, {accepted} of their writes and deletes succeeded"
 
+    def clone_needs_quorum(self, has_timeline: bool) -> bool:
+        """A new timeline needs only one replica of each shard."""
+        return not has_timeline
+
     def copy_volumes(self, has_timeline: bool) -> dict[Node, Node]:
         """Copies some volumes, each at another moment. Returns the node that will run on each copy, by its original."""
         cluster = self.cluster
-        # A new timeline needs one replica of each shard. Without one, the copies need a quorum.
-        replicas = 1 if has_timeline else cluster.replica_count // 2 + 1
+        replicas = cluster.replica_count // 2 + 1 if self.clone_needs_quorum(has_timeline) else 1
         count = self.random.randint(cluster.count - cluster.replica_count + replicas, cluster.count)
         copies = dict(zip(self.random.sample(cluster.nodes, count), cluster.copies, strict=False))
         timeline = f"clone-{next(self.numbers)}" if has_timeline else None
