@@ -52,17 +52,18 @@ def predict(model, steps):
     return list(serial_orders(model, steps))[0][0]
 
 
-def explains(expected, step, result):
-    """Returns whether a step's result fits a serial order. A retrieval sees each point either before or after a vector is dropped."""
-    wanted = expected[step]
-    if step.do != "retrieve" or not isinstance(wanted, dict) or not isinstance(result, dict):
+def explains(model, expected, step, result):
+    """Returns whether a step's result fits the serial order whose results are `expected`.
+
+    A retrieval directly before the drop of a vector may see each point as it is before the drop, or as it is after it.
+    """
+    wanted, order = expected[step], list(expected)
+    earlier, later = order[: order.index(step)], order[order.index(step) + 1 :]
+    overlaps_drop = step.do == "retrieve" and later and later[0].do == "drop_vector"
+    if not overlaps_drop or not isinstance(wanted, dict) or not isinstance(result, dict):
         return wanted == result
-    dropped = {other.vector for other, outcome in expected.items() if other.do == "drop_vector" and outcome is None}
-
-    def versions(point):
-        return point, point | {"vector": {name: one for name, one in point["vector"].items() if name not in dropped}}
-
-    return result.keys() == wanted.keys() and all(result[at] in versions(point) for at, point in wanted.items())
+    _, swapped = next(serial_orders(model, [*earlier, later[0], step]))
+    return result.keys() == wanted.keys() and all(point in (wanted[at], swapped[step][at]) for at, point in result.items())
 
 
 def possible_models(model, results):
@@ -74,7 +75,7 @@ def possible_models(model, results):
         for count in range(len(unknown) + 1)
         for applied in itertools.combinations(unknown, count)
         for state, expected in serial_orders(model, [*known, *applied])
-        if all(explains(expected, step, result) for step, result in known.items())
+        if all(explains(model, expected, step, result) for step, result in known.items())
     ]
     if not models:
         _, expected = next(serial_orders(model, known))
