@@ -61,19 +61,34 @@ impl ControlPlane {
                 }
                 let table = control.shards.table();
                 let is_coming = |shard: &ShardId| table.running.get(shard).is_some_and(|one| has_quorum(&one.group));
-                let is_stuck =
-                    || since.elapsed() >= STUCK_MIN && table.opening.is_empty() && !left.iter().any(is_coming);
-                if (is_known && left.is_empty()) || is_stuck() {
+                let is_stuck = table.opening.is_empty() && !left.iter().any(is_coming);
+                // The removal of a shard waits until nobody holds the table.
+                drop(table);
+                if (is_known && left.is_empty())
+                    || (is_stuck && since.elapsed() >= STUCK_MIN)
+                    || (is_stuck && is_known && control.all_wait_for_images(&left).await)
+                {
                     for shard in &left {
                         tracing::warn!(%shard, "this node is ready, but this shard is unavailable: its group has no quorum");
                     }
                     control.caught_up.store(true, Ordering::Release);
                     return;
                 }
-                drop((control, table));
+                drop(control);
                 tokio::time::sleep(CATCH_UP_CHECK_INTERVAL).await;
             }
         });
+    }
+
+    /// Returns whether each of these shards still waits for its founders to load its image. Such a shard has no writes to catch up with, and
+    /// waiting for it would make this node's readiness depend on the archive.
+    async fn all_wait_for_images(&self, shards: &BTreeSet<ShardId>) -> bool {
+        for shard in shards {
+            if !self.is_waiting_for_image(*shard).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Replicas of this node that lag behind their groups, or are still to be created for shards that lack replicas. Replicas

@@ -108,6 +108,29 @@ impl ControlPlane {
         self.ask_founders(id, false).await.unwrap_or(false)
     }
 
+    /// Returns whether a shard's group cannot have had a quorum yet, because too many of its founders have not loaded its image. A founder
+    /// that does not respond may have loaded it.
+    pub(crate) async fn is_waiting_for_image(&self, id: ShardId) -> bool {
+        let state = self.meta.state();
+        let founders = state.origin(id).map_or_else(Vec::new, |_| state.layout().all_founders(id));
+        let mut responses: FuturesUnordered<_> =
+            founders.iter().map(|node| self.progress_of(*node, id, false)).collect();
+        let (majority, mut done, mut without_image) = (founders.len() / 2 + 1, 0, 0);
+        while done < majority
+            && let Some(response) = responses.next().await
+        {
+            match response {
+                Some(FoundingProgress::Done) => done += 1,
+                Some(FoundingProgress::Loading | FoundingProgress::Failed(_)) => without_image += 1,
+                None => {}
+            }
+            if founders.len() - without_image < majority {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Returns false or an error only if a majority of the founders have not taken part in the group. If too few of them respond, the
     /// shard counts as founded, and its requests fail like those of any other shard without a majority.
     async fn ask_founders(&self, id: ShardId, waits: bool) -> Result<bool, Error> {
