@@ -62,7 +62,7 @@ impl GroupView {
 }
 
 /// The next step towards the members `wanted`, of which the first should lead and the first `voters_max` have a vote.
-/// `None`: the group is in that state, or has to wait for a learner to catch up.
+/// `None`: the group is in that state, or has to wait for a member to catch up.
 pub fn next_step(group: &GroupView, wanted: &[NodeId], voters_max: usize) -> Option<Step> {
     if let Some(voters) = &group.next_voters {
         // The leader that began this change may be gone: complete it before anything else.
@@ -91,7 +91,9 @@ pub fn next_step(group: &GroupView, wanted: &[NodeId], voters_max: usize) -> Opt
         return best.map(Step::TransferLeader);
     }
     if group.voters != want_vote {
-        return Some(Step::SetVoters(want_vote));
+        // From the start of this change, every write needs a quorum of the remaining voters.
+        let caught_up = want_vote.iter().filter(|node| group.is_caught_up(**node)).count();
+        return (2 * caught_up > want_vote.len()).then_some(Step::SetVoters(want_vote));
     }
     if let Some(stray) = group.learners.iter().find(|node| !wanted.contains(node)) {
         return Some(Step::RemoveLearner(*stray));
@@ -179,6 +181,18 @@ mod tests {
         assert_eq!(step, Step::SetVoters([1, 3, 4, 5, 6].into()));
         group = after(group, &step);
         assert_eq!(next_step(&group, &wanted, 5), Some(Step::AddLearner(7)));
+    }
+
+    #[test]
+    fn voters_are_removed_only_if_the_others_have_a_quorum() {
+        let mut group = group(&[1, 2, 3, 4], &[]);
+        group.matched.remove(&3);
+        assert_eq!(next_step(&group, &[1, 2, 3], 5), Some(Step::SetVoters([1, 2, 3].into())));
+        assert_eq!(next_step(&group, &[1, 3], 5), None, "node 3 does not respond");
+        group.matched.insert(3, 0);
+        assert_eq!(next_step(&group, &[1, 3], 5), None, "node 3 is behind");
+        group.matched.insert(3, 950);
+        assert_eq!(next_step(&group, &[1, 3], 5), Some(Step::SetVoters([1, 3].into())));
     }
 
     #[test]
