@@ -12,6 +12,8 @@ def test_a_replica_is_not_dropped_while_the_quorum_needs_it(site):
     call(first, "PATCH", "/collections/books", {"params": {"replication_factor": 2}})
     stopped.kill()
     first.write("books", [10])
+    # A leader counts a node as failed after 2 s without a response.
+    time.sleep(3)
 
     call(first, "POST", "/collections/books/cluster", {"drop_replica": {"shard_id": 0, "peer_id": dropped.peer_id()}})
     time.sleep(5)
