@@ -55,7 +55,11 @@ def reads(nodes, name, **options):
 
     # Threads keep the vectors that they have just read, so no query is repeated.
     queries = RNG.integers(-50, 50, (32, DIM))
-    return np.median(np.diff([search(nodes[0], name, query, **options) and total() for query in queries]))
+    counts = np.diff([search(nodes[0], name, query, **options) and total() for query in queries])
+    # A node also flushes when it has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
+    if any(node.metric('quiver_vector_reads_total{source="page_cache"}') for node in nodes):
+        pytest.skip("a node has flushed its vectors, so its shards need not share their rescoring")
+    return np.median(counts)
 
 
 def assert_exact_scores(hits, query, distance="Euclid", vectors=VECTORS):
