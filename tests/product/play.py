@@ -48,6 +48,9 @@ def take(step, rivals, client, stage, model, errors):
             return races.UNKNOWN
         if "was aborted" in str(error) and any(rival.aborts_others for rival in rivals):
             return races.UNKNOWN
+        # A copy in place can change the number of shards again before `quiver cluster split` has checked it.
+        if "a later change" in str(error) and any(rival.do == "copy" and rival.to == step.name for rival in rivals):
+            return races.UNKNOWN
         if is_refusal:
             return REFUSED
         raise

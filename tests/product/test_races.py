@@ -1,9 +1,13 @@
 """The judge of races accepts what a concurrent change explains, and nothing else. These tests need no server."""
 
+from unittest.mock import Mock
+
 import pytest
 import run  # noqa: F401  (It puts the other suites on the path, and loads all kinds of steps.)
-from model import Collection, Model
+from model import REFUSED, Collection, Model
+from play import take
 from races import UNKNOWN, possible_models
+from rest_calls import Refused
 from step import parse
 
 WHOLE = {"vector": {"a": [1], "b": [2]}, "payload": {"n": 1}}
@@ -55,3 +59,11 @@ def test_a_joined_read_may_lack_the_vector_only_where_it_is_dropped():
 def test_a_partial_drop_shows_which_collection_a_moving_alias_named():
     models = judge("one", points(WHOLE, WITHOUT_B), "live", more=[{"do": "set_alias", "alias": "live", "names": ["two"]}])
     assert models and all("b" in model.collections["two"].settings["vectors"] for model in models)
+
+
+@pytest.mark.parametrize("to, result", [("one", UNKNOWN), ("two", REFUSED)])
+def test_only_a_copy_in_place_explains_that_a_split_finds_other_shards(to, result):
+    client = Mock(has_repeated=False, is_patient=True)
+    client.command.side_effect = Refused(400, "the resharding of one was aborted, or a later change has replaced its shards")
+    split = parse({"do": "reshard", "via": "command", "name": "one", "shards": 1, "key": None})
+    assert take(split, [parse({"do": "copy", "name": "one", "to": to})], client, None, None, []) == result

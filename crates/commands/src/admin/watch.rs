@@ -110,7 +110,7 @@ fn reasons(work: &[Work]) -> impl Iterator<Item = String> {
     work.iter().filter(|work| work.is_waiting).map(|work| work.line.clone())
 }
 
-/// Waits until a collection's resharding is complete. Fails if it is aborted.
+/// Waits until a collection's resharding has ended. Fails unless it then has the wanted number of shards.
 pub(super) fn until_split(client: &Client, collection: &str, shards: u32, key: Option<&str>) -> Result<(), Failure> {
     let mut shown: Option<Progress> = None;
     while let Some(now) = poll(STATUS, || client.resharding(collection))? {
@@ -122,9 +122,10 @@ pub(super) fn until_split(client: &Client, collection: &str, shards: u32, key: O
         progress.bar.finish_and_clear();
     }
     match poll(STATUS, || client.shard_count(collection, key))? {
-        Some(count) if count != u64::from(shards) => {
-            Err(Failure::Refused(format!("the resharding of {collection} was aborted")))
-        }
+        Some(count) if count != u64::from(shards) => Err(Failure::Refused(format!(
+            "the resharding of {collection} was aborted, or a later change has replaced its shards: \
+             the number of shards is {count} instead of {shards}"
+        ))),
         _ => Ok(()),
     }
 }
@@ -239,7 +240,10 @@ mod tests {
     #[test]
     fn a_split_that_was_begun_before_is_followed_to_its_end() {
         assert_eq!(split_again(2, 2), Ok("c has 2 shards\n".to_owned()));
-        assert_eq!(split_again(2, 1), Err("the resharding of c was aborted".to_owned()));
+        for count in [1, 3] {
+            let reason = "the resharding of c was aborted, or a later change has replaced its shards";
+            assert_eq!(split_again(2, count), Err(format!("{reason}: the number of shards is {count} instead of 2")));
+        }
         assert_eq!(split_again(3, 2), Err("Collection c is being resharded already".to_owned()));
     }
 
