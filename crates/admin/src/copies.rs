@@ -87,15 +87,15 @@ impl Admin {
                 return Err(outdated().into());
             }
             self.control.reconcile_all_nodes().await?;
-            Ok((source, id))
+            Ok((source, id, is_in_place))
         };
-        let (source, id) = self.run(deadline, "starting a copy", begin).await?;
+        let (source, id, is_in_place) = self.run(deadline, "starting a copy", begin).await?;
         match from.wait {
             true => {
                 with_deadline(
                     deadline,
                     "copying a collection; it continues in the background",
-                    self.wait_for_copy(&source, id),
+                    self.wait_for_copy(&source, id, is_in_place),
                 )
                 .await
             }
@@ -104,7 +104,7 @@ impl Admin {
     }
 
     /// Not counted as a call under way: a node that stops does not wait for the copy.
-    async fn wait_for_copy(&self, source: &Collection, id: u64) -> Result<(), Error> {
+    async fn wait_for_copy(&self, source: &Collection, id: u64, is_in_place: bool) -> Result<(), Error> {
         let goes_on =
             || self.control.state().resharded().any(|one| one.resharding.as_ref().is_some_and(|one| one.id == id));
         let mut changes = self.control.state_changes();
@@ -114,10 +114,12 @@ impl Admin {
                 changed.map_err(|_| control::Error::stopping())?;
             }
         }
+        // Later changes can hide how the copy ended, so this does not wait for the other nodes first.
+        let is_replaced = |now: Arc<Collection>| !source.shards.iter().any(|shard| now.shards.contains(shard));
+        let is_done = source.shards.is_empty()
+            || self.control.collection_created_at(id).is_some()
+            || (is_in_place && self.control.collection_created_at(source.created_index).is_some_and(is_replaced));
         self.control.reconcile_all_nodes().await?;
-        let has_new_shards = |now: Arc<Collection>| now.shards != source.shards || source.shards.is_empty();
-        let is_done = self.control.collection_created_at(id).is_some()
-            || self.control.collection_created_at(source.created_index).is_some_and(has_new_shards);
         if is_done { Ok(()) } else { Err(Error::CopyAborted) }
     }
 

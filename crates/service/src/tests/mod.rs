@@ -8,6 +8,7 @@ mod cluster;
 mod cluster_snapshots;
 mod cold;
 mod collections;
+mod copies;
 mod data;
 mod explain;
 mod fields;
