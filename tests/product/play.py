@@ -33,6 +33,12 @@ class Failure:
         return f"{kinds}: {re.sub(r'[0-9]+|blue|green|red(?=`)', '_', self.message.splitlines()[0])[:100]}"
 
 
+def explains_shard_count(rival, step, error):
+    """Returns whether `quiver cluster split` has failed because it found the number of shards that a copy in place has set."""
+    is_in_place = rival.do == "copy" and rival.name == rival.to == getattr(step, "name", None)
+    return is_in_place and f"the number of shards is {rival.settings.get('shard_number')} instead of" in str(error)
+
+
 def take(step, rivals, client, stage, model, errors):
     """Runs a step, and returns its result in the terms of the model."""
     time.sleep(getattr(step, "delay_ms", 0) / 1000)
@@ -48,9 +54,9 @@ def take(step, rivals, client, stage, model, errors):
             return races.UNKNOWN
         if "was aborted" in str(error) and any(rival.aborts_others for rival in rivals):
             return races.UNKNOWN
-        # A copy in place can change the number of shards again before `quiver cluster split` has checked it.
-        if "a later change" in str(error) and any(rival.do == "copy" and rival.to == step.name for rival in rivals):
-            return races.UNKNOWN
+        # The resharding then counts as complete, so the model requires that the copy came after it.
+        if any(explains_shard_count(rival, step, error) for rival in rivals):
+            return None
         if is_refusal:
             return REFUSED
         raise

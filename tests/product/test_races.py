@@ -61,9 +61,19 @@ def test_a_partial_drop_shows_which_collection_a_moving_alias_named():
     assert models and all("b" in model.collections["two"].settings["vectors"] for model in models)
 
 
-@pytest.mark.parametrize("to, result", [("one", UNKNOWN), ("two", REFUSED)])
-def test_only_a_copy_in_place_explains_that_a_split_finds_other_shards(to, result):
+@pytest.mark.parametrize(
+    "change, result",
+    [
+        ({}, None),
+        ({"to": "two"}, REFUSED),
+        ({"name": "two"}, REFUSED),
+        ({"settings": {}}, REFUSED),
+        ({"settings": {"shard_number": 2}}, REFUSED),
+    ],
+)
+def test_only_a_copy_in_place_with_that_number_explains_that_a_split_finds_other_shards(change, result):
     client = Mock(has_repeated=False, is_patient=True)
-    client.command.side_effect = Refused(400, "the resharding of one was aborted, or a later change has replaced its shards")
+    client.command.side_effect = Refused(400, "the resharding of one was aborted, or ...: the number of shards is 3 instead of 1")
     split = parse({"do": "reshard", "via": "command", "name": "one", "shards": 1, "key": None})
-    assert take(split, [parse({"do": "copy", "name": "one", "to": to})], client, None, None, []) == result
+    copy = parse({"do": "copy", "name": "one", "to": "one", "settings": {"shard_number": 3}} | change)
+    assert take(split, [copy], client, None, None, []) == result
