@@ -1,9 +1,11 @@
 """Searches whose vectors are on disk read few of them, and give the same results as if each shard had rescored by itself."""
 
+import collections
 import concurrent.futures
 import contextlib
 import re
 import threading
+import time
 
 import jwt
 import numpy as np
@@ -19,6 +21,13 @@ SEPARATELY = {"params": {"quantization": {"oversampling": 1.001}}}
 VECTORS, QUERIES = (np.random.default_rng(count).integers(-50, 50, (count, DIM)) for count in (COUNT, 10))
 RNG = np.random.default_rng(0)
 EVEN = {"must": [{"key": "even", "match": {"value": True}}]}
+#: The time that the current test has spent on writes, by collection.
+write_seconds = collections.Counter()
+
+
+@pytest.fixture(autouse=True)
+def forget_earlier_writes():
+    write_seconds.clear()
 
 
 def create(node, name, shards, distance="Euclid", is_ivf=False, **options):
@@ -30,7 +39,9 @@ def create(node, name, shards, distance="Euclid", is_ivf=False, **options):
 
 def write(node, name, ids, vectors, key=None, payload=lambda n: {"even": n % 2 == 0}):
     batch = {"ids": list(ids), "vectors": vectors.tolist(), "payloads": list(map(payload, ids))}
+    started = time.monotonic()
     call(node, "PUT", f"/collections/{name}/points?wait=true", {"batch": batch, "shard_key": key})
+    write_seconds[name] += time.monotonic() - started
 
 
 def fill(node, name, vectors=VECTORS, **options):
@@ -55,11 +66,21 @@ def reads(nodes, name, **options):
 
     # Threads keep the vectors that they have just read, so no query is repeated.
     queries = RNG.integers(-50, 50, (32, DIM))
-    counts = np.diff([search(nodes[0], name, query, **options) and total() for query in queries])
-    # A node also flushes when it has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
-    if any(node.metric('quiver_vector_reads_total{source="page_cache"}') for node in nodes):
-        pytest.skip("a node has flushed its vectors, so its shards need not share their rescoring")
-    return np.median(counts)
+    return np.median(np.diff([search(nodes[0], name, query, **options) and total() for query in queries]))
+
+
+def assert_fewer_reads(nodes, name, share, **options):
+    """Asserts that a search reads less than this share of the vectors that the shards would read separately."""
+    assert_below(nodes, reads(nodes, name, **options), share * reads(nodes, name, **options | SEPARATELY))
+
+
+def assert_below(nodes, count, limit):
+    """Compares two numbers of reads. It may skip the test, so call it after the checks of results."""
+    # A shard also flushes when it has spent a second on applying writes, which a test cannot prevent on an overloaded machine.
+    has_flushed = any(node.metric('quiver_vector_reads_total{source="page_cache"}') for node in nodes)
+    if count >= limit and has_flushed and max(write_seconds.values()) >= 1:
+        pytest.skip("slow writes have caused a flush, so the shards need not share their rescoring")
+    assert 0 < count < limit
 
 
 def assert_exact_scores(hits, query, distance="Euclid", vectors=VECTORS):
@@ -121,18 +142,16 @@ def test_four_shards_read_about_as_much_as_one(server, distance, is_ivf):
     for name, shards in {"one": 1, "four": 4}.items():
         create(server, name, shards, distance, is_ivf)
         fill(server, name)
-    assert 0 < reads([server], "four") < min(2 * reads([server], "one"), reads([server], "four", **SEPARATELY) / 2)
     for query in QUERIES[:4]:
         for condition in (None, EVEN):
             assert_exact_scores(assert_same_results(server, "four", query, filter=condition), query, distance)
+    assert_below([server], reads([server], "four"), min(2 * reads([server], "one"), reads([server], "four", **SEPARATELY) / 2))
 
 
 def test_remote_shards_with_batches_and_prefetches(nodes):
     node = nodes[0]
     create(node, "c", 4)
     fill(node, "c")
-    for options in ({}, {"with_payload": True}):
-        assert reads(nodes, "c", **options) < reads(nodes, "c", **options | SEPARATELY) / 2
     for one, query in zip(nodes, QUERIES, strict=False):
         assert_exact_scores(assert_same_results(one, "c", query, with_payload=True), query)
 
@@ -143,6 +162,8 @@ def test_remote_shards_with_batches_and_prefetches(nodes):
         return call(node, "POST", "/collections/c/points/query/batch", {"searches": searches})
 
     assert batch({}) == batch(SEPARATELY)
+    for options in ({}, {"with_payload": True}):
+        assert_fewer_reads(nodes, "c", 0.5, **options)
 
 
 def test_a_tenant_ranks_the_prefetched_points_of_all_shards(site):
@@ -164,10 +185,10 @@ def test_shard_keys_with_repeated_ids_and_ties(server):
     for key, own in enumerate([vectors, vectors, vectors + 1, vectors[::-1]]):
         call(server, "PUT", "/collections/c/shards", {"shard_key": key})
         fill(server, "c", own, key=key)
-    assert reads([server], "c") < 0.75 * reads([server], "c", **SEPARATELY)
     for query in QUERIES[:5]:
         for keys in (None, [0, 1], [2, 3]):
             assert_same_results(server, "c", query, shard_key=keys)
+    assert_fewer_reads([server], "c", 0.75)
 
 
 def test_excluded_ids_give_the_same_results(server):
@@ -188,7 +209,7 @@ def test_pages_do_not_overlap_if_many_scores_are_equal(server):
 def test_points_that_change_between_the_rounds(server):
     create(server, "c", 4)
     fill(server, "c")
-    assert reads([server], "c", filter=EVEN) < reads([server], "c", filter=EVEN, **SEPARATELY) / 2
+    shared, separate = reads([server], "c", filter=EVEN), reads([server], "c", filter=EVEN, **SEPARATELY)
     query = QUERIES[0]
     ids = [hit["id"] for hit in search(server, "c", query, filter=EVEN)]
 
@@ -206,6 +227,7 @@ def test_points_that_change_between_the_rounds(server):
             assert len({hit["id"] for hit in hits}) == 10
             assert_exact_scores(hits, query)
         changing.result()
+    assert_below([server], shared, separate / 2)
 
 
 def test_a_broad_geo_filter_reads_only_its_matches(server):
@@ -215,8 +237,8 @@ def test_a_broad_geo_filter_reads_only_its_matches(server):
     call(server, "PUT", "/collections/c/index?wait=true", {"field_name": "at", "field_schema": "geo"})
     fill(server, "c", vectors, payload=lambda n: {"at": {"lat": n % 2, "lon": 0}})
     near = {"must": [{"key": "at", "geo_radius": {"center": {"lat": 0, "lon": 0}, "radius": 1000}}]}
-    assert reads([server], "c", filter=near) < 0.75 * reads([server], "c", filter=near, **SEPARATELY)
     for query in QUERIES:
         hits = search(server, "c", query, filter=near)
         assert [hit["id"] % 2 for hit in hits] == [0] * 10
         assert_exact_scores(hits, query, vectors=vectors)
+    assert_fewer_reads([server], "c", 0.75, filter=near)
