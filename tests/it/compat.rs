@@ -232,6 +232,17 @@ fn snapshots_of_release_5_are_recovered() {
     check_snapshots("release-5", &[("current", "plain"), ("both", "graph|lists")]);
 }
 
+#[test]
+fn data_of_release_6_give_the_same_answers_and_its_backup_is_intact() {
+    let (server, _folder) = check_data("release-6", 84);
+    assert_eq!(ask(&server, "POST", "/backups/verify", &json!({})).0, 200);
+}
+
+#[test]
+fn snapshots_of_release_6_are_recovered() {
+    check_snapshots("release-6", &[("current", "plain"), ("both", "graph|lists")]);
+}
+
 /// Scrubbing compares digests between nodes of the same version, and operators tell releases apart by it.
 #[test]
 fn the_version_is_not_that_of_a_recorded_release() {
