@@ -541,7 +541,7 @@ fn schema(settings: &DbSettings) -> Schema {
         family.set_compression_type(DBCompressionType::None);
         (name, family)
     });
-    Schema { families: families.into(), options, damaged_advice: ADVICE }
+    Schema { families: families.into(), options, damaged_advice: ADVICE, spared_families: &[] }
 }
 
 const PURGED_INDEX_LEN: usize = 8;

@@ -207,11 +207,7 @@ impl PointDb {
         let rocks = &self.store.rocks;
         let marker = rocks.folder().with_file_name(DAMAGED_FILE);
         File::create(&marker).and_then(|file| file.sync_all()).map_err(|error| from_io(&marker, &error))?;
-        for name in FAMILIES {
-            let stop = [("disable_auto_compactions", "true")];
-            rocks.db.set_options_cf(rocks.family(name), &stop).map_err(|error| rocks.error(&error))?;
-        }
-        Ok(())
+        rocks.stop_compactions().map_err(|error| rocks.error(&error))
     }
 
     /// The error for stored data that contradicts other data.
@@ -439,7 +435,7 @@ fn schema(settings: &DbSettings, compacts: bool) -> Schema {
         }
         (name, family)
     });
-    Schema { families: families.into(), options, damaged_advice: DAMAGED_POINTS_ADVICE }
+    Schema { families: families.into(), options, damaged_advice: DAMAGED_POINTS_ADVICE, spared_families: &FAMILIES }
 }
 
 /// Returns the position of a column family in [`FAMILIES`].

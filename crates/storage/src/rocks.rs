@@ -72,6 +72,7 @@ pub(crate) struct Rocks {
     folder: PathBuf,
     pub(crate) settings: DbSettings,
     damaged_advice: &'static str,
+    spared_families: &'static [&'static str],
     faults: Faults,
     /// Of a second instance. After `db`, so that they are removed when it is closed.
     links: Option<Links>,
@@ -94,6 +95,8 @@ pub(crate) struct Schema {
     pub(crate) options: Options,
     /// What to do when stored bytes are damaged.
     pub(crate) damaged_advice: &'static str,
+    /// These families are no longer compacted once corruption has been found.
+    pub(crate) spared_families: &'static [&'static str],
 }
 
 /// Options that both databases have in common.
@@ -177,6 +180,7 @@ impl Rocks {
             folder: db_folder,
             settings: *settings,
             damaged_advice: advice,
+            spared_families: schema.spared_families,
             faults: Faults::default(),
             links: None,
         };
@@ -221,6 +225,7 @@ impl Rocks {
             folder: self.folder.clone(),
             settings: DbSettings { reserve_bytes: 0, ..self.settings },
             damaged_advice: self.damaged_advice,
+            spared_families: &[],
             faults: self.faults.clone(),
             links: Some(links),
         })
@@ -312,10 +317,20 @@ impl Rocks {
     /// Converts an error of RocksDB.
     pub(crate) fn error(&self, error: &rocksdb::Error) -> StorageError {
         let error = from_rocks(&self.folder, error, self.damaged_advice);
+        if error.is_damage() && self.faults.damage().is_none() {
+            // The read that has failed may itself cause a compaction, by releasing its snapshot.
+            _ = self.stop_compactions();
+        }
         self.faults.recorded(match self.links {
             Some(_) => unreadable_as_damaged(error, self.damaged_advice),
             None => error,
         })
+    }
+
+    /// Stops automatic compactions until the database is reopened. One that met a corrupted block would end all writes.
+    pub(crate) fn stop_compactions(&self) -> Result<(), rocksdb::Error> {
+        let stop = [("disable_auto_compactions", "true")];
+        self.spared_families.iter().try_for_each(|name| self.db.set_options_cf(self.family(name), &stop))
     }
 
     /// As [`Rocks::error`], for writes, flushes and syncs.
