@@ -45,6 +45,7 @@ HEALTHY = {
     'quiver_recall{collection="books",vector="title"}': "0.975x180",
     'quiver_measured_recall_count{collection="books",vector="title"}': "0+60x180",
     "quiver_recall_target": "0.98x180",
+    "quiver_index_healed_points_total": "0x180",
     'quiver_proposals_total{outcome="applied"}': "0+600x180",
     # Held back while an index lags, and then taken.
     'quiver_proposals_total{outcome="failed"}': "0+6000x180",
@@ -207,6 +208,12 @@ CASES: list[tuple[str, str, dict[str, str], dict[int, set[str]]]] = [
         "ab",
         {'quiver_recall{collection="books",vector="title"}': "0.5x180", "quiver_recall_target": "0x180"},
         {180: set()},
+    ),
+    (
+        "an index is healed",
+        "b",
+        {"quiver_index_healed_points_total": "0x60 55x120"},
+        {59: set(), 65: {"QuiverPointsWereUnreachable"}, 130: set()},
     ),
     ("no GPU", "b", {"quiver_gpu_ready": "0x180"}, {9: set(), 11: {"QuiverGpuNotReady"}}),
     ("damage", "b", {"quiver_damage_found_total": "_x60 3x120"}, {59: set(), 65: {"QuiverDamageFound"}, 175: {"QuiverDamageFound"}}),

@@ -1,4 +1,4 @@
-//! Background threads: they build the indexes, write checkpoints, keep shards and the GPU together, give memory and disk space back,
+//! Background threads: they build and heal the indexes, write checkpoints, keep shards and the GPU together, give memory and disk space back,
 //! locate stored vectors, and measure recall.
 //!
 //! A failed checkpoint is only logged: it makes the next start slower, and loses no data.
@@ -17,6 +17,7 @@ use quiver_storage::PointDb;
 
 use crate::disk_space::{self, DiskSpace};
 use crate::gpu::NodeGpu;
+use crate::healing::Healing;
 use crate::index_turns::{IndexTurns, RecentReads};
 use crate::reclaim::Reclaim;
 use crate::shards::{RunningShard, Shards};
@@ -253,10 +254,10 @@ fn build_indexes(signal: &Signal, shards: &Shards, number: usize, stop: &Stop) {
     }
 }
 
-/// Runs the thread that writes checkpoints, lets shards use the GPU, and gives memory back.
+/// Runs the thread that writes checkpoints, lets shards use the GPU, heals indexes, and gives memory back.
 fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gpu, mut reclaim }: Upkeep) {
     let mut saved_at = std::collections::BTreeMap::new();
-    let started = Instant::now();
+    let (started, mut healing) = (Instant::now(), Healing::new());
     while signal.wait_for(UPKEEP_TICK) {
         let table = shards.table();
         saved_at.retain(|id, _| table.running.contains_key(id));
@@ -302,7 +303,7 @@ fn run_upkeep(signal: &Signal, shards: &Shards, Upkeep { checkpoint_interval, gp
         }
         // After the checkpoints: a shard that waits for one to free its slots is not idle just after this.
         let lacks_copies = gpu.as_ref().is_some_and(|gpu| gpu.keep(&table));
-        if reclaim.tick(&table) || lacks_copies {
+        if reclaim.tick(&table) | healing.tick(&table) || lacks_copies {
             signal.notify();
         }
     }

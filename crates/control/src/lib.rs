@@ -37,6 +37,7 @@ mod expiry;
 mod founding;
 mod gate;
 mod gpu;
+mod healing;
 mod health;
 mod identity;
 mod index_turns;

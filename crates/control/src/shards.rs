@@ -206,6 +206,7 @@ impl RunningShard {
                 ConversionGoal::InvertedFile => "an IVF index has replaced the graph, and the vectors are on disk",
                 ConversionGoal::Graph => "a graph has replaced the IVF index, because there is enough memory again",
                 ConversionGoal::NewCenter => "the vectors were quantized again, because their mean has changed",
+                ConversionGoal::NewSettings => "the index was rebuilt with its new settings",
             };
             tracing::info!(collection, shard, vector, "{change}");
         }

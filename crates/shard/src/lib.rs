@@ -48,7 +48,7 @@ pub use command::{
 pub use error::ReadError;
 pub use guard::{Guard, NO_VERSION, OnlyIf, WriteTime};
 pub use maintenance::{
-    ConversionGoal, GraphPart, ImageGraphs, ImageLoader, PointDigest, PointsView, ShardMemory, distrust_image,
+    ConversionGoal, GraphPart, Healed, ImageGraphs, ImageLoader, PointDigest, PointsView, ShardMemory, distrust_image,
 };
 pub use quiver_core::index::VectorSettings;
 pub use quiver_payload::filter::has_wide_bounds;

@@ -80,6 +80,13 @@ impl Shard {
         self.rank_with(rank, &SearchOptions { exact: true, ..SearchOptions::default() }, stop)
     }
 
+    /// The shard's statistics as they are now. Of an index that is being rebuilt for new settings, they show the progress of the new one.
+    pub fn summary(&self) -> ShardSummary {
+        let mut summary = self.reader.summary();
+        self.maintenance.count_rebuilds(&mut summary);
+        summary
+    }
+
     /// The ids that match, ascending.
     pub fn matching_ids(&self, filter: Option<&Filter>, stop: &Stop) -> Result<Vec<PointId>, ReadError> {
         self.scroll(None, usize::MAX, filter, stop)
@@ -187,8 +194,6 @@ forward! {
     /// Deletes the points that have expired first, unless they are written again before it is applied. `share`: how many, of how many
     /// there are. `None`: there are none, or the index is not complete.
     fn deletion_of_expired(now: Timestamp, share: impl Fn(usize) -> usize) -> Option<PointOp>;
-    /// The shard's statistics as they are now.
-    fn summary() -> ShardSummary;
     /// How many vectors there are of each name, and how well they are found.
     fn vector_counts() -> BTreeMap<VectorName, VectorCounts>;
     /// Returns the size of the dense vectors that a search has to scan because they are not indexed yet, for the name that has most.
@@ -227,7 +232,7 @@ forward! {
     /// Sets how the indexes are used, including those created later.
     fn tune(tuning: &BTreeMap<VectorName, Tuning>);
     /// Applies changed settings, by stored name: creates columns for new names and removes those of missing ones. What is now
-    /// to be on disk is moved there, and index threads replace a graph by an inverted file. After other changes a vector's graph is rebuilt; meanwhile its vectors are scanned.
+    /// to be on disk is moved there, and after other changes index threads rebuild the index. The old one serves until then.
     fn reconfigure(vectors: &BTreeMap<VectorName, VectorSettings>) -> Result<(), StorageError>;
     /// Sets the field indexes: removes missing ones. New ones, and those with other parameters, are built by
     /// [`Shard::index_work`]; until one is complete, the one that it replaces is used.
@@ -324,6 +329,8 @@ forward! {
     fn estimated_bytes() -> Result<u64, StorageError>;
     /// Fails if anything is damaged that is not read when a shard is opened: payloads, and the vectors that a checkpoint has.
     fn check_unread() -> Result<(), StorageError>;
+    /// Looks for points that searches cannot reach. Searches scan those from then on, until index threads have linked them again.
+    fn heal() -> crate::Healed;
     /// Checks the invariants that hold between changes; for tests.
     fn validate() -> Result<(), String>;
 }

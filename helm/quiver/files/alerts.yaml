@@ -180,6 +180,19 @@ groups:
         annotations:
           summary: "Recall in {{ $labels.collection }} on {{ $labels.instance }} is only {{ $value | humanizePercentage }}"
           runbook_url: docs/troubleshoot.md#recall-is-low-searches-miss-points
+      - alert: QuiverPointsWereUnreachable
+        # This fires for an hour after each event, also if that came before the first scrape of a process.
+        expr: |-
+          quiver_index_healed_points_total{job="quiver"} > 0
+          unless (
+            quiver_index_healed_points_total{job="quiver"} == quiver_index_healed_points_total{job="quiver"} offset 1h
+            and time() - process_start_time_seconds{job="quiver"} > 3600
+          )
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has repaired an index in which searches could not reach some points"
+          runbook_url: docs/troubleshoot.md#points-were-unreachable
       - alert: QuiverGpuNotReady
         expr: quiver_gpu_ready{job="quiver"} == 0
         for: 10m

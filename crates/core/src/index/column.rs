@@ -17,10 +17,12 @@ use quiver_paging::checkpoint::{CheckpointError, Join, beside};
 use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots, Unused};
 
-use crate::index::dense::{DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, is_inverted_file};
+use crate::index::dense::{
+    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, Tuning, is_inverted_file, saved_params,
+};
 use crate::index::search::{Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::sparse::{RestoringSparse, SparseIndex, SparseParams};
-use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Originals, Rows, VectorSource};
+use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, NotIntact, Originals, Rows, VectorSource};
 
 const ROWS_SUFFIX: &str = "-rows";
 
@@ -37,6 +39,15 @@ pub enum VectorSettings {
 }
 
 impl VectorSettings {
+    /// Returns the parameters of the index, unless the vectors are sparse.
+    pub fn params(&self) -> Option<&IndexParams> {
+        use VectorSettings::{Dense, Multi, Sparse, UnscaledDense, UnscaledMulti};
+        match self {
+            Dense(params) | Multi(params) | UnscaledDense(params) | UnscaledMulti(params) => Some(params),
+            Sparse => None,
+        }
+    }
+
     /// The kind of file that a checkpoint has of such a column. Normalised dense vectors have none: they are rebuilt
     /// from the store.
     pub fn checkpoint_kind(&self) -> Option<&'static str> {
@@ -47,10 +58,6 @@ impl VectorSettings {
         }
     }
 }
-
-/// A faulty device has changed a vector, or the storage has not returned it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NotIntact;
 
 /// The vectors of one name, and their index.
 #[derive(Clone, Debug)]
@@ -132,6 +139,55 @@ impl Column {
         }
     }
 
+    /// Returns whether a [`Rebuild`](crate::index::Rebuild) can give it these settings, because they describe the same vectors.
+    pub fn can_be_rebuilt_for(&self, settings: &VectorSettings) -> bool {
+        let own = self.settings();
+        let vectors =
+            |of: &VectorSettings| of.params().map(|params| (params.dim, params.metric, params.storage.datatype));
+        std::mem::discriminant(&own) == std::mem::discriminant(settings) && vectors(&own) == vectors(settings)
+    }
+
+    /// Returns whether both have the same index.
+    pub fn is_same(&self, other: &Column) -> bool {
+        match (self, other) {
+            (Column::Dense(one), Column::Dense(other)) => Arc::ptr_eq(one, other),
+            (Column::Multi(one), Column::Multi(other)) => Arc::ptr_eq(one, other),
+            (Column::Sparse(one), Column::Sparse(other)) => Arc::ptr_eq(one, other),
+            (Column::Unscaled(one, _), Column::Unscaled(other, _)) => one.is_same(other),
+            _ => false,
+        }
+    }
+
+    /// Returns which of the 64 slots from `64 * i` on have a vector, unless these are sparse.
+    pub(super) fn live_word(&self, i: usize) -> u64 {
+        match self {
+            Column::Dense(index) => index.live_word(i),
+            Column::Multi(index) => index.live_word(i),
+            Column::Sparse(_) => 0,
+            Column::Unscaled(scaled, _) => scaled.live_word(i),
+        }
+    }
+
+    /// See [`DenseIndex::validate`].
+    pub fn validate(&self) -> Result<(), BrokenIndex> {
+        match self {
+            Column::Dense(index) => index.validate(),
+            Column::Multi(index) => index.validate(),
+            Column::Sparse(_) => Ok(()),
+            Column::Unscaled(scaled, _) => scaled.validate(),
+        }
+    }
+
+    /// Runs [`DenseIndex::heal`], and returns its result and that of [`DenseIndex::take_healed`].
+    pub fn heal(&self, scratch: &mut Scratch) -> (bool, usize) {
+        match self {
+            Column::Dense(index) => (index.heal(scratch), index.take_healed()),
+            Column::Multi(index) => (index.heal(scratch), index.take_healed()),
+            Column::Sparse(_) => (false, 0),
+            Column::Unscaled(scaled, _) => scaled.heal(scratch),
+        }
+    }
+
     /// Sets when removed slots are freed. Posting lists hold none.
     pub fn set_repairs(&self, repairs: Repairs) {
         match self {
@@ -207,12 +263,18 @@ impl Column {
         }
     }
 
-    /// Like [`Column::put`], for a vector that the column also has in the slot `from`, which is removed next. It stays indexed if it is in a
-    /// graph or in centroid lists.
+    /// Like [`Column::put`], for a vector that the column also has in the slot `from`, which is removed next. If that is indexed, the new slot is
+    /// too, unless it is a sparse vector.
     pub fn put_moved(&self, scratch: &mut Scratch, (from, to): (Slot, Slot), vector: &Vector) {
-        if !matches!(self, Column::Multi(index) if index.put_moved(from, to)) {
-            self.put(to, vector);
-            self.dense().iter().for_each(|index| index.take_over_links(scratch, from, to));
+        match (self, vector) {
+            _ if !self.fits(vector) => {}
+            (Column::Dense(index), Vector::Dense(values)) => index.put_moved(scratch, (from, to), values),
+            (Column::Multi(index), _) if index.put_moved(scratch, (from, to)) => {}
+            (Column::Unscaled(scaled, originals), vector) => {
+                originals.put(to, vector.clone());
+                scaled.put_moved(scratch, (from, to), &self.scaled(vector));
+            }
+            _ => self.put(to, vector),
         }
     }
 
@@ -283,14 +345,6 @@ impl Column {
         }
         self.read_ahead(slots.iter().copied());
         slots.iter().map(|slot| self.intact_vector(pin, *slot)).collect()
-    }
-
-    /// See [`DenseIndex::failed_reads`].
-    pub fn failed_reads(&self) -> u64 {
-        match self {
-            Column::Multi(index) => index.rows().failed_reads(),
-            _ => self.dense().map_or(0, |index| index.failed_reads()),
-        }
     }
 
     /// See [`DenseIndex::read_ahead`].
@@ -582,7 +636,7 @@ impl RestoringColumn {
     }
 
     /// Like [`RestoringColumn::load`], but also reads what [`Column::save_rows`] has written. Dense vectors and multivectors are read
-    /// from `source` later.
+    /// from `source` later. A graph keeps the `m` with which it was built, so that it can serve until it has been rebuilt.
     /// The inner result is true if the column [has](RestoringColumn::has) every slot that had a vector in the checkpoint. The column is
     /// usable even if that is an error.
     pub fn load_with_rows(
@@ -594,7 +648,7 @@ impl RestoringColumn {
         let rows_path = beside(path, ROWS_SUFFIX);
         if let VectorSettings::Dense(params) = settings {
             let new = |params| DenseIndex::with_source(Arc::clone(slots), params, files, source(&params));
-            let index = DenseIndex::with_structure(*params, is_inverted_file(path), new);
+            let index = DenseIndex::with_structure(saved_params(path, *params), is_inverted_file(path), new);
             let (index, has_rows) = Restoring::read_with_rows(index, (path, &rows_path, stamp), join)?;
             return Ok((RestoringColumn::Dense(Box::new(index)), has_rows));
         }

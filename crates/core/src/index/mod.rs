@@ -19,6 +19,7 @@
 //! - `dense` indexes dense vectors and multivectors, with HNSW or lists.
 //! - `sparse` indexes sparse vectors.
 //! - `column` gives a shard one interface to all kinds of vector index.
+//! - `rebuild` replaces an index while it serves.
 //!
 //! What it deliberately does not do: know payloads or filters (it takes a bitmap of slots), or the disk layout of
 //! points.
@@ -36,21 +37,23 @@ pub mod gpu;
 mod dense;
 mod sparse;
 mod column;
+mod rebuild;
 
-pub use column::{Column, NotIntact, RestoringColumn, VectorSettings};
+pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense::{
     BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
     VectorIndex, Wanted,
 };
 pub use quantization::{CodeBuffer, CodeQuery};
+pub use rebuild::{Copied, Rebuild};
 pub use search::{
     Cost, ExpectedDistances, QuantizationParams, Reason, Scratch, SearchParams, SlotEstimate, SlotHits, Steps, Stop,
     Stopped, Strategy,
 };
 pub use sparse::{RestoringSparse, SparseCounts, SparseIndex, SparseParams};
 pub use vectors::{
-    DenseQuery, DenseRows, FileKind, IndexMemory, IndexParams, MultiQuery, MultiRows, Originals, QueryBuffer, Rows,
-    UNCODED_DIM_MAX, VectorSource, VectorStorage,
+    DenseQuery, DenseRows, FileKind, IndexMemory, IndexParams, MultiQuery, MultiRows, NotIntact, Originals,
+    QueryBuffer, Rows, UNCODED_DIM_MAX, UNREADABLE, VectorSource, VectorStorage,
 };
 
 // Callers of the indexes need these types too.
@@ -60,3 +63,5 @@ pub use quiver_paging::slots::{Bitmap, Pin, Slots};
 
 #[cfg(test)]
 mod layer_tests;
+#[cfg(test)]
+mod simulation_tests;

@@ -294,6 +294,13 @@ impl Input<'_> {
         self.read(&mut bytes, "header").is_ok() && bytes[1] == tag.0
     }
 
+    /// Returns the identity in the header without verifying it, if the file has this tag.
+    pub fn identity(&mut self, tag: FileTag) -> Option<[u32; 3]> {
+        let mut bytes = [0; 16];
+        self.read(&mut bytes, "header").ok().filter(|()| bytes[1] == tag.0)?;
+        Some([4, 8, 12].map(|at| u32::from_le_bytes(array(&bytes[at..]))))
+    }
+
     /// Begins a sized section. A length beyond the end of the file is damage.
     pub fn section_len(&mut self, section: &'static str) -> Result<usize, CheckpointError> {
         let mut len = [0; 8];

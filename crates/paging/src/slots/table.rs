@@ -379,6 +379,11 @@ impl Pin<'_> {
     pub fn is_of(&self, slots: &Slots) -> bool {
         std::ptr::eq(self.slots, slots)
     }
+
+    /// Returns the [bound](Slots::bound) of its table.
+    pub fn slot_bound(&self) -> usize {
+        self.slots.bound()
+    }
 }
 
 impl Drop for Pin<'_> {

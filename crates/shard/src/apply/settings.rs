@@ -50,25 +50,20 @@ impl Applier {
                 .extend(removed.iter().map(|(stored, _)| stored).filter(|stored| dropped.is_live(stored)).cloned());
         });
         drop(removed);
+        self.state.settings.update(|settings| settings.vectors.clone_from(vectors));
         for (stored, settings) in vectors {
             let old = self.state.columns.read().get(stored).cloned();
-            if old.as_ref().is_some_and(|old| old.adopt(settings)) {
+            // Index threads rebuild a column whose settings differ from the new ones.
+            if old
+                .as_ref()
+                .is_some_and(|old| old.adopt(settings) || (old.can_be_rebuilt_for(settings) && old.live_len() > 0))
+            {
                 continue;
             }
             let source = |_: &_| self.state.sources.source(stored, settings);
             let new = Column::with_source(&self.state.slots, settings, &self.state.files, source);
             new.tune(self.state.settings.load().tuning_of(stored));
-            let is_evicted = old.as_ref().is_some_and(|old| {
-                matches!(old, Column::Multi(_)) || old.dense().is_some_and(|index| index.is_evicted())
-            });
-            if let Some(old) = old.filter(|_| !is_evicted) {
-                let pin = self.state.slots.pin();
-                for slot in self.state.slots.live().iter() {
-                    if let Some(vector) = self.state.vector_at((stored, &old), &pin, slot)? {
-                        new.put(slot, &vector);
-                    }
-                }
-            } else if is_evicted || self.state.metadata.load().without_column.contains(stored) {
+            if old.is_some_and(|old| old.live_len() > 0) || self.state.metadata.load().without_column.contains(stored) {
                 self.fill(stored, &new)?;
             }
             let replaced = self.state.columns.write().insert(stored.clone(), new);

@@ -58,7 +58,6 @@ impl Maintenance {
     }
 
     pub(crate) fn checkpoint(&self) -> Result<(), StorageError> {
-        self.check_reads()?;
         let mut newest = self.checkpoints.newest.lock();
         let (stamp, exact) = (newest.stamp + 1, self.state.moment().map(|moment| Exact { moment, indexes: None }));
         let field_changes = self.state.field_changes.load(Ordering::Acquire);
@@ -116,8 +115,6 @@ impl Maintenance {
                 column.save_rows(&pin, &path, stamp, name)?;
             }
         }
-        // An index uses zeros for a vector that it cannot read. Saved codes and links would hide that point also after a restart.
-        self.check_reads().map_err(io::Error::other)?;
         self.write_fields(target, stamp)?;
         self.state.slots.write_checkpoint(&pin, &target.join(SLOTS_FILE), stamp)?;
         fs::File::open(&self.state.files.folder)?.sync_all()

@@ -67,8 +67,14 @@ pub(super) fn show_rows<E, I: Iterator<Item = Slot>>(
     for slots in slots.chunks(CELLS_MAX.div_ceil(degree)) {
         let mut cells = vec![0; slots.len() * degree];
         for (row, slot) in cells.chunks_mut(degree).zip(slots) {
+            let mut lead = 0;
             for (cell, to) in row.iter_mut().zip(slot.iter().flat_map(|slot| neighbors(*slot))) {
                 *cell = cell_of.get(to.index()).copied().unwrap_or(0);
+                lead += if *cell == 0 { -1 } else { 1 };
+            }
+            // A point that would lose most of its neighbors is linked anew by the receiver.
+            if lead < 0 {
+                row.fill(0);
             }
         }
         show(GraphPart::Rows { name: name.to_owned(), degree: degree as u32, cells })?;

@@ -55,6 +55,7 @@ pub use image::{ImageGraphs, distrust_image};
 pub use image_loader::ImageLoader;
 pub use memory::ShardMemory;
 pub(crate) use open::open_lazily;
+pub use validate::Healed;
 
 /// Keys visited in one step of the removal of dropped vectors.
 const SWEEP_KEYS_MAX: usize = 1_024;

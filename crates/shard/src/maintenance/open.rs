@@ -111,7 +111,11 @@ pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join
         demands: Mutex::default(),
         sweep: Mutex::new(opening.sweep),
         field_changes: AtomicU64::new(unsaved_points),
-        settings: Rcu::new(Settings { expiry: expiry_in(&settings.fields), ..Settings::default() }),
+        settings: Rcu::new(Settings {
+            vectors: settings.vectors.clone(),
+            expiry: expiry_in(&settings.fields),
+            ..Settings::default()
+        }),
         files,
         removal: Stop::new(),
         displaced: Stop::new(),

@@ -7,6 +7,16 @@ use quiver_payload::index::Signature;
 use quiver_storage::StorageError;
 
 use super::Maintenance;
+use crate::state::with_scratch;
+
+/// The result of [`Shard::heal`](crate::Shard::heal).
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Healed {
+    /// The names of the vectors whose indexes had unreachable points, and the numbers of these.
+    pub counts: Vec<(VectorName, usize)>,
+    /// Whether there is work for [`Shard::index_work`](crate::Shard::index_work) now.
+    pub has_work: bool,
+}
 
 impl Maintenance {
     pub(crate) fn check_unread(&self) -> Result<(), StorageError> {
@@ -35,7 +45,19 @@ impl Maintenance {
         let points: Vec<(PointId, Slot)> = ids.iter().map(|(id, location)| (id, location.slot)).collect();
         drop(ids);
         self.validate_columns(&points)?;
+        for (stored, column) in self.state.columns.read().iter() {
+            column.validate().map_err(|error| format!("the index of {stored:?} is broken: {error}"))?;
+        }
         self.validate_fields()
+    }
+
+    pub(crate) fn heal(&self) -> Healed {
+        let mut healed = Healed::default();
+        for (name, (has_work, count)) in self.state.by_name(|column| with_scratch(|scratch| column.heal(scratch))) {
+            healed.has_work |= has_work;
+            healed.counts.extend((count > 0).then_some((name, count)));
+        }
+        healed
     }
 
     /// Checks that the columns hold what the store does.

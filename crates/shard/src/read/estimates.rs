@@ -66,11 +66,8 @@ impl Reader {
                 let first_rank = slot.first_rank.saturating_sub(moved_up);
                 Estimate { hit, lower_bound: lower_bound(slot), first_rank }
             }
-            None => {
-                // The point has changed during the search, and its distance is exact if its vector could be read.
-                let is_exact = column.failed_reads() == plan.failed_reads;
-                Estimate { lower_bound: if is_exact { hit.distance } else { f32::NEG_INFINITY }, hit, first_rank: 0 }
-            }
+            // The point has changed during the search. Its distance is exact, or else `UNREADABLE`, which is no bound.
+            None => Estimate { lower_bound: hit.distance, hit, first_rank: 0 },
         };
         let hits = self.hits_in(found, query, (column, pin), plan)?;
         // A point that has changed since its filter was tested may have its new version here, and rescoring does not test it again.

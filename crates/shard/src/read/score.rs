@@ -153,7 +153,7 @@ impl Reader {
     pub(crate) fn rank_with(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
         let Some(column) = self.state.column(rank.using) else { return Ok(Found::default()) };
         let pin = self.state.slots.pin();
-        let (mut cost, failed_reads, since) = (Cost::default(), column.failed_reads(), self.state.moment());
+        let (mut cost, since) = (Cost::default(), self.state.moment());
         let found = match rank.among {
             Among::Ids(ids) => {
                 cost.steps.add(Strategy::Scan, Reason::Prefetched);
@@ -200,7 +200,7 @@ impl Reader {
         for mut hit in found {
             let is_hit = match may_be_behind && self.is_behind_store(&hit)? {
                 true => self.score_as_stored((rank.using, &column), filter, &mut hit, distance)?,
-                false => self.correct((rank.using, &column, failed_reads), (&pin, filter), &mut hit, distance)?,
+                false => self.correct((rank.using, &column), (&pin, filter), &mut hit, distance)?,
             };
             if is_hit {
                 hits.push(hit);
@@ -433,8 +433,7 @@ pub struct Inspected<'a> {
 
 /// Returns `None` if the slot has no score, or if `stop` has interrupted a comparison of multivectors. The score may be [`UNREAD`].
 fn score((column, pin, stop): (&Column, &Pin<'_>, &Stop), scoring: &Scoring, slot: Slot) -> Option<f32> {
-    let failed_reads = column.failed_reads();
-    let score = match scoring {
+    match scoring {
         scoring if let Column::Multi(index) = column => {
             let Some(stored) = index.scaled_values(pin, slot)? else { return Some(UNREAD) };
             let (kernel, dim) = (Distances::new(column.metric()), index.params().dim);
@@ -449,13 +448,12 @@ fn score((column, pin, stop): (&Column, &Pin<'_>, &Stop), scoring: &Scoring, slo
         // other scores they count as 0.
         Scoring::Nearest(query) => column.distance(pin, query, slot).map(|distance| 0.0 - distance),
         // The index would fetch the vector again for each example.
-        scoring if let Some(index) = column.dense().filter(|index| index.is_evicted()) => {
-            score_dense((column, &Distances::new(column.metric())), scoring, &index.vector(pin, slot)?)
-        }
+        scoring if let Some(index) = column.dense() => match index.read(pin, slot)? {
+            Ok(vector) => score_dense((column, index.kernel()), scoring, &vector),
+            Err(_) => Some(UNREAD),
+        },
         scoring => scoring.score(|example| column.similarity(pin, example, slot)),
-    };
-    // A dense index compares zeros in place of a vector that it cannot read.
-    score.map(|score| if column.failed_reads() == failed_reads { score } else { UNREAD })
+    }
 }
 
 fn score_dense((column, kernel): (&Column, &Distances), scoring: &Scoring, vector: &[f32]) -> Option<f32> {

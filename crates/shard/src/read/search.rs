@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop};
+use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop, UNREADABLE};
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Slot, Vector, VectorSelector};
 use quiver_paging::slots::{Bitmap, Pin, PointLocation};
 use quiver_payload::filter::CompiledFilter;
@@ -108,16 +108,16 @@ impl Reader {
     /// Checks a hit against the store if its distance may be wrong, because a faulty device has changed its vector or the column could not
     /// read it. Returns false if the point is gone by now, or no longer passes the filter.
     ///
-    /// `failed_reads` is the count that the column had before the search. `distance` computes that of a vector that is scaled as in the column.
+    /// `distance` computes that of a vector that is scaled as in the column.
     pub(super) fn correct(
         &self,
-        (using, column, failed_reads): (&str, &Column, u64),
+        (using, column): (&str, &Column),
         (pin, filter): (&Pin<'_>, Option<&Filter>),
         hit: &mut Hit,
         distance: impl Fn(&Vector) -> Option<f32>,
     ) -> Result<bool, StorageError> {
         let is_intact = || self.state.location_of(&hit.id).is_none_or(|location| column.is_intact(pin, location.slot));
-        if column.failed_reads() == failed_reads && (!column.is_on_disk() || is_intact()) {
+        if hit.distance != UNREADABLE && (!column.is_on_disk() || is_intact()) {
             return Ok(true);
         }
         self.score_as_stored((using, column), filter, hit, distance)
@@ -338,14 +338,9 @@ impl Reader {
         let slots = found.hits.into_iter().map(|(slot, distance)| (slot, distance, runs.add(distance)));
         let mut hits = self.hits_in(slots, query, (column, pin), plan)?;
         let distance = |stored: &Vector| query.distance_to(column, stored);
-        if column.is_on_disk() || column.failed_reads() != plan.failed_reads {
+        if column.is_on_disk() || hits.iter().any(|(hit, _)| hit.distance == UNREADABLE) {
             for (mut hit, run) in std::mem::take(&mut hits) {
-                if self.correct(
-                    (query.using, column, plan.failed_reads),
-                    (pin, plan.rest.as_ref()),
-                    &mut hit,
-                    distance,
-                )? {
+                if self.correct((query.using, column), (pin, plan.rest.as_ref()), &mut hit, distance)? {
                     hits.push((hit, run));
                 }
             }
@@ -444,7 +439,7 @@ impl Reader {
         filter: Option<&Filter>,
         stop: &Stop,
     ) -> Result<SearchPlan, ReadError> {
-        let mut plan = self.unevaluated_plan(column, filter);
+        let mut plan = self.unevaluated_plan(filter);
         plan.matching = plan.rest.as_ref().map(|rest| self.cached_matching_slots(pin, rest, stop)).transpose()?;
         Ok(plan)
     }
@@ -456,7 +451,7 @@ impl Reader {
         query: &Nearest<'_>,
         stop: &Stop,
     ) -> Result<SearchPlan, ReadError> {
-        let mut plan = self.unevaluated_plan(column, query.filter);
+        let mut plan = self.unevaluated_plan(query.filter);
         if let Some(filter) = &plan.rest {
             plan.lazy = CandidateSearch { reader: self, column, pin, filter, stop }.plan(query)?;
             plan.matching = match &plan.lazy {
@@ -480,9 +475,9 @@ impl Reader {
         Ok(plan)
     }
 
-    fn unevaluated_plan(&self, column: &Column, filter: Option<&Filter>) -> SearchPlan {
-        let (mark, since, failed_reads) = (self.state.replaced.mark(), self.state.moment(), column.failed_reads());
-        let mut plan = SearchPlan { mark, since, failed_reads, ..SearchPlan::default() };
+    fn unevaluated_plan(&self, filter: Option<&Filter>) -> SearchPlan {
+        let (mark, since) = (self.state.replaced.mark(), self.state.moment());
+        let mut plan = SearchPlan { mark, since, ..SearchPlan::default() };
         let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return plan };
         let mut rest = filter.clone();
         rest.must_not.retain(|condition| match condition {
@@ -525,8 +520,6 @@ pub(super) struct SearchPlan {
     pub(super) mark: Mark,
     /// When the search began.
     since: Option<Moment>,
-    /// The count that the column had then.
-    pub(super) failed_reads: u64,
     /// Excluded from the hits; few.
     pub(super) excluded: BTreeSet<PointId>,
     /// The rest of the filter.

@@ -47,7 +47,7 @@ use std::sync::atomic::{self, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, RwLock};
-use quiver_core::index::{Column, DenseIndex, Scratch, Stop, Tuning};
+use quiver_core::index::{Column, DenseIndex, Scratch, Stop, Tuning, VectorSettings};
 use quiver_model::collection::Expiry;
 use quiver_model::vector::split_stored_name;
 use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
@@ -219,6 +219,8 @@ pub(crate) struct Metadata {
 /// The settings that are needed outside the indexes.
 #[derive(Clone, Default)]
 pub(crate) struct Settings {
+    /// A column that has other settings is being rebuilt.
+    pub(crate) vectors: BTreeMap<VectorName, VectorSettings>,
     pub(crate) tuning: BTreeMap<VectorName, Tuning>,
     pub(crate) expiry: Option<Expiry>,
     pub(crate) automation: Option<Automation>,

@@ -6,6 +6,7 @@ use quiver_model::Slot;
 use quiver_paging::slots::{Bitmap, Pin};
 
 use super::vector_index::DenseIndex;
+use crate::distance::Distances;
 use crate::index::quantization::CodeBuffer;
 use crate::index::vectors::Rows;
 
@@ -44,10 +45,9 @@ impl DenseIndex {
         }
     }
 
-    /// Counts the reads from the source that did not return the vector of their slot. If this changes during a search, its hits may have
-    /// wrong distances, and their points may be gone.
-    pub fn failed_reads(&self) -> u64 {
-        self.rows.failed_reads()
+    /// Returns the kernel that compares its vectors.
+    pub fn kernel(&self) -> &Distances {
+        &self.rows.kernel
     }
 
     /// Reads the vectors of some slots in parallel, because the calling thread will ask for them one by one.

@@ -11,7 +11,8 @@
 //!
 //! Format 1. Graph: its header has dim, metric, m, and the entry point with [`IS_SOUND`]; section of a bit per slot, linked or not;
 //! section of the level 0 rows of all slots; section of the upper rows of linked slots in their order. A row is `u32`
-//! cells: slot + 1, or 0.
+//! cells: slot + 1, or 0. The first cell on level 0 is the link of the [cycle](super::hnsw). Releases up to 0.3.0 have an ordinary link there,
+//! so their graphs get a cycle when they are loaded.
 
 use std::io;
 use std::path::Path;
@@ -22,8 +23,10 @@ use quiver_paging::checkpoint::{CRC_BYTES, CheckpointError, FileTag, HEADER_BYTE
 use quiver_paging::pager::IndexFiles;
 use quiver_paging::slots::{Bitmap, Pin, Slots};
 
+use super::hnsw::Trace;
 use super::ivf::is_inverted_file;
-use super::vector_index::{DenseIndex, Structure, VectorIndex};
+use super::vector_index::{DenseIndex, VectorIndex};
+use super::work::let_others_act;
 use crate::index::graph::{Entry, Graph};
 use crate::index::quantization::CodeBuffer;
 use crate::index::vectors::{DenseRows, IndexParams, Rows};
@@ -31,10 +34,8 @@ use crate::index::vectors::{DenseRows, IndexParams, Rows};
 /// Set beside a graph's entry point if its links need no check. The first version, which never sets it, takes that for a
 /// wrong entry point, and uses another slot of the highest level.
 pub(super) const IS_SOUND: u64 = 1 << 63;
-/// The first version let copies of a vector fill each other's rows, and had few links to short vectors under the dot
-/// product. So its graphs are checked, and linked once more if no link leads to one in this many slots. Without such
-/// vectors there are far fewer.
-const MISSED_ONE_IN: usize = 20;
+/// A larger `m` in the header of a file is not believed.
+const M_MAX: u32 = 4_096;
 /// The number of rows of level 0 that are read together.
 const ROWS_AT_ONCE: usize = 512;
 
@@ -42,41 +43,33 @@ impl<R: Rows> VectorIndex<R> {
     /// Without a graph only a header is written.
     fn write_graph(&self, pin: &Pin<'_>, path: &Path, stamp: u64) -> io::Result<()> {
         assert!(pin.is_of(&self.slots));
-        let (linked, soundness) = match &self.structure {
-            // Before the rows are read: slots that are linked now have complete rows then.
-            Structure::Graph(_) => {
-                let work = self.work.lock();
-                (work.linked_where(|_| true), if work.to_relink.is_empty() { IS_SOUND } else { 0 })
-            }
-            Structure::Flat => (Bitmap::new(0), 0),
-            Structure::Inverted(_) | Structure::Tokens(_) => unreachable!("lists have a format of their own"),
-        };
-        let more = encode_entry(self.graph().and_then(Graph::entry)) | soundness;
         let tag = FileTag(R::FILE as u8);
-        let header = Header { tag, identity: encode_params(&self.params), bound: linked.bound(), stamp, more };
-        let mut out = Output::create(path, &header)?;
-        let Some(graph) = self.graph() else { return out.finish() };
-        out.bitmap(&linked)?;
-        for slot in (0..linked.bound() as u32).map(Slot) {
-            self.write_row(&mut out, graph, slot, 0)?;
-        }
+        let header = Header { tag, identity: encode_params(&self.params), bound: 0, stamp, more: 0 };
+        let Some(graph) = self.graph() else { return Output::create(path, &header)?.finish() };
+        // Before the rows are read: slots that are linked now have complete rows then.
+        let trace = self.trace_cycle(graph, pin);
+        let Trace { entry, linked, .. } = &trace;
+        let more = encode_entry(*entry) | if self.work.lock().to_relink.is_empty() { IS_SOUND } else { 0 };
+        let mut out = Output::create(path, &Header { bound: linked.bound(), more, ..header })?;
+        out.bitmap(linked)?;
+        let mut cells = Vec::new();
+        let mut write_row = |out: &mut Output, slot, level| {
+            cells.clear();
+            if linked.contains(slot) {
+                self.traced_row(graph, &trace, (slot, level), &mut cells);
+            }
+            cells.resize(graph.degree_max(level), 0);
+            cells.iter_mut().for_each(|cell| *cell = cell.to_le());
+            let_others_act();
+            out.write(bytemuck::cast_slice(&cells))
+        };
+        (0..linked.bound() as u32).try_for_each(|slot| write_row(&mut out, Slot(slot), 0))?;
         out.end_section()?;
         for slot in linked.iter() {
-            for level in 1..=graph.level(slot) {
-                self.write_row(&mut out, graph, slot, level)?;
-            }
+            (1..=graph.level(slot)).try_for_each(|level| write_row(&mut out, slot, level))?;
         }
         out.end_section()?;
         out.finish()
-    }
-
-    fn write_row(&self, out: &mut Output, graph: &Graph, slot: Slot, level: usize) -> io::Result<()> {
-        // Copied under the row's lock, so that no neighbor is copied twice.
-        let cells: Vec<u32> = graph.edit(slot, level, &self.live).neighbors().map(|slot| slot.0 + 1).collect();
-        for cell in cells.iter().copied().chain(std::iter::repeat(0)).take(graph.degree_max(level)) {
-            out.write(&cell.to_le_bytes())?;
-        }
-        Ok(())
     }
 
     /// Reads a graph into an empty index for the slots of the same checkpoint.
@@ -189,6 +182,13 @@ impl<R: Rows> Restoring<R> {
         if let (Some(inverted), Some(rows)) = (self.index.inverted(), self.index.rows.dense()) {
             inverted.finish_loading(rows);
         }
+        if let Some(graph) = self.index.graph() {
+            if self.index.work.lock().has_weak_links {
+                self.index.strengthen(graph);
+            }
+            let unreachable_count = self.index.mend_cycle(graph).unwrap_or(0);
+            self.index.work.lock().healed_count += unreachable_count;
+        }
         self.index
     }
 }
@@ -213,13 +213,13 @@ fn decode_entry(bits: u64) -> Option<Entry> {
     Some(Entry { slot: Slot(bits as u32), level: level as usize })
 }
 
-/// Whether there are too many slots that no link leads to. Reads the graph once, in the order of memory.
-fn misses_many(graph: &Graph, linked: &Bitmap) -> bool {
-    let mut found = Bitmap::new(linked.bound());
-    for slot in linked.iter() {
-        graph.neighbors(slot, 0).for_each(|neighbor| _ = found.set(neighbor));
+/// Returns the parameters of the graph in a file. Its `m` differs from that of `params` if the settings have changed since it was built.
+pub(in crate::index) fn saved_params(path: &Path, params: IndexParams) -> IndexParams {
+    let identity = Input::open(path).ok().and_then(|mut input| input.identity(FileTag::GRAPH));
+    match identity {
+        Some([_, _, m @ 1..=M_MAX]) if params.m > 0 => IndexParams { m: m as usize, ..params },
+        _ => params,
     }
-    (linked.count() - found.count()) * MISSED_ONE_IN > linked.count()
 }
 
 fn read_levels<R: Rows>(
@@ -267,11 +267,10 @@ fn read_levels<R: Rows>(
         }
     }
     input.end_section("upper levels")?;
-    index.claim_linked(&linked, decode_entry(header.more & !IS_SOUND));
-    if header.more & IS_SOUND == 0 && misses_many(graph, &linked) {
-        let mut work = index.work.lock();
-        work.to_relink = 0..work.bound() as u32;
-    }
+    index.claim_linked(&linked);
+    let is_valid = |entry: &Entry| linked.contains(entry.slot) && entry.level == graph.level(entry.slot);
+    graph.set_entry(decode_entry(header.more & !IS_SOUND).filter(is_valid));
+    index.work.lock().has_weak_links = header.more & IS_SOUND == 0;
     Ok(())
 }
 
@@ -456,32 +455,35 @@ mod tests {
         assert_eq!(loaded.index.live_len(), 3_500);
     }
 
-    /// As the first version linked short vectors under the dot product, and copies.
+    /// Releases up to 0.3.0 wrote such graphs.
     #[test]
-    fn a_graph_in_which_no_link_leads_to_many_slots_is_linked_once_more() {
+    fn slots_that_a_loaded_graph_does_not_lead_to_are_found_and_linked_once_more() {
         let mut fixture = Fixture::new(Metric::Euclid, 16, 8);
-        let slots = fixture.put_many(3_000);
+        fixture.put_many(3_000);
         fixture.settle();
-        // Not marked as sound.
-        fixture.index.work.lock().to_relink = 0..1;
-        let mut sound = load(&fixture, &write(&fixture, 5), |_| true);
-        assert_eq!(sound.index.work(&mut sound.scratch, 1), 0, "there is nothing to mend");
+        let files = write(&fixture, 5);
+        let mut sound = load(&fixture, &files, |_| true);
+        assert_eq!((sound.index.take_healed(), sound.index.work(&mut sound.scratch, 1)), (0, 0));
 
-        let graph = fixture.index.graph().unwrap();
-        for slot in slots {
-            for level in 0..=graph.level(slot) {
-                graph.edit(slot, level, &fixture.index.live).drop_where(|neighbor| neighbor.0 % 3 == 0);
-            }
+        let slots = Arc::new(Slots::load(None, &files.1, 5).unwrap());
+        let restoring = DenseIndex::load(slots.clone(), *fixture.index.params(), None, &files.2, 5).unwrap();
+        let (graph, pin) = (restoring.index.graph().unwrap(), fixture.slots.pin());
+        for slot in slots.live().iter() {
+            let kept = graph.neighbors(slot, 0).filter(|neighbor| neighbor.0 % 3 > 0).map(|neighbor| neighbor.0 + 1);
+            graph.restore(slot, 0, &Vec::from_iter(kept.chain([0; 16]).take(16)));
+            restoring.put(slot, &fixture.index.vector(&pin, slot).unwrap());
         }
-        let mut loaded = load(&fixture, &write(&fixture, 5), |_| true);
-        let recall = loaded.recall(10, 80, None);
-        assert!(recall < 0.8, "{recall}");
-        assert_eq!(loaded.index.tail_len(), 0, "searches go on as before");
-        while loaded.index.work(&mut loaded.scratch, 100) > 0 {}
-        let recall = loaded.recall(10, 80, None);
-        assert!(recall >= 0.95, "{recall}");
+        let mut loaded = Fixture::over(slots.clone(), restoring.finish());
+        slots.finish_loading();
+        let healed = loaded.index.take_healed();
+        assert!((999..1_050).contains(&healed) && loaded.index.tail_len() == healed, "{healed}");
+        for _ in 0..2 {
+            let recall = loaded.recall(10, 80, None);
+            assert!(recall >= 0.95, "{recall}");
+            loaded.settle();
+        }
         let mut again = load(&loaded, &write(&loaded, 5), |_| true);
-        assert_eq!(again.index.work(&mut again.scratch, 1), 0, "once is enough");
+        assert_eq!((again.index.take_healed(), again.index.work(&mut again.scratch, 1)), (0, 0), "once is enough");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What a shard needs to replace a graph by an inverted file, or the other way round: it fills the new index beside the old one, which answers until then.
+//! Tells a shard when a graph should be [replaced](crate::index::Rebuild) by an inverted file, or the other way round.
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl DenseIndex {
             || files.has_room_for((self.slots.bound() * self.params.dim * self.rows.number_bytes()) as u64)
     }
 
-    /// Up to `count` slots from `first` on that have a vector either here or in `other`, ascending.
+    /// Up to `count` slots from `first` on that have a vector either here or in `other`, ascending. It is part of the released API.
     pub fn differences(&self, other: &DenseIndex, first: Slot, count: usize) -> Vec<Slot> {
         let words = first.index() / 64..self.slots.bound().div_ceil(64);
         let slots = words.flat_map(|i| slots_of_word(i, self.live.word(i) ^ other.live.word(i)));

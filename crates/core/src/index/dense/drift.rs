@@ -7,7 +7,6 @@
 use quiver_model::Slot;
 
 use super::vector_index::DenseIndex;
-use super::work::Stage;
 use crate::index::quantization::{CodeBuffer, Mean};
 use crate::index::vectors::Rows;
 
@@ -41,36 +40,18 @@ impl DenseIndex {
     }
 
     /// Sets the center of an empty index.
-    pub fn set_center(&self, center: Vec<f32>) {
+    pub(in crate::index) fn set_center(&self, center: Vec<f32>) {
         self.rows.codes().into_iter().zip([center]).for_each(|(codes, center)| codes.set_center(center));
     }
 
-    /// Encodes a vector that was just put, and that no other thread is linking.
-    pub fn encode_now(&self, slot: Slot, buffer: &mut CodeBuffer) {
-        self.encode(&self.slots.pin(), slot, buffer);
+    /// Returns the center of the codes, if they have one.
+    pub(in crate::index) fn center(&self) -> Option<Vec<f32>> {
+        Some(self.rows.codes()?.center()?.to_vec())
     }
 
-    /// Copies the [sound](DenseIndex::adoptable_degree) graph of another index with the same slots. All vectors here must be encoded, none may be linked, and no other thread may
-    /// use this index yet. Those that the other index has not linked stay unindexed.
-    pub fn copy_graph(&self, other: &DenseIndex) {
-        let (Some(graph), Some(source)) = (self.graph(), other.graph()) else { return };
-        let mut linked = other.work.lock().linked_where(|slot| self.has(slot));
-        // These have lost their incoming links.
-        other.tail.snapshot(linked.bound()).iter().for_each(|slot| linked.clear(slot));
-        let (mut work, mut cells) = (self.work.lock(), Vec::new());
-        for slot in linked.iter() {
-            for level in 0..=graph.level(slot) {
-                cells.clear();
-                let row = source.edit(slot, level, &other.live);
-                cells.extend(
-                    row.neighbors().filter(|neighbor| linked.contains(*neighbor)).map(|neighbor| neighbor.0 + 1),
-                );
-                cells.resize(graph.degree_max(level), 0);
-                graph.restore(slot, level, &cells);
-            }
-            work.state(slot).stage = Stage::Linked;
-            self.tail.clear(slot);
-        }
-        graph.set_entry_among(&linked, source.entry());
+    /// Encodes a vector that was just put, if the slot has one. No other thread may be linking it.
+    pub(in crate::index) fn encode_now(&self, slot: Slot, buffer: &mut CodeBuffer) {
+        // Linking or loading tries again after an error.
+        _ = self.has(slot).then(|| self.encode(&self.slots.pin(), slot, buffer));
     }
 }

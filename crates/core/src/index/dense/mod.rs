@@ -5,7 +5,8 @@
 //! - `hnsw` and `ivf` implement the structures of dense vectors, and `tokens` that of multivectors.
 //!   `convert` and `drift` tell when an index should be replaced.
 //! - `plan` chooses the strategy of a query, `search` runs it, and `recall` measures the quality of the results.
-//! - `repair` cleans up after removals, `checkpoint` and `saved_rows` save and load the index, and `validate` checks its invariants.
+//! - `repair` cleans up after removals, `checkpoint` and `saved_rows` save and load the index, and `invariants` states, checks and restores
+//!   what makes every vector findable.
 //! - `offload` hands work to a GPU.
 //!
 //! These modules share a folder because the index is recursive: an inverted file keeps its centroids in another [`DenseIndex`].
@@ -15,6 +16,7 @@ mod checkpoint;
 mod convert;
 mod drift;
 mod hnsw;
+mod invariants;
 mod ivf;
 #[cfg_attr(not(feature = "gpu"), path = "offload/disabled.rs")]
 mod offload;
@@ -25,17 +27,17 @@ mod saved_links;
 mod saved_rows;
 mod search;
 mod tokens;
-mod validate;
 mod vector_index;
 mod work;
 
 pub use checkpoint::Restoring;
+pub(super) use checkpoint::saved_params;
+pub use invariants::BrokenIndex;
 pub use ivf::VECTORS_SUFFIX;
 pub(super) use ivf::is_inverted_file;
 pub use recall::RecallStats;
 pub use saved_links::SavedLinks;
 pub use search::Wanted;
-pub use validate::BrokenIndex;
 pub use vector_index::{DenseIndex, MultiIndex, Tuning, VectorIndex};
 pub use work::Repairs;
 

@@ -3,12 +3,11 @@
 //! A removed slot stays in the graph, where walks pass through it but never return it, until there are enough removed
 //! ones for a sweep. The sweep replaces links to removed slots by links to the live slots behind them (through any
 //! number of removed ones), as far as the heuristic chooses them (consolidation as in FreshDiskANN, arXiv 2105.09613,
-//! with HNSW's selection). Afterwards live slots that cannot be reached from the entry point go back to the tail, where
-//! every search finds them, and are linked again.
+//! with HNSW's selection). A slot that has lost most of its links is also linked once more.
 //!
 //! Why no link is left: the slots of a sweep were dead before it began, links are only written to slots that were seen
-//! live under the row's lock, and the sweep takes the lock of every row that may have such a link. Rows created later
-//! never have one.
+//! live under the row's lock, and the sweep takes the lock of every row that may have such a link. Slots that are linked
+//! later never have one. The [cycle](super::hnsw) gets no link to a slot of the sweep either.
 //!
 //! Any number of threads take part; the one that finishes the last piece ends the sweep.
 
@@ -18,13 +17,13 @@ use quiver_model::Slot;
 use quiver_paging::slots::{Bitmap, Pin};
 
 use super::vector_index::VectorIndex;
-use super::work::WorkQueue;
-use crate::index::graph::{Entry, Graph};
+use super::work::{Stage, WorkQueue, let_others_act};
+use crate::index::graph::Graph;
 use crate::index::search::{Candidate, Scratch, Stop};
 use crate::index::vectors::Rows;
 
 /// Rows of one piece of a sweep.
-const PIECE: usize = 128;
+const PIECE: usize = if cfg!(test) { 16 } else { 128 };
 /// Removed slots that are searched for replacements of the links of one row.
 const DEAD_STEPS_MAX: usize = 256;
 /// Replacements that are considered for one row.
@@ -36,14 +35,34 @@ pub(super) struct Sweep {
     /// The removed slots that this sweep frees.
     slots: Vec<Slot>,
     is_swept: Bitmap,
-    /// Slots from here on were put later and have no links to those of the sweep.
+    /// The slots that may have links to them.
+    owners: Bitmap,
     bound: usize,
     next: AtomicUsize,
     /// Rows that are not finished yet.
     unfinished: AtomicUsize,
 }
 
+/// The slots that take the places of removed neighbors in a row.
+pub(super) struct Substitutes {
+    /// These have the same vectors as removed neighbors.
+    heirs: Vec<Slot>,
+    /// The heuristic has chosen these for the other `lost_count` neighbors.
+    chosen: Vec<Slot>,
+    lost_count: usize,
+}
+
+impl Substitutes {
+    pub(super) fn all(&self) -> impl Iterator<Item = Slot> {
+        self.heirs.iter().chain(&self.chosen).copied()
+    }
+}
+
 impl Sweep {
+    pub(super) fn has(&self, slot: Slot) -> bool {
+        self.is_swept.contains(slot)
+    }
+
     /// Whether there are pieces that no thread has taken.
     pub(super) fn has_more(&self) -> bool {
         self.next.load(Ordering::Relaxed) < self.bound
@@ -59,16 +78,16 @@ impl<R: Rows> VectorIndex<R> {
         for slot in &slots {
             is_swept.set(*slot);
         }
+        let mut owners = Bitmap::new(bound);
         if let Some(graph) = self.graph() {
-            graph.move_entry(|entry| match entry {
-                Some(entry) if is_swept.contains(entry.slot) => {
-                    let live = work.linked().filter(|slot| self.live.contains(*slot));
-                    live.map(|slot| Entry { slot, level: graph.level(slot) }).max_by_key(|entry| entry.level)
-                }
-                kept => kept,
-            });
+            let has_rows =
+                |slot: &Slot| matches!(work.stage(*slot), Stage::Linking | Stage::Linked) && !is_swept.contains(*slot);
+            (0..bound as u32).map(Slot).filter(has_rows).for_each(|slot| _ = owners.set(slot));
+            if graph.entry().is_some_and(|entry| is_swept.contains(entry.slot)) {
+                graph.set_entry(graph.highest(work.linked().filter(|slot| self.live.contains(*slot))));
+            }
         }
-        Sweep { slots, is_swept, bound, next: AtomicUsize::new(0), unfinished: AtomicUsize::new(bound) }
+        Sweep { slots, is_swept, owners, bound, next: AtomicUsize::new(0), unfinished: AtomicUsize::new(bound) }
     }
 
     /// Does one piece of a sweep, and ends the sweep with its last.
@@ -79,19 +98,16 @@ impl<R: Rows> VectorIndex<R> {
             return;
         }
         let stop = Stop::of_thread();
-        for slot in (begin..end).map(|slot| Slot(slot as u32)) {
+        for slot in (begin..end).map(|slot| Slot(slot as u32)).filter(|slot| sweep.owners.contains(*slot)) {
             if stop.poll().is_err() {
                 return;
             }
-            if sweep.is_swept.contains(slot) {
-                continue;
-            }
             for level in 0..=graph.level(slot) {
-                self.repair_row(graph, pin, scratch, (slot, level), &sweep.is_swept);
+                self.repair_row(graph, pin, scratch, (slot, level), sweep);
             }
         }
         if !stop.is_raised() && sweep.unfinished.fetch_sub(end - begin, Ordering::AcqRel) == end - begin {
-            self.end_sweep(graph, sweep);
+            self.finish_repair(&sweep.slots);
         }
     }
 
@@ -101,7 +117,7 @@ impl<R: Rows> VectorIndex<R> {
             return 0;
         }
         remove(&sweep.is_swept);
-        self.finish_repair(&sweep.slots, std::iter::empty());
+        self.finish_repair(&sweep.slots);
         sweep.slots.len()
     }
 
@@ -111,37 +127,59 @@ impl<R: Rows> VectorIndex<R> {
         pin: &Pin<'_>,
         scratch: &mut Scratch,
         (owner, level): (Slot, usize),
-        is_swept: &Bitmap,
+        sweep: &Sweep,
     ) {
-        let is_lost = |slot: Slot| is_swept.contains(slot);
-        let mut successors: Vec<Slot> = graph.neighbors(owner, level).filter(|slot| is_lost(*slot)).collect();
-        let mut lost_count = successors.len();
-        if lost_count > 0 {
-            let work = self.work.lock();
-            successors.iter_mut().for_each(|slot| *slot = work.latest_slot(*slot));
-            successors.retain(|slot| level == 0 && *slot != owner && self.has_links(graph, *slot));
-            lost_count -= successors.len();
+        let (mut lost, mut count) = (Vec::new(), 0);
+        graph
+            .neighbors(owner, level)
+            .inspect(|_| count += 1)
+            .filter(|slot| sweep.has(*slot))
+            .for_each(|slot| lost.push(slot));
+        let substitutes = self.substitutes(graph, pin, scratch, (owner, level), &lost);
+        if !lost.is_empty() {
+            if Stop::of_thread().is_raised() {
+                return;
+            }
+            let_others_act();
         }
-        let added = if lost_count > 0 && self.live.contains(owner) {
+        if level == 0 && sweep.has(graph.next(owner)) {
+            self.bypass_swept(graph, owner);
+        }
+        // Locked even if no lost link was seen: a writer that saw its target live may be writing one now.
+        let row = graph.edit(owner, level, &self.live);
+        row.drop_where(|slot| sweep.has(slot));
+        substitutes.all().for_each(|slot| _ = row.push(slot));
+        drop(row);
+        for slot in &substitutes.chosen {
+            self.link_back(graph, pin, scratch, (*slot, level), owner);
+        }
+        if substitutes.lost_count > 0 && self.live.contains(owner) && self.encoded.contains(owner) {
             // The neighbor that is gone may have been an outpost.
             graph.outposts.offer(self, pin, owner);
+            if level == 0 && 2 * substitutes.lost_count > count {
+                self.work.lock().to_relink.push_back(owner);
+            }
+        }
+    }
+
+    /// Chooses substitutes for the `removed` neighbors of a row. Its owner may be removed too, because walks still pass through it.
+    pub(super) fn substitutes(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        (owner, level): (Slot, usize),
+        removed: &[Slot],
+    ) -> Substitutes {
+        let heirs = removed.iter().filter(|_| level == 0).filter_map(|slot| self.heir(graph, *slot));
+        let heirs: Vec<Slot> = heirs.filter(|heir| *heir != owner).collect();
+        let lost_count = removed.len() - heirs.len();
+        let chosen = if lost_count > 0 {
             self.replacements(graph, pin, scratch, (owner, level), lost_count)
         } else {
             Vec::new()
         };
-        if lost_count > 0 && Stop::of_thread().is_raised() {
-            return;
-        }
-        // Locked even if no lost link was seen: a writer that saw its target live may be writing one now.
-        let row = graph.edit(owner, level, &self.live);
-        row.drop_where(is_lost);
-        for slot in successors.iter().chain(&added) {
-            row.push(*slot);
-        }
-        drop(row);
-        for slot in added {
-            self.link_back(graph, pin, scratch, (slot, level), owner);
-        }
+        Substitutes { heirs, chosen, lost_count }
     }
 
     /// Live slots behind the dead neighbors of a row, chosen by the heuristic beside the neighbors that stay.
@@ -181,31 +219,5 @@ impl<R: Rows> VectorIndex<R> {
         self.select(pin, owner, &candidates, count, &mut chosen);
         chosen.retain(|slot| !kept.contains(slot));
         chosen
-    }
-
-    fn end_sweep(&self, graph: &Graph, sweep: &Sweep) {
-        for slot in &sweep.slots {
-            graph.clear(*slot);
-        }
-        let mut linked = Bitmap::new(sweep.bound);
-        for slot in self.work.lock().linked() {
-            linked.set(slot);
-        }
-        let reached = self.reached(graph);
-        let unreachable = linked.iter().filter(|slot| self.live.contains(*slot) && !reached.contains(*slot));
-        self.finish_repair(&sweep.slots, unreachable);
-    }
-
-    /// All slots that can be reached from the entry point on level 0.
-    pub(super) fn reached(&self, graph: &Graph) -> Bitmap {
-        let mut reached = Bitmap::new(self.slots.bound());
-        let mut open: Vec<Slot> = graph.entry().map(|entry| entry.slot).into_iter().collect();
-        for slot in &open {
-            reached.set(*slot);
-        }
-        while let Some(slot) = open.pop() {
-            open.extend(graph.neighbors(slot, 0).filter(|neighbor| reached.set(*neighbor)));
-        }
-        reached
     }
 }

@@ -6,7 +6,7 @@ use quiver_model::Slot;
 use quiver_paging::checkpoint::{CheckpointError, FileTag, Input};
 use quiver_paging::slots::Bitmap;
 
-use super::checkpoint::{IS_SOUND, encode_params};
+use super::checkpoint::encode_params;
 use crate::index::vectors::IndexParams;
 
 /// Level 0 of a saved graph.
@@ -26,7 +26,6 @@ impl SavedLinks {
         let mut cells = vec![0; header.bound * degree];
         input.read(bytemuck::cast_slice_mut(&mut cells), "level 0")?;
         input.end_section("level 0")?;
-        let linked = if header.more & IS_SOUND == 0 { Bitmap::default() } else { linked };
         Ok(SavedLinks { linked, degree, cells })
     }
 

@@ -4,9 +4,9 @@
 //! graph); absent again after removal, once the repair has removed all links to it. Whether the slot may be found is a
 //! separate bit, which `put` sets and `remove` clears immediately. In an inverted file, a slot's entries in lists are its links.
 //!
-//! Invariants:
-//! - A live slot is in the tail, or linked, or both: it leaves the tail after it was linked. A search reads the tail
-//!   before it walks the graph, so it does not miss a slot that moves meanwhile.
+//! [`super::invariants`] states why searches find every live slot. These rules let threads share the index:
+//! - A slot leaves the tail after it was linked. A search reads the tail before it walks the graph, so it does not miss a slot that is
+//!   linked meanwhile.
 //! - A vector is written once per generation of its slot, before the slot's live bit is set; a slot begins a new
 //!   generation only after all pins that can know the old one were dropped. So vectors are read without locks.
 //! - `put` and `remove` are called by one thread at a time, the writer of the slots; everything else by any.
@@ -24,14 +24,16 @@ use super::ivf::{Indexed, InvertedFile};
 use super::recall::Recall;
 use super::repair::Sweep;
 use super::tokens::{ROWS_PER_UNIT, TokenIndex};
-use super::work::{Repairs, SlotState, Stage, WorkQueue};
+use super::work::{Repairs, SlotState, Stage, WorkQueue, let_others_act};
 use crate::distance::Distances;
 #[cfg(feature = "gpu")]
 use crate::index::gpu::Attachment;
-use crate::index::graph::{Entry, Graph};
+use crate::index::graph::Graph;
 use crate::index::quantization::CodeBuffer;
 use crate::index::search::{Scratch, Stop};
-use crate::index::vectors::{DenseRows, IndexMemory, IndexParams, MultiRows, Norms, Rows, VectorSource, VectorStorage};
+use crate::index::vectors::{
+    DenseRows, IndexMemory, IndexParams, MultiRows, Norms, NotIntact, Rows, UNREADABLE, VectorSource, VectorStorage,
+};
 use quiver_model::Slot;
 
 /// Settings of an index that may change while it is used.
@@ -74,7 +76,8 @@ pub struct VectorIndex<R> {
     /// Number of dead slots that are linked or being linked, so that walks may still pass through them.
     dead_len: AtomicUsize,
     /// Locked briefly once per put, remove and unit of work, never by a search; by a put also while it makes room in
-    /// memory. Lock order: this one, then the graph's entry lock, or the slot table's, or those of rows.
+    /// memory. It also guards all changes of a graph's cycle and entry point. Lock order: this one, then the slot table's, or
+    /// those of rows.
     pub(super) work: Mutex<WorkQueue>,
     /// As in [`Tuning`].
     scan_bytes: AtomicU64,
@@ -97,8 +100,8 @@ pub(super) enum Structure {
 
 /// One unit of work.
 enum Task {
-    /// With its previous stage.
-    Link(Slot, Stage),
+    Link(Slot),
+    Relink(Slot),
     Batch(Arc<Batch>),
     Sweep(Arc<Sweep>),
 }
@@ -188,7 +191,7 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     /// The vectors as an inverted file takes them.
-    fn indexed<'a>(&'a self, pin: &'a Pin<'a>) -> Indexed<'a> {
+    pub(super) fn indexed<'a>(&'a self, pin: &'a Pin<'a>) -> Indexed<'a> {
         Indexed { rows: self.rows.dense().expect("only dense vectors have inverted files"), live: &self.live, pin }
     }
 
@@ -224,7 +227,7 @@ impl<R: Rows> VectorIndex<R> {
         /// Live, encoded, in the tail.
         const BITS_PER_SLOT: usize = 3;
         let work = self.work.lock();
-        let queued = work.to_link.capacity() + work.to_repair.len();
+        let queued = work.to_link.capacity() + work.to_relink.capacity() + work.to_repair.len();
         let bytes = size_of_val(work.stages.as_slice()) + work.bound() * BITS_PER_SLOT / 8 + queued * size_of::<Slot>();
         drop(work);
         let links = self.graph().map(Graph::usage).unwrap_or_default();
@@ -260,7 +263,23 @@ impl<R: Rows> VectorIndex<R> {
 
     /// As [`VectorIndex::put`]; without a vector for a slot whose row was loaded.
     pub(super) fn put_unless_stored(&self, slot: Slot, vector: Option<&R::Vector>) {
+        self.put_locked(&mut self.work.lock(), slot, vector);
+    }
+
+    /// Like [`VectorIndex::put_unless_stored`], for a vector that is also in the slot `from`. Returns whether that is indexed. The caller
+    /// must then link `to` in its place.
+    pub(super) fn begin_move(&self, (from, to): (Slot, Slot), vector: Option<&R::Vector>) -> bool {
         let mut work = self.work.lock();
+        self.put_locked(&mut work, to, vector);
+        let is_indexed = self.live.contains(from) && !self.tail.contains(from) && work.stage(to) == Stage::Tail;
+        if is_indexed {
+            work.state(to).stage = Stage::Linking;
+            work.to_link.pop_back_if(|queued| *queued == to);
+        }
+        is_indexed
+    }
+
+    fn put_locked(&self, work: &mut WorkQueue, slot: Slot, vector: Option<&R::Vector>) {
         let generation = self.slots.generation(slot);
         let state = work.state(slot);
         assert_ne!(
@@ -292,9 +311,12 @@ impl<R: Rows> VectorIndex<R> {
         self.gpu.note_put(slot);
         let stage = if is_linked || self.is_flat() { Stage::Linked } else { Stage::Tail };
         if stage == Stage::Tail {
-            self.graph().iter().for_each(|graph| graph.grow_to(slot));
+            if let Some(graph) = self.graph() {
+                graph.grow_to(slot);
+                graph.clear(slot);
+            }
             self.tail.set(slot);
-            self.plan_link(&mut work, slot);
+            self.plan_link(work, slot);
         }
         // A live slot that is not in the tail counts as linked, so this comes last.
         self.live.set(slot);
@@ -320,7 +342,7 @@ impl<R: Rows> VectorIndex<R> {
         others
     }
 
-    fn plan_link(&self, work: &mut WorkQueue, slot: Slot) {
+    pub(super) fn plan_link(&self, work: &mut WorkQueue, slot: Slot) {
         if self.is_linking.load(Ordering::Relaxed) {
             work.to_link.push_back(slot);
         }
@@ -343,12 +365,11 @@ impl<R: Rows> VectorIndex<R> {
         self.tail.clear(slot);
         match work.state(slot).stage {
             Stage::Absent => {}
-            Stage::Tail => {
+            Stage::Tail | Stage::Unreadable => {
                 work.state(slot).stage = Stage::Absent;
                 self.slots.release(slot);
             }
-            Stage::TailAgain | Stage::Linked => {
-                work.state(slot).stage = Stage::Linked;
+            Stage::Linked => {
                 self.dead_len.fetch_add(1, Ordering::SeqCst);
                 work.to_repair.push(slot);
             }
@@ -371,34 +392,28 @@ impl<R: Rows> VectorIndex<R> {
             let renewed = tokens.map_or(0, |tokens| self.renew_lists(tokens, scratch));
             done += renewed;
             // Linking and repairing alternate, so that neither waits for the other.
-            let task = self.next_task(done % 2 == 0);
             let pin = self.slots.pin();
+            let task = self.next_task(done % 2 == 0);
+            let_others_act();
             match (task, &self.structure) {
-                (Some(Task::Link(slot, stage)), Structure::Graph(graph)) => {
-                    match stage {
-                        Stage::TailAgain => self.link(graph, &pin, scratch, slot),
-                        Stage::Linked => self.relink(graph, &pin, scratch, slot),
-                        _ => self.link_first(graph, &pin, scratch, slot),
-                    }
-                    self.finish_link(slot);
-                }
+                (Some(Task::Link(slot)), Structure::Graph(graph)) => self.link_first(graph, &pin, scratch, slot),
+                (Some(Task::Relink(slot)), Structure::Graph(graph)) => self.relink(graph, &pin, scratch, slot),
                 (Some(Task::Batch(batch)), Structure::Graph(graph)) => {
                     if self.work_on_batch(graph, &pin, scratch, &batch) == Progress::Prepared {
                         return done + 1;
                     }
                 }
-                (Some(Task::Link(slot, _)), Structure::Inverted(inverted)) => {
-                    self.encode(&pin, slot, &mut scratch.code);
-                    inverted.insert(self.indexed(&pin), scratch, slot);
-                    self.finish_link(slot);
-                }
+                (Some(Task::Link(slot)), Structure::Inverted(inverted)) => match self.rows.read(&pin, slot) {
+                    Ok(vector) => self.add_to_lists(inverted, &pin, scratch, (slot, R::numbers(&vector))),
+                    Err(NotIntact) => self.abandon_link(slot),
+                },
                 (Some(Task::Sweep(sweep)), Structure::Graph(graph)) => self.sweep_some(graph, &pin, scratch, &sweep),
                 // Each slot counts, so that the checkpoint that frees them is due.
                 (Some(Task::Sweep(sweep)), Structure::Inverted(inverted)) => {
                     done += self.sweep_lists(&sweep, |swept| inverted.sweep(self.indexed(&pin).rows, swept))
                 }
                 (None, Structure::Inverted(inverted)) if inverted.merge_one(self.indexed(&pin), scratch) => {}
-                (Some(Task::Link(slot, _)), Structure::Tokens(tokens)) => {
+                (Some(Task::Link(slot)), Structure::Tokens(tokens)) => {
                     done += self.add_tokens(tokens, &pin, scratch, slot)
                 }
                 (Some(Task::Sweep(sweep)), Structure::Tokens(tokens)) => {
@@ -411,6 +426,22 @@ impl<R: Rows> VectorIndex<R> {
         }
         // The writer has encoded these rows. They count, so that a checkpoint becomes due that spares a start this work.
         done + self.rows.multi().map_or(0, |rows| rows.take_encoded_rows() / (16 * ROWS_PER_UNIT))
+    }
+
+    /// Links a slot in an inverted file.
+    pub(super) fn add_to_lists(
+        &self,
+        inverted: &InvertedFile,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        (slot, vector): (Slot, &[f32]),
+    ) {
+        if self.encode(pin, slot, &mut scratch.code).is_err() {
+            return self.abandon_link(slot);
+        }
+        inverted.insert(self.indexed(pin), scratch, (slot, vector));
+        let_others_act();
+        self.finish_link(slot);
     }
 
     /// Returns the slots of the tail that searches can only compare by reading their vectors from the storage.
@@ -433,8 +464,8 @@ impl<R: Rows> VectorIndex<R> {
         let slots: Vec<Slot> = self.unencoded_tail().filter(|slot| is_free(&mut work, *slot)).take(SLOTS_MAX).collect();
         MutexGuard::unlocked(&mut work, || self.rows.read_ahead(&slots));
         for slot in &slots {
-            if is_free(&mut work, *slot) {
-                self.write_code(&pin, *slot, &mut work.buffer);
+            if is_free(&mut work, *slot) && self.write_code(&pin, *slot, &mut work.buffer).is_err() {
+                work.state(*slot).stage = Stage::Unreadable;
             }
         }
         slots.len().div_ceil(SLOTS_PER_UNIT)
@@ -454,36 +485,54 @@ impl<R: Rows> VectorIndex<R> {
         if let Some(batch) = &work.batch {
             return Some(Task::Batch(Arc::clone(batch)));
         }
-        if let Some((slot, stage)) = (!self.awaits_lists()).then(|| work.next_link()).flatten() {
-            return Some(Task::Link(slot, stage));
+        if let Some(slot) = (!self.awaits_lists()).then(|| work.next_link()).flatten() {
+            return Some(Task::Link(slot));
         }
         match work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned() {
             Some(sweep) => Some(Task::Sweep(sweep)),
-            None if self.is_linking.load(Ordering::Relaxed) => {
-                work.next_relink(&self.live).map(|slot| Task::Link(slot, Stage::Linked))
-            }
+            None if self.is_linking.load(Ordering::Relaxed) => work.next_relink(&self.live).map(Task::Relink),
             None => None,
         }
     }
 
-    /// Takes up to `count` slots that are to be linked, with their previous stages. Each has to be linked, and then
-    /// passed to [`VectorIndex::finish_link`].
+    /// Takes up to `count` slots that are to be linked. Each has to be linked or abandoned.
     #[cfg(feature = "gpu")]
-    pub(super) fn take_links(&self, count: usize) -> Vec<(Slot, Stage)> {
+    pub(super) fn take_links(&self, count: usize) -> Vec<Slot> {
         let mut work = self.work.lock();
         std::iter::from_fn(|| work.next_link()).take(count).collect()
     }
 
-    /// Marks a slot as linked. If the thread has been stopped, its links may be incomplete, so it stays unindexed until the next start.
+    /// Marks a slot as linked, once it is in its lists.
     pub(super) fn finish_link(&self, slot: Slot) {
+        self.finish_link_after(slot, &[]);
+    }
+
+    /// Marks a slot as linked. In a graph, it joins the cycle after the first of `places` that is still there. If the thread has been
+    /// stopped, its links may be incomplete, so it stays unindexed until the next start.
+    pub(super) fn finish_link_after(&self, slot: Slot, places: &[Slot]) {
         if Stop::of_thread().is_raised() {
             return;
         }
         let mut work = self.work.lock();
-        work.state(slot).stage = Stage::Linked;
-        self.tail.clear(slot);
         if !self.live.contains(slot) {
             work.to_repair.push(slot);
+        } else if let Some(graph) = self.graph() {
+            self.join_cycle(graph, &work, slot, places);
+        }
+        work.state(slot).stage = Stage::Linked;
+        self.tail.clear(slot);
+    }
+
+    /// Gives up linking a slot whose vector cannot be read. Usually its point is being replaced. Otherwise it stays in the tail, where
+    /// searches report the error.
+    pub(super) fn abandon_link(&self, slot: Slot) {
+        let mut work = self.work.lock();
+        if self.live.contains(slot) {
+            work.state(slot).stage = Stage::Unreadable;
+        } else {
+            work.state(slot).stage = Stage::Absent;
+            self.dead_len.fetch_sub(1, Ordering::SeqCst);
+            self.slots.release(slot);
         }
     }
 
@@ -496,53 +545,49 @@ impl<R: Rows> VectorIndex<R> {
             }
     }
 
-    /// Releases repaired slots, which no link leads to any more, and puts unreachable ones into the tail.
-    pub(super) fn finish_repair(&self, repaired: &[Slot], unreachable: impl Iterator<Item = Slot>) {
+    /// Releases repaired slots, to which no link leads any more.
+    pub(super) fn finish_repair(&self, repaired: &[Slot]) {
         let mut work = self.work.lock();
         for slot in repaired {
             work.state(*slot).stage = Stage::Absent;
-            work.moves.remove(slot);
             self.slots.release(*slot);
         }
         self.dead_len.fetch_sub(repaired.len(), Ordering::SeqCst);
-        for slot in unreachable {
-            if work.state(slot).stage == Stage::Linked && self.live.contains(slot) {
-                work.state(slot).stage = Stage::TailAgain;
-                self.tail.set(slot);
-                self.plan_link(&mut work, slot);
-            }
-        }
         work.sweep = None;
     }
 
-    /// Marks the slots of a loaded graph as linked, before their vectors are put back.
-    pub(super) fn claim_linked(&self, linked: &Bitmap, entry: Option<Entry>) {
+    /// Marks the slots of a loaded or copied structure as linked. They need not have their vectors yet.
+    pub(super) fn claim_linked(&self, linked: &Bitmap) {
         let mut work = self.work.lock();
-        work.stages.reserve_exact(linked.bound());
+        let missing = linked.bound().saturating_sub(work.stages.len());
+        work.stages.reserve_exact(missing);
         for slot in linked.iter() {
-            self.slots.hold(slot);
-            work.state(slot).stage = Stage::Linked;
+            if std::mem::replace(&mut work.state(slot).stage, Stage::Linked) == Stage::Absent {
+                self.slots.hold(slot);
+            } else {
+                self.tail.clear(slot);
+            }
         }
-        self.graph().iter().for_each(|graph| graph.set_entry_among(linked, entry));
     }
 
     /// Encodes a slot that no link names in this generation yet, unless it has its code.
-    pub(super) fn encode(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
-        self.write_code(pin, slot, buffer);
+    pub(super) fn encode(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) -> Result<(), NotIntact> {
+        self.write_code(pin, slot, buffer)?;
         self.graph().iter().for_each(|graph| graph.outposts.offer(self, pin, slot));
+        Ok(())
     }
 
     /// Like [`VectorIndex::encode`], but does not offer the slot as an outpost.
-    pub(super) fn write_code(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) {
-        if self.encoded.contains(slot) {
-            return;
+    pub(super) fn write_code(&self, pin: &Pin<'_>, slot: Slot, buffer: &mut CodeBuffer) -> Result<(), NotIntact> {
+        if !self.encoded.contains(slot) {
+            self.rows.dense().map_or(Ok(()), |rows| rows.write_code(pin, slot, || self.sample(), buffer))?;
+            self.encoded.grow_to(slot);
+            self.encoded.set(slot);
         }
-        self.rows.encode(pin, slot, || self.sample(), buffer);
-        self.encoded.grow_to(slot);
-        self.encoded.set(slot);
+        Ok(())
     }
 
-    /// Encodes the slots of a loaded graph, once their vectors were put back.
+    /// Encodes the slots of a loaded graph, once their vectors were put back. Searches scan those that cannot be read.
     pub(super) fn encode_linked(&self) {
         /// Vectors that are read from files at once.
         const READ_AHEAD: usize = 512;
@@ -555,19 +600,25 @@ impl<R: Rows> VectorIndex<R> {
             batch.clear();
             batch.extend(linked.by_ref().take(READ_AHEAD));
             self.rows.read_ahead(&batch);
-            batch.iter().for_each(|slot| self.encode(&pin, *slot, &mut buffer));
+            for slot in &batch {
+                if self.encode(&pin, *slot, &mut buffer).is_err() && self.live.contains(*slot) {
+                    self.tail.set(*slot);
+                }
+            }
         }
     }
 
-    /// Ends a load: linked slots without a vector are dead, and queued for repair like removed ones. Until then walks
-    /// pass through them, so each gets the vector or the code of a neighbor.
+    /// Ends a load or a copy: linked slots without a vector are dead, and queued for repair like removed ones. Until then walks pass
+    /// through them, so each gets the vector or the code of a live slot nearby. That only roughly guides a walk, so the repair is due at once.
     pub(super) fn mark_lost_dead(&self) {
         let mut work = self.work.lock();
         let lost: Vec<Slot> = work.linked().filter(|slot| !self.live.contains(*slot)).collect();
         let pin = self.slots.pin();
         for slot in &lost {
             if let Some(graph) = self.graph() {
-                let neighbor = graph.neighbors(*slot, 0).find(|neighbor| self.live.contains(*neighbor));
+                let near =
+                    graph.neighbors(*slot, 0).chain(graph.neighbors(*slot, 0).flat_map(|of| graph.neighbors(of, 0)));
+                let neighbor = { near }.find(|neighbor| self.live.contains(*neighbor));
                 let encoded = self.rows.dense().zip(neighbor.filter(|neighbor| self.encoded.contains(*neighbor)));
                 if encoded.is_some_and(|(rows, neighbor)| rows.copy_code_if_evicted(&pin, neighbor, *slot)) {
                     self.encoded.grow_to(*slot);
@@ -576,11 +627,18 @@ impl<R: Rows> VectorIndex<R> {
                     self.rows.write_placeholder(&pin, *slot, neighbor);
                     self.encoded.clear(*slot);
                 }
+                self.rows.dense().iter().for_each(|rows| rows.set_checksum(*slot, 0));
+                work.repairs = Repairs::Now;
             }
             work.state(*slot).generation = self.slots.generation(*slot);
         }
         self.dead_len.fetch_add(lost.len(), Ordering::SeqCst);
         work.to_repair.extend(lost);
+    }
+
+    /// Returns which of the 64 slots from `64 * i` on are live.
+    pub(in crate::index) fn live_word(&self, i: usize) -> u64 {
+        self.live.word(i)
     }
 
     /// Number of live vectors.
@@ -608,13 +666,18 @@ impl<R: Rows> VectorIndex<R> {
         self.dead_len.load(Ordering::SeqCst)
     }
 
-    /// The vector of a slot; none if the slot is dead or has no vector here.
+    /// The vector of a slot; none if the slot is dead, has no vector here, or that cannot be [read](VectorIndex::read).
     ///
     /// # Panics
     /// If the pin is not one of this shard's slots.
     pub fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Cow<'a, R::Vector>> {
+        self.read(pin, slot)?.ok()
+    }
+
+    /// Like [`VectorIndex::vector`], but returns an error if the storage does not return the vector.
+    pub fn read<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Result<Cow<'a, R::Vector>, NotIntact>> {
         assert!(pin.is_of(&self.slots));
-        self.live.contains(slot).then(|| self.rows.vector(pin, slot))
+        self.live.contains(slot).then(|| self.rows.read(pin, slot))
     }
 
     /// Whether the slot's vector, if it has one here, is undamaged: the device may have changed what is in a file.
@@ -622,12 +685,12 @@ impl<R: Rows> VectorIndex<R> {
         !self.live.contains(slot) || self.rows.is_intact(pin, slot)
     }
 
-    /// The distance from `query` to the vector of a slot; none if the slot is dead or has no vector here.
+    /// The distance from `query` to the vector of a slot; none if the slot is dead or has no vector here. It may be [`UNREADABLE`].
     ///
     /// # Panics
     /// If the query, or a row of it, has another length than `dim`, or the pin is not one of this shard's slots.
     pub fn distance(&self, pin: &Pin<'_>, query: &R::Vector, slot: Slot) -> Option<f32> {
-        self.vector(pin, slot).map(|vector| self.rows.distance(query, &vector))
+        self.read(pin, slot).map(|vector| vector.map_or(UNREADABLE, |vector| self.rows.distance(query, &vector)))
     }
 
     /// Whether the slot has a vector here and is live.
@@ -653,6 +716,25 @@ impl DenseIndex {
     ) -> DenseIndex {
         let rows = DenseRows::new(&slots, &params, Distances::new(params.metric), Some(files));
         DenseIndex::with_rows(rows.with_source(source, (&slots, files), params.storage), slots, params, Some(files))
+    }
+
+    /// Like [`VectorIndex::put`], for a vector that is also in the slot `from`, which the writer removes next. If that is indexed, the
+    /// new slot is too.
+    pub(in crate::index) fn put_moved(&self, scratch: &mut Scratch, (from, to): (Slot, Slot), vector: &[f32]) {
+        let pin = self.slots.pin();
+        match &self.structure {
+            Structure::Graph(graph) if self.can_take_over_links(graph, to) => {
+                if self.begin_move((from, to), Some(vector)) {
+                    self.take_over_links(graph, &pin, scratch, (from, to));
+                }
+            }
+            Structure::Inverted(inverted) => {
+                if self.begin_move((from, to), Some(vector)) {
+                    self.add_to_lists(inverted, &pin, scratch, (to, vector));
+                }
+            }
+            _ => self.put(to, vector),
+        }
     }
 
     /// Moves to files what `storage` keeps on disk, while the index is in use. For the writer only.

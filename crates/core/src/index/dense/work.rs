@@ -1,7 +1,6 @@
 //! What the writer and the index threads of a vector index keep of its slots: the stage of each, and what is to be done with them.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use quiver_model::Slot;
@@ -33,11 +32,13 @@ pub(super) struct WorkQueue {
     pub(super) batch: Option<Arc<Batch>>,
     /// Dead linked slots that are in no sweep yet.
     pub(super) to_repair: Vec<Slot>,
-    /// The new slot of each vector that has [moved](super::hnsw), until the links to its old one are repaired.
-    pub(super) moves: BTreeMap<Slot, Slot>,
     pub(super) repairs: Repairs,
-    /// Slots of a loaded graph whose links were chosen badly: each is linked once more when there is nothing else to do.
-    pub(super) to_relink: Range<u32>,
+    /// Linked slots that have too few good links. They get more when no slot waits for its first ones.
+    pub(super) to_relink: VecDeque<Slot>,
+    /// Whether there were such slots when the loaded checkpoint was written.
+    pub(super) has_weak_links: bool,
+    /// The number of unreachable vectors that have been found since it was last [taken](super::VectorIndex::take_healed).
+    pub(super) healed_count: usize,
     pub(super) sweep: Option<Arc<Sweep>>,
     /// The vectors that were put, loaded or removed since the center of the codes was [checked](super::drift).
     pub(super) changes: usize,
@@ -58,8 +59,8 @@ pub(super) enum Stage {
     #[default]
     Absent,
     Tail,
-    /// Linked, but unreachable: in the tail until it is linked again.
-    TailAgain,
+    /// The slot is in the tail, and cannot be linked because its vector could not be read.
+    Unreadable,
     Linking,
     Linked,
 }
@@ -72,29 +73,19 @@ impl WorkQueue {
         &mut self.stages[slot.index()]
     }
 
-    /// Returns the slot to which the vector of `slot` has moved, or `slot` itself.
-    pub(super) fn latest_slot(&self, slot: Slot) -> Slot {
-        /// A vector that has moved more often without a repair counts as removed.
-        const MOVES_MAX: usize = 64;
-        std::iter::successors(Some(slot), |slot| self.moves.get(slot).copied()).take(MOVES_MAX).last().unwrap_or(slot)
+    pub(super) fn stage(&self, slot: Slot) -> Stage {
+        self.stages.get(slot.index()).map_or(Stage::Absent, |state| state.stage)
     }
 
-    /// The next slot to be linked, and its previous stage.
-    pub(super) fn next_link(&mut self) -> Option<(Slot, Stage)> {
+    /// Returns whether the running sweep is removing this slot.
+    pub(super) fn is_swept(&self, slot: Slot) -> bool {
+        self.sweep.as_ref().is_some_and(|sweep| sweep.has(slot))
+    }
+
+    /// Takes the next slot to be linked.
+    pub(super) fn next_link(&mut self) -> Option<Slot> {
         while let Some(slot) = self.to_link.pop_front() {
-            let stage = self.state(slot).stage;
-            if matches!(stage, Stage::Tail | Stage::TailAgain) {
-                self.state(slot).stage = Stage::Linking;
-                return Some((slot, stage));
-            }
-        }
-        None
-    }
-
-    /// The next live slot to be linked once more.
-    pub(super) fn next_relink(&mut self, live: &LiveBits) -> Option<Slot> {
-        while let Some(slot) = self.to_relink.next().map(Slot) {
-            if self.state(slot).stage == Stage::Linked && live.contains(slot) {
+            if self.stage(slot) == Stage::Tail {
                 self.state(slot).stage = Stage::Linking;
                 return Some(slot);
             }
@@ -102,10 +93,20 @@ impl WorkQueue {
         None
     }
 
+    /// Takes the next live slot to be linked once more. The caller holds a pin, because the slot may be removed and swept meanwhile.
+    pub(super) fn next_relink(&mut self, live: &LiveBits) -> Option<Slot> {
+        while let Some(slot) = self.to_relink.pop_front() {
+            if self.stage(slot) == Stage::Linked && live.contains(slot) {
+                return Some(slot);
+            }
+        }
+        self.to_relink.shrink_to_fit();
+        None
+    }
+
     /// The slots that are linked, live or dead.
     pub(super) fn linked(&self) -> impl Iterator<Item = Slot> + '_ {
-        let is_linked = |state: &SlotState| matches!(state.stage, Stage::Linked | Stage::TailAgain);
-        (0u32..).zip(&self.stages).filter(move |(_, state)| is_linked(state)).map(|(slot, _)| Slot(slot))
+        (0u32..).zip(&self.stages).filter(|(_, state)| state.stage == Stage::Linked).map(|(slot, _)| Slot(slot))
     }
 
     /// Some of these.
@@ -123,4 +124,11 @@ impl WorkQueue {
     pub(super) fn bound(&self) -> usize {
         self.stages.len()
     }
+}
+
+/// Marks a place between two parts of a step at which other threads may act. The simulation runs their steps here.
+#[inline(always)]
+pub(super) fn let_others_act() {
+    #[cfg(test)]
+    super::tests::interruptions::interrupt();
 }

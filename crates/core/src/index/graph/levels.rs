@@ -3,6 +3,9 @@
 //! A row holds the neighbors of one slot on one level, `2 m` on level 0 and `m` above. A cell is the slot plus one, or
 //! zero if it is empty ([`super::link_rows`]); empty cells may be anywhere. Writers of a row take its lock; readers take none.
 //!
+//! The first cell of level 0 is the slot's link in the *cycle* ([`crate::index::dense::hnsw`]). Searches follow it like any other link,
+//! but only [`RowEdit::set_next`] changes it.
+//!
 //! Why readers need no lock: each cell is in an atomic, and each of its values names a slot that was linked when it was
 //! written. So a reader that sees a mixture of an old and a new row sees valid neighbors only. Rewrites leave retained
 //! neighbors in their cells, so no reader misses one. A slot that was read from a cell stays valid while the reader
@@ -10,20 +13,19 @@
 //! also sees the vector and the rows of the slot in it.
 //!
 //! Invariants:
-//! - A link is written under its row's lock after its target was seen live under that lock. So a pass over all rows
+//! - Any other link is written under its row's lock after its target was seen live under that lock. So a pass over all rows
 //!   that takes each lock finds every link to a slot that was dead before ([`crate::index::dense::repair`]).
-//! - A slot that is not linked has empty rows: a sweep empties them under their lock, and links back are added only to rows whose
-//!   owner was seen live under it. Otherwise a sweep would repair the row of a slot in the tail, and make links to that.
+//! - A swept slot keeps its rows for the searches that are still at it. They are emptied when the slot gets its next vector.
 //! - A slot's level is a function of the slot, so a reused slot reuses its rows.
 //! - Rows of level 0 may be in files, where a faulty device may change them. Then a cell names a slot that has rows, but perhaps no
 //!   linked or live one.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 use quiver_model::Slot;
 use quiver_paging::pager::{Arena, IndexFiles, Segments, Usage};
-use quiver_paging::slots::{Bitmap, LiveBits, Unused};
+use quiver_paging::slots::{LiveBits, Unused};
 
 use super::link_rows::{LinkRows, Row};
 use super::outposts::Outposts;
@@ -47,7 +49,6 @@ pub(in crate::index) struct Graph {
     upper_len: AtomicU32,
     /// Level + 1 in the upper half, slot in the lower; zero while the graph is empty.
     entry: AtomicU64,
-    entry_lock: Mutex<()>,
     pub(in crate::index) outposts: Outposts,
 }
 
@@ -71,7 +72,6 @@ impl Graph {
             upper: Arena::new(Row::wide_words(m)),
             upper_len: AtomicU32::new(0),
             entry: AtomicU64::new(0),
-            entry_lock: Mutex::new(()),
             outposts: Outposts::default(),
         }
     }
@@ -106,7 +106,7 @@ impl Graph {
         self.level_0.segments()
     }
 
-    /// Gives back the memory of rows on level 0, which are empty.
+    /// Gives back the memory of rows on level 0.
     pub(in crate::index) fn release(&self, unused: &Unused) {
         self.level_0.release(unused);
     }
@@ -171,10 +171,22 @@ impl Graph {
         self.level_0.prefetch(slot);
     }
 
-    /// Locks the row of `slot` on `level` for writing.
+    /// Returns the slot that follows `slot` in the cycle. That is `slot` itself if it is alone, or not part of the cycle.
+    #[inline]
+    pub(in crate::index) fn next(&self, slot: Slot) -> Slot {
+        let row = self.row(slot, 0);
+        if row.len() == 0 { slot } else { row.get(0).checked_sub(1).map_or(slot, Slot) }
+    }
+
+    /// Locks the row of `slot` on `level` for writing. A row that a faulty device has changed is emptied first.
     pub(in crate::index) fn edit<'a>(&'a self, slot: Slot, level: usize, live: &'a LiveBits) -> RowEdit<'a> {
-        let (lock, row) = (self.level_0.lock(slot), self.row(slot, level));
-        RowEdit { lock, row, len: row.len().min(self.degree_max(level)), live }
+        let (lock, mut row) = (self.level_0.lock(slot), self.row(slot, level));
+        if level == 0 && row.len() == 0 {
+            row = self.level_0.row(slot);
+            row.clear();
+        }
+        let len = row.len().min(self.degree_max(level));
+        RowEdit { lock, owner: slot, row, first: usize::from(level == 0).min(len), len, live }
     }
 
     /// Fills a row of a graph that is being loaded with [`Graph::degree_max`] cells.
@@ -186,9 +198,8 @@ impl Graph {
     /// Empties every row of `slot`.
     pub(in crate::index) fn clear(&self, slot: Slot) {
         let _lock = self.level_0.lock(slot);
-        for row in (0..=self.level(slot)).map(|level| self.row(slot, level)) {
-            (0..row.len()).for_each(|at| row.set(at, 0));
-        }
+        self.level_0.row(slot).clear();
+        (1..=self.level(slot)).for_each(|level| self.row(slot, level).clear());
     }
 
     pub(in crate::index) fn entry(&self) -> Option<Entry> {
@@ -197,18 +208,14 @@ impl Graph {
         Some(Entry { slot: Slot(packed as u32), level: level as usize })
     }
 
-    /// Sets the entry point of a graph whose rows were copied. It is `wanted` if that is linked, and otherwise the highest slot.
-    pub(in crate::index) fn set_entry_among(&self, linked: &Bitmap, wanted: Option<Entry>) {
-        let is_good = |entry: &Entry| linked.contains(entry.slot) && entry.level == self.level(entry.slot);
-        let highest =
-            || linked.iter().map(|slot| Entry { slot, level: self.level(slot) }).max_by_key(|entry| entry.level);
-        self.move_entry(|_| wanted.filter(is_good).or_else(highest));
+    /// Returns the entry point that the last of the highest of these slots would be.
+    pub(in crate::index) fn highest(&self, slots: impl Iterator<Item = Slot>) -> Option<Entry> {
+        slots.map(|slot| Entry { slot, level: self.level(slot) }).max_by_key(|entry| entry.level)
     }
 
-    /// Replaces the entry point by what `choose` returns for the current one. One caller at a time.
-    pub(in crate::index) fn move_entry(&self, choose: impl FnOnce(Option<Entry>) -> Option<Entry>) {
-        let _lock = self.entry_lock.lock();
-        let packed = choose(self.entry()).map_or(0, |entry| (entry.level as u64 + 1) << 32 | u64::from(entry.slot.0));
+    /// Only one thread at a time may call this.
+    pub(in crate::index) fn set_entry(&self, entry: Option<Entry>) {
+        let packed = entry.map_or(0, |entry| (entry.level as u64 + 1) << 32 | u64::from(entry.slot.0));
         self.entry.store(packed, Ordering::Release);
     }
 }
@@ -217,7 +224,10 @@ impl Graph {
 pub(in crate::index) struct RowEdit<'a> {
     #[expect(dead_code, reason = "held, not read")]
     lock: MutexGuard<'a, ()>,
+    owner: Slot,
     row: Row<'a>,
+    /// The first cell that is not reserved for the cycle.
+    first: usize,
     /// The cells that may be used.
     len: usize,
     live: &'a LiveBits,
@@ -233,7 +243,7 @@ impl RowEdit<'_> {
         let (mut is_there, mut at, mut first_empty) = (false, 0, self.len);
         self.row.each(|cell| {
             is_there |= cell == target.0 + 1;
-            first_empty = first_empty.min(if cell == 0 { at } else { usize::MAX });
+            first_empty = first_empty.min(if cell == 0 && at >= self.first { at } else { usize::MAX });
             at += 1;
         });
         if is_there || !self.live.contains(target) {
@@ -245,22 +255,39 @@ impl RowEdit<'_> {
         first_empty < self.len
     }
 
-    /// Removes the neighbors for which `is_dropped`.
+    /// Makes `target` the next slot in the cycle, in the place of the previous one. The row must be on level 0.
+    pub(in crate::index) fn set_next(&self, target: Slot) {
+        if self.first > 0 {
+            self.row.set(0, if target == self.owner { 0 } else { target.0 + 1 });
+            self.drop_where(|neighbor| neighbor == target);
+        }
+    }
+
+    /// Removes the neighbors for which `is_dropped`, except for the next slot in the cycle.
     pub(in crate::index) fn drop_where(&self, is_dropped: impl Fn(Slot) -> bool) {
-        for at in 0..self.row.len() {
+        for at in self.first..self.row.len() {
             if self.row.get(at).checked_sub(1).is_some_and(|slot| is_dropped(Slot(slot))) {
                 self.row.set(at, 0);
             }
         }
     }
 
-    /// Replaces the neighbors by `targets`. Retained neighbors stay in their cells; new ones must be live.
+    /// Replaces the link to `old` by one to `new`, if there is such a link besides that of the cycle.
+    pub(in crate::index) fn redirect(&self, old: Slot, new: Slot) {
+        let Some(at) = (self.first..self.len).find(|at| self.row.get(*at) == old.0 + 1) else { return };
+        if self.live.contains(new) && self.neighbors().all(|neighbor| neighbor != new) {
+            self.row.set(at, new.0 + 1);
+        }
+    }
+
+    /// Replaces the neighbors by as many of `targets` as fit beside the next slot in the cycle. Retained neighbors stay in their cells; new
+    /// ones must be live.
     pub(in crate::index) fn replace(&self, targets: &[Slot]) {
         // `Slot(u32::MAX)` in empty cells.
         let mut old = Vec::with_capacity(self.row.len());
         self.row.each(|cell| old.push(Slot(cell.wrapping_sub(1))));
         let mut added = targets.iter().filter(|target| !has(&old, **target) && self.live.contains(**target));
-        for (at, _) in old[..self.len].iter().enumerate().filter(|(_, neighbor)| !has(targets, **neighbor)) {
+        for at in (self.first..self.len).filter(|at| !has(targets, old[*at])) {
             self.row.set(at, added.next().map_or(0, |slot| slot.0 + 1));
         }
     }

@@ -91,6 +91,12 @@ impl<'a> Row<'a> {
         word.store(word.load(Ordering::Relaxed) & !(mask << shift) | u64::from(cell) << shift, Ordering::Release);
     }
 
+    /// Empties all cells, without touching a page that has none. The caller holds the row's lock.
+    pub(super) fn clear(self) {
+        let used = self.words.iter().filter(|word| word.load(Ordering::Relaxed) != 0);
+        used.for_each(|word| word.store(0, Ordering::Release));
+    }
+
     /// Replaces the first cells, and empties the rest of their words. The caller holds the row's lock.
     pub(super) fn fill(self, cells: &[u32]) {
         if self.is_wide { self.fill_words::<2, { u32::BITS }>(cells) } else { self.fill_words::<3, NARROW_BITS>(cells) }
@@ -205,7 +211,7 @@ impl LinkRows {
         self.narrow.segments().has_files() || self.wide.get().is_some_and(|wide| wide.segments().has_files())
     }
 
-    /// Gives back the memory of rows, which are empty.
+    /// Gives back the memory of rows.
     pub(super) fn release(&self, unused: &Unused) {
         self.arena(Slot(0)).0.release(unused);
     }

@@ -338,6 +338,11 @@ impl Pool {
         next.map(|candidate| candidate.slot()).take(count)
     }
 
+    /// Returns the number of eligible candidates, including those that were taken.
+    pub(in crate::index) fn found_count(&self) -> usize {
+        self.eligible + self.taken
+    }
+
     /// The share of eligible candidates, as far as the walk reaches.
     pub(in crate::index) fn eligible_share(&self) -> f64 {
         let mut eligible = 0;

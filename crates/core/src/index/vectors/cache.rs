@@ -10,7 +10,7 @@
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quiver_model::Slot;
@@ -68,7 +68,6 @@ pub(super) struct VectorCache {
     unchecked: LiveBits,
     /// Only the locks of rows are taken under it.
     writing: Mutex<()>,
-    failed_reads: AtomicU64,
 }
 
 impl fmt::Debug for VectorCache {
@@ -92,7 +91,6 @@ impl VectorCache {
             unloaded: LiveBits::new(),
             unchecked: LiveBits::new(),
             writing: Mutex::default(),
-            failed_reads: AtomicU64::new(0),
         };
         if cache.spill().is_some_and(|spill| !spill.allows_caches()) {
             cache.forbid();
@@ -139,14 +137,6 @@ impl VectorCache {
     pub(super) fn stored_bytes(&self) -> u64 {
         let copies = self.copies.as_ref().filter(|_| !self.is_admitted());
         copies.map_or(0, |copies| (copies.vector_bytes * self.end.load(Ordering::Relaxed)) as u64)
-    }
-
-    pub(super) fn failed_reads(&self) -> u64 {
-        self.failed_reads.load(Ordering::SeqCst)
-    }
-
-    pub(super) fn note_failed_read(&self) {
-        self.failed_reads.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Notes that the source has the vectors of `slots`, which is all that a checkpoint says about them.

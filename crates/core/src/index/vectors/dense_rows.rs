@@ -16,7 +16,7 @@ use super::cache::{Copies, VectorCache, VectorSource};
 use super::memory::IndexMemory;
 use super::norms::Norms;
 use super::params::IndexParams;
-use super::rows::{FileKind, QueryBuffer, Rows};
+use super::rows::{FileKind, NotIntact, QueryBuffer, Rows};
 use super::spread::Spread;
 use super::storage::VectorStorage;
 use crate::distance::{Code, CodeBits, Distances, I32_SUM_DIM_MAX};
@@ -29,7 +29,7 @@ pub const UNCODED_DIM_MAX: usize = 16;
 #[derive(Debug)]
 pub struct DenseRows {
     pub(super) dim: usize,
-    pub(super) kernel: Distances,
+    pub(in crate::index) kernel: Distances,
     vectors: Vectors,
     codes: Option<Codes>,
     /// Checksums, in memory, of vectors that may be in files or in the storage. 0 stands for an unknown one.
@@ -189,6 +189,23 @@ impl DenseRows {
         self.codes().is_none_or(|codes| !codes.kernel().is_split() || (!self.is_evicted() && self.waiting_len() == 0))
     }
 
+    /// Like [`Rows::encode`], but fails if the vector cannot be read.
+    pub(in crate::index) fn write_code(
+        &self,
+        pin: &Pin<'_>,
+        slot: Slot,
+        sample: impl FnOnce() -> Vec<Slot>,
+        buffer: &mut CodeBuffer,
+    ) -> Result<(), NotIntact> {
+        let Some(codes) = self.codes() else { return Ok(()) };
+        let vector = self.read(pin, slot)?;
+        codes.center_on(|| sample().into_iter().filter_map(|slot| self.read(pin, slot).ok()));
+        if !self.encode_if_evicted(slot, &vector, buffer) {
+            codes.write(slot, &vector, buffer);
+        }
+        Ok(())
+    }
+
     /// Encodes a vector that gets no copy, which spares reading it again. Returns whether it has.
     pub(in crate::index) fn encode_if_evicted(&self, slot: Slot, vector: &[f32], buffer: &mut CodeBuffer) -> bool {
         let codes = self.codes().filter(|codes| codes.has_center() && self.is_evicted());
@@ -208,7 +225,7 @@ impl DenseRows {
         if let Some(verified) = self.is_evicted().then(|| self.recent_vector(slot)).flatten() {
             return Some(Cow::Owned(verified.to_vec()));
         }
-        let vector = self.vector(pin, slot);
+        let vector = self.read(pin, slot).ok()?;
         let is_from_memory = self.cache.is_none() || matches!(vector, Cow::Borrowed(_));
         let is_safe = is_from_memory && !self.vector_segments().has_files();
         (is_safe || checksum(&vector) == self.checksum(slot)).then_some(vector)
@@ -427,25 +444,26 @@ impl Rows for DenseRows {
     }
 
     fn write_placeholder(&self, pin: &Pin<'_>, slot: Slot, neighbor: Option<Slot>) {
-        match neighbor {
-            Some(neighbor) => self.write(slot, &self.vector(pin, neighbor)),
-            None => self.write(slot, &vec![0.0; self.dim]),
-        }
+        let vector = neighbor.and_then(|neighbor| self.read(pin, neighbor).ok());
+        self.write(slot, &vector.unwrap_or_else(|| vec![0.0; self.dim].into()));
+    }
+
+    fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, [f32]> {
+        self.read(pin, slot).expect("rows without a source have their vectors")
     }
 
     #[inline]
-    fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, [f32]> {
+    fn read<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Result<Cow<'a, [f32]>, NotIntact> {
         self.load(&[slot]);
         if !self.has_copies(&[slot]) {
-            let stored = self.stored_vector(slot);
-            return Cow::Owned(stored.map_or_else(|| vec![0.0; self.dim], |vector| vector.to_vec()));
+            return self.stored_vector(slot).map(|vector| Cow::Owned(vector.to_vec())).ok_or(NotIntact);
         }
         if let Vectors::Numbers(vectors) = &self.vectors {
-            return Cow::Borrowed(&Self::row(vectors, pin, slot)[..self.dim]);
+            return Ok(Cow::Borrowed(&Self::row(vectors, pin, slot)[..self.dim]));
         }
         let mut vector = vec![0.0; self.dim];
         self.decode(pin, slot, 0, &mut vector);
-        Cow::Owned(vector)
+        Ok(Cow::Owned(vector))
     }
 
     fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {
@@ -468,12 +486,7 @@ impl Rows for DenseRows {
     }
 
     fn encode(&self, pin: &Pin<'_>, slot: Slot, sample: impl FnOnce() -> Vec<Slot>, buffer: &mut CodeBuffer) {
-        let Some(codes) = self.codes() else { return };
-        codes.center_on(|| sample().into_iter().map(|slot| self.vector(pin, slot)));
-        let vector = self.vector(pin, slot);
-        if !self.encode_if_evicted(slot, &vector, buffer) {
-            codes.write(slot, &vector, buffer);
-        }
+        self.write_code(pin, slot, sample, buffer).expect("rows without a source have their vectors");
     }
 
     fn has_codes(&self) -> bool {
@@ -527,7 +540,7 @@ impl Rows for DenseRows {
         let codes = self.codes.as_ref().filter(|codes| codes.is_coarse() && !codes.is_too_coarse(slot))?;
         Some(DenseQuery::Code(match self.slot_query(pin, slot) {
             DenseQuery::Code(CodeQuery::Row(row)) if row.stands_for.is_none() => codes.row_as_query(row, buffer),
-            _ => codes.code_query(&self.vector(pin, slot), buffer),
+            _ => codes.code_query(&self.read(pin, slot).ok()?, buffer),
         }))
     }
 

@@ -22,7 +22,7 @@ pub use memory::IndexMemory;
 pub use multi_rows::{MultiQuery, MultiRows};
 pub use originals::Originals;
 pub use params::IndexParams;
-pub use rows::{FileKind, QueryBuffer, Rows};
+pub use rows::{FileKind, NotIntact, QueryBuffer, Rows, UNREADABLE};
 pub use storage::VectorStorage;
 
 pub(super) use norms::{Norms, SHORTER_BY};

@@ -18,7 +18,7 @@ use super::cache::VectorSource;
 use super::dense_rows::checksum;
 use super::memory::IndexMemory;
 use super::params::IndexParams;
-use super::rows::{FileKind, QueryBuffer, Rows};
+use super::rows::{FileKind, NotIntact, QueryBuffer, Rows, UNREADABLE};
 use crate::distance::{Distances, MaxSimQuery, max_sim_until};
 use crate::index::quantization::{CodeBuffer, TokenCoder, TokenCodes};
 
@@ -37,7 +37,6 @@ pub struct MultiRows {
     written: [AtomicU64; 2],
     /// The number of rows that have been encoded since [`MultiRows::take_encoded_rows`].
     encoded_rows: AtomicUsize,
-    failed_reads: AtomicU64,
 }
 
 /// What memory holds of one multivector.
@@ -72,10 +71,6 @@ impl MultiRows {
 
     pub(in crate::index) fn is_unscaled(&self) -> bool {
         self.is_unscaled
-    }
-
-    pub(in crate::index) fn failed_reads(&self) -> u64 {
-        self.failed_reads.load(Ordering::SeqCst)
     }
 
     pub(in crate::index) fn take_encoded_rows(&self) -> usize {
@@ -140,16 +135,11 @@ impl MultiRows {
                 wanted.push((slot, self.document(pin, slot).checksum));
                 total += len(slot);
             }
-            let mut missing = wanted.len();
             source.read(&wanted, &|nth| len(wanted[nth].0), &mut |nth, values, sum| {
                 if sum == wanted[nth].1 {
-                    missing -= 1;
                     take(first + nth, values);
                 }
             });
-            if missing > 0 {
-                self.failed_reads.fetch_add(missing as u64, Ordering::SeqCst);
-            }
             first += wanted.len();
         }
         stop.poll()
@@ -172,8 +162,7 @@ impl MultiRows {
             && self.intact_vector(pin, slot).is_some_and(|held| are_same(held.values(), vector.values()))
     }
 
-    /// Computes the exact distances of `slots`. A multivector that cannot be read is nearer than all others, so that it becomes a hit and
-    /// the caller learns from the storage why it is missing.
+    /// Computes the exact distances of `slots`. They may be [`UNREADABLE`].
     pub(in crate::index) fn distances(
         &self,
         (pin, stop): (&Pin<'_>, &Stop),
@@ -181,7 +170,7 @@ impl MultiRows {
         slots: &[Slot],
         out: &mut [f32],
     ) -> Result<(), Stopped> {
-        out.fill(f32::NEG_INFINITY);
+        out.fill(UNREADABLE);
         self.read_each((pin, stop), slots, &mut |nth, stored| {
             out[nth] = query.distance(&self.scaled(stored), stop).unwrap_or(f32::INFINITY);
         })
@@ -213,7 +202,6 @@ impl Rows for MultiRows {
             is_unscaled: false,
             written: Default::default(),
             encoded_rows: AtomicUsize::new(0),
-            failed_reads: AtomicU64::new(0),
         }
     }
 
@@ -244,7 +232,11 @@ impl Rows for MultiRows {
     }
 
     fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, MultiVector> {
-        self.intact_vector(pin, slot).unwrap_or_else(|| Cow::Owned(self.zero()))
+        self.read(pin, slot).expect("rows without a source have their vectors")
+    }
+
+    fn read<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Result<Cow<'a, MultiVector>, NotIntact> {
+        self.intact_vector(pin, slot).ok_or(NotIntact)
     }
 
     fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool {

@@ -29,6 +29,14 @@ pub enum FileKind {
     Lengths = 7,
 }
 
+/// A faulty device has changed a vector, or the storage has not returned it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotIntact;
+
+/// The form of [`NotIntact`] among distances. It is nearer than any other, so its slot becomes a hit, and the caller learns from the storage
+/// whether the point has been replaced or is corrupted.
+pub const UNREADABLE: f32 = f32::NEG_INFINITY;
+
 /// Vectors by slot.
 ///
 /// A vector is written once per generation of its slot, before a live bit or a link names the slot. Readers have seen
@@ -74,8 +82,13 @@ pub trait Rows: Debug + Send + Sync + Sized {
     /// `neighbor`, if there is one.
     fn write_placeholder(&self, pin: &Pin<'_>, slot: Slot, neighbor: Option<Slot>);
 
-    /// The vector of a slot.
+    /// The vector of a slot. This is part of the released API, whose rows hold their vectors themselves; indexes use [`Rows::read`].
     fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Cow<'a, Self::Vector>;
+
+    /// Returns the vector of a slot, or an error if it has to come from the storage and that does not return it.
+    fn read<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Result<Cow<'a, Self::Vector>, NotIntact> {
+        Ok(self.vector(pin, slot))
+    }
 
     /// Whether the vector of a slot is what was written. The device may have damaged one in a file.
     fn is_intact(&self, pin: &Pin<'_>, slot: Slot) -> bool;

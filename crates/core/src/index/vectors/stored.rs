@@ -1,8 +1,7 @@
 //! Reads the vectors that have no [copy in memory](super::cache) from the storage of their shard.
 //!
 //! A read *fails* if it does not return the vector that was put into the slot. Usually the point has just been overwritten or deleted, and
-//! otherwise the storage is corrupted. The index goes on with what it has got, and counts the failure. A caller who sees that count change
-//! during a search must check the hits against the storage.
+//! otherwise the storage is corrupted. The result is then an error, or the distance [`UNREADABLE`], and never another vector.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,6 +13,7 @@ use quiver_paging::slots::{Bitmap, Pin};
 
 use super::cache::VectorCache;
 use super::dense_rows::{DenseRows, checksum};
+use super::rows::UNREADABLE;
 use crate::index::quantization::CodeBuffer;
 
 /// Each thread keeps about this many bytes of the vectors that it has read last, within the limits of [`RECENT_COUNT`].
@@ -59,10 +59,6 @@ impl DenseRows {
         }
     }
 
-    pub(in crate::index) fn failed_reads(&self) -> u64 {
-        self.cache.as_ref().map_or(0, |cache| cache.failed_reads())
-    }
-
     /// Leaves the vectors of `slots` to the storage. Their checksums have been set, as far as they are known.
     pub(in crate::index) fn defer(&self, slots: &Bitmap) {
         let (Some(cache), end @ 1..) = (&self.cache, slots.end()) else { return };
@@ -94,7 +90,7 @@ impl DenseRows {
     #[cold]
     fn load_waiting(&self, cache: &VectorCache, slots: &[Slot]) {
         let waiting: Vec<Slot> = slots.iter().copied().filter(|slot| cache.waiting().contains(*slot)).collect();
-        self.read(cache, &waiting, &mut |_, _, _| ());
+        self.fetch(cache, &waiting, &mut |_, _| ());
     }
 
     /// Takes the vector of a slot, if that is waiting for it.
@@ -125,20 +121,18 @@ impl DenseRows {
 
     /// Reads the vectors of slots without keeping them. `take` gets each with its position in `slots`, unless it cannot be read.
     pub(in crate::index) fn read_each(&self, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32])) {
-        self.cache.iter().for_each(|cache| self.read(cache, slots, &mut |nth, vector, _| take(nth, vector)));
+        self.cache.iter().for_each(|cache| self.fetch(cache, slots, take));
     }
 
-    /// Reads the vectors of slots for a caller that keeps them. One that cannot be read, or does not match its checksum, is `None`.
+    /// Reads the vectors of slots for a caller that keeps them. One that cannot be read is `None`.
     pub(in crate::index) fn read_intact(&self, slots: &[Slot]) -> Vec<Option<Vec<f32>>> {
         let mut vectors = vec![None; slots.len()];
-        if let Some(cache) = &self.cache {
-            self.read(cache, slots, &mut |nth, vector, is_right| vectors[nth] = is_right.then(|| vector.to_vec()));
-        }
+        self.read_each(slots, &mut |nth, vector| vectors[nth] = Some(vector.to_vec()));
         vectors
     }
 
-    /// Passes each vector that the source returns to `take`, with its position in `slots` and whether it is the right one.
-    fn read(&self, cache: &VectorCache, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32], bool)) {
+    /// Passes each vector that the source returns and that matches its checksum to `take`, with its position in `slots`.
+    fn fetch(&self, cache: &VectorCache, slots: &[Slot], take: &mut dyn FnMut(usize, &[f32])) {
         if slots.is_empty() {
             return;
         }
@@ -146,24 +140,22 @@ impl DenseRows {
         let (mut has_failed, mut buffer) = (vec![true; slots.len()], CodeBuffer::default());
         cache.source.read(&wanted, &|_| self.dim, &mut |nth, vector, sum| {
             let (slot, known) = wanted[nth];
-            has_failed[nth] = known != 0 && known != sum;
-            self.supply(slot, vector, &mut buffer);
-            take(nth, vector, !has_failed[nth]);
+            if known == 0 || known == sum {
+                has_failed[nth] = false;
+                self.supply(slot, vector, &mut buffer);
+                take(nth, vector);
+            }
         });
-        for (slot, _) in slots.iter().zip(has_failed).filter(|(_, has_failed)| *has_failed) {
-            cache.note_failed_read();
-            cache.give_up(*slot);
-        }
+        slots.iter().zip(has_failed).filter(|(_, has_failed)| *has_failed).for_each(|(slot, _)| cache.give_up(*slot));
     }
 
-    /// Compares a query with vectors of which some have no copies. A missing vector is nearer than all others, so that it becomes a hit
-    /// and the caller learns from the storage why it is missing.
+    /// Compares a query with vectors of which some have no copies.
     #[inline(never)]
     pub(super) fn score_stored(&self, pin: &Pin<'_>, query: &[f32], slots: &[Slot], out: &mut [f32]) {
         let Some(cache) = self.cache.as_deref() else { return };
         let distance = |vector: &[f32]| self.kernel.distance(&query[..self.dim], vector);
         if !cache.is_admitted() {
-            out.fill(f32::NEG_INFINITY);
+            out.fill(UNREADABLE);
             return self.read_each(slots, &mut |nth, vector| out[nth] = distance(vector));
         }
         let (mut positions, mut stored) = (Vec::new(), Vec::new());
@@ -171,7 +163,7 @@ impl DenseRows {
             if cache.has(&[*slot]) {
                 self.score_copies(pin, super::DenseQuery::Numbers(query), &[*slot], &mut out[nth..=nth]);
             } else {
-                out[nth] = f32::NEG_INFINITY;
+                out[nth] = UNREADABLE;
                 positions.push(nth);
                 stored.push(*slot);
             }
@@ -223,10 +215,9 @@ impl DenseRows {
             let mut vectors: Vec<_> = slots.iter().map(|slot| self.find_recent(recent, *slot)).collect();
             let (positions, unknown): (Vec<usize>, Vec<Slot>) =
                 slots.iter().enumerate().filter(|(nth, _)| vectors[*nth].is_none()).unzip();
-            self.read(cache, &unknown, &mut |nth, vector, is_right| {
+            self.fetch(cache, &unknown, &mut |nth, vector| {
                 let (slot, vector) = (unknown[nth], Rc::<[f32]>::from(vector));
-                recent[slot.index() % self.recent_count()] =
-                    is_right.then(|| (self.recent_key(slot), Rc::clone(&vector)));
+                recent[slot.index() % self.recent_count()] = Some((self.recent_key(slot), Rc::clone(&vector)));
                 vectors[positions[nth]] = Some(vector);
             });
             vectors

@@ -1,7 +1,8 @@
 //! Takes over the links of another graph of the same vectors, which costs a small fraction of building one.
 //!
 //! Only level 0 can be taken over. The level of a vector depends on its slot, which differs between the graphs, so the few vectors on
-//! upper levels are linked there as usual. The links may come from anyone: wrong ones lower the recall, but break no invariant.
+//! upper levels are linked there as usual. The links may come from anyone: wrong ones lower the recall, but break no invariant, because the
+//! graph gets its own [cycle](super::cycle).
 
 use quiver_model::Slot;
 use quiver_paging::slots::Bitmap;
@@ -9,6 +10,7 @@ use quiver_paging::slots::Bitmap;
 use crate::index::dense::vector_index::DenseIndex;
 use crate::index::dense::work::Stage;
 use crate::index::search::Scratch;
+use crate::index::vectors::IndexParams;
 
 /// If more than one vector in this many is removed and not repaired yet, too many paths lead through such vectors.
 const REMOVED_ONE_IN: usize = 32;
@@ -16,8 +18,7 @@ const REMOVED_ONE_IN: usize = 32;
 impl DenseIndex {
     /// Returns the most neighbors that a vector has on level 0, if there is a graph that another index could take over.
     pub fn adoptable_degree(&self) -> Option<usize> {
-        let is_sound =
-            self.repair_len() * REMOVED_ONE_IN <= self.indexed_len() && self.work.lock().to_relink.is_empty();
+        let is_sound = self.repair_len() * REMOVED_ONE_IN <= self.indexed_len();
         Some(self.graph().filter(|_| is_sound)?.degree_max(0))
     }
 
@@ -39,20 +40,71 @@ impl DenseIndex {
         });
         rows.iter().for_each(|(slot, _)| work.state(*slot).stage = Stage::Linking);
         drop(work);
-        let neighbors = |own: Slot, row: &[u32]| {
+        rows.retain(|(slot, _)| {
+            let is_encoded = self.encode(&pin, *slot, &mut scratch.code).is_ok();
+            if !is_encoded {
+                taken.clear(*slot);
+                self.abandon_link(*slot);
+            }
+            is_encoded
+        });
+        for (own, row) in &rows {
             let named = row.iter().filter_map(|cell| slots.get(cell.checked_sub(1)? as usize).copied());
-            let mut neighbors: Vec<Slot> = named.filter(|slot| *slot != own && taken.contains(*slot)).collect();
-            neighbors.sort_unstable();
-            neighbors.dedup();
-            neighbors
-        };
-        rows.iter().for_each(|(slot, _)| self.encode(&pin, *slot, &mut scratch.code));
-        // The upper levels come first, because linking a vector there also changes rows on level 0.
-        for (slot, row) in rows.iter().filter(|(slot, _)| graph.level(*slot) > 0 || graph.entry().is_none()) {
-            self.link_among(graph, &pin, scratch, *slot, Some(&neighbors(*slot, row)));
+            let mut cells = Vec::with_capacity(row.len());
+            for cell in named.filter(|slot| slot != own && taken.contains(*slot)).map(|slot| slot.0 + 1) {
+                if !cells.contains(&cell) {
+                    cells.push(cell);
+                }
+            }
+            graph.restore(*own, 0, &cells);
         }
-        rows.iter().for_each(|(slot, row)| graph.edit(*slot, 0, &self.live).replace(&neighbors(*slot, row)));
-        rows.iter().for_each(|(slot, _)| self.finish_link(*slot));
+        let mut work = self.work.lock();
+        for slot in taken.iter() {
+            work.state(slot).stage = Stage::Linked;
+            work.to_repair.extend((!self.live.contains(slot)).then_some(slot));
+            self.tail.clear(slot);
+        }
+        self.close_cycle(graph, &mut work);
+        drop(work);
+        for slot in taken.iter().filter(|slot| graph.level(*slot) > 0 && self.live.contains(*slot)) {
+            self.write_links(graph, &pin, scratch, (slot, 1), Some(&[]));
+        }
         rows.len()
+    }
+
+    /// Returns whether this index has links that one with these parameters would choose too.
+    pub fn has_graph_for(&self, params: &IndexParams) -> bool {
+        let is_alike = (self.params.m, self.params.ef_construction) == (params.m, params.ef_construction);
+        self.has_graph() && is_alike && !params.storage.is_inverted && self.indexed_len() > 0
+    }
+
+    /// Copies the graph of another index with the same slots and vectors, as a checkpoint would. No vector here may be linked, and no other
+    /// thread may use this index yet. Those that the other index has not linked stay unindexed.
+    pub(in crate::index) fn copy_graph(&self, other: &DenseIndex) {
+        let (Some(graph), Some(source), pin) = (self.graph(), other.graph(), self.slots.pin()) else { return };
+        let mut trace = other.trace_cycle(source, &pin);
+        // The other index holds its removed slots only until a sweep ends, and no links to them are left then.
+        let work = other.work.lock();
+        trace
+            .linked
+            .clone()
+            .iter()
+            .filter(|slot| work.stage(*slot) != Stage::Linked)
+            .for_each(|slot| trace.linked.clear(slot));
+        self.claim_linked(&trace.linked);
+        self.work.lock().to_relink.clone_from(&work.to_relink);
+        drop(work);
+        let mut cells = Vec::new();
+        for slot in trace.linked.iter() {
+            graph.grow_to(slot);
+            for level in 0..=graph.level(slot) {
+                other.traced_row(source, &trace, (slot, level), &mut cells);
+                graph.restore(slot, level, &cells);
+            }
+        }
+        graph.set_entry(trace.entry.filter(|entry| trace.linked.contains(entry.slot)));
+        self.mark_lost_dead();
+        self.encode_linked();
+        self.mend_cycle(graph);
     }
 }

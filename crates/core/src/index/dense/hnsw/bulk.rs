@@ -111,7 +111,7 @@ impl<R: Rows> VectorIndex<R> {
         }
         let count = self.tail_len().min(self.indexed_len() * NEW_PER_LINKED_MAX).min(BATCH_MAX);
         if count >= BATCH_MIN {
-            let slots = std::iter::from_fn(|| work.next_link()).take(count).map(|(slot, _)| slot).collect();
+            let slots = std::iter::from_fn(|| work.next_link()).take(count).collect();
             work.batch = Some(Batch::new(slots, self.params.ef_construction).into());
         }
     }
@@ -162,14 +162,15 @@ impl<R: Rows> VectorIndex<R> {
         let mut candidates =
             scanned.map(|lists| std::mem::take(&mut *lists[at % batch.scan_len].lock())).unwrap_or_default();
         let slot = plan.order[layout.first_new + at];
-        if self.live.contains(slot) {
+        if self.live.contains(slot) && self.encoded.contains(slot) {
             graph.outposts.offer(self, pin, slot);
             candidates.retain(|candidate| self.has_links(graph, candidate.slot()));
             let is_usable = candidates.len() > self.params.ef_construction / 2 && step.are_accurate(slot, &candidates);
             let candidates: Vec<Slot> = candidates.iter().map(|candidate| candidate.slot()).collect();
             self.link_among(graph, pin, scratch, slot, is_usable.then_some(&candidates));
+        } else {
+            self.abandon_link(slot);
         }
-        self.finish_link(slot);
         Progress::Linked
     }
 
@@ -185,7 +186,8 @@ impl<R: Rows> VectorIndex<R> {
         let (codes, first_new) = (self.ordered_codes(pin, &order), order.len() - new.len());
         let (count, mut buffer) = (2 * new.len().isqrt(), CodeBuffer::default());
         let sample = sample(0..order.len(), (count * SAMPLED_PER_CENTROID).min(SAMPLE_BYTES_MAX / self.params.dim));
-        sample.iter().filter(|at| **at >= first_new).for_each(|at| self.write_code(pin, order[*at], &mut buffer));
+        // Vectors that cannot be read get no codes, and are left out like removed ones.
+        sample.iter().filter(|at| **at >= first_new).for_each(|at| _ = self.write_code(pin, order[*at], &mut buffer));
         let centroids = k_means(codes.codes, &codes.queries(sample.into_iter()), count);
         let assignments = vec![OnceLock::new(); order.len().div_ceil(ASSIGNED_AT_ONCE)];
         Layout { order, first_new, centroids, assignments }
@@ -232,7 +234,7 @@ impl<'a, R: Rows> Step<'a, R> {
             let positions = (number * ASSIGNED_AT_ONCE..order.len()).take(ASSIGNED_AT_ONCE);
             let mut buffer = CodeBuffer::default();
             for position in positions.clone().filter(|position| position >= first_new) {
-                self.index.write_code(self.codes.pin, order[position], &mut buffer);
+                _ = self.index.write_code(self.codes.pin, order[position], &mut buffer);
             }
             let queries = self.codes.queries(positions);
             let assigned = queries.iter().zip(nearest_centroids(centroids, &queries));

@@ -8,7 +8,8 @@ use quiver_paging::slots::{Pin, slots_of_word};
 
 use super::walk::Walk;
 use crate::index::dense::vector_index::VectorIndex;
-use crate::index::graph::{Entry, Graph};
+use crate::index::dense::work::let_others_act;
+use crate::index::graph::Graph;
 use crate::index::quantization::{CodesMislead, Errors};
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
 use crate::index::vectors::Rows;
@@ -21,8 +22,10 @@ const UNCHECKED_DISTANCES_MAX: usize = 8_192;
 impl<R: Rows> VectorIndex<R> {
     /// Encodes and links `slot`, which was never linked in this generation.
     pub(in crate::index::dense) fn link_first(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
-        self.encode(pin, slot, &mut scratch.code);
-        self.link(graph, pin, scratch, slot);
+        match self.encode(pin, slot, &mut scratch.code) {
+            Ok(()) => self.link_among(graph, pin, scratch, slot, None),
+            Err(_) => self.abandon_link(slot),
+        }
     }
 
     /// Up to 1,024 live slots, evenly spread.
@@ -32,11 +35,6 @@ impl<R: Rows> VectorIndex<R> {
         live.step_by(self.live.count().div_ceil(SAMPLE_MAX).max(1)).collect()
     }
 
-    /// Links `slot`, which is encoded. Rows that it has already are replaced.
-    pub(in crate::index::dense) fn link(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
-        self.link_among(graph, pin, scratch, slot, None);
-    }
-
     /// Whether a slot that was not found through a link may become a neighbor.
     pub(in crate::index::dense) fn has_links(&self, graph: &Graph, slot: Slot) -> bool {
         self.live.contains(slot)
@@ -44,7 +42,7 @@ impl<R: Rows> VectorIndex<R> {
             && (!self.tail.contains(slot) || graph.neighbors(slot, 0).next().is_some())
     }
 
-    /// As [`VectorIndex::link`]. If there are `candidates`, neighbors on level 0 are chosen among them, without a walk.
+    /// Links `slot`, which is encoded. If there are `candidates`, neighbors on level 0 are chosen among them, without a walk.
     /// They are encoded, and linked or being linked.
     pub(in crate::index::dense) fn link_among(
         &self,
@@ -54,41 +52,49 @@ impl<R: Rows> VectorIndex<R> {
         slot: Slot,
         candidates: Option<&[Slot]>,
     ) {
-        let (level, entry) = (graph.level(slot), graph.entry());
+        self.write_links(graph, pin, scratch, (slot, 0), candidates);
+        let places = self.places_in_cycle(graph, pin, scratch, slot);
+        let_others_act();
+        self.finish_link_after(slot, &places);
+        // Its neighbors were removed meanwhile, or the first slots of a graph were linked at the same time.
+        if places.is_empty() && graph.next(slot) != slot {
+            self.work.lock().to_relink.push_back(slot);
+        }
+    }
+
+    /// Chooses and writes the rows of a slot that has none, from the level `lowest` upwards, and the links back to it.
+    pub(super) fn write_links(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        (slot, lowest): (Slot, usize),
+        candidates: Option<&[Slot]>,
+    ) {
         let level_count = self.choose_neighbors(graph, pin, scratch, slot, candidates);
         if Stop::of_thread().is_raised() {
             return;
         }
+        let_others_act();
         let chosen = std::mem::take(&mut scratch.chosen);
-        for (level, neighbors) in chosen.iter().enumerate().take(level_count) {
+        for (level, neighbors) in chosen.iter().enumerate().take(level_count).skip(lowest) {
             neighbors.iter().for_each(|neighbor| graph.prefetch(*neighbor));
             graph.edit(slot, level, &self.live).replace(neighbors);
             for neighbor in neighbors {
                 self.link_back(graph, pin, scratch, (*neighbor, level), slot);
             }
         }
-        let is_alone = level_count == 0 || chosen[0].is_empty();
         scratch.chosen = chosen;
-        let mut is_outdated = false;
-        graph.move_entry(|now| match now {
-            Some(now) if !is_alone && now.level >= level => Some(now),
-            // Others were linked meanwhile, or all candidates removed: the graph is not to be replaced.
-            Some(_) if is_alone && (now != entry || candidates.is_some()) => {
-                is_outdated = true;
-                now
-            }
-            // No live slot can be reached from the entry point, so it is replaced.
-            _ => Some(Entry { slot, level }),
-        });
-        if is_outdated {
-            self.link(graph, pin, scratch, slot);
-        }
     }
 
-    /// Links a slot of a graph whose links were chosen badly once more: adds those that are chosen now, in both directions. After
-    /// that was done with all slots, the graph is about as good as a new one. Meanwhile it can be searched as before.
+    /// Links a slot that has too few good links once more: adds those that are chosen now, in both directions. After that was done with
+    /// all slots, the graph is about as good as a new one. Meanwhile it can be searched as before.
     pub(in crate::index::dense) fn relink(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
+        if !self.encoded.contains(slot) {
+            return;
+        }
         let level_count = self.choose_neighbors(graph, pin, scratch, slot, None);
+        let_others_act();
         let chosen = std::mem::take(&mut scratch.chosen);
         for (level, neighbors) in chosen.iter().enumerate().take(level_count) {
             for neighbor in neighbors {
@@ -97,6 +103,9 @@ impl<R: Rows> VectorIndex<R> {
             }
         }
         scratch.chosen = chosen;
+        if !Stop::of_thread().is_raised() {
+            self.tail.clear(slot);
+        }
     }
 
     /// Chooses the neighbors of `slot` on its levels, into `scratch.chosen`, and returns the number of levels. Candidates

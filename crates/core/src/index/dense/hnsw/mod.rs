@@ -1,12 +1,14 @@
 //! Searches and builds the HNSW [graph](crate::index::graph) of an index.
 //!
-//! `walk` is the beam search, `filtered_walk` restricts it to a filter, and `insert` links new vectors. `bulk` and `partitions` find
-//! the candidates for many insertions at once, and `adopt` takes the links of another graph. The other modules preserve recall on hard
-//! data: `relative` handles widely differing lengths, and `crowds` and `outposts` handle near-duplicates.
+//! `walk` is the beam search, `filtered_walk` restricts it to a filter, and `insert` links new vectors. `cycle` keeps all of them reachable.
+//! `bulk` and `partitions` find the candidates for many insertions at once. `moves` gives a vector another slot, and `adopt` takes the links
+//! of another graph. The other modules preserve recall on hard data: `relative` handles widely differing lengths, and `crowds` and `outposts`
+//! handle near-duplicates.
 
 mod adopt;
 mod bulk;
 mod crowds;
+mod cycle;
 mod filtered_walk;
 mod insert;
 mod moves;
@@ -16,6 +18,7 @@ mod relative;
 mod walk;
 
 pub(super) use bulk::{Batch, Progress};
+pub(super) use cycle::Trace;
 pub(super) use filtered_walk::{Ended, Members, RARE};
 pub(super) use walk::Walk;
 

@@ -1,12 +1,14 @@
-//! Keeps a vector indexed when its point gets another slot, as it does whenever any of its other vectors changes.
+//! Keeps a vector in the graph when its point gets another slot, as it does whenever any of its other vectors changes.
 //!
-//! The new slot gets the neighbors of the old one, and the old one keeps a single link, to the new one. Searches follow that detour
-//! until a [repair](crate::index::dense::repair) replaces the links to the old slot, for which it computes no distances.
+//! The new slot gets the neighbors of the old one, those link to it instead, and it follows the old one in the [cycle](super::cycle). The old
+//! slot is then removed like any other, so nothing else has to know that the vector has moved.
 
 use quiver_model::Slot;
+use quiver_paging::slots::Pin;
 
 use crate::index::dense::vector_index::VectorIndex;
-use crate::index::dense::work::Stage;
+use crate::index::dense::work::let_others_act;
+use crate::index::graph::Graph;
 use crate::index::search::Scratch;
 use crate::index::vectors::Rows;
 
@@ -14,33 +16,48 @@ use crate::index::vectors::Rows;
 const LINK_COST_MAX: usize = 64 * 512;
 
 impl<R: Rows> VectorIndex<R> {
-    /// Links `to`, which has just been given the same vector as `from`, in the place of that. The writer removes `from` next.
-    pub(in crate::index) fn take_over_links(&self, scratch: &mut Scratch, from: Slot, to: Slot) {
-        let Some(graph) = self.graph() else { return };
-        // The level of a vector depends on its slot, so only level 0 can be taken over.
-        let has_upper_levels = graph.level(to) > 0;
-        if has_upper_levels && self.params.m * self.params.ef_construction > LINK_COST_MAX {
-            return;
+    /// Returns whether the writer has time for [`VectorIndex::take_over_links`]. The level of a vector depends on its slot, so only level 0
+    /// can be taken over.
+    pub(in crate::index::dense) fn can_take_over_links(&self, graph: &Graph, to: Slot) -> bool {
+        graph.level(to) == 0 || self.params.m * self.params.ef_construction <= LINK_COST_MAX
+    }
+
+    /// Links `to`, which has the same vector as `from`, in the place of that. The writer removes `from` next.
+    pub(in crate::index::dense) fn take_over_links(
+        &self,
+        graph: &Graph,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        (from, to): (Slot, Slot),
+    ) {
+        if self.encode(pin, to, &mut scratch.code).is_err() {
+            return self.abandon_link(to);
         }
-        let (pin, mut work) = (self.slots.pin(), self.work.lock());
-        let mut neighbors = Vec::from_iter(graph.neighbors(from, 0).map(|slot| work.latest_slot(slot)));
-        neighbors.sort_unstable();
-        neighbors.dedup();
-        neighbors.retain(|neighbor| *neighbor != from && self.has_links(graph, *neighbor));
-        let stages = (work.state(from).stage, work.state(to).stage);
-        if stages != (Stage::Linked, Stage::Tail) || !self.live.contains(from) || neighbors.is_empty() {
-            return;
+        let next = graph.next(from);
+        let (mut neighbors, dead): (Vec<Slot>, Vec<Slot>) =
+            graph.neighbors(from, 0).filter(|slot| *slot != next).partition(|slot| self.live.contains(*slot));
+        neighbors.extend(self.substitutes(graph, pin, scratch, (from, 0), &dead).all());
+        let_others_act();
+        let row = graph.edit(to, 0, &self.live);
+        neighbors.iter().filter(|slot| ![from, to].contains(slot)).for_each(|slot| _ = row.push(*slot));
+        drop(row);
+        for neighbor in neighbors.iter().chain([&next]).filter(|slot| **slot != to) {
+            graph.edit(*neighbor, 0, &self.live).redirect(from, to);
         }
-        work.state(to).stage = Stage::Linking;
-        work.moves.insert(from, to);
-        work.to_link.pop_back_if(|queued| *queued == to);
-        drop(work);
-        self.encode(&pin, to, &mut scratch.code);
-        if has_upper_levels {
-            self.link_among(graph, &pin, scratch, to, Some(&neighbors));
+        if graph.level(to) > 0 {
+            self.write_links(graph, pin, scratch, (to, 1), Some(&[]));
         }
-        graph.edit(to, 0, &self.live).replace(&neighbors);
-        graph.edit(from, 0, &self.live).replace(&[to]);
-        self.finish_link(to);
+        let_others_act();
+        self.finish_link_after(to, &[from]);
+    }
+
+    /// Returns the live slot to which the vector of a removed one has moved, or another one with the same vector. It is merely a good
+    /// substitute that can be found without computing distances.
+    pub(in crate::index::dense) fn heir(&self, graph: &Graph, slot: Slot) -> Option<Slot> {
+        const MOVES_MAX: usize = 64;
+        let rows = self.rows.dense()?;
+        let checksum = Some(rows.checksum(slot)).filter(|checksum| *checksum != 0)?;
+        let successors = std::iter::successors(Some(slot), |slot| Some(graph.next(*slot))).take(MOVES_MAX);
+        successors.take_while(|slot| rows.checksum(*slot) == checksum).find(|slot| self.has_links(graph, *slot))
     }
 }

@@ -81,7 +81,7 @@ impl DenseIndex {
         Ok(bytes)
     }
 
-    /// Fills an empty inverted file. It stays one also if the settings do not ask for one, unless they did when it was saved.
+    /// Fills an empty inverted file. It stays one also if the settings do not ask for one.
     pub(in crate::index::dense) fn read_inverted(
         self,
         path: &Path,
@@ -90,7 +90,7 @@ impl DenseIndex {
         let (params, mut index) = (self.current_params(), self);
         let mut input = Input::open(path)?;
         let header = input.header(FileTag::INVERTED_FILE, index.identity(), stamp)?;
-        if params.m == 0 || header.more > u64::from(params.storage.is_inverted) {
+        if params.m == 0 {
             return Err(input.foreign("index"));
         }
         let written = input.bitmap(header.bound, "linked")?;
@@ -116,7 +116,7 @@ impl DenseIndex {
         index.structure =
             Structure::Inverted(Box::new(InvertedFile::read(&mut input, &params, &linked, (path, stamp))?));
         input.check_end()?;
-        index.claim_linked(&linked, None);
+        index.claim_linked(&linked);
         index.encoded.add_all(&linked);
         let linked = if index.rows.can_be_evicted() { linked } else { Bitmap::default() };
         index.rows.defer(&linked);
@@ -138,7 +138,8 @@ impl DenseIndex {
         let pin = self.slots.pin();
         for slots in stored.iter().collect::<Vec<Slot>>().chunks(READ_AHEAD) {
             self.rows.read_ahead(slots);
-            slots.iter().for_each(|slot| norms.set(*slot, length(&self.rows.vector(&pin, *slot))));
+            let vectors = slots.iter().filter_map(|slot| Some((*slot, self.rows.read(&pin, *slot).ok()?)));
+            vectors.for_each(|(slot, vector)| norms.set(slot, length(&vector)));
         }
     }
 

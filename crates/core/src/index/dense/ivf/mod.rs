@@ -6,8 +6,7 @@
 //! The centroids have a graph, as in SPANN (arXiv 2111.08566). Nothing is trained in advance: lists are split and merged as vectors come
 //! and go, as in SPFresh (arXiv 2410.14452). A vector's second list is chosen as in SOAR (arXiv 2404.00774).
 //!
-//! Invariants:
-//! - Every linked slot that is live is in at least one list, and in none twice.
+//! These rules keep the [invariants](super::invariants) while lists change:
 //! - A list is numbered by the slot of its centroid. One that is replaced is *closed*: it takes no more entries, and keeps those that it
 //!   has for the searches that have chosen it.
 //! - Entries move only under `changing`, and only if their slots were seen live under it. So a sweep, which holds that lock, leaves no
@@ -52,7 +51,7 @@ const GROWTH: usize = 16;
 pub(super) struct InvertedFile {
     metric: Metric,
     /// Always compared by Euclid, as means are.
-    centroids: DenseIndex,
+    pub(super) centroids: DenseIndex,
     lists: SlotValues<Mutex<List>>,
     /// Only under Dot.
     lengths: Option<Lengths>,
@@ -133,12 +132,11 @@ impl InvertedFile {
     }
 
     /// Adds an encoded slot to its lists, and splits these if they have become too long.
-    pub(super) fn insert(&self, indexed: Indexed<'_>, scratch: &mut Scratch, slot: Slot) {
-        let vector = indexed.rows.vector(indexed.pin, slot);
+    pub(super) fn insert(&self, indexed: Indexed<'_>, scratch: &mut Scratch, (slot, vector): (Slot, &[f32])) {
         let pin = self.centroids.slots.pin();
         let mut added: Vec<Slot> = Vec::with_capacity(2);
         loop {
-            let chosen = self.choose_lists(&pin, scratch, &vector);
+            let chosen = self.choose_lists(&pin, scratch, vector);
             for list in chosen.iter().skip(added.len()) {
                 let mut entries = self.list(&pin, *list).lock();
                 if entries.is_closed {
@@ -153,7 +151,7 @@ impl InvertedFile {
             // Waits for the lists that replace the closed one.
             let _changing = self.changing.lock();
             if self.centroids.live_len() == 0 {
-                self.add_list(indexed.rows, &vector, Vec::new());
+                self.add_list(indexed.rows, vector, Vec::new());
             }
         }
         added.into_iter().for_each(|list| self.split_if_long(indexed, (&pin, scratch), list));
@@ -274,6 +272,19 @@ impl InvertedFile {
         let of_centroids =
             vectors + codes + links + slots + self.centroids.slots.usage() + self.centroids.slots.id_usage();
         of_centroids + lists + self.lengths.as_ref().map(Lengths::usage).unwrap_or_default()
+    }
+
+    /// Returns the slots that are in any list.
+    pub(super) fn listed(&self, bound: usize) -> Bitmap {
+        let (_changing, pin, mut listed) = (self.changing.lock(), self.centroids.slots.pin(), Bitmap::new(bound));
+        for list in self.all_lists() {
+            let list = self.list(&pin, list).lock();
+            list.entries
+                .iter()
+                .filter(|entry| entry.slot().index() < bound)
+                .for_each(|entry| _ = listed.set(entry.slot()));
+        }
+        listed
     }
 
     /// The slots in each list. For tests, while no other thread works on the index.

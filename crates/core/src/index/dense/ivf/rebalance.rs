@@ -98,7 +98,7 @@ impl InvertedFile {
         true
     }
 
-    fn link_centroids(&self, scratch: &mut Scratch) {
+    pub(in crate::index::dense) fn link_centroids(&self, scratch: &mut Scratch) {
         self.centroids.work(scratch.nested(), usize::MAX);
     }
 
@@ -122,7 +122,7 @@ impl InvertedFile {
         const ERROR_SHARE_MAX: f32 = 0.25;
         // The last one was written last, and is the likeliest to be cached.
         let by_codes = entries.last().is_some_and(|entry| {
-            let vector = rows.vector(pin, entry.slot());
+            let Ok(vector) = rows.read(pin, entry.slot()) else { return false };
             let error = rows.decoded(pin, entry.slot()).map(|decoded| self.distance(&decoded, &vector));
             error.is_some_and(|error| error <= ERROR_SHARE_MAX * self.distance(&vector, centroid))
         });
@@ -130,8 +130,11 @@ impl InvertedFile {
             rows.read_ahead(&entries.iter().map(|entry| entry.slot()).collect::<Vec<_>>());
         }
         let with_vector = |entry: &Entry| {
-            let decoded = by_codes.then(|| rows.decoded(pin, entry.slot())).flatten();
-            (*entry, decoded.unwrap_or_else(|| rows.vector(pin, entry.slot()).into_owned()))
+            let decoded = || rows.decoded(pin, entry.slot());
+            let read = || Some(rows.read(pin, entry.slot()).ok()?.into_owned());
+            let vector = if by_codes { decoded().or_else(read) } else { read().or_else(decoded) };
+            // An entry about which nothing is known stays near the place where searches find it now.
+            (*entry, vector.unwrap_or_else(|| centroid.to_vec()))
         };
         entries.iter().map(with_vector).collect()
     }

@@ -17,7 +17,7 @@ use crate::index::dense::vector_index::DenseIndex;
 use crate::index::dense::work::Stage;
 use crate::index::gpu::{Attached, EncoderBuffer, GpuError, LENGTH_MAX, NONE, QUERIES_MAX, Resident};
 use crate::index::search::{Candidate, Scratch, Stop};
-use crate::index::vectors::Rows;
+use crate::index::vectors::{NotIntact, Rows};
 
 /// Vectors of the largest index that is built by scans.
 const BUILD_MAX: usize = 4 << 20;
@@ -41,25 +41,24 @@ impl DenseIndex {
     ) -> usize {
         let Some(graph) = self.graph() else { return 0 };
         // Most neighbors of a piece have to be linked before.
-        let taken = self.take_links(QUERIES_MAX.min(self.indexed_len() / 4));
+        let mut taken = self.take_links(QUERIES_MAX.min(self.indexed_len() / 4));
+        taken.retain(|slot| {
+            self.encode(pin, *slot, &mut scratch.code).inspect_err(|_| self.abandon_link(*slot)).is_ok()
+        });
         if taken.is_empty() {
             return 0;
-        }
-        for (slot, _) in taken.iter().filter(|(_, stage)| *stage == Stage::Tail) {
-            self.encode(pin, *slot, &mut scratch.code);
         }
         let found = self.candidates(resident, pin, &taken, stop);
         if found.is_ok() {
             attached.gpu.counts.linked.fetch_add(taken.len() as u64, Ordering::Relaxed);
         }
         let mut found = found.unwrap_or_default().into_iter();
-        for (slot, _) in &taken {
+        for slot in &taken {
             let mut candidates = found.next().unwrap_or_default();
             candidates.retain(|other| self.has_links(graph, *other));
             let candidates = Some(candidates.as_slice()).filter(|candidates| !candidates.is_empty());
             self.link_among(graph, pin, scratch, *slot, candidates);
         }
-        taken.iter().for_each(|(slot, _)| self.finish_link(*slot));
         taken.len()
     }
 
@@ -68,14 +67,15 @@ impl DenseIndex {
         &self,
         resident: &Resident,
         pin: &Pin<'_>,
-        taken: &[(Slot, Stage)],
+        taken: &[Slot],
         stop: &Stop,
     ) -> Result<Vec<Vec<Slot>>, GpuError> {
         let length = self.params.ef_construction.clamp(32, LENGTH_MAX);
         let (mut buffer, mut codes, mut found) = (EncoderBuffer::default(), Vec::new(), vec![Vec::new(); taken.len()]);
-        let vectors = taken.iter().map(|(slot, _)| self.rows.vector(pin, *slot));
-        let is_bounded: Vec<bool> =
-            vectors.map(|vector| resident.encoder.encode_query(&vector, &mut buffer, &mut codes)).collect();
+        let vectors = taken.iter().map(|slot| self.rows.read(pin, *slot));
+        let is_bounded: Vec<bool> = vectors
+            .map(|vector| Ok(resident.encoder.encode_query(&vector?, &mut buffer, &mut codes)))
+            .collect::<Result<_, NotIntact>>()?;
         // Read once, so that no slot is missing in both sets.
         let words = 0..self.slots.bound().div_ceil(64);
         let tail: Vec<u64> = words.clone().map(|i| self.tail.word(i)).collect();

@@ -10,10 +10,16 @@ use crate::index::dense::vector_index::DenseIndex;
 use crate::index::gpu::{Attached, Encoder, EncoderBuffer, GpuError, Links, Resident, empty_buffer, filled_buffer};
 use crate::index::graph::Graph;
 use crate::index::search::Stop;
-use crate::index::vectors::Rows;
+use crate::index::vectors::{NotIntact, Rows};
 
 /// Bytes that are copied to the device at a time.
 const PIECE_BYTES: usize = 8 << 20;
+
+impl From<NotIntact> for GpuError {
+    fn from(_: NotIntact) -> GpuError {
+        GpuError::Unsuited("a vector cannot be read")
+    }
+}
 
 impl DenseIndex {
     /// What the index has in GPU memory, after up to `limit` vectors that were missing there were copied, and how many
@@ -29,7 +35,7 @@ impl DenseIndex {
         let now = attached.gpu.budget.uses.fetch_add(1, Ordering::Relaxed);
         attached.place.last_use.store(now, Ordering::Relaxed);
         let copied = self.copy_missing(attached, &mut place, pin, limit);
-        if copied.is_err() {
+        if copied.as_ref().is_err_and(|error| *error != NotIntact.into()) {
             *place = None;
             attached.place.bytes.store(0, Ordering::Relaxed);
         }
@@ -52,8 +58,11 @@ impl DenseIndex {
                 return Err(GpuError::OverBudget);
             }
             None => {
-                let sample: Vec<Vec<f32>> =
-                    self.sample().into_iter().map(|slot| self.rows.vector(pin, slot).into_owned()).collect();
+                let sample: Vec<Vec<f32>> = self
+                    .sample()
+                    .into_iter()
+                    .filter_map(|slot| Some(self.rows.read(pin, slot).ok()?.into_owned()))
+                    .collect();
                 let encoder = Encoder::new(self.params.dim, self.params.metric, &sample);
                 let live = self.live.words(bound).flat_map(|(i, word)| slots_of_word(i, word));
                 live.for_each(|slot| missing.set(slot));
@@ -62,11 +71,16 @@ impl DenseIndex {
         };
         resident.fit(bound, attached)?;
         let (mut buffer, mut slots, mut codes) = (EncoderBuffer::default(), Vec::new(), Vec::new());
-        let mut count = 0;
+        let (mut count, mut outcome) = (0, Ok(()));
         let live = missing.words(bound).flat_map(|(i, word)| slots_of_word(i, word & self.live.word(i)));
         for slot in live.take(limit) {
             missing.clear(slot);
-            resident.encoder.encode_row(&self.rows.vector(pin, slot), &mut buffer, &mut codes);
+            let Ok(vector) = self.rows.read(pin, slot) else {
+                missing.set(slot);
+                outcome = Err(NotIntact);
+                continue;
+            };
+            resident.encoder.encode_row(&vector, &mut buffer, &mut codes);
             slots.push(slot);
             count += 1;
             if codes.len() * size_of::<u32>() >= PIECE_BYTES {
@@ -76,6 +90,7 @@ impl DenseIndex {
             }
         }
         resident.write(&slots, &codes)?;
+        outcome?;
         Ok((resident.clone(), count))
     }
 

@@ -9,7 +9,7 @@ use crate::index::dense::plan::{Plan, Planner};
 use crate::index::dense::vector_index::Structure;
 use crate::index::quantization::{CodeBuffer, CodesMislead, Errors, length};
 use crate::index::search::{Candidate, Cost, Reason, Ring, Scratch, Stopped, Strategy};
-use crate::index::vectors::{Rows, SHORTER_BY};
+use crate::index::vectors::{Rows, SHORTER_BY, UNREADABLE};
 
 impl<R: Rows> Search<'_, R> {
     /// Ranks the hits from `ring` on. If the graph or the IVF index finds too few, or becomes too costly, a scan takes over.
@@ -46,7 +46,8 @@ impl<R: Rows> Search<'_, R> {
     /// better than it, wherever they are.
     fn may_miss_short_vectors(&self, hit: Candidate) -> bool {
         let Some(norms) = self.index.norms().filter(|_| hit.distance() > 0.0 && !self.is_scanned) else { return false };
-        length(R::numbers(&self.index.rows.vector(self.pin, hit.slot()))) > norms.shortest() * SHORTER_BY
+        let vector = self.index.rows.read(self.pin, hit.slot());
+        vector.is_ok_and(|vector| length(R::numbers(&vector)) > norms.shortest() * SHORTER_BY)
     }
 
     #[inline]
@@ -142,6 +143,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             ended = self.traverse(scratch, cost)?;
         }
         match ended {
+            Ended::Nearest if self.is_stuck(scratch, cost) => return Ok(Next::QuantizedScan(Reason::ShortWalk)),
             Ended::Nearest => scratch.ranking.start_ring(self.ring, &mut scratch.nearest),
             Ended::TooSparse => return Ok(Next::End(Outcome::MatchesAreFar)),
             Ended::OverLimit => return Ok(Next::QuantizedScan(Reason::ShortWalk)),
@@ -154,6 +156,15 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 Next::FullScan
             }
         })
+    }
+
+    /// Returns whether the traversal has found too few candidates for the ring, although there are more. It does not pass through vectors
+    /// that were scanned as unindexed and have been linked since, and these would hide that it has ended early.
+    fn is_stuck(&self, scratch: &Scratch, cost: &Cost) -> bool {
+        let (found, unindexed) = (scratch.pool.found_count(), cost.unlinked as usize);
+        self.strategy != Strategy::Scan
+            && unindexed > 0
+            && found < self.ring.end().min(self.search.eligible.saturating_sub(unindexed))
     }
 
     /// Adds the rescored candidates to the ranking, and moves on to the next ring if hits are still missing.
@@ -315,7 +326,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 nearest.offer(candidate);
                 ranking.offer(candidate);
                 // A vector that could not be read says nothing about the codes.
-                if by_vectors && *distance != f32::NEG_INFINITY {
+                if by_vectors && *distance != UNREADABLE {
                     rescored.errors.add(estimate, *distance);
                 }
             }
@@ -334,7 +345,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             fresh.clear();
             fresh.extend(sample.clone().map(Candidate::slot));
             search.index.score(search.pin, search.query, fresh, distances);
-            let pairs = sample.zip(&*distances).filter(|(_, distance)| **distance != f32::NEG_INFINITY);
+            let pairs = sample.zip(&*distances).filter(|(_, distance)| **distance != UNREADABLE);
             pairs.for_each(|(candidate, distance)| rescored.errors.add(candidate.distance(), *distance));
             cost.distances += fresh.len() as u64;
             cost.rescored += fresh.len() as u64;

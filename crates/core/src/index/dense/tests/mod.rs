@@ -2,6 +2,7 @@
 
 mod few_reads;
 mod hard_data;
+pub(in crate::index) mod interruptions;
 mod multi;
 mod ranking;
 mod scan;
@@ -150,6 +151,23 @@ impl Fixture {
     }
 }
 
+pub(in crate::index) fn is_indexed<R: Rows>(index: &VectorIndex<R>, slot: Slot) -> bool {
+    index.has(slot) && !index.tail.contains(slot)
+}
+
+/// Returns the indexed slots to which no path leads from the entry point. This does not rely on the cycle.
+pub(in crate::index) fn unreached(index: &DenseIndex) -> Vec<Slot> {
+    let Some(graph) = index.graph() else { return Vec::new() };
+    let (mut reached, mut open) =
+        (Bitmap::new(index.slots.bound()), Vec::from_iter(graph.entry().map(|entry| entry.slot)));
+    while let Some(slot) = open.pop() {
+        if reached.set(slot) {
+            open.extend(graph.neighbors(slot, 0));
+        }
+    }
+    index.slots.live().iter().filter(|slot| is_indexed(index, *slot) && !reached.contains(*slot)).collect()
+}
+
 pub(in crate::index) fn approximate(k: usize, ef: usize) -> SearchParams<'static> {
     SearchParams { k, ef, exact: false, indexed_only: false, filter: None, codes: QuantizationParams::default() }
 }
@@ -264,18 +282,17 @@ fn copies_of_a_vector_are_found_and_hide_no_others() {
     assert!(copies >= 95, "{copies} of 100");
 }
 
-/// As of points that are stored for their payloads alone. Each sweep puts what cannot be reached back into the tail.
+/// As of points that are stored for their payloads alone.
 #[test]
-fn nearly_all_copies_of_a_vector_can_be_reached() {
+fn all_copies_of_a_vector_can_be_reached() {
     // The shorter vectors have no codes.
     for dim in [4, 24] {
         let mut fixture = Fixture::new(Metric::Euclid, dim, 8);
         for _ in 0..3_000 {
             fixture.put_vector(&vec![0.5; dim]);
         }
-        while fixture.index.work(&mut fixture.scratch, 100) > 0 {}
-        let reached = fixture.index.reached(fixture.index.graph().unwrap()).count();
-        assert!(reached >= 2_900, "{reached} of 3,000, dim {dim}");
+        fixture.settle();
+        assert_eq!(unreached(&fixture.index), [], "dim {dim}");
     }
 }
 
@@ -437,8 +454,7 @@ fn slots_that_are_linked_at_once_reach_each_other() {
                 });
             }
         });
-        let reached = fixture.index.reached(fixture.index.graph().unwrap());
-        assert_eq!(reached.count(), 2, "round {round}");
+        assert_eq!((fixture.index.indexed_len(), unreached(&fixture.index)), (2, vec![]), "round {round}");
     }
 }
 
@@ -450,10 +466,11 @@ fn a_slot_whose_candidates_were_removed_is_linked_to_others() {
     fixture.remove(slots[0]);
     let slot = fixture.put();
     let (graph, pin) = (fixture.index.graph().unwrap(), fixture.slots.pin());
+    assert_eq!(fixture.index.work.lock().next_link(), Some(slot));
     fixture.index.link_among(graph, &pin, &mut fixture.scratch, slot, Some(&slots[..1]));
-    fixture.index.finish_link(slot);
     drop(pin);
     fixture.settle();
+    assert!(fixture.index.neighbors(slot).count() > 2);
 }
 
 /// It may scan a long tail meanwhile.
@@ -521,8 +538,10 @@ fn a_slot_that_was_swept_gets_no_links() {
     fixture.settle();
     assert_eq!(fixture.index.repair_len(), 0);
     let graph = fixture.index.graph().unwrap();
+    graph.edit(chosen, 0, &fixture.index.live).drop_where(|_| true);
+    let before: Vec<Slot> = graph.neighbors(chosen, 0).collect();
     fixture.index.link_back(graph, &pin, &mut fixture.scratch, (chosen, 0), linked);
-    assert_eq!(graph.neighbors(chosen, 0).count(), 0);
+    assert!(graph.neighbors(chosen, 0).eq(before));
 }
 
 /// Many threads search and link while one puts and removes. Searchers derive what they must and may find from the live

@@ -126,7 +126,7 @@ impl MultiIndex {
         linked.cut(self.slots.bound());
         if let Some(tokens) = self.tokens() {
             tokens.sets.lock().current = lists.map(Arc::new);
-            self.claim_linked(&linked, None);
+            self.claim_linked(&linked);
         }
         Ok(())
     }

@@ -23,7 +23,6 @@ use quiver_paging::slots::{Bitmap, Pin};
 use self::lists::Lists;
 use self::training::Training;
 use super::vector_index::{MultiIndex, VectorIndex};
-use super::work::Stage;
 use crate::index::search::{Scratch, Stop, Stopped};
 use crate::index::vectors::{MultiRows, Rows};
 
@@ -167,22 +166,18 @@ impl<R: Rows> VectorIndex<R> {
 
 impl MultiIndex {
     /// Gives a new slot the multivector of `from`, with its place in the lists. Returns false if `from` has none.
-    pub(in crate::index) fn put_moved(&self, from: Slot, to: Slot) -> bool {
+    pub(in crate::index) fn put_moved(&self, scratch: &mut Scratch, (from, to): (Slot, Slot)) -> bool {
         let pin = self.slots.pin();
         if !self.live.contains(from) {
             return false;
         }
         self.rows.put(to, Arc::clone(self.rows.document(&pin, from)));
-        self.put_unless_stored(to, None);
-        let Some(tokens) = self.tokens() else { return true };
-        let mut work = self.work.lock();
-        let copy = |lists: Arc<Lists>| {
-            let centroids = lists.centroids_of(from, self.slots.generation(from));
-            centroids.map(|centroids| lists.insert(to, self.slots.generation(to), centroids)).is_some()
-        };
-        if (work.state(from).stage, work.state(to).stage) == (Stage::Linked, Stage::Tail) && tokens.all().all(copy) {
-            work.state(to).stage = Stage::Linked;
-            self.tail.clear(to);
+        if let (true, Some(tokens)) = (self.begin_move((from, to), None), self.tokens()) {
+            for lists in tokens.all() {
+                let centroids = lists.centroids_of(from, self.slots.generation(from));
+                centroids.into_iter().for_each(|centroids| lists.insert(to, self.slots.generation(to), centroids));
+            }
+            self.add_tokens(tokens, &pin, scratch, to);
         }
         true
     }

@@ -1,0 +1,127 @@
+//! Replaces the index of a column by another one of the same vectors. This is the only way in which an index is rebuilt.
+//!
+//! The new column is filled beside the old one, which takes all writes and answers all searches until then. Writers know nothing of it:
+//! each pass over the slots looks for those that only one of the two has.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use quiver_model::{Slot, Vector};
+use quiver_paging::slots::{Pin, slots_of_word};
+
+use crate::index::column::Column;
+use crate::index::dense::Tuning;
+use crate::index::search::Scratch;
+
+/// The number of vectors that one step copies. An inverted file gets no more while so many wait, which are still in the page cache.
+const COPIED_MAX: usize = if cfg!(test) { 24 } else { 1_024 };
+/// The last vectors, up to this many, are linked while writes wait.
+const LAST_LINKED_MAX: usize = COPIED_MAX / 8;
+/// So many vectors are added to lists per unit of work, which is about as long as linking one into a graph on disk takes.
+const LISTED_PER_UNIT: usize = 16;
+
+/// An old column, and the new one that will take its place.
+#[derive(Debug)]
+pub struct Rebuild {
+    old: Column,
+    new: Column,
+    /// Whether the new index gets the links of the old one, instead of choosing its own.
+    keeps_graph: bool,
+    /// The slot from which on both are compared next.
+    next: AtomicU32,
+}
+
+/// The result of one step of copying.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Copied {
+    /// The step has done this many units of work.
+    Some(usize),
+    /// The new column is complete, and must take the place of the old one before the next write.
+    All,
+}
+
+impl Rebuild {
+    /// `new` must be empty. Its codes are relative to `center`, or else to the center of the old ones.
+    pub fn new(old: Column, new: Column, center: Option<Vec<f32>>) -> Rebuild {
+        let both = old.dense().zip(new.dense());
+        let keeps_graph = both.is_some_and(|(old, new)| old.has_graph_for(new.params()));
+        both.iter().for_each(|(old, new)| {
+            center.clone().or(old.center()).into_iter().for_each(|center| new.set_center(center))
+        });
+        let rebuild = Rebuild { old, new, keeps_graph, next: AtomicU32::new(0) };
+        // Graphs and centroids are best computed when all vectors are there.
+        rebuild.new.tune(Tuning { is_linking: rebuild.is_inverted(), ..Tuning::default() });
+        rebuild
+    }
+
+    pub fn old(&self) -> &Column {
+        &self.old
+    }
+
+    pub fn column(&self) -> &Column {
+        &self.new
+    }
+
+    fn is_inverted(&self) -> bool {
+        self.new.dense().is_some_and(|index| index.is_inverted())
+    }
+
+    /// Works on the new index, and returns the units of work. It does more than the old one, which paces the writes, or else it could never
+    /// catch up.
+    pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
+        self.new.work(scratch, budget.saturating_mul(if self.is_inverted() { LISTED_PER_UNIT } else { 2 }))
+    }
+
+    /// Returns whether the new index is ready for [`Rebuild::copy_some`].
+    pub fn wants_vectors(&self) -> bool {
+        self.new.tail_len() <= COPIED_MAX + self.old.tail_len()
+    }
+
+    /// Repeats some changes of the old column in the new one. Only the writer of the slots may call this. `tuning` is that of the old
+    /// column, and `read` returns the vector of one of its slots.
+    pub fn copy_some<E>(
+        &self,
+        (pin, scratch): (&Pin<'_>, &mut Scratch),
+        tuning: Tuning,
+        read: impl Fn(Slot) -> Result<Option<Vector>, E>,
+    ) -> Result<Copied, E> {
+        /// The number of vectors that are read from the disk in parallel.
+        const READ_AHEAD: usize = 64;
+        let Rebuild { old, new, keeps_graph, next } = self;
+        let first = next.load(Ordering::Relaxed);
+        let words = first as usize / 64..pin.slot_bound().div_ceil(64);
+        let differences = words.flat_map(|i| slots_of_word(i, old.live_word(i) ^ new.live_word(i)));
+        let slots: Vec<Slot> = differences.filter(|slot| slot.0 >= first).take(COPIED_MAX).collect();
+        for slots in slots.chunks(READ_AHEAD) {
+            old.read_ahead(slots.iter().copied());
+            for &slot in slots {
+                match read(slot)? {
+                    Some(vector) => new.put(slot, &vector),
+                    None => _ = new.remove(slot),
+                }
+                new.dense().filter(|_| *keeps_graph).iter().for_each(|index| index.encode_now(slot, &mut scratch.code));
+            }
+        }
+        let after = slots.get(COPIED_MAX - 1).map_or(0, |last| last.0 + 1);
+        next.store(after, Ordering::Relaxed);
+        if after == 0 && !keeps_graph {
+            new.tune(tuning);
+        }
+        if (first, after) != (0, 0) {
+            return Ok(Copied::Some(slots.len() + 1));
+        }
+        if new.tail_len() > LAST_LINKED_MAX + old.tail_len() {
+            return Ok(Copied::Some(slots.len()));
+        }
+        if let Some((old, new)) = old.dense().zip(new.dense()) {
+            if *keeps_graph {
+                new.copy_graph(old);
+            }
+            if old.params().ef_construction == new.params().ef_construction {
+                new.inherit_recall(old);
+            }
+        }
+        while new.tail_len() > old.tail_len() && new.work(scratch, 1) > 0 {}
+        new.tune(tuning);
+        Ok(Copied::All)
+    }
+}
