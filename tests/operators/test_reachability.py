@@ -1,0 +1,147 @@
+"""A search finds every stored point, whatever has happened to the index."""
+
+import operator
+import time
+
+import pytest
+from deployment import eventually, start
+from graphs import COUNT, HEALED, INDEX, Collection, nearest, surroundings, vectors
+from rest_calls import call
+from test_restores import snapshot, upload
+
+
+@pytest.fixture
+def node(site, tmp_path):
+    # With one thread, a sweep lasts long enough for the next request to arrive during it.
+    start(node := site.node({"BACKUPS__PATH": tmp_path, "STORAGE__PERFORMANCE__MAX_INDEXING_THREADS": 1}))
+    return node
+
+
+@pytest.fixture
+def c(node):
+    return Collection(node).create(vectors(COUNT, 1))
+
+
+def test_points_that_are_deleted_during_a_sweep_do_not_cut_off_the_graph(node):
+    """A client cannot see when a sweep runs, so there are several attempts."""
+    for attempt in range(5):
+        rows = vectors(10_000, attempt)
+        c = Collection(node, f"attempt-{attempt}").create(rows)
+        # A sweep reaches these last, and they are too few to start another one.
+        last = range(len(rows) - 100, len(rows))
+        c.delete(sorted({*surroundings(rows, last), *range(500)}))
+        for part in range(3):
+            c.delete(last[part::3])
+        # The end of a sweep would repair a graph that is cut off before.
+        time.sleep(0.3)
+        c.upsert(last, rows[last] + 1)
+        c.assert_finds([*list(c.points)[::20], *last])
+    node.restart("term")
+    c.assert_finds(list(c.points)[::20])
+
+
+@pytest.mark.parametrize("on_disk", [False, True])
+def test_points_that_are_updated_while_their_neighbors_are_overwritten(node, on_disk):
+    rows = vectors(8_000, 0)
+    c = Collection(node).create(rows, on_disk)
+    updated = range(len(rows) - 100, len(rows))
+    # These are enough to be linked in bulk. The sweep alternates with that, so it is still running during the updates.
+    neighbors = surroundings(rows, updated)
+    rows[neighbors] = vectors(len(neighbors), 50)
+    best = nearest(rows, updated, 10)
+
+    def assert_good_results():
+        hits = c.search(rows[updated].tolist(), limit=10)
+        poor = sum(len(expected & set(found)) < 5 for expected, found in zip(best, hits, strict=True))
+        assert not poor, f"{poor} searches lack most of their ten best points"
+
+    c.upsert(neighbors, rows[neighbors])
+    for part in range(3):
+        c.set_sparse(updated[part::3])
+    assert_good_results()
+    c.wait_for_index()
+    assert_good_results()
+    c.assert_finds([*neighbors, *updated])
+
+
+def test_moved_points_after_a_restart(node, c):
+    c.move_some()
+    node.restart("term")
+    c.assert_finds()
+
+
+def test_moved_points_in_a_fork(node, c):
+    c.move_some()
+    call(node, "PUT", "/collections/fork", {"init_from": {"collection": "c", "fork": True}})
+    call(node, "POST", "/collections/fork/wake", {})
+    Collection(node, "fork", c.points).assert_finds()
+
+
+def test_moved_points_in_a_snapshot_that_another_node_recovers(site, node, c):
+    c.move_some()
+    start(other := site.node())
+    upload(other, "c", snapshot(node))
+    Collection(other, "c", c.points).assert_finds()
+
+
+def test_moved_points_after_the_codes_are_renewed(node, c):
+    c.move_some()
+    # These move the mean far from the center of the codes.
+    c.upsert(range(COUNT, COUNT + 2_000), vectors(2_000, 2) + 200)
+    eventually(lambda: "the vectors were quantized again" in node.log_path.read_text())
+    c.assert_finds(range(COUNT))
+
+
+def test_an_ivf_index_keeps_the_points_that_get_a_sparse_vector(node):
+    c = Collection(node)
+    c.create(vectors(COUNT, 1), on_disk=True, is_ivf=True)
+    # Otherwise, points that have left the index would soon be back.
+    c.set_indexing(False)
+    c.set_sparse(c.points)
+    missing = c.missing(range(0, COUNT, 10), indexed_only=True, hnsw_ef=4)
+    assert not missing, f"{len(missing)} points are not found by their own vectors"
+    c.assert_uses_index(hnsw_ef=4)
+    assert not node.metric(HEALED)
+
+
+def default_ef(c):
+    return c.plan(hnsw_ef=None)["hnsw_ef"]
+
+
+def expected_distances(c):
+    return c.plan()["steps"][0]["expected_distances"]
+
+
+def code_bytes(c):
+    parts = call(c.node, "GET", f"{c.path}/memory")["components"]
+    return sum(part["codes"]["memory_bytes"] for part in parts if part["kind"] == "vector_index")
+
+
+@pytest.mark.parametrize(
+    ("change", "measure", "compare"),
+    [
+        ({"hnsw_config": {"ef_construct": INDEX["ef_construct"] + 16}}, default_ef, operator.gt),
+        ({"hnsw_config": {"m": INDEX["m"] + 2}}, expected_distances, operator.gt),
+        ({"quantization_config": {"product": {"compression": "x8"}}}, code_bytes, operator.lt),
+    ],
+    ids=["ef_construct", "m", "quantization"],
+)
+def test_the_old_index_serves_until_the_new_one_is_complete(c, change, measure, compare):
+    """`measure` tells the two indexes apart."""
+
+    def status():
+        """Returns the status, and checks that an index serves."""
+        missing = c.missing(range(0, COUNT, 30), indexed_only=True)
+        assert not missing, f"{len(missing)} points are not in the index"
+        c.assert_uses_index()
+        return c.info()["status"]
+
+    old = measure(c)
+    # This holds the rebuild back, which might otherwise end before the first search.
+    c.set_indexing(False)
+    call(c.node, "PATCH", c.path, change)
+    assert status() == "yellow"
+    c.set_indexing(True)
+    eventually(lambda: status() == "green")
+    assert compare(measure(c), old), "the status is green while the old index serves"
+    c.assert_finds()
