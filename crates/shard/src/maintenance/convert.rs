@@ -148,7 +148,8 @@ impl Maintenance {
         }
         self.state.columns.write().insert(stored.clone(), rebuild.column().clone());
         self.conversions.lock().finished.push((split_stored_name(stored).0.to_owned(), *goal));
-        Ok(1)
+        // The whole index counts as work, because the last checkpoint has none of it.
+        Ok(rebuild.column().live_len() + 1)
     }
 
     /// Counts the vectors of an index that is being rebuilt for new settings as waiting, until the new index has them.

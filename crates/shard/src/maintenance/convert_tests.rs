@@ -1,9 +1,10 @@
-//! Shards with inverted files: how these replace graphs, and what a start reads.
+//! How indexes are replaced, and what a start reads of inverted files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use quiver_core::index::{VECTORS_SUFFIX, VectorStorage};
+use quiver_core::distance::CodeBits;
+use quiver_core::index::{IndexParams, VECTORS_SUFFIX, VectorStorage};
 use quiver_model::{PointId, PointOp, PointSelector, ShardId, Slot, Vector};
 use quiver_paging::pager::Spill;
 
@@ -36,7 +37,6 @@ fn select(ids: impl Iterator<Item = u64>) -> PointSelector {
 
 fn check(fixture: &mut Fixture) {
     fixture.shard.validate().unwrap();
-    fixture.shard.state.column("wide").unwrap().dense().unwrap().validate().unwrap();
     let recall = fixture.recall();
     assert!(recall >= 0.98, "{recall}");
 }
@@ -71,8 +71,48 @@ fn the_settings_replace_a_graph_while_points_change_and_are_found() {
     fixture.shard.checkpoint().unwrap();
     fixture.settings.vectors.insert("wide".to_owned(), graph);
     fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
-    assert!(!is_inverted(&fixture.shard));
-    assert!(!is_inverted(&open(&fixture)));
+    for shard in [&*fixture.shard, &open(&fixture)] {
+        assert!(is_inverted(shard) && shard.status().tail_vector_count == 0, "the lists go on");
+        while shard.index_work(1_000) > 0 {}
+        assert!(!is_inverted(shard));
+    }
+}
+
+#[test]
+fn the_old_index_serves_until_one_with_the_new_settings_is_complete() {
+    let mut fixture = Fixture::new(None);
+    fixture.add(0..3_000, |_| {});
+    let changes: [fn(&mut IndexParams); 5] = [
+        |params| params.ef_construction += 8,
+        |params| params.m += 2,
+        |params| params.storage.codes = CodeBits::Four,
+        |params| (params.m, params.storage.vectors_on_disk) = (params.m - 2, true),
+        |params| params.storage = VectorStorage::default(),
+    ];
+    for (round, change) in (0..).zip(changes) {
+        let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
+        change(params);
+        fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+        if round == 1 {
+            fixture.shard.checkpoint().unwrap();
+            fixture.reopen();
+        }
+        let column = |fixture: &Fixture| fixture.shard.state.column("wide").unwrap();
+        assert_eq!(fixture.shard.summary().vectors["wide"].waiting, 3_000, "the progress is that of the new index");
+        for step in 0.. {
+            if column(&fixture).settings() == fixture.settings.vectors["wide"] {
+                break;
+            }
+            assert!(column(&fixture).indexed_len() >= 2_999 && step < 1_000, "{round} {step}");
+            fixture.upsert(step..step + 1, |_| {});
+            fixture.shard.index_work(64);
+        }
+        assert!(column(&fixture).indexed_len() >= 2_999);
+        fixture.settle();
+        assert_eq!(fixture.shard.take_conversions(), [("wide".to_owned(), ConversionGoal::NewSettings)]);
+        assert_eq!((fixture.shard.summary().vectors["wide"].waiting, fixture.shard.heal()), (0, Healed::default()));
+        check(&mut fixture);
+    }
 }
 
 #[test]

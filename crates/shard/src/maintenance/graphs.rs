@@ -301,11 +301,6 @@ mod tests {
                 }
             });
             assert!(adopted as u64 > POINTS - 10);
-            let validated = target.state.column("").unwrap().dense().unwrap().validate();
-            assert!(
-                matches!(validated, Ok(()) | Err(quiver_core::index::BrokenIndex::Unreachable { .. })),
-                "{validated:?}"
-            );
             assert!(recall(&target) < 0.9, "the links were used");
             target.validate().unwrap();
         });

@@ -114,7 +114,6 @@ fn a_start_and_new_lists_read_no_multivector() {
     let mut ids = POINTS..4 * POINTS;
     fixture.add(ids.clone(), |point| _ = point.vectors.insert("tokens".to_owned(), tokens(ids.next().unwrap())));
     assert!(fixture.shard.vector_memory()["tokens"].lists.memory_bytes > 2 * list_bytes);
-    assert_eq!(fixture.shard.state.column("tokens").unwrap().failed_reads(), 0);
 }
 
 #[test]

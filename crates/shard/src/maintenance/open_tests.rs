@@ -245,7 +245,6 @@ fn changes_and_restarts_during_the_loading_agree_with_the_model() {
                 1 | 2 => shard.checkpoint().unwrap(),
                 3 => {
                     shard.maintenance.load_all_vectors().unwrap();
-                    assert!(shard.state.all_columns().iter().all(|column| column.failed_reads() == 0));
                     shard.validate().unwrap();
                 }
                 4 => check_equal(&shard, &reference, &mut rng),

@@ -260,7 +260,7 @@ impl Reader {
                 _ => Some(with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?),
             };
             let Some(mut found) = found else {
-                plan = self.plan((&column, &pin), query.filter, stop)?;
+                plan = self.plan(&pin, query.filter, stop)?;
                 continue;
             };
             let ends_in_long_tie = found.hits.len() >= LONG_TIE_MIN && {
@@ -311,7 +311,7 @@ impl Reader {
         let vectors: Vec<&[f32]> = fitting.filter_map(|query| query.vector.as_dense()).collect();
         let Some(index) = column.dense().filter(|_| vectors.len() == queries.len()) else { return nothing() };
         let pin = self.state.slots.pin();
-        let plan = self.plan((&column, &pin), first.filter, stop)?;
+        let plan = self.plan(&pin, first.filter, stop)?;
         let k = first.k.saturating_add(plan.excluded.len());
         let params = first.params(&column, k.saturating_add(1), plan.matching.as_deref());
         let found = with_scratch(|scratch| index.search_on_gpu(&pin, scratch, &vectors, &params, stop))?;
@@ -433,12 +433,7 @@ impl Reader {
     }
 
     /// Separates excluded ids from the rest of the filter, and evaluates the rest to slots.
-    fn plan(
-        &self,
-        (column, pin): (&Column, &Pin<'_>),
-        filter: Option<&Filter>,
-        stop: &Stop,
-    ) -> Result<SearchPlan, ReadError> {
+    fn plan(&self, pin: &Pin<'_>, filter: Option<&Filter>, stop: &Stop) -> Result<SearchPlan, ReadError> {
         let mut plan = self.unevaluated_plan(filter);
         plan.matching = plan.rest.as_ref().map(|rest| self.cached_matching_slots(pin, rest, stop)).transpose()?;
         Ok(plan)
@@ -628,7 +623,7 @@ mod tests {
         };
         let (column, pin) = (shard.state.column("").unwrap(), shard.state.slots.pin());
         let shown = Filter { must: vec![Condition::IsEmpty("hidden".parse().unwrap())], ..Filter::default() };
-        let plan = shard.reader.plan((&column, &pin), Some(&shown), &stop).unwrap();
+        let plan = shard.reader.plan(&pin, Some(&shown), &stop).unwrap();
         let find = |k| {
             let params = query.params(&column, k, plan.matching.as_deref());
             with_scratch(|scratch| column.search(&pin, scratch, &vector, &params, &stop)).unwrap()

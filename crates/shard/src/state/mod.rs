@@ -256,16 +256,6 @@ impl<T: Clone> Rcu<T> {
     }
 }
 
-/// Iterates over slots, and reads the vectors of the next ones in parallel if they are on disk.
-pub(crate) fn reading_ahead(column: &Column, mut slots: impl Iterator<Item = Slot>) -> impl Iterator<Item = Slot> {
-    std::iter::from_fn(move || {
-        let next: Vec<Slot> = slots.by_ref().take(READ_AHEAD).collect();
-        column.read_ahead(next.iter().copied());
-        (!next.is_empty()).then_some(next)
-    })
-    .flatten()
-}
-
 /// The column with this name, as clients know it.
 pub(crate) fn named<'a>(columns: &'a BTreeMap<VectorName, Column>, name: &str) -> Option<&'a Column> {
     // The stored name equals the name unless such a vector was dropped before.

@@ -2,6 +2,7 @@
 
 mod few_reads;
 mod hard_data;
+mod healing;
 pub(in crate::index) mod interruptions;
 mod multi;
 mod ranking;
