@@ -1,6 +1,7 @@
 """Reads the state of a deployment, and compares it with the model."""
 
 import collections
+import re
 import time
 
 from client import Client
@@ -108,6 +109,13 @@ def wait_until_settled(nodes):
             assert all(count >= factor for count in counts.values()), f"a shard lacks replicas\n{name}: {cluster}"
 
     soon(lambda: [check(Client(node)) for node in nodes])
+
+
+def assert_nothing_healed(nodes):
+    """A node links the points again that its indexes have lost, which would hide the loss. Older versions lack the counter."""
+    for node in nodes:
+        counts = re.findall(r"(?m)^quiver_index_healed_points_total(?:{.*})? (.*)$", node.page("/metrics"))
+        assert not any(map(float, counts)), f"an index has lost points, and was healed\n  {node} counts {counts}"
 
 
 def compare_collection(client, name, expected):

@@ -1,9 +1,11 @@
 """Makes episodes from seeds, with the model alone. An episode is a list of turns, and a turn is a list of steps that race."""
 
 import contextlib
+import itertools
 
 import races
 import steps  # noqa: F401
+from corpus import DATATYPES, METRICS, QUANTIZATIONS
 from dice import Dice
 from model import FORBIDDEN, REFUSED, Inapplicable, Model, Rejected, assume
 from step import KINDS, parse
@@ -12,6 +14,30 @@ EVERYDAY = [name for name, kind in KINDS.items() if kind.role in ("write", "read
 TURNS = 40
 #: With many more replicas, the heartbeats of an unoptimized build take all the CPU time that a busy machine has left.
 REPLICAS_MAX = 12
+#: The steps of an episode that searches indexes, between which it searches.
+INDEX_STEPS = [name for name, kind in KINDS.items() if kind.uses_corpus and name not in ("load", "search_index")] + ["restart"]
+INDEX_TURNS = 20
+LAYOUTS = {
+    "graph": {"multi": False, "storage": "memory"},
+    "graph on disk": {"multi": False, "storage": "vectors on disk"},
+    "IVF": {"multi": False, "storage": "disk"},
+    "multivectors": {"multi": True, "storage": "memory"},
+}
+#: Consecutive seeds take these in turn.
+COMBINATIONS = list(itertools.product(LAYOUTS, METRICS, DATATYPES, QUANTIZATIONS))
+Dice(0).shuffle(COMBINATIONS)
+#: The number of nodes, the combination and the steps of the short run's episodes. A step takes its first way, unless it names another.
+INDEX_TOURS = [
+    (1, "graph, Cosine, float32, default", "set_other restart:stop search_index set_other drift:add search_index retune:m"),
+    (1, "graph, Cosine, float16, scalar", "crowd search_index" + " leave arrive" * 4 + " leave"),
+    (1, "graph on disk, Dot, float32, 1 bit", "churn purge search_index:at_once carry_index:fork retune:storage"),
+    (1, "IVF, Euclid, float16, 4 bits", "set_other:other carry_index:elsewhere overwrite retune:quantization restart:kill"),
+    (1, "multivectors, Dot, uint8, default", "set_other drift search_index carry_index:copy"),
+    (1, "multivectors, Cosine, float32, default", "arrive"),
+    (3, "graph, Manhattan, uint8, default", "retune:ef_construct leave carry_index:snapshot set_other carry_index:cold"),
+]
+#: The members that the steps of those episodes have instead of random ones. With these, a step is most likely to do harm.
+TOUR_MEMBERS = {"set_other": {"count": 15, "times": 2, "defer": True}, "leave": {"pause_ms": 0}}
 
 
 def replicas_of(collection):
@@ -19,9 +45,10 @@ def replicas_of(collection):
 
 
 class Script:
-    def __init__(self, seed, nodes, without):
+    def __init__(self, seed, nodes, without, kinds=None):
         self.dice, self.model, self.turns = Dice(f"{seed} {nodes}"), Model(nodes), []
-        self.kinds = [name for name, kind in KINDS.items() if nodes in kind.sizes and name not in without]
+        kinds = kinds or [name for name, kind in KINDS.items() if not kind.uses_corpus]
+        self.kinds = [name for name in kinds if nodes in KINDS[name].sizes and name not in without]
 
     def choose(self, kinds):
         kinds = [name for name in kinds if name in self.kinds]
@@ -59,6 +86,27 @@ class Script:
         return [*self.turns, [{"do": "check"}]]
 
 
+class IndexScript(Script):
+    def __init__(self, seed, nodes, without, combination, is_tour=False):
+        super().__init__(f"index {seed}", nodes, without, [*INDEX_STEPS, "search_index"])
+        layout, metric, datatype, quantization = combination
+        settings = LAYOUTS[layout] | {"metric": metric, "datatype": datatype, "quantization": quantization}
+        self.members = TOUR_MEMBERS if is_tour else {}
+        if is_tour:
+            settings |= {"size": 24 if settings["multi"] else 64, "m": 8, "shifted": True, "indexes": True}
+        load = parse({"do": "load", "settings": settings})
+        load.draw(self.dice, self.model)
+        self.model = races.predict(self.model, [load])
+        self.turns.append([vars(load)])
+
+    def draw(self, kind, via):
+        return parse(vars(super().draw(kind, via)) | self.members.get(kind, {}))
+
+    def finish(self):
+        self.add("search_index", via="indexed")
+        return self.turns
+
+
 def episode(seed, nodes, without=()):
     """Mixes reads and writes with only a few other kinds of steps, so that these meet each other often."""
     script = Script(seed, nodes, without)
@@ -87,7 +135,8 @@ def episode(seed, nodes, without=()):
 
 def tours(nodes, without=()):
     """Yields episodes that together take every kind of step in every way. Three nodes take the steps that one cannot."""
-    wanted = [(name, via) for name, kind in KINDS.items() if kind.sizes[0] == nodes and name not in without for via in kind.ways]
+    kinds = {name: kind for name, kind in KINDS.items() if kind.sizes[0] == nodes and not kind.uses_corpus and name not in without}
+    wanted = [(name, via) for name, kind in kinds.items() for via in kind.ways]
     Dice(0).shuffle(wanted)
     for seed in range(100):
         script, count = Script(f"tour {seed}", nodes, without), len(wanted)
@@ -105,3 +154,31 @@ def tours(nodes, without=()):
         if len(wanted) < count:
             yield script.finish()
     assert without or not wanted, f"no episode has these steps: {wanted}"
+
+
+def index_episode(seed, nodes, without=()):
+    """Returns a name and an episode that changes the corpus with a few kinds of steps, and searches it in between."""
+    combination = COMBINATIONS[seed % len(COMBINATIONS)]
+    script = IndexScript(seed, nodes, without, combination)
+    dice = script.dice
+    featured = dice.sample(INDEX_STEPS, 4)
+    featured += [other for name in featured for other in KINDS[name].goes_with]
+    for _ in range(INDEX_TURNS):
+        kinds = [name for name in (featured if dice.chance(0.7) else INDEX_STEPS) if name not in without]
+        if kinds and script.add(script.choose(kinds)) and dice.chance(0.4):
+            script.add("search_index", via="indexed" if dice.chance(0.7) else "at_once")
+    return f"index seed {seed} ({', '.join(combination)})", script.finish()
+
+
+def index_tours(nodes, without=()):
+    """Yields names and episodes that together take every step on the corpus in every way."""
+    taken = set()
+    for number, (size, combination, words) in enumerate(INDEX_TOURS):
+        script = IndexScript(f"tour {number}", size, without, combination.split(", "), is_tour=True)
+        for kind, _, via in (word.partition(":") for word in words.split()):
+            assert script.add(kind, via=via or KINDS[kind].ways[0]) or without, f"index tour {number} cannot take {kind}"
+        taken |= {(step["do"], step.get("via")) for (step,) in script.finish()}
+        if size == nodes:
+            yield f"index tour {number} ({combination})", script.turns
+    wanted = {(name, via) for name in [*INDEX_STEPS, "search_index"] for via in KINDS[name].ways}
+    assert without or wanted <= taken, f"no episode has these steps: {wanted - taken}"

@@ -78,10 +78,12 @@ class Model:
     archive: str = "directory"
     #: All values that `days_ahead` has been advanced to.
     days_seen: frozenset = frozenset()
+    #: The `corpus.Corpus` of an episode that searches indexes.
+    corpus: object = None
 
     def copy(self):
         collections = {name: one.copy() for name, one in self.collections.items()}
-        return Model(self.nodes, collections, dict(self.aliases), dict(self.saved), self.days_ahead, self.archive, self.days_seen)
+        return dataclasses.replace(self, collections=collections, aliases=dict(self.aliases), saved=dict(self.saved))
 
     def resolve(self, name):
         """Returns the collections' own names for a name, an alias or a list such as `a|b`."""

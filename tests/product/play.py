@@ -9,6 +9,7 @@ import traceback
 
 import pytest
 import races
+from checks import assert_nothing_healed
 from model import FORBIDDEN, REFUSED, Inapplicable, Model
 from rest_calls import Refused
 from stage import Stage
@@ -92,6 +93,8 @@ def play(nodes, turns, counts):
             journal += [*errors, f"{datetime.datetime.now(datetime.UTC):%T.%f} {turn}"]
             errors = []
             model = play_turn(stage, model, steps, errors)
+            # The next turn may restart a node, which resets its counters.
+            assert_nothing_healed(node for node in stage.nodes if node.is_alive())
         assert not any("panicked" in log for log in stage.logs()), "a node has panicked"
         return None
     except (Exception, pytest.fail.Exception) as error:

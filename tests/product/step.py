@@ -22,6 +22,8 @@ class Step:
     tolerates_outage = False
     #: Whether it can abort a copy or a resharding that races with it.
     aborts_others = False
+    #: Whether it belongs to the episodes that search indexes, which have a corpus instead of small collections.
+    uses_corpus = False
     node, via, token = 0, "rest", None
 
     def __init_subclass__(cls, abstract=False):

@@ -1,3 +1,3 @@
 """All kinds of steps, by area."""
 
-from . import archive, cluster, operators, reads, schema, snapshots, tools, writes  # noqa: F401
+from . import archive, cluster, indexes, operators, reads, schema, snapshots, tools, writes  # noqa: F401
