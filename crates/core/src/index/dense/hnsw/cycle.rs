@@ -14,7 +14,7 @@ use crate::index::search::{Candidate, Scratch};
 use crate::index::vectors::Rows;
 
 /// A new slot joins the cycle after one of its first so many neighbors.
-const PLACES_MAX: usize = 8;
+const PLACES_MAX: usize = 4;
 /// A slot of a foreign graph is linked once more if at most this many links lead to it.
 const FEW_LINKS: u8 = 2;
 /// All slots are linked once more if one in this many was unreachable, because the other links of such a graph are poor too.
@@ -49,8 +49,15 @@ impl<R: Rows> VectorIndex<R> {
         let (entry, level) = (graph.entry(), graph.level(slot));
         let is_member = |place: &Slot| work.stage(*place) == Stage::Linked && self.live.contains(*place);
         if let Some(before) = places.iter().copied().find(is_member).or(entry.map(|entry| entry.slot)) {
-            graph.edit(slot, 0, &self.live).set_next(self.unswept_successor(graph, work, before));
-            graph.edit(before, 0, &self.live).set_next(slot);
+            let after = self.unswept_successor(graph, work, before);
+            graph.edit(slot, 0, &self.live).set_next(after);
+            // The old link stays as an ordinary one if the heuristic has chosen it too, which the link back shows.
+            let is_chosen = after != before && graph.neighbors(after, 0).any(|neighbor| neighbor == before);
+            let row = graph.edit(before, 0, &self.live);
+            row.set_next(slot);
+            if is_chosen {
+                row.push(after);
+            }
         }
         // A slot without neighbors would hide the upper levels.
         if entry.is_none_or(|entry| level > entry.level && !places.is_empty()) {

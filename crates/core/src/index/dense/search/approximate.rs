@@ -3,6 +3,7 @@
 use quiver_model::{Metric, Slot};
 
 use super::{Outcome, Rescoring, Search};
+use crate::distance::CodeBits;
 use crate::index::dense::hnsw::{Ended, Members, Walk};
 use crate::index::dense::ivf::Probe;
 use crate::index::dense::plan::{Plan, Planner};
@@ -209,6 +210,15 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         // An unindexed start has been compared already; here it is only expanded.
         let is_eligible = scratch.visited.insert(start.slot()) && search.is_eligible(start.slot());
         scratch.pool.offer(Candidate::new(start.distance(), start.slot(), is_eligible));
+        // The same holds for the nearest unindexed vectors that have been linked since, because the way to the query may now lead through them.
+        let Scratch { nearest, pool, .. } = &mut *scratch;
+        for hit in nearest
+            .finish()
+            .iter()
+            .filter(|hit| hit.slot() != start.slot() && search.index.has_links(walk.graph, hit.slot()))
+        {
+            pool.offer(Candidate::new(hit.distance(), hit.slot(), false));
+        }
         if let (Strategy::Members, Some(filter)) = (self.strategy, search.params.filter) {
             walk.seed(scratch, filter, search.eligible.div_ceil(self.planner.seeds(self.ring)).max(1), cost);
         }
@@ -337,8 +347,16 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         if !by_vectors {
             return Ok(());
         }
-        // All were rescored, so slots that were not kept may be as near. If few were kept per result, that is expected.
-        let share = if rescored.count >= PER_HIT * ring.end() { 0.5 } else { 2.0 };
+        // All were rescored, so slots that were not kept may be as near. If few were kept per result, that is expected, but with codes of
+        // several bits the errors still explain only a small part of the differences. If they explain all, the share is about 1.
+        let has_one_bit = || {
+            search.index.rows.dense().and_then(|rows| rows.codes()).is_some_and(|codes| codes.bits() == CodeBits::One)
+        };
+        let share = match rescored.count >= PER_HIT * ring.end() {
+            true => 0.5,
+            false if has_one_bit() => 2.0,
+            false => 0.7,
+        };
         if let Some(unwanted) = unwanted.filter(|_| rescored.errors.check(share).is_err()) {
             // The few errors of the wanted candidates may be large by chance, and giving up the codes costs thousands of reads.
             let sample = unwanted.sample(PER_HIT * ERRORS_MIN);

@@ -267,6 +267,27 @@ fn vectors_far_from_all_that_were_linked_before_are_found() {
     }
 }
 
+/// The differences within such a group are as small as the errors of the codes.
+#[test]
+fn few_candidates_find_as_much_in_large_groups_of_near_duplicates_as_without_codes() {
+    let mut fixture = Fixture::new(Metric::Cosine, 256, 16);
+    fixture.data.centers.truncate(4);
+    fixture.data.spread = 0.1;
+    fixture.put_many(4_000);
+    fixture.settle();
+    let mut found = [0, 0];
+    for _ in 0..50 {
+        let (query, params) = (fixture.data.vector(), approximate(10, 32));
+        let truth = fixture.flat(10, &query, |_| true);
+        for (found, is_ignored) in found.iter_mut().zip([false, true]) {
+            let hits = fixture
+                .search(&query, &SearchParams { codes: QuantizationParams { is_ignored, ..params.codes }, ..params });
+            *found += hits.hits.iter().filter(|hit| truth.iter().any(|of| of.0 == hit.0)).count();
+        }
+    }
+    assert!(found[1] >= 400 && found[0] + 10 >= found[1], "{found:?} of 500");
+}
+
 /// As of texts that are stored again and again, or that have no embedding.
 #[test]
 fn copies_of_a_vector_are_found_and_hide_no_others() {
