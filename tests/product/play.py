@@ -96,6 +96,8 @@ def play(nodes, turns, counts):
             # The next turn may restart a node, which resets its counters.
             assert_nothing_healed(node for node in stage.nodes if node.is_alive())
         assert not any("panicked" in log for log in stage.logs()), "a node has panicked"
+        # A node may have been stopped before its counter was read.
+        assert not any("searches could not reach some points" in log for log in stage.logs()), "a node has logged that it healed an index"
         return None
     except (Exception, pytest.fail.Exception) as error:
         logs = {f"node-{number}.log": log for number, log in enumerate(stage.logs())}

@@ -144,6 +144,8 @@ def check_recall(clients, what, searches, indexed_only, ef=None):
 def check_found(clients, corpus, what, ids, indexed_only):
     """Checks that a search with the vector of each point finds the best hit, which under Dot may be another point."""
     searches = Searches(corpus, corpus.vectors_of(ids))
+    # Under Dot, that point may be in any list.
+    least = IVF_RECALL_MIN if corpus.is_ivf and corpus.settings["metric"] == "Dot" else FOUND_MIN
     for client in clients:
         missed = numpy.arange(len(ids))
         # A narrow search misses a point now and then, but no search finds one that is cut off.
@@ -154,12 +156,12 @@ def check_found(clients, corpus, what, ids, indexed_only):
                     require_index(corpus, plans)
                 missed = missed[searches.shares(results, 1, missed) == 0]
         details = f"{[ids[at] for at in missed]} of {len(ids)} points are not found on {client.node}."
-        require_share(corpus, f"points found {what}", 1 - max(len(missed) - 1, 0) / len(ids), FOUND_MIN, details)
+        require_share(corpus, f"points found {what}", 1 - max(len(missed) - 1, 0) / len(ids), least, details)
 
 
 def check_found_during(client, searches, write):
-    """Repeats searches during `write`. A search is lost if even its first hit is worse than the ten best of the unchanged points."""
-    corpus, least = searches.corpus, numpy.partition(searches.scores, -LIMIT)[:, -LIMIT] - searches.errors
+    """Repeats searches during `write`. A search is lost if its first hit is worse than the best of the unchanged points."""
+    corpus, least = searches.corpus, searches.scores.max(axis=1) - searches.errors
 
     def search():
         results, _ = send(client, searches.queries, widest_ef(corpus))
