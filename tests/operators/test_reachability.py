@@ -129,19 +129,19 @@ def code_bytes(c):
 def test_the_old_index_serves_until_the_new_one_is_complete(c, change, measure, compare):
     """`measure` tells the two indexes apart."""
 
-    def status():
-        """Returns the status, and checks that an index serves."""
+    def waiting():
+        """Returns how many points the new index lacks, and checks that an index serves."""
         missing = c.missing(range(0, COUNT, 30), indexed_only=True)
         assert not missing, f"{len(missing)} points are not in the index"
         c.assert_uses_index()
-        return c.info()["status"]
+        return c.info()["update_queue"]["length"]
 
     old = measure(c)
-    # This holds the rebuild back, which might otherwise end before the first search.
+    # This postpones a rebuild that needs new links, which might otherwise end before the first search.
     c.set_indexing(False)
     call(c.node, "PATCH", c.path, change)
-    assert status() == "yellow"
+    waiting()
     c.set_indexing(True)
-    eventually(lambda: status() == "green")
-    assert compare(measure(c), old), "the status is green while the old index serves"
+    eventually(lambda: waiting() == 0)
+    assert compare(measure(c), old), "nothing waits, but the old index serves"
     c.assert_finds()

@@ -68,6 +68,9 @@ impl Rebuild {
     /// Works on the new index, and returns the units of work. It does more than the old one, which paces the writes, or else it could never
     /// catch up.
     pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
+        if self.keeps_graph {
+            return 0;
+        }
         self.new.work(scratch, budget.saturating_mul(if self.is_inverted() { LISTED_PER_UNIT } else { 2 }))
     }
 

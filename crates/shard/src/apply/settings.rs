@@ -50,7 +50,6 @@ impl Applier {
                 .extend(removed.iter().map(|(stored, _)| stored).filter(|stored| dropped.is_live(stored)).cloned());
         });
         drop(removed);
-        self.state.settings.update(|settings| settings.vectors.clone_from(vectors));
         for (stored, settings) in vectors {
             let old = self.state.columns.read().get(stored).cloned();
             // Index threads rebuild a column whose settings differ from the new ones.
@@ -71,6 +70,7 @@ impl Applier {
             // Freed without the lock, as that takes a while.
             drop(replaced);
         }
+        self.state.settings.update(|settings| settings.vectors.clone_from(vectors));
         Ok(())
     }
 

@@ -152,13 +152,15 @@ impl Maintenance {
         Ok(rebuild.column().live_len() + 1)
     }
 
-    /// Counts the vectors of an index that is being rebuilt for new settings as waiting, until the new index has them.
+    /// Counts the vectors of an index that is being rebuilt for new settings as waiting, until the new index has them. The last one waits until
+    /// that index serves.
     pub(crate) fn count_rebuilds(&self, summary: &mut ShardSummary) {
         let current = self.conversions.lock().current.clone().filter(|conversion| self.is_current(conversion));
         for (stored, _, _) in self.candidates().into_iter().filter(|(.., goal)| *goal == ConversionGoal::NewSettings) {
             let Some(counts) = summary.vectors.get_mut(split_stored_name(&stored).0) else { continue };
             let new = current.as_ref().filter(|conversion| conversion.stored == stored);
-            let indexed = new.map_or(0, |new| new.rebuild.column().indexed_len() as u64).min(counts.all);
+            let indexed =
+                new.map_or(0, |new| new.rebuild.column().indexed_len() as u64).min(counts.all.saturating_sub(1));
             let status = &mut summary.status;
             status.indexed_vector_count = status.indexed_vector_count.saturating_sub(counts.indexed) + indexed;
             status.tail_vector_count = status.tail_vector_count.saturating_sub(counts.waiting) + counts.all - indexed;

@@ -489,6 +489,7 @@ fn a_slot_whose_candidates_were_removed_is_linked_to_others() {
     let slot = fixture.put();
     let (graph, pin) = (fixture.index.graph().unwrap(), fixture.slots.pin());
     assert_eq!(fixture.index.work.lock().next_link(), Some(slot));
+    fixture.index.encode(&pin, slot, &mut fixture.scratch.code).unwrap();
     fixture.index.link_among(graph, &pin, &mut fixture.scratch, slot, Some(&slots[..1]));
     drop(pin);
     fixture.settle();
