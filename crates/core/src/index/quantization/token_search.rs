@@ -30,6 +30,8 @@ pub(in crate::index) struct TokenQuery<'a> {
     lengths: f32,
     squares: f32,
     errors: f32,
+    /// The largest squared length of a row.
+    square_max: f32,
     /// Errors of the same stored row add up for all query rows that match it. Their sum grows at most like a single one times this.
     spread: f32,
 }
@@ -50,6 +52,15 @@ impl<'a> TokenQuery<'a> {
 
     pub(in crate::index) fn row_count(&self) -> usize {
         self.row_count
+    }
+
+    pub(in crate::index) fn square_max(&self) -> f32 {
+        self.square_max
+    }
+
+    /// Returns the squared length of a typical row. Rows of zeros, which some models pad with, do not count.
+    pub(in crate::index) fn typical_square(&self) -> f32 {
+        (self.squares / self.lengths).powi(2)
     }
 
     /// Returns a lower bound of the MaxSim distance. It allows for so many standard deviations of the quantization error, and for all
@@ -188,6 +199,7 @@ impl<'a> Loop for Prepare<'a, '_> {
             lengths: 0.0,
             squares: 0.0,
             errors: 0.0,
+            square_max: 0.0,
             spread: 0.0,
         };
         let mut error = vec![0.0; coder.dim];
@@ -199,6 +211,7 @@ impl<'a> Loop for Prepare<'a, '_> {
             query.errors += if is_ordinary(row, square) { length(&error) } else { f32::INFINITY };
             query.lengths += square.sqrt();
             query.squares += square;
+            query.square_max = larger(query.square_max, square);
         }
         query.spread = query.lengths;
         if rows.len() <= CORRELATED_ROWS_MAX {

@@ -59,6 +59,11 @@ impl TokenCodes {
         self.bytes.len() + size_of_val(&*self.terms)
     }
 
+    /// Returns the largest distance of a row from the mean.
+    pub(in crate::index) fn radius(&self) -> f32 {
+        self.summary().radius
+    }
+
     pub(super) fn summary(&self) -> Summary {
         Summary { mean_step: self.terms[0], mean_length: self.terms[1], radius: self.terms[2], error: self.terms[3] }
     }

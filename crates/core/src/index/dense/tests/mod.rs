@@ -5,6 +5,7 @@ mod hard_data;
 mod healing;
 pub(in crate::index) mod interruptions;
 mod multi;
+mod multi_subjects;
 mod ranking;
 mod scan;
 mod storage;

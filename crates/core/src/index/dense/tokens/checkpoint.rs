@@ -1,9 +1,10 @@
 //! Saves and loads the index of multivectors. Both files have the identity of a [graph](crate::index::dense::checkpoint).
 //!
-//! The file with the tag [`FileTag::TOKEN_LISTS`] has these sections:
+//! The header of the file with the tag [`FileTag::TOKEN_LISTS`] has [`Fit::misfit_count`] and [`Fit::square_max`] in the upper and the lower
+//! half of its spare word. Release 0.3.0 ignores that word, and writes zero. The file has these sections:
 //!
 //! 1. A bit for each indexed slot.
-//! 2. A sized section that is empty if there are no lists. Otherwise it has the four values of [`Fit`] as `f64`, and the centroids.
+//! 2. A sized section that is empty if there are no lists. Otherwise it has the other four values of [`Fit`] as `f64`, and the centroids.
 //! 3. If there are lists, a sized section for each indexed slot, with the numbers of its centroids as `u16`.
 //!
 //! The file with the tag [`FileTag::TOKEN_CODES`] has a bit for each slot with a multivector. A sized section follows for each of them,
@@ -38,6 +39,7 @@ impl MultiIndex {
         let mut linked = self.work.lock().linked_where(|slot| !self.is_flat() && self.live.contains(slot));
         let (lists, mut members, mut bytes) =
             (self.tokens().and_then(|tokens| tokens.current()), Vec::new(), Vec::new());
+        let mut more = 0;
         if let Some(lists) = &lists {
             for slot in linked.clone().iter() {
                 match lists.centroids_of(slot, self.slots.generation(slot)) {
@@ -45,13 +47,14 @@ impl MultiIndex {
                     None => linked.clear(slot),
                 }
             }
-            let Fit { row_count, error, newer_count, newer_errors } = *lists.fit.lock();
+            let Fit { row_count, error, newer_count, newer_errors, misfit_count, square_max } = *lists.fit.lock();
+            more = u64::from(misfit_count) << 32 | u64::from(square_max.to_bits());
             bytes.extend(
                 [row_count as f64, error, newer_count as f64, newer_errors].map(f64::to_le_bytes).as_flattened(),
             );
             lists.centroids.write(&mut bytes);
         }
-        let mut out = Output::create(path, &self.header(FileTag::TOKEN_LISTS, &linked, stamp))?;
+        let mut out = Output::create(path, &Header { more, ..self.header(FileTag::TOKEN_LISTS, &linked, stamp) })?;
         out.bitmap(&linked)?;
         out.sized_section(&bytes)?;
         for centroids in members {
@@ -105,10 +108,11 @@ impl MultiIndex {
             return Ok(());
         }
         let (mut input, mut bytes) = (Input::open(path)?, Vec::new());
-        let bound = input.header(FileTag::TOKEN_LISTS, identity, stamp)?.bound;
+        let Header { bound, more, .. } = input.header(FileTag::TOKEN_LISTS, identity, stamp)?;
         let mut linked = input.bitmap(bound, "linked")?;
         input.sized_section(&mut bytes, "centroids")?;
-        let lists = (!bytes.is_empty()).then(|| self.decode_lists(&bytes).ok_or_else(|| input.damaged("centroids")));
+        let lists =
+            (!bytes.is_empty()).then(|| self.decode_lists(&bytes, more).ok_or_else(|| input.damaged("centroids")));
         let lists = lists.transpose()?;
         for (lists, slot) in lists.iter().flat_map(|lists| linked.iter().map(move |slot| (lists, slot))) {
             input.sized_section(&mut bytes, "lists")?;
@@ -131,14 +135,15 @@ impl MultiIndex {
         Ok(())
     }
 
-    fn decode_lists(&self, bytes: &[u8]) -> Option<Lists> {
+    fn decode_lists(&self, bytes: &[u8], more: u64) -> Option<Lists> {
         let (fit, centroids) = bytes.split_first_chunk::<32>()?;
         let [row_count, error, newer_count, newer_errors] =
             std::array::from_fn(|at| f64::from_le_bytes(fit.as_chunks().0[at]));
         let [row_count, newer_count] = [row_count, newer_count].map(|count| count.min(1e15) as usize);
         let lists =
             Lists::new(self.rows.coder.read(centroids, true).filter(|codes| codes.row_count() <= COUNT_MAX)?, 0);
-        *lists.fit.lock() = Fit { row_count, error, newer_count, newer_errors };
+        let (misfit_count, square_max) = ((more >> 32) as u32, f32::from_bits(more as u32));
+        *lists.fit.lock() = Fit { row_count, error, newer_count, newer_errors, misfit_count, square_max };
         Some(lists)
     }
 

@@ -11,12 +11,14 @@ use crate::index::search::{Stop, Stopped};
 
 /// New centroids are computed when the rows have grown or shrunk by this factor.
 const GROWTH_MAX: usize = 4;
-/// They are also computed when newer rows are so much farther from their centroids than the earlier ones, as after a change of model.
-const ERROR_GROWTH_MAX: f64 = 1.5;
-/// The newer rows must be at least one in this many.
-const NEWER_ONE_IN: usize = 4;
+/// A document is a misfit if the squared distances of its rows from their centroids are this many times the usual ones.
+const MISFIT_ERROR: f64 = 1.5;
+/// New centroids are also computed when one row in this many is of a misfit, as after a new subject or a change of model.
+const MISFIT_ONE_IN: usize = 8;
 /// A gradual change shows in no distance, so new centroids are also computed when one row in this many has been replaced.
 const REPLACED_ONE_IN: usize = 2;
+/// Two squared lengths count as equal if they differ by at most this share of the squared radius of the centroids.
+const SQUARE_TOLERANCE: f32 = 0.15;
 /// The rows of a long document are assigned in parts that fit into the CPU's cache.
 const ASSIGNED_AT_ONCE: usize = 128;
 
@@ -46,12 +48,35 @@ pub(super) struct Fit {
     /// The number of rows that have been assigned since then, and the sum of their squared distances.
     pub(super) newer_count: usize,
     pub(super) newer_errors: f64,
+    /// The number of those that are of misfits. Other rows take half their number off it, so that scattered outliers do not add up.
+    pub(super) misfit_count: u32,
+    /// The largest squared length of an assigned row. It is zero if unknown, as in a checkpoint of release 0.3.0.
+    pub(super) square_max: f32,
+}
+
+impl Fit {
+    /// Counts a document, with the sum of the squared distances of its rows from their centroids.
+    fn add(&mut self, row_count: usize, errors: f32, square_max: f32) {
+        if self.square_max > 0.0 {
+            self.square_max = self.square_max.max(square_max);
+        }
+        if errors.is_finite() {
+            self.newer_count += row_count;
+            self.newer_errors += f64::from(errors.max(0.0));
+            self.misfit_count = if f64::from(errors) > MISFIT_ERROR * self.error * row_count as f64 {
+                self.misfit_count.saturating_add(row_count as u32)
+            } else {
+                self.misfit_count.saturating_sub(row_count.div_ceil(2) as u32)
+            };
+        }
+    }
 }
 
 impl Lists {
     pub(super) fn new(centroids: TokenCodes, row_count: usize) -> Lists {
         let lists = (0..centroids.row_count()).map(|_| RwLock::default()).collect();
-        Lists { centroids, lists, members: Mutex::default(), fit: Mutex::new(Fit { row_count, ..Fit::default() }) }
+        let fit = Mutex::new(Fit { row_count, square_max: f32::MIN_POSITIVE, ..Fit::default() });
+        Lists { centroids, lists, members: Mutex::default(), fit }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -61,18 +86,25 @@ impl Lists {
     /// Notes that all rows for which the centroids were computed have been assigned.
     pub(super) fn note_filled(&self) {
         let mut fit = self.fit.lock();
-        *fit =
-            Fit { row_count: fit.row_count, error: fit.newer_errors / fit.newer_count.max(1) as f64, ..Fit::default() };
+        let error = fit.newer_errors / fit.newer_count.max(1) as f64;
+        *fit = Fit { error, newer_count: 0, newer_errors: 0.0, misfit_count: 0, ..*fit };
     }
 
     /// Returns whether an index with so many rows needs other centroids.
     pub(super) fn is_outdated(&self, row_count: usize) -> bool {
         let fit = *self.fit.lock();
-        let has_drifted = fit.newer_count * NEWER_ONE_IN >= fit.row_count
-            && fit.newer_errors > ERROR_GROWTH_MAX * fit.error * fit.newer_count as f64;
+        let has_drifted = fit.misfit_count as usize * MISFIT_ONE_IN > row_count;
+        let is_unknown = fit.square_max == 0.0;
         let replaced_count = fit.newer_count.saturating_sub(row_count.saturating_sub(fit.row_count));
         let is_resized = row_count >= fit.row_count * GROWTH_MAX || row_count * GROWTH_MAX <= fit.row_count;
-        has_drifted || is_resized || replaced_count * REPLACED_ONE_IN > row_count
+        has_drifted || is_unknown || is_resized || replaced_count * REPLACED_ONE_IN > row_count
+    }
+
+    /// Returns whether the rows of a query are as long as the longest stored ones, as they are if all are normalized. The stored rows
+    /// with the highest products are then the nearest ones.
+    pub(super) fn has_length_of(&self, query: &TokenQuery<'_>) -> bool {
+        let difference = self.fit.lock().square_max - query.typical_square();
+        difference.abs() <= SQUARE_TOLERANCE * self.centroids.radius().powi(2)
     }
 
     /// Returns the nearest centroids of a document's rows, each once.
@@ -84,19 +116,17 @@ impl Lists {
         stop: &Stop,
     ) -> Result<Arc<[u16]>, Stopped> {
         let (mut centroids, mut rows, mut errors) = (Vec::with_capacity(codes.row_count()), Vec::new(), 0.0);
+        let mut square_max = 0.0;
         for first in (0..codes.row_count()).step_by(ASSIGNED_AT_ONCE) {
             rows.clear();
             (first..codes.row_count()).take(ASSIGNED_AT_ONCE).for_each(|row| coder.decode(codes, row, &mut rows));
             let query = TokenQuery::new(coder, &rows);
             let nearest = query.best_rows(&self.centroids, (1, true), buffer, stop)?;
             errors += query.squared_distances(&self.centroids, nearest.iter().map(|(gain, _)| gain).sum());
+            square_max = query.square_max().max(square_max);
             centroids.extend(nearest.iter().map(|(_, centroid)| *centroid as u16));
         }
-        if errors.is_finite() {
-            let mut fit = self.fit.lock();
-            fit.newer_count += codes.row_count();
-            fit.newer_errors += f64::from(errors.max(0.0));
-        }
+        self.fit.lock().add(codes.row_count(), errors, square_max);
         centroids.sort_unstable();
         centroids.dedup();
         Ok(centroids.into())

@@ -4,8 +4,19 @@
 //! - This module keeps the lists up to date, and replaces them when the data has outgrown them.
 //! - `search` finds and ranks documents, and `checkpoint` saves the lists and the codes.
 //!
-//! A small index has no lists, and its searches scan the codes. New lists are filled beside the current ones, which serve until then. Every
-//! live slot outside the tail is in the current lists. Each step of the work takes a bounded time, and reads only codes.
+//! A small index has no lists, and its searches scan the codes. New lists are filled beside the current ones, which serve until then. Each
+//! step of the work takes a bounded time, and reads only codes.
+//!
+//! # Invariants
+//!
+//! 1. If there are current lists, every live slot outside the tail is in them, with its present generation. [`VectorIndex::validate`] checks
+//!    this. The lists may also have dead slots, which searches skip.
+//! 2. A document is in the list of the nearest centroid of each of its rows, by Euclidean distance. Centroids never move or get added, so this
+//!    stays true until the lists are replaced as a whole.
+//! 3. A search probes the lists by the same distance, so a row leads to its own list, however badly the centroids fit it. The exception is Dot
+//!    with rows of unequal lengths, under which a row need not be its own best match.
+//! 4. No search relies on the centroids fitting the data. The lists only order the candidates, and a search goes on, up to a scan, until its
+//!    hits are early in that order. New centroids make searches faster again.
 
 mod checkpoint;
 mod lists;

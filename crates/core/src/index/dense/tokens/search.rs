@@ -1,5 +1,8 @@
 //! Searches multivectors in three stages: the lists choose candidates, their codes give lower bounds of the distances, and only the
 //! documents that these bounds do not rule out are read and compared exactly. A scan takes all eligible documents as candidates.
+//!
+//! The lists do not tell how far their order can be trusted, but the hits do. If the order is good, they are among the first candidates. If
+//! they are spread over all candidates, there are probably more among the next ones, and the search goes on.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -19,7 +22,7 @@ use crate::index::vectors::{MultiRows, Rows};
 const EXACT_DEVIATIONS: f32 = 6.0;
 const RERANKING_DEVIATIONS: f32 = 3.0;
 const APPROXIMATE_DEVIATIONS: f32 = 1.5;
-/// A search compares the codes of this many candidates for each unit of `ef`.
+/// A usual search compares the codes of about this many candidates for each unit of `ef`.
 const CANDIDATES_PER_EF: usize = 2;
 /// It compares more if a document and the query have fewer pairs of rows than this. Those cost less, and their centroids tell less.
 const USUAL_PAIRS: usize = 32 * 64;
@@ -29,6 +32,27 @@ const EF_PER_PROBE: usize = 4;
 const PROBES: (usize, usize) = (24, 512);
 /// If no more documents than this many times the candidates are eligible, scanning them costs about as much as probing.
 const SCANNED_PER_CANDIDATE: usize = 2;
+
+/// A search compares several times as many candidates as the mean position of its hits among them. That factor is `ef` divided by this.
+const EF_PER_MARGIN: f64 = 12.5;
+/// With a factor of 2 or less, a search would accept candidates in a random order.
+const MARGIN_MIN: f64 = 3.0;
+/// With a larger margin, more searches go on. To make up for that, all begin with fewer candidates: by this share for each further unit of
+/// the margin, and by a quarter at most.
+const SPARED_PER_MARGIN: f64 = 0.05;
+/// Where the order is known to be bad, good documents may be far behind hits that came early. The margin is then this many times as large. So
+/// is the number of lists that are probed by product.
+const CAUTION: usize = 3;
+/// A filter is taken to exclude the subject of a query if the best so many eligible documents end twice as late in the order as by chance.
+const BEST_COUNT: usize = 16;
+
+/// The eligible documents in the lists that a query has probed.
+struct Probed {
+    /// Their distances are their negated scores.
+    candidates: Vec<Candidate>,
+    /// Whether their order is known to be bad.
+    is_doubtful: bool,
+}
 
 /// Ranks documents by their exact distances, and reads as few of them as it can.
 struct Ranker<'a> {
@@ -104,17 +128,44 @@ impl<'a> Ranker<'a> {
         Ok(())
     }
 
-    /// Returns the slots in the lists that the rows of the query probe, with their negated scores, as far as they are among `eligible`.
-    fn probe(&mut self, lists: &Lists, probe_count: usize, eligible: &Bitmap) -> Result<Vec<Candidate>, Stopped> {
-        let count = (probe_count + 1).min(lists.len());
-        let best = self.query.best_rows(&lists.centroids, (count, false), self.buffer, self.stop)?;
+    /// Turns the hits from this position on into candidates again.
+    fn unrank(&mut self, first: usize) {
+        let hits = self.found.hits.drain(first..);
+        self.exact.extend(hits.map(|(slot, distance)| Reverse(Candidate::new(distance, slot, true))));
+    }
+
+    /// Returns the mean position of the hits among some candidates. A hit that is not among them counts as coming before all.
+    fn mean_position(&self, candidates: &[Candidate]) -> f64 {
+        let mut hits: Vec<Slot> = self.found.hits.iter().map(|hit| hit.0).collect();
+        hits.sort_unstable();
+        let positions =
+            (1_usize..).zip(candidates).filter(|(_, candidate)| hits.binary_search(&candidate.slot()).is_ok());
+        positions.map(|(position, _)| position).sum::<usize>() as f64 / hits.len().max(1) as f64
+    }
+
+    /// Probes the lists for each row of the query. `share` is the share of the live documents that are eligible.
+    fn probe(
+        &mut self,
+        lists: &Lists,
+        (metric, ef): (Metric, usize),
+        (eligible, share): (&Bitmap, f64),
+    ) -> Result<Probed, Stopped> {
+        let by_distance = metric != Metric::Dot || lists.has_length_of(&self.query);
+        let probe_count = ((ef / EF_PER_PROBE) as f64 / share.sqrt()) as usize;
+        let probe_count = probe_count.max(PROBES.0).saturating_mul(if by_distance { 1 } else { CAUTION });
+        let count = (probe_count.min(PROBES.1) + 1).min(lists.len());
+        let best = self.query.best_rows(&lists.centroids, (count, by_distance), self.buffer, self.stop)?;
         let mut scores = vec![(0.0, 0); eligible.end()];
         lists.probe((&best, count), &mut scores, self.stop)?;
         self.found.cost.visited += (self.query.row_count() * (count - 1)) as u64;
-        let (mut probed, is_eligible) = (Vec::with_capacity(scores.len()), eligible.test());
-        let scored = (0..).map(Slot).zip(scores).filter(|(slot, (score, _))| *score > 0.0 && is_eligible(*slot));
-        probed.extend(scored.map(|(slot, (score, _))| Candidate::new(-score, slot, true)));
-        Ok(probed)
+        let (mut candidates, is_eligible) = (Vec::with_capacity(scores.len()), eligible.test());
+        let scored = (0..).map(Slot).zip(&scores).filter(|(slot, (score, _))| *score > 0.0 && is_eligible(*slot));
+        candidates.extend(scored.map(|(slot, (score, _))| Candidate::new(-score, slot, true)));
+        let is_excluded = share < 1.0 && candidates.len() >= BEST_COUNT && {
+            let last = -candidates.select_nth_unstable(BEST_COUNT - 1).1.distance();
+            share * scores.iter().filter(|(score, _)| *score > last).count() as f64 > 2.0 * BEST_COUNT as f64
+        };
+        Ok(Probed { candidates, is_doubtful: !by_distance || is_excluded })
     }
 }
 
@@ -151,11 +202,15 @@ impl<R: Rows> VectorIndex<R> {
             Some(Some(lists)) if indexed.count() / SCANNED_PER_CANDIDATE > candidate_count(Ring::of(1)) => {
                 let mut ranker = Ranker::new(self, (pin, scratch, stop), query, APPROXIMATE_DEVIATIONS);
                 let share = indexed.count() as f64 / self.live_len().max(1) as f64;
-                let probe_count = ((params.ef / EF_PER_PROBE) as f64 / share.sqrt()) as usize;
-                let probed = ranker.probe(&lists, probe_count.clamp(PROBES.0, PROBES.1), &indexed)?;
+                let probed = ranker.probe(&lists, (self.params.metric, params.ef), (&indexed, share))?;
                 ranker.add(&unindexed, 0)?;
                 ranker.found.cost.unlinked = unindexed.len() as u64;
-                return rank_rings(ranker, (probed, indexed), params.k.min(eligible_count), &candidate_count);
+                return rank_rings(
+                    ranker,
+                    (probed, indexed),
+                    (params.k.min(eligible_count), params.ef),
+                    &candidate_count,
+                );
             }
             Some(_) => Reason::Cheapest,
         };
@@ -173,11 +228,14 @@ impl<R: Rows> VectorIndex<R> {
 /// indexed slots that are eligible, and those that no list has found are scanned if there are too few candidates.
 fn rank_rings(
     mut ranker: Ranker<'_>,
-    (mut probed, mut others): (Vec<Candidate>, Bitmap),
-    k: usize,
+    (probed, mut others): (Probed, Bitmap),
+    (k, ef): (usize, usize),
     candidate_count: &dyn Fn(Ring) -> usize,
 ) -> Result<SlotHits, Stopped> {
-    let (mut ring, mut taken, mut has_scanned) = (Ring::of(1), 0, false);
+    let caution = if probed.is_doubtful { CAUTION as f64 } else { 1.0 };
+    let (mut probed, mut ring, mut taken, mut has_scanned) = (probed.candidates, Ring::of(1), 0, false);
+    // The number of candidates that the hits so far call for.
+    let mut needed = 0;
     note_step(
         &mut ranker.found.cost,
         Strategy::Plain,
@@ -185,25 +243,37 @@ fn rank_rings(
         candidate_count(Ring::of(k)).min(others.count()),
     );
     while ranker.found.hits.len() < k {
-        let (rest, more) = (&mut probed[taken..], candidate_count(ring).saturating_sub(taken));
-        let mut slots = Vec::new();
+        let margin = (ef as f64 / EF_PER_MARGIN / ring.growth()).max(MARGIN_MIN);
+        let spared = (SPARED_PER_MARGIN * (margin - MARGIN_MIN)).min(0.25);
+        let count = needed.max((candidate_count(ring) as f64 * (1.0 - spared)) as usize);
+        let (rest, more) = (&mut probed[taken..], count.saturating_sub(taken));
+        let more = more.min(rest.len());
         if rest.len() > more {
             rest.select_nth_unstable(more);
         }
-        slots.extend(rest.iter().take(more).map(|candidate| candidate.slot()));
+        rest[..more].sort_unstable();
+        let mut slots: Vec<Slot> = rest[..more].iter().map(|candidate| candidate.slot()).collect();
         slots.iter().for_each(|slot| others.clear(*slot));
         taken += slots.len();
-        if taken < ring.end().saturating_mul(CANDIDATES_PER_EF) && !std::mem::replace(&mut has_scanned, true) {
+        let is_short = taken < needed.max(ring.end().saturating_mul(CANDIDATES_PER_EF));
+        if is_short && !std::mem::replace(&mut has_scanned, true) {
             note_step(&mut ranker.found.cost, Strategy::Scan, Reason::ShortWalk, others.count());
             slots.extend(others.iter());
             probed.truncate(taken);
         }
+        let ranked_count = ranker.found.hits.len();
         ranker.add(&slots, 0)?;
         ranker.rank(ring.end())?;
-        if ranker.found.hits.len() < ring.end() {
+        needed = if has_scanned { 0 } else { (caution * margin * ranker.mean_position(&probed[..taken])) as usize };
+        if needed > taken {
+            // Growing by at least an eighth bounds the number of rounds.
+            needed = needed.max(taken + taken / 8);
+            ranker.unrank(ranked_count);
+        } else if ranker.found.hits.len() < ring.end() {
             break;
+        } else {
+            ring = ring.next();
         }
-        ring = ring.next();
     }
     ranker.found.hits.truncate(k);
     Ok(ranker.found)
