@@ -155,7 +155,7 @@ impl<'a> Ranker<'a> {
         let probe_count = probe_count.max(PROBES.0).saturating_mul(if by_distance { 1 } else { CAUTION });
         let count = (probe_count.min(PROBES.1) + 1).min(lists.len());
         let best = self.query.best_rows(&lists.centroids, (count, by_distance), self.buffer, self.stop)?;
-        let mut scores = vec![(0.0, 0); eligible.end()];
+        let mut scores = vec![(0.0, 0); eligible.bound()];
         lists.probe((&best, count), &mut scores, self.stop)?;
         self.found.cost.visited += (self.query.row_count() * (count - 1)) as u64;
         let (mut candidates, is_eligible) = (Vec::with_capacity(scores.len()), eligible.test());
