@@ -117,7 +117,7 @@ impl DenseIndex {
     ) -> Result<Restoring<DenseRows>, CheckpointError> {
         let is_inverted = is_inverted_file(path);
         let index = DenseIndex::with_structure(params, is_inverted, |params| DenseIndex::new(slots, params, files));
-        if is_inverted { index.read_inverted(path, stamp) } else { index.read_graph(path, stamp) }
+        if is_inverted { index.read_inverted(path, stamp, false) } else { index.read_graph(path, stamp) }
     }
 }
 

@@ -115,7 +115,7 @@ impl Restoring<DenseRows> {
         join: Join,
     ) -> Result<(Self, Result<bool, CheckpointError>), CheckpointError> {
         if index.is_inverted() {
-            return Ok((index.read_inverted(path, stamp)?, Ok(false)));
+            return Ok((index.read_inverted(path, stamp, true)?, Ok(false)));
         }
         let read_rows = || index.can_defer().then(|| index.read_rows(rows_path, stamp)).transpose();
         let (links, rows) = join.both(|| index.read_links(path, stamp), read_rows);

@@ -81,16 +81,18 @@ impl DenseIndex {
         Ok(bytes)
     }
 
-    /// Fills an empty inverted file. It stays one also if the settings do not ask for one.
+    /// Fills an empty inverted file. It stays one also if the settings do not ask for one. If they did when it was saved, the caller
+    /// must be one that `rebuilds` it.
     pub(in crate::index::dense) fn read_inverted(
         self,
         path: &Path,
         stamp: u64,
+        rebuilds: bool,
     ) -> Result<Restoring<DenseRows>, CheckpointError> {
         let (params, mut index) = (self.current_params(), self);
         let mut input = Input::open(path)?;
         let header = input.header(FileTag::INVERTED_FILE, index.identity(), stamp)?;
-        if params.m == 0 {
+        if params.m == 0 || header.more > u64::from(params.storage.is_inverted || rebuilds) {
             return Err(input.foreign("index"));
         }
         let written = input.bitmap(header.bound, "linked")?;
