@@ -193,7 +193,9 @@ def check_index(clients, corpus, random, indexed_only):
     check_recall(clients, "without a filter", searches, indexed_only)
     if len(corpus.ids_of(newest)) >= 10 * LIMIT:
         # With more candidates, a graph search would always notice that the codes cannot tell near-duplicates apart.
-        ef = min(usual_ef(corpus), 32)
+        # With codes of one bit, it is not meant to notice that with so few.
+        has_one_bit = "1 bit" in {corpus.settings["quantization"], *corpus.quantizations}
+        ef = min(usual_ef(corpus), 64 if has_one_bit else 32)
         check_recall(clients, "in the newest topic", Searches(corpus, corpus.draw([newest] * count, random)), indexed_only, ef)
     middle = int(numpy.median(corpus.topics_of(corpus.points)))
     filters = {

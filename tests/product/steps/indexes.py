@@ -158,7 +158,7 @@ class Arrive(Upserts):
 class Crowd(Arrive):
     """Adds a topic of near-duplicates, whose cosines are above 0.99."""
 
-    topic, counts, weight = Topic(spread=0.1, directions=16), (600, 1000), 0.5
+    topic, counts, weight = Topic(spread=0.1, directions=16), (1000,), 0.5
 
     def changed(self, corpus):
         assume(not corpus.is_multi)
