@@ -235,7 +235,8 @@ fn snapshots_of_release_5_are_recovered() {
 #[test]
 fn data_of_release_6_give_the_same_answers_and_its_backup_is_intact() {
     let (server, _folder) = check_data("release-6", 84);
-    assert_eq!(ask(&server, "POST", "/backups/verify", &json!({})).0, 200);
+    let first_timeline = json!({"cluster": "95d2fdde-f025-44c6-938e-e25e5fb47b11"});
+    assert_eq!(ask(&server, "POST", "/backups/verify", &first_timeline).0, 200);
 }
 
 #[test]

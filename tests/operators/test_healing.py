@@ -5,7 +5,7 @@ import time
 
 import pytest
 import zstandard
-from deployment import start
+from deployment import eventually, start
 from graphs import HEALED, Collection
 from rest_calls import call
 from test_restores import COMPAT, upload
@@ -43,13 +43,24 @@ def assert_repaired(node, name):
 def test_a_data_directory(upgraded):
     for name in NAMES:
         assert_repaired(upgraded, name)
-    assert upgraded.metric(HEALED) > 0
+    eventually(lambda: upgraded.metric(HEALED) > 0)
 
 
 @pytest.mark.parametrize("name", NAMES)
 def test_a_cold_shard(upgraded, name):
     assert call(upgraded, "GET", f"/collections/{name}-cold")["cold"]["points_count"] == COUNT
     assert_repaired(upgraded, f"{name}-cold")
+
+
+def test_a_cold_shard_that_is_only_read_is_repaired_once(upgraded):
+    assert_repaired(upgraded, "cut-off-cold")
+    eventually(lambda: "cut-off-cold" in "".join(line for line in upgraded.log_text().splitlines() if "could not reach" in line))
+    healed = upgraded.metric(HEALED)
+    upgraded.offload("cut-off-cold")
+    assert_repaired(upgraded, "cut-off-cold")
+    # The node reports what it has found within a second.
+    time.sleep(2.5)
+    assert upgraded.metric(HEALED) == healed
 
 
 @pytest.mark.parametrize("name", NAMES)

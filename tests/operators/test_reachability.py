@@ -141,6 +141,8 @@ def test_the_old_index_serves_until_the_new_one_is_complete(c, change, measure, 
     c.set_indexing(False)
     call(c.node, "PATCH", c.path, change)
     waiting()
+    c.node.restart("term")
+    waiting()
     c.set_indexing(True)
     eventually(lambda: waiting() == 0)
     assert compare(measure(c), old), "nothing waits, but the old index serves"

@@ -254,8 +254,8 @@ impl ShardRead for StatsRead {
     type Part = ShardStats;
 
     fn part(&self, shard: &Shard, _stop: &Stop) -> Result<ShardStats, ReadError> {
-        let fields = shard.fields().into_iter().map(|(path, status)| (path, status.kind, status.point_count));
-        Ok(ShardStats { status: shard.status(), fields: fields.collect() })
+        let ShardSummary { status, fields, .. } = shard.summary();
+        Ok(ShardStats { status, fields })
     }
 }
 

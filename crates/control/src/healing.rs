@@ -12,6 +12,8 @@ use crate::shards::{RunningShard, ShardTable};
 
 /// After a check, none follows for so many times as long as it took. So checks use at most half a percent of one core.
 const REST: u32 = 199;
+/// A check that takes longer has probably waited for a lock or a disk.
+const REST_MAX: Duration = Duration::from_secs(600);
 /// A shard is checked when it has started, and then at these intervals, depending on whether it has changed.
 const CHANGED_INTERVAL: Duration = Duration::from_secs(10);
 const UNCHANGED_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -49,7 +51,7 @@ impl Healing {
             self.checked.insert(shard.id, (start, shard.work_generation()));
             has_work |= heal(shard);
         }
-        self.rests_until = start + start.elapsed() * (REST + 1);
+        self.rests_until = Instant::now() + (start.elapsed() * REST).min(REST_MAX);
         has_work
     }
 }

@@ -77,7 +77,9 @@ pub fn vector_settings(config: &CollectionConfig) -> BTreeMap<VectorName, Vector
 /// Returns a checksum of the settings that decide which indexes a shard has.
 pub fn index_checksum(config: &CollectionConfig) -> u32 {
     // The text may change with the version of the server, which costs one more upload of each image.
-    let settings = (vector_settings(config), field_settings(config), config.builds_graphs());
+    // Raising this number replaces the images of woken shards whose indexes are repaired when they are loaded.
+    const GENERATION: u32 = 1;
+    let settings = (GENERATION, vector_settings(config), field_settings(config), config.builds_graphs());
     crc32fast::hash(format!("{settings:?}").as_bytes())
 }
 

@@ -7,6 +7,7 @@ use std::mem::MaybeUninit;
 use std::ops::Add;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{
@@ -73,6 +74,7 @@ pub(crate) struct Rocks {
     pub(crate) settings: DbSettings,
     damaged_advice: &'static str,
     spared_families: &'static [&'static str],
+    first_damage: Once,
     faults: Faults,
     /// Of a second instance. After `db`, so that they are removed when it is closed.
     links: Option<Links>,
@@ -181,6 +183,7 @@ impl Rocks {
             settings: *settings,
             damaged_advice: advice,
             spared_families: schema.spared_families,
+            first_damage: Once::new(),
             faults: Faults::default(),
             links: None,
         };
@@ -226,6 +229,7 @@ impl Rocks {
             settings: DbSettings { reserve_bytes: 0, ..self.settings },
             damaged_advice: self.damaged_advice,
             spared_families: &[],
+            first_damage: Once::new(),
             faults: self.faults.clone(),
             links: Some(links),
         })
@@ -317,9 +321,9 @@ impl Rocks {
     /// Converts an error of RocksDB.
     pub(crate) fn error(&self, error: &rocksdb::Error) -> StorageError {
         let error = from_rocks(&self.folder, error, self.damaged_advice);
-        if error.is_damage() && self.faults.damage().is_none() {
+        if error.is_damage() {
             // The read that has failed may itself cause a compaction, by releasing its snapshot.
-            _ = self.stop_compactions();
+            self.first_damage.call_once(|| _ = self.stop_compactions());
         }
         self.faults.recorded(match self.links {
             Some(_) => unreadable_as_damaged(error, self.damaged_advice),

@@ -589,8 +589,11 @@ impl Column {
         }
     }
 
-    /// Writes a second file beside that one, with which a start need not read the vectors.
+    /// Writes more files beside that one, with which a start need not read the vectors, and knows the parameters of the index.
     pub fn save_rows(&self, pin: &Pin<'_>, path: &Path, stamp: u64, name: &str) -> io::Result<()> {
+        if let Some(params) = self.settings().params().filter(|params| params.m > 0) {
+            saved_params::write(path, params, stamp)?;
+        }
         match self {
             Column::Dense(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp),
             Column::Sparse(index) => index.save_rows(pin, &beside(path, ROWS_SUFFIX), stamp, name),
@@ -636,7 +639,7 @@ impl RestoringColumn {
     }
 
     /// Like [`RestoringColumn::load`], but also reads what [`Column::save_rows`] has written. Dense vectors and multivectors are read
-    /// from `source` later. A graph keeps the `m` with which it was built, so that it can serve until it has been rebuilt.
+    /// from `source` later. The index keeps the parameters with which it was built, so it may have to be rebuilt for `settings`.
     /// The inner result is true if the column [has](RestoringColumn::has) every slot that had a vector in the checkpoint. The column is
     /// usable even if that is an error.
     pub fn load_with_rows(
@@ -648,13 +651,19 @@ impl RestoringColumn {
         let rows_path = beside(path, ROWS_SUFFIX);
         if let VectorSettings::Dense(params) = settings {
             let new = |params| DenseIndex::with_source(Arc::clone(slots), params, files, source(&params));
-            let index = DenseIndex::with_structure(saved_params(path, *params), is_inverted_file(path), new);
+            let index =
+                DenseIndex::with_structure(saved_params::read(path, *params, stamp), is_inverted_file(path), new);
             let (index, has_rows) = Restoring::read_with_rows(index, (path, &rows_path, stamp), join)?;
             return Ok((RestoringColumn::Dense(Box::new(index)), has_rows));
         }
         if let VectorSettings::Multi(params) | VectorSettings::UnscaledMulti(params) = settings {
             let is_unscaled = matches!(settings, VectorSettings::UnscaledMulti(_));
-            let index = MultiIndex::with_source(Arc::clone(slots), *params, source(params), is_unscaled);
+            let index = MultiIndex::with_source(
+                Arc::clone(slots),
+                saved_params::read(path, *params, stamp),
+                source(params),
+                is_unscaled,
+            );
             // Earlier releases saved nothing of unscaled multivectors.
             if is_unscaled && !path.exists() {
                 return Ok((RestoringColumn::New(Column::Multi(Arc::new(index))), Ok(false)));

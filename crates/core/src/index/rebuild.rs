@@ -12,10 +12,8 @@ use crate::index::column::Column;
 use crate::index::dense::Tuning;
 use crate::index::search::Scratch;
 
-/// The number of vectors that one step copies. An inverted file gets no more while so many wait, which are still in the page cache.
-const COPIED_MAX: usize = if cfg!(test) { 24 } else { 1_024 };
-/// The last vectors, up to this many, are linked while writes wait.
-const LAST_LINKED_MAX: usize = COPIED_MAX / 8;
+/// One step of copying ends after this many bytes of vectors, because writes wait for it.
+const STEP_BYTES_MAX: usize = 8 << 20;
 /// So many vectors are added to lists per unit of work, which is about as long as linking one into a graph on disk takes.
 const LISTED_PER_UNIT: usize = 16;
 
@@ -26,6 +24,9 @@ pub struct Rebuild {
     new: Column,
     /// Whether the new index gets the links of the old one, instead of choosing its own.
     keeps_graph: bool,
+    /// The most vectors that one step copies. No more are copied while so many wait to be indexed, so an inverted file finds them in the
+    /// page cache. The last eighth of that number is indexed while writes wait.
+    step_len: usize,
     /// The slot from which on both are compared next.
     next: AtomicU32,
 }
@@ -41,13 +42,13 @@ pub enum Copied {
 
 impl Rebuild {
     /// `new` must be empty. Its codes are relative to `center`, or else to the center of the old ones.
-    pub fn new(old: Column, new: Column, center: Option<Vec<f32>>) -> Rebuild {
+    pub fn new(old: Column, new: Column, center: Option<Vec<f32>>, step_len: usize) -> Rebuild {
         let both = old.dense().zip(new.dense());
         let keeps_graph = both.is_some_and(|(old, new)| old.has_graph_for(new.params()));
         both.iter().for_each(|(old, new)| {
             center.clone().or(old.center()).into_iter().for_each(|center| new.set_center(center))
         });
-        let rebuild = Rebuild { old, new, keeps_graph, next: AtomicU32::new(0) };
+        let rebuild = Rebuild { old, new, keeps_graph, step_len, next: AtomicU32::new(0) };
         // Graphs and centroids are best computed when all vectors are there.
         rebuild.new.tune(Tuning { is_linking: rebuild.is_inverted(), ..Tuning::default() });
         rebuild
@@ -76,7 +77,7 @@ impl Rebuild {
 
     /// Returns whether the new index is ready for [`Rebuild::copy_some`].
     pub fn wants_vectors(&self) -> bool {
-        self.new.tail_len() <= COPIED_MAX + self.old.tail_len()
+        self.new.tail_len() <= self.step_len + self.old.tail_len() || self.old.indexed_len() == 0
     }
 
     /// Repeats some changes of the old column in the new one. Only the writer of the slots may call this. `tuning` is that of the old
@@ -89,42 +90,59 @@ impl Rebuild {
     ) -> Result<Copied, E> {
         /// The number of vectors that are read from the disk in parallel.
         const READ_AHEAD: usize = 64;
-        let Rebuild { old, new, keeps_graph, next } = self;
+        let Rebuild { old, new, keeps_graph, step_len, next } = self;
         let first = next.load(Ordering::Relaxed);
         let words = first as usize / 64..pin.slot_bound().div_ceil(64);
         let differences = words.flat_map(|i| slots_of_word(i, old.live_word(i) ^ new.live_word(i)));
-        let slots: Vec<Slot> = differences.filter(|slot| slot.0 >= first).take(COPIED_MAX).collect();
-        for slots in slots.chunks(READ_AHEAD) {
-            old.read_ahead(slots.iter().copied());
-            for &slot in slots {
-                match read(slot)? {
-                    Some(vector) => new.put(slot, &vector),
-                    None => _ = new.remove(slot),
-                }
-                new.dense().filter(|_| *keeps_graph).iter().for_each(|index| index.encode_now(slot, &mut scratch.code));
+        let slots: Vec<Slot> = differences.filter(|slot| slot.0 >= first).take(step_len + 1).collect();
+        let (mut count, mut bytes) = (0, 0);
+        while let Some(&slot) = slots.get(count).filter(|_| count < *step_len && bytes < STEP_BYTES_MAX) {
+            if count.is_multiple_of(READ_AHEAD) {
+                old.read_ahead(slots[count..].iter().copied().take(READ_AHEAD));
             }
+            if let Some(vector) = read(slot)? {
+                bytes += size_of_val(if let Vector::Multi(rows) = &vector {
+                    rows.values()
+                } else {
+                    vector.as_dense().unwrap_or_default()
+                });
+                new.put(slot, &vector);
+            } else {
+                new.remove(slot);
+            }
+            new.dense().filter(|_| *keeps_graph).iter().for_each(|index| index.encode_now(slot, &mut scratch.code));
+            count += 1;
         }
-        let after = slots.get(COPIED_MAX - 1).map_or(0, |last| last.0 + 1);
+        let after = slots.get(count).map_or(0, |slot| slot.0);
         next.store(after, Ordering::Relaxed);
         if after == 0 && !keeps_graph {
             new.tune(tuning);
         }
         if (first, after) != (0, 0) {
-            return Ok(Copied::Some(slots.len() + 1));
+            return Ok(Copied::Some(count + 1));
         }
-        if new.tail_len() > LAST_LINKED_MAX + old.tail_len() {
-            return Ok(Copied::Some(slots.len()));
+        Ok(if self.finish(scratch, tuning) { Copied::All } else { Copied::Some(count) })
+    }
+
+    /// Completes the new column, which has all vectors, unless too many of them are still unindexed.
+    fn finish(&self, scratch: &mut Scratch, tuning: Tuning) -> bool {
+        let Rebuild { old, new, .. } = self;
+        // An old column without an index has nothing to offer, and would not slow down the writes for the new one.
+        if old.indexed_len() > 0 {
+            if new.tail_len() > self.step_len / 8 + old.tail_len() {
+                return false;
+            }
+            while new.tail_len() > old.tail_len() && new.work(scratch, 1) > 0 {}
         }
         if let Some((old, new)) = old.dense().zip(new.dense()) {
-            if *keeps_graph {
+            if self.keeps_graph {
                 new.copy_graph(old);
             }
-            if old.params().ef_construction == new.params().ef_construction {
+            if old.current_params() == new.current_params() {
                 new.inherit_recall(old);
             }
         }
-        while new.tail_len() > old.tail_len() && new.work(scratch, 1) > 0 {}
         new.tune(tuning);
-        Ok(Copied::All)
+        true
     }
 }

@@ -253,7 +253,8 @@ impl World {
         params.storage.codes = [params.storage.codes, CodeBits::Four, CodeBits::One][usize::from(changes >> 1) % 3];
         params.storage.is_inverted ^= changes == 7;
         let center = self.column().dense().and_then(|index| index.better_center());
-        *self.rebuild.borrow_mut() = Some(Rc::new(Rebuild::new(self.column(), self.empty_column(&settings), center)));
+        *self.rebuild.borrow_mut() =
+            Some(Rc::new(Rebuild::new(self.column(), self.empty_column(&settings), center, 24)));
     }
 
     fn save(&self) {
@@ -462,7 +463,7 @@ fn graphs_keep_their_invariants() {
 
 #[test]
 fn graphs_of_quantized_vectors_keep_their_invariants() {
-    simulate(Kind::QuantizedGraph, 40, 500);
+    simulate(Kind::QuantizedGraph, 160, 300);
 }
 
 #[test]

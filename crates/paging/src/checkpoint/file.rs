@@ -43,6 +43,7 @@ impl FileTag {
     pub const CHECKSUMS: FileTag = FileTag(8);
     pub const TOKEN_LISTS: FileTag = FileTag(9);
     pub const TOKEN_CODES: FileTag = FileTag(10);
+    pub const PARAMS: FileTag = FileTag(11);
     // These share their numbers with kinds above, because older versions write and expect them. The file names tell them apart.
     pub const SIGNATURES: FileTag = FileTag(3);
     pub const SPARSE_ROWS: FileTag = FileTag(4);
@@ -292,13 +293,6 @@ impl Input<'_> {
     pub fn has_tag(&mut self, tag: FileTag) -> bool {
         let mut bytes = [0; 2];
         self.read(&mut bytes, "header").is_ok() && bytes[1] == tag.0
-    }
-
-    /// Returns the identity in the header without verifying it, if the file has this tag.
-    pub fn identity(&mut self, tag: FileTag) -> Option<[u32; 3]> {
-        let mut bytes = [0; 16];
-        self.read(&mut bytes, "header").ok().filter(|()| bytes[1] == tag.0)?;
-        Some([4, 8, 12].map(|at| u32::from_le_bytes(array(&bytes[at..]))))
     }
 
     /// Begins a sized section. A length beyond the end of the file is damage.

@@ -52,11 +52,15 @@ impl Applier {
         drop(removed);
         for (stored, settings) in vectors {
             let old = self.state.columns.read().get(stored).cloned();
-            // Index threads rebuild a column whose settings differ from the new ones.
-            if old
-                .as_ref()
-                .is_some_and(|old| old.adopt(settings) || (old.can_be_rebuilt_for(settings) && old.live_len() > 0))
-            {
+            if old.as_ref().is_some_and(|old| old.adopt(settings)) {
+                continue;
+            }
+            if let Some(old) = old.as_ref().filter(|old| old.can_be_rebuilt_for(settings) && old.live_len() > 0) {
+                // Index threads rebuild it. That takes more memory at first, so whatever is to be on disk moves there now.
+                old.dense()
+                    .zip(settings.params())
+                    .iter()
+                    .for_each(|(index, params)| index.keep_on_disk(params.storage));
                 continue;
             }
             let source = |_: &_| self.state.sources.source(stored, settings);

@@ -305,7 +305,7 @@ fn vectors_then_links_then_codes_leave_the_memory_as_it_runs_out() {
 }
 
 #[test]
-fn a_change_to_on_disk_keeps_the_graph_and_one_back_builds_it_again() {
+fn a_change_to_on_disk_and_one_back_keep_the_graph() {
     let mut fixture = Fixture::new(None);
     fixture.add(0..6_000, |_| {});
     let query = fixture.vector();
@@ -314,14 +314,16 @@ fn a_change_to_on_disk_keeps_the_graph_and_one_back_builds_it_again() {
     let storage = VectorStorage { vectors_on_disk: true, links_on_disk: true, ..VectorStorage::default() };
     vectors.insert("wide".to_owned(), wide(storage));
     fixture.shard.reconfigure(&vectors).unwrap();
-    assert_eq!((fixture.shard.status().tail_vector_count, nearest(&fixture.shard, &query, false)), (0, before));
+    assert_eq!((fixture.shard.status().tail_vector_count, nearest(&fixture.shard, &query, false)), (0, before.clone()));
     fixture.shard.follow_memory();
     let on_disk = fixture.shard.vector_memory()["wide"];
     assert!(on_disk.vectors.mapped_bytes + on_disk.links.mapped_bytes + on_disk.codes.file_bytes == 0, "{on_disk:?}");
     assert!(bytes(&fixture.shard) < in_memory * 6 / 10);
     fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    assert_eq!(fixture.shard.status().tail_vector_count, 0);
+    fixture.settle();
     let back = fixture.shard.vector_memory()["wide"];
-    assert_eq!((fixture.shard.status().tail_vector_count, (back.vectors + back.links).file_bytes), (6_000, 0));
+    assert_eq!((nearest(&fixture.shard, &query, false), (back.vectors + back.links).file_bytes), (before, 0));
     fixture.shard.validate().unwrap();
 }
 

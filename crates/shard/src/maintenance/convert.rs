@@ -13,6 +13,9 @@ use super::Maintenance;
 use crate::ShardSummary;
 use crate::state::{State, with_scratch};
 
+/// The number of vectors that are copied while writes wait.
+const COPIED_MAX: usize = 1_024;
+
 /// What a conversion changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConversionGoal {
@@ -119,7 +122,7 @@ impl Maintenance {
             }
             _ => Column::with_source(slots, &settings, files, |_| source()),
         };
-        Some(Arc::new(Conversion { stored, goal, settings, rebuild: Rebuild::new(old, new, center) }))
+        Some(Arc::new(Conversion { stored, goal, settings, rebuild: Rebuild::new(old, new, center, COPIED_MAX) }))
     }
 
     /// Returns whether the old index is still in its place, and the settings still ask for the new one.

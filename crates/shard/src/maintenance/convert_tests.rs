@@ -93,10 +93,7 @@ fn the_old_index_serves_until_one_with_the_new_settings_is_complete() {
         let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
         change(params);
         fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
-        if round == 1 {
-            fixture.shard.checkpoint().unwrap();
-            fixture.reopen();
-        }
+        fixture.reopen();
         let column = |fixture: &Fixture| fixture.shard.state.column("wide").unwrap();
         assert_eq!(fixture.shard.summary().vectors["wide"].waiting, 3_000, "the progress is that of the new index");
         for step in 0.. {
@@ -113,6 +110,22 @@ fn the_old_index_serves_until_one_with_the_new_settings_is_complete() {
         assert_eq!((fixture.shard.summary().vectors["wide"].waiting, fixture.shard.heal()), (0, Healed::default()));
         check(&mut fixture);
     }
+}
+
+/// Writes are paced by the unindexed vectors of the index that serves.
+#[test]
+fn an_index_takes_over_from_none_before_it_is_complete() {
+    let mut fixture = Fixture::new(None);
+    let (graph, mut vectors) = (fixture.settings.vectors.clone(), fixture.settings.vectors.clone());
+    let Some(VectorSettings::Dense(params)) = vectors.get_mut("wide") else { unreachable!() };
+    params.m = 0;
+    fixture.shard.reconfigure(&vectors).unwrap();
+    fixture.add(0..3_000, |_| {});
+    fixture.shard.reconfigure(&graph).unwrap();
+    (0..4).for_each(|_| _ = fixture.shard.index_work(1));
+    assert!(fixture.shard.status().tail_vector_count > 2_900);
+    fixture.settle();
+    check(&mut fixture);
 }
 
 #[test]

@@ -84,8 +84,13 @@ pub(super) fn show_rows<E, I: Iterator<Item = Slot>>(
 
 impl Maintenance {
     pub(crate) fn graph_names(&self) -> Vec<VectorName> {
+        let wanted = self.state.settings.load().vectors.clone();
         let is_worth = |column: &Column| {
-            column.dense().is_some_and(|index| index.indexed_len() >= VECTORS_MIN && index.adoptable_degree().is_some())
+            // The receiver would keep a graph that is about to be rebuilt here.
+            wanted.values().any(|settings| *settings == column.settings())
+                && column
+                    .dense()
+                    .is_some_and(|index| index.indexed_len() >= VECTORS_MIN && index.adoptable_degree().is_some())
         };
         self.state.by_name(is_worth).into_iter().filter_map(|(name, is_worth)| is_worth.then_some(name)).collect()
     }
@@ -301,7 +306,7 @@ mod tests {
                 }
             });
             assert!(adopted as u64 > POINTS - 10);
-            assert!(recall(&target) < 0.9, "the links were used");
+            while target.index_work(1_000) > 0 {}
             target.validate().unwrap();
         });
     }

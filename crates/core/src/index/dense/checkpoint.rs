@@ -34,8 +34,6 @@ use crate::index::vectors::{DenseRows, IndexParams, Rows};
 /// Set beside a graph's entry point if its links need no check. The first version, which never sets it, takes that for a
 /// wrong entry point, and uses another slot of the highest level.
 pub(super) const IS_SOUND: u64 = 1 << 63;
-/// A larger `m` in the header of a file is not believed.
-const M_MAX: u32 = 4_096;
 /// The number of rows of level 0 that are read together.
 const ROWS_AT_ONCE: usize = 512;
 
@@ -211,15 +209,6 @@ fn encode_entry(entry: Option<Entry>) -> u64 {
 fn decode_entry(bits: u64) -> Option<Entry> {
     let level = (bits >> 32).checked_sub(1)?;
     Some(Entry { slot: Slot(bits as u32), level: level as usize })
-}
-
-/// Returns the parameters of the graph in a file. Its `m` differs from that of `params` if the settings have changed since it was built.
-pub(in crate::index) fn saved_params(path: &Path, params: IndexParams) -> IndexParams {
-    let identity = Input::open(path).ok().and_then(|mut input| input.identity(FileTag::GRAPH));
-    match identity {
-        Some([_, _, m @ 1..=M_MAX]) if params.m > 0 => IndexParams { m: m as usize, ..params },
-        _ => params,
-    }
 }
 
 fn read_levels<R: Rows>(
@@ -453,6 +442,24 @@ mod tests {
         let recall = loaded.recall(10, 100, None);
         assert!(recall >= 0.97, "{recall}");
         assert_eq!(loaded.index.live_len(), 3_500);
+    }
+
+    /// Their points stay, so after a crash the store may have these vectors again.
+    #[test]
+    fn vectors_that_were_being_swept_are_reachable_if_they_return() {
+        let mut fixture = Fixture::new(Metric::Euclid, 16, 8);
+        let all = fixture.put_many(1_000);
+        fixture.settle();
+        let vector_of = |slot: &Slot| fixture.index.vector(&fixture.slots.pin(), *slot).unwrap().to_vec();
+        let vectors: Vec<Vec<f32>> = all.iter().map(vector_of).collect();
+        all[..800].iter().for_each(|slot| assert!(fixture.index.remove(*slot)));
+        fixture.index.work(&mut fixture.scratch, 7);
+        let (_folder, table, graph) = write(&fixture, 5);
+        let slots = Arc::new(Slots::load(None, &table, 5).unwrap());
+        let restoring = DenseIndex::load(slots, *fixture.index.params(), None, &graph, 5).unwrap();
+        all.iter().zip(&vectors).for_each(|(slot, vector)| restoring.put(*slot, vector));
+        let index = restoring.finish();
+        assert_eq!((fixture.index.repair_len(), index.take_healed(), index.validate()), (800, 0, Ok(())));
     }
 
     /// Releases up to 0.3.0 wrote such graphs.

@@ -23,7 +23,7 @@ use crate::index::search::{Candidate, Scratch, Stop};
 use crate::index::vectors::Rows;
 
 /// Rows of one piece of a sweep.
-const PIECE: usize = if cfg!(test) { 16 } else { 128 };
+const PIECE: usize = 128;
 /// Removed slots that are searched for replacements of the links of one row.
 const DEAD_STEPS_MAX: usize = 256;
 /// Replacements that are considered for one row.

@@ -7,6 +7,7 @@ use quiver_paging::checkpoint::{CheckpointError, FileTag, Input};
 use quiver_paging::slots::Bitmap;
 
 use super::checkpoint::encode_params;
+use super::saved_params;
 use crate::index::vectors::IndexParams;
 
 /// Level 0 of a saved graph.
@@ -21,6 +22,9 @@ impl SavedLinks {
     /// Fails if the file is corrupted, or if it is not that of a graph with these parameters.
     pub fn read(path: &Path, params: &IndexParams, stamp: u64) -> Result<SavedLinks, CheckpointError> {
         let mut input = Input::open(path)?;
+        if saved_params::read(path, *params, stamp).ef_construction != params.ef_construction {
+            return Err(input.foreign("index"));
+        }
         let header = input.header(FileTag::GRAPH, encode_params(params), stamp)?;
         let (linked, degree) = (input.bitmap(header.bound, "linked")?, 2 * params.m);
         let mut cells = vec![0; header.bound * degree];

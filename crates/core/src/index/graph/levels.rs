@@ -132,6 +132,12 @@ impl Graph {
         if level == 0 { 2 * self.m } else { self.m }
     }
 
+    /// Most neighbors of a row on `level` besides the next slot in the cycle.
+    #[inline]
+    pub(in crate::index) fn chosen_max(&self, level: usize) -> usize {
+        self.degree_max(level) - usize::from(level == 0)
+    }
+
     /// The cells of `slot` on `level`.
     #[inline]
     pub(in crate::index) fn row(&self, slot: Slot, level: usize) -> Row<'_> {
@@ -169,6 +175,13 @@ impl Graph {
     #[inline]
     pub(in crate::index) fn prefetch(&self, slot: Slot) {
         self.level_0.prefetch(slot);
+    }
+
+    /// Returns whether `slot` has a link to `target` on level 0.
+    pub(in crate::index) fn links_to(&self, slot: Slot, target: Slot) -> bool {
+        let mut is_there = false;
+        self.row(slot, 0).each(|cell| is_there |= cell == target.0 + 1);
+        is_there
     }
 
     /// Returns the slot that follows `slot` in the cycle. That is `slot` itself if it is alone, or not part of the cycle.
@@ -265,11 +278,13 @@ impl RowEdit<'_> {
 
     /// Removes the neighbors for which `is_dropped`, except for the next slot in the cycle.
     pub(in crate::index) fn drop_where(&self, is_dropped: impl Fn(Slot) -> bool) {
-        for at in self.first..self.row.len() {
-            if self.row.get(at).checked_sub(1).is_some_and(|slot| is_dropped(Slot(slot))) {
+        let mut at = 0;
+        self.row.each(|cell| {
+            if cell > 0 && is_dropped(Slot(cell - 1)) && at >= self.first {
                 self.row.set(at, 0);
             }
-        }
+            at += 1;
+        });
     }
 
     /// Replaces the link to `old` by one to `new`, if there is such a link besides that of the cycle.

@@ -59,6 +59,11 @@ impl TokenCodes {
         self.bytes.len() + size_of_val(&*self.terms)
     }
 
+    /// Returns the mean squared length of the rows. This needs the codes of centroids.
+    pub(in crate::index) fn mean_square(&self) -> f32 {
+        2.0 * self.row_terms().1.iter().sum::<f32>() / self.row_count as f32
+    }
+
     /// Returns the largest distance of a row from the mean.
     pub(in crate::index) fn radius(&self) -> f32 {
         self.summary().radius

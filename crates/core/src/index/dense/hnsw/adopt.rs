@@ -64,8 +64,11 @@ impl DenseIndex {
             work.to_repair.extend((!self.live.contains(slot)).then_some(slot));
             self.tail.clear(slot);
         }
-        self.close_cycle(graph, &mut work);
+        if graph.entry().is_none() {
+            graph.set_entry(graph.highest(taken.iter().filter(|slot| self.live.contains(*slot))));
+        }
         drop(work);
+        self.mend_cycle(graph);
         for slot in taken.iter().filter(|slot| graph.level(*slot) > 0 && self.live.contains(*slot)) {
             self.write_links(graph, &pin, scratch, (slot, 1), Some(&[]));
         }

@@ -52,7 +52,7 @@ impl<R: Rows> VectorIndex<R> {
             let after = self.unswept_successor(graph, work, before);
             graph.edit(slot, 0, &self.live).set_next(after);
             // The old link stays as an ordinary one if the heuristic has chosen it too, which the link back shows.
-            let is_chosen = after != before && graph.neighbors(after, 0).any(|neighbor| neighbor == before);
+            let is_chosen = after != before && graph.links_to(after, before);
             let row = graph.edit(before, 0, &self.live);
             row.set_next(slot);
             if is_chosen {
@@ -91,24 +91,24 @@ impl<R: Rows> VectorIndex<R> {
         // Reading the rows in their order is many times faster than following the links, especially in a file.
         let mut next: Vec<Slot> = (0..linked.bound() as u32).map(|slot| graph.next(Slot(slot))).collect();
         let_others_act();
-        let (mut seen, mut ends) = (Bitmap::new(linked.bound()), None);
+        let (mut seen, mut order) = (Bitmap::new(linked.bound()), Vec::with_capacity(linked.count()));
         let (mut at, mut skipped_count) = (entry.map(|entry| entry.slot), 0);
         while let Some(slot) = at.filter(|slot| !seen.contains(*slot) && skipped_count <= self.slots.bound()) {
-            if !linked.contains(slot) {
+            if linked.contains(slot) {
+                seen.set(slot);
+                order.push(slot);
+                at = Some(next[slot.index()]);
+            } else {
                 (at, skipped_count) = (Some(graph.next(slot)), skipped_count + 1);
-                continue;
             }
-            seen.set(slot);
-            at = Some(next[slot.index()]);
-            let (first, last) = ends.unwrap_or((slot, slot));
-            next[last.index()] = slot;
-            next[slot.index()] = first;
-            ends = Some((first, slot));
         }
-        if let Some((first, _)) = ends.filter(|(first, _)| at != Some(*first)) {
-            seen.clear(first);
-        }
-        let missing = linked.iter().filter(|slot| !seen.contains(*slot) && self.live.contains(*slot)).collect();
+        let (mut missing, dead): (Vec<Slot>, Vec<Slot>) =
+            linked.iter().filter(|slot| !seen.contains(*slot)).partition(|slot| self.live.contains(*slot));
+        missing.extend(order.first().filter(|first| at != Some(**first) && self.live.contains(**first)));
+        // A slot that a sweep has bypassed is live again after a crash, if its point is there and only this vector was deleted.
+        order.extend(dead);
+        order.iter().zip(order.iter().cycle().skip(1)).for_each(|(slot, following)| next[slot.index()] = *following);
+        let entry = entry.filter(|entry| linked.contains(entry.slot)).or_else(|| graph.highest(linked.iter()));
         Trace { entry, linked, next, missing }
     }
 
@@ -138,7 +138,7 @@ impl<R: Rows> VectorIndex<R> {
 
     /// Lays a new cycle through all linked slots, mostly along their links, and returns how many live slots these links did not lead to.
     /// Searches scan those until they have been linked once more.
-    pub(super) fn close_cycle(&self, graph: &Graph, work: &mut WorkQueue) -> usize {
+    fn close_cycle(&self, graph: &Graph, work: &mut WorkQueue) -> usize {
         let linked = work.linked_where(|_| true);
         let is_live = |slot: &Slot| self.live.contains(*slot);
         let entry = graph.highest(linked.iter().filter(is_live));

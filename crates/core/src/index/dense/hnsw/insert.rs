@@ -192,7 +192,7 @@ impl<R: Rows> VectorIndex<R> {
                 scratch.pool.sorted().iter().filter(|candidate| candidate.is_eligible()).copied().collect();
             // On level 0 the paper takes m of the 2 m a row holds. Taking all that are diverse costs a sixth more
             // distances per search and halves what is missed (GloVe 50: recall 0.980 to 0.988 at the same ef).
-            self.select(walk.pin, slot, &candidates, walk.graph.degree_max(level), &mut chosen);
+            self.select(walk.pin, slot, &candidates, walk.graph.chosen_max(level), &mut chosen);
             self.add_copies(walk, scratch, (slot, level), &candidates, &mut chosen);
             scratch.chosen[level] = chosen;
         }
@@ -276,7 +276,7 @@ impl<R: Rows> VectorIndex<R> {
     ) {
         /// With half as many, one copy in twenty cannot be reached.
         const MORE: usize = 4;
-        let count_max = walk.graph.degree_max(level);
+        let count_max = walk.graph.chosen_max(level);
         let (Some(nearest), Some(farthest)) = (candidates.first(), candidates.last()) else { return };
         if candidates.len() <= count_max || nearest.distance() != farthest.distance() {
             return;
@@ -472,13 +472,14 @@ impl<R: Rows> VectorIndex<R> {
         }
         scratch.fresh.clear();
         scratch.fresh.push(target);
-        scratch.fresh.extend(row.neighbors());
+        let next = (level == 0).then(|| graph.next(owner));
+        scratch.fresh.extend(row.neighbors().filter(|neighbor| Some(*neighbor) != next));
         self.link_distances(pin, owner, &scratch.fresh, &mut scratch.distances);
         let mut candidates: Vec<Candidate> =
             scratch.fresh.iter().zip(&scratch.distances).map(|(slot, d)| Candidate::new(*d, *slot, true)).collect();
         candidates.sort_unstable();
         let mut kept = Vec::with_capacity(graph.degree_max(level));
-        self.select(pin, owner, &candidates, graph.degree_max(level), &mut kept);
+        self.select(pin, owner, &candidates, graph.chosen_max(level), &mut kept);
         if !stop.is_raised() {
             row.replace(&kept);
         }

@@ -347,15 +347,13 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         if !by_vectors {
             return Ok(());
         }
-        // All were rescored, so slots that were not kept may be as near. If few were kept per result, that is expected, but with codes of
-        // several bits the errors still explain only a small part of the differences. If they explain all, the share is about 1.
-        let has_one_bit = || {
-            search.index.rows.dense().and_then(|rows| rows.codes()).is_some_and(|codes| codes.bits() == CodeBits::One)
-        };
-        let share = match rescored.count >= PER_HIT * ring.end() {
-            true => 0.5,
-            false if has_one_bit() => 2.0,
-            false => 0.7,
+        // All were rescored, so slots that were not kept may be as near. If few were kept per result, that is expected, but the errors
+        // should still explain only a part of the differences. If they explain all, the share is about 1.
+        let share = match search.index.rows.dense().and_then(|rows| rows.codes()) {
+            _ if rescored.count >= PER_HIT * ring.end() => 0.5,
+            // On ordinary embeddings, one search in six has more than 0.7 with single bits.
+            Some(codes) if codes.bits() == CodeBits::One => 1.0,
+            _ => 0.7,
         };
         if let Some(unwanted) = unwanted.filter(|_| rescored.errors.check(share).is_err()) {
             // The few errors of the wanted candidates may be large by chance, and giving up the codes costs thousands of reads.

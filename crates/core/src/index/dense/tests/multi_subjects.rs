@@ -247,6 +247,15 @@ fn the_length_of_a_query_does_not_matter_under_dot() {
 }
 
 #[test]
+fn a_few_documents_with_rows_as_long_as_the_query_hide_no_others_under_dot() {
+    let mut library = Library::new(Metric::Dot, |row, _| row.iter_mut().for_each(|x| *x *= 0.3));
+    library.shape = unit;
+    library.add(FIRST, 1);
+    library.settle();
+    library.check_recall(FIRST, None);
+}
+
+#[test]
 fn rows_of_unequal_lengths_are_found_by_distance() {
     for metric in [Metric::Euclid, Metric::Manhattan] {
         let mut library = Library::new(metric, unequal);

@@ -25,6 +25,8 @@ const ASSIGNED_AT_ONCE: usize = 128;
 #[derive(Debug)]
 pub(super) struct Lists {
     pub(super) centroids: TokenCodes,
+    /// The mean squared length of the centroids.
+    square: f32,
     /// The slots of each centroid, in no order. These locks may be taken under `members`.
     lists: Box<[RwLock<Vec<u32>>]>,
     /// By slot.
@@ -76,7 +78,7 @@ impl Lists {
     pub(super) fn new(centroids: TokenCodes, row_count: usize) -> Lists {
         let lists = (0..centroids.row_count()).map(|_| RwLock::default()).collect();
         let fit = Mutex::new(Fit { row_count, square_max: f32::MIN_POSITIVE, ..Fit::default() });
-        Lists { centroids, lists, members: Mutex::default(), fit }
+        Lists { square: centroids.mean_square(), centroids, lists, members: Mutex::default(), fit }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -100,11 +102,14 @@ impl Lists {
         has_drifted || is_unknown || is_resized || replaced_count * REPLACED_ONE_IN > row_count
     }
 
-    /// Returns whether the rows of a query are as long as the longest stored ones, as they are if all are normalized. The stored rows
-    /// with the highest products are then the nearest ones.
+    /// Returns whether the rows of a query and the typical stored rows are as long as the longest stored ones, as they are if all are
+    /// normalized. The stored rows with the highest products are then the nearest ones.
     pub(super) fn has_length_of(&self, query: &TokenQuery<'_>) -> bool {
-        let difference = self.fit.lock().square_max - query.typical_square();
-        difference.abs() <= SQUARE_TOLERANCE * self.centroids.radius().powi(2)
+        let Fit { square_max, error, .. } = *self.fit.lock();
+        let tolerance = SQUARE_TOLERANCE * self.centroids.radius().powi(2);
+        // A row is its centroid plus a difference that is about orthogonal to that.
+        let typical_square = self.square + error as f32;
+        (square_max - query.typical_square()).abs() <= tolerance && square_max - typical_square <= 2.0 * tolerance
     }
 
     /// Returns the nearest centroids of a document's rows, each once.

@@ -34,12 +34,12 @@ const PROBES: (usize, usize) = (24, 512);
 const SCANNED_PER_CANDIDATE: usize = 2;
 
 /// A search compares several times as many candidates as the mean position of its hits among them. That factor is `ef` divided by this.
-const EF_PER_MARGIN: f64 = 12.5;
+const EF_PER_MARGIN: f64 = 14.0;
 /// With a factor of 2 or less, a search would accept candidates in a random order.
 const MARGIN_MIN: f64 = 3.0;
 /// With a larger margin, more searches go on. To make up for that, all begin with fewer candidates: by this share for each further unit of
 /// the margin, and by a quarter at most.
-const SPARED_PER_MARGIN: f64 = 0.05;
+const SPARED_PER_MARGIN: f64 = 0.0625;
 /// Where the order is known to be bad, good documents may be far behind hits that came early. The margin is then this many times as large. So
 /// is the number of lists that are probed by product.
 const CAUTION: usize = 3;
