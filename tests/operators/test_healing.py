@@ -54,7 +54,7 @@ def test_a_cold_shard(upgraded, name):
 
 def test_a_cold_shard_that_is_only_read_is_repaired_once(upgraded):
     assert_repaired(upgraded, "cut-off-cold")
-    eventually(lambda: "cut-off-cold" in "".join(line for line in upgraded.log_text().splitlines() if "could not reach" in line))
+    eventually(lambda: "cut-off-cold" in "".join(line for line in upgraded.log_path.read_text().splitlines() if "could not reach" in line))
     healed = upgraded.metric(HEALED)
     upgraded.offload("cut-off-cold")
     assert_repaired(upgraded, "cut-off-cold")

@@ -64,6 +64,11 @@ impl TokenCodes {
         2.0 * self.row_terms().1.iter().sum::<f32>() / self.row_count as f32
     }
 
+    /// Returns about the length of the longest row.
+    pub(in crate::index) fn length(&self) -> f32 {
+        self.summary().mean_length.hypot(self.radius())
+    }
+
     /// Returns the largest distance of a row from the mean.
     pub(in crate::index) fn radius(&self) -> f32 {
         self.summary().radius

@@ -100,7 +100,7 @@ fn walks_link_the_vectors_that_four_bits_cannot_tell_apart() {
     fixture.put_many(3_000);
     assert!(plan(&mut fixture).plan.get().unwrap().probe_count.is_none());
     fixture.settle();
-    assert!(fixture.recall(10, 100, None) > 0.97);
+    assert!(fixture.recall(10, 100, None) > 0.98);
 }
 
 #[test]

@@ -274,6 +274,8 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         const ERROR_FACTOR: f32 = 2.0;
         /// Walks that keep as many candidates per result seldom have to rescore all.
         const PER_HIT: usize = 4;
+        /// Errors that vary this many times as much as the distances leave no order.
+        const NOISE_SHARE: f64 = 2.0;
         /// A search for ten hits has seen this many errors before it relies on them.
         const ERRORS_MIN: usize = 11;
         let Scratch { pool, nearest, fresh, distances, ranking, deferred, .. } = scratch;
@@ -300,7 +302,8 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             let (margin, worst) = (ERROR_FACTOR * rescored.errors.max, nearest.worst().filter(|_| may_end));
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
             if is_beyond(next) {
-                return Ok(());
+                // If the estimates are nothing but noise, the first candidates are those that were underestimated, and prove nothing.
+                return if by_vectors { rescored.errors.check(NOISE_SHARE) } else { Ok(()) };
             }
             let mut estimates = [0.0; BATCH];
             fresh.clear();

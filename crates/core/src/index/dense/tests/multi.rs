@@ -193,7 +193,7 @@ fn a_search_compares_the_codes_of_few_documents_and_reads_even_fewer() {
     fixture.settle();
     let query = fixture.long_query();
     let [narrow, wide] = [16, 64].map(|ef| fixture.found(&query, &approximate(10, ef)).cost);
-    assert_eq!([narrow, wide].map(|cost| cost.distances - cost.rescored), [32, 114]);
+    assert_eq!([narrow, wide].map(|cost| cost.distances - cost.rescored), [32, 115]);
     let exact = fixture.found(&query, &SearchParams { exact: true, ..approximate(10, 16) }).cost;
     assert!(wide.rescored < 30 && exact.rescored < 150, "{wide:?} {exact:?}");
 }

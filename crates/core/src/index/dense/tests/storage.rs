@@ -26,11 +26,16 @@ struct Fixture {
 
 impl Fixture {
     fn new(metric: Metric, dim: usize, storage: VectorStorage, folder: Option<&Path>) -> Fixture {
+        Fixture::with_spread(metric, dim, storage, folder, 0.5)
+    }
+
+    fn with_spread(metric: Metric, dim: usize, storage: VectorStorage, folder: Option<&Path>, spread: f32) -> Fixture {
         let slots = Arc::new(Slots::new());
         let params = IndexParams { dim, metric, m: 8, ef_construction: 60, storage };
         let files = folder.map(|folder| IndexFiles { folder: folder.to_owned(), spill: None });
         let index = DenseIndex::new(slots.clone(), params, files.as_ref());
-        let numbers = Clusters::new(9, dim, metric);
+        let mut numbers = Clusters::new(9, dim, metric);
+        numbers.spread = spread;
         let mut fixture = Fixture { slots, index, vectors: Vec::new(), scratch: Scratch::new(), numbers };
         for id in 0..COUNT {
             let vector = fixture.vector();
@@ -39,10 +44,7 @@ impl Fixture {
             fixture.vectors.push((slot, vector));
         }
         while fixture.index.work(&mut fixture.scratch, 100) > 0 {}
-        // Among vectors of similar direction, few links lead to short ones by dot product.
-        if metric != Metric::Dot {
-            fixture.index.validate().unwrap();
-        }
+        fixture.index.validate().unwrap();
         fixture
     }
 
@@ -143,7 +145,8 @@ fn queries_of_uint8_vectors_are_not_rounded() {
 #[test]
 fn oversampling_finds_more_and_exact_vectors_most() {
     let storage = VectorStorage { codes: CodeBits::One, ..VectorStorage::default() };
-    let mut fixture = Fixture::new(Metric::Euclid, 64, storage, None);
+    // In tighter clusters, a search would give up its codes.
+    let mut fixture = Fixture::with_spread(Metric::Euclid, 64, storage, None, 1.0);
     let mut recall = |ef, codes| fixture.recall(&SearchParams { codes, ..params(ef) });
     let by_estimates = recall(20, QuantizationParams { rescores: false, ..QuantizationParams::default() });
     let rescored = recall(20, QuantizationParams::default());

@@ -52,6 +52,8 @@ struct Probed {
     candidates: Vec<Candidate>,
     /// Whether their order is known to be bad.
     is_doubtful: bool,
+    /// Whether the lists were probed by product, because the rows differ in length.
+    is_by_product: bool,
 }
 
 /// Ranks documents by their exact distances, and reads as few of them as it can.
@@ -143,6 +145,19 @@ impl<'a> Ranker<'a> {
         positions.map(|(position, _)| position).sum::<usize>() as f64 / hits.len().max(1) as f64
     }
 
+    /// Returns up to `count` of the documents whose rows are far longer than usual. Under Dot they score well for any query, but too few of
+    /// them have no centroids of their own.
+    fn longest(&self, eligible: &Bitmap, count: usize) -> Vec<Slot> {
+        const LONGER_BY: f32 = 1.25;
+        let length = |slot| Candidate::new(-self.rows.document(self.pin, slot).codes.length(), slot, true);
+        let mut long: Vec<Candidate> = eligible.iter().map(length).collect();
+        let middle = long.len() / 2;
+        let median = long.select_nth_unstable(middle).1.distance();
+        long.retain(|document| document.distance() < LONGER_BY * median);
+        long.sort_unstable();
+        long.into_iter().take(count).map(Candidate::slot).collect()
+    }
+
     /// Probes the lists for each row of the query. `share` is the share of the live documents that are eligible.
     fn probe(
         &mut self,
@@ -165,7 +180,7 @@ impl<'a> Ranker<'a> {
             let last = -candidates.select_nth_unstable(BEST_COUNT - 1).1.distance();
             share * scores.iter().filter(|(score, _)| *score > last).count() as f64 > 2.0 * BEST_COUNT as f64
         };
-        Ok(Probed { candidates, is_doubtful: !by_distance || is_excluded })
+        Ok(Probed { candidates, is_doubtful: !by_distance || is_excluded, is_by_product: !by_distance })
     }
 }
 
@@ -202,9 +217,15 @@ impl<R: Rows> VectorIndex<R> {
             Some(Some(lists)) if indexed.count() / SCANNED_PER_CANDIDATE > candidate_count(Ring::of(1)) => {
                 let mut ranker = Ranker::new(self, (pin, scratch, stop), query, APPROXIMATE_DEVIATIONS);
                 let share = indexed.count() as f64 / self.live_len().max(1) as f64;
-                let probed = ranker.probe(&lists, (self.params.metric, params.ef), (&indexed, share))?;
+                let mut probed = ranker.probe(&lists, (self.params.metric, params.ef), (&indexed, share))?;
                 ranker.add(&unindexed, 0)?;
                 ranker.found.cost.unlinked = unindexed.len() as u64;
+                if probed.is_by_product {
+                    let long = ranker.longest(&indexed, candidate_count(Ring::of(1)));
+                    long.iter().for_each(|slot| indexed.clear(*slot));
+                    probed.candidates.retain(|candidate| indexed.contains(candidate.slot()));
+                    ranker.add(&long, 0)?;
+                }
                 return rank_rings(
                     ranker,
                     (probed, indexed),
