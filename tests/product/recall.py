@@ -56,7 +56,9 @@ def send(client, queries, ef, indexed_only=False, filters=None):
 
 def used_index(corpus, plan):
     """A search that ends with a scan, or that finds many vectors unindexed, would hide what the index has lost."""
-    return plan["steps"][-1]["strategy"] != "scan" and plan["unlinked"] < len(corpus.points) / 20
+    # Under Dot, the lists of multivectors may be of little use. A search is then meant to notice that, and to end with a scan.
+    step = plan["steps"][0 if corpus.is_multi and corpus.settings["metric"] == "Dot" else -1]
+    return step["strategy"] != "scan" and plan["unlinked"] < len(corpus.points) / 20
 
 
 def require_index(corpus, plans):
@@ -193,9 +195,7 @@ def check_index(clients, corpus, random, indexed_only):
     check_recall(clients, "without a filter", searches, indexed_only)
     if len(corpus.ids_of(newest)) >= 10 * LIMIT:
         # With more candidates, a graph search would always notice that the codes cannot tell near-duplicates apart.
-        # With codes of one bit, it is not meant to notice that with so few.
-        has_one_bit = "1 bit" in {corpus.settings["quantization"], *corpus.quantizations}
-        ef = min(usual_ef(corpus), 64 if has_one_bit else 32)
+        ef = min(usual_ef(corpus), 32)
         check_recall(clients, "in the newest topic", Searches(corpus, corpus.draw([newest] * count, random)), indexed_only, ef)
     middle = int(numpy.median(corpus.topics_of(corpus.points)))
     filters = {
