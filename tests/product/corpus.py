@@ -42,8 +42,6 @@ class Corpus:
     #: The kinds of the last steps that changed points, each with the IDs.
     changes: tuple = ()
     next_id: int = 0
-    #: The earlier values of the setting `quantization`. An index that has one of them may still serve.
-    quantizations: frozenset = frozenset()
 
     @property
     def is_multi(self):
@@ -81,8 +79,7 @@ class Corpus:
         return dataclasses.replace(self, topics=self.topics | topics)
 
     def with_settings(self, settings):
-        quantizations = self.quantizations | {self.settings["quantization"]}
-        return dataclasses.replace(self, settings=self.settings | settings, quantizations=quantizations)
+        return dataclasses.replace(self, settings=self.settings | settings)
 
     def with_points(self, ids, topics, random):
         points = dict(zip(ids, zip(topics, self.draw(topics, random), strict=True), strict=True))

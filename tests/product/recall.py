@@ -145,6 +145,9 @@ def check_recall(clients, what, searches, indexed_only, ef=None):
 
 def check_found(clients, corpus, what, ids, indexed_only):
     """Checks that a search with the vector of each point finds the best hit, which under Dot may be another point."""
+    # Queries that have the same best hit would all miss it together, so only one of them counts.
+    best = corpus.scores(corpus.vectors_of(ids)).argmax(axis=1)
+    ids = [ids[at] for at in sorted(numpy.unique(best, return_index=True)[1])]
     searches = Searches(corpus, corpus.vectors_of(ids))
     # Under Dot, that point may be in any list.
     least = IVF_RECALL_MIN if corpus.is_ivf and corpus.settings["metric"] == "Dot" else FOUND_MIN

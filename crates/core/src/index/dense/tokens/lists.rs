@@ -95,11 +95,15 @@ impl Lists {
     /// Returns whether an index with so many rows needs other centroids.
     pub(super) fn is_outdated(&self, row_count: usize) -> bool {
         let fit = *self.fit.lock();
-        let has_drifted = fit.misfit_count as usize * MISFIT_ONE_IN > row_count;
         let is_unknown = fit.square_max == 0.0;
         let replaced_count = fit.newer_count.saturating_sub(row_count.saturating_sub(fit.row_count));
         let is_resized = row_count >= fit.row_count * GROWTH_MAX || row_count * GROWTH_MAX <= fit.row_count;
-        has_drifted || is_unknown || is_resized || replaced_count * REPLACED_ONE_IN > row_count
+        self.has_drifted(row_count) || is_unknown || is_resized || replaced_count * REPLACED_ONE_IN > row_count
+    }
+
+    /// Returns whether the centroids fit many of so many rows badly.
+    pub(super) fn has_drifted(&self, row_count: usize) -> bool {
+        self.fit.lock().misfit_count as usize * MISFIT_ONE_IN > row_count
     }
 
     /// Returns whether the rows of a query and the typical stored rows are as long as the longest stored ones, as they are if all are

@@ -220,6 +220,7 @@ impl<R: Rows> VectorIndex<R> {
                 let mut probed = ranker.probe(&lists, (self.params.metric, params.ef), (&indexed, share))?;
                 ranker.add(&unindexed, 0)?;
                 ranker.found.cost.unlinked = unindexed.len() as u64;
+                probed.is_doubtful |= lists.has_drifted(self.live_len() * self.multi_rows().mean_row_count());
                 if probed.is_by_product {
                     let long = ranker.longest(&indexed, candidate_count(Ring::of(1)));
                     long.iter().for_each(|slot| indexed.clear(*slot));
