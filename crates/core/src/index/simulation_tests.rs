@@ -254,7 +254,7 @@ impl World {
         params.storage.is_inverted ^= changes == 7;
         let center = self.column().dense().and_then(|index| index.better_center());
         *self.rebuild.borrow_mut() =
-            Some(Rc::new(Rebuild::new(self.column(), self.empty_column(&settings), center, 24)));
+            Some(Rc::new(Rebuild::new(self.column(), self.empty_column(&settings), center, (24, true))));
     }
 
     fn save(&self) {

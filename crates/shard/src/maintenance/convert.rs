@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use quiver_core::index::{Column, Copied, DenseIndex, IndexMemory, Rebuild, VectorSettings};
-use quiver_model::VectorName;
 use quiver_model::vector::split_stored_name;
+use quiver_model::{Slot, VectorName};
 use quiver_storage::StorageError;
 
 use super::Maintenance;
@@ -81,7 +81,9 @@ impl Maintenance {
         let (settings, files) = (self.state.settings.load(), &self.state.files);
         let wanted = settings.vectors.get(stored).filter(|wanted| column.can_be_rebuilt_for(wanted))?;
         if *wanted != column.settings() {
-            return self.may_rebuild(stored, column, wanted).then_some(ConversionGoal::NewSettings);
+            let is_inverted = wanted.params().is_some_and(|params| params.storage.is_inverted);
+            let lacks_disk = is_inverted && column.dense().is_some_and(|index| !index.has_room_for_copy(files));
+            return (!lacks_disk && self.may_rebuild(stored, column, wanted)).then_some(ConversionGoal::NewSettings);
         }
         let (Column::Dense(index), true) = (column, settings.tuning_of(stored).is_linking) else { return None };
         if index.should_be_inverted() {
@@ -122,7 +124,23 @@ impl Maintenance {
             }
             _ => Column::with_source(slots, &settings, files, |_| source()),
         };
-        Some(Arc::new(Conversion { stored, goal, settings, rebuild: Rebuild::new(old, new, center, COPIED_MAX) }))
+        let has_room = goal != ConversionGoal::NewSettings || self.has_memory_beside(&old, &settings);
+        let rebuild = Rebuild::new(old, new, center, (COPIED_MAX, has_room));
+        Some(Arc::new(Conversion { stored, goal, settings, rebuild }))
+    }
+
+    /// Returns whether an index with these settings fits into memory beside the old one.
+    fn has_memory_beside(&self, old: &Column, settings: &VectorSettings) -> bool {
+        /// A node that does not move indexes to disk does not measure its free memory for them. It is taken to have this much.
+        const UNMEASURED_BYTES: u64 = 64 << 20;
+        let IndexMemory { vectors, codes, links, lists, slots } = old.memory();
+        // Vectors that have codes are only a cache, which is evicted when memory is short.
+        let compared = if codes.memory_bytes > 0 { codes } else { vectors };
+        let m = |of: &VectorSettings| of.params().filter(|_| old.dense().is_some()).map_or(0, |params| params.m);
+        let added_links = 2 * m(settings).saturating_sub(m(&old.settings())) * old.live_len();
+        let bytes = (compared + links + lists + slots).memory_bytes + (added_links * size_of::<Slot>()) as u64;
+        let spill = self.state.files.spill.as_ref();
+        spill.map_or(bytes <= UNMEASURED_BYTES, |spill| spill.has_room_for((bytes + bytes / 4) as usize))
     }
 
     /// Returns whether the old index is still in its place, and the settings still ask for the new one.

@@ -129,6 +129,19 @@ fn an_index_takes_over_from_none_before_it_is_complete() {
 }
 
 #[test]
+fn an_index_is_given_up_before_its_rebuild_if_there_is_no_memory_for_two() {
+    let mut fixture = Fixture::new(Some(Spill::new(Box::new(|| 100 << 10), 0)));
+    fixture.add(0..3_000, |_| {});
+    let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
+    params.ef_construction += 1;
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    (0..4).for_each(|_| _ = fixture.shard.index_work(1));
+    assert!(fixture.shard.status().tail_vector_count > 2_900);
+    fixture.settle();
+    check(&mut fixture);
+}
+
+#[test]
 fn a_graph_that_does_not_fit_the_memory_is_replaced_until_it_does() {
     let room = Arc::new(AtomicI64::new(i64::MAX));
     let measured = Arc::clone(&room);

@@ -84,15 +84,15 @@ pub(super) fn show_rows<E, I: Iterator<Item = Slot>>(
 
 impl Maintenance {
     pub(crate) fn graph_names(&self) -> Vec<VectorName> {
-        let wanted = self.state.settings.load().vectors.clone();
-        let is_worth = |column: &Column| {
+        let (settings, columns) = (self.state.settings.load(), self.state.columns.read());
+        let is_worth = |(stored, column): &(&VectorName, &Column)| {
             // The receiver would keep a graph that is about to be rebuilt here.
-            wanted.values().any(|settings| *settings == column.settings())
+            settings.vectors.get(*stored) == Some(&column.settings())
                 && column
                     .dense()
                     .is_some_and(|index| index.indexed_len() >= VECTORS_MIN && index.adoptable_degree().is_some())
         };
-        self.state.by_name(is_worth).into_iter().filter_map(|(name, is_worth)| is_worth.then_some(name)).collect()
+        columns.iter().filter(is_worth).map(|(stored, _)| split_stored_name(stored).0.to_owned()).collect()
     }
 
     pub(crate) fn receive_graph(&self, part: GraphPart) -> Result<usize, StorageError> {

@@ -14,7 +14,7 @@ pub(in crate::index) struct Errors {
     estimates_vary: bool,
     distances_vary: bool,
     /// The most by which an estimate was too large.
-    pub(in crate::index) max: f32,
+    max: f32,
 }
 
 /// The codes of vectors near a slot or a query do not tell which of them are nearest.
@@ -43,6 +43,18 @@ impl Errors {
 
     pub(in crate::index) fn count(&self) -> usize {
         self.errors.count as usize
+    }
+
+    /// Returns by how much the estimate of a further candidate may be too large.
+    pub(in crate::index) fn margin(&self) -> f32 {
+        /// With 1, codes of 4 bits lose 0.0006 of recall on fashion-mnist, with 2 nothing.
+        const MAX_FACTOR: f32 = 2.0;
+        /// If the errors vary this many times as much as the distances, the first candidates are merely those that were underestimated most.
+        /// Their errors then understate those of the others.
+        const NOISE_SHARE: f64 = 2.0;
+        const NOISE_DEVIATIONS: f64 = 8.0;
+        let noise = if self.check(NOISE_SHARE).is_err() { NOISE_DEVIATIONS * self.errors.deviation() } else { 0.0 };
+        f32::max(MAX_FACTOR * self.max, noise as f32)
     }
 
     /// Fails if the estimates vary by their errors more than `share` as much as by the distances. An error that all have

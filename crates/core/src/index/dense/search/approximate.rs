@@ -12,6 +12,9 @@ use crate::index::quantization::{CodeBuffer, CodesMislead, Errors, length};
 use crate::index::search::{Candidate, Cost, Reason, Ring, Scratch, Stopped, Strategy};
 use crate::index::vectors::{Rows, SHORTER_BY, UNREADABLE};
 
+/// Walks that keep as many candidates per result seldom have to rescore all.
+const PER_HIT: usize = 4;
+
 impl<R: Rows> Search<'_, R> {
     /// Ranks the hits from `ring` on. If the graph or the IVF index finds too few, or becomes too costly, a scan takes over.
     pub(super) fn approximate(
@@ -151,12 +154,20 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         }
         Ok(match self.rescore(scratch, cost) {
             Ok(()) => self.rank_ring(scratch, cost),
+            Err(CodesMislead) if self.can_widen() => Next::End(Outcome::NeedsMoreCandidates),
             Err(CodesMislead) if self.strategy != Strategy::Scan => Next::End(Outcome::NeedsOriginalVectors),
             Err(CodesMislead) => {
                 self.planner.record(Plan::scan(Reason::CodesMislead), self.ring, cost);
                 Next::FullScan
             }
         })
+    }
+
+    /// Returns whether a graph search has kept so few candidates that more of them may be enough. That takes far fewer reads than a search
+    /// with the original vectors.
+    fn can_widen(&self) -> bool {
+        let is_walk = self.strategy != Strategy::Scan && matches!(self.source, Source::Graph(_));
+        is_walk && !self.search.is_widened && self.rescored.count < PER_HIT * self.ring.end()
     }
 
     /// Returns whether the traversal has found too few candidates for the ring, although there are more. It does not pass through vectors
@@ -267,15 +278,9 @@ impl<R: Rows> RingSearch<'_, '_, R> {
     }
 
     /// Compares the candidates of a ring by their vectors, nearest first, until the remaining ones could be among its hits only
-    /// if their estimates were off by more than twice the largest error so far.
+    /// if their estimates were off by more than [the errors so far](Errors::margin) suggest.
     fn rescore(&mut self, scratch: &mut Scratch, cost: &mut Cost) -> Result<(), CodesMislead> {
         const BATCH: usize = 16;
-        /// With 1, codes of 4 bits lose 0.0006 of recall on fashion-mnist, with 2 nothing.
-        const ERROR_FACTOR: f32 = 2.0;
-        /// Walks that keep as many candidates per result seldom have to rescore all.
-        const PER_HIT: usize = 4;
-        /// Errors that vary this many times as much as the distances leave no order.
-        const NOISE_SHARE: f64 = 2.0;
         /// A search for ten hits has seen this many errors before it relies on them.
         const ERRORS_MIN: usize = 11;
         let Scratch { pool, nearest, fresh, distances, ranking, deferred, .. } = scratch;
@@ -299,11 +304,10 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         while let Some(next) = pool.first() {
             // Candidates that the caller does not want are not compared, so they show nothing about the errors.
             let may_end = rescored.count >= count_min && (unwanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
-            let (margin, worst) = (ERROR_FACTOR * rescored.errors.max, nearest.worst().filter(|_| may_end));
+            let (margin, worst) = (rescored.errors.margin(), nearest.worst().filter(|_| may_end));
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
             if is_beyond(next) {
-                // If the estimates are nothing but noise, the first candidates are those that were underestimated, and prove nothing.
-                return if by_vectors { rescored.errors.check(NOISE_SHARE) } else { Ok(()) };
+                return Ok(());
             }
             let mut estimates = [0.0; BATCH];
             fresh.clear();

@@ -18,6 +18,9 @@ use crate::index::quantization::CodeBuffer;
 use crate::index::search::{Cost, QuantizationParams, Ring, Scratch, SearchParams, SlotHits, Stop, Stopped};
 use crate::index::vectors::Rows;
 
+/// With so many candidates, a search for ten hits can judge the errors of the quantized vectors.
+const WIDENED_EF_MIN: usize = 64;
+
 impl<R: Rows> VectorIndex<R> {
     /// The `k` nearest live vectors to `query`.
     ///
@@ -90,6 +93,7 @@ impl<R: Rows> VectorIndex<R> {
             eligible,
             is_scanned: must_scan || self.is_scanned(eligible),
             are_members_far: false,
+            is_widened: false,
         };
         let found = search.run(scratch);
         scratch.query = buffer;
@@ -133,6 +137,8 @@ struct Search<'a, R: Rows> {
     is_scanned: bool,
     /// A walk has seen that members are rare near the query.
     are_members_far: bool,
+    /// The search has raised its `ef`, because the quantized vectors could not order so few candidates.
+    is_widened: bool,
 }
 
 /// The result of running one plan.
@@ -142,6 +148,8 @@ enum Outcome {
     Found,
     /// So many vectors tie with the last hit that the search needs room for more rings.
     NeedsMoreRings,
+    /// The quantized vectors are too imprecise for so few candidates.
+    NeedsMoreCandidates,
     /// The quantized vectors are too imprecise for this query.
     NeedsOriginalVectors,
     /// The matches of the filter are rare near the query.
@@ -176,6 +184,9 @@ impl<R: Rows> Search<'_, R> {
         let outcome = loop {
             match self.attempt(scratch, &mut buffer, cost) {
                 Ok(Outcome::MatchesAreFar) => self.are_members_far = true,
+                Ok(Outcome::NeedsMoreCandidates) => {
+                    (self.params.ef, self.is_widened) = (self.params.ef.saturating_mul(2).max(WIDENED_EF_MIN), true)
+                }
                 Ok(Outcome::ShortVectorsAreBest) => self.is_scanned = true,
                 Ok(Outcome::NeedsOriginalVectors) => {
                     self.params.codes.is_ignored = true;

@@ -289,6 +289,22 @@ fn few_candidates_find_as_much_in_large_groups_of_near_duplicates_as_without_cod
     assert!(found[1] >= 400 && found[0] + 10 >= found[1], "{found:?} of 500");
 }
 
+#[test]
+fn a_small_group_of_near_duplicates_is_rescored_without_giving_up_the_codes() {
+    let mut fixture = Fixture::new(Metric::Euclid, 256, 8);
+    fixture.data = Clusters::new(1, 256, Metric::Euclid);
+    fixture.data.centers = (0..200).map(|_| fixture.data.vector()).collect();
+    fixture.data.spread = 0.01;
+    fixture.put_many(4_000);
+    fixture.settle();
+    fixture.data.spread = 0.2;
+    for _ in 0..30 {
+        let query = fixture.data.vector();
+        let cost = fixture.search(&query, &approximate(10, 100)).cost;
+        assert!(cost.steps.iter().eq([(Strategy::Plain, Reason::Cheapest)]) && cost.rescored <= 100, "{cost:?}");
+    }
+}
+
 /// As of texts that are stored again and again, or that have no embedding.
 #[test]
 fn copies_of_a_vector_are_found_and_hide_no_others() {
