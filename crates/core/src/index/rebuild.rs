@@ -22,8 +22,8 @@ const LISTED_PER_UNIT: usize = 16;
 pub struct Rebuild {
     old: Column,
     new: Column,
-    /// Whether the old index serves until the new one is complete. Otherwise it does only until the new column has all vectors.
-    waits: bool,
+    /// Whether there is memory for both indexes.
+    has_room: bool,
     /// Whether the new index gets the links of the old one, instead of choosing its own.
     keeps_graph: bool,
     /// The most vectors that one step copies. No more are copied while so many wait to be indexed, so an inverted file finds them in the
@@ -46,16 +46,14 @@ impl Rebuild {
     /// `new` must be empty. Its codes are relative to `center`, or else to the center of the old ones. Without `has_room` for two indexes,
     /// the old one is given up before the new one is built.
     pub fn new(old: Column, new: Column, center: Option<Vec<f32>>, (step_len, has_room): (usize, bool)) -> Rebuild {
-        // An old column without an index has nothing to offer, and would not slow down the writes for the new one.
-        let waits = has_room && old.indexed_len() > 0;
-        let both = old.dense().zip(new.dense()).filter(|_| waits);
+        let both = old.dense().zip(new.dense()).filter(|_| has_room);
         let keeps_graph = both.is_some_and(|(old, new)| old.has_graph_for(new.params()));
         if let Some((center, (_, new))) = center.or_else(|| both?.0.center()).zip(both) {
             new.set_center(center);
         }
-        let rebuild = Rebuild { old, new, waits, keeps_graph, step_len, next: AtomicU32::new(0) };
+        let rebuild = Rebuild { old, new, has_room, keeps_graph, step_len, next: AtomicU32::new(0) };
         // Graphs and centroids are best computed when all vectors are there.
-        rebuild.new.tune(Tuning { is_linking: waits && rebuild.is_inverted(), ..Tuning::default() });
+        rebuild.new.tune(Tuning { is_linking: has_room && rebuild.is_inverted(), ..Tuning::default() });
         rebuild
     }
 
@@ -65,6 +63,12 @@ impl Rebuild {
 
     pub fn column(&self) -> &Column {
         &self.new
+    }
+
+    /// Returns whether the old index serves until the new one is complete. Otherwise it does only until the new column has all vectors.
+    fn waits(&self) -> bool {
+        // An old column without an index has nothing to offer, and would not slow down the writes for the new one.
+        self.has_room && self.old.indexed_len() > 0
     }
 
     fn is_inverted(&self) -> bool {
@@ -82,7 +86,7 @@ impl Rebuild {
 
     /// Returns whether the new index is ready for [`Rebuild::copy_some`].
     pub fn wants_vectors(&self) -> bool {
-        self.new.tail_len() <= self.step_len + self.old.tail_len() || !self.waits
+        self.new.tail_len() <= self.step_len + self.old.tail_len() || !self.waits()
     }
 
     /// Repeats some changes of the old column in the new one. Only the writer of the slots may call this. `tuning` is that of the old
@@ -95,7 +99,7 @@ impl Rebuild {
     ) -> Result<Copied, E> {
         /// The number of vectors that are read from the disk in parallel.
         const READ_AHEAD: usize = 64;
-        let Rebuild { old, new, waits, keeps_graph, step_len, next } = self;
+        let Rebuild { old, new, has_room, keeps_graph, step_len, next } = self;
         let first = next.load(Ordering::Relaxed);
         let words = first as usize / 64..pin.slot_bound().div_ceil(64);
         let differences = words.flat_map(|i| slots_of_word(i, old.live_word(i) ^ new.live_word(i)));
@@ -120,7 +124,7 @@ impl Rebuild {
         }
         let after = slots.get(count).map_or(0, |slot| slot.0);
         next.store(after, Ordering::Relaxed);
-        if after == 0 && *waits && !keeps_graph {
+        if after == 0 && *has_room && !keeps_graph {
             new.tune(tuning);
         }
         if (first, after) != (0, 0) {
@@ -132,7 +136,7 @@ impl Rebuild {
     /// Completes the new column, which has all vectors, unless too many of them are still unindexed.
     fn finish(&self, scratch: &mut Scratch, tuning: Tuning) -> bool {
         let Rebuild { old, new, .. } = self;
-        if self.waits {
+        if self.waits() {
             if new.tail_len() > self.step_len / 8 + old.tail_len() {
                 return false;
             }

@@ -33,8 +33,19 @@ impl<R: Rows> Search<'_, R> {
             Structure::Flat | Structure::Tokens(_) => return self.full_scan(scratch, cost),
         };
         let (matches, rescored, has_left_crowd) = Default::default();
-        let mut rings =
-            RingSearch { search: self, planner, query, source, strategy, ring, matches, rescored, has_left_crowd };
+        let has_dead_slots = index.repair_len() > 0;
+        let mut rings = RingSearch {
+            search: self,
+            planner,
+            query,
+            source,
+            strategy,
+            ring,
+            matches,
+            rescored,
+            has_left_crowd,
+            has_dead_slots,
+        };
         let mut next = rings.start(scratch, cost)?;
         loop {
             next = match next {
@@ -82,6 +93,8 @@ struct RingSearch<'s, 'a, R: Rows> {
     matches: Option<Members<'s>>,
     rescored: Rescored,
     has_left_crowd: bool,
+    /// The index had dead slots when the search began. Even after a sweep has removed them, the search may still be among them.
+    has_dead_slots: bool,
 }
 
 /// What finds candidates, unless all are scanned.
@@ -255,7 +268,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 walk.walk_filtered(scratch, matches, near, cost)
             }
             // A corrupted link in a file may lead to any slot.
-            (_, None) if search.index.repair_len() == 0 && !walk.graph.has_files() => {
+            (_, None) if !self.has_dead_slots && !walk.graph.has_files() => {
                 walk.walk_level(scratch, 0, |_| true, cost).map(ended)
             }
             (_, None) => walk.walk_level(scratch, 0, |slot| search.index.live.contains(slot), cost).map(ended),
