@@ -4,11 +4,18 @@
 //! each other than to the center have estimated distances that are mostly error. Where that shows, links are chosen and
 //! searches are done by vectors, which are four times as long as codes of 8 bits.
 
+/// At most so many copies of a query are told apart from its other neighbors.
+const COPIES_MAX: usize = 8;
+/// Fewer distances may differ by little.
+const COUNT_MIN: u32 = 8;
+
 /// The errors of estimates that were compared with exact distances.
 #[derive(Debug, Default)]
 pub(in crate::index) struct Errors {
     errors: Spread,
     distances: Spread,
+    /// The smallest distances in ascending order, each with its error.
+    nearest: [(f32, f32); COPIES_MAX + 1],
     /// The first estimate and its distance, and whether any other one differs from these.
     first: Option<(f32, f32)>,
     estimates_vary: bool,
@@ -22,7 +29,7 @@ pub(in crate::index) struct Errors {
 pub(in crate::index) struct CodesMislead;
 
 /// The sums that a standard deviation follows from. Wide, because distances may be large and differ by little.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 struct Spread {
     count: u32,
     sum: f64,
@@ -33,6 +40,14 @@ impl Errors {
     #[inline]
     pub(in crate::index) fn add(&mut self, estimate: f32, distance: f32) {
         let error = estimate - distance;
+        let mut at = self.count().min(COPIES_MAX);
+        if self.count() <= COPIES_MAX || distance < self.nearest[at].0 {
+            while at > 0 && distance < self.nearest[at - 1].0 {
+                self.nearest[at] = self.nearest[at - 1];
+                at -= 1;
+            }
+            self.nearest[at] = (distance, error);
+        }
         self.errors.add(error);
         self.distances.add(distance);
         let first = *self.first.get_or_insert((estimate, distance));
@@ -61,11 +76,30 @@ impl Errors {
     /// in common changes no order. Also fails if only the distances vary: all vectors have the same code if they lie very far
     /// from the center.
     pub(in crate::index) fn check(&self, share: f64) -> Result<(), CodesMislead> {
-        /// Fewer distances may differ by little.
-        const COUNT_MIN: u32 = 8;
+        let (errors, distances) = self.without_copies().unwrap_or((self.errors, self.distances));
         let only_distances_vary = self.distances_vary && !self.estimates_vary;
-        let are_misleading = only_distances_vary || self.errors.deviation() > share * self.distances.deviation();
+        let are_misleading = only_distances_vary || errors.deviation() > share * distances.deviation();
         if self.errors.count >= COUNT_MIN && are_misleading { Err(CodesMislead) } else { Ok(()) }
+    }
+
+    /// Returns the errors and the distances without the nearest vectors, if those are far nearer than all others. The stored copy of a query
+    /// would otherwise make the distances seem to vary much more than the errors.
+    fn without_copies(&self) -> Option<(Spread, Spread)> {
+        const GAP_DEVIATIONS: f64 = 12.0;
+        const ROUNDING: f32 = 1e-5;
+        // The others must be the large majority, or else they may lie close together by chance.
+        let count_max = self.count().saturating_sub(COUNT_MIN as usize).min(self.count() / 4).min(COPIES_MAX);
+        let gaps = (1..=count_max).map(|count| (self.nearest[count].0 - self.nearest[count - 1].0, count));
+        let (gap, count) = gaps.reduce(|widest, next| if next.0 > widest.0 { next } else { widest })?;
+        let (mut errors, mut distances) = (self.errors, self.distances);
+        for &(distance, error) in &self.nearest[..count] {
+            errors.remove(error);
+            distances.remove(distance);
+        }
+        let deviation = distances.deviation();
+        // Equal distances have no order to lose, and their sums differ only by rounding.
+        let vary = deviation > f64::from(gap * ROUNDING);
+        (vary && f64::from(gap) > GAP_DEVIATIONS * deviation).then_some((errors, distances))
     }
 }
 
@@ -76,6 +110,13 @@ impl Spread {
         self.count += 1;
         self.sum += x;
         self.square_sum += x * x;
+    }
+
+    fn remove(&mut self, x: f32) {
+        let x = f64::from(x);
+        self.count -= 1;
+        self.sum -= x;
+        self.square_sum -= x * x;
     }
 
     fn deviation(&self) -> f64 {

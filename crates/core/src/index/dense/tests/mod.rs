@@ -275,10 +275,15 @@ fn few_candidates_find_as_much_in_large_groups_of_near_duplicates_as_without_cod
     fixture.data.centers.truncate(4);
     fixture.data.spread = 0.1;
     fixture.put_many(4_000);
+    let queries: Vec<Vec<f32>> = (0..50).map(|_| fixture.data.vector()).collect();
+    // A query may be a stored vector, which may have copies.
+    for (query, copy_count) in queries.iter().zip([0, 1, 3].into_iter().cycle()) {
+        (0..copy_count).for_each(|_| _ = fixture.put_vector(query));
+    }
     fixture.settle();
     let mut found = [0, 0];
-    for _ in 0..50 {
-        let (query, params) = (fixture.data.vector(), approximate(10, 32));
+    for query in queries {
+        let params = approximate(10, 32);
         let truth = fixture.flat(10, &query, |_| true);
         for (found, is_ignored) in found.iter_mut().zip([false, true]) {
             let hits = fixture
