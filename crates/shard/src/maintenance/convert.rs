@@ -3,6 +3,7 @@
 //! A start forgets a conversion that was not finished.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use quiver_core::index::{Column, Copied, DenseIndex, IndexMemory, Rebuild, VectorSettings};
 use quiver_model::vector::split_stored_name;
@@ -15,6 +16,9 @@ use crate::state::{State, with_scratch};
 
 /// The number of vectors that are copied while writes wait.
 const COPIED_MAX: usize = 1_024;
+
+/// The memory that the running rebuilds of all shards of this process will need. They begin at the same time, when none has taken any yet.
+static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// What a conversion changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +47,17 @@ struct Conversion {
     goal: ConversionGoal,
     settings: VectorSettings,
     rebuild: Rebuild,
+    /// The memory for an index with new settings, unless the old index is given up first.
+    reservation: Option<Reservation>,
+}
+
+/// A part of [`RESERVED_BYTES`].
+struct Reservation(u64);
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        RESERVED_BYTES.fetch_sub(self.0, Ordering::Relaxed);
+    }
 }
 
 impl Maintenance {
@@ -58,6 +73,8 @@ impl Maintenance {
         let mut conversions = self.conversions.lock();
         let current = &mut conversions.current;
         if current.as_ref().is_none_or(|conversion| !self.is_current(conversion)) {
+            // This frees the memory of the last conversion for the next one.
+            *current = None;
             *current = self.candidates().into_iter().find_map(|(stored, old, goal)| self.begin(stored, old, goal));
         }
         current.clone()
@@ -83,7 +100,9 @@ impl Maintenance {
         if *wanted != column.settings() {
             let is_inverted = wanted.params().is_some_and(|params| params.storage.is_inverted);
             let lacks_disk = is_inverted && column.dense().is_some_and(|index| !index.has_room_for_copy(files));
-            return (!lacks_disk && self.may_rebuild(stored, column, wanted)).then_some(ConversionGoal::NewSettings);
+            let has_room = || self.has_memory_for(rebuild_bytes(column, wanted));
+            return (!lacks_disk && self.may_rebuild(stored, column, wanted, has_room))
+                .then_some(ConversionGoal::NewSettings);
         }
         let (Column::Dense(index), true) = (column, settings.tuning_of(stored).is_linking) else { return None };
         if index.should_be_inverted() {
@@ -95,9 +114,9 @@ impl Maintenance {
         }
     }
 
-    /// While indexing is turned off, an index is replaced only if that loses none of its work.
-    fn may_rebuild(&self, stored: &str, old: &Column, new: &VectorSettings) -> bool {
-        let keeps_graph = |params| old.dense().is_some_and(|index| index.has_graph_for(params));
+    /// While indexing is turned off, an index is replaced only if that loses none of its work, which takes room for both indexes.
+    fn may_rebuild(&self, stored: &str, old: &Column, new: &VectorSettings, has_room: impl Fn() -> bool) -> bool {
+        let keeps_graph = |params| old.dense().is_some_and(|index| index.has_graph_for(params)) && has_room();
         self.state.settings.load().tuning_of(stored).is_linking
             || old.indexed_len() == 0
             || new.params().is_some_and(|params| params.m == 0 || keeps_graph(params))
@@ -107,6 +126,11 @@ impl Maintenance {
     fn begin(&self, stored: VectorName, old: Column, goal: ConversionGoal) -> Option<Arc<Conversion>> {
         let State { slots, files, sources, .. } = &*self.state;
         let settings = *self.state.settings.load().vectors.get(&stored)?;
+        let has_new_settings = goal == ConversionGoal::NewSettings;
+        let reservation = has_new_settings.then(|| self.reserve(rebuild_bytes(&old, &settings))).flatten();
+        if has_new_settings && !self.may_rebuild(&stored, &old, &settings, || reservation.is_some()) {
+            return None;
+        }
         let center = old.dense().and_then(|index| index.better_center());
         let source = || sources.source(&stored, &settings);
         let new = match (settings, old.dense()) {
@@ -124,30 +148,29 @@ impl Maintenance {
             }
             _ => Column::with_source(slots, &settings, files, |_| source()),
         };
-        let has_room = goal != ConversionGoal::NewSettings || self.has_memory_beside(&old, &settings);
+        let has_room = !has_new_settings || reservation.is_some();
         let rebuild = Rebuild::new(old, new, center, (COPIED_MAX, has_room));
-        Some(Arc::new(Conversion { stored, goal, settings, rebuild }))
+        Some(Arc::new(Conversion { stored, goal, settings, rebuild, reservation }))
     }
 
-    /// Returns whether an index with these settings fits into memory beside the old one.
-    fn has_memory_beside(&self, old: &Column, settings: &VectorSettings) -> bool {
+    /// Reserves memory for a second index, if it fits beside those that other shards are building.
+    fn reserve(&self, bytes: u64) -> Option<Reservation> {
+        let add = |reserved| self.has_memory_for(reserved + bytes).then_some(reserved + bytes);
+        RESERVED_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| Reservation(bytes))
+    }
+
+    fn has_memory_for(&self, bytes: u64) -> bool {
         /// A node that does not move indexes to disk does not measure its free memory for them. It is taken to have this much.
         const UNMEASURED_BYTES: u64 = 64 << 20;
-        let IndexMemory { vectors, codes, links, lists, slots } = old.memory();
-        // Vectors that have codes are only a cache, which is evicted when memory is short.
-        let compared = if codes.memory_bytes > 0 { codes } else { vectors };
-        let m = |of: &VectorSettings| of.params().filter(|_| old.dense().is_some()).map_or(0, |params| params.m);
-        let added_links = 2 * m(settings).saturating_sub(m(&old.settings())) * old.live_len();
-        let bytes = (compared + links + lists + slots).memory_bytes + (added_links * size_of::<Slot>()) as u64;
         let spill = self.state.files.spill.as_ref();
         spill.map_or(bytes <= UNMEASURED_BYTES, |spill| spill.has_room_for((bytes + bytes / 4) as usize))
     }
 
     /// Returns whether the old index is still in its place, and the settings still ask for the new one.
-    fn is_current(&self, Conversion { stored, goal, settings, rebuild }: &Conversion) -> bool {
+    fn is_current(&self, Conversion { stored, goal, settings, rebuild, reservation }: &Conversion) -> bool {
         let wanted = self.state.settings.load();
         let may_run = match goal {
-            ConversionGoal::NewSettings => self.may_rebuild(stored, rebuild.old(), settings),
+            ConversionGoal::NewSettings => self.may_rebuild(stored, rebuild.old(), settings, || reservation.is_some()),
             _ => wanted.tuning_of(stored).is_linking,
         };
         may_run
@@ -204,4 +227,14 @@ impl Maintenance {
         let conversion = current.filter(|conversion| self.is_current(conversion))?;
         Some((split_stored_name(&conversion.stored).0.to_owned(), conversion.rebuild.column().memory()))
     }
+}
+
+/// Estimates the memory of an index with these settings and the vectors of the old one.
+pub(super) fn rebuild_bytes(old: &Column, settings: &VectorSettings) -> u64 {
+    let IndexMemory { vectors, codes, links, lists, slots } = old.memory();
+    // Vectors that have codes are only a cache, which is evicted when memory is short.
+    let compared = if codes.memory_bytes > 0 { codes } else { vectors };
+    let m = |of: &VectorSettings| of.params().filter(|_| old.dense().is_some()).map_or(0, |params| params.m);
+    let added_links = 2 * m(settings).saturating_sub(m(&old.settings())) * old.live_len();
+    (compared + links + lists + slots).memory_bytes + (added_links * size_of::<Slot>()) as u64
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use quiver_core::distance::CodeBits;
-use quiver_core::index::{IndexParams, VECTORS_SUFFIX, VectorStorage};
+use quiver_core::index::{IndexParams, Tuning, VECTORS_SUFFIX, VectorStorage};
 use quiver_model::{PointId, PointOp, PointSelector, ShardId, Slot, Vector};
 use quiver_paging::pager::Spill;
 
@@ -139,6 +139,42 @@ fn an_index_is_given_up_before_its_rebuild_if_there_is_no_memory_for_two() {
     assert!(fixture.shard.status().tail_vector_count > 2_900);
     fixture.settle();
     check(&mut fixture);
+}
+
+/// Returns a shard with a graph, and with so much free memory per byte of that graph.
+fn with_free_memory(share: f64) -> Fixture {
+    let room = Arc::new(AtomicI64::new(i64::MAX));
+    let measured = Arc::clone(&room);
+    let mut fixture = Fixture::new(Some(Spill::new(Box::new(move || measured.load(Ordering::Relaxed)), 0)));
+    fixture.add(0..3_000, |_| {});
+    let column = fixture.shard.state.column("wide").unwrap();
+    room.store((super::convert::rebuild_bytes(&column, &column.settings()) as f64 * share) as i64, Ordering::Relaxed);
+    fixture.settings.spill.as_ref().unwrap().make_room();
+    fixture
+}
+
+#[test]
+fn two_shards_do_not_count_on_the_same_memory_for_their_rebuilds() {
+    let mut fixtures = [2.0, 2.0].map(with_free_memory);
+    let is_serving = fixtures.each_mut().map(|fixture| {
+        let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
+        params.ef_construction += 1;
+        fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+        (0..4).for_each(|_| _ = fixture.shard.index_work(1));
+        fixture.shard.status().tail_vector_count < 100
+    });
+    assert_eq!(is_serving, [true, false]);
+}
+
+#[test]
+fn a_graph_is_kept_while_indexing_is_off_even_if_there_is_no_memory_to_copy_it() {
+    let mut fixture = with_free_memory(0.5);
+    fixture.shard.tune(&[("wide".to_owned(), Tuning { is_linking: false, ..Tuning::default() })].into());
+    let storage = VectorStorage { codes: CodeBits::Four, ..VectorStorage::default() };
+    fixture.settings.vectors.insert("wide".to_owned(), wide(storage));
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    (0..100).for_each(|_| _ = fixture.shard.index_work(64));
+    assert_eq!(fixture.shard.state.column("wide").unwrap().indexed_len(), 3_000);
 }
 
 #[test]

@@ -321,7 +321,7 @@ fn no_corrupted_or_missing_file_of_a_checkpoint_changes_a_result() {
     let want = exact_hits(&shard);
     drop(shard);
     let files = saved.files();
-    assert_eq!(files.len(), 11, "{files:?}");
+    assert_eq!(files.len(), 12, "{files:?}");
     for file in files {
         let bytes = fs::read(&file).unwrap();
         let flipped = |at: usize| iter::zip(0.., &bytes).map(|(nth, byte)| byte ^ u8::from(nth == at)).collect();
