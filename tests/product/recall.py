@@ -66,6 +66,14 @@ def require_index(corpus, plans):
     require_share(corpus, "searches that use the index", 1 - len(scans) / len(plans), INDEXED_MIN, f"One of the others: {scans[:1]}")
 
 
+def require_index_soon(client, corpus, queries, ef, plans):
+    """The status is green while the centroids of multivectors are being replaced, and searches may end as scans until then."""
+    if corpus.is_multi:
+        soon(lambda: require_index(corpus, send(client, queries, ef, indexed_only=True)[1]))
+    else:
+        require_index(corpus, plans)
+
+
 def wait_until_indexed(clients, corpus):
     """Waits until the status is green, and every replica has the right kind of index with all vectors in it."""
 
@@ -140,7 +148,7 @@ def check_recall(clients, what, searches, indexed_only, ef=None):
         strategies.update((structure(corpus), "filtered" if filters else "unfiltered", plan["steps"][-1]["strategy"]) for plan in plans)
         # The server may well scan the points that match a filter. The short run requires that it does not always do so.
         if indexed_only and not filters:
-            require_index(corpus, plans)
+            require_index_soon(client, corpus, queries, ef or usual_ef(corpus), plans)
 
 
 def check_found(clients, corpus, what, ids, indexed_only):
@@ -158,7 +166,7 @@ def check_found(clients, corpus, what, ids, indexed_only):
             if len(missed):
                 results, plans = send(client, searches.queries[missed], ef, indexed_only)
                 if indexed_only and ef == usual_ef(corpus):
-                    require_index(corpus, plans)
+                    require_index_soon(client, corpus, searches.queries[missed], ef, plans)
                 missed = missed[searches.shares(results, 1, missed) == 0]
         details = f"{[ids[at] for at in missed]} of {len(ids)} points are not found on {client.node}."
         require_share(corpus, f"points found {what}", 1 - max(len(missed) - 1, 0) / len(ids), least, details)
