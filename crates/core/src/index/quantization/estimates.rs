@@ -85,7 +85,7 @@ impl Errors {
     /// Returns the errors and the distances without the nearest vectors, if those are far nearer than all others. The stored copy of a query
     /// would otherwise make the distances seem to vary much more than the errors.
     fn without_copies(&self) -> Option<(Spread, Spread)> {
-        const GAP_DEVIATIONS: f64 = 12.0;
+        const GAP_DEVIATIONS: f64 = 3.0;
         const ROUNDING: f32 = 1e-5;
         // The others must be the large majority, or else they may lie close together by chance.
         let count_max = self.count().saturating_sub(COUNT_MIN as usize).min(self.count() / 4).min(COPIES_MAX);

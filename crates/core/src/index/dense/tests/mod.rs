@@ -271,27 +271,31 @@ fn vectors_far_from_all_that_were_linked_before_are_found() {
 /// The differences within such a group are as small as the errors of the codes.
 #[test]
 fn few_candidates_find_as_much_in_large_groups_of_near_duplicates_as_without_codes() {
-    let mut fixture = Fixture::new(Metric::Cosine, 256, 16);
-    fixture.data.centers.truncate(4);
-    fixture.data.spread = 0.1;
-    fixture.put_many(4_000);
-    let queries: Vec<Vec<f32>> = (0..50).map(|_| fixture.data.vector()).collect();
-    // A query may be a stored vector, which may have copies.
-    for (query, copy_count) in queries.iter().zip([0, 1, 3].into_iter().cycle()) {
-        (0..copy_count).for_each(|_| _ = fixture.put_vector(query));
-    }
-    fixture.settle();
-    let mut found = [0, 0];
-    for query in queries {
-        let params = approximate(10, 32);
-        let truth = fixture.flat(10, &query, |_| true);
-        for (found, is_ignored) in found.iter_mut().zip([false, true]) {
-            let hits = fixture
-                .search(&query, &SearchParams { codes: QuantizationParams { is_ignored, ..params.codes }, ..params });
-            *found += hits.hits.iter().filter(|hit| truth.iter().any(|of| of.0 == hit.0)).count();
+    for dim in [128, 256] {
+        let mut fixture = Fixture::new(Metric::Cosine, dim, 16);
+        fixture.data.centers.truncate(4);
+        fixture.data.spread = 0.1;
+        fixture.put_many(4_000);
+        let queries: Vec<Vec<f32>> = (0..50).map(|_| fixture.data.vector()).collect();
+        // A query may be a stored vector, which may have copies.
+        for (query, copy_count) in queries.iter().zip([0, 1, 3].into_iter().cycle()) {
+            (0..copy_count).for_each(|_| _ = fixture.put_vector(query));
         }
+        fixture.settle();
+        let mut found = [0, 0];
+        for query in queries {
+            let params = approximate(10, 32);
+            let truth = fixture.flat(10, &query, |_| true);
+            for (found, is_ignored) in found.iter_mut().zip([false, true]) {
+                let hits = fixture.search(
+                    &query,
+                    &SearchParams { codes: QuantizationParams { is_ignored, ..params.codes }, ..params },
+                );
+                *found += hits.hits.iter().filter(|hit| truth.iter().any(|of| of.0 == hit.0)).count();
+            }
+        }
+        assert!(found[1] >= 400 && found[0] + 10 >= found[1], "{found:?} of 500 in {dim} dimensions");
     }
-    assert!(found[1] >= 400 && found[0] + 10 >= found[1], "{found:?} of 500");
 }
 
 #[test]
