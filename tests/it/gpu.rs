@@ -142,16 +142,18 @@ fn a_graph_and_batches_by_a_gpu_are_as_good_as_by_the_processor() {
             server.send("PUT", &format!("/collections/{collection}/points?wait=true"), &points);
         }
     }
-    server.build("gpu");
-    let linked = server.metric("quiver_gpu_linked_vectors_total");
-    assert!(linked > 500.0, "the GPU linked {linked} vectors");
 
+    // A new shard gets the GPU within a second. This batch waits for that, or the CPU might build the whole graph.
     let queries = vectors(2, 512);
     let exact = wait_for("an exact batch by the GPU", || {
         let before = server.metric("quiver_gpu_queries_total{by=\"scan\"}");
         let found = server.search("gpu", &queries, true);
         (server.metric("quiver_gpu_queries_total{by=\"scan\"}") >= before + 450.0).then_some(found)
     });
+    server.build("gpu");
+    let linked = server.metric("quiver_gpu_linked_vectors_total");
+    assert!(linked > 500.0, "the GPU linked {linked} vectors");
+
     // The first ones find no links on the device.
     let walked = wait_for("a batch of walks by the GPU", || {
         let before = server.metric("quiver_gpu_queries_total{by=\"walk\"}");
