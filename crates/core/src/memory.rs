@@ -16,6 +16,10 @@ use quiver_paging::pager::Spill;
 /// every request. Not more: what is in use at rest may be little less than what makes memory short.
 const RELEASE_PERCENT: u64 = 2;
 
+/// Indexes may grow until so many percent of the memory are in use at which writes are refused. The rest is for requests, and for the
+/// memtables of the databases.
+const INDEX_PERCENT: u64 = 90;
+
 /// A request takes up to so many times its size while it is handled, and an answer until it is encoded.
 const REQUEST_COPIES: u64 = 4;
 /// Smaller requests are never refused.
@@ -36,6 +40,10 @@ pub struct Memory {
     /// A request was refused since [`Memory::is_lacking`] was asked.
     has_refused: AtomicBool,
     spill: Option<Arc<Spill>>,
+    /// The sum of all [`Reservation`]s, including those that have ended since the last measurement.
+    reserved_bytes: AtomicU64,
+    /// The part of that sum that has ended.
+    released_bytes: AtomicU64,
 }
 
 impl Memory {
@@ -49,12 +57,19 @@ impl Memory {
             request_bytes: AtomicU64::new(0),
             has_refused: AtomicBool::new(false),
             spill: None,
+            reserved_bytes: AtomicU64::new(0),
+            released_bytes: AtomicU64::new(0),
         }
     }
 
     /// With something that makes room before memory is short.
     pub fn with_spill(self, spill: Spill) -> Memory {
         Memory { spill: Some(Arc::new(spill)), ..self }
+    }
+
+    /// Creates a memory that has no limit except that of `spill`.
+    pub fn limited_by(spill: Option<Arc<Spill>>) -> Memory {
+        Memory { spill, ..Memory::unlimited() }
     }
 
     /// What makes room, if anything does.
@@ -85,6 +100,7 @@ impl Memory {
         let is_short = used_bytes > self.short_bytes().saturating_sub(released);
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
         self.is_short.store(is_short, Ordering::Relaxed);
+        self.reserved_bytes.fetch_sub(self.released_bytes.swap(0, Ordering::Relaxed), Ordering::Relaxed);
         is_short
     }
 
@@ -115,6 +131,36 @@ impl Memory {
         self.limit_bytes() / 100 * self.short_percent
     }
 
+    /// Returns how much may be in use before indexes are moved to disk, or are no longer copied.
+    pub fn index_bytes_max(&self) -> u64 {
+        self.short_bytes() / 100 * INDEX_PERCENT
+    }
+
+    /// Returns whether an index of this size fits beside what is in use and what is reserved.
+    pub fn has_room_for(&self, bytes: u64) -> bool {
+        self.is_free(self.reserved_bytes.load(Ordering::Relaxed).saturating_add(bytes))
+    }
+
+    fn is_free(&self, bytes: u64) -> bool {
+        match &self.spill {
+            // This also counts what the indexes are about to take.
+            Some(spill) => spill.has_room_for(bytes as usize),
+            None => self.used_bytes().saturating_add(bytes) <= self.index_bytes_max(),
+        }
+    }
+
+    /// Reserves memory for an index that is about to be built. If that does not fit, the caller has to wait until it would be the only
+    /// one with a reservation, and gets `None` until then.
+    pub fn reserve(self: &Arc<Memory>, bytes: u64) -> Option<Reservation> {
+        let mut fits = false;
+        let add = |others: u64| {
+            fits = self.is_free(others + bytes);
+            (fits || others == 0).then_some(others + bytes)
+        };
+        self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
+        Some(Reservation { memory: Arc::clone(self), bytes, fits })
+    }
+
     /// One part in `parts` of the limit, but at most `bytes_max`.
     pub fn part(&self, parts: u64, bytes_max: usize) -> usize {
         usize::try_from(self.limit_bytes() / parts).unwrap_or(usize::MAX).min(bytes_max)
@@ -128,6 +174,27 @@ impl Memory {
     /// Begins a request, or an answer.
     pub fn request(self: &Arc<Memory>) -> RequestMemory {
         RequestMemory { memory: Arc::clone(self), bytes: AtomicU64::new(0) }
+    }
+}
+
+/// Memory that is set aside for an index. It counts until the first measurement after it is dropped, which shows what was freed with it.
+#[derive(Debug)]
+pub struct Reservation {
+    memory: Arc<Memory>,
+    bytes: u64,
+    fits: bool,
+}
+
+impl Reservation {
+    /// Returns whether the memory was free. Otherwise the owner has to free it first.
+    pub fn fits(&self) -> bool {
+        self.fits
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.memory.released_bytes.fetch_add(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -296,6 +363,21 @@ mod tests {
         assert!(!Memory::unlimited().record(1 << 60));
         let small_part = Memory::new(1_000, 2);
         assert_eq!([21, 19, 18].map(|used| small_part.record(used)), [true, true, false]);
+    }
+
+    #[test]
+    fn a_reservation_that_does_not_fit_waits_until_it_is_the_only_one() {
+        let memory = Arc::new(Memory::new(10_000, 100));
+        let fits = |bytes| memory.reserve(bytes).map(|reservation| reservation.fits());
+        memory.record(4_000);
+        let first = memory.reserve(3_000).unwrap();
+        assert!(first.fits() && memory.has_room_for(2_000) && !memory.has_room_for(2_001));
+        assert_eq!(fits(3_000), None);
+        memory.record(7_000);
+        drop(first);
+        assert_eq!(fits(3_000), None, "the last measurement still includes the index that was replaced");
+        let seen = [4_000, 7_000].map(|used| (memory.record(used), fits(3_000)).1);
+        assert_eq!(seen, [Some(true), Some(false)]);
     }
 
     #[test]

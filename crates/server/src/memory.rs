@@ -19,9 +19,6 @@ const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 const LIMIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest time between two requests to the allocator to give back what it keeps for later, which takes it some milliseconds.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
-/// Indexes are moved to disk from so many percent of the memory on at which writes are refused: the rest is for requests, and for the
-/// databases' memtables.
-const SPILL_PERCENT: u64 = 90;
 
 /// Sets up the allocator, and returns the memory of this process. Without a limit while the system does not tell it.
 pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
@@ -41,7 +38,7 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
     }
     Arc::new_cyclic(|own: &Weak<Memory>| {
         let own = own.clone();
-        let room = room_below(move || own.upgrade().map_or(u64::MAX, |own| own.short_bytes() / 100 * SPILL_PERCENT));
+        let room = room_below(move || own.upgrade().map_or(u64::MAX, |own| own.index_bytes_max()));
         // Twice, so that the database has some left before writes are refused.
         let spill = Spill::new(Box::new(room), storage.disk_reserve_mb.saturating_mul(2 << 20));
         memory.with_spill(spill.with_cache_budget(storage.vector_cache_mb.saturating_mul(1 << 20)))

@@ -92,6 +92,7 @@ impl Replica {
 
     /// Sets how many vectors may be waiting for the graphs before writers should wait, and what memory the points are in.
     pub fn with_limits(self, tail_max: u64, memory: Arc<Memory>) -> Replica {
+        self.shard().state.settings.update(|settings| settings.memory = Some(Arc::clone(&memory)));
         Replica { tail_max, memory, ..self }
     }
 
@@ -194,7 +195,10 @@ impl Replica {
         // If this fails, the indexes are rebuilt.
         let _ = import_checkpoint(folder, &index_dir);
         let new = open(self.join, store.clone(), &old_settings)?;
-        new.state.settings.update(|settings| settings.automation.clone_from(&old.state.settings.load().automation));
+        new.state.settings.update(|settings| {
+            let old = old.state.settings.load();
+            (settings.automation, settings.memory) = (old.automation.clone(), old.memory.clone());
+        });
         new.reader.copy_settings(&old.reader);
         // Opening takes a while: settings may have changed since.
         let settings = self.settings.lock();

@@ -1,13 +1,13 @@
 //! Decides when an index is replaced by another one of the same vectors, and runs that [`Rebuild`] while the shard serves.
 //!
-//! A start forgets a conversion that was not finished.
+//! The shards of a node reserve the memory for their new indexes, and wait for each other if it is too little for all. A start forgets a conversion that was not finished.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use quiver_core::index::{Column, Copied, DenseIndex, IndexMemory, Rebuild, VectorSettings};
+use quiver_core::memory::{Memory, Reservation};
+use quiver_model::VectorName;
 use quiver_model::vector::split_stored_name;
-use quiver_model::{Slot, VectorName};
 use quiver_storage::StorageError;
 
 use super::Maintenance;
@@ -16,9 +16,6 @@ use crate::state::{State, with_scratch};
 
 /// The number of vectors that are copied while writes wait.
 const COPIED_MAX: usize = 1_024;
-
-/// The memory that the running rebuilds of all shards of this process will need. They begin at the same time, when none has taken any yet.
-static RESERVED_BYTES: AtomicU64 = AtomicU64::new(0);
 
 /// What a conversion changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +34,8 @@ pub enum ConversionGoal {
 #[derive(Default)]
 pub(super) struct Conversions {
     current: Option<Arc<Conversion>>,
+    /// The last one, if its index has taken over before it was complete.
+    growing: Option<Growing>,
     /// Those that [`Maintenance::take_conversions`] has not returned yet.
     finished: Vec<(VectorName, ConversionGoal)>,
 }
@@ -47,16 +46,20 @@ struct Conversion {
     goal: ConversionGoal,
     settings: VectorSettings,
     rebuild: Rebuild,
-    /// The memory for an index with new settings, unless the old index is given up first.
-    reservation: Option<Reservation>,
+    /// An inverted file needs none if it replaces a graph that does not fit.
+    reservation: Option<Arc<Reservation>>,
 }
 
-/// A part of [`RESERVED_BYTES`].
-struct Reservation(u64);
+/// An index that keeps its reservation until it has indexed as many vectors as it began with.
+struct Growing {
+    stored: VectorName,
+    vector_count: usize,
+    _reservation: Option<Arc<Reservation>>,
+}
 
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        RESERVED_BYTES.fetch_sub(self.0, Ordering::Relaxed);
+impl Conversion {
+    fn has_room(&self) -> bool {
+        self.reservation.as_ref().is_none_or(|reservation| reservation.fits())
     }
 }
 
@@ -71,13 +74,19 @@ impl Maintenance {
 
     fn current_conversion(&self) -> Option<Arc<Conversion>> {
         let mut conversions = self.conversions.lock();
-        let current = &mut conversions.current;
+        let Conversions { current, growing, .. } = &mut *conversions;
+        growing.take_if(|growing| !self.is_growing(growing));
         if current.as_ref().is_none_or(|conversion| !self.is_current(conversion)) {
             // This frees the memory of the last conversion for the next one.
             *current = None;
             *current = self.candidates().into_iter().find_map(|(stored, old, goal)| self.begin(stored, old, goal));
         }
         current.clone()
+    }
+
+    fn is_growing(&self, Growing { stored, vector_count, .. }: &Growing) -> bool {
+        let columns = self.state.columns.read();
+        columns.get(stored).is_some_and(|column| column.tail_len() > 0 && column.indexed_len() < *vector_count)
     }
 
     /// Returns whether a conversion may be due. One can become due without a write, when memory is freed.
@@ -97,20 +106,20 @@ impl Maintenance {
     fn goal(&self, stored: &str, column: &Column) -> Option<ConversionGoal> {
         let (settings, files) = (self.state.settings.load(), &self.state.files);
         let wanted = settings.vectors.get(stored).filter(|wanted| column.can_be_rebuilt_for(wanted))?;
+        let has_room = || self.node_memory().has_room_for(self.rebuild_bytes(column, wanted));
         if *wanted != column.settings() {
             let is_inverted = wanted.params().is_some_and(|params| params.storage.is_inverted);
             let lacks_disk = is_inverted && column.dense().is_some_and(|index| !index.has_room_for_copy(files));
-            let has_room = || self.has_memory_for(rebuild_bytes(column, wanted));
             return (!lacks_disk && self.may_rebuild(stored, column, wanted, has_room))
                 .then_some(ConversionGoal::NewSettings);
         }
         let (Column::Dense(index), true) = (column, settings.tuning_of(stored).is_linking) else { return None };
         if index.should_be_inverted() {
             index.has_room_for_copy(files).then_some(ConversionGoal::InvertedFile)
-        } else if index.should_be_graph(files) {
+        } else if index.is_inverted_for_memory() && has_room() {
             Some(ConversionGoal::Graph)
         } else {
-            (index.is_center_check_due() && index.has_memory_for_copy(files)).then_some(ConversionGoal::NewCenter)
+            (index.is_center_check_due() && has_room()).then_some(ConversionGoal::NewCenter)
         }
     }
 
@@ -126,9 +135,13 @@ impl Maintenance {
     fn begin(&self, stored: VectorName, old: Column, goal: ConversionGoal) -> Option<Arc<Conversion>> {
         let State { slots, files, sources, .. } = &*self.state;
         let settings = *self.state.settings.load().vectors.get(&stored)?;
-        let has_new_settings = goal == ConversionGoal::NewSettings;
-        let reservation = has_new_settings.then(|| self.reserve(rebuild_bytes(&old, &settings))).flatten();
-        if has_new_settings && !self.may_rebuild(&stored, &old, &settings, || reservation.is_some()) {
+        let reservation = match goal {
+            ConversionGoal::InvertedFile => None,
+            _ => Some(Arc::new(self.node_memory().reserve(self.rebuild_bytes(&old, &settings))?)),
+        };
+        let has_room = reservation.as_ref().is_none_or(|reservation| reservation.fits());
+        // Only new settings are worth giving up an index for.
+        if !has_room && (goal != ConversionGoal::NewSettings || !self.may_rebuild(&stored, &old, &settings, || false)) {
             return None;
         }
         let center = old.dense().and_then(|index| index.better_center());
@@ -139,38 +152,43 @@ impl Maintenance {
                     ConversionGoal::InvertedFile => true,
                     ConversionGoal::Graph => false,
                     ConversionGoal::NewCenter => center.as_ref().map(|_| old.is_inverted())?,
-                    ConversionGoal::NewSettings => {
-                        params.storage.is_inverted || (old.is_inverted() && !old.has_memory_for_copy(files))
-                    }
+                    ConversionGoal::NewSettings => params.storage.is_inverted || (old.is_inverted() && !has_room),
                 };
                 let empty = |params| DenseIndex::with_source(Arc::clone(slots), params, files, source());
                 Column::Dense(Arc::new(DenseIndex::with_structure(params, is_inverted, empty)))
             }
             _ => Column::with_source(slots, &settings, files, |_| source()),
         };
-        let has_room = !has_new_settings || reservation.is_some();
         let rebuild = Rebuild::new(old, new, center, (COPIED_MAX, has_room));
         Some(Arc::new(Conversion { stored, goal, settings, rebuild, reservation }))
     }
 
-    /// Reserves memory for a second index, if it fits beside those that other shards are building.
-    fn reserve(&self, bytes: u64) -> Option<Reservation> {
-        let add = |reserved| self.has_memory_for(reserved + bytes).then_some(reserved + bytes);
-        RESERVED_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok().map(|_| Reservation(bytes))
+    fn node_memory(&self) -> Arc<Memory> {
+        let of_node = self.state.settings.load().memory.clone();
+        of_node.unwrap_or_else(|| Arc::new(Memory::limited_by(self.state.files.spill.clone())))
     }
 
-    fn has_memory_for(&self, bytes: u64) -> bool {
-        /// A node that does not move indexes to disk does not measure its free memory for them. It is taken to have this much.
-        const UNMEASURED_BYTES: u64 = 64 << 20;
-        let spill = self.state.files.spill.as_ref();
-        spill.map_or(bytes <= UNMEASURED_BYTES, |spill| spill.has_room_for((bytes + bytes / 4) as usize))
+    /// Estimates the memory of an index with these settings and the vectors of the old one, with a margin that keeps it from being
+    /// spilled soon.
+    pub(super) fn rebuild_bytes(&self, old: &Column, settings: &VectorSettings) -> u64 {
+        let IndexMemory { vectors, codes, links, lists, slots } = old.memory();
+        let bytes = match old.dense().zip(settings.params()) {
+            // Vectors that have codes are only a cache, but without spilling nothing evicts it.
+            Some((old, params)) if self.state.files.spill.is_none() && codes.memory_bytes > 0 => {
+                old.bytes_with(params) + vectors.memory_bytes
+            }
+            Some((old, params)) => old.bytes_with(params),
+            None => (vectors + codes + links + lists + slots).memory_bytes,
+        };
+        bytes + bytes / 2
     }
 
     /// Returns whether the old index is still in its place, and the settings still ask for the new one.
-    fn is_current(&self, Conversion { stored, goal, settings, rebuild, reservation }: &Conversion) -> bool {
+    fn is_current(&self, conversion: &Conversion) -> bool {
+        let Conversion { stored, goal, settings, rebuild, .. } = conversion;
         let wanted = self.state.settings.load();
         let may_run = match goal {
-            ConversionGoal::NewSettings => self.may_rebuild(stored, rebuild.old(), settings, || reservation.is_some()),
+            ConversionGoal::NewSettings => self.may_rebuild(stored, rebuild.old(), settings, || conversion.has_room()),
             _ => wanted.tuning_of(stored).is_linking,
         };
         may_run
@@ -184,16 +202,18 @@ impl Maintenance {
         if !self.is_current(conversion) {
             return Ok(0);
         }
-        let Conversion { stored, goal, rebuild, .. } = conversion;
+        let Conversion { stored, goal, rebuild, reservation, .. } = conversion;
         let (pin, tuning) = (self.state.slots.pin(), self.state.settings.load().tuning_of(stored));
         let read = |slot| self.state.vector_at((stored, rebuild.old()), &pin, slot);
         if let Copied::Some(units) = with_scratch(|scratch| rebuild.copy_some((&pin, scratch), tuning, read))? {
             return Ok(units);
         }
         self.state.columns.write().insert(stored.clone(), rebuild.column().clone());
-        self.conversions.lock().finished.push((split_stored_name(stored).0.to_owned(), *goal));
+        let (mut conversions, vector_count) = (self.conversions.lock(), rebuild.column().live_len());
+        conversions.finished.push((split_stored_name(stored).0.to_owned(), *goal));
+        conversions.growing = Some(Growing { stored: stored.clone(), vector_count, _reservation: reservation.clone() });
         // The whole index counts as work, because the last checkpoint has none of it.
-        Ok(rebuild.column().live_len() + 1)
+        Ok(vector_count + 1)
     }
 
     /// Counts the vectors of an index that is being rebuilt for new settings as waiting, until the new index has them. The last one waits until
@@ -227,14 +247,4 @@ impl Maintenance {
         let conversion = current.filter(|conversion| self.is_current(conversion))?;
         Some((split_stored_name(&conversion.stored).0.to_owned(), conversion.rebuild.column().memory()))
     }
-}
-
-/// Estimates the memory of an index with these settings and the vectors of the old one.
-pub(super) fn rebuild_bytes(old: &Column, settings: &VectorSettings) -> u64 {
-    let IndexMemory { vectors, codes, links, lists, slots } = old.memory();
-    // Vectors that have codes are only a cache, which is evicted when memory is short.
-    let compared = if codes.memory_bytes > 0 { codes } else { vectors };
-    let m = |of: &VectorSettings| of.params().filter(|_| old.dense().is_some()).map_or(0, |params| params.m);
-    let added_links = 2 * m(settings).saturating_sub(m(&old.settings())) * old.live_len();
-    (compared + links + lists + slots).memory_bytes + (added_links * size_of::<Slot>()) as u64
 }

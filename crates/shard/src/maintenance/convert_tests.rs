@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use quiver_core::distance::CodeBits;
 use quiver_core::index::{IndexParams, Tuning, VECTORS_SUFFIX, VectorStorage};
+use quiver_core::memory::Memory;
 use quiver_model::{PointId, PointOp, PointSelector, ShardId, Slot, Vector};
 use quiver_paging::pager::Spill;
 
@@ -141,34 +142,51 @@ fn an_index_is_given_up_before_its_rebuild_if_there_is_no_memory_for_two() {
     check(&mut fixture);
 }
 
-/// Returns a shard with a graph, and with so much free memory per byte of that graph.
-fn with_free_memory(share: f64) -> Fixture {
-    let room = Arc::new(AtomicI64::new(i64::MAX));
-    let measured = Arc::clone(&room);
-    let mut fixture = Fixture::new(Some(Spill::new(Box::new(move || measured.load(Ordering::Relaxed)), 0)));
-    fixture.add(0..3_000, |_| {});
-    let column = fixture.shard.state.column("wide").unwrap();
-    room.store((super::convert::rebuild_bytes(&column, &column.settings()) as f64 * share) as i64, Ordering::Relaxed);
-    fixture.settings.spill.as_ref().unwrap().make_room();
-    fixture
+/// Returns shards with graphs on one node, which has so much free memory per byte that the rebuild of one of them reserves.
+fn with_free_memory<const N: usize>(share: f64) -> ([Fixture; N], Arc<Memory>) {
+    let memory = Arc::new(Memory::new(1 << 30, 100));
+    let fixtures = [(); N].map(|()| {
+        let mut fixture = Fixture::new(None);
+        fixture.add(0..3_000, |_| {});
+        fixture.shard.state.settings.update(|settings| settings.memory = Some(Arc::clone(&memory)));
+        let column = fixture.shard.state.column("wide").unwrap();
+        let bytes = fixture.shard.maintenance.rebuild_bytes(&column, &column.settings());
+        memory.record(memory.index_bytes_max() - (bytes as f64 * share) as u64);
+        fixture
+    });
+    (fixtures, memory)
 }
 
 #[test]
-fn two_shards_do_not_count_on_the_same_memory_for_their_rebuilds() {
-    let mut fixtures = [2.0, 2.0].map(with_free_memory);
-    let is_serving = fixtures.each_mut().map(|fixture| {
-        let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
-        params.ef_construction += 1;
-        fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
-        (0..4).for_each(|_| _ = fixture.shard.index_work(1));
-        fixture.shard.status().tail_vector_count < 100
-    });
-    assert_eq!(is_serving, [true, false]);
+fn shards_take_turns_if_there_is_no_memory_for_all_of_their_rebuilds() {
+    // The numbers are the most shards that are rebuilt at the same time, and the most that have no graph.
+    for (share, expected) in [(2.5, (2, 0)), (1.5, (1, 0)), (0.5, (1, 1))] {
+        let (mut fixtures, memory) = with_free_memory::<2>(share);
+        for fixture in &mut fixtures {
+            let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
+            params.ef_construction += 1;
+            fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+        }
+        let count = |is_so: fn(&Shard) -> bool| fixtures.iter().filter(|fixture| is_so(&fixture.shard)).count();
+        let mut most = (0, 0);
+        for step in 0.. {
+            fixtures.iter().for_each(|fixture| _ = fixture.shard.index_work(64));
+            memory.record(memory.used_bytes());
+            let rebuilt = count(|shard| (1..3_000).contains(&shard.summary().vectors["wide"].indexed));
+            most = (most.0.max(rebuilt), most.1.max(count(|shard| shard.status().tail_vector_count > 100)));
+            if count(|shard| shard.summary().vectors["wide"].waiting > 0) == 0 {
+                break;
+            }
+            assert!(step < 1_000, "{share}");
+        }
+        assert_eq!(most, expected, "{share}");
+        fixtures.iter_mut().for_each(check);
+    }
 }
 
 #[test]
 fn a_graph_is_kept_while_indexing_is_off_even_if_there_is_no_memory_to_copy_it() {
-    let mut fixture = with_free_memory(0.5);
+    let ([mut fixture], _) = with_free_memory(0.5);
     fixture.shard.tune(&[("wide".to_owned(), Tuning { is_linking: false, ..Tuning::default() })].into());
     let storage = VectorStorage { codes: CodeBits::Four, ..VectorStorage::default() };
     fixture.settings.vectors.insert("wide".to_owned(), wide(storage));

@@ -48,6 +48,7 @@ use std::sync::atomic::{self, AtomicU64, Ordering};
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::{Mutex, RwLock};
 use quiver_core::index::{Column, DenseIndex, Scratch, Stop, Tuning, VectorSettings};
+use quiver_core::memory::Memory;
 use quiver_model::collection::Expiry;
 use quiver_model::vector::split_stored_name;
 use quiver_model::{PointId, PointVersion, Slot, Vector, VectorName};
@@ -224,6 +225,8 @@ pub(crate) struct Settings {
     pub(crate) tuning: BTreeMap<VectorName, Tuning>,
     pub(crate) expiry: Option<Expiry>,
     pub(crate) automation: Option<Automation>,
+    /// The memory of the node, which all shards share for their rebuilds. Without it, only spilling limits them.
+    pub(crate) memory: Option<Arc<Memory>>,
 }
 
 impl Settings {

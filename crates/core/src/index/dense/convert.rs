@@ -42,18 +42,19 @@ impl DenseIndex {
         (has_spilled && self.live_len() >= CONVERTED_MIN) || self.storage.lock().is_inverted
     }
 
-    /// Returns whether it is an inverted file only because memory was short, and a graph would fit now.
-    pub fn should_be_graph(&self, files: &IndexFiles) -> bool {
-        self.is_inverted() && !self.storage.lock().is_inverted && self.has_memory_for_copy(files)
+    /// Returns whether it is an inverted file only because memory was short.
+    pub fn is_inverted_for_memory(&self) -> bool {
+        self.is_inverted() && !self.storage.lock().is_inverted
     }
 
-    /// Returns whether the node has memory for a second index with a graph, with a margin that keeps that from being spilled soon.
-    pub fn has_memory_for_copy(&self, files: &IndexFiles) -> bool {
+    /// Estimates the memory that an index of the same vectors needs with these parameters, without its cache of vectors.
+    pub fn bytes_with(&self, params: &IndexParams) -> u64 {
         /// This covers the upper levels of a graph, and the state of a slot.
         const OTHER_BYTES: usize = 48;
-        let bytes =
-            self.slots.used_bound() * (self.rows.walked_bytes() + 2 * self.params.m * size_of::<Slot>() + OTHER_BYTES);
-        files.spill.as_ref().is_none_or(|spill| spill.has_room_for(bytes + bytes / 2))
+        let has_other_codes = params.storage.codes != self.params.storage.codes;
+        let compared = self.rows.walked_bytes().max(if has_other_codes { params.dim } else { 0 });
+        let links = if params.storage.is_inverted { 0 } else { 2 * params.m * size_of::<Slot>() };
+        (self.slots.used_bound() * (compared + links + OTHER_BYTES)) as u64
     }
 
     /// Whether the device has room for the vectors of another index. Those that are read from the storage need none.
