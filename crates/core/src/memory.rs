@@ -7,9 +7,10 @@
 
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
+use parking_lot::Mutex;
 use quiver_paging::pager::Spill;
 
 /// Once memory was short, so many percent of the limit must be free again before it no longer is: otherwise this would change with
@@ -40,10 +41,8 @@ pub struct Memory {
     /// A request was refused since [`Memory::is_lacking`] was asked.
     has_refused: AtomicBool,
     spill: Option<Arc<Spill>>,
-    /// The sum of all [`Reservation`]s, including those that have ended since the last measurement.
-    reserved_bytes: AtomicU64,
-    /// The part of that sum that has ended.
-    released_bytes: AtomicU64,
+    /// It is locked briefly.
+    turns: Mutex<Vec<Turn>>,
 }
 
 impl Memory {
@@ -57,8 +56,7 @@ impl Memory {
             request_bytes: AtomicU64::new(0),
             has_refused: AtomicBool::new(false),
             spill: None,
-            reserved_bytes: AtomicU64::new(0),
-            released_bytes: AtomicU64::new(0),
+            turns: Mutex::default(),
         }
     }
 
@@ -100,7 +98,7 @@ impl Memory {
         let is_short = used_bytes > self.short_bytes().saturating_sub(released);
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
         self.is_short.store(is_short, Ordering::Relaxed);
-        self.reserved_bytes.fetch_sub(self.released_bytes.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        self.turns.lock().retain(Turn::is_held);
         is_short
     }
 
@@ -136,12 +134,8 @@ impl Memory {
         self.short_bytes() / 100 * INDEX_PERCENT
     }
 
-    /// Returns whether an index of this size fits beside what is in use and what is reserved.
+    /// Returns whether an index of this size fits beside all that is in use.
     pub fn has_room_for(&self, bytes: u64) -> bool {
-        self.is_free(self.reserved_bytes.load(Ordering::Relaxed).saturating_add(bytes))
-    }
-
-    fn is_free(&self, bytes: u64) -> bool {
         match &self.spill {
             // This also counts what the indexes are about to take.
             Some(spill) => spill.has_room_for(bytes as usize),
@@ -149,16 +143,27 @@ impl Memory {
         }
     }
 
-    /// Reserves memory for an index that is about to be built. If that does not fit, the caller has to wait until it would be the only
-    /// one with a reservation, and gets `None` until then.
-    pub fn reserve(self: &Arc<Memory>, bytes: u64) -> Option<Reservation> {
-        let mut fits = false;
-        let add = |others: u64| {
-            fits = self.is_free(others + bytes);
-            (fits || others == 0).then_some(others + bytes)
-        };
-        self.reserved_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
-        Some(Reservation { memory: Arc::clone(self), bytes, fits })
+    /// Returns whether indexes would be close to their limit with so many more bytes, even if all caches were evicted.
+    pub fn is_nearly_full(&self, bytes: u64) -> bool {
+        let bytes = bytes + (self.index_bytes_max() / 32).min(64 << 20);
+        !self.spill.as_ref().map_or_else(|| self.has_room_for(bytes), |spill| spill.can_spare(bytes))
+    }
+
+    /// Allows an index of about this size to be rebuilt, unless it has to wait. A node rebuilds one large index at a time, and beside that
+    /// small ones that together take a 32nd of its memory.
+    ///
+    /// The turn lasts until the first measurement after the result is dropped, so that the next rebuild sees what this one has freed.
+    pub fn take_turn(&self, bytes: u64) -> Option<RebuildTurn> {
+        let (small_max, mut turns) = (self.short_bytes() / 32, self.turns.lock());
+        // If the system does not tell the use of memory, there is no measurement to wait for.
+        turns.retain(|turn| turn.is_held() || self.used_bytes() > 0);
+        let alike = turns.iter().map(|turn| turn.bytes).filter(|other| (*other > small_max) == (bytes > small_max));
+        let others: u64 = alike.sum();
+        (others == 0 || others + bytes <= small_max).then(|| {
+            let holder = Arc::new(());
+            turns.push(Turn { bytes, holder: Arc::downgrade(&holder) });
+            RebuildTurn(holder)
+        })
     }
 
     /// One part in `parts` of the limit, but at most `bytes_max`.
@@ -177,24 +182,19 @@ impl Memory {
     }
 }
 
-/// Memory that is set aside for an index. It counts until the first measurement after it is dropped, which shows what was freed with it.
+/// The right to rebuild an index, until this and its clones are dropped.
+#[derive(Clone, Debug)]
+pub struct RebuildTurn(#[expect(dead_code, reason = "it is only counted")] Arc<()>);
+
 #[derive(Debug)]
-pub struct Reservation {
-    memory: Arc<Memory>,
+struct Turn {
     bytes: u64,
-    fits: bool,
+    holder: Weak<()>,
 }
 
-impl Reservation {
-    /// Returns whether the memory was free. Otherwise the owner has to free it first.
-    pub fn fits(&self) -> bool {
-        self.fits
-    }
-}
-
-impl Drop for Reservation {
-    fn drop(&mut self) {
-        self.memory.released_bytes.fetch_add(self.bytes, Ordering::Relaxed);
+impl Turn {
+    fn is_held(&self) -> bool {
+        self.holder.strong_count() > 0
     }
 }
 
@@ -249,6 +249,11 @@ impl RequestMemory {
         (own, all, free / REQUEST_COPIES)
     }
 
+    /// Gives back all that it has counted.
+    pub fn release(&self) {
+        self.memory.request_bytes.fetch_sub(self.bytes.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+    }
+
     /// The size of the request.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed) as usize
@@ -257,7 +262,7 @@ impl RequestMemory {
 
 impl Drop for RequestMemory {
     fn drop(&mut self) {
-        self.memory.request_bytes.fetch_sub(self.bytes.load(Ordering::Relaxed), Ordering::Relaxed);
+        self.release();
     }
 }
 
@@ -366,18 +371,15 @@ mod tests {
     }
 
     #[test]
-    fn a_reservation_that_does_not_fit_waits_until_it_is_the_only_one() {
-        let memory = Arc::new(Memory::new(10_000, 100));
-        let fits = |bytes| memory.reserve(bytes).map(|reservation| reservation.fits());
-        memory.record(4_000);
-        let first = memory.reserve(3_000).unwrap();
-        assert!(first.fits() && memory.has_room_for(2_000) && !memory.has_room_for(2_001));
-        assert_eq!(fits(3_000), None);
-        memory.record(7_000);
-        drop(first);
-        assert_eq!(fits(3_000), None, "the last measurement still includes the index that was replaced");
-        let seen = [4_000, 7_000].map(|used| (memory.record(used), fits(3_000)).1);
-        assert_eq!(seen, [Some(true), Some(false)]);
+    fn one_large_index_is_rebuilt_at_a_time_and_small_ones_do_not_wait_for_it() {
+        let memory = Memory::new(6_400, 50);
+        let turns = [101, 500, 60, 60, 40].map(|bytes| memory.take_turn(bytes));
+        assert_eq!(turns.each_ref().map(Option::is_some), [true, false, true, false, true]);
+        memory.record(1);
+        drop(turns);
+        assert!(memory.take_turn(500).is_none(), "the last measurement includes the index that was replaced");
+        memory.record(1);
+        assert!(memory.take_turn(9_000).is_some() && memory.take_turn(100).is_some());
     }
 
     #[test]

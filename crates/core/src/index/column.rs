@@ -263,6 +263,17 @@ impl Column {
         }
     }
 
+    /// Like [`Column::put`], for the vector that `other` has in this slot.
+    pub(super) fn put_from(&self, other: &Column, pin: &Pin<'_>, slot: Slot, vector: &Vector) {
+        match (self, other) {
+            (Column::Unscaled(scaled, originals), Column::Unscaled(_, shared)) => {
+                originals.share(shared, pin, slot);
+                scaled.put(slot, &self.scaled(vector));
+            }
+            _ => self.put(slot, vector),
+        }
+    }
+
     /// Like [`Column::put`], for a vector that the column also has in the slot `from`, which is removed next. If that is indexed, the new slot is
     /// too, unless it is a sparse vector.
     pub fn put_moved(&self, scratch: &mut Scratch, (from, to): (Slot, Slot), vector: &Vector) {

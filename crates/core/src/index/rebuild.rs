@@ -3,7 +3,7 @@
 //! The new column is filled beside the old one, which takes all writes and answers all searches until then. Writers know nothing of it:
 //! each pass over the slots looks for those that only one of the two has.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
 use quiver_model::{Slot, Vector};
 use quiver_paging::slots::{Pin, slots_of_word};
@@ -22,15 +22,16 @@ const LISTED_PER_UNIT: usize = 16;
 pub struct Rebuild {
     old: Column,
     new: Column,
-    /// Whether there is memory for both indexes.
-    has_room: bool,
-    /// Whether the new index gets the links of the old one, instead of choosing its own.
-    keeps_graph: bool,
+    /// Whether the new index takes over as soon as it has all vectors.
+    is_hurried: AtomicBool,
+    /// Whether the links of the old index suit the new one.
+    has_graph: bool,
     /// The most vectors that one step copies. No more are copied while so many wait to be indexed, so an inverted file finds them in the
     /// page cache. The last eighth of that number is indexed while writes wait.
     step_len: usize,
     /// The slot from which on both are compared next.
     next: AtomicU32,
+    copied_count: AtomicUsize,
 }
 
 /// The result of one step of copying.
@@ -43,18 +44,34 @@ pub enum Copied {
 }
 
 impl Rebuild {
-    /// `new` must be empty. Its codes are relative to `center`, or else to the center of the old ones. Without `has_room` for two indexes,
-    /// the old one is given up before the new one is built.
-    pub fn new(old: Column, new: Column, center: Option<Vec<f32>>, (step_len, has_room): (usize, bool)) -> Rebuild {
-        let both = old.dense().zip(new.dense()).filter(|_| has_room);
-        let keeps_graph = both.is_some_and(|(old, new)| old.has_graph_for(new.params()));
+    /// `new` must be empty. Its codes are relative to `center`, or else to the center of the old ones.
+    pub fn new(old: Column, new: Column, center: Option<Vec<f32>>, step_len: usize) -> Rebuild {
+        let both = old.dense().zip(new.dense());
+        let has_graph = both.is_some_and(|(old, new)| old.has_graph_for(new.params()));
         if let Some((center, (_, new))) = center.or_else(|| both?.0.center()).zip(both) {
             new.set_center(center);
         }
-        let rebuild = Rebuild { old, new, has_room, keeps_graph, step_len, next: AtomicU32::new(0) };
+        let (is_hurried, next, copied_count) = Default::default();
+        let rebuild = Rebuild { old, new, is_hurried, has_graph, step_len, next, copied_count };
         // Graphs and centroids are best computed when all vectors are there.
-        rebuild.new.tune(Tuning { is_linking: has_room && rebuild.is_inverted(), ..Tuning::default() });
+        rebuild.new.tune(Tuning { is_linking: rebuild.is_inverted(), ..Tuning::default() });
         rebuild
+    }
+
+    /// Gives up the old index as soon as the new one has all vectors, so that its memory is free for indexing them.
+    pub fn hurry(&self) {
+        self.is_hurried.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns the memory that the last step takes at once.
+    pub fn last_step_bytes(&self) -> u64 {
+        let graph = self.old.dense().filter(|_| self.keeps_graph());
+        graph.map_or(0, |index| index.memory().links.memory_bytes)
+    }
+
+    /// Returns whether the new index gets the links of the old one, instead of choosing its own.
+    pub fn keeps_graph(&self) -> bool {
+        self.has_graph && !self.is_hurried.load(Ordering::Relaxed)
     }
 
     pub fn old(&self) -> &Column {
@@ -66,9 +83,14 @@ impl Rebuild {
     }
 
     /// Returns whether the old index serves until the new one is complete. Otherwise it does only until the new column has all vectors.
-    fn waits(&self) -> bool {
-        // An old column without an index has nothing to offer, and would not slow down the writes for the new one.
-        self.has_room && self.old.indexed_len() > 0
+    pub(super) fn waits(&self) -> bool {
+        /// Writes that only move vectors cost the old index no work, so nothing slows them down to the pace of the new one.
+        const COPIES_PER_VECTOR_MAX: usize = 4;
+        let is_outrun = !self.has_graph
+            && self.copied_count.load(Ordering::Relaxed)
+                > COPIES_PER_VECTOR_MAX * self.old.live_len().max(self.step_len);
+        // An old column without an index has nothing to offer, and would not slow down the writes either.
+        !self.is_hurried.load(Ordering::Relaxed) && !is_outrun && self.old.indexed_len() > 0
     }
 
     fn is_inverted(&self) -> bool {
@@ -78,7 +100,7 @@ impl Rebuild {
     /// Works on the new index, and returns the units of work. It does more than the old one, which paces the writes, or else it could never
     /// catch up.
     pub fn work(&self, scratch: &mut Scratch, budget: usize) -> usize {
-        if self.keeps_graph {
+        if self.has_graph || self.is_hurried.load(Ordering::Relaxed) {
             return 0;
         }
         self.new.work(scratch, budget.saturating_mul(if self.is_inverted() { LISTED_PER_UNIT } else { 2 }))
@@ -99,7 +121,8 @@ impl Rebuild {
     ) -> Result<Copied, E> {
         /// The number of vectors that are read from the disk in parallel.
         const READ_AHEAD: usize = 64;
-        let Rebuild { old, new, has_room, keeps_graph, step_len, next } = self;
+        let Rebuild { old, new, step_len, next, .. } = self;
+        let keeps_graph = self.keeps_graph();
         let first = next.load(Ordering::Relaxed);
         let words = first as usize / 64..pin.slot_bound().div_ceil(64);
         let differences = words.flat_map(|i| slots_of_word(i, old.live_word(i) ^ new.live_word(i)));
@@ -115,16 +138,17 @@ impl Rebuild {
                 } else {
                     vector.as_dense().unwrap_or_default()
                 });
-                new.put(slot, &vector);
+                new.put_from(old, pin, slot, &vector);
             } else {
                 new.remove(slot);
             }
-            new.dense().filter(|_| *keeps_graph).iter().for_each(|index| index.encode_now(slot, &mut scratch.code));
+            new.dense().filter(|_| keeps_graph).iter().for_each(|index| index.encode_now(slot, &mut scratch.code));
             count += 1;
         }
         let after = slots.get(count).map_or(0, |slot| slot.0);
         next.store(after, Ordering::Relaxed);
-        if after == 0 && *has_room && !keeps_graph {
+        self.copied_count.fetch_add(count, Ordering::Relaxed);
+        if after == 0 && !self.has_graph {
             new.tune(tuning);
         }
         if (first, after) != (0, 0) {
@@ -143,7 +167,7 @@ impl Rebuild {
             while new.tail_len() > old.tail_len() && new.work(scratch, 1) > 0 {}
         }
         if let Some((old, new)) = old.dense().zip(new.dense()) {
-            if self.keeps_graph {
+            if self.keeps_graph() {
                 new.copy_graph(old);
             }
             if old.current_params() == new.current_params() {

@@ -59,6 +59,7 @@ enum Action {
     StartRebuild {
         changes: u8,
     },
+    HurryRebuild,
     Rebuild {
         steps: usize,
     },
@@ -239,7 +240,7 @@ impl World {
                 let pin = slots.pin();
                 let read = |slot| rebuild.old().intact_vector(&pin, slot);
                 if rebuild.copy_some((&pin, scratch), Tuning::default(), read).unwrap() == Copied::All {
-                    assert!(rebuild.column().indexed_len() + 24 >= rebuild.old().indexed_len());
+                    assert!(!rebuild.waits() || rebuild.column().indexed_len() + 24 >= rebuild.old().indexed_len());
                     (*self.column.borrow_mut(), *self.rebuild.borrow_mut()) = (rebuild.column().clone(), None);
                 }
             }
@@ -254,7 +255,7 @@ impl World {
         params.storage.is_inverted ^= changes == 7;
         let center = self.column().dense().and_then(|index| index.better_center());
         *self.rebuild.borrow_mut() =
-            Some(Rc::new(Rebuild::new(self.column(), self.empty_column(&settings), center, (24, true))));
+            Some(Rc::new(Rebuild::new(self.column(), self.empty_column(&settings), center, 24)));
     }
 
     fn save(&self) {
@@ -335,6 +336,7 @@ impl World {
                 self.column().work(scratch, 2);
             }
             Action::StartRebuild { changes } if self.rebuild.borrow().is_none() => self.start_rebuild(changes),
+            Action::HurryRebuild => self.rebuild.borrow().iter().for_each(|rebuild| rebuild.hurry()),
             Action::Rebuild { steps } => {
                 for _ in 0..steps {
                     let rebuild = self.rebuild.borrow().clone();
@@ -422,6 +424,7 @@ fn steps(size: u64) -> impl proptest::strategy::Strategy<Value = Vec<Step>> {
         8 => (1..size as usize).prop_map(|units| Action::Work { units }),
         3 => Just(Action::StartSweep),
         1 => (0..8_u8).prop_map(|changes| Action::StartRebuild { changes }),
+        1 => Just(Action::HurryRebuild),
         3 => (1..6_usize).prop_map(|steps| Action::Rebuild { steps }),
         1 => Just(Action::Save),
         1 => Just(Action::Restart),

@@ -77,6 +77,12 @@ impl Caches {
         self.sorted().into_iter().map(pending).sum()
     }
 
+    /// Returns the memory that [`Caches::balance`] can free.
+    pub(super) fn evictable_bytes(&self) -> u64 {
+        let admitted = self.sorted().into_iter().filter(|(_, status)| status.is_admitted);
+        admitted.map(|(_, status)| status.full_bytes).filter(|bytes| *bytes >= EVICTED_BYTES_MIN).sum()
+    }
+
     /// Evicts and admits caches. `room` is the memory that is left after their pending changes. It returns the bytes that were evicted
     /// because that was negative.
     pub(super) fn balance(&self, mut room: i64) -> u64 {

@@ -71,6 +71,8 @@ pub struct Spill {
     disk_reserve_bytes: u64,
     /// At least so many bytes can be taken before the room has to be measured again.
     credit_bytes: AtomicI64,
+    /// The room that was measured last, plus what evicting caches would have freed.
+    spare_bytes: AtomicI64,
     caches: Caches,
     /// Locked briefly.
     arenas: Mutex<Vec<(Part, Weak<Segments>)>>,
@@ -88,6 +90,7 @@ impl Spill {
             room,
             disk_reserve_bytes,
             credit_bytes: AtomicI64::new(0),
+            spare_bytes: AtomicI64::new(i64::MAX),
             caches: Caches::new(u64::MAX),
             arenas: Mutex::default(),
             moving: Mutex::new(()),
@@ -130,6 +133,7 @@ impl Spill {
             }
         }
         self.credit_bytes.store(room, Ordering::Relaxed);
+        self.spare_bytes.store(room.saturating_add_unsigned(self.caches.evictable_bytes()), Ordering::Relaxed);
     }
 
     /// Measures the room that is left once all expected rows have been written, and all caches have been filled or released.
@@ -142,6 +146,11 @@ impl Spill {
     /// Returns whether so much memory was left when it was last measured, and has not been taken since.
     pub fn has_room_for(&self, bytes: usize) -> bool {
         self.credit_bytes.load(Ordering::Relaxed) >= bytes as i64
+    }
+
+    /// Returns whether so much memory could be taken without moving rows to files, as of the last measurement.
+    pub fn can_spare(&self, bytes: u64) -> bool {
+        self.spare_bytes.load(Ordering::Relaxed) >= bytes as i64
     }
 
     /// The bytes of this part that were moved since the start.

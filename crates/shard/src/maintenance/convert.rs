@@ -1,11 +1,12 @@
 //! Decides when an index is replaced by another one of the same vectors, and runs that [`Rebuild`] while the shard serves.
 //!
-//! The shards of a node reserve the memory for their new indexes, and wait for each other if it is too little for all. A start forgets a conversion that was not finished.
+//! The shards of a node [take turns](Memory::take_turn). A rebuild for new settings watches the measured memory, and gives up the old index if
+//! that runs out. All others can wait, so they begin only if they are expected to fit. A start forgets a conversion that was not finished.
 
 use std::sync::Arc;
 
 use quiver_core::index::{Column, Copied, DenseIndex, IndexMemory, Rebuild, VectorSettings};
-use quiver_core::memory::{Memory, Reservation};
+use quiver_core::memory::{Memory, RebuildTurn};
 use quiver_model::VectorName;
 use quiver_model::vector::split_stored_name;
 use quiver_storage::StorageError;
@@ -34,8 +35,8 @@ pub enum ConversionGoal {
 #[derive(Default)]
 pub(super) struct Conversions {
     current: Option<Arc<Conversion>>,
-    /// The last one, if its index has taken over before it was complete.
-    growing: Option<Growing>,
+    /// If the last one has taken over early, it keeps its turn until it has indexed this many vectors. Only one large shard is then scanned.
+    growing: Option<(VectorName, usize, RebuildTurn)>,
     /// Those that [`Maintenance::take_conversions`] has not returned yet.
     finished: Vec<(VectorName, ConversionGoal)>,
 }
@@ -46,47 +47,39 @@ struct Conversion {
     goal: ConversionGoal,
     settings: VectorSettings,
     rebuild: Rebuild,
-    /// An inverted file needs none if it replaces a graph that does not fit.
-    reservation: Option<Arc<Reservation>>,
-}
-
-/// An index that keeps its reservation until it has indexed as many vectors as it began with.
-struct Growing {
-    stored: VectorName,
-    vector_count: usize,
-    _reservation: Option<Arc<Reservation>>,
-}
-
-impl Conversion {
-    fn has_room(&self) -> bool {
-        self.reservation.as_ref().is_none_or(|reservation| reservation.fits())
-    }
+    /// An inverted file does not wait if it replaces a graph that does not fit.
+    turn: Option<RebuildTurn>,
 }
 
 impl Maintenance {
     /// Goes on with a conversion, or begins one if it is due. Returns how many vectors were processed.
     pub(super) fn convert_some(&self, budget: usize) -> usize {
         let Some(conversion) = self.current_conversion() else { return 0 };
-        let done = with_scratch(|scratch| conversion.rebuild.work(scratch, budget));
+        let Conversion { stored, goal, rebuild, .. } = &*conversion;
+        let may_hurry = *goal == ConversionGoal::NewSettings && self.state.settings.load().tuning_of(stored).is_linking;
+        if may_hurry && self.node_memory().is_nearly_full(rebuild.last_step_bytes()) {
+            rebuild.hurry();
+        }
+        // The new index may have displaced the cache of the old one, and counts on that memory at once.
+        rebuild.old().dense().iter().for_each(|index| _ = index.settle_cache());
+        let done = with_scratch(|scratch| rebuild.work(scratch, budget));
         // Reads and writes report errors of the store.
-        done + if conversion.rebuild.wants_vectors() { self.copy_some(&conversion).unwrap_or(0) } else { 0 }
+        done + if rebuild.wants_vectors() { self.copy_some(&conversion).unwrap_or(0) } else { 0 }
     }
 
     fn current_conversion(&self) -> Option<Arc<Conversion>> {
         let mut conversions = self.conversions.lock();
         let Conversions { current, growing, .. } = &mut *conversions;
-        growing.take_if(|growing| !self.is_growing(growing));
+        growing.take_if(|(stored, count, _)| {
+            let columns = self.state.columns.read();
+            columns.get(stored).is_none_or(|column| column.tail_len() == 0 || column.indexed_len() >= *count)
+        });
         if current.as_ref().is_none_or(|conversion| !self.is_current(conversion)) {
             // This frees the memory of the last conversion for the next one.
             *current = None;
             *current = self.candidates().into_iter().find_map(|(stored, old, goal)| self.begin(stored, old, goal));
         }
         current.clone()
-    }
-
-    fn is_growing(&self, Growing { stored, vector_count, .. }: &Growing) -> bool {
-        let columns = self.state.columns.read();
-        columns.get(stored).is_some_and(|column| column.tail_len() > 0 && column.indexed_len() < *vector_count)
     }
 
     /// Returns whether a conversion may be due. One can become due without a write, when memory is freed.
@@ -135,15 +128,8 @@ impl Maintenance {
     fn begin(&self, stored: VectorName, old: Column, goal: ConversionGoal) -> Option<Arc<Conversion>> {
         let State { slots, files, sources, .. } = &*self.state;
         let settings = *self.state.settings.load().vectors.get(&stored)?;
-        let reservation = match goal {
-            ConversionGoal::InvertedFile => None,
-            _ => Some(Arc::new(self.node_memory().reserve(self.rebuild_bytes(&old, &settings))?)),
-        };
-        let has_room = reservation.as_ref().is_none_or(|reservation| reservation.fits());
-        // Only new settings are worth giving up an index for.
-        if !has_room && (goal != ConversionGoal::NewSettings || !self.may_rebuild(&stored, &old, &settings, || false)) {
-            return None;
-        }
+        let (memory, bytes) = (self.node_memory(), self.rebuild_bytes(&old, &settings));
+        let turn = if goal == ConversionGoal::InvertedFile { None } else { Some(memory.take_turn(bytes)?) };
         let center = old.dense().and_then(|index| index.better_center());
         let source = || sources.source(&stored, &settings);
         let new = match (settings, old.dense()) {
@@ -152,15 +138,17 @@ impl Maintenance {
                     ConversionGoal::InvertedFile => true,
                     ConversionGoal::Graph => false,
                     ConversionGoal::NewCenter => center.as_ref().map(|_| old.is_inverted())?,
-                    ConversionGoal::NewSettings => params.storage.is_inverted || (old.is_inverted() && !has_room),
+                    ConversionGoal::NewSettings => {
+                        params.storage.is_inverted || (old.is_inverted() && !memory.has_room_for(bytes))
+                    }
                 };
                 let empty = |params| DenseIndex::with_source(Arc::clone(slots), params, files, source());
                 Column::Dense(Arc::new(DenseIndex::with_structure(params, is_inverted, empty)))
             }
             _ => Column::with_source(slots, &settings, files, |_| source()),
         };
-        let rebuild = Rebuild::new(old, new, center, (COPIED_MAX, has_room));
-        Some(Arc::new(Conversion { stored, goal, settings, rebuild, reservation }))
+        let rebuild = Rebuild::new(old, new, center, COPIED_MAX);
+        Some(Arc::new(Conversion { stored, goal, settings, rebuild, turn }))
     }
 
     fn node_memory(&self) -> Arc<Memory> {
@@ -171,24 +159,21 @@ impl Maintenance {
     /// Estimates the memory of an index with these settings and the vectors of the old one, with a margin that keeps it from being
     /// spilled soon.
     pub(super) fn rebuild_bytes(&self, old: &Column, settings: &VectorSettings) -> u64 {
-        let IndexMemory { vectors, codes, links, lists, slots } = old.memory();
         let bytes = match old.dense().zip(settings.params()) {
-            // Vectors that have codes are only a cache, but without spilling nothing evicts it.
-            Some((old, params)) if self.state.files.spill.is_none() && codes.memory_bytes > 0 => {
-                old.bytes_with(params) + vectors.memory_bytes
+            Some((old, params)) => old.bytes_with(params, &self.state.files),
+            None => {
+                let IndexMemory { vectors, codes, links, lists, slots } = old.memory();
+                (vectors + codes + links + lists + slots).memory_bytes
             }
-            Some((old, params)) => old.bytes_with(params),
-            None => (vectors + codes + links + lists + slots).memory_bytes,
         };
         bytes + bytes / 2
     }
 
     /// Returns whether the old index is still in its place, and the settings still ask for the new one.
-    fn is_current(&self, conversion: &Conversion) -> bool {
-        let Conversion { stored, goal, settings, rebuild, .. } = conversion;
+    fn is_current(&self, Conversion { stored, goal, settings, rebuild, .. }: &Conversion) -> bool {
         let wanted = self.state.settings.load();
         let may_run = match goal {
-            ConversionGoal::NewSettings => self.may_rebuild(stored, rebuild.old(), settings, || conversion.has_room()),
+            ConversionGoal::NewSettings => self.may_rebuild(stored, rebuild.old(), settings, || rebuild.keeps_graph()),
             _ => wanted.tuning_of(stored).is_linking,
         };
         may_run
@@ -202,18 +187,20 @@ impl Maintenance {
         if !self.is_current(conversion) {
             return Ok(0);
         }
-        let Conversion { stored, goal, rebuild, reservation, .. } = conversion;
+        let Conversion { stored, goal, rebuild, turn, .. } = conversion;
         let (pin, tuning) = (self.state.slots.pin(), self.state.settings.load().tuning_of(stored));
         let read = |slot| self.state.vector_at((stored, rebuild.old()), &pin, slot);
         if let Copied::Some(units) = with_scratch(|scratch| rebuild.copy_some((&pin, scratch), tuning, read))? {
             return Ok(units);
         }
         self.state.columns.write().insert(stored.clone(), rebuild.column().clone());
-        let (mut conversions, vector_count) = (self.conversions.lock(), rebuild.column().live_len());
+        let (mut conversions, count) = (self.conversions.lock(), rebuild.column().live_len());
         conversions.finished.push((split_stored_name(stored).0.to_owned(), *goal));
-        conversions.growing = Some(Growing { stored: stored.clone(), vector_count, _reservation: reservation.clone() });
+        // A shard that had no index is no worse off than before, and others need not wait for it.
+        conversions.growing =
+            turn.clone().filter(|_| rebuild.old().indexed_len() > 0).map(|turn| (stored.clone(), count, turn));
         // The whole index counts as work, because the last checkpoint has none of it.
-        Ok(vector_count + 1)
+        Ok(count + 1)
     }
 
     /// Counts the vectors of an index that is being rebuilt for new settings as waiting, until the new index has them. The last one waits until

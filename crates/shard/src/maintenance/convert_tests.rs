@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use quiver_core::distance::CodeBits;
 use quiver_core::index::{IndexParams, Tuning, VECTORS_SUFFIX, VectorStorage};
 use quiver_core::memory::Memory;
-use quiver_model::{PointId, PointOp, PointSelector, ShardId, Slot, Vector};
+use quiver_model::write::PointVectors;
+use quiver_model::{PointId, PointOp, PointSelector, ShardId, Slot, SparseVector, Vector};
 use quiver_paging::pager::Spill;
 
 use super::compact_tests::{Fixture, nearest, wide};
@@ -142,51 +143,99 @@ fn an_index_is_given_up_before_its_rebuild_if_there_is_no_memory_for_two() {
     check(&mut fixture);
 }
 
-/// Returns shards with graphs on one node, which has so much free memory per byte that the rebuild of one of them reserves.
-fn with_free_memory<const N: usize>(share: f64) -> ([Fixture; N], Arc<Memory>) {
-    let memory = Arc::new(Memory::new(1 << 30, 100));
-    let fixtures = [(); N].map(|()| {
+/// Returns shards whose graphs are large for their node, and whose `ef_construct` has just been changed.
+fn with_new_settings<const N: usize>(memory: &Arc<Memory>) -> [Fixture; N] {
+    [(); N].map(|()| {
         let mut fixture = Fixture::new(None);
         fixture.add(0..3_000, |_| {});
-        fixture.shard.state.settings.update(|settings| settings.memory = Some(Arc::clone(&memory)));
-        let column = fixture.shard.state.column("wide").unwrap();
-        let bytes = fixture.shard.maintenance.rebuild_bytes(&column, &column.settings());
-        memory.record(memory.index_bytes_max() - (bytes as f64 * share) as u64);
+        fixture.shard.state.settings.update(|settings| settings.memory = Some(Arc::clone(memory)));
+        let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
+        params.ef_construction += 1;
+        fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
         fixture
-    });
-    (fixtures, memory)
+    })
+}
+
+fn progress(fixture: &Fixture) -> u64 {
+    fixture.shard.summary().vectors["wide"].indexed
 }
 
 #[test]
-fn shards_take_turns_if_there_is_no_memory_for_all_of_their_rebuilds() {
-    // The numbers are the most shards that are rebuilt at the same time, and the most that have no graph.
-    for (share, expected) in [(2.5, (2, 0)), (1.5, (1, 0)), (0.5, (1, 1))] {
-        let (mut fixtures, memory) = with_free_memory::<2>(share);
-        for fixture in &mut fixtures {
-            let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
-            params.ef_construction += 1;
-            fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+fn the_shards_of_a_node_take_turns() {
+    let mut fixtures = with_new_settings::<2>(&Arc::new(Memory::new(20 << 20, 100)));
+    for step in 0.. {
+        fixtures.iter().for_each(|fixture| _ = fixture.shard.index_work(64));
+        assert!(fixtures.iter().all(|fixture| fixture.shard.status().tail_vector_count == 0));
+        match fixtures.each_ref().map(progress) {
+            [3_000, 3_000] => break,
+            [first, second] => assert!((first == 3_000 || second == 0) && step < 1_000, "{first} {second}"),
         }
-        let count = |is_so: fn(&Shard) -> bool| fixtures.iter().filter(|fixture| is_so(&fixture.shard)).count();
-        let mut most = (0, 0);
-        for step in 0.. {
-            fixtures.iter().for_each(|fixture| _ = fixture.shard.index_work(64));
-            memory.record(memory.used_bytes());
-            let rebuilt = count(|shard| (1..3_000).contains(&shard.summary().vectors["wide"].indexed));
-            most = (most.0.max(rebuilt), most.1.max(count(|shard| shard.status().tail_vector_count > 100)));
-            if count(|shard| shard.summary().vectors["wide"].waiting > 0) == 0 {
-                break;
-            }
-            assert!(step < 1_000, "{share}");
-        }
-        assert_eq!(most, expected, "{share}");
-        fixtures.iter_mut().for_each(check);
     }
+    fixtures.iter_mut().for_each(check);
+}
+
+#[test]
+fn the_old_index_is_given_up_when_memory_runs_out_during_a_rebuild() {
+    let memory = Arc::new(Memory::new(20 << 20, 100));
+    let [mut fixture, waiting] = with_new_settings(&memory);
+    while progress(&fixture) < 1_000 {
+        fixture.shard.index_work(64);
+    }
+    assert_eq!(fixture.shard.status().tail_vector_count, 0);
+    memory.record(memory.index_bytes_max() - 1_000);
+    fixture.shard.index_work(1);
+    assert!((1_500..2_000).contains(&fixture.shard.status().tail_vector_count), "it keeps what it has indexed");
+    let takes_over = || {
+        memory.record(memory.used_bytes());
+        (0..8).for_each(|_| _ = waiting.shard.index_work(1));
+        waiting.shard.status().tail_vector_count > 0
+    };
+    fixture.shard.index_work(1);
+    assert!(!takes_over(), "only one shard is scanned at a time");
+    fixture.settle();
+    assert!(takes_over());
+    check(&mut fixture);
+}
+
+#[test]
+fn copies_of_vectors_give_way_before_the_old_index_does() {
+    let room = Arc::new(AtomicI64::new(i64::MAX));
+    let measured = Arc::clone(&room);
+    let mut fixture = Fixture::new(Some(Spill::new(Box::new(move || measured.load(Ordering::Relaxed)), 0)));
+    fixture.add(0..3_000, |_| {});
+    let memory = Memory::limited_by(fixture.settings.spill.clone());
+    memory.set_limit(16 << 20);
+    room.store(0, Ordering::Relaxed);
+    memory.spill().unwrap().make_room();
+    assert!(!memory.has_room_for(1) && !memory.is_nearly_full(0) && memory.is_nearly_full(1 << 20));
+}
+
+#[test]
+fn a_rebuild_ends_although_vectors_move_faster_than_it_links_them() {
+    let [mut fixture] = with_new_settings(&Arc::new(Memory::unlimited()));
+    fixture.settings.vectors.insert("small".to_owned(), VectorSettings::Sparse);
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    for step in 0_u64.. {
+        if !fixture.shard.take_conversions().is_empty() {
+            break;
+        }
+        assert!(step < 300, "{}", progress(&fixture));
+        let vector = Vector::Sparse(SparseVector::new(vec![(1, step as f32)]).unwrap());
+        let point = |n| PointVectors {
+            id: PointId::Num((step * 300 + n) % 3_000),
+            vectors: [("small".to_owned(), vector.clone())].into(),
+        };
+        fixture.apply(&PointOp::UpdateVectors { points: (0..300).map(point).collect(), update_filter: None });
+        (0..4).for_each(|_| _ = fixture.shard.index_work(16));
+    }
+    fixture.settle();
+    check(&mut fixture);
 }
 
 #[test]
 fn a_graph_is_kept_while_indexing_is_off_even_if_there_is_no_memory_to_copy_it() {
-    let ([mut fixture], _) = with_free_memory(0.5);
+    let mut fixture = Fixture::new(Some(Spill::new(Box::new(|| 100 << 10), 0)));
+    fixture.add(0..3_000, |_| {});
     fixture.shard.tune(&[("wide".to_owned(), Tuning { is_linking: false, ..Tuning::default() })].into());
     let storage = VectorStorage { codes: CodeBits::Four, ..VectorStorage::default() };
     fixture.settings.vectors.insert("wide".to_owned(), wide(storage));

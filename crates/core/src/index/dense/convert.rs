@@ -47,14 +47,17 @@ impl DenseIndex {
         self.is_inverted() && !self.storage.lock().is_inverted
     }
 
-    /// Estimates the memory that an index of the same vectors needs with these parameters, without its cache of vectors.
-    pub fn bytes_with(&self, params: &IndexParams) -> u64 {
+    /// Estimates the memory that an index of the same vectors needs with these parameters. It does not depend on what is loaded yet.
+    pub fn bytes_with(&self, params: &IndexParams, files: &IndexFiles) -> u64 {
         /// This covers the upper levels of a graph, and the state of a slot.
         const OTHER_BYTES: usize = 48;
         let has_other_codes = params.storage.codes != self.params.storage.codes;
         let compared = self.rows.walked_bytes().max(if has_other_codes { params.dim } else { 0 });
         let links = if params.storage.is_inverted { 0 } else { 2 * params.m * size_of::<Slot>() };
-        (self.slots.used_bound() * (compared + links + OTHER_BYTES)) as u64
+        // Copies of vectors that have codes give way to other memory, but only if the node spills.
+        let has_copies = files.spill.is_none() && self.rows.has_codes() && !params.storage.vectors_on_disk;
+        let copies = if has_copies { params.dim * self.rows.number_bytes() } else { 0 };
+        (self.slots.used_bound() * (compared + copies + links + OTHER_BYTES)) as u64
     }
 
     /// Whether the device has room for the vectors of another index. Those that are read from the storage need none.

@@ -10,7 +10,8 @@ use quiver_paging::slots::{Pin, SlotValues, Slots, Unused};
 /// and removed after.
 #[derive(Debug)]
 pub struct Originals {
-    vectors: SlotValues<Vector>,
+    /// The two columns of a rebuild share them.
+    vectors: SlotValues<Arc<Vector>>,
 }
 
 impl Originals {
@@ -24,7 +25,12 @@ impl Originals {
     /// # Panics
     /// If the slot has a vector already.
     pub fn put(&self, slot: Slot, vector: Vector) {
-        self.vectors.put(slot, vector);
+        self.vectors.put(slot, Arc::new(vector));
+    }
+
+    /// Stores the vector that `other` has for this slot, without copying it.
+    pub(in crate::index) fn share(&self, other: &Originals, pin: &Pin<'_>, slot: Slot) {
+        other.vectors.get(pin, slot).into_iter().for_each(|vector| self.vectors.put(slot, Arc::clone(vector)));
     }
 
     /// Removes the vector of a slot.
@@ -39,7 +45,7 @@ impl Originals {
 
     /// Reads the length of every vector.
     pub fn usage(&self) -> Usage {
-        let of_vector = |vector: &Vector| match vector {
+        let of_vector = |vector: &Arc<Vector>| match &**vector {
             Vector::Dense(values) => size_of_val(values.as_slice()),
             Vector::Multi(vector) => size_of_val(vector.values()),
             Vector::Sparse(vector) => size_of_val(vector.indices()) + size_of_val(vector.values()),
@@ -50,6 +56,6 @@ impl Originals {
 
     /// The vector of a slot.
     pub fn vector<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<&'a Vector> {
-        self.vectors.get(pin, slot)
+        self.vectors.get(pin, slot).map(Arc::as_ref)
     }
 }
