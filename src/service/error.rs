@@ -12,6 +12,7 @@ use quiver_engine::Error as EngineError;
 use quiver_engine::remote::ReadFailure;
 use quiver_model::collection::{ShardKey, VectorConflict};
 use quiver_model::datetime::Timestamp;
+use quiver_model::payload::PAYLOAD_BYTES_MAX;
 use quiver_model::query::InvalidLevel;
 use quiver_model::{Path, PointId};
 use quiver_raft::ProposeError;
@@ -127,6 +128,10 @@ released_error! {
     } else {
         EngineError::InPoint { id, source } => Error::InPoint { id, source: Box::new((*source).into()) },
         EngineError::Refused(refusal) => refusal.into(),
+        EngineError::PayloadTooLarge { id } => {
+            let source = Error::TooLarge { bytes: PAYLOAD_BYTES_MAX + 1, bytes_max: PAYLOAD_BYTES_MAX };
+            Error::InPoint { id, source: Box::new(source) }
+        },
         EngineError::NoRoomToWake { why } => Error::ShardFull { why },
     }
     ChangeError {

@@ -59,6 +59,9 @@ pub enum Error {
     /// A change that is larger than a log entry may be.
     #[error("a change has {bytes} bytes, more than the limit of {bytes_max}")]
     TooLarge { bytes: usize, bytes_max: usize },
+    /// A change has left this point as it was, and has been applied to its other points.
+    #[error("the payload of point {id} would become too large")]
+    PayloadTooLarge { id: PointId },
     /// The points of an answer need more memory than it may have now.
     #[error("a response needs more than {bytes_max} bytes of memory")]
     AnswerTooLarge { bytes_max: u64 },

@@ -96,7 +96,9 @@ impl Tenant {
             let Some(whole) = record.payload.take() else { continue };
             let payload = match &whole {
                 ResultPayload::Parsed(payload) => payload,
-                ResultPayload::Text(json) => &parse_keys(json.as_bytes(), filter.payload_keys()).map_err(corrupted)?,
+                ResultPayload::Text(json) => {
+                    &parse_keys(json.as_bytes(), Some(filter.payload_keys())).map_err(corrupted)?
+                }
             };
             if filter.matches(&PointView { id: &record.id, payload, has_vector: &|_| false }) {
                 record.payload = match wanted {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -313,35 +314,54 @@ impl Applier {
         self.members.membership().voter_ids().eq([node_id])
     }
 
-    async fn apply_batch(&mut self, batch: Batch) -> io::Result<()> {
-        let Some(last) = batch.entries.last() else { return Ok(()) };
-        let applied = last.log_id;
-        let membership = batch.entries.iter().rev().find_map(|entry| match &entry.payload {
+    /// Applies the entries together, or one by one if they need too much memory for that.
+    async fn apply_batch(&mut self, Batch { entries, mut responders }: Batch) -> io::Result<()> {
+        let entries = Arc::new(entries);
+        self.progress.note_committed(entries.iter().map(|entry| entry.log_id));
+        if !self.apply_range(&entries, &mut responders, 0..entries.len()).await? {
+            for nth in 0..entries.len() {
+                self.apply_range(&entries, &mut responders, nth..nth + 1).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false if the state machine has declined to apply these entries together. It always applies a single one.
+    async fn apply_range(
+        &mut self,
+        all: &Arc<Vec<Entry>>,
+        responders: &mut [Option<ApplyResponder<Types>>],
+        range: Range<usize>,
+    ) -> io::Result<bool> {
+        let entries = &all[range.clone()];
+        let Some(applied) = entries.last().map(|last| last.log_id) else { return Ok(true) };
+        let membership = entries.iter().rev().find_map(|entry| match &entry.payload {
             EntryPayload::Membership(membership) => Some(StoredMembers::new(Some(entry.log_id), membership.clone())),
             _ => None,
         });
         let members = membership.unwrap_or_else(|| self.members.clone());
         let position = Arc::new(encoding::encode_position(Some(&applied), &members)?);
-        let (entry_count, byte_count) = (batch.entries.len() as u64, batch.bytes as u64);
-        let entries = Arc::new(batch.entries);
-        self.progress.note_committed(entries.iter().map(|entry| entry.log_id));
 
         let attempt = || {
-            let (machine, entries, position) = (self.machine.clone(), entries.clone(), position.clone());
+            let (machine, all, range, position) = (self.machine.clone(), all.clone(), range.clone(), position.clone());
             let task = runtime::spawn_blocking(move || {
-                let committed: Vec<Committed<'_>> = entries.iter().map(committed_from_entry).collect();
-                machine.apply(&committed, &position)
+                let committed: Vec<Committed<'_>> = all[range].iter().map(committed_from_entry).collect();
+                match committed.len() {
+                    1 => machine.apply(&committed, &position).map(Some),
+                    _ => machine.apply_together(&committed, &position),
+                }
             });
             async move { task.await.map_err(io_error) }
         };
         let began = runtime::Instant::now();
-        let mut replies = self.progress.retry_while_disk_full(attempt).await?.into_iter();
+        let Some(replies) = self.progress.retry_while_disk_full(attempt).await? else { return Ok(false) };
+        let mut replies = replies.into_iter();
 
         self.applied = Some(applied);
         self.members = members;
         // Before the replies: whoever gets one finds the entry among the committed ones.
         self.progress.applied_end.store(next_index(self.applied), Ordering::Release);
-        for (entry, responder) in entries.iter().zip(batch.responders) {
+        for (entry, responder) in entries.iter().zip(&mut responders[range]) {
             let reply = match &entry.payload {
                 EntryPayload::Normal(_) => {
                     replies.next().ok_or_else(|| io::Error::other("the state machine returned too few replies"))?
@@ -352,13 +372,14 @@ impl Applier {
                 let proposed = Proposed { index: entry.log_id.index, reply: reply.clone() };
                 self.progress.operations.remember(*id, proposed);
             }
-            if let Some(responder) = responder {
+            if let Some(responder) = responder.take() {
                 responder.send(Reply(reply));
             }
         }
         self.progress.operations.note_applied(applied);
-        self.progress.count_applied(entry_count, byte_count, runtime::Instant::now() - began);
-        Ok(())
+        let bytes: usize = entries.iter().filter_map(command).map(<[u8]>::len).sum();
+        self.progress.count_applied(entries.len() as u64, bytes as u64, runtime::Instant::now() - began);
+        Ok(true)
     }
 }
 
@@ -371,13 +392,10 @@ fn next_index(applied: Option<LogId>) -> u64 {
 struct Batch {
     entries: Vec<Entry>,
     responders: Vec<Option<ApplyResponder<Types>>>,
-    /// Bytes of their commands.
-    bytes: usize,
 }
 
 impl Batch {
     fn push(&mut self, (entry, responder): EntryResponder<Types>) {
-        self.bytes += command(&entry).map_or(0, <[u8]>::len);
         self.entries.push(entry);
         self.responders.push(responder);
     }

@@ -55,7 +55,9 @@ pub fn apply_archived(machine: &dyn StateMachine, entries: &[ArchivedEntry]) -> 
         size.add(machine, first);
     }
     for batch in committed.chunk_by(|_, next| size.add(machine, next)) {
-        machine.apply(batch, &position)?;
+        if machine.apply_together(batch, &position)?.is_none() {
+            batch.chunks(1).try_for_each(|entry| machine.apply(entry, &position).map(drop))?;
+        }
     }
     Ok(())
 }

@@ -47,6 +47,9 @@ mod tests {
     use crate::term::Term;
     use crate::{ArchivedEntry, Position, apply_archived};
 
+    /// A command that turns out to need too much memory to be applied with others.
+    const DECLINED: u32 = 9_001;
+
     /// Records what it gets together: how many bytes each entry takes, which is what a command consists of.
     #[derive(Default)]
     struct Recorder(Mutex<Vec<Vec<usize>>>);
@@ -56,6 +59,15 @@ mod tests {
             let bytes = |entry: &Committed<'_>| entry.command.map_or(0, |command| self.apply_bytes(command));
             self.0.lock().push(entries.iter().map(bytes).collect());
             Ok(entries.iter().filter_map(|entry| entry.command).map(|_| Vec::new()).collect())
+        }
+
+        fn apply_together(
+            &self,
+            entries: &[Committed<'_>],
+            at: &Position,
+        ) -> Result<Option<Vec<Vec<u8>>>, StorageError> {
+            let is_declined = entries.iter().any(|entry| entry.command == Some(&DECLINED.to_le_bytes()));
+            (!is_declined).then(|| self.apply(entries, at)).transpose()
         }
 
         fn apply_bytes(&self, command: &[u8]) -> usize {
@@ -99,11 +111,18 @@ mod tests {
         machine.0.into_inner()
     }
 
+    #[test]
+    fn a_batch_that_is_declined_is_applied_entry_by_entry() {
+        let log = [1, DECLINED, 2, 5_000_000, 3, 4].map(|bytes: u32| Some(bytes.to_le_bytes().to_vec()));
+        let expected = [vec![1], vec![DECLINED as usize], vec![2], vec![5_000_000], vec![3, 4]];
+        assert_eq!((applied_by_replica(&log), applied_by_restore(&log)), (expected.to_vec(), expected.to_vec()));
+    }
+
     proptest! {
         #[test]
         fn replicas_and_restores_apply_as_many_entries_together_as_there_is_room_for(
             // Most are so small that a batch reaches either limit.
-            bytes in vec(weighted(0.9, prop_oneof![999 => 0..9_000_u32, 1 => 0..9_000_000_u32]), 0..4_000),
+            bytes in vec(weighted(0.9, prop_oneof![999 => 0..9_000_u32, 1 => DECLINED + 1..9_000_000]), 0..4_000),
         ) {
             let log: Vec<_> = bytes.iter().map(|bytes| bytes.map(|bytes| bytes.to_le_bytes().to_vec())).collect();
             let (batches, of_restore) = (applied_by_replica(&log), applied_by_restore(&log));

@@ -90,7 +90,7 @@ impl<'a> Upsert<'a> {
     }
 
     pub(crate) fn from_points(points: Vec<Point>, mode: UpsertMode, update_filter: Option<Filter>) -> Upsert<'a> {
-        let lazy = |Point { id, vectors, payload }| LazyPoint { id, vectors, payload: LazyPayload::Parsed(payload) };
+        let lazy = |Point { id, vectors, payload }| LazyPoint { id, vectors, payload: (&payload).into() };
         Upsert { points: points.into_iter().map(lazy).collect(), mode, update_filter }
     }
 }
@@ -107,6 +107,17 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Returns the outcome of a command that has left a point as it was, because its payload would have become too large. The type and its
+    /// encoding are released, so this is a failed precondition that names the point. Nodes of earlier releases report it as an error too.
+    pub(crate) fn too_large(id: PointId, changed: u64) -> Outcome {
+        Outcome { missing: vec![id], changed, refused: Some(Refused::Precondition) }
+    }
+
+    /// Returns a point whose payload would have become too large. The command has changed its other points.
+    pub fn too_large_point(&self) -> Option<&PointId> {
+        self.missing.first().filter(|_| self.refused == Some(Refused::Precondition))
+    }
+
     /// The outcome as a reply of the state machine.
     pub fn encode(&self) -> Vec<u8> {
         // Writing to a growing vector cannot fail, and the types have no unserialisable state.
@@ -367,6 +378,8 @@ pub(crate) fn plain_upsert<'a, P: Deserialize<'a>, T>(
 
 #[cfg(test)]
 mod tests {
+    use std::borrow::Cow;
+
     use quiver_model::filter::{FieldCondition, Match, Predicate};
     use quiver_model::write::{PointVectors, UpsertMode};
     use quiver_model::{Condition, Filter, Payload, PointSelector, Vector};
@@ -405,13 +418,13 @@ mod tests {
         let (mode, update_filter) = (UpsertMode::UpdateOnly, Some(Filter::default()));
         let mut command = encode_command(&PointOp::Upsert { points, mode, update_filter: update_filter.clone() });
         let upsert = Upsert::decode(&command).unwrap().unwrap();
-        assert!(matches!(upsert.points[0].payload, LazyPayload::Canonical(json) if json == canonical));
+        assert!(matches!(upsert.points[0].payload.0, Cow::Borrowed(json) if json == canonical));
         assert_eq!((upsert.mode, upsert.update_filter), (mode, update_filter));
 
         let start = command.windows(canonical.len()).position(|window| window == canonical).unwrap();
         command[start..][..canonical.len()].copy_from_slice(br#"{"b":2,"a":1}"#);
         let upsert = Upsert::decode(&command).unwrap().unwrap();
-        assert!(matches!(&upsert.points[0].payload, LazyPayload::Parsed(parsed) if *parsed == payload));
+        assert!(matches!(&upsert.points[0].payload.0, Cow::Owned(json) if json == canonical));
 
         command[start] = b'[';
         assert!(Upsert::decode(&command).is_err());

@@ -12,34 +12,21 @@ use quiver_model::payload::{PAYLOAD_DEPTH_MAX, parse_keys};
 use serde::{Deserialize, Deserializer};
 use serde_json::Number;
 
-/// A valid payload, which may still be text in a command.
+/// The text of a valid payload, as it is stored. It may borrow from a command.
 #[derive(Clone)]
-pub(crate) enum LazyPayload<'a> {
-    /// Text that has passed [`is_canonical`].
-    Canonical(&'a [u8]),
-    Parsed(Payload),
-}
+pub(crate) struct LazyPayload<'a>(pub(crate) Cow<'a, [u8]>);
 
 impl LazyPayload<'_> {
-    pub(crate) fn into_parsed(self) -> Payload {
-        self.into_parsed_keys(None)
+    /// Parses these top-level keys.
+    pub(crate) fn parse(&self, keys: &BTreeSet<&str>) -> Payload {
+        // Valid text always parses.
+        parse_keys(&self.0, Some(keys)).unwrap_or_default()
     }
+}
 
-    /// Returns a payload that has at least these top-level keys, or all keys for `None`.
-    pub(crate) fn into_parsed_keys(self, keys: Option<&BTreeSet<&str>>) -> Payload {
-        match self {
-            // Canonical text always parses.
-            LazyPayload::Canonical(json) => parse_keys(json, keys).unwrap_or_default(),
-            LazyPayload::Parsed(payload) => payload,
-        }
-    }
-
-    /// Returns the text that is stored.
-    pub(crate) fn to_json(&self) -> Cow<'_, [u8]> {
-        match self {
-            LazyPayload::Canonical(json) => Cow::Borrowed(json),
-            LazyPayload::Parsed(payload) => Cow::Owned(payload.to_json()),
-        }
+impl From<&Payload> for LazyPayload<'_> {
+    fn from(payload: &Payload) -> Self {
+        LazyPayload(payload.to_json().into())
     }
 }
 
@@ -47,8 +34,8 @@ impl<'de: 'a, 'a> Deserialize<'de> for LazyPayload<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let json = <&[u8]>::deserialize(deserializer)?;
         match is_canonical(json) {
-            true => Ok(LazyPayload::Canonical(json)),
-            false => Payload::from_json(json).map(LazyPayload::Parsed).map_err(serde::de::Error::custom),
+            true => Ok(LazyPayload(json.into())),
+            false => Ok((&Payload::from_json(json).map_err(serde::de::Error::custom)?).into()),
         }
     }
 }
@@ -79,8 +66,8 @@ fn skip_members(mut json: &[u8], depth: usize) -> Option<&[u8]> {
     let mut previous = None;
     loop {
         let (key, rest) = split_string(json)?;
-        // Escapes change how keys compare, and serde_json gives a special meaning to some keys with its name.
-        if Some(key) <= previous || key.contains(&b'\\') || key.starts_with(b"$serde_json") {
+        // Escapes change how keys compare.
+        if Some(key) <= previous || key.contains(&b'\\') {
             return None;
         }
         previous = Some(key);
@@ -147,7 +134,7 @@ mod tests {
         let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
         let numbers = ["1e999", "1.50", "-0", "18446744073709551616"];
         let strings = [r#""\ud800""#, r#""\u0041""#];
-        let objects = [r#"{"a":1,"a":2}"#, r#"{"A":1,"\n":2}"#, r#"{"$serde_json::private::RawValue":"1"}"#];
+        let objects = [r#"{"a":1,"a":2}"#, r#"{"A":1,"\n":2}"#];
         for value in numbers.into_iter().chain(strings).chain(objects).chain([deep.as_str()]) {
             assert!(!is_canonical(format!(r#"{{"a":{value}}}"#).as_bytes()), "{value}");
         }

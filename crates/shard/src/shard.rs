@@ -18,7 +18,7 @@ use quiver_paging::checkpoint::{CheckpointError, Join};
 use quiver_payload::index::TextStats;
 use quiver_storage::{PointDb, ShardStore, StorageError};
 
-use crate::apply::Applier;
+use crate::apply::{Applier, IfLarge};
 use crate::maintenance::{Maintenance, open_lazily};
 use crate::read::{FieldStatus, Reader};
 use crate::state::State;
@@ -62,7 +62,17 @@ impl Shard {
     ///
     /// Returns one outcome per entry with a command. A command that cannot be decoded is damage, not bad input.
     pub fn apply(&self, entries: &[Entry<'_>], position: &[u8]) -> Result<Vec<Outcome>, StorageError> {
-        self.applier.apply(entries, position, &|| self.maintenance.build_automatic_index_for_replay())
+        Ok(self.try_apply(entries, position, IfLarge::WriteParts)?.unwrap_or_default())
+    }
+
+    /// Like [`Shard::apply`], but returns `None` if it has declined the entries.
+    pub(crate) fn try_apply(
+        &self,
+        entries: &[Entry<'_>],
+        position: &[u8],
+        if_large: IfLarge,
+    ) -> Result<Option<Vec<Outcome>>, StorageError> {
+        self.applier.apply(entries, (position, if_large), &|| self.maintenance.build_automatic_index_for_replay())
     }
 
     /// The log position of the stored state, as it was passed to [`Shard::apply`].

@@ -4,14 +4,33 @@ use std::path::{Path, PathBuf};
 
 use quiver_storage::{APPLY_BYTES_MAX, Committed, Position, StateMachine, StorageError};
 
-use crate::{ENTRY_POINTS_MAX, Entry, PART_POINTS_MAX, Replica, added_points, changed_points, upserted_points};
+use crate::apply::IfLarge;
+use crate::{
+    ENTRY_POINTS_MAX, Entry, Outcome, PART_POINTS_MAX, Replica, added_points, changed_points, upserted_points,
+};
+
+fn as_entries<'a>(committed: &[Committed<'a>]) -> Vec<Entry<'a>> {
+    committed.iter().map(|entry| Entry { index: entry.index, command: entry.command }).collect()
+}
 
 impl StateMachine for Replica {
     fn apply(&self, entries: &[Committed<'_>], position: &Position) -> Result<Vec<Vec<u8>>, StorageError> {
-        let entries: Vec<Entry<'_>> =
-            entries.iter().map(|entry| Entry { index: entry.index, command: entry.command }).collect();
-        let outcomes = Replica::apply(self, &entries, &position.0)?;
-        Ok(outcomes.iter().map(|outcome| outcome.encode()).collect())
+        let outcomes = Replica::apply(self, &as_entries(entries), &position.0)?;
+        Ok(outcomes.iter().map(Outcome::encode).collect())
+    }
+
+    fn apply_together(
+        &self,
+        entries: &[Committed<'_>],
+        position: &Position,
+    ) -> Result<Option<Vec<Vec<u8>>>, StorageError> {
+        // One command can be written in parts, whatever entries without a command surround it.
+        if entries.iter().filter(|entry| entry.command.is_some()).count() < 2 {
+            return StateMachine::apply(self, entries, position).map(Some);
+        }
+        let outcomes = self.shard().try_apply(&as_entries(entries), &position.0, IfLarge::Decline)?;
+        self.signal_change();
+        Ok(outcomes.map(|outcomes| outcomes.iter().map(Outcome::encode).collect()))
     }
 
     fn apply_bytes(&self, command: &[u8]) -> usize {

@@ -40,6 +40,15 @@ pub trait StateMachine: Send + Sync + 'static {
     /// of the first command, which applying it again completes; after [`StorageError::OutOfDisk`] the same entries are retried
     /// once there is disk space.
     fn apply(&self, entries: &[Committed<'_>], position: &Position) -> Result<Vec<Vec<u8>>, StorageError>;
+    /// Like [`StateMachine::apply`], but returns `None` without any effect if the commands turn out to need too much memory together,
+    /// because the stored data that they change is large. The caller then applies each entry by itself.
+    fn apply_together(
+        &self,
+        entries: &[Committed<'_>],
+        position: &Position,
+    ) -> Result<Option<Vec<Vec<u8>>>, StorageError> {
+        self.apply(entries, position).map(Some)
+    }
     /// About how much memory it takes to apply a command. One that takes more than [`APPLY_BYTES_MAX`] is the first in its call of
     /// [`StateMachine::apply`], and may take effect in parts before the position is stored. Applying it again completes it.
     fn apply_bytes(&self, command: &[u8]) -> usize {

@@ -3,7 +3,7 @@
 //! Without a text index, a word is a run of letters and digits in any case. In scripts without spaces, it is any part of a run.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 use std::ops::{ControlFlow, Range};
 
 use super::words::range_in;
@@ -125,36 +125,51 @@ impl<'a> Pattern<'a> {
                     }
                 }
             }
-            Pattern::Tokens(tokenizer, wanted) => {
-                let found = |(token, range): (String, _)| Some((wanted.get(&token)?.as_str(), range));
-                located_tokens(tokenizer, text).into_iter().filter_map(found).try_for_each(visit)
-            }
+            Pattern::Tokens(tokenizer, wanted) => each_token(Some(tokenizer), text, |token, range| {
+                wanted.get(&token).into_iter().try_for_each(|term| visit((term, range.clone())))
+            }),
             Pattern::TokenPhrase(tokenizer, phrase @ [first, ..]) => {
-                let tokens = located_tokens(tokenizer, text);
-                let found = tokens.windows(phrase.len()).filter(|some| some.iter().map(|(token, _)| token).eq(phrase));
-                found.map(|some| (first.as_str(), some[0].1.start..some[some.len() - 1].1.end)).try_for_each(visit)
+                let mut last = VecDeque::new();
+                each_token(Some(tokenizer), text, |token, range| {
+                    if last.len() == phrase.len() {
+                        last.pop_front();
+                    }
+                    last.push_back((token, range.start));
+                    match last.iter().map(|(token, _)| token).eq(phrase) {
+                        true => visit((first, last[0].1..range.end)),
+                        false => ControlFlow::Continue(()),
+                    }
+                })
             }
             Pattern::Fuzzy(tokenizer, words) => {
-                let tokens = match tokenizer {
-                    Some(tokenizer) => located_tokens(tokenizer, text),
-                    None => runs(text).map(|run| (run.to_lowercase(), range_in(text, run))).collect(),
-                };
-                words.iter().try_for_each(|word| match tokenizer.is_none() && is_unspaced(word.as_str()) {
-                    true => anywhere(word.as_str()).try_for_each(&mut visit),
-                    false => {
-                        let mut similar = tokens.iter().filter(|(token, _)| word.matches(token));
-                        similar.try_for_each(|(_, range)| visit((word.as_str(), range.clone())))
-                    }
+                let (parts, words): (Vec<_>, Vec<_>) =
+                    words.iter().partition(|word| tokenizer.is_none() && is_unspaced(word.as_str()));
+                parts.into_iter().flat_map(|part| anywhere(part.as_str())).try_for_each(&mut visit)?;
+                each_token(tokenizer, text, |token, range| {
+                    let mut similar = words.iter().copied().filter(|word| word.matches(&token));
+                    similar.try_for_each(|word| visit((word.as_str(), range.clone())))
                 })
             }
         }
     }
 }
 
-fn located_tokens(tokenizer: &Tokenizer, text: &str) -> Vec<(String, Range<usize>)> {
-    let mut tokens = Vec::new();
-    tokenizer.scan(text, |token, range| tokens.push((token, range)));
-    tokens
+/// Passes the tokens of a normalized text to `visit` until that breaks. Without a tokenizer, they are its words in lower case.
+fn each_token(
+    tokenizer: Option<&Tokenizer>,
+    text: &str,
+    mut visit: impl FnMut(String, Range<usize>) -> ControlFlow<()>,
+) -> ControlFlow<()> {
+    let Some(tokenizer) = tokenizer else {
+        return runs(text).try_for_each(|run| visit(run.to_lowercase(), range_in(text, run)));
+    };
+    let mut flow = ControlFlow::Continue(());
+    tokenizer.scan(text, |token, range| {
+        if flow.is_continue() {
+            flow = visit(token, range);
+        }
+    });
+    flow
 }
 
 /// Returns the range of a phrase if it begins with the first of `runs`. In a script without spaces, it may begin and end inside a run.

@@ -134,8 +134,13 @@ impl Tokenizer {
     /// The tokens of a stored text, in order, repeated words repeated.
     pub fn document(&self, text: &str) -> Vec<String> {
         let mut tokens = Vec::new();
-        self.scan(&self.normalized(text), |token, _| tokens.push(token));
+        self.each_token(text, |token| tokens.push(token));
         tokens
+    }
+
+    /// Passes the tokens of [`Tokenizer::document`] to `visit`. Together they may take a hundred times the memory of the text.
+    pub fn each_token(&self, text: &str, mut visit: impl FnMut(String)) {
+        self.scan(&self.normalized(text), |token, _| visit(token));
     }
 
     /// Passes the tokens of a normalized text to `visit`, each with the range of the bytes that it comes from.

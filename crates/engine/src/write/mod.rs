@@ -240,6 +240,9 @@ impl Engine {
                     (count, refused_since) = (count + 1, None);
                     continue;
                 }
+                Ok((_, ref outcome)) if let Some(id) = outcome.too_large_point() => {
+                    return Err(Error::PayloadTooLarge { id: id.clone() });
+                }
                 Ok((_, Outcome { refused: Some(Refused::Precondition), .. })) => return Err(Error::PreconditionFailed),
                 // A resharding or an offload has fenced the shard.
                 Ok(_) => self.locate_fenced(collection, &shard, began).await?,

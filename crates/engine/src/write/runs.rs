@@ -2,7 +2,8 @@
 //!
 //! Each operation of such a *run* is still a log entry of its own, and the entries keep their order. Nothing can stop a run once it is
 //! proposed, so it contains no operation that could fail when it is applied: none has a condition, and the points that they need exist.
-//! If another client deletes such a point in the meantime, the operation counts as having come just before that deletion.
+//! If another client deletes such a point in the meantime, the operation counts as having come just before that deletion. The one
+//! exception is a payload that would become too large, which fails the batch although the rest of its run is applied.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -110,6 +111,9 @@ impl Engine {
             metrics::counter!("quiver_proposals_total", "outcome" => outcome).increment(1);
             let failed = |error| self.unless_deleted(from_group(error, &route.collection), route, name);
             match result.map_err(failed)? {
+                (_, ref outcome) if let Some(id) = outcome.too_large_point() => {
+                    return Err(Error::PayloadTooLarge { id: id.clone() });
+                }
                 // A resharding has fenced the shard, which refuses the rest too. They follow it one by one.
                 (_, outcome) if outcome.refused.is_some() => break,
                 (index, _) => acks.push(WriteAck { operation_id: base + index, status }),

@@ -1,6 +1,8 @@
 //! When the points of a collection expire (docs/expiry.md). That follows from a point's payload alone, so it is the same on all
 //! replicas, and in every copy and snapshot.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -27,6 +29,12 @@ impl Expiry {
     /// Whether no point expires.
     pub fn is_empty(&self) -> bool {
         self.expires_at_key.is_none() && !self.has_ttl()
+    }
+
+    /// Returns the top-level keys of a payload that decide when its point expires.
+    pub fn payload_keys(&self) -> BTreeSet<&str> {
+        let paths = self.expires_at_key.iter().chain(&self.ttl_key);
+        paths.map(|path| path.first.as_str()).chain([WRITTEN_AT_KEY]).collect()
     }
 
     /// Whether writes are timed.

@@ -15,13 +15,22 @@ pub struct PayloadJson(
 impl PayloadJson {
     /// Returns `None` unless `json` is a JSON object.
     pub fn new(json: &[u8]) -> Option<PayloadJson> {
-        let raw: &RawValue = serde_json::from_str(str::from_utf8(json).ok()?).ok()?;
-        raw.get().starts_with('{').then(|| PayloadJson(Arc::new(raw.to_owned())))
+        as_object(json).map(|raw| PayloadJson(Arc::new(raw.to_owned())))
+    }
+
+    /// Returns whether `json` is a JSON object.
+    pub fn is_valid(json: &[u8]) -> bool {
+        as_object(json).is_some()
     }
 
     pub fn as_bytes(&self) -> &[u8] {
         self.0.get().as_bytes()
     }
+}
+
+fn as_object(json: &[u8]) -> Option<&RawValue> {
+    let raw: &RawValue = serde_json::from_str(str::from_utf8(json).ok()?).ok()?;
+    raw.get().starts_with('{').then_some(raw)
 }
 
 impl PartialEq for PayloadJson {

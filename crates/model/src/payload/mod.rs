@@ -6,11 +6,14 @@ mod partial;
 mod path;
 mod result;
 mod select;
+mod text_edit;
+mod values;
 
 pub use json::PayloadJson;
 pub use partial::parse_keys;
 pub use path::{Path, PathError, Segment};
 pub use result::{PayloadForm, ResultPayload};
+pub use text_edit::{COPIED_BYTES_MAX, EditError, PAYLOAD_BYTES_MAX, TextEdit};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
@@ -44,7 +47,7 @@ impl Payload {
 
     /// Parses the stored form.
     pub fn from_json(bytes: &[u8]) -> Result<Payload, serde_json::Error> {
-        serde_json::from_slice(bytes).map(Payload)
+        parse_keys(bytes, None)
     }
 }
 
@@ -70,6 +73,15 @@ impl<'de> Deserialize<'de> for Payload {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_key_has_a_special_meaning() {
+        for value in [r#""[1]""#, r#""no JSON""#, "7"] {
+            let text = format!(r#"{{"a":[{{"$serde_json::private::RawValue":{value}}}]}}"#).into_bytes();
+            assert_eq!(Payload::from_json(&text).unwrap().to_json(), text);
+            assert_eq!(parse_keys(&text, Some(&["a"].into())).unwrap().to_json(), text);
+        }
+    }
 
     #[test]
     fn numbers_keep_their_kind() {

@@ -7,17 +7,17 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 
 use super::Payload;
+use super::values::Plain;
 
 /// Parses a JSON object, and keeps only these of its top-level keys. `None` keeps all of them.
 pub fn parse_keys(json: &[u8], keys: Option<&BTreeSet<&str>>) -> Result<Payload, serde_json::Error> {
-    let Some(keys) = keys else { return Payload::from_json(json) };
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let payload = deserializer.deserialize_map(Members(keys))?;
     deserializer.end()?;
     Ok(payload)
 }
 
-struct Members<'a>(&'a BTreeSet<&'a str>);
+struct Members<'a>(Option<&'a BTreeSet<&'a str>>);
 
 impl<'de> Visitor<'de> for Members<'_> {
     type Value = Payload;
@@ -30,7 +30,7 @@ impl<'de> Visitor<'de> for Members<'_> {
         let mut payload = Payload::default();
         while let Some(key) = members.next_key_seed(WantedKey(self.0))? {
             match key {
-                Some(key) => _ = payload.0.insert(key, members.next_value()?),
+                Some(key) => _ = payload.0.insert(key, members.next_value::<Plain>()?.0),
                 None => _ = members.next_value::<IgnoredAny>()?,
             }
         }
@@ -39,7 +39,7 @@ impl<'de> Visitor<'de> for Members<'_> {
 }
 
 /// Reads a key, and copies it only if it is wanted.
-struct WantedKey<'a>(&'a BTreeSet<&'a str>);
+struct WantedKey<'a>(Option<&'a BTreeSet<&'a str>>);
 
 impl<'de> DeserializeSeed<'de> for WantedKey<'_> {
     type Value = Option<String>;
@@ -57,7 +57,7 @@ impl Visitor<'_> for WantedKey<'_> {
     }
 
     fn visit_str<E>(self, key: &str) -> Result<Option<String>, E> {
-        Ok(self.0.contains(key).then(|| key.to_owned()))
+        Ok(self.0.is_none_or(|keys| keys.contains(key)).then(|| key.to_owned()))
     }
 }
 

@@ -70,7 +70,7 @@ static NO_TEXT_FIELDS: TextFields = TextFields(BTreeMap::new());
 pub struct CompiledFilter<'a> {
     clauses: Clauses<'a>,
     needs_payload: bool,
-    payload_keys: Option<BTreeSet<&'a str>>,
+    payload_keys: BTreeSet<&'a str>,
     needs_vectors: bool,
     stop: Option<&'a Stop>,
 }
@@ -117,9 +117,9 @@ impl<'a> CompiledFilter<'a> {
         self.needs_payload
     }
 
-    /// Returns the top-level keys of the payload that the conditions read, or `None` if they may read any key.
-    pub fn payload_keys(&self) -> Option<&BTreeSet<&'a str>> {
-        self.payload_keys.as_ref()
+    /// Returns the top-level keys of the payload that the conditions read.
+    pub fn payload_keys(&self) -> &BTreeSet<&'a str> {
+        &self.payload_keys
     }
 
     /// Whether some condition tests which vectors the point has.
@@ -152,7 +152,7 @@ pub fn needs_vectors(filter: &Filter) -> bool {
     point_conditions(filter).any(|condition| matches!(condition, Condition::HasVector(_)))
 }
 
-fn payload_keys(filter: &Filter) -> Option<BTreeSet<&str>> {
+fn payload_keys(filter: &Filter) -> BTreeSet<&str> {
     let mut keys = BTreeSet::new();
     for condition in point_conditions(filter) {
         match condition {
@@ -160,11 +160,11 @@ fn payload_keys(filter: &Filter) -> Option<BTreeSet<&str>> {
             Condition::IsEmpty(key) | Condition::IsNull(key) | Condition::Nested { key, .. } => {
                 _ = keys.insert(key.first.as_str())
             }
-            Condition::Expired(..) => return None,
+            Condition::Expired(expiry, _) => keys.extend(expiry.payload_keys()),
             Condition::HasId(_) | Condition::HasVector(_) | Condition::Slice { .. } | Condition::Filter(_) => {}
         }
     }
-    Some(keys)
+    keys
 }
 
 /// Iterates over the conditions on the point itself. It enters inner filters, but not `nested` conditions.

@@ -23,6 +23,7 @@ mod selection;
 mod signatures;
 mod stored_keys;
 mod token_index;
+mod tokens;
 mod zones;
 
 pub use checkpoint::{FieldWriter, PIECE_SLOTS, RestoringField};

@@ -1,5 +1,6 @@
 //! What a field index stores of one payload: the values of its kind that its path selects.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quiver_model::datetime::Timestamp;
@@ -9,6 +10,7 @@ use quiver_model::{Path, Payload};
 use serde_json::Value;
 use uuid::Uuid;
 
+use super::tokens::Tokens;
 use quiver_text::Tokenizer;
 
 /// The definition of a field index. Separate from the index, so that payloads are read without locking it.
@@ -43,7 +45,7 @@ pub(super) enum Values {
     Uuids(Vec<Uuid>),
     GeoPoints(Vec<GeoPoint>),
     /// The tokens of each text.
-    Texts(Vec<Vec<Arc<str>>>),
+    Texts(Vec<Tokens>),
 }
 
 impl FieldSpec {
@@ -77,6 +79,20 @@ impl FieldSpec {
     /// Whether this is a text index with `phrase_matching`.
     pub fn has_phrases(&self) -> bool {
         self.text_params().is_some_and(|params| params.phrase_matching == Some(true))
+    }
+
+    /// Returns the top-level keys of a payload that the index reads.
+    pub fn payload_keys(&self) -> BTreeSet<&str> {
+        match &self.kind {
+            FieldIndexKind::Expiry(expiry) => expiry.payload_keys(),
+            _ => [self.path.first.as_str()].into(),
+        }
+    }
+
+    fn tokens(&self, text: &str) -> Tokens {
+        let mut tokens = Tokens::default();
+        self.tokenizer().into_iter().for_each(|tokenizer| tokenizer.each_token(text, |token| tokens.push(&token)));
+        tokens
     }
 
     /// What the path selects in `payload`.
@@ -144,10 +160,7 @@ impl FieldValues {
                 taken(all, parsed.map(|(_, uuid)| uuid)) && is_plain
             }
             Values::GeoPoints(all) => taken(all, geo_point(element)),
-            Values::Texts(all) => {
-                let tokens = |text| spec.tokenizer().map(|tokenizer| tokenizer.document(text)).unwrap_or_default();
-                taken(all, element.as_str().map(|text| tokens(text).into_iter().map(Arc::from).collect()))
-            }
+            Values::Texts(all) => taken(all, element.as_str().map(|text| spec.tokens(text))),
         };
         self.has_other |= !is_of_kind;
     }
@@ -168,7 +181,7 @@ impl FieldValues {
             Values::Uuids(all) => set(all, |value| *value),
             Values::GeoPoints(all) => set(all, |point| (point.lon.to_bits(), point.lat.to_bits())),
             Values::Texts(texts) if !keeps_order_of_tokens => {
-                texts.iter_mut().for_each(|tokens| set(tokens, Arc::clone));
+                texts.iter_mut().for_each(|tokens| *tokens = BTreeSet::from_iter(tokens.iter()).into_iter().collect());
             }
             Values::Texts(_) => {}
         }

@@ -5,7 +5,6 @@
 //! without repetitions.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
 
 use quiver_paging::pager::{Fill, Placement, Ragged, Usage};
 use quiver_paging::stored_fields;
@@ -13,8 +12,8 @@ use roaring::RoaringBitmap;
 use serde::{Deserialize, Serialize};
 
 use super::dictionary::{Dictionary, Posting, union};
-use super::lookup::Value;
 use super::meter::{Meter, POLL_COST};
+use super::tokens::Tokens;
 use quiver_text::FuzzyWord;
 
 /// Separates the elements of an array of texts.
@@ -94,14 +93,14 @@ impl TokenIndex {
     }
 
     /// Sets the tokens of the texts of `slot`, which has none yet.
-    pub(super) fn put(&mut self, slot: u32, elements: &[Vec<Arc<str>>]) {
+    pub(super) fn put(&mut self, slot: u32, elements: &[Tokens]) {
         if elements.is_empty() {
             return;
         }
-        let mut numbers: Vec<u32> = Vec::new();
+        let mut numbers: Vec<u32> = Vec::with_capacity(elements.iter().map(|tokens| tokens.len() + 1).sum());
         for (nth, element) in elements.iter().enumerate() {
             numbers.extend((nth > 0).then_some(ELEMENT_END));
-            for token in element {
+            for token in element.iter() {
                 let number = self.dictionary.intern(token.as_bytes());
                 self.dictionary.add_slot(number, slot);
                 numbers.push(number);
@@ -141,9 +140,11 @@ impl TokenIndex {
     }
 
     /// The tokens of each text of `slot`, as they are stored.
-    pub(super) fn texts_of(&self, slot: u32) -> Vec<Vec<Arc<str>>> {
+    pub(super) fn texts_of(&self, slot: u32) -> Vec<Tokens> {
         let elements = self.text(slot).into_iter().flat_map(|text| text.split(|number| *number == ELEMENT_END));
-        elements.map(|element| element.iter().map(|n| Value::decode(self.dictionary.key(*n))).collect()).collect()
+        elements
+            .map(|element| element.iter().map(|n| String::from_utf8_lossy(self.dictionary.key(*n))).collect())
+            .collect()
     }
 
     /// Slots among `within` with a text that has all of `tokens`; none if there are no tokens.
@@ -325,8 +326,7 @@ mod tests {
     fn words(keeps_order: bool, texts: &[&[&str]]) -> TokenIndex {
         let mut words = TokenIndex::new(keeps_order, &Placement::default());
         for (slot, elements) in (0..).zip(texts) {
-            let elements: Vec<Vec<Arc<str>>> =
-                elements.iter().map(|text| text.split_whitespace().map(Arc::from).collect()).collect();
+            let elements: Vec<Tokens> = elements.iter().map(|text| text.split_whitespace().collect()).collect();
             words.put(slot, &elements);
         }
         words
@@ -364,7 +364,7 @@ mod tests {
     fn removed_texts_leave_nothing() {
         let mut words = words(true, &[&["a b", "b"], &["b c c"], &["", ""]]);
         assert_eq!((words.document_count, words.token_count, words.several.len()), (2, 6, 2));
-        assert_eq!(words.texts_of(0), [vec![Arc::from("a"), Arc::from("b")], vec![Arc::from("b")]]);
+        assert_eq!(words.texts_of(0), [Tokens::from_iter(["a", "b"]), Tokens::from_iter(["b"])]);
         assert_eq!((words.texts_of(2).len(), words.texts_of(9).len()), (2, 0));
         (0..3).for_each(|slot| words.remove(slot));
         assert_eq!((words.document_count, words.token_count, words.several.len()), (0, 0, 0));
@@ -393,7 +393,7 @@ mod tests {
     fn each_token_of_a_long_query_adds_its_score() {
         let mut words = TokenIndex::new(true, &Placement::default());
         for slot in 0..50 {
-            let text: Vec<Arc<str>> = (slot..60).map(|n| Arc::from(format!("t{}", n % 40))).collect();
+            let text: Tokens = (slot..60).map(|n| format!("t{}", n % 40)).collect();
             words.put(slot, &[text]);
         }
         let scores = |stats: &TextStats| {
@@ -422,7 +422,7 @@ mod tests {
     #[test]
     fn a_query_and_a_text_may_have_very_many_tokens() {
         let tokens: Vec<String> = (0..300_000).map(|n| format!("t{n}")).collect();
-        let text: Vec<Arc<str>> = tokens.iter().map(|token| Arc::from(token.as_str())).collect();
+        let text = Tokens::from_iter(&tokens);
         let mut words = TokenIndex::new(true, &Placement::default());
         (0..5).for_each(|slot| words.put(slot, std::slice::from_ref(&text)));
         let (stats, mut found) = (words.stats(&tokens), 0);

@@ -20,6 +20,7 @@ use crate::state::State;
 use crate::state::capacity::Capacity;
 use crate::{Fence, Full};
 
+pub(crate) use edit::IfLarge;
 pub use settings::ShardSettings;
 
 pub(crate) struct Applier {

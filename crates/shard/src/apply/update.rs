@@ -1,5 +1,6 @@
 //! Updates the memory of a shard after a batch of changes was written: slots, vectors, ids and field indexes.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -10,6 +11,7 @@ use quiver_payload::index::{FieldSpec, Signature};
 use quiver_storage::StorageError;
 
 use super::Applier;
+use crate::lazy_payload::LazyPayload;
 use crate::state::dropped::Dropped;
 use crate::state::field_set::FieldChange;
 use crate::state::with_scratch;
@@ -63,6 +65,16 @@ pub(super) enum MemoryUpdate {
 }
 
 impl MemoryUpdate {
+    /// Adds the values of these indexed keys from the text of the new payload.
+    pub(super) fn with_values(mut self, text: Option<LazyPayload<'_>>, keys: &BTreeSet<&str>) -> MemoryUpdate {
+        if let MemoryUpdate::KeepVectors { payload: Some(new), .. } | MemoryUpdate::Put { payload: Some(new), .. } =
+            &mut self
+        {
+            new.parsed = text.filter(|_| !keys.is_empty()).map(|text| text.parse(keys));
+        }
+        self
+    }
+
     /// Returns the size of the new values that field indexes may read.
     fn indexed_bytes(&self) -> usize {
         let (MemoryUpdate::KeepVectors { payload, .. } | MemoryUpdate::Put { payload, .. }) = self else { return 0 };
@@ -90,19 +102,17 @@ impl Applier {
     }
 
     /// Updates the memory after a batch, some points at a time: searches wait for these only.
-    pub(super) fn update_memory(&self, updates: Vec<MemoryUpdate>) -> Result<(), StorageError> {
-        let mut updates = updates.into_iter();
-        while !updates.as_slice().is_empty() {
-            let mut bytes = 0;
-            let fitting = updates.as_slice().iter().take(UPDATE_POINTS_MAX).take_while(|update| {
-                let is_fitting = bytes < UPDATE_BYTES_MAX;
-                bytes += update.indexed_bytes();
-                is_fitting
-            });
-            let count = fitting.count();
-            self.update_some(updates.by_ref().take(count))?;
+    pub(super) fn update_memory(&self, updates: impl IntoIterator<Item = MemoryUpdate>) -> Result<(), StorageError> {
+        let (mut some, mut bytes) = (Vec::new(), 0);
+        for update in updates {
+            bytes += update.indexed_bytes();
+            some.push(update);
+            if some.len() >= UPDATE_POINTS_MAX || bytes >= UPDATE_BYTES_MAX {
+                self.update_some(some.drain(..))?;
+                bytes = 0;
+            }
         }
-        Ok(())
+        if some.is_empty() { Ok(()) } else { self.update_some(some.into_iter()) }
     }
 
     /// First new slots become live, then ids and field indexes change together, then old slots are retired. A search may find both

@@ -167,7 +167,7 @@ impl Reader {
             self.state.store.view()
         };
         let (mut matching, mut moved) = (RoaringBitmap::new(), BTreeSet::new());
-        for stored in view.iter_partial_payloads(None, condition.payload_keys()) {
+        for stored in view.iter_partial_payloads(None, Some(condition.payload_keys())) {
             stop.poll()?;
             let (id, payload) = stored?;
             let Some(Slot(slot)) = self.state.location_of(&id).map(|location| location.slot) else { continue };
@@ -215,7 +215,7 @@ impl Reader {
         let mut payloads = Vec::new().into_iter();
         if condition.needs_payload() {
             let ids: Vec<PointId> = points.iter().map(|(id, _)| id.clone()).collect();
-            payloads = self.state.store.partial_payloads(&ids, condition.payload_keys())?.into_iter();
+            payloads = self.state.store.partial_payloads(&ids, Some(condition.payload_keys()))?.into_iter();
         }
         let no_payload = Payload::default();
         for (id, slot) in points {
@@ -236,7 +236,7 @@ impl Reader {
 
     /// Whether the point, which exists, passes with its stored payload.
     pub(super) fn passes(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, ReadError> {
-        let read = || self.state.store.partial_payloads(std::slice::from_ref(id), condition.payload_keys());
+        let read = || self.state.store.partial_payloads(std::slice::from_ref(id), Some(condition.payload_keys()));
         let stored = if condition.needs_payload() { read()?.pop().flatten() } else { None };
         Ok(self.try_holds_for(condition, id, &stored.unwrap_or_default())?)
     }

@@ -114,7 +114,7 @@ impl Reader {
             _ => {
                 let keys = match (with_payload, condition) {
                     (PayloadSelector::Include(paths), None) => Some(paths.iter().map(|path| &*path.first).collect()),
-                    (_, Some(condition)) if keeps_text => condition.payload_keys().cloned(),
+                    (_, Some(condition)) if keeps_text => Some(condition.payload_keys().clone()),
                     _ => None,
                 };
                 let mut payloads = Vec::with_capacity(points.len());

@@ -144,6 +144,14 @@ impl ShardStore {
         self.one(PAYLOADS, id, payload_from_stored)
     }
 
+    /// Returns the payload of a point without parsing it.
+    pub fn payload_text(&self, id: &PointId) -> Result<Option<Vec<u8>>, StorageError> {
+        self.one(PAYLOADS, id, |stored| {
+            let json = values::decode_bytes(stored)?;
+            PayloadJson::is_valid(json).then(|| json.to_vec()).ok_or(NOT_AN_OBJECT)
+        })
+    }
+
     /// Payloads in the order of `ids`.
     pub fn payloads(&self, ids: &[PointId]) -> Result<Vec<Option<Payload>>, StorageError> {
         self.many(PAYLOADS, ids, payload_from_stored)

@@ -1,8 +1,7 @@
 //! Decides what the guard of a command asks for (`shard::guard`): its precondition, and which points had expired.
 
-use quiver_model::collection::note_written_at;
 use quiver_model::write::Precondition;
-use quiver_model::{Filter, Payload, PointId, PointOp, PointSelector};
+use quiver_model::{Filter, PointId, PointOp, PointSelector};
 use quiver_payload::filter::CompiledFilter;
 use quiver_storage::StorageError;
 
@@ -49,12 +48,6 @@ impl Edit<'_> {
     /// Whether the point, which exists, had expired when the current command was sent.
     fn is_expired(&self, id: &PointId) -> Result<bool, StorageError> {
         let Some(time) = &self.guard.time else { return Ok(false) };
-        Ok(time.expiry.is_expired(&self.payload(id)?, time.earliest))
-    }
-
-    /// `payload` with the time of the current command, if writes are timed.
-    pub(super) fn timed(&self, mut payload: Payload) -> Payload {
-        self.guard.written_at().into_iter().for_each(|at| note_written_at(&mut payload, at));
-        payload
+        Ok(time.expiry.is_expired(&self.payload(id)?.parse(&time.expiry.payload_keys()), time.earliest))
     }
 }

@@ -8,9 +8,11 @@
 //! What a command changes of stored points is written in parts if they are many or large, so that it takes no more memory than one
 //! of them. The position comes with the last part: after a crash before that, the command is applied again, which completes it. A
 //! point that was changed stays as it is then, since each is selected and changed by itself, and no change adds up. Earlier
-//! commands could not be repeated after this one, so only the first of a batch is written in parts.
+//! commands could not be repeated after this one, so only the first of a batch is written in parts. How large the stored points are is
+//! known only when they are read, so a batch of several commands [may be declined](IfLarge::Decline) instead.
 
 mod guarded;
+mod payloads;
 mod resharded;
 
 use std::cell::Cell;
@@ -21,9 +23,9 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use quiver_core::index::Column;
-use quiver_model::field_index::FieldIndexKind;
 use quiver_model::ids::SlotRange;
-use quiver_model::point::{payload_bytes, vectors_bytes};
+use quiver_model::payload::TextEdit;
+use quiver_model::point::vectors_bytes;
 use quiver_model::write::{PointVectors, UpsertMode};
 use quiver_model::{
     Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, Vector, VectorName,
@@ -56,13 +58,23 @@ struct PendingPoint<'a> {
     payload: Option<LazyPayload<'a>>,
 }
 
+/// What happens when the changes of a batch take too much memory.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum IfLarge {
+    /// Its first command is written in parts.
+    WriteParts,
+    /// Nothing is written, and the caller applies each entry by itself.
+    Decline,
+}
+
 impl Applier {
+    /// Returns `None` if it has declined the batch.
     pub(crate) fn apply(
         &self,
         entries: &[Entry<'_>],
-        position: &[u8],
+        (position, if_large): (&[u8], IfLarge),
         before_filter: &dyn Fn(),
-    ) -> Result<Vec<Outcome>, StorageError> {
+    ) -> Result<Option<Vec<Outcome>>, StorageError> {
         let _applying = self.applying.lock();
         let writer = self.writer.lock();
         let mut edit = Edit {
@@ -78,6 +90,7 @@ impl Applier {
             resharding: self.state.metadata.load().resharding.clone(),
             within: Vec::new(),
             columns_match_store: self.state.columns_match_store(),
+            if_large,
             is_first: true,
             guard: Guard::default(),
             expired: BTreeSet::new(),
@@ -88,12 +101,15 @@ impl Applier {
                 edit.is_first = outcomes.is_empty();
                 outcomes.push(edit.apply_command(command, entry.index)?);
             }
+            if edit.is_declined() {
+                return Ok(None);
+            }
         }
         edit.write(Some(position))?;
         if let Some(last) = entries.last() {
             self.state.applied_index.store(last.index, Ordering::Release);
         }
-        Ok(outcomes)
+        Ok(Some(outcomes))
     }
 
     fn damaged_entry(&self, index: u64, what: &str) -> StorageError {
@@ -109,11 +125,6 @@ impl Applier {
 fn text_fields_of(texts: TextIndexes) -> TextFields {
     let spec = |(path, params)| Arc::new(FieldSpec::of_log(path, params));
     TextFields::new(texts.into_iter().map(spec))
-}
-
-/// Returns the top-level keys that these field indexes read, or `None` if they may read any.
-fn indexed_keys<'a>(specs: impl Iterator<Item = &'a Arc<FieldSpec>>) -> Option<BTreeSet<&'a str>> {
-    specs.map(|spec| (!matches!(spec.kind, FieldIndexKind::Expiry(_))).then_some(spec.path.first.as_str())).collect()
 }
 
 struct Edit<'a> {
@@ -141,6 +152,7 @@ struct Edit<'a> {
     /// As [`State::columns_match_store`]. Otherwise vectors are read from the store, so that the result depends only on
     /// the log.
     columns_match_store: bool,
+    if_large: IfLarge,
     /// Whether the current command is the first one.
     is_first: bool,
     /// That of the current command.
@@ -216,12 +228,11 @@ impl<'a> Edit<'a> {
 
     /// Gives an existing point these vectors.
     fn put_vectors(&mut self, id: PointId, vectors: NamedVectors, version: PointVersion) -> Result<(), StorageError> {
-        let payload =
-            self.guard.written_at().map(|_| self.payload(&id)).transpose()?.map(|payload| self.timed(payload));
-        self.changed_bytes += vectors_bytes(&vectors) + payload.as_ref().map_or(0, payload_bytes);
+        let payload = self.guard.written_at().map(|_| self.timed(self.payload(&id)?, version)).transpose()?;
+        self.changed_bytes += vectors_bytes(&vectors) + payload.as_ref().map_or(0, |payload| payload.0.len());
         let point = self.change(id, version);
         point.vectors = Some(vectors);
-        point.payload = payload.map(LazyPayload::Parsed).or(point.payload.take());
+        point.payload = payload.or(point.payload.take());
         Ok(())
     }
 
@@ -247,7 +258,9 @@ impl<'a> Edit<'a> {
                 let Selected { present, missing } = self.select(&select)?;
                 let changed = present.len() as u64;
                 for id in present.into_iter().chain(self.state.lost_among(&missing)) {
-                    self.write_full_part()?;
+                    if !self.make_room()? {
+                        break;
+                    }
                     self.pending.insert(id, Pending::Deleted);
                 }
                 Ok(Outcome { changed, ..Outcome::default() })
@@ -256,21 +269,17 @@ impl<'a> Edit<'a> {
                 self.update_vectors(points, update_filter.as_ref(), version)
             }
             PointOp::DeleteVectors { select, names } => self.delete_vectors(&select, &names, version),
-            PointOp::SetPayload { select, payload, key } => self.edit_payload(&select, version, |old| match &key {
-                None => old.merge(&payload),
-                Some(path) => old.merge_at(path, &payload),
-            }),
+            PointOp::SetPayload { select, payload, key } => {
+                self.edit_payloads(&select, version, &TextEdit::merge(key.as_ref(), &payload))
+            }
             PointOp::OverwritePayload { select, payload, key: None } => {
-                self.put_payload(&select, version, |_, _| Ok(payload.clone()))
+                self.replace_payloads(&select, version, &payload)
             }
             PointOp::OverwritePayload { select, payload, key: Some(path) } => {
-                self.edit_payload(&select, version, |old| old.replace_at(&path, &payload))
+                self.edit_payloads(&select, version, &TextEdit::replace(&path, &payload))
             }
-            PointOp::DeletePayload { select, mut keys } => {
-                keys.sort_unstable();
-                self.edit_payload(&select, version, |old| old.remove_at(&keys))
-            }
-            PointOp::ClearPayload { select } => self.put_payload(&select, version, |_, _| Ok(Payload::default())),
+            PointOp::DeletePayload { select, keys } => self.edit_payloads(&select, version, &TextEdit::remove(&keys)),
+            PointOp::ClearPayload { select } => self.replace_payloads(&select, version, &Payload::default()),
         }
     }
 
@@ -293,10 +302,8 @@ impl<'a> Edit<'a> {
                 (false, _) => true,
             };
             if may_write {
-                let LazyPoint { id, mut vectors, mut payload } = point;
-                if self.guard.written_at().is_some() {
-                    payload = LazyPayload::Parsed(self.timed(payload.into_parsed()));
-                }
+                let LazyPoint { id, mut vectors, payload } = point;
+                let payload = self.timed(payload, version)?;
                 self.remove_dropped(&mut vectors);
                 let pending = PendingPoint { version, vectors: Some(vectors), payload: Some(payload) };
                 self.pending.insert(id, Pending::Live(pending));
@@ -316,7 +323,9 @@ impl<'a> Edit<'a> {
         let condition = update_filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
         let mut outcome = Outcome::default();
         for PointVectors { id, mut vectors } in points {
-            self.write_full_part()?;
+            if !self.make_room()? {
+                break;
+            }
             if !self.exists(&id) {
                 outcome.missing.push(id);
                 continue;
@@ -344,7 +353,9 @@ impl<'a> Edit<'a> {
         let selected = self.select(select)?;
         let mut changed = 0;
         for id in selected.present {
-            self.write_full_part()?;
+            if !self.make_room()? {
+                break;
+            }
             let mut vectors = self.vectors(&id)?;
             let before = vectors.len();
             vectors.retain(|name, _| !names.contains(name));
@@ -352,37 +363,6 @@ impl<'a> Edit<'a> {
                 self.put_vectors(id, vectors, version)?;
                 changed += 1;
             }
-        }
-        Ok(Outcome { missing: selected.missing, changed, refused: None })
-    }
-
-    fn edit_payload(
-        &mut self,
-        select: &PointSelector,
-        version: PointVersion,
-        edit: impl Fn(&mut Payload),
-    ) -> Result<Outcome, StorageError> {
-        self.put_payload(select, version, |this, id| {
-            let mut payload = this.payload(id)?;
-            edit(&mut payload);
-            Ok(payload)
-        })
-    }
-
-    /// Gives each selected point the payload that `new` returns. The old one may be damaged, so only `new` reads it.
-    fn put_payload(
-        &mut self,
-        select: &PointSelector,
-        version: PointVersion,
-        new: impl Fn(&Self, &PointId) -> Result<Payload, StorageError>,
-    ) -> Result<Outcome, StorageError> {
-        let selected = self.select(select)?;
-        let changed = selected.present.len() as u64;
-        for id in selected.present {
-            self.write_full_part()?;
-            let payload = self.timed(new(self, &id)?);
-            self.changed_bytes += payload_bytes(&payload);
-            self.change(id, version).payload = Some(LazyPayload::Parsed(payload));
         }
         Ok(Outcome { missing: selected.missing, changed, refused: None })
     }
@@ -407,14 +387,6 @@ impl<'a> Edit<'a> {
         !self.expired.contains(id) && self.version(id).is_some()
     }
 
-    /// The payload after the commands so far. The point exists.
-    fn payload(&self, id: &PointId) -> Result<Payload, StorageError> {
-        match self.pending.get(id) {
-            Some(Pending::Live(PendingPoint { payload: Some(payload), .. })) => Ok(payload.clone().into_parsed()),
-            _ => Ok(self.state.store.payload(id)?.unwrap_or_default()),
-        }
-    }
-
     /// The vectors after the commands so far. The point exists.
     fn vectors(&self, id: &PointId) -> Result<NamedVectors, StorageError> {
         let mut vectors = match self.pending.get(id) {
@@ -436,7 +408,11 @@ impl<'a> Edit<'a> {
     }
 
     fn matches(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, StorageError> {
-        let payload = if condition.needs_payload() { self.payload(id)? } else { Payload::default() };
+        let payload = if condition.needs_payload() {
+            self.payload(id)?.parse(condition.payload_keys())
+        } else {
+            Payload::default()
+        };
         let failed = Cell::new(None);
         let has_vector = |name: &str| {
             self.has_vector(id, name).unwrap_or_else(|error| {
@@ -571,17 +547,21 @@ impl<'a> Edit<'a> {
         Ok((same, stored.into_keys().filter(|name| !vectors.contains_key(name)).collect()))
     }
 
-    /// To be called before each change of a stored point.
-    fn write_full_part(&mut self) -> Result<(), StorageError> {
+    fn is_declined(&self) -> bool {
+        self.if_large == IfLarge::Decline && self.changed_bytes >= PART_BYTES_MAX
+    }
+
+    /// To be called before each change of a stored point. Returns false if the batch is declined, so that the command need not go on.
+    fn make_room(&mut self) -> Result<bool, StorageError> {
         let is_full = self.pending.len() >= PART_POINTS_MAX || self.changed_bytes >= PART_BYTES_MAX;
-        if self.is_first && is_full {
+        if self.if_large == IfLarge::WriteParts && self.is_first && is_full {
             self.write(None)?;
             self.state.check_kept()?;
             // Who changes the settings need not wait for all parts.
             self.writer.iter_mut().for_each(MutexGuard::bump);
             self.columns_match_store = self.state.columns_match_store();
         }
-        Ok(())
+        Ok(!self.is_declined())
     }
 
     /// Writes the changes so far in one batch, then updates the memory. `None`: the command is not complete.
@@ -595,15 +575,15 @@ impl<'a> Edit<'a> {
         let lost = state.metadata.load().lost.without(pending.keys());
         // No index can be added before the memory is updated, because that needs `writer`.
         let (ready, building) = state.fields.read().specs();
-        let keys = indexed_keys(ready.iter().chain(&building));
+        let keys: BTreeSet<&str> = ready.iter().chain(&building).flat_map(|spec| spec.payload_keys()).collect();
         applier.load_vectors_of(pending.keys().filter_map(|id| Some(state.location_of(id)?.slot)));
         let mut batch = state.store.batch();
         let mut updates = Vec::with_capacity(pending.len());
         for (id, pending) in pending {
             let location = state.location_of(&id);
             match pending {
-                Pending::Live(point) => {
-                    updates.push(self.put_point(&mut batch, &pin, (id, location), point, keys.as_ref())?)
+                Pending::Live(mut point) => {
+                    updates.push((self.put_point(&mut batch, &pin, (id, location), &mut point)?, point.payload))
                 }
                 Pending::Deleted => {
                     if let Some(location) = location {
@@ -611,7 +591,7 @@ impl<'a> Edit<'a> {
                             Some(vectors) => batch.delete_known_point(&id, &vectors),
                             None => batch.delete_point(&id)?,
                         }
-                        updates.push(MemoryUpdate::Remove { id, slot: location.slot });
+                        updates.push((MemoryUpdate::Remove { id, slot: location.slot }, None));
                     }
                 }
             }
@@ -632,7 +612,8 @@ impl<'a> Edit<'a> {
         }
         let changing = (!updates.is_empty()).then(|| state.change_clock.begin());
         state.store.commit(batch)?;
-        applier.update_memory(updates)?;
+        // Payloads are parsed only when their turn comes, because they take far more memory than their texts.
+        applier.update_memory(updates.into_iter().map(|(update, text)| update.with_values(text, &keys)))?;
         drop(changing);
         if self.has_drops {
             applier.update_dropped(&self.dropped);
@@ -670,18 +651,12 @@ impl<'a> Edit<'a> {
         batch: &mut ShardBatch,
         pin: &Pin<'_>,
         (id, location): (PointId, Option<PointLocation>),
-        point: PendingPoint<'_>,
-        indexed_keys: Option<&BTreeSet<&str>>,
+        point: &mut PendingPoint<'_>,
     ) -> Result<MemoryUpdate, StorageError> {
-        let PendingPoint { version, mut vectors, payload } = point;
-        let payload = payload.map(|payload| {
-            let json = payload.to_json();
-            batch.put_payload_json(&id, &json);
-            let is_indexed = indexed_keys.is_none_or(|keys| !keys.is_empty());
-            NewPayload {
-                signature: Signature::of(&json),
-                parsed: is_indexed.then(|| payload.into_parsed_keys(indexed_keys)),
-            }
+        let (version, mut vectors) = (point.version, point.vectors.take());
+        let payload = point.payload.as_ref().map(|LazyPayload(json)| {
+            batch.put_payload_json(&id, json);
+            NewPayload { signature: Signature::of(json), parsed: None }
         });
         // A later entry may have dropped some of them.
         vectors.iter_mut().for_each(|vectors| self.keep_live(vectors));

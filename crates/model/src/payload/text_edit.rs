@@ -1,0 +1,285 @@
+//! Changes a payload as JSON text. The results are those of `edit`, but only the objects along the path are taken apart.
+//!
+//! A parsed payload takes up to sixty times the memory of its text, and applying a log entry must not depend on having that much.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::{Path, Payload, Segment};
+use crate::point::payload_bytes;
+
+/// A change may not make the text of a payload longer than this. All replicas must decide alike, so it is not a setting.
+pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
+
+/// The copies that a path with `[]` makes of a value may take this much memory once they are parsed.
+pub const COPIED_BYTES_MAX: usize = 256 << 20;
+
+/// Why a payload was not changed.
+#[derive(Debug, thiserror::Error)]
+pub enum EditError {
+    #[error("the payload would become too large")]
+    TooLarge,
+    #[error(transparent)]
+    Invalid(#[from] serde_json::Error),
+}
+
+/// A change that is prepared for many payloads.
+pub struct TextEdit {
+    /// The path from the root of the payload.
+    path: Vec<Segment>,
+    action: Action,
+    /// The length of the text that the action writes.
+    text_bytes: usize,
+    /// The memory that this text takes when it is parsed.
+    parsed_bytes: usize,
+}
+
+enum Action {
+    /// The text of each new member. `None` removes the member.
+    Merge(BTreeMap<String, Option<String>>),
+    Replace(Vec<u8>),
+    /// The paths are sorted.
+    Remove(Vec<Vec<Segment>>),
+}
+
+impl TextEdit {
+    /// Does what [`Payload::merge_at`] does, or [`Payload::merge`] without a path.
+    pub fn merge(path: Option<&Path>, changes: &Payload) -> TextEdit {
+        let text = |value: &Value| (!value.is_null()).then(|| value.to_string());
+        let members: BTreeMap<_, _> = changes.0.iter().map(|(key, value)| (key.clone(), text(value))).collect();
+        TextEdit {
+            path: path.map(segments).unwrap_or_default(),
+            text_bytes: changes.to_json().len(),
+            parsed_bytes: payload_bytes(changes),
+            action: Action::Merge(members),
+        }
+    }
+
+    /// Does what [`Payload::replace_at`] does.
+    pub fn replace(path: &Path, value: &Payload) -> TextEdit {
+        let (text, parsed_bytes) = (value.to_json(), payload_bytes(value));
+        TextEdit { path: segments(path), text_bytes: text.len(), parsed_bytes, action: Action::Replace(text) }
+    }
+
+    /// Does what [`Payload::remove_at`] does.
+    pub fn remove(paths: &[Path]) -> TextEdit {
+        let mut paths: Vec<Vec<Segment>> = paths.iter().map(segments).collect();
+        paths.sort_unstable();
+        TextEdit { path: Vec::new(), action: Action::Remove(paths), text_bytes: 0, parsed_bytes: 0 }
+    }
+
+    /// Returns the changed text. A payload or a change that is beyond the limits by itself is accepted, as long as the result is no larger.
+    pub fn apply(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
+        let bytes_max = PAYLOAD_BYTES_MAX.max(json.len()).max(self.text_bytes);
+        self.apply_within(json, bytes_max, COPIED_BYTES_MAX / self.parsed_bytes.max(1))
+    }
+
+    /// Like [`TextEdit::apply`], without limits. It is for the small members that the server adds.
+    pub fn apply_unlimited(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
+        self.apply_within(json, usize::MAX, usize::MAX)
+    }
+
+    fn apply_within(&self, json: &[u8], bytes_max: usize, copies_max: usize) -> Result<Vec<u8>, EditError> {
+        let json = str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?;
+        let text = Vec::with_capacity(json.len() + self.text_bytes);
+        let mut output = Output { text, bytes_max, copies_left: copies_max.max(1) };
+        output.change(json.trim_start(), &self.path, &self.action)?;
+        Ok(output.text)
+    }
+}
+
+fn segments(path: &Path) -> Vec<Segment> {
+    std::iter::once(Segment::Key(path.first.clone())).chain(path.rest.iter().cloned()).collect()
+}
+
+/// The new text. Each method appends one changed value.
+struct Output {
+    text: Vec<u8>,
+    bytes_max: usize,
+    copies_left: usize,
+}
+
+type Written = Result<(), EditError>;
+
+impl Output {
+    fn push(&mut self, text: impl AsRef<[u8]>) -> Written {
+        if self.text.len() + text.as_ref().len() > self.bytes_max {
+            return Err(EditError::TooLarge);
+        }
+        self.text.extend_from_slice(text.as_ref());
+        Ok(())
+    }
+
+    fn change(&mut self, value: &str, path: &[Segment], action: &Action) -> Written {
+        match path.split_first() {
+            None => self.act(value, action),
+            Some((Segment::Key(wanted), rest)) => {
+                let mut members = members(value)?;
+                members.entry(wanted.clone()).or_insert("null");
+                self.object(members, |output, key, value| match key == wanted {
+                    true => output.change(value, rest, action),
+                    false => output.push(value),
+                })
+            }
+            Some((segment, rest)) => self.array(value, |output, index, value| {
+                match [Segment::Each, Segment::Index(index)].contains(segment) {
+                    true => output.change(value, rest, action),
+                    false => output.push(value),
+                }
+            }),
+        }
+    }
+
+    fn act(&mut self, value: &str, action: &Action) -> Written {
+        self.copies_left = self.copies_left.checked_sub(1).ok_or(EditError::TooLarge)?;
+        match action {
+            Action::Merge(changes) => {
+                let mut members = members(value)?;
+                for (key, change) in changes {
+                    match change {
+                        Some(text) => members.insert(key.clone(), text),
+                        None => members.remove(key),
+                    };
+                }
+                self.object(members, |output, _, value| output.push(value))
+            }
+            Action::Replace(text) => self.push(text),
+            Action::Remove(paths) => self.remove(value, paths.iter().map(Vec::as_slice).collect()),
+        }
+    }
+
+    /// Appends `value` without what is at these paths.
+    fn remove(&mut self, value: &str, mut paths: Vec<&[Segment]>) -> Written {
+        paths.retain(|path| !path.is_empty());
+        paths.sort_unstable();
+        let after = |segment: Segment| {
+            let first = paths.partition_point(|path| path[0] < segment);
+            paths[first..].iter().take_while(move |path| path[0] == segment).map(|path| &path[1..])
+        };
+        let ends_with = |segment| after(segment).next().is_some_and(<[Segment]>::is_empty);
+        match value.as_bytes().first().filter(|_| !paths.is_empty()) {
+            Some(b'{') => {
+                let mut members = members(value)?;
+                members.retain(|key, _| !ends_with(Segment::Key(key.clone())));
+                self.object(members, |output, key, value| {
+                    output.remove(value, after(Segment::Key(key.into())).collect())
+                })
+            }
+            Some(b'[') if ends_with(Segment::Each) => self.push("[]"),
+            Some(b'[') => self.array(value, |output, index, value| {
+                output.remove(value, after(Segment::Index(index)).chain(after(Segment::Each)).collect())
+            }),
+            _ => self.push(value),
+        }
+    }
+
+    fn object(&mut self, members: Members<'_>, write: impl Fn(&mut Output, &str, &str) -> Written) -> Written {
+        self.push("{")?;
+        for (nth, (key, value)) in members.iter().enumerate() {
+            self.push(if nth > 0 { "," } else { "" })?;
+            serde_json::to_writer(&mut self.text, key)?;
+            self.push(":")?;
+            write(self, key, value)?;
+        }
+        self.push("}")
+    }
+
+    /// A value that is not an array has no elements.
+    fn array(&mut self, value: &str, write: impl Fn(&mut Output, u64, &str) -> Written) -> Written {
+        self.push("[")?;
+        let mut rest = value.strip_prefix('[').unwrap_or("]");
+        for index in 0.. {
+            rest = rest.trim_start_matches(|letter: char| letter == ',' || letter.is_ascii_whitespace());
+            if rest.starts_with(']') {
+                break;
+            }
+            let element = <&RawValue>::deserialize(&mut serde_json::Deserializer::from_str(rest))?.get();
+            self.push(if index > 0 { "," } else { "" })?;
+            write(self, index, element)?;
+            rest = &rest[element.len()..];
+        }
+        self.push("]")
+    }
+}
+
+/// The text of each member of an object.
+type Members<'a> = BTreeMap<String, &'a str>;
+
+/// A value that is not an object has no members.
+fn members(value: &str) -> serde_json::Result<Members<'_>> {
+    if !value.starts_with('{') {
+        return Ok(Members::new());
+    }
+    let members: BTreeMap<String, &RawValue> = serde_json::from_str(value)?;
+    Ok(members.into_iter().map(|(key, value)| (key, value.get())).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Map, json};
+
+    use super::*;
+
+    fn key() -> impl Strategy<Value = String> {
+        prop::sample::select(vec!["a", "b", "A", "\n", "ü\"", ""]).prop_map(str::to_owned)
+    }
+
+    fn payloads() -> impl Strategy<Value = Payload> {
+        let object = |values| prop::collection::btree_map(key(), values, 0..4).prop_map(Map::from_iter);
+        let leaves = prop::sample::select(vec![json!(null), json!(-1), json!(0.1), json!("],\\{"), json!(true)]);
+        let values = leaves.prop_recursive(3, 24, 3, move |inner| {
+            prop_oneof![
+                prop::collection::vec(inner.clone(), 0..3).prop_map(Value::from),
+                object(inner).prop_map(Value::from)
+            ]
+        });
+        object(values.boxed()).prop_map(Payload)
+    }
+
+    fn paths() -> impl Strategy<Value = Path> {
+        let segment =
+            prop_oneof![key().prop_map(Segment::Key), (0..3_u64).prop_map(Segment::Index), Just(Segment::Each)];
+        (key(), prop::collection::vec(segment, 0..3)).prop_map(|(first, rest)| Path { first, rest })
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(3_000))]
+        #[test]
+        fn the_text_is_that_of_the_changed_payload(
+            (old, new, path) in (payloads(), payloads(), paths()),
+            mut removed in prop::collection::vec(paths(), 0..8),
+        ) {
+            removed.sort_unstable();
+            let check = |edit: TextEdit, change: &dyn Fn(&mut Payload)| {
+                let mut expected = old.clone();
+                change(&mut expected);
+                assert_eq!(String::from_utf8(edit.apply(&old.to_json()).unwrap()), String::from_utf8(expected.to_json()));
+            };
+            check(TextEdit::merge(None, &new), &|payload| payload.merge(&new));
+            check(TextEdit::merge(Some(&path), &new), &|payload| payload.merge_at(&path, &new));
+            check(TextEdit::replace(&path, &new), &|payload| payload.replace_at(&path, &new));
+            check(TextEdit::remove(&removed), &|payload| payload.remove_at(&removed));
+        }
+    }
+
+    #[test]
+    fn a_payload_may_not_grow_beyond_the_limits_but_one_beyond_them_may_shrink() {
+        let payload = |value: Value| Payload(value.as_object().unwrap().clone());
+        let fits = |edit: &TextEdit, old: Value| match edit.apply(&payload(old).to_json()) {
+            Err(EditError::TooLarge) => false,
+            changed => !changed.unwrap().is_empty(),
+        };
+        let in_each = |value| TextEdit::merge(Some(&"list[]".parse().unwrap()), &payload(json!({"a": value})));
+        let (text, objects) = (in_each(json!("x".repeat(1 << 20))), in_each(json!(vec![json!({"b": 0}); 1_000])));
+        assert_eq!([63, 64].map(|len| fits(&text, json!({"list": vec![0; len]}))), [true, false]);
+        assert_eq!([300, 500].map(|len| fits(&objects, json!({"list": vec![0; len]}))), [true, false]);
+
+        let set = |value| TextEdit::merge(None, &payload(json!({"a": value})));
+        let large = || json!({"a": 10, "text": "x".repeat(PAYLOAD_BYTES_MAX)});
+        assert_eq!([1, 20, 100].map(|value| fits(&set(value), large())), [true, true, false]);
+    }
+}

@@ -1,0 +1,87 @@
+//! Applies the commands that change payloads. It works on their texts, so it needs a few times the size of one payload in memory.
+
+use std::borrow::Cow;
+
+use quiver_model::collection::note_written_at;
+use quiver_model::payload::{EditError, TextEdit};
+use quiver_model::{Payload, PointId, PointSelector, PointVersion};
+use quiver_storage::StorageError;
+
+use super::{Edit, Pending, PendingPoint};
+use crate::Outcome;
+use crate::lazy_payload::LazyPayload;
+
+impl<'a> Edit<'a> {
+    /// Returns the payload of an existing point after the commands so far.
+    pub(super) fn payload(&self, id: &PointId) -> Result<LazyPayload<'a>, StorageError> {
+        if let Some(Pending::Live(PendingPoint { payload: Some(payload), .. })) = self.pending.get(id) {
+            return Ok(payload.clone());
+        }
+        Ok(LazyPayload(self.state.store.payload_text(id)?.map_or(Cow::Borrowed(b"{}"), Cow::Owned)))
+    }
+
+    /// Adds the time of the current command to a payload, if writes are timed.
+    pub(super) fn timed(
+        &self,
+        payload: LazyPayload<'a>,
+        version: PointVersion,
+    ) -> Result<LazyPayload<'a>, StorageError> {
+        let Some(at) = self.guard.written_at() else { return Ok(payload) };
+        let mut time = Payload::default();
+        note_written_at(&mut time, at);
+        let timed = TextEdit::merge(None, &time).apply_unlimited(&payload.0);
+        Ok(LazyPayload(timed.map_err(|error| self.applier.damaged_entry(version, &error.to_string()))?.into()))
+    }
+
+    pub(super) fn edit_payloads(
+        &mut self,
+        select: &PointSelector,
+        version: PointVersion,
+        edit: &TextEdit,
+    ) -> Result<Outcome, StorageError> {
+        self.put_payloads(select, version, |this, id| match edit.apply(&this.payload(id)?.0) {
+            Ok(json) => Ok(Some(LazyPayload(json.into()))),
+            Err(EditError::TooLarge) => Ok(None),
+            Err(EditError::Invalid(error)) => Err(this.applier.damaged_entry(version, &error.to_string())),
+        })
+    }
+
+    /// It does not read the old payloads, so it also replaces corrupted ones.
+    pub(super) fn replace_payloads(
+        &mut self,
+        select: &PointSelector,
+        version: PointVersion,
+        payload: &Payload,
+    ) -> Result<Outcome, StorageError> {
+        let payload = LazyPayload::from(payload);
+        self.put_payloads(select, version, |_, _| Ok(Some(payload.clone())))
+    }
+
+    /// Gives each selected point the payload that `new` returns. That is `None` if it would be too large, and the point then stays as it is.
+    fn put_payloads(
+        &mut self,
+        select: &PointSelector,
+        version: PointVersion,
+        new: impl Fn(&Self, &PointId) -> Result<Option<LazyPayload<'a>>, StorageError>,
+    ) -> Result<Outcome, StorageError> {
+        let selected = self.select(select)?;
+        let (mut changed, mut too_large) = (0, None);
+        for id in selected.present {
+            if !self.make_room()? {
+                break;
+            }
+            let Some(payload) = new(self, &id)? else {
+                too_large.get_or_insert(id);
+                continue;
+            };
+            let payload = self.timed(payload, version)?;
+            self.changed_bytes += payload.0.len();
+            self.change(id, version).payload = Some(payload);
+            changed += 1;
+        }
+        Ok(match too_large {
+            Some(id) => Outcome::too_large(id, changed),
+            None => Outcome { missing: selected.missing, changed, refused: None },
+        })
+    }
+}
