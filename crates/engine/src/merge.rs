@@ -27,8 +27,18 @@ impl Page {
 
     /// The page of `ranked`.
     pub(crate) fn cut<T>(self, ranked: Vec<T>) -> Vec<T> {
-        ranked.into_iter().skip(self.offset).take(self.limit).collect()
+        trimmed(ranked.into_iter().skip(self.offset).take(self.limit).collect())
     }
+}
+
+/// Frees the memory of the items that a list has had before it was cut. A batch holds thousands of such lists at once.
+pub(crate) fn trimmed<T>(mut items: Vec<T>) -> Vec<T> {
+    /// Less spare room is not worth a call to the allocator.
+    const SPARE_MAX: usize = 64;
+    if items.capacity() > 2 * items.len() + SPARE_MAX {
+        items.shrink_to_fit();
+    }
+    items
 }
 
 /// A hit with its shown score.

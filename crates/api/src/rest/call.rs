@@ -31,7 +31,7 @@ use crate::{headers, offload};
 
 /// Larger bodies are parsed on a blocking thread: they take some milliseconds.
 const PARSE_INLINE_BYTES_MAX: usize = 256 * 1024;
-/// A body that is too large is read up to this many times the limit: most clients read the response only after they
+/// A body that is refused is read up to this many times the limit: most clients read the response only after they
 /// have sent their request.
 const DRAIN_FACTOR: usize = 2;
 
@@ -419,7 +419,7 @@ async fn read(
     }
     let read = async {
         let mut bytes = Vec::with_capacity(declared.min(bytes_max));
-        let mut length = 0usize;
+        let (mut length, mut is_refused) = (0_usize, false);
         let mut frames = body.into_data_stream();
         while let Some(frame) = frames.next().await {
             let frame = frame.map_err(|error| format_error(format_args!("the body could not be read: {error}")))?;
@@ -427,16 +427,19 @@ async fn read(
             if length > drained_max {
                 break;
             }
-            if length <= bytes_max {
-                if !memory.add(frame.len()) {
-                    return Err(Overload::Requests.into());
-                }
-                bytes.extend_from_slice(&frame);
-            } else {
+            is_refused = is_refused || length > bytes_max || !memory.add(frame.len());
+            if is_refused {
                 bytes = Vec::new();
+                memory.release();
+            } else {
+                bytes.extend_from_slice(&frame);
             }
         }
-        if length > bytes_max { Err(too_large()) } else { Ok(bytes) }
+        match is_refused {
+            true if length > bytes_max => Err(too_large()),
+            true => Err(Overload::Requests.into()),
+            false => Ok(bytes),
+        }
     };
     tokio::time::timeout(timeout, read)
         .await

@@ -32,4 +32,27 @@ impl<'a, R: FanOutRead> Batch<'a, R> {
         let memory = if R::SHOWS_POINTS { trace.answer_memory(memory) } else { Arc::new(memory.request()) };
         Ok(Batch { route, reads, stages, memory })
     }
+
+    /// Splits it into batches that run one after the other. The hits of all shards are in memory until they are merged.
+    pub(super) fn split(self) -> Vec<Self> {
+        /// These take about 10 MiB.
+        const HITS_MAX: usize = 1 << 18;
+        let Batch { route, reads, stages, memory } = self;
+        let (mut batches, mut hits) = (Vec::<Self>::new(), 0_usize);
+        for (read, stage) in reads.into_iter().zip(stages) {
+            let own = read.hits_per_shard().saturating_mul(route.shards.len());
+            hits = hits.saturating_add(own);
+            match batches.last_mut().filter(|_| hits <= HITS_MAX) {
+                Some(last) => {
+                    last.reads.push(read);
+                    last.stages.push(stage);
+                }
+                None => {
+                    batches.push(Batch { route, reads: vec![read], stages: vec![stage], memory: Arc::clone(&memory) });
+                    hits = own;
+                }
+            }
+        }
+        batches
+    }
 }

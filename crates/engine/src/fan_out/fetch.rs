@@ -173,7 +173,8 @@ impl FetchedPoints {
 /// Points of one shard by their ids.
 #[derive(Serialize, Deserialize)]
 pub struct Get {
-    ids: Vec<PointId>,
+    /// The shards of hundreds of shard keys may be asked for the same IDs.
+    ids: Arc<[PointId]>,
     with_payload: PayloadSelector,
     /// It applies to the shards of this node only.
     #[serde(skip)]
@@ -223,12 +224,11 @@ impl Get {
         shard.fetch(&self.ids, found, (&self.with_payload, self.payload_form, &self.with_vectors), stop, show)
     }
 
-    /// Leaves up to `points_max` points to a read of their own. `None`: there are no more.
-    pub(super) fn split_off(&mut self, points_max: usize) -> Option<Get> {
-        let ids = self.ids.split_off(self.ids.len().saturating_sub(points_max));
+    /// Returns the nth of the reads of `points_max` points each that together are this one.
+    pub(super) fn piece(&self, nth: usize, points_max: usize) -> Option<Get> {
+        let ids = self.ids.chunks(points_max).nth(nth)?.into();
         let (with_payload, with_vectors) = (self.with_payload.clone(), self.with_vectors.clone());
-        let filter = self.filter.clone();
-        (!ids.is_empty()).then_some(Get { ids, with_payload, with_vectors, filter, ..*self })
+        Some(Get { ids, with_payload, with_vectors, filter: self.filter.clone(), ..*self })
     }
 }
 
@@ -244,11 +244,10 @@ impl Fetch {
             FetchOf::Ids(ids) => ids.len(),
         };
         found.memory.add_answer(count * size_of::<Record>())?;
-        let shards = &route.shards;
-        let mut seen = HashSet::with_capacity(count);
-        let mut ids: Vec<Vec<PointId>> = vec![Vec::new(); shards.len()];
-        match self.of {
+        let ids = match self.of {
             FetchOf::Hits(hits) => {
+                let mut seen = HashSet::with_capacity(count);
+                let mut ids: Vec<Vec<PointId>> = vec![Vec::new(); route.shards.len()];
                 for (place, id) in hits {
                     match ids.get_mut(place) {
                         Some(ids) if seen.insert((place, id.clone())) => ids.push(id),
@@ -256,20 +255,10 @@ impl Fetch {
                         None => {}
                     }
                 }
+                ids.into_iter().map(Arc::from).collect()
             }
-            FetchOf::Ids(all) => {
-                for id in all {
-                    let slot = id.hash_slot();
-                    for (place, ids) in ids.iter_mut().enumerate() {
-                        if shards.get(place).is_some_and(|shard_route| shard_route.owns(slot))
-                            && seen.insert((place, id.clone()))
-                        {
-                            ids.push(id.clone());
-                        }
-                    }
-                }
-            }
-        }
+            FetchOf::Ids(all) => owned_by(&route.shards, &all),
+        };
         // Ids pass as they did.
         let shows_more = self.with_payload != PayloadSelector::None || self.with_vectors != VectorSelector::None;
         let filter = self.filter.filter(|filter| shows_more && (needs_payload(filter) || needs_vectors(filter)));
@@ -287,6 +276,21 @@ impl Fetch {
         let asked = ids.into_iter().enumerate().filter(|(_, ids)| !ids.is_empty());
         Ok(asked.map(|(place, ids)| (place, get(ids))).collect())
     }
+}
+
+/// Returns the IDs that each shard owns, without repetitions. Shards that own the same ones share their list.
+fn owned_by(shards: &[ShardRoute], ids: &[PointId]) -> Vec<Arc<[PointId]>> {
+    let mut seen = HashSet::with_capacity(ids.len());
+    let distinct: Vec<(u64, &PointId)> =
+        ids.iter().filter(|id| seen.insert(*id)).map(|id| (id.hash_slot(), id)).collect();
+    let mut lists: Vec<Arc<[PointId]>> = Vec::with_capacity(shards.len());
+    for shard in shards {
+        let own: Vec<PointId> =
+            distinct.iter().filter(|(slot, _)| shard.owns(*slot)).map(|(_, id)| (*id).clone()).collect();
+        let same = lists.iter().find(|list| ***list == *own).cloned();
+        lists.push(same.unwrap_or_else(|| own.into()));
+    }
+    lists
 }
 
 #[cfg(test)]

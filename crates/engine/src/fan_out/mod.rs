@@ -41,8 +41,14 @@ impl Engine {
         let outputs = match Schedule::choose(&batch.reads, route, &self.shared.pool) {
             Schedule::Inline => vec![self.run_inline(batch, options.deadline).await?],
             Schedule::JobPerRead => self.run_job_per_read(batch, options.deadline).await?,
-            // This future is boxed because it is large, and queries with prefetches have it on the stack once per level.
-            Schedule::ScatterGather => Box::pin(self.scatter_gather(batch, options)).await?,
+            Schedule::ScatterGather => {
+                let mut outputs = Vec::with_capacity(batch.reads.len());
+                for batch in batch.split() {
+                    // This future is boxed because it is large, and queries with prefetches have it on the stack once per level.
+                    outputs.extend(Box::pin(self.scatter_gather(batch, options)).await?);
+                }
+                outputs
+            }
         };
         route.local().try_for_each(|running| running.check_not_removed())?;
         Ok(outputs)

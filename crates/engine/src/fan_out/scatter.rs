@@ -139,16 +139,16 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<FetchedPoints, Error> {
         let mut found = FetchedPoints::new(route, Some(&fetch), memory);
-        let mut left = fetch.per_shard(route, &mut found)?;
-        let points_max = (FETCH_TOGETHER_MAX / left.len().max(1)).max(1);
+        let gets = fetch.per_shard(route, &mut found)?;
+        let points_max = (FETCH_TOGETHER_MAX / gets.len().max(1)).max(1);
         let counts_others = route.tenant.is_some();
         let stage = route.context.trace.begin_stage(|| Stage { what: Get::WHAT, counts_others, ..Stage::default() });
         let (mut told, mut shards) = (usize::from(stage.is_some()), Vec::new());
-        loop {
-            let next = |(place, get): &mut (usize, Get)| {
-                Some(ShardReads { place: *place, reads: vec![Arc::new(get.split_off(points_max)?)] })
+        for round in 0.. {
+            let next = |(place, get): &(usize, Get)| {
+                Some(ShardReads { place: *place, reads: vec![Arc::new(get.piece(round, points_max)?)] })
             };
-            let asked: Vec<ShardReads<Get>> = left.iter_mut().filter_map(next).collect();
+            let asked: Vec<ShardReads<Get>> = gets.iter().filter_map(next).collect();
             if asked.is_empty() {
                 break;
             }

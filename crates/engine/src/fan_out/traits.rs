@@ -97,6 +97,11 @@ pub trait FanOutRead: Sized + Send + Sync + 'static {
         Outline::default()
     }
 
+    /// Returns how many hits each shard may contribute. Only reads that come in batches need to say so.
+    fn hits_per_shard(&self) -> usize {
+        0
+    }
+
     /// The read, if only the tenant's points existed. What it fetches is restricted by [`FetchedPoints`]. Fails if the
     /// result would depend on other points.
     fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error>;

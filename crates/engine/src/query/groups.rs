@@ -300,7 +300,7 @@ impl Grouping {
     /// The groups of `hits` in the order of their best hits.
     fn groups(&self, hits: &Keyed) -> Vec<HitsOfGroup> {
         let mut places: HashMap<&GroupId, usize> = HashMap::new();
-        let mut groups: Vec<HitsOfGroup> = Vec::new();
+        let (mut groups, mut seen) = (Vec::<HitsOfGroup>::new(), HashSet::new());
         for (hit, ids) in hits {
             for id in ids {
                 let next = groups.len();
@@ -309,7 +309,7 @@ impl Grouping {
                     groups.push((id.clone(), Vec::new()));
                 }
                 if let Some((_, members)) = groups.get_mut(place) {
-                    self.add(members, hit);
+                    self.add(members, &mut seen, (id, hit));
                 }
             }
         }
@@ -326,10 +326,10 @@ impl Grouping {
     /// Replaces the hits of the groups `short` by those among `hits`, which are all in one of these groups.
     fn fill(&self, groups: &mut [HitsOfGroup], short: &[GroupId], hits: &Keyed) {
         let short: HashSet<&GroupId> = short.iter().collect();
-        let mut members_of: HashMap<&GroupId, Vec<ScoredHit>> = HashMap::new();
+        let (mut members_of, mut seen) = (HashMap::<&GroupId, Vec<ScoredHit>>::new(), HashSet::new());
         for (hit, ids) in hits {
             for id in ids.iter().filter(|id| short.contains(id)) {
-                self.add(members_of.entry(id).or_default(), hit);
+                self.add(members_of.entry(id).or_default(), &mut seen, (id, hit));
             }
         }
         for (id, members) in groups {
@@ -342,8 +342,13 @@ impl Grouping {
 
     /// Adds a hit, unless the group is full or has its id: with `order_by` a point may occur more than once, and an id may be
     /// under several shard keys.
-    fn add(&self, members: &mut Vec<ScoredHit>, hit: &ScoredHit) {
-        if members.len() < self.group_size && members.iter().all(|member| member.point() != hit.point()) {
+    fn add<'a>(
+        &self,
+        members: &mut Vec<ScoredHit>,
+        seen: &mut HashSet<(&'a GroupId, (&'a PointId, usize))>,
+        (group, hit): (&'a GroupId, &'a ScoredHit),
+    ) {
+        if members.len() < self.group_size && seen.insert((group, hit.point())) {
             members.push(hit.clone());
         }
     }

@@ -16,6 +16,7 @@ use super::resolve::{Core, Resolved};
 use super::result_fields::{ResultFields, ResultFieldsRead};
 use super::run::is_unscaled;
 use crate::error_conversions::from_read;
+use crate::merge::trimmed;
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
@@ -90,6 +91,9 @@ impl Engine {
             }
             false => None,
         };
+        // The response has this many cells, which may be far more than the sampled points.
+        let cells = points.len().saturating_mul(limit.min(points.len()));
+        route.context.trace.answer_memory(self.memory()).add_answer(cells * size_of::<(usize, f32)>())?;
         let gpu = self.control.gpu_device().cloned();
         let job = move |stop: &Stop| {
             let near = near_each_other(gpu.as_deref(), &points, metric, limit, stop);
@@ -146,9 +150,13 @@ fn compared(
             let mut cells: Vec<(usize, f32)> = columns.filter(|column| *column != row).filter_map(cell).collect();
             // Ties as in a search: the larger id first where larger scores are better.
             let by_id = |a: usize, b: usize| if metric.is_larger_better() { b.cmp(&a) } else { a.cmp(&b) };
-            cells.sort_by(|a, b| b.1.total_cmp(&a.1).then(by_id(a.0, b.0)));
-            cells.truncate(limit);
-            cells
+            let best_first = |a: &(usize, f32), b: &(usize, f32)| b.1.total_cmp(&a.1).then(by_id(a.0, b.0));
+            if cells.len() > limit {
+                cells.select_nth_unstable_by(limit, best_first);
+                cells.truncate(limit);
+            }
+            cells.sort_unstable_by(best_first);
+            trimmed(cells)
         };
         let among_near = near.get(row).and_then(|Near { slots, beyond }| {
             let cells = nearest(&mut slots.iter().map(|slot| slot.index()));

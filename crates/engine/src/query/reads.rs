@@ -16,7 +16,7 @@ use super::resolve::{Core, Resolved};
 use super::result_fields::ResultFields;
 use crate::explain::{Outline, ShardAnswer};
 use crate::fan_out::{FanOutRead, FetchedPoints, MergeContext, Merged, ShardRead, Step, and_unexpired};
-use crate::merge::{Page, ScoreCutoff, ScoredHit, first_ids, ranked};
+use crate::merge::{Page, ScoreCutoff, ScoredHit, first_ids, ranked, trimmed};
 use crate::several::Origins;
 use crate::{Error, Tenant};
 
@@ -79,7 +79,7 @@ impl LevelRead {
     fn search(&self, shard: &Shard, vector: &Vector, stop: &Stop) -> Result<Part, ReadError> {
         let (query, since) = (self.nearest(vector), shard.moment());
         let hits = match shard.search_or_estimate(&query, self.may_estimate, stop)? {
-            Searched::Found(found) => found.hits,
+            Searched::Found(found) => trimmed(found.hits),
             Searched::Estimated(estimates) => return Ok(Part::Estimated(estimates.into())),
         };
         let Some(ResultFields { with_payload, with_vectors }) = &self.fields else { return Ok(Part::Hits(hits)) };
@@ -138,7 +138,7 @@ impl LevelRead {
             None => Among::Filter(self.core.filter.as_deref()),
         };
         let rank = Rank { using: &self.core.using, scoring, among, k: self.wanted, order };
-        shard.rank_with(&rank, &self.core.options, stop).map(|found| Part::Hits(found.hits))
+        shard.rank_with(&rank, &self.core.options, stop).map(|found| Part::Hits(trimmed(found.hits)))
     }
 
     /// A page of the best hits of all shards. `parts` are in their order.
@@ -257,10 +257,12 @@ impl ShardRead for LevelRead {
                 self.rank(shard, &Scoring::Nearest(vector.clone()), core.metric, stop)
             }
             Resolved::Custom(scoring) => self.rank(shard, scoring, Metric::Dot, stop),
-            Resolved::OrderBy(order) => shard.order_by(order, filter, among, self.wanted, stop).map(Part::Ordered),
+            Resolved::OrderBy(order) => {
+                shard.order_by(order, filter, among, self.wanted, stop).map(trimmed).map(Part::Ordered)
+            }
             Resolved::Text { key, stats, k, b, .. } => {
                 let search = TextSearch { key, stats, k: *k, b: *b, filter, among, limit: self.wanted };
-                shard.text_search(&search, stop).map(Part::Texts)
+                shard.text_search(&search, stop).map(trimmed).map(Part::Texts)
             }
             Resolved::Sample => {
                 let sample = match among.map(|ids| shard.present(ids)) {
@@ -272,7 +274,7 @@ impl ShardRead for LevelRead {
             // Fusions and formulas are computed from their prefetches.
             Resolved::ById | Resolved::Fusion(_) | Resolved::Formula(_) | Resolved::Rerank(_) => match among {
                 Some(ids) => Ok(Part::Ids(shard.present(ids))),
-                None => shard.scroll(None, self.wanted, filter, stop).map(Part::Ids),
+                None => shard.scroll(None, self.wanted, filter, stop).map(trimmed).map(Part::Ids),
             },
         }
     }
@@ -454,6 +456,10 @@ impl FanOutRead for PlainRead {
 
     fn outline(&self) -> Outline {
         self.level.outline()
+    }
+
+    fn hits_per_shard(&self) -> usize {
+        self.level.wanted
     }
 
     fn of_tenant(self, tenant: &Tenant) -> Result<Self, Error> {

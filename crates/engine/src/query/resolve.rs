@@ -370,16 +370,21 @@ impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
     }
 }
 
-/// Pairs of examples of which the first has the larger score: their positions, and the weight of the difference between their
-/// similarities (docs/protocol.md, "Relevance feedback").
+/// Returns pairs of examples by their positions, each with the weight of the difference between their similarities (docs/protocol.md,
+/// "Relevance feedback"). The formula has a term for every two examples. Their sum is the same if each example is paired only with the first
+/// one, and gets the weights of all its own pairs.
 fn feedback_pairs(scores: &[f32], b: f32, c: f32) -> Vec<(usize, usize, f32)> {
-    let places = 0..scores.len();
-    let ordered = places.clone().flat_map(|i| places.clone().map(move |j| (i, j)));
-    let gain = |(i, j): (usize, usize)| {
-        let difference = scores.get(i)? - scores.get(j)?;
-        (difference > 0.0).then(|| (i, j, difference.powf(b) * c))
-    };
-    ordered.filter_map(gain).collect()
+    let mut weights = vec![0.0; scores.len()];
+    for (i, j) in (0..scores.len()).flat_map(|i| (0..i).map(move |j| (i, j))) {
+        let difference = scores[i] - scores[j];
+        if difference != 0.0 {
+            let weight = f64::from(difference.abs().powf(b) * c * difference.signum());
+            weights[i] += weight;
+            weights[j] -= weight;
+        }
+    }
+    let pairs = weights.into_iter().enumerate().skip(1).filter(|(_, weight)| *weight != 0.0);
+    pairs.map(|(i, weight)| (i, 0, weight as f32)).collect()
 }
 
 /// The mean of the positive examples, or twice that minus the mean of the negative ones if there are any. `None`: the vectors

@@ -7,8 +7,8 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-/// A smaller cache is not evicted for lack of memory, because that would free too little.
-const EVICTED_BYTES_MIN: u64 = 1 << 20;
+/// A smaller cache is not evicted for lack of memory, because that would free too little. A node may have thousands of small ones.
+const EVICTED_BYTES_MIN: u64 = 64 << 10;
 
 /// Copies of rows that can also be read from storage. None of these methods may wait for a writer, which may be the caller.
 pub trait Cache: Send + Sync {

@@ -1,0 +1,131 @@
+"""The memory that a request takes follows the size of its result. Each test measures how much the peak of the real process grows."""
+
+import contextlib
+import json
+import pathlib
+import random
+import re
+import string
+
+import pytest
+from deployment import eventually, kill, start
+from rest_calls import Refused, call
+
+POINTS = "/collections/c/points"
+
+
+def status_mib(node, name):
+    return int(re.search(rf"{name}:\s+(\d+)", pathlib.Path(f"/proc/{node.process.pid}/status").read_text())[1]) >> 10
+
+
+@contextlib.contextmanager
+def takes_at_most(node, mib):
+    # This resets the peak to the current use.
+    pathlib.Path(f"/proc/{node.process.pid}/clear_refs").write_text("5")
+    before = status_mib(node, "VmHWM")
+    yield
+    assert status_mib(node, "VmHWM") - before <= mib
+
+
+def create(site, count=1, payload=None, **config):
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "hnsw_config": {"m": 0}} | config)
+    step = max(1, 1_000_000 // len(json.dumps(payload) + 50 * " "))
+    for first in range(0, count, step):
+        points = [{"id": n, "vector": [n, 0], "payload": payload} for n in range(first, min(count, first + step))]
+        call(node, "PUT", POINTS, {"points": points})
+    return node
+
+
+def count(node, condition):
+    return call(node, "POST", f"{POINTS}/count", {"filter": {"must": [condition]}})["count"]
+
+
+def query_all(node, searches):
+    return [result["points"] for result in call(node, "POST", f"{POINTS}/query/batch", {"searches": searches})]
+
+
+@pytest.mark.parametrize("payload", [{"items": [{"a": 1}] * 6_000}, {"text": "x" * 1_500_000}], ids=["objects", "text"])
+def test_a_batch_of_changes_to_large_payloads(site, payload):
+    node = create(site, 250, payload)
+    operations = [{"set_payload": {"points": [n], "payload": {"tag": 1}}} for n in range(250)]
+    with takes_at_most(node, 300):
+        call(node, "POST", f"{POINTS}/batch?wait=true", {"operations": operations})
+    kill(node)
+    start(node)
+    assert eventually(lambda: count(node, {"key": "tag", "match": {"value": 1}})) == 250
+    assert call(node, "GET", f"{POINTS}/249")["payload"] == payload | {"tag": 1}
+
+
+def test_a_long_text_under_a_prefix_index(site):
+    node = create(site)
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "tokenizer": "prefix"}})
+    rng = random.Random(0)
+    words = ["".join(rng.choices(string.ascii_lowercase, k=9)) for _ in range(1_000)]
+    text = " ".join(rng.choices(words, k=400_000))
+    condition = {"key": "text", "match": {"text": words[0][:7]}}
+    with takes_at_most(node, 100):
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "payload": {"text": text}})
+        # The condition of an upsert is tested on the payload, without the index.
+        point = {"id": 0, "vector": [0, 0], "payload": {"text": text, "tag": 1}}
+        call(node, "PUT", f"{POINTS}?wait=true", {"points": [point], "update_filter": {"must": [condition]}})
+    assert count(node, condition) == count(node, {"key": "tag", "match": {"value": 1}}) == 1
+
+
+@pytest.mark.parametrize("method", ["POST", "PUT"])
+@pytest.mark.parametrize("value", ["x" * 20_000, [{"a": 1}] * 50], ids=["text", "objects"])
+def test_a_change_that_would_make_a_payload_too_large(site, method, value):
+    node = create(site, 2, {"words": [0] * 30_000})
+    call(node, "PUT", f"{POINTS}/payload", {"points": [1], "payload": {"words": [0]}})
+    with takes_at_most(node, 200), pytest.raises(Refused, match="point 0 was not changed.*64 MiB") as refusal:
+        call(node, method, f"{POINTS}/payload", {"filter": {}, "key": "words[]", "payload": {"a": value}})
+    assert refusal.value.status == 400
+    kill(node)
+    start(node)
+    payloads = [point["payload"] for point in eventually(lambda: call(node, "POST", POINTS, {"ids": [0, 1]}))]
+    assert payloads == [{"words": [0] * 30_000}, {"words": [{"a": value}]}]
+
+
+def test_a_batch_of_text_queries_on_two_shards(site):
+    node = create(site, 30_000, {"text": "common"}, shard_number=2)
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": {"type": "text", "scoring": True}})
+    with takes_at_most(node, 60):
+        found = query_all(node, [{"query": {"text": "common"}, "using": "text", "limit": 3}] * 300)
+    assert [[hit["id"] for hit in hits] for hits in found] == [[0, 1, 2]] * 300
+
+
+def test_a_batch_of_deep_pages_on_two_shards(site):
+    node = create(site, 20_000, shard_number=2)
+    with takes_at_most(node, 60):
+        found = query_all(node, [{"query": [-1, 0], "offset": 10_000 + n, "limit": 1} for n in range(300)])
+    assert [hits[0]["id"] for hits in found] == list(range(10_000, 10_300))
+
+
+def test_a_distance_matrix(site):
+    node = create(site, 3_000)
+    with takes_at_most(node, 40):
+        pairs = call(node, "POST", f"{POINTS}/search/matrix/pairs", {"sample": 3_000, "limit": 1})["pairs"]
+    assert [abs(pair["a"] - pair["b"]) for pair in pairs] == [1] * 3_000
+
+
+def test_feedback_with_many_examples(site):
+    node = create(site, 10)
+
+    def query(count):
+        feedback = [{"example": [n / count * 7, 0], "score": n} for n in range(count)]
+        strategy = {"naive": {"a": 0, "b": 1, "c": 1}}
+        return query_all(node, [{"query": {"relevance_feedback": {"target": [0, 0], "feedback": feedback, "strategy": strategy}}}])
+
+    with takes_at_most(node, 40):
+        assert [hit["id"] for hit in query(3_000)[0]] == list(range(9, -1, -1))
+    with pytest.raises(Refused, match="at most 16384"):
+        query(16_385)
+
+
+def test_retrieving_from_many_shard_keys(site):
+    node = create(site, 0, sharding_method="custom")
+    for key in range(60):
+        call(node, "PUT", "/collections/c/shards", {"shard_key": key})
+    call(node, "PUT", POINTS, {"points": [{"id": 7, "vector": [1, 0]}], "shard_key": 59})
+    with takes_at_most(node, 40):
+        assert [point["id"] for point in call(node, "POST", POINTS, {"ids": list(range(30_000))})] == [7]
