@@ -3,7 +3,7 @@
 //! A removed slot stays in the graph, where walks pass through it but never return it, until there are enough removed
 //! ones for a sweep. The sweep replaces links to removed slots by links to the live slots behind them (through any
 //! number of removed ones), as far as the heuristic chooses them (consolidation as in FreshDiskANN, arXiv 2105.09613,
-//! with HNSW's selection). A slot that has lost most of its links is also linked once more.
+//! with HNSW's selection). A slot that has lost many of its links is also linked once more.
 //!
 //! Why no link is left: the slots of a sweep were dead before it began, links are only written to slots that were seen
 //! live under the row's lock, and the sweep takes the lock of every row that may have such a link. Slots that are linked
@@ -28,6 +28,9 @@ const PIECE: usize = 128;
 const DEAD_STEPS_MAX: usize = 256;
 /// Replacements that are considered for one row.
 const REPLACEMENTS_MAX: usize = 128;
+/// A slot is linked once more if a sweep takes more than one in this many of its links. When whole topics leave, the links that are lost
+/// are often the only ones that led to a small group of points.
+const RELINK_ONE_IN: usize = 8;
 
 /// One pass over the rows.
 #[derive(Debug)]
@@ -156,7 +159,7 @@ impl<R: Rows> VectorIndex<R> {
         if substitutes.lost_count > 0 && self.live.contains(owner) && self.encoded.contains(owner) {
             // The neighbor that is gone may have been an outpost.
             graph.outposts.offer(self, pin, owner);
-            if level == 0 && 2 * substitutes.lost_count > count {
+            if level == 0 && substitutes.lost_count * RELINK_ONE_IN > count {
                 self.work.lock().to_relink.push_back(owner);
             }
         }
