@@ -73,17 +73,24 @@ def test_a_long_text_under_a_prefix_index(site):
 
 
 @pytest.mark.parametrize("method", ["POST", "PUT"])
-@pytest.mark.parametrize("value", ["x" * 20_000, [{"a": 1}] * 50], ids=["text", "objects"])
-def test_a_change_that_would_make_a_payload_too_large(site, method, value):
-    node = create(site, 2, {"words": [0] * 30_000})
+def test_a_change_that_would_make_a_payload_too_large(site, method):
+    node, value = create(site, 2, {"words": [0] * 30_000}), "x" * 20_000
     call(node, "PUT", f"{POINTS}/payload", {"points": [1], "payload": {"words": [0]}})
-    with takes_at_most(node, 200), pytest.raises(Refused, match="point 0 was not changed.*64 MiB") as refusal:
+    with takes_at_most(node, 200), pytest.raises(Refused, match="point 0 was not changed.*128 MiB") as refusal:
         call(node, method, f"{POINTS}/payload", {"filter": {}, "key": "words[]", "payload": {"a": value}})
     assert refusal.value.status == 400
+    assert "its payload would become too large" in node.log_path.read_text()
     kill(node)
     start(node)
     payloads = [point["payload"] for point in eventually(lambda: call(node, "POST", POINTS, {"ids": [0, 1]}))]
     assert payloads == [{"words": [0] * 30_000}, {"words": [{"a": value}]}]
+
+
+def test_a_change_of_every_element_of_a_long_list(site):
+    node = create(site, 1, {"words": [0] * 500_000})
+    with takes_at_most(node, 60):
+        call(node, "POST", f"{POINTS}/payload", {"points": [0], "key": "words[]", "payload": {"a": 1}})
+    assert call(node, "GET", f"{POINTS}/0")["payload"] == {"words": [{"a": 1}] * 500_000}
 
 
 def test_a_batch_of_text_queries_on_two_shards(site):
@@ -110,16 +117,11 @@ def test_a_distance_matrix(site):
 
 def test_feedback_with_many_examples(site):
     node = create(site, 10)
-
-    def query(count):
-        feedback = [{"example": [n / count * 7, 0], "score": n} for n in range(count)]
-        strategy = {"naive": {"a": 0, "b": 1, "c": 1}}
-        return query_all(node, [{"query": {"relevance_feedback": {"target": [0, 0], "feedback": feedback, "strategy": strategy}}}])
-
+    feedback = [{"example": [n / 3_000 * 7, 0], "score": n} for n in range(3_000)]
+    query = {"relevance_feedback": {"target": [0, 0], "feedback": feedback, "strategy": {"naive": {"a": 0, "b": 1, "c": 1}}}}
     with takes_at_most(node, 40):
-        assert [hit["id"] for hit in query(3_000)[0]] == list(range(9, -1, -1))
-    with pytest.raises(Refused, match="at most 16384"):
-        query(16_385)
+        (hits,) = query_all(node, [{"query": query}])
+    assert [hit["id"] for hit in hits] == list(range(9, -1, -1))
 
 
 def test_retrieving_from_many_shard_keys(site):

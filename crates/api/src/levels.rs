@@ -115,15 +115,9 @@ pub fn old_recommend(
 
 /// The query `relevance_feedback` at the path `at`.
 pub fn relevance_feedback(errors: &mut ValidationErrors, at: At<'_>, feedback: RelevanceFeedback) -> Checked<Ranking> {
-    /// Every two examples have a weight, and computing these takes about a second.
-    const EXAMPLES_MAX: usize = 16_384;
     let at_strategy = at.field("strategy");
     let at_naive = at_strategy.field("naive");
     let checks = [
-        match feedback.feedback.len() > EXAMPLES_MAX {
-            true => errors.invalid(at.field("feedback"), format!("must have at most {EXAMPLES_MAX} elements")),
-            false => Ok(()),
-        },
         match feedback.feedback.is_empty() {
             true => errors.invalid(at.field("feedback"), "feedback elements must be non-empty"),
             false => Ok(()),

@@ -445,3 +445,27 @@ async fn read(
         .await
         .unwrap_or_else(|_| Err(ApiError::timeout("the body of the request did not arrive in time")))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use quiver_core::memory::Memory;
+
+    use super::*;
+
+    /// A client such as Python's `http.client` would otherwise see a broken pipe instead of the response.
+    #[tokio::test]
+    async fn a_body_that_finds_no_memory_is_read_to_its_end_without_being_kept() {
+        let (memory, count) = (Arc::new(Memory::new(1 << 20, 90)).request(), Arc::new(AtomicUsize::new(0)));
+        let counter = Arc::clone(&count);
+        let frames = futures::stream::iter(0..100).map(move |_| {
+            counter.fetch_add(1, Ordering::Relaxed);
+            Ok::<_, std::io::Error>(vec![b' '; 10_000])
+        });
+        let refusal =
+            read(Body::from_stream(frames), &HeaderMap::new(), (1 << 20, Duration::from_secs(60), &memory)).await;
+        assert_eq!(refusal.unwrap_err().text, ApiError::from(Overload::Requests).text);
+        assert_eq!((count.load(Ordering::Relaxed), memory.bytes()), (100, 0));
+    }
+}

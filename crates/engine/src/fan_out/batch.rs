@@ -37,12 +37,14 @@ impl<'a, R: FanOutRead> Batch<'a, R> {
     pub(super) fn split(self) -> Vec<Self> {
         /// These take about 10 MiB.
         const HITS_MAX: usize = 1 << 18;
+        /// A huge limit often means "all" of a few points. This many reads keep the threads busy, and share their round trips.
+        const READS_MIN: usize = 16;
         let Batch { route, reads, stages, memory } = self;
         let (mut batches, mut hits) = (Vec::<Self>::new(), 0_usize);
         for (read, stage) in reads.into_iter().zip(stages) {
             let own = read.hits_per_shard().saturating_mul(route.shards.len());
             hits = hits.saturating_add(own);
-            match batches.last_mut().filter(|_| hits <= HITS_MAX) {
+            match batches.last_mut().filter(|last| hits <= HITS_MAX || last.reads.len() < READS_MIN) {
                 Some(last) => {
                     last.reads.push(read);
                     last.stages.push(stage);

@@ -91,9 +91,6 @@ impl Engine {
             }
             false => None,
         };
-        // The response has this many cells, which may be far more than the sampled points.
-        let cells = points.len().saturating_mul(limit.min(points.len()));
-        route.context.trace.answer_memory(self.memory()).add_answer(cells * size_of::<(usize, f32)>())?;
         let gpu = self.control.gpu_device().cloned();
         let job = move |stop: &Stop| {
             let near = near_each_other(gpu.as_deref(), &points, metric, limit, stop);

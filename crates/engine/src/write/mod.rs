@@ -224,6 +224,7 @@ impl Engine {
         let (began, mut applied, mut count, mut refused_since) = (Instant::now(), Applied::default(), 0, None);
         let mut drops = (tests_vectors && !commands.is_empty() && may_lack_drops(&shard, collection))
             .then(|| Bytes::from(encode_dropped(&collection.config.dropped_vectors)));
+        let mut too_large = None;
         while let Some(command) = drops.as_ref().or(commands.get(count)) {
             let known = self.control.state();
             let proposed = shard.propose(command.clone()).await;
@@ -241,7 +242,9 @@ impl Engine {
                     continue;
                 }
                 Ok((_, ref outcome)) if let Some(id) = outcome.too_large_point() => {
-                    return Err(Error::PayloadTooLarge { id: id.clone() });
+                    too_large.get_or_insert_with(|| id.clone());
+                    (count, refused_since) = (count + 1, None);
+                    continue;
                 }
                 Ok((_, Outcome { refused: Some(Refused::Precondition), .. })) => return Err(Error::PreconditionFailed),
                 // A resharding or an offload has fenced the shard.
@@ -268,7 +271,7 @@ impl Engine {
                 }
             }
         }
-        Ok(applied)
+        too_large.map_or(Ok(applied), |id| Err(Error::PayloadTooLarge { id }))
     }
 }
 

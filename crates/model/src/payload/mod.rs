@@ -13,7 +13,7 @@ pub use json::PayloadJson;
 pub use partial::parse_keys;
 pub use path::{Path, PathError, Segment};
 pub use result::{PayloadForm, ResultPayload};
-pub use text_edit::{COPIED_BYTES_MAX, EditError, PAYLOAD_BYTES_MAX, TextEdit};
+pub use text_edit::{EditError, PAYLOAD_BYTES_MAX, TextEdit};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};

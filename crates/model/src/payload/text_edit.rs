@@ -9,13 +9,10 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::{Path, Payload, Segment};
-use crate::point::payload_bytes;
 
-/// A change may not make the text of a payload longer than this. All replicas must decide alike, so it is not a setting.
-pub const PAYLOAD_BYTES_MAX: usize = 64 << 20;
-
-/// The copies that a path with `[]` makes of a value may take this much memory once they are parsed.
-pub const COPIED_BYTES_MAX: usize = 256 << 20;
+/// A change may not make the text of a payload longer than this. All replicas must decide alike, so it is not a setting. It also applies to
+/// the log entries of releases that had no limit, so it is as large as a node of 1 GiB can handle.
+pub const PAYLOAD_BYTES_MAX: usize = 128 << 20;
 
 /// Why a payload was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -33,8 +30,6 @@ pub struct TextEdit {
     action: Action,
     /// The length of the text that the action writes.
     text_bytes: usize,
-    /// The memory that this text takes when it is parsed.
-    parsed_bytes: usize,
 }
 
 enum Action {
@@ -50,42 +45,37 @@ impl TextEdit {
     pub fn merge(path: Option<&Path>, changes: &Payload) -> TextEdit {
         let text = |value: &Value| (!value.is_null()).then(|| value.to_string());
         let members: BTreeMap<_, _> = changes.0.iter().map(|(key, value)| (key.clone(), text(value))).collect();
-        TextEdit {
-            path: path.map(segments).unwrap_or_default(),
-            text_bytes: changes.to_json().len(),
-            parsed_bytes: payload_bytes(changes),
-            action: Action::Merge(members),
-        }
+        let (path, text_bytes) = (path.map(segments).unwrap_or_default(), changes.to_json().len());
+        TextEdit { path, text_bytes, action: Action::Merge(members) }
     }
 
     /// Does what [`Payload::replace_at`] does.
     pub fn replace(path: &Path, value: &Payload) -> TextEdit {
-        let (text, parsed_bytes) = (value.to_json(), payload_bytes(value));
-        TextEdit { path: segments(path), text_bytes: text.len(), parsed_bytes, action: Action::Replace(text) }
+        let text = value.to_json();
+        TextEdit { path: segments(path), text_bytes: text.len(), action: Action::Replace(text) }
     }
 
     /// Does what [`Payload::remove_at`] does.
     pub fn remove(paths: &[Path]) -> TextEdit {
         let mut paths: Vec<Vec<Segment>> = paths.iter().map(segments).collect();
         paths.sort_unstable();
-        TextEdit { path: Vec::new(), action: Action::Remove(paths), text_bytes: 0, parsed_bytes: 0 }
+        TextEdit { path: Vec::new(), action: Action::Remove(paths), text_bytes: 0 }
     }
 
-    /// Returns the changed text. A payload or a change that is beyond the limits by itself is accepted, as long as the result is no larger.
+    /// Returns the changed text. A payload or a change that is beyond the limit by itself is accepted, as long as the result is no larger.
     pub fn apply(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
-        let bytes_max = PAYLOAD_BYTES_MAX.max(json.len()).max(self.text_bytes);
-        self.apply_within(json, bytes_max, COPIED_BYTES_MAX / self.parsed_bytes.max(1))
+        self.apply_within(json, PAYLOAD_BYTES_MAX.max(json.len()).max(self.text_bytes))
     }
 
-    /// Like [`TextEdit::apply`], without limits. It is for the small members that the server adds.
+    /// Like [`TextEdit::apply`], without a limit. It is for the small members that the server adds.
     pub fn apply_unlimited(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
-        self.apply_within(json, usize::MAX, usize::MAX)
+        self.apply_within(json, usize::MAX)
     }
 
-    fn apply_within(&self, json: &[u8], bytes_max: usize, copies_max: usize) -> Result<Vec<u8>, EditError> {
+    fn apply_within(&self, json: &[u8], bytes_max: usize) -> Result<Vec<u8>, EditError> {
         let json = str::from_utf8(json).map_err(<serde_json::Error as serde::de::Error>::custom)?;
         let text = Vec::with_capacity(json.len() + self.text_bytes);
-        let mut output = Output { text, bytes_max, copies_left: copies_max.max(1) };
+        let mut output = Output { text, bytes_max };
         output.change(json.trim_start(), &self.path, &self.action)?;
         Ok(output.text)
     }
@@ -99,7 +89,6 @@ fn segments(path: &Path) -> Vec<Segment> {
 struct Output {
     text: Vec<u8>,
     bytes_max: usize,
-    copies_left: usize,
 }
 
 type Written = Result<(), EditError>;
@@ -134,7 +123,6 @@ impl Output {
     }
 
     fn act(&mut self, value: &str, action: &Action) -> Written {
-        self.copies_left = self.copies_left.checked_sub(1).ok_or(EditError::TooLarge)?;
         match action {
             Action::Merge(changes) => {
                 let mut members = members(value)?;
@@ -267,16 +255,14 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_may_not_grow_beyond_the_limits_but_one_beyond_them_may_shrink() {
+    fn a_payload_may_not_grow_beyond_the_limit_but_one_beyond_it_may_shrink() {
         let payload = |value: Value| Payload(value.as_object().unwrap().clone());
         let fits = |edit: &TextEdit, old: Value| match edit.apply(&payload(old).to_json()) {
             Err(EditError::TooLarge) => false,
             changed => !changed.unwrap().is_empty(),
         };
-        let in_each = |value| TextEdit::merge(Some(&"list[]".parse().unwrap()), &payload(json!({"a": value})));
-        let (text, objects) = (in_each(json!("x".repeat(1 << 20))), in_each(json!(vec![json!({"b": 0}); 1_000])));
-        assert_eq!([63, 64].map(|len| fits(&text, json!({"list": vec![0; len]}))), [true, false]);
-        assert_eq!([300, 500].map(|len| fits(&objects, json!({"list": vec![0; len]}))), [true, false]);
+        let in_each = TextEdit::merge(Some(&"list[]".parse().unwrap()), &payload(json!({"a": "x".repeat(1 << 20)})));
+        assert_eq!([127, 128].map(|len| fits(&in_each, json!({"list": vec![0; len]}))), [true, false]);
 
         let set = |value| TextEdit::merge(None, &payload(json!({"a": value})));
         let large = || json!({"a": 10, "text": "x".repeat(PAYLOAD_BYTES_MAX)});

@@ -137,6 +137,17 @@ mod tests {
     }
 
     #[test]
+    fn many_small_caches_give_way_too() {
+        let caches = Caches::new(u64::MAX);
+        let all = [(); 190].map(|()| {
+            let status = CacheStatus { is_admitted: true, full_bytes: MIB / 2, held_bytes: MIB / 2, is_budgeted: true };
+            Arc::new(Mutex::new(status))
+        });
+        all.iter().for_each(|cache| caches.register(Arc::downgrade(cache) as _));
+        assert_eq!(caches.balance(-10 << 20), 10 * MIB);
+    }
+
+    #[test]
     fn the_largest_caches_give_way_to_the_budget_and_to_other_memory_and_return_with_a_margin() {
         let caches = Caches::new(100 * MIB);
         let all = [(10, true), (60, true), (40, true), (500, false)].map(|(mib, is_budgeted)| {

@@ -71,7 +71,12 @@ impl<'a> Edit<'a> {
                 break;
             }
             let Some(payload) = new(self, &id)? else {
-                too_large.get_or_insert(id);
+                if too_large.is_none() {
+                    // Nobody waits for the outcome of an entry that is replayed or restored.
+                    let shard = self.state.store.shard();
+                    tracing::warn!(%shard, entry = version, %id, "a point was not changed, because its payload would become too large");
+                    too_large = Some(id);
+                }
                 continue;
             };
             let payload = self.timed(payload, version)?;
