@@ -86,7 +86,7 @@ const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("simsimd", &["distance"]),
     ("bytemuck", &["distance", "index"]),
     ("libc", &["memory"]),
-    ("parking_lot", &["index"]),
+    ("parking_lot", &["index", "memory"]),
     ("thiserror", &["index"]),
     ("half", &["index"]),
     ("foldhash", &["index"]),

@@ -150,18 +150,18 @@ impl Memory {
     }
 
     /// Allows an index of about this size to be rebuilt, unless it has to wait. A node rebuilds one large index at a time, and beside that
-    /// small ones that together take a 32nd of its memory.
+    /// small ones that together take a 32nd of its memory. Those that are only copied are done far sooner, so they take turns separately.
     ///
     /// The turn lasts until the first measurement after the result is dropped, so that the next rebuild sees what this one has freed.
-    pub fn take_turn(&self, bytes: u64) -> Option<RebuildTurn> {
+    pub fn take_turn(&self, bytes: u64, is_copy: bool) -> Option<RebuildTurn> {
         let (small_max, mut turns) = (self.short_bytes() / 32, self.turns.lock());
         // If the system does not tell the use of memory, there is no measurement to wait for.
         turns.retain(|turn| turn.is_held() || self.used_bytes() > 0);
-        let alike = turns.iter().map(|turn| turn.bytes).filter(|other| (*other > small_max) == (bytes > small_max));
-        let others: u64 = alike.sum();
+        let is_alike = |turn: &&Turn| (turn.bytes > small_max, turn.is_copy) == (bytes > small_max, is_copy);
+        let others: u64 = turns.iter().filter(is_alike).map(|turn| turn.bytes).sum();
         (others == 0 || others + bytes <= small_max).then(|| {
             let holder = Arc::new(());
-            turns.push(Turn { bytes, holder: Arc::downgrade(&holder) });
+            turns.push(Turn { bytes, is_copy, holder: Arc::downgrade(&holder) });
             RebuildTurn(holder)
         })
     }
@@ -189,6 +189,7 @@ pub struct RebuildTurn(#[expect(dead_code, reason = "it is only counted")] Arc<(
 #[derive(Debug)]
 struct Turn {
     bytes: u64,
+    is_copy: bool,
     holder: Weak<()>,
 }
 
@@ -373,13 +374,13 @@ mod tests {
     #[test]
     fn one_large_index_is_rebuilt_at_a_time_and_small_ones_do_not_wait_for_it() {
         let memory = Memory::new(6_400, 50);
-        let turns = [101, 500, 60, 60, 40].map(|bytes| memory.take_turn(bytes));
+        let turns = [101, 500, 60, 60, 40].map(|bytes| memory.take_turn(bytes, false));
         assert_eq!(turns.each_ref().map(Option::is_some), [true, false, true, false, true]);
         memory.record(1);
         drop(turns);
-        assert!(memory.take_turn(500).is_none(), "the last measurement includes the index that was replaced");
+        assert!(memory.take_turn(500, false).is_none(), "the last measurement includes the index that was replaced");
         memory.record(1);
-        assert!(memory.take_turn(9_000).is_some() && memory.take_turn(100).is_some());
+        assert!(memory.take_turn(9_000, false).is_some() && memory.take_turn(100, false).is_some());
     }
 
     #[test]

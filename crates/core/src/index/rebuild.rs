@@ -31,6 +31,8 @@ pub struct Rebuild {
     step_len: usize,
     /// The slot from which on both are compared next.
     next: AtomicU32,
+    /// The number of vectors at the beginning, and of all that have been copied since.
+    first_len: usize,
     copied_count: AtomicUsize,
 }
 
@@ -52,7 +54,8 @@ impl Rebuild {
             new.set_center(center);
         }
         let (is_hurried, next, copied_count) = Default::default();
-        let rebuild = Rebuild { old, new, is_hurried, has_graph, step_len, next, copied_count };
+        let rebuild =
+            Rebuild { first_len: old.live_len(), old, new, is_hurried, has_graph, step_len, next, copied_count };
         // Graphs and centroids are best computed when all vectors are there.
         rebuild.new.tune(Tuning { is_linking: rebuild.is_inverted(), ..Tuning::default() });
         rebuild
@@ -88,7 +91,7 @@ impl Rebuild {
         const COPIES_PER_VECTOR_MAX: usize = 4;
         let is_outrun = !self.has_graph
             && self.copied_count.load(Ordering::Relaxed)
-                > COPIES_PER_VECTOR_MAX * self.old.live_len().max(self.step_len);
+                > COPIES_PER_VECTOR_MAX * self.old.live_len().max(self.first_len).max(self.step_len);
         // An old column without an index has nothing to offer, and would not slow down the writes either.
         !self.is_hurried.load(Ordering::Relaxed) && !is_outrun && self.old.indexed_len() > 0
     }
@@ -108,7 +111,8 @@ impl Rebuild {
 
     /// Returns whether the new index is ready for [`Rebuild::copy_some`].
     pub fn wants_vectors(&self) -> bool {
-        self.new.tail_len() <= self.step_len + self.old.tail_len() || !self.waits()
+        let has_deleted = self.new.live_len() > self.step_len + self.old.live_len();
+        self.new.tail_len() <= self.step_len + self.old.tail_len() || has_deleted || !self.waits()
     }
 
     /// Repeats some changes of the old column in the new one. Only the writer of the slots may call this. `tuning` is that of the old
@@ -139,6 +143,7 @@ impl Rebuild {
                     vector.as_dense().unwrap_or_default()
                 });
                 new.put_from(old, pin, slot, &vector);
+                self.copied_count.fetch_add(1, Ordering::Relaxed);
             } else {
                 new.remove(slot);
             }
@@ -147,7 +152,6 @@ impl Rebuild {
         }
         let after = slots.get(count).map_or(0, |slot| slot.0);
         next.store(after, Ordering::Relaxed);
-        self.copied_count.fetch_add(count, Ordering::Relaxed);
         if after == 0 && !self.has_graph {
             new.tune(tuning);
         }

@@ -129,7 +129,9 @@ impl Maintenance {
         let State { slots, files, sources, .. } = &*self.state;
         let settings = *self.state.settings.load().vectors.get(&stored)?;
         let (memory, bytes) = (self.node_memory(), self.rebuild_bytes(&old, &settings));
-        let turn = if goal == ConversionGoal::InvertedFile { None } else { Some(memory.take_turn(bytes)?) };
+        let has_graph = old.dense().zip(settings.params()).is_some_and(|(old, params)| old.has_graph_for(params));
+        let is_copy = has_graph || old.indexed_len() == 0;
+        let turn = if goal == ConversionGoal::InvertedFile { None } else { Some(memory.take_turn(bytes, is_copy)?) };
         let center = old.dense().and_then(|index| index.better_center());
         let source = || sources.source(&stored, &settings);
         let new = match (settings, old.dense()) {

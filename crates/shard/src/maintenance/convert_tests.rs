@@ -198,6 +198,41 @@ fn the_old_index_is_given_up_when_memory_runs_out_during_a_rebuild() {
 }
 
 #[test]
+fn a_first_index_does_not_wait_for_the_rebuild_of_another_shard() {
+    let [rebuilt, first] = with_new_settings(&Arc::new(Memory::new(20 << 20, 100)));
+    let mut flat = first.settings.vectors.clone();
+    let Some(VectorSettings::Dense(params)) = flat.get_mut("wide") else { unreachable!() };
+    params.m = 0;
+    first.shard.reconfigure(&flat).unwrap();
+    first.settle();
+    rebuilt.shard.index_work(64);
+    first.shard.reconfigure(&first.settings.vectors).unwrap();
+    first.settle();
+    assert_eq!(progress(&first), 3_000);
+}
+
+#[test]
+fn a_large_deletion_shortens_a_rebuild_and_leaves_the_old_index_serving() {
+    let [mut fixture] = with_new_settings(&Arc::new(Memory::unlimited()));
+    fixture.add(3_000..9_000, |_| {});
+    let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { unreachable!() };
+    params.ef_construction += 1;
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    fixture.shard.take_conversions();
+    (0..12).for_each(|_| _ = fixture.shard.index_work(1));
+    fixture.apply(&PointOp::Delete { select: select(0..7_500) });
+    for step in 0.. {
+        fixture.shard.index_work(64);
+        assert!(fixture.shard.status().tail_vector_count == 0 && step < 50, "{step}");
+        if !fixture.shard.take_conversions().is_empty() {
+            break;
+        }
+    }
+    fixture.settle();
+    check(&mut fixture);
+}
+
+#[test]
 fn copies_of_vectors_give_way_before_the_old_index_does() {
     let room = Arc::new(AtomicI64::new(i64::MAX));
     let measured = Arc::clone(&room);
