@@ -435,11 +435,10 @@ async fn read(
                 bytes.extend_from_slice(&frame);
             }
         }
-        match is_refused {
-            true if length > bytes_max => Err(too_large()),
-            true => Err(Overload::Requests.into()),
-            false => Ok(bytes),
+        if length > bytes_max {
+            return Err(too_large());
         }
+        if is_refused { Err(Overload::Requests.into()) } else { Ok(bytes) }
     };
     tokio::time::timeout(timeout, read)
         .await

@@ -10,8 +10,8 @@ use serde_json::value::RawValue;
 
 use super::{Path, Payload, Segment};
 
-/// A change may not make the text of a payload longer than this. All replicas must decide alike, so it is not a setting. It also applies to
-/// the log entries of releases that had no limit, so it is as large as a node of 1 GiB can handle.
+/// A change may not multiply its values until the text of a payload is longer than this. All replicas must decide alike, so it is not a
+/// setting. It also applies to the log entries of releases that had no limit, so it is generous.
 pub const PAYLOAD_BYTES_MAX: usize = 128 << 20;
 
 /// Why a payload was not changed.
@@ -62,9 +62,12 @@ impl TextEdit {
         TextEdit { path: Vec::new(), action: Action::Remove(paths), text_bytes: 0 }
     }
 
-    /// Returns the changed text. A payload or a change that is beyond the limit by itself is accepted, as long as the result is no larger.
+    /// Returns the changed text. Beyond [`PAYLOAD_BYTES_MAX`], a payload may still grow by the size of the change itself.
     pub fn apply(&self, json: &[u8]) -> Result<Vec<u8>, EditError> {
-        self.apply_within(json, PAYLOAD_BYTES_MAX.max(json.len()).max(self.text_bytes))
+        // A step of the path may create an object, and each byte of its key may be an escape of six.
+        let created = |step: &Segment| if let Segment::Key(key) = step { 6 * key.len() + 6 } else { 2 };
+        let own_bytes = self.text_bytes + self.path.iter().map(created).sum::<usize>();
+        self.apply_within(json, PAYLOAD_BYTES_MAX.max(json.len() + own_bytes))
     }
 
     /// Like [`TextEdit::apply`], without a limit. It is for the small members that the server adds.
@@ -255,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_may_not_grow_beyond_the_limit_but_one_beyond_it_may_shrink() {
+    fn beyond_the_limit_a_payload_grows_only_by_the_size_of_a_change() {
         let payload = |value: Value| Payload(value.as_object().unwrap().clone());
         let fits = |edit: &TextEdit, old: Value| match edit.apply(&payload(old).to_json()) {
             Err(EditError::TooLarge) => false,
@@ -264,8 +267,8 @@ mod tests {
         let in_each = TextEdit::merge(Some(&"list[]".parse().unwrap()), &payload(json!({"a": "x".repeat(1 << 20)})));
         assert_eq!([127, 128].map(|len| fits(&in_each, json!({"list": vec![0; len]}))), [true, false]);
 
-        let set = |value| TextEdit::merge(None, &payload(json!({"a": value})));
-        let large = || json!({"a": 10, "text": "x".repeat(PAYLOAD_BYTES_MAX)});
-        assert_eq!([1, 20, 100].map(|value| fits(&set(value), large())), [true, true, false]);
+        let set = |path: &str| TextEdit::merge(Some(&path.parse().unwrap()), &payload(json!({"a": 1})));
+        let large = || json!({"list": vec![0; 100], "text": "x".repeat(PAYLOAD_BYTES_MAX)});
+        assert_eq!(["new.key", "list[]"].map(|path| fits(&set(path), large())), [true, false]);
     }
 }
