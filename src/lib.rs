@@ -16,6 +16,7 @@ mod embedded;
 pub mod fuzzing;
 
 pub use embedded::{Error, Server, Settings};
+pub use quiver_meter::CountingAllocator;
 
 #[deprecated(since = "0.3.0", note = "use `quiver::Server` and a Qdrant client")]
 pub mod api;

@@ -21,6 +21,9 @@ const COMMIT: Option<&str> = option_env!("QUIVER_COMMIT");
 /// The archive of the web console, which `build.rs` names; empty if there is none. Read here for the same reason.
 const CONSOLE: &[u8] = include_bytes!(env!("QUIVER_CONSOLE"));
 
+#[global_allocator]
+static ALLOCATOR: quiver_meter::CountingAllocator = quiver_meter::CountingAllocator;
+
 fn main() {
     match Cli::parse().command {
         Command::Serve(flags) => end(serve(&flags), Failure::exit_code),

@@ -9,7 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates in `crates/`. A crate may depend only on those before it.
-const CRATES: [&str; 24] = [
+const CRATES: [&str; 25] = [
+    "meter",
     "model",
     "text",
     "simd",
@@ -78,6 +79,7 @@ const IMPURE_IN: [(&str, &str); 4] = [
 
 /// Every dependency of `quiver-core`, with the modules that may use it. For the other crates, the manifest says this.
 const CORE_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("quiver_meter", &["memory"]),
     ("quiver_model", &["distance", "index"]),
     ("quiver_paging", &["index", "memory"]),
     ("quiver_simd", &["distance", "index"]),

@@ -116,7 +116,16 @@ impl ValidationErrors {
 
     /// Apart from [`ValidationErrors::finish`], which is compiled for each type of value.
     fn into_error(self, place: &str) -> Option<ApiError> {
+        if let Err(refusal) = quiver_meter::poll() {
+            return Some(refusal.into());
+        }
         if !self.failures.is_empty() {
+            // The text of the error takes as much memory again, twice.
+            if let Err(refusal) =
+                quiver_meter::check_room_for(2 * self.failures.iter().map(Failure::bytes).sum::<u64>())
+            {
+                return Some(refusal.into());
+            }
             return Some(ApiError::validation(place, &self.failures));
         }
         Some(match self.other? {
@@ -143,6 +152,8 @@ pub fn each<T, U>(
     let mut converted = Vec::with_capacity(items.size_hint().0);
     let mut outcome = Ok(());
     for (i, item) in items.enumerate() {
+        // The reason is recorded in the request's account.
+        quiver_meter::poll().map_err(|_| Invalid(()))?;
         match convert(i, item) {
             Ok(item) => converted.push(item),
             Err(invalid) => outcome = Err(invalid),

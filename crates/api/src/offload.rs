@@ -26,7 +26,7 @@ pub async fn converted<T: Send + 'static>(
     let unread = |error| ApiError::internal(format_args!("the request could not be read: {error}"));
     let (value, tokens) = match bytes <= INLINE_BYTES_MAX {
         true => convert()?,
-        false => task::spawn_blocking(convert).await.map_err(unread)??,
+        false => task::spawn_blocking(quiver_meter::carried(convert)).await.map_err(unread)??,
     };
     tokens.iter().for_each(|(model, count)| service::note_tokens(model, *count));
     Ok(value)

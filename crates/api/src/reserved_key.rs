@@ -7,6 +7,7 @@ use memchr::memmem::find_iter;
 use serde::de::{DeserializeOwned, Error as _};
 
 use crate::checks::{Checked, ValidationErrors};
+use crate::polled;
 use crate::status::ApiError;
 
 const KEY: &str = "$serde_json::private::RawValue";
@@ -19,7 +20,7 @@ pub(crate) fn check(errors: &mut ValidationErrors, name: &str) -> Checked<()> {
 /// Parses the JSON of a client, unless it has the key in any spelling.
 pub(crate) fn parse_json<T: DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     let mut starts = find_iter(json, b"\"$").chain(find_iter(json, br#""\u0024"#));
-    if starts.any(|start| begins_with_key(&json[start..])) { Err(refusal()) } else { serde_json::from_slice(json) }
+    if starts.any(|start| begins_with_key(&json[start..])) { Err(refusal()) } else { polled::from_slice(json) }
 }
 
 fn begins_with_key(json: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! The memory of this process. The kernel ends a process that takes more than it may have, so what would need too much is refused
-//! before: commands that add or change points by the leader of their shard, requests by the transports, and answers while their
-//! points are read. Before it comes to that, indexes are moved to files ([`Spill`]).
+//! before: commands that add or change points by the leader of their shard, and requests by their [`Budget`]. Before it comes to that,
+//! indexes are moved to files ([`Spill`]).
 //!
 //! Not here: how much the process may take, and when its use is measured, which is up to `server`. Only memory that the kernel cannot take back
 //! counts: not the cache of files.
@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
+use quiver_meter::{Account, Budget, Refusal};
 use quiver_paging::pager::Spill;
 
 /// Once memory was short, so many percent of the limit must be free again before it no longer is: otherwise this would change with
@@ -21,25 +22,19 @@ const RELEASE_PERCENT: u64 = 2;
 /// memtables of the databases.
 const INDEX_PERCENT: u64 = 90;
 
-/// A request takes up to so many times its size while it is handled, and an answer until it is encoded.
-const REQUEST_COPIES: u64 = 4;
-/// Smaller requests are never refused.
-const SMALL_REQUEST_BYTES: u64 = 64 << 10;
-/// Smaller answers are never refused.
-const SMALL_ANSWER_BYTES: u64 = 1 << 20;
+/// A request reserves this many times its size. A write is going to be copied for the log and the store, outside of its request.
+const REQUEST_COPIES: u64 = 3;
+/// The points of a response reserve this many times their size, because encoding them cannot be interrupted.
+const RESPONSE_COPIES: u64 = 4;
 
 /// How much memory there is, and how much is in use.
 #[derive(Debug)]
 pub struct Memory {
-    limit_bytes: AtomicU64,
+    budget: Arc<Budget>,
     /// From so many percent of the limit on, memory is short.
     short_percent: u64,
     used_bytes: AtomicU64,
     is_short: AtomicBool,
-    /// Of all requests in flight and their answers.
-    request_bytes: AtomicU64,
-    /// A request was refused since [`Memory::is_lacking`] was asked.
-    has_refused: AtomicBool,
     spill: Option<Arc<Spill>>,
     /// It is locked briefly.
     turns: Mutex<Vec<Turn>>,
@@ -49,12 +44,10 @@ impl Memory {
     /// Memory is short while more than `short_percent` of `limit_bytes` is in use.
     pub fn new(limit_bytes: u64, short_percent: u64) -> Memory {
         Memory {
-            limit_bytes: AtomicU64::new(limit_bytes),
+            budget: Arc::new(Budget::new(limit_bytes)),
             short_percent,
             used_bytes: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
-            request_bytes: AtomicU64::new(0),
-            has_refused: AtomicBool::new(false),
             spill: None,
             turns: Mutex::default(),
         }
@@ -82,12 +75,12 @@ impl Memory {
 
     /// What the process may take.
     pub fn limit_bytes(&self) -> u64 {
-        self.limit_bytes.load(Ordering::Relaxed)
+        self.budget.limit_bytes()
     }
 
     /// Changes that, as when a container is resized. What was sized by [`Memory::part`] before stays as it is.
     pub fn set_limit(&self, limit_bytes: u64) {
-        self.limit_bytes.store(limit_bytes, Ordering::Relaxed);
+        self.budget.set_limit(limit_bytes);
     }
 
     /// Notes how much is in use now. Returns whether memory is short.
@@ -95,17 +88,20 @@ impl Memory {
         // Where memory is short early, it could never be released otherwise.
         let release = (self.limit_bytes() / 100 * RELEASE_PERCENT).min(self.short_bytes() / 10);
         let released = if self.is_short() { release } else { 0 };
-        let is_short = used_bytes > self.short_bytes().saturating_sub(released);
+        // Requests will return their memory, so they may use half of what is left above the threshold.
+        let borrowed = self.budget.held_bytes().min(self.limit_bytes().saturating_sub(self.short_bytes()) / 2);
+        let is_short = used_bytes.saturating_sub(borrowed) > self.short_bytes().saturating_sub(released);
+        self.budget.record(used_bytes);
         self.used_bytes.store(used_bytes, Ordering::Relaxed);
         self.is_short.store(is_short, Ordering::Relaxed);
         self.turns.lock().retain(Turn::is_held);
         is_short
     }
 
-    /// Whether something was refused since the last call, or will be with so much in use: then what the allocator keeps for later
+    /// Whether requests were large or were refused since the last call, or writes will be refused with so much in use: then what the allocator keeps for later
     /// should be given back.
     pub fn is_lacking(&self, used_bytes: u64) -> bool {
-        self.has_refused.swap(false, Ordering::Relaxed) || self.is_short() || used_bytes > self.short_bytes()
+        self.budget.take_may_have_garbage() || self.is_short() || used_bytes > self.short_bytes()
     }
 
     /// Whether there is too little memory for more points.
@@ -173,12 +169,18 @@ impl Memory {
 
     /// The largest request that the memory has room for.
     pub fn request_max(&self) -> usize {
-        self.part(REQUEST_COPIES, usize::MAX)
+        self.part(4, usize::MAX)
     }
 
-    /// Begins a request, or an answer.
+    /// Returns the budget of all requests.
+    pub fn budget(&self) -> &Arc<Budget> {
+        &self.budget
+    }
+
+    /// Begins a reservation in the account of the current request. Outside of a request, it has an account of its own.
     pub fn request(self: &Arc<Memory>) -> RequestMemory {
-        RequestMemory { memory: Arc::clone(self), bytes: AtomicU64::new(0) }
+        let account = quiver_meter::current().unwrap_or_else(|| self.budget.open());
+        RequestMemory { account, bytes: AtomicU64::new(0), reserved_bytes: AtomicU64::new(0) }
     }
 }
 
@@ -199,11 +201,12 @@ impl Turn {
     }
 }
 
-/// The memory of a request in flight, or of its answer, which is given back when this is dropped.
+/// A reservation for the body of a request or for the points of its response. It ends when this is dropped.
 #[derive(Debug)]
 pub struct RequestMemory {
-    memory: Arc<Memory>,
+    account: Account,
     bytes: AtomicU64,
+    reserved_bytes: AtomicU64,
 }
 
 /// Why there is too little memory for an answer.
@@ -219,40 +222,40 @@ pub enum AnswerRefusal {
 }
 
 impl RequestMemory {
-    /// Counts `bytes` of the request that have arrived. False: there is too little memory for all requests in flight.
+    /// Like [`RequestMemory::add_body`]. It returns false if there is too little memory.
     pub fn add(&self, bytes: usize) -> bool {
-        let (own, all, all_max) = self.count(bytes);
-        let has_room = own <= SMALL_REQUEST_BYTES || all <= all_max;
-        if !has_room {
-            self.memory.has_refused.store(true, Ordering::Relaxed);
-        }
-        has_room
+        self.add_body(bytes).is_ok()
+    }
+
+    /// Counts `bytes` of the request that have arrived.
+    pub fn add_body(&self, bytes: usize) -> Result<(), Refusal> {
+        self.reserve(bytes, REQUEST_COPIES)
     }
 
     /// Counts `bytes` of the answer that have been read.
     pub fn add_answer(&self, bytes: usize) -> Result<(), AnswerRefusal> {
-        let (own, all, all_max) = self.count(bytes);
-        // The largest one leaves room for others.
-        let bytes_max = (all_max / 2).max(SMALL_ANSWER_BYTES);
-        if own <= SMALL_ANSWER_BYTES || (own <= bytes_max && all <= all_max) {
-            return Ok(());
-        }
-        self.memory.has_refused.store(true, Ordering::Relaxed);
-        Err(if own > bytes_max { AnswerRefusal::TooLarge { bytes_max } } else { AnswerRefusal::Others })
+        self.reserve(bytes, RESPONSE_COPIES).map_err(|refusal| match refusal {
+            Refusal::TooLarge { bytes_max } => AnswerRefusal::TooLarge { bytes_max: bytes_max / RESPONSE_COPIES },
+            Refusal::Busy => AnswerRefusal::Others,
+        })
     }
 
-    /// Returns what this has with `bytes` more, what all requests and answers have, and what these may have.
-    fn count(&self, bytes: usize) -> (u64, u64, u64) {
-        let (bytes, memory) = (bytes as u64, &self.memory);
-        let own = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let all = memory.request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let free = memory.limit_bytes().saturating_sub(memory.used_bytes());
-        (own, all, free / REQUEST_COPIES)
+    fn reserve(&self, bytes: usize, copies: u64) -> Result<(), Refusal> {
+        let reserved = (bytes as u64).saturating_mul(copies);
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.reserved_bytes.fetch_add(reserved, Ordering::Relaxed);
+        self.account.reserve(reserved)
     }
 
     /// Gives back all that it has counted.
     pub fn release(&self) {
-        self.memory.request_bytes.fetch_sub(self.bytes.swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        self.bytes.store(0, Ordering::Relaxed);
+        self.account.release(self.reserved_bytes.swap(0, Ordering::Relaxed));
+    }
+
+    /// Returns the account of its request.
+    pub fn account(&self) -> &Account {
+        &self.account
     }
 
     /// The size of the request.
@@ -435,38 +438,26 @@ mod tests {
     }
 
     #[test]
-    fn requests_may_take_a_quarter_of_what_is_free() {
+    fn bodies_and_responses_reserve_several_times_their_size() {
         const MIB: usize = 1 << 20;
         let memory = Arc::new(Memory::new(100 << 20, 90));
         memory.record(20 << 20);
-        let (first, second) = (memory.request(), memory.request());
-        assert!(first.add(10 * MIB) && second.add(10 * MIB));
-        assert!(!second.add(1), "a quarter of 80 MiB is taken");
-        assert!(memory.request().add(10_000), "small requests are served all the same");
-        drop(first);
-        assert!(second.add(5 * MIB));
-        drop(second);
-        assert_eq!(memory.request_bytes.load(Ordering::Relaxed), 0);
-        memory.record(100 << 20);
-        assert!(!memory.request().add(MIB));
+        let (body, response) = (memory.request(), memory.request());
+        assert!(body.add(10 * MIB));
+        assert_eq!(response.add_answer(10 * MIB), Ok(()));
+        assert_eq!(memory.request().add_answer(MIB), Err(AnswerRefusal::Others));
+        drop(body);
+        assert_eq!(response.add_answer(8 * MIB), Err(AnswerRefusal::TooLarge { bytes_max: (70 << 20) / 4 }));
+        drop(response);
+        assert_eq!(memory.budget().held_bytes(), 0);
         assert!(Arc::new(Memory::unlimited()).request().add(1 << 60));
     }
 
     #[test]
-    fn an_answer_may_take_half_of_what_all_requests_may() {
-        const MIB: usize = 1 << 20;
+    fn requests_do_not_make_memory_short_at_once() {
         let memory = Arc::new(Memory::new(100 << 20, 90));
-        memory.record(20 << 20);
-        let (first, second) = (memory.request(), memory.request());
-        assert_eq!(first.add_answer(10 * MIB), Ok(()));
-        assert!(!memory.is_lacking(0));
-        assert_eq!(first.add_answer(1), Err(AnswerRefusal::TooLarge { bytes_max: 10 << 20 }));
-        assert_eq!(second.add_answer(10 * MIB), Err(AnswerRefusal::Others), "together a quarter of 80 MiB");
-        assert!(memory.is_lacking(0));
-        assert!(!memory.request().add(MIB));
-        assert_eq!(memory.request().add_answer(MIB), Ok(()), "small answers are given all the same");
-        drop(first);
-        assert_eq!(memory.request().add_answer(5 * MIB), Ok(()));
-        assert_eq!(Arc::new(Memory::unlimited()).request().add_answer(1 << 60), Ok(()));
+        let request = memory.request();
+        assert!(request.add(5 << 20));
+        assert_eq!([94 << 20, 96 << 20].map(|used| memory.record(used)), [false, true]);
     }
 }

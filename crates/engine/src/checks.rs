@@ -19,12 +19,13 @@ use quiver_model::vector::normalize;
 use quiver_model::write::{PointVectors, UpsertMode};
 use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, MultiVector, NamedVectors, Point, PointId, PointOp, PointSelector,
-    Vector, VectorName, VectorParams,
+    Vector, VectorParams,
 };
 use quiver_payload::filter::needs_vectors;
 use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_command, encode_command_with_texts};
 
 use crate::Error;
+use crate::error_conversions::from_write;
 
 /// Shards of one collection: each is a group with a log and indexes of its own.
 pub const SHARDS_PER_COLLECTION_MAX: u32 = 256;
@@ -75,6 +76,7 @@ impl WritePlan {
             PointOp::Upsert { mut points, mode, update_filter } => {
                 check_each(config, points.iter_mut().map(|point| (point.id.clone(), &mut point.vectors)))?;
                 for (shard, points) in by_shard(last_wins(points), shard_count, |point| &point.id) {
+                    quiver_meter::poll().map_err(from_write)?;
                     let commands = plan.commands.entry(shard).or_default();
                     push_upserts(commands, &texts, Upsert { points, mode, update_filter: update_filter.clone() });
                 }
@@ -84,43 +86,19 @@ impl WritePlan {
                 let points = merged(points);
                 plan.must_exist = points.iter().map(|point| point.id.clone()).collect();
                 for (shard, points) in by_shard(points, shard_count, |point| &point.id) {
+                    quiver_meter::poll().map_err(from_write)?;
                     let commands = plan.commands.entry(shard).or_default();
                     push_updates(commands, &texts, points, update_filter.as_ref());
                 }
-            }
-            PointOp::Delete { select } => {
-                plan.select(select, false, (shard_count, &texts), &|select| PointOp::Delete { select })
             }
             PointOp::DeleteVectors { select, names } => {
                 if let Some(name) = names.iter().find(|name| !config.has_vector(name)) {
                     return Err(Error::VectorNameUnknown { name: name.clone() });
                 }
-                let names: Vec<VectorName> = names.iter().map(|name| config.stored_name(name)).collect();
-                plan.select(select, true, (shard_count, &texts), &|select| PointOp::DeleteVectors {
-                    select,
-                    names: names.clone(),
-                });
+                let names = names.iter().map(|name| config.stored_name(name)).collect();
+                plan.select(PointOp::DeleteVectors { select, names }, shard_count, &texts)?;
             }
-            PointOp::SetPayload { select, payload, key } => {
-                plan.select(select, true, (shard_count, &texts), &|select| PointOp::SetPayload {
-                    select,
-                    payload: payload.clone(),
-                    key: key.clone(),
-                })
-            }
-            PointOp::OverwritePayload { select, payload, key } => {
-                plan.select(select, true, (shard_count, &texts), &|select| PointOp::OverwritePayload {
-                    select,
-                    payload: payload.clone(),
-                    key: key.clone(),
-                })
-            }
-            PointOp::DeletePayload { select, keys } => plan.select(select, true, (shard_count, &texts), &|select| {
-                PointOp::DeletePayload { select, keys: keys.clone() }
-            }),
-            PointOp::ClearPayload { select } => {
-                plan.select(select, true, (shard_count, &texts), &|select| PointOp::ClearPayload { select });
-            }
+            other => plan.select(other, shard_count, &texts)?,
         }
         match plan.commands.values().flatten().map(|command| command.len()).max() {
             Some(bytes) if bytes > COMMAND_BYTES_MAX => Err(Error::TooLarge { bytes, bytes_max: COMMAND_BYTES_MAX }),
@@ -128,46 +106,53 @@ impl WritePlan {
         }
     }
 
-    /// Sends `op` of the listed ids to their shards, or `op` of the filter to every shard that may have a matching point.
-    fn select(
-        &mut self,
-        select: PointSelector,
-        must_exist: bool,
-        (shard_count, texts): (usize, &TextIndexes),
-        op: &dyn Fn(PointSelector) -> PointOp,
-    ) {
+    /// Sends a change with a selector to the shards of the listed IDs, or to every shard that may have a point that passes its filter.
+    fn select(&mut self, mut op: PointOp, shard_count: usize, texts: &TextIndexes) -> Result<(), Error> {
+        let must_exist = !matches!(op, PointOp::Delete { .. });
+        let Some(select) = op.selector_mut().map(|select| std::mem::replace(select, PointSelector::Ids(Vec::new())))
+        else {
+            return Ok(());
+        };
+        // Each shard gets a copy of all the rest.
+        let mut encoded = |part: PointSelector| {
+            if let Some(select) = op.selector_mut() {
+                *select = part;
+            }
+            quiver_meter::poll().map_err(from_write)?;
+            Ok::<_, Error>(Bytes::from(encode_command_with_texts(&op, texts)))
+        };
         match select {
             PointSelector::Ids(ids) => {
                 let mut seen = HashSet::with_capacity(ids.len());
+                quiver_meter::poll().map_err(from_write)?;
                 let ids: Vec<PointId> = ids.into_iter().filter(|id| seen.insert(id.clone())).collect();
+                drop(seen);
                 for (shard, ids) in by_shard(ids.iter().cloned(), shard_count, |id| id) {
-                    let chunks = ids.chunks(ENTRY_IDS_MAX);
-                    let commands = chunks.map(|ids| Bytes::from(encode_command(&op(PointSelector::Ids(ids.to_vec())))));
-                    self.commands.entry(shard).or_default().extend(commands);
+                    for ids in ids.chunks(ENTRY_IDS_MAX) {
+                        self.commands.entry(shard).or_default().push(encoded(PointSelector::Ids(ids.to_vec()))?);
+                    }
                 }
                 if must_exist {
                     self.must_exist = ids;
                 }
             }
             PointSelector::Filter(mut filter) => {
-                let encoded =
-                    |filter| Bytes::from(encode_command_with_texts(&op(PointSelector::Filter(filter)), texts));
                 let listed = filter.must.iter().position(|condition| matches!(condition, Condition::HasId(_)));
                 let Some(Condition::HasId(ids)) = listed.map(|place| filter.must.remove(place)) else {
-                    let command = encoded(filter);
+                    let command = encoded(PointSelector::Filter(filter))?;
                     self.commands = (0..shard_count).map(|shard| (shard, vec![command.clone()])).collect();
-                    return;
+                    return Ok(());
                 };
                 for (shard, ids) in by_shard(ids, shard_count, |id| id) {
-                    let commands = ids.chunks(ENTRY_IDS_MAX).map(|ids| {
+                    for ids in ids.chunks(ENTRY_IDS_MAX) {
                         let mut part = filter.clone();
                         part.must.push(Condition::HasId(ids.iter().cloned().collect()));
-                        encoded(part)
-                    });
-                    self.commands.entry(shard).or_default().extend(commands);
+                        self.commands.entry(shard).or_default().push(encoded(PointSelector::Filter(part))?);
+                    }
                 }
             }
         }
+        Ok(())
     }
 
     /// The first id that must exist and is among `missing`.

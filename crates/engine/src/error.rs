@@ -68,6 +68,9 @@ pub enum Error {
     /// What the shards have counted for a facet needs more, however few values are returned.
     #[error("the values of a facet need more than {bytes_max} bytes of memory")]
     FacetTooLarge { bytes_max: u64 },
+    /// The request would not fit into the memory for requests even if it were the only one.
+    #[error("the request needs more than {bytes_max} bytes of memory")]
+    RequestTooLarge { bytes_max: u64 },
     /// A sparse vector for a dense one, or the reverse.
     #[error("expected a sparse vector and got a dense one, or the reverse")]
     SparseMismatch,

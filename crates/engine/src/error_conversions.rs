@@ -5,6 +5,7 @@ use std::sync::Arc;
 use quiver_cluster::{ChangeError, Collection};
 use quiver_control::{self as control, Overload};
 use quiver_core::memory::AnswerRefusal;
+use quiver_meter::Refusal;
 use quiver_raft::ProposeError;
 use quiver_shard::ReadError;
 use quiver_storage::StorageError;
@@ -54,6 +55,20 @@ impl From<AnswerRefusal> for Error {
             AnswerRefusal::Others => Error::Overloaded(Overload::Answers),
         }
     }
+}
+
+impl From<Refusal> for Error {
+    fn from(refusal: Refusal) -> Error {
+        match refusal {
+            Refusal::TooLarge { bytes_max } => Error::RequestTooLarge { bytes_max },
+            Refusal::Busy => Error::Overloaded(Overload::Answers),
+        }
+    }
+}
+
+/// Converts the refusal of a write, which operators can tell from that of a read.
+pub(crate) fn from_write(refusal: Refusal) -> Error {
+    if refusal == Refusal::Busy { Error::Overloaded(Overload::Requests) } else { refusal.into() }
 }
 
 /// The error of a shard's group, with the shard's name.

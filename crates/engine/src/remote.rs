@@ -7,6 +7,7 @@
 //! - How parts were made comes behind them, where the first version does not look; it tells nothing itself.
 //! - No search thread waits for another node.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
@@ -42,6 +43,9 @@ pub enum ReadFailure {
     FieldBuilding(Path),
     /// The same.
     Overloaded,
+    /// The read needs more than these bytes of memory. Another replica may have them. Earlier releases cannot decode this, so they ask
+    /// another replica too.
+    TooLarge(u64),
 }
 
 /// The answers, and the log index that the replica had applied.
@@ -69,6 +73,7 @@ impl From<Error> for ReadFailure {
             Error::NoScoringIndex { key } => ReadFailure::NoScoringIndex(key),
             Error::FieldBuilding { key } => ReadFailure::FieldBuilding(key),
             Error::Overloaded(_) => ReadFailure::Overloaded,
+            Error::RequestTooLarge { bytes_max } => ReadFailure::TooLarge(bytes_max),
             other => ReadFailure::TryAnother(other.to_string()),
         }
     }
@@ -97,6 +102,9 @@ impl<A: ShardRead> EncodedReads<A> {
         self.body.len()
     }
 }
+
+/// Decoding cannot be interrupted. A filter takes about this many times the memory of its encoding.
+const DECODED_PER_ENCODED: u64 = 16;
 
 /// Format version of what follows the parts of an answer.
 const PLANS_FORMAT: u8 = 1;
@@ -146,7 +154,9 @@ impl Engine {
                 false => Err("a response is incomplete".to_owned()),
             }
         };
-        let node = self.ask_replicas(shard, (A::KIND, A::WHAT), &asked.body, options, &mut accept).await?;
+        let node = self.ask_replicas(shard, (A::KIND, A::WHAT), &asked.body, options, &mut accept).await;
+        quiver_meter::check()?;
+        let node = node?;
         Ok((node, made))
     }
 
@@ -204,7 +214,10 @@ impl Engine {
                 Some(Err(ReplicaFailure::TryAnother(why))) if needs_barrier => return Err(unavailable(why)),
                 // The caller can wait for that, which is better than failing.
                 Some(Err(ReplicaFailure::TryAnother(_)))
-                    if matches!(last, Error::FieldBuilding { .. } | Error::Overloaded(_)) => {}
+                    if matches!(
+                        last,
+                        Error::FieldBuilding { .. } | Error::Overloaded(_) | Error::RequestTooLarge { .. }
+                    ) => {}
                 Some(Err(ReplicaFailure::TryAnother(why))) => last = unavailable(why),
                 Some(Err(ReplicaFailure::Later(error))) => last = error,
                 None => {}
@@ -255,6 +268,7 @@ impl Engine {
         let unreadable = |error: postcard::Error| Error::Unavailable {
             why: format!("unreadable request from another node: {error}"),
         };
+        quiver_meter::check_room_for(DECODED_PER_ENCODED * body.len() as u64)?;
         let reads = A::decode(body).map_err(unreadable)?;
         let reads: Vec<Arc<A>> = reads.into_iter().map(Arc::new).collect();
         let known = self.parts_of_gpu(&admission, &shard, &reads, Some(until)).await?;
@@ -274,6 +288,7 @@ impl Engine {
             true => pool.run_apart(A::WHAT, Some(until), jobs).await?,
             false => pool.run_all(&admission, A::WHAT, Some(until), jobs).await?,
         };
+        quiver_meter::check_room_for_copy()?;
         let (parts, plans): (Vec<A::Part>, Vec<_>) = made.into_iter().unzip();
         Ok(encode_parts(&parts, &plans))
     }
@@ -331,11 +346,16 @@ async fn read_replica(
     let (has_barrier, body) = (matches!(request, PeerRequest::ReadLatest { .. }), encode(&request));
     let is_small = has_small_response(&request);
     drop(request);
-    let answer = match is_small {
-        true => clients.read(peer, body, within).await,
-        false => Box::pin(clients.call(peer, body, within)).await,
-    };
-    let answer = answer.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
+    quiver_meter::disown(body.capacity());
+    let exchange = pin!(async {
+        match is_small {
+            true => clients.read(peer, body, within).await,
+            false => Box::pin(clients.call(peer, body, within)).await,
+        }
+    });
+    let answer =
+        quiver_meter::uncharged(exchange).await.map_err(|error| ReplicaFailure::TryAnother(error.to_string()))?;
+    quiver_meter::adopt(answer.capacity());
     let answer = match has_barrier {
         true => decode::<LatestReply>(&answer).map(|reply| reply.map(|(index, read)| (Some(index), read))),
         false => decode::<ReadReply>(&answer).map(|reply| reply.map(|read| (None, read))),
@@ -345,6 +365,7 @@ async fn read_replica(
         Err(ReadFailure::TryAnother(why)) => Err(ReplicaFailure::TryAnother(why)),
         Err(ReadFailure::FieldBuilding(key)) => Err(ReplicaFailure::Later(Error::FieldBuilding { key })),
         Err(ReadFailure::Overloaded) => Err(ReplicaFailure::Later(Error::Overloaded(Overload::Searches))),
+        Err(ReadFailure::TooLarge(bytes_max)) => Err(ReplicaFailure::Later(Error::RequestTooLarge { bytes_max })),
         Err(ReadFailure::Timeout) => Err(ReplicaFailure::Final(Error::Timeout { what })),
         Err(ReadFailure::NoRangeIndex(key)) => Err(ReplicaFailure::Final(Error::NoRangeIndex { key })),
         Err(ReadFailure::NoFacetIndex(key)) => Err(ReplicaFailure::Final(Error::NoFacetIndex { key })),

@@ -27,6 +27,7 @@ pub struct Stop(Arc<State>);
 struct State {
     flags: AtomicU8,
     poll_count: AtomicUsize,
+    is_of_request: bool,
 }
 
 /// The work ended early because its [`Stop`] was raised; it has no result.
@@ -38,6 +39,11 @@ impl Stop {
     /// A flag that is not raised.
     pub fn new() -> Stop {
         Stop::default()
+    }
+
+    /// Returns a flag that raises itself at a poll if the request that the thread works for holds too much memory.
+    pub fn of_request() -> Stop {
+        Stop(Arc::new(State { is_of_request: true, ..State::default() }))
     }
 
     /// Returns a flag that [counts its polls](Stop::poll_count), so that a test can bound the work between two of them.
@@ -81,11 +87,11 @@ impl Stop {
         self.0.flags.load(Ordering::Relaxed) & RAISED != 0
     }
 
-    /// `Err` once the flag was raised; for loops. It usually costs one load from memory.
+    /// `Err` once the flag was raised; for loops. It usually costs two comparisons.
     #[inline]
     pub fn poll(&self) -> Result<(), Stopped> {
         match self.0.flags.load(Ordering::Relaxed) {
-            0 => Ok(()),
+            0 if !quiver_meter::is_due() => Ok(()),
             flags => self.poll_with(flags),
         }
     }
@@ -96,6 +102,10 @@ impl Stop {
             self.0.poll_count.fetch_add(1, Ordering::Relaxed);
         }
         if flags & RAISED != 0 {
+            return Err(Stopped);
+        }
+        if quiver_meter::poll().is_err() && self.0.is_of_request {
+            self.raise();
             return Err(Stopped);
         }
         if let Some(before) = (flags & YIELDS != 0).then(Instant::now).filter(|now| Some(*now) >= NEXT_YIELD.get()) {

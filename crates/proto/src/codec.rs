@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use prost::bytes::Buf;
 use prost::{DecodeError, Message};
+use quiver_meter::Refusal;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
@@ -19,6 +20,8 @@ pub trait Inspect: Send + Sync {
     fn check(&self, message: &[u8]) -> Result<(), Status>;
     /// Returns the status for a message that cannot be decoded.
     fn malformed(&self, error: &DecodeError) -> Status;
+    /// Returns the status for a message that takes too much memory.
+    fn refused(&self, refusal: Refusal) -> Status;
 }
 
 tokio::task_local! {
@@ -86,11 +89,13 @@ impl<U: Message + Default> Decoder for StrictDecoder<U> {
         // Clients use the same codec, and have no inspector.
         let Ok(inspector) = INSPECTOR.try_with(Arc::clone) else {
             let malformed = |error| Status::invalid_argument(format!("Format error in protobuf body: {error}"));
-            return U::decode(&message[..]).map(Some).map_err(malformed);
+            return U::decode(Polled { rest: &message, is_of_request: false }).map(Some).map_err(malformed);
         };
         inspector.admit(message.len())?;
         let decode = || {
-            let decoded = U::decode(&message[..]).map_err(|error| inspector.malformed(&error))?;
+            let decoded = U::decode(Polled { rest: &message, is_of_request: true });
+            quiver_meter::check().map_err(|refusal| inspector.refused(refusal))?;
+            let decoded = decoded.map_err(|error| inspector.malformed(&error))?;
             inspector.check(&message)?;
             Ok(Some(decoded))
         };
@@ -103,5 +108,37 @@ impl<U: Message + Default> Decoder for StrictDecoder<U> {
 
     fn buffer_settings(&self) -> BufferSettings {
         buffer_settings()
+    }
+}
+
+/// A message that ends early if its request holds too much memory. Two bytes of it can become a kilobyte.
+struct Polled<'a> {
+    rest: &'a [u8],
+    is_of_request: bool,
+}
+
+impl Buf for Polled<'_> {
+    #[inline(always)]
+    fn remaining(&self) -> usize {
+        self.rest.len()
+    }
+
+    #[inline(always)]
+    fn chunk(&self) -> &[u8] {
+        self.rest
+    }
+
+    #[inline(always)]
+    fn advance(&mut self, count: usize) {
+        self.rest.advance(count);
+        if quiver_meter::poll().is_err() && self.is_of_request {
+            self.rest = &[];
+        }
+    }
+
+    /// The components of vectors take no more memory than their bytes, and decoding them must be fast.
+    #[inline(always)]
+    fn get_f32_le(&mut self) -> f32 {
+        self.rest.get_f32_le()
     }
 }

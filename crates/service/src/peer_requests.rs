@@ -1,5 +1,6 @@
 //! Passes each request of another node to the part of the service that handles it.
 
+use std::pin::pin;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
@@ -157,7 +158,10 @@ impl Parts {
         if !kind.is_report() && !is_passive_count(kind, body) {
             replica.note_request();
         }
-        let parts = self.run_reads(replica, kind, body, until).await?;
+        let account = self.engine.memory().budget().open();
+        // The message holds the reads, and so does its decoded copy.
+        account.start(2 * body.len());
+        let parts = account.run_future(pin!(self.run_reads(replica, kind, body, until))).await?;
         replica.check_not_removed()?;
         Ok((replica.group.applied_index(), parts))
     }

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
 use quiver_core::memory::RequestMemory;
-use quiver_service::Overload;
 use tokio::time::{Sleep, sleep};
 use tonic::Status;
 use tonic::body::Body;
@@ -40,9 +39,9 @@ impl HttpBody for LimitedBody {
         if let Poll::Ready(frame) = Pin::new(body).poll_frame(context) {
             *idle = None;
             let bytes = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref()).map_or(0, Bytes::len);
-            return Poll::Ready(match memory.add(bytes) {
-                true => frame,
-                false => Some(Err(grpc_status(Overload::Requests.into()))),
+            return Poll::Ready(match memory.add_body(bytes) {
+                Ok(()) => frame,
+                Err(refusal) => Some(Err(grpc_status(refusal.into()))),
             });
         }
         ready!(idle.get_or_insert_with(|| Box::pin(sleep(*idle_max))).as_mut().poll(context));
@@ -84,11 +83,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_fails_when_there_is_no_memory_for_it() {
-        let memory = Arc::new(Arc::new(Memory::new(1 << 20, 90)).request());
-        let body = Body::new(axum::body::Body::from(vec![0_u8; 1 << 20]));
-        let mut large = LimitedBody::new(body, memory, Duration::MAX);
-        let error = poll_fn(|context| Pin::new(&mut large).poll_frame(context)).await.unwrap().unwrap_err();
-        assert_eq!(error.code(), Code::ResourceExhausted);
-        assert_eq!(error.metadata().get("retry-after").unwrap(), "1");
+        let memory = Arc::new(Memory::new(16 << 20, 90));
+        let other = memory.request();
+        assert!(other.add(3 << 20));
+        for (mib, code) in [(2, Code::ResourceExhausted), (5, Code::InvalidArgument)] {
+            let body = Body::new(axum::body::Body::from(vec![0_u8; mib << 20]));
+            let mut large = LimitedBody::new(body, Arc::new(memory.request()), Duration::MAX);
+            let error = poll_fn(|context| Pin::new(&mut large).poll_frame(context)).await.unwrap().unwrap_err();
+            assert_eq!((error.code(), error.metadata().contains_key("retry-after")), (code, mib == 2));
+        }
     }
 }

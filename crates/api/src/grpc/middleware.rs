@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -27,6 +28,7 @@ use crate::large_responses::{self, LargeBody};
 use crate::plan::{self, PLAN_HEADER};
 use crate::responses::{ResponseEvent, Responses};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
+use crate::unsent::Unsent;
 
 /// The tower service that wraps all gRPC services. Shared by all connections.
 #[derive(Clone)]
@@ -79,7 +81,9 @@ impl Middleware {
             collection,
         };
         let given_up = |call: CallTrace| state.responses.tell(event(Code::Cancelled, None), origin.as_ref(), &call);
-        let (mut response, seen) = with_trace_or(started, self.respond(method, need, request), given_up).await;
+        let account = state.service.memory().budget().open();
+        let responding = pin!(with_trace_or(started, self.respond(method, need, request), given_up));
+        let (mut response, seen) = account.run_future(responding).await;
         if explains && let Ok(value) = HeaderValue::from_str(&plan::header(&seen.plan.clone().for_caller())) {
             response.headers_mut().insert(PLAN_HEADER, value);
         }
@@ -90,7 +94,10 @@ impl Middleware {
         // Only errors have their status in the headers; that of a success is in the trailers.
         let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
         state.responses.note(event(code, seen.collection_id()), origin.as_ref(), &seen);
-        response
+        if code != Code::Ok || account.is_small() {
+            return response;
+        }
+        response.map(|body| Body::new(Unsent::new(axum::body::Body::new(body), account)))
     }
 
     async fn respond(mut self, method: &'static str, need: Need, mut request: Request<Body>) -> Response<Body> {

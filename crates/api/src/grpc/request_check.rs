@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use prost::DecodeError;
 use quiver_core::memory::RequestMemory;
+use quiver_meter::Refusal;
 use quiver_proto::codec::Inspect;
-use quiver_service::Overload;
 use tonic::Status;
 
 use super::status::grpc_status;
@@ -24,7 +24,8 @@ impl Inspect for RequestCheck {
     /// [`MESSAGE_BYTES_MAX`](super::MESSAGE_BYTES_MAX).
     fn admit(&self, bytes: usize) -> Result<(), Status> {
         let added = bytes.saturating_sub(self.memory.bytes());
-        if added == 0 || self.memory.add(added) { Ok(()) } else { Err(grpc_status(Overload::Requests.into())) }
+        self.memory.account().start(bytes);
+        self.memory.add_body(added).map_err(|refusal| self.refused(refusal))
     }
 
     fn check(&self, message: &[u8]) -> Result<(), Status> {
@@ -33,6 +34,10 @@ impl Inspect for RequestCheck {
 
     fn malformed(&self, error: &DecodeError) -> Status {
         format_error(error)
+    }
+
+    fn refused(&self, refusal: Refusal) -> Status {
+        grpc_status(refusal.into())
     }
 }
 
@@ -66,6 +71,10 @@ mod tests {
 
         fn malformed(&self, error: &DecodeError) -> Status {
             format_error(error)
+        }
+
+        fn refused(&self, refusal: Refusal) -> Status {
+            grpc_status(refusal.into())
         }
     }
 

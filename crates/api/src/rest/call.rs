@@ -285,13 +285,14 @@ where
         let is_large = bytes.len() > PARSE_INLINE_BYTES_MAX;
         let parse = move || {
             let (body, unknown) = (parse(&bytes), operation.unknown_fields(&bytes));
+            quiver_meter::check()?;
             match body {
                 Ok(body) => Ok((body, unknown)),
                 Err(error) => Err(operation.explained(error, &unknown)),
             }
         };
         let (body, unknown) = if is_large {
-            let parsed = task::spawn_blocking(parse).await;
+            let parsed = task::spawn_blocking(quiver_meter::carried(parse)).await;
             parsed.map_err(|error| ApiError::internal(format_args!("the request could not be parsed: {error}")))??
         } else {
             parse()?
@@ -360,6 +361,7 @@ async fn receive<P: DeserializeOwned + Send>(
     let (settings, memory) = (&rest.settings, rest.memory.request());
     let limits = (settings.request_bytes_max, settings.request_timeout, &memory);
     let bytes = read(body, &parts.headers, limits).await?;
+    memory.account().start(bytes.capacity());
     Ok((head.begin(rest, memory)?, bytes, asked))
 }
 
@@ -419,7 +421,7 @@ async fn read(
     }
     let read = async {
         let mut bytes = Vec::with_capacity(declared.min(bytes_max));
-        let (mut length, mut is_refused) = (0_usize, false);
+        let (mut length, mut refusal) = (0_usize, None);
         let mut frames = body.into_data_stream();
         while let Some(frame) = frames.next().await {
             let frame = frame.map_err(|error| format_error(format_args!("the body could not be read: {error}")))?;
@@ -427,8 +429,10 @@ async fn read(
             if length > drained_max {
                 break;
             }
-            is_refused = is_refused || length > bytes_max || !memory.add(frame.len());
-            if is_refused {
+            if refusal.is_none() && length <= bytes_max {
+                refusal = memory.add_body(frame.len()).err();
+            }
+            if refusal.is_some() || length > bytes_max {
                 bytes = Vec::new();
                 memory.release();
             } else {
@@ -438,7 +442,7 @@ async fn read(
         if length > bytes_max {
             return Err(too_large());
         }
-        if is_refused { Err(Overload::Requests.into()) } else { Ok(bytes) }
+        refusal.map_or(Ok(bytes), |refusal| Err(refusal.into()))
     };
     tokio::time::timeout(timeout, read)
         .await
@@ -460,11 +464,11 @@ mod tests {
         let counter = Arc::clone(&count);
         let frames = futures::stream::iter(0..100).map(move |_| {
             counter.fetch_add(1, Ordering::Relaxed);
-            Ok::<_, std::io::Error>(vec![b' '; 10_000])
+            Ok::<_, std::io::Error>(vec![b' '; 20_000])
         });
         let refusal =
-            read(Body::from_stream(frames), &HeaderMap::new(), (1 << 20, Duration::from_secs(60), &memory)).await;
-        assert_eq!(refusal.unwrap_err().text, ApiError::from(Overload::Requests).text);
+            read(Body::from_stream(frames), &HeaderMap::new(), (4 << 20, Duration::from_secs(60), &memory)).await;
+        assert!(refusal.unwrap_err().text.contains("needs more memory than the 4 MiB"));
         assert_eq!((count.load(Ordering::Relaxed), memory.bytes()), (100, 0));
     }
 }

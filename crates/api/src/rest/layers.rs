@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::collections::HashMap;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -15,6 +15,7 @@ use axum::http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, Version
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use hyper::body::{Frame, SizeHint};
+use quiver_meter::Budget;
 use quiver_service::{CallTrace, Need, Service, with_trace_or};
 use tower::Layer;
 use tower::util::MapRequestLayer;
@@ -30,6 +31,7 @@ use super::paths::Paths;
 use super::{Rest, RestSettings, cross_origin};
 use crate::responses::{CLIENT_GONE, NO_ROUTE, ResponseEvent};
 use crate::status::{APPLIED_INDEX_HEADER, ApiError, add_warnings};
+use crate::unsent::Unsent;
 use crate::{auth, connections};
 
 const APPLIED_INDEX: HeaderName = HeaderName::from_static(APPLIED_INDEX_HEADER);
@@ -86,6 +88,7 @@ struct Gate {
 pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Needs, paths: Paths) -> Router {
     let settings = Arc::clone(&rest.settings);
     let is_cors_enabled = settings.is_cors_enabled;
+    let budget = Arc::clone(service.memory().budget());
     let gate = Arc::new(Gate { settings: Arc::clone(&settings), service, needs });
     let is_unmarked = |_, _, _: &HeaderMap, extensions: &Extensions| extensions.get::<Uncompressed>().is_none();
     let is_compressed = SizeAbove::new(ONE_PACKET_BYTES).and(NOT_FOR_FILES).and(is_unmarked);
@@ -93,7 +96,7 @@ pub(super) fn wrap(routes: Router<Rest>, rest: Rest, service: Service, needs: Ne
         .with_state(rest)
         // Each call of `layer` adds a box that is cloned for every request. In a tuple, the first layer is the outermost.
         .layer((
-            middleware::from_fn_with_state(settings, observe),
+            middleware::from_fn_with_state((settings, budget), observe),
             CatchPanicLayer::custom(panic_response),
             middleware::from_fn_with_state(gate, check_caller),
         ))
@@ -194,7 +197,12 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
 }
 
 /// Records every response by its route, and adds the header with the applied log entries to responses of reads.
-async fn observe(State(settings): State<Arc<RestSettings>>, request: Request, next: Next) -> Response {
+/// The request has its account of memory from here on.
+async fn observe(
+    State((settings, budget)): State<(Arc<RestSettings>, Arc<Budget>)>,
+    request: Request,
+    next: Next,
+) -> Response {
     let started = Instant::now();
     let method = method_label(request.method());
     let matched = request.extensions().get::<MatchedPath>().cloned();
@@ -202,7 +210,8 @@ async fn observe(State(settings): State<Arc<RestSettings>>, request: Request, ne
     let origin = settings.responses.origin(&request);
     let event = |status, collection| ResponseEvent { method, route, status, started, collection };
     let given_up = |call: CallTrace| settings.responses.tell(event(CLIENT_GONE, None), origin.as_ref(), &call);
-    let (mut response, seen) = with_trace_or(started, next.run(request), given_up).await;
+    let account = budget.open();
+    let (mut response, seen) = account.run_future(pin!(with_trace_or(started, next.run(request), given_up))).await;
     // Requests for all collections are not counted for any.
     let collection = seen.collection_id().filter(|_| route.starts_with(OF_A_COLLECTION));
     settings.responses.note(event(response.status().as_u16(), collection), origin.as_ref(), &seen);
@@ -214,7 +223,9 @@ async fn observe(State(settings): State<Arc<RestSettings>>, request: Request, ne
     if is_search && response.body().size_hint().lower() < SEARCH_RESULT_BYTES {
         response.extensions_mut().insert(Uncompressed);
     }
-    response
+    // Files are streamed, and have no size here.
+    account.settle(response.body().size_hint().lower() as usize);
+    if account.is_small() { response } else { response.map(|body| Body::new(Unsent::new(body, account))) }
 }
 
 /// The label of a method. Callers can send any text, so unknown ones share a label.

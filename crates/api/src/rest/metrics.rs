@@ -57,6 +57,7 @@ fn text(rest: &Rest, service: &Service, params: &MetricsParams) -> String {
     text.gauge("app_status_recovery_mode", "features enabled in qdrant server").sample(&Labels::NONE, 0.0);
     write_cluster(&mut text, service.node_id(), service.cluster_report());
     memory::write_metrics(&mut text, &service.node_memory(), Resident::now());
+    memory::write_request_metrics(&mut text, service.memory().budget());
 
     let mut collections = service.collection_stats();
     if params.anonymize == Some(true) {

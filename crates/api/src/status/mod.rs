@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, HeaderValue};
 use crate::auth::Denied;
 use crate::limiter::Limiter;
 pub use crate::version::PROTOCOL_VERSION;
+use quiver_meter::Refusal;
 use quiver_model::PointId;
 use quiver_service::{CallTrace, Forbidden, Overload, note_invalid};
 pub(crate) use service_errors::ServiceError;
@@ -206,6 +207,10 @@ impl Failure {
     pub fn new(path: impl Into<String>, message: impl Into<String>) -> Failure {
         Failure { path: path.into(), message: message.into() }
     }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        (self.path.len() + self.message.len()) as u64
+    }
 }
 
 impl From<Denied> for ApiError {
@@ -261,6 +266,17 @@ impl From<Overload> for ApiError {
         };
         let text = format!("Rate limiting exceeded: {what}. Retry after {retry_after_s}s");
         ApiError::refused(reason, Kind::Overloaded, text, Some(retry_after_s))
+    }
+}
+
+impl From<Refusal> for ApiError {
+    fn from(refusal: Refusal) -> ApiError {
+        let Refusal::TooLarge { bytes_max } = refusal else { return Overload::Requests.into() };
+        ApiError::bad_request(format_args!(
+            "the request needs more memory than the {} MiB that the node's memory limit leaves for it: split it into smaller \
+             requests, or raise that limit",
+            bytes_max >> 20
+        ))
     }
 }
 

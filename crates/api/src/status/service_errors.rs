@@ -96,6 +96,7 @@ impl From<EngineError> for ApiError {
                  less of each (`with_payload`, `with_vectors`)",
                 bytes_max >> 20
             )),
+            E::RequestTooLarge { bytes_max } => quiver_meter::Refusal::TooLarge { bytes_max }.into(),
             E::FacetTooLarge { bytes_max } => ApiError::bad_request(format_args!(
                 "not enough memory for more than {} MiB of a field's values: count the values of fewer points \
                  (`filter`)",

@@ -21,9 +21,12 @@ pub(super) struct Batch<'a, R> {
 
 impl<'a, R: FanOutRead> Batch<'a, R> {
     pub(super) fn begin(route: &'a CollectionRoute, reads: Vec<R>, memory: &Arc<Memory>) -> Result<Self, Error> {
-        let restrict = |read: R| match &route.tenant {
-            Some(tenant) => read.of_tenant(tenant).map(Arc::new),
-            None => Ok(Arc::new(read)),
+        let restrict = |read: R| {
+            quiver_meter::poll()?;
+            match &route.tenant {
+                Some(tenant) => read.of_tenant(tenant).map(Arc::new),
+                None => Ok(Arc::new(read)),
+            }
         };
         let reads: Vec<Arc<R>> = reads.into_iter().map(restrict).collect::<Result<_, _>>()?;
         let (trace, counts_others) = (&route.context.trace, route.tenant.is_some());

@@ -197,6 +197,7 @@ impl Engine {
             ShardWork { what: A::WHAT, is_long: A::IS_LONG, is_one, is_quick, local: Vec::new(), remote: Vec::new() };
         let (mut encoded, mut next, now) = (None, 0, self.control.read_time());
         for ShardReads { place, reads: asked } in asked.iter().filter(|one| !one.reads.is_empty()) {
+            quiver_meter::poll()?;
             let first = next;
             next += asked.len();
             let shard_route = route.shards.get(*place);

@@ -7,7 +7,8 @@
 //!   then would be in vain, and an overloaded node would answer next to nothing. Each of its later requests goes before newer calls
 //!   with its first job; further ones, which batches have, take their turns.
 //! - The threads are shared among collections, tenants and kinds of reads as `queue` describes.
-//! - A passed deadline, a failed job of the same request, a dropped call, and `SearchPool::abort_calls` raise the request's
+//! - Jobs are charged to the memory account of their request.
+//! - A passed deadline, a lack of memory, a failed job of the same request, a dropped call, and `SearchPool::abort_calls` raise the request's
 //!   [`Stop`]; jobs that have not started by then are dropped.
 //! - A panic in a job fails its request and nothing else.
 //!
@@ -230,7 +231,7 @@ impl SearchPool {
         if left.is_zero() {
             return Err(Error::Timeout { what });
         }
-        let stop = Stop::default();
+        let stop = Stop::of_request();
         let _guard = StopOnDrop(stop.clone());
         // The request is woken once: by the first failure, or by the last success.
         let (sender, mut receiver) = mpsc::channel::<Result<(), Error>>(1);
@@ -239,16 +240,16 @@ impl SearchPool {
             .into_iter()
             .map(|task| {
                 let (stop, sender, unfinished) = (stop.clone(), sender.clone(), Arc::clone(&unfinished));
-                Box::new(move || {
+                Box::new(quiver_meter::carried(move || {
                     if stop.is_raised() {
                         return;
                     }
-                    let ended = caught(what, || task(&stop));
+                    let ended = caught(what, || task(&stop)).and_then(|()| Ok(quiver_meter::check()?));
                     // What was stopped has no result. Fails if the caller is gone.
                     if !stop.is_raised() && (ended.is_err() || unfinished.fetch_sub(1, Ordering::AcqRel) == 1) {
                         let _ = sender.try_send(ended);
                     }
-                }) as Job
+                })) as Job
             })
             .collect();
         drop(sender);
@@ -258,7 +259,7 @@ impl SearchPool {
         let all_ended = async { receiver.recv().await.unwrap_or_else(|| Err(lost(what))) };
         let ended = with_deadline(deadline, what, all_ended).await;
         admission.advance(Progress::Begun);
-        ended
+        ended.map_err(unless_refused)
     }
 
     /// As [`SearchPool::run_all`], but one after the other, on another thread than those of searches: for jobs that take long.
@@ -284,17 +285,17 @@ impl SearchPool {
         deadline: Option<Instant>,
         tasks: Vec<Task>,
     ) -> Result<(), Error> {
-        let stop = Stop::default();
+        let stop = Stop::of_request();
         let _guard = StopOnDrop(stop.clone());
         let work = async {
             let _turn = self.apart.lock().await;
             self.begin_apart(&stop)?;
             let of_tasks = stop.clone();
             let run = move || tasks.into_iter().try_for_each(|task| caught(what, || task(&of_tasks)));
-            let ended = task::spawn_blocking(run).await;
+            let ended = task::spawn_blocking(quiver_meter::carried(run)).await;
             ended.ok().filter(|_| !stop.is_raised()).unwrap_or_else(|| Err(lost(what)))
         };
-        with_deadline(deadline, what, work).await
+        with_deadline(deadline, what, work).await.map_err(unless_refused)
     }
 
     fn begin_apart(&self, stop: &Stop) -> Result<(), Error> {
@@ -328,7 +329,7 @@ impl SearchPool {
         job: impl FnOnce(&Stop) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.begin_here(what, deadline)?;
-        caught(what, || job(&Stop::default()))
+        caught(what, || job(&Stop::of_request())).map_err(unless_refused)
     }
 
     fn begin_here(&self, what: &'static str, deadline: Option<Instant>) -> Result<(), Error> {
@@ -444,6 +445,11 @@ where
 /// A job's result; an error if it panics.
 fn caught<T>(what: &'static str, job: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
     catch_unwind(AssertUnwindSafe(job)).unwrap_or_else(|_| Err(panicked(what)))
+}
+
+/// A job that was stopped for its memory does not know why, but the request's account does.
+fn unless_refused(error: Error) -> Error {
+    quiver_meter::current().and_then(|account| account.refusal()).map_or(error, Error::from)
 }
 
 fn panicked(what: &'static str) -> Error {

@@ -90,6 +90,7 @@ impl Engine {
         Box::pin(async move {
             // An attempt rewrites its copy of the requests for the collection that it finds, and moves the vectors and filters on to
             // the search threads. A retry may find another collection, so it needs the originals.
+            quiver_meter::check_room_for_copy()?;
             let mut results: Vec<Result<HitsAndTotal, Error>> = if scope.has_errors_per_query {
                 let attempt = |route| Box::pin(self.query_each_once(route, scope, requests.to_vec(), options));
                 let found = self

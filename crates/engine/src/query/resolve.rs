@@ -246,6 +246,7 @@ struct Resolving<'a, I> {
 impl<I: Iterator<Item = Vector>> Resolving<'_, I> {
     /// `above`: the merged filters of the levels above.
     fn level(&mut self, level: QueryLevel, above: Option<Arc<Filter>>) -> Result<Level, Error> {
+        quiver_meter::poll()?;
         // Checked here, as missing points are reported first.
         if let Some(clash) = level.clash() {
             return Err(Error::InvalidLevel { clash });

@@ -42,6 +42,10 @@ impl Engine {
         options: ReadOptions,
     ) -> Result<Vec<ScoredPoint>, Error> {
         let hits = page.cut(self.run_level(&route, &root, page, options).await?);
+        if root.prefetches.len() > 1 {
+            // The filters of all prefetches are copied into one.
+            quiver_meter::check_room_for_copy()?;
+        }
         self.gather_one(&route, ResultFieldsRead { hits, filter: root.passed(), fields }, options).await
     }
 

@@ -7,6 +7,7 @@ use quiver_payload::filter::has_fuzzy_conditions;
 use quiver_shard::has_wide_bounds;
 
 use super::plan_write;
+use crate::error_conversions::from_write;
 use crate::pool::Admission;
 use crate::read::{Count, LINEARIZABLE};
 use crate::route::CollectionRoute;
@@ -42,10 +43,13 @@ impl Engine {
         ops: &[PointOp],
         paid: u64,
     ) -> Result<CollectionRoute, Error> {
+        quiver_meter::check_room_for_copy().map_err(from_write)?;
         for (place, op) in ops.iter().enumerate() {
             let (targets, op) = (dry.written_by(scope.selector(place))?, op.clone());
             self.guard(&targets, &op, scope.precondition(place)).await?;
-            let planned = quiver_runtime::task::spawn_blocking(move || plan_write(targets, op, None).map(drop));
+            let planned = quiver_runtime::task::spawn_blocking(quiver_meter::carried(move || {
+                plan_write(targets, op, None).map(drop)
+            }));
             planned.await.map_err(|ended| Error::Unavailable { why: ended.to_string() })??;
         }
         let route = self.route_to(&scope.collection, scope.reach_of_writes()).await?;

@@ -1,7 +1,7 @@
 //! The write path. A write passes these functions, which appear below in the same order:
 //!
 //! 1. [`Engine::write_batch`] computes missing vectors and starts the task that runs the remaining steps.
-//! 2. `Engine::run_batch` admits the write (`admit`) and has [`plan_write`] validate it and encode its commands.
+//! 2. `Engine::plan_batch` admits the write (`admit`) and has [`plan_write`] validate it and encode its commands.
 //! 3. [`Engine::apply`] waits until the local shards accept writes, and enforces the deadline.
 //! 4. [`Engine::send`] fans out to the shards.
 //! 5. `Engine::send_to_shard` proposes each command. If the shard does not apply it, the write branches into `retry`.
@@ -23,6 +23,7 @@ mod runs;
 pub use retry::Located;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -30,6 +31,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use quiver_cluster::Collection;
 use quiver_control::{PacedWrite, ShardRoute, Turn};
+use quiver_meter::Account;
 use quiver_model::point::vectors_bytes;
 use quiver_model::{PointId, PointOp, Vector};
 use quiver_raft::ProposeError;
@@ -40,7 +42,7 @@ use quiver_shard::{Guard, Outcome, Refused, encode_dropped, has_text_ids};
 use self::retry::may_pass;
 use self::runs::Operation;
 use crate::checks::WritePlan;
-use crate::error_conversions::from_group;
+use crate::error_conversions::{from_group, from_write};
 use crate::explain::{Outline, Stage};
 use crate::route::CollectionRoute;
 use crate::throttle::{SENT_BYTES_MAX, within};
@@ -82,32 +84,30 @@ impl Engine {
             let outline = Outline::of_changes(&ops);
             Stage { what: "changing points", outline, ..Stage::default() }
         });
-        let write = async move { engine.run_batch(&scope, ops, options).await };
+        // The task keeps the account open, because it holds the write even if the client has gone.
+        let account = quiver_meter::current();
+        let write = async move { engine.run_batch(&scope, ops, options, account.as_ref()).await };
         task::spawn(write).await.unwrap_or_else(|stopped| Err(Error::OutcomeUnknown { why: stopped.to_string() }))
     }
 
-    /// Plans all changes before it applies the first one, so that an invalid batch has no effect.
-    async fn run_batch(&self, scope: &Scope, ops: Vec<PointOp>, options: WriteOptions) -> Result<Vec<WriteAck>, Error> {
+    /// Plans all changes before it applies the first one, so that an invalid batch has no effect. Only the planning is charged to the
+    /// `account`: a write must not be refused once a part of it has been proposed.
+    async fn run_batch(
+        &self,
+        scope: &Scope,
+        ops: Vec<PointOp>,
+        options: WriteOptions,
+        account: Option<&Account>,
+    ) -> Result<Vec<WriteAck>, Error> {
         let _call = self.control.begin_request()?;
-        let route = match with_deadline(options.deadline, "admitting a write", self.admit(scope, &ops)).await {
-            // Nothing was proposed, but the protocol has one answer for late writes.
-            Err(Error::Timeout { .. }) => return Ok(vec![TIMED_OUT; ops.len()]),
-            route => route?,
+        let (count, first_use) = (ops.len(), self.first_use_of_format_2(scope, &ops));
+        let planning = pin!(self.plan_batch(scope, ops, options));
+        let planned = match account {
+            Some(account) => account.run_future(planning).await,
+            None => planning.await,
         };
-        let (mut plans, first_use) = (Vec::with_capacity(ops.len()), self.first_use_of_format_2(scope, &ops));
-        for (place, mut op) in ops.into_iter().enumerate() {
-            let targets = route.written_by(scope.selector(place))?;
-            let guard = self.guard(&targets, &op, scope.precondition(place)).await?;
-            let is_large = op.vectors_mut().map(|vectors| vectors_bytes(vectors)).sum::<usize>() > LARGE_BYTES;
-            let plan = move || plan_write(targets, op, guard.as_ref());
-            let targets = match is_large {
-                true => task::spawn_blocking(plan)
-                    .await
-                    .map_err(|ended| Error::Unavailable { why: ended.to_string() })??,
-                false => plan()?,
-            };
-            plans.push(Operation { targets, is_conditional: scope.precondition(place).is_some() });
-        }
+        // Nothing was proposed, but the protocol has one answer for late writes.
+        let Some(plans) = planned? else { return Ok(vec![TIMED_OUT; count]) };
         // Only now: there is no way back, which an invalid request must not cause.
         if let Some(what) = first_use {
             self.control.require_data_format_2(what).await?;
@@ -134,6 +134,35 @@ impl Engine {
             acks.push(answer.unwrap_or(Ok(TIMED_OUT))?);
         }
         Ok(acks)
+    }
+
+    /// Returns `None` if the deadline has passed before the write was admitted.
+    async fn plan_batch(
+        &self,
+        scope: &Scope,
+        ops: Vec<PointOp>,
+        options: WriteOptions,
+    ) -> Result<Option<Vec<Operation>>, Error> {
+        let route = match with_deadline(options.deadline, "admitting a write", self.admit(scope, &ops)).await {
+            Err(Error::Timeout { .. }) => return Ok(None),
+            route => route?,
+        };
+        let mut plans = Vec::with_capacity(ops.len());
+        for (place, mut op) in ops.into_iter().enumerate() {
+            quiver_meter::poll().map_err(from_write)?;
+            let targets = route.written_by(scope.selector(place))?;
+            let guard = self.guard(&targets, &op, scope.precondition(place)).await?;
+            let is_large = op.vectors_mut().map(|vectors| vectors_bytes(vectors)).sum::<usize>() > LARGE_BYTES;
+            let plan = move || plan_write(targets, op, guard.as_ref());
+            let targets = match is_large {
+                true => task::spawn_blocking(quiver_meter::carried(plan))
+                    .await
+                    .map_err(|ended| Error::Unavailable { why: ended.to_string() })??,
+                false => plan()?,
+            };
+            plans.push(Operation { targets, is_conditional: scope.precondition(place).is_some() });
+        }
+        Ok(Some(plans))
     }
 
     /// What these changes need data format 2 for, unless that has begun.

@@ -50,7 +50,11 @@ pub(super) async fn serve(State(rest): State<Rest>, request: Request) -> Result<
     let body = tokio::time::timeout(rest.settings.request_timeout, to_bytes(body, MESSAGE_BYTES_MAX)).await;
     let body = body.map_err(|_| ApiError::timeout("the message did not arrive"))?;
     let body = body.map_err(|error| ApiError::bad_request(format_args!("a message has at most 1 MiB: {error}")))?;
-    let message = match Message::parse(&body) {
+    let memory = rest.memory.request();
+    memory.account().start(body.len());
+    let message = Message::parse(&body);
+    quiver_meter::check()?;
+    let message = match message {
         Ok(message) => message,
         Err(error) => return Ok(reply(None, Err(error))),
     };

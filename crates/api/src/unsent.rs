@@ -1,0 +1,113 @@
+//! Keeps a large response charged to its request until the client has read it, and drops it if the client has stopped reading.
+
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::body::Body;
+use hyper::body::{Body as HttpBody, Bytes, Frame, SizeHint};
+use parking_lot::Mutex;
+use quiver_meter::{Account, Budget};
+use quiver_runtime::task;
+use tokio::time::{Instant, sleep};
+
+/// The connection gets copies of at most this size, so that it holds little of a response that is dropped.
+const PIECE_BYTES: usize = 128 << 10;
+
+/// A response of which nothing was read for this long is dropped as soon as another request is refused for lack of memory.
+const STALL_MAX: Duration = Duration::from_secs(30);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The body of a large response. Its state is `None` once it has been dropped, and is locked only while a piece is made.
+pub(crate) struct Unsent(Arc<Mutex<Option<State>>>);
+
+struct State {
+    body: Body,
+    /// What is left of the body's last frame.
+    rest: Bytes,
+    account: Account,
+    read_at: Instant,
+}
+
+impl Unsent {
+    pub(crate) fn new(body: Body, account: Account) -> Unsent {
+        let budget = Arc::clone(account.budget());
+        let state = Arc::new(Mutex::new(Some(State { body, rest: Bytes::new(), account, read_at: Instant::now() })));
+        task::spawn(watch(Arc::downgrade(&state), budget));
+        Unsent(state)
+    }
+}
+
+async fn watch(response: Weak<Mutex<Option<State>>>, budget: Arc<Budget>) {
+    loop {
+        let refusals = budget.refusal_count();
+        sleep(WATCH_INTERVAL).await;
+        let Some(response) = response.upgrade() else { return };
+        let is_in_the_way =
+            |state: &mut State| state.read_at.elapsed() >= STALL_MAX && budget.refusal_count() > refusals;
+        // If it is locked, the client is reading.
+        if response.try_lock().and_then(|mut state| state.take_if(is_in_the_way)).is_some() {
+            return tracing::warn!("a response was dropped: its client does not read it, and others need the memory");
+        }
+    }
+}
+
+impl HttpBody for Unsent {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let mut state = self.0.lock();
+        let Some(state) = state.as_mut() else {
+            return Poll::Ready(Some(Err(axum::Error::new("the response was not read in time"))));
+        };
+        if state.rest.is_empty() {
+            match ready!(Pin::new(&mut state.body).poll_frame(context)) {
+                Some(Ok(frame)) if frame.is_data() => state.rest = frame.into_data().unwrap_or_default(),
+                other => return Poll::Ready(other),
+            }
+            // A gRPC response has been encoded only now.
+            state.account.settle(state.rest.len());
+        }
+        state.read_at = Instant::now();
+        let piece = state.rest.split_to(state.rest.len().min(PIECE_BYTES));
+        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&piece)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(|state| state.rest.is_empty() && state.body.is_end_stream())
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let exact = |state: &State| Some(state.body.size_hint().exact()? + state.rest.len() as u64);
+        self.0.lock().as_ref().and_then(exact).map_or_else(SizeHint::default, SizeHint::with_exact)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_unread_response_is_dropped_only_if_it_is_old_and_in_the_way() {
+        let (budget, text) = (Arc::new(Budget::new(64 << 20)), "0123456789".repeat(1 << 20));
+        let respond = |age: Duration| {
+            let account = budget.open();
+            account.settle(text.len());
+            let response = Unsent::new(Body::from(text.clone()), account);
+            response.0.lock().as_mut().unwrap().read_at -= age;
+            Body::new(response)
+        };
+        let (patient, stalled) = (respond(STALL_MAX), respond(STALL_MAX));
+        sleep(WATCH_INTERVAL * 3 / 2).await;
+        assert_eq!((budget.held_bytes(), patient.size_hint().exact()), (20 << 20, Some(10 << 20)));
+        assert!(axum::body::to_bytes(patient, usize::MAX).await.unwrap() == text);
+        let recent = respond(Duration::ZERO);
+        while budget.open().reserve(40 << 20).is_err() {
+            sleep(WATCH_INTERVAL / 10).await;
+        }
+        assert!(axum::body::to_bytes(stalled, usize::MAX).await.is_err());
+        assert!(axum::body::to_bytes(recent, usize::MAX).await.unwrap() == text);
+    }
+}

@@ -1,0 +1,167 @@
+//! The memory of one request.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use parking_lot::Mutex;
+
+use crate::allocator::take_counts;
+use crate::current::{Entered, flush};
+use crate::{Budget, Refusal};
+
+/// A request that holds no more than this is never refused.
+const SMALL_BYTES: u64 = 256 << 10;
+
+/// The budget counts in units of this size, so that most requests never touch what all threads share.
+const UNIT_BYTES: u64 = 64 << 10;
+
+/// The memory of one request: what it has allocated and not freed, or what it has reserved if that is more. The memory is returned to
+/// the budget when the last clone is dropped.
+#[derive(Clone, Debug)]
+pub struct Account(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    budget: Arc<Budget>,
+    /// Nothing is allocated while it is locked.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    is_counting: bool,
+    measured: u64,
+    reserved: u64,
+    allocated: u64,
+    /// What the budget's sum includes.
+    published: u64,
+    /// What it held at its last successful check.
+    admitted: u64,
+    has_reserve: bool,
+    refusal: Option<Refusal>,
+}
+
+impl State {
+    fn bytes(&self) -> u64 {
+        self.measured.max(self.reserved)
+    }
+
+    fn publish(&mut self, budget: &Budget) {
+        let bytes = self.bytes() / UNIT_BYTES * UNIT_BYTES;
+        if bytes != self.published {
+            budget.change(std::mem::replace(&mut self.published, bytes), bytes);
+            self.admitted = self.admitted.min(self.bytes());
+        }
+    }
+
+    /// Decides whether the request may hold `own` bytes.
+    fn admit(&mut self, own: u64, budget: &Budget) -> Result<(), Refusal> {
+        if own > SMALL_BYTES && own > self.admitted {
+            budget.admit(own, own - self.published, &mut self.has_reserve)?;
+            self.admitted = self.bytes();
+        }
+        Ok(())
+    }
+}
+
+impl Account {
+    pub(crate) fn new(budget: Arc<Budget>) -> Account {
+        Account(Arc::new(Shared { budget, state: Mutex::default() }))
+    }
+
+    pub fn budget(&self) -> &Arc<Budget> {
+        &self.0.budget
+    }
+
+    /// Charges this account for what the calling thread allocates during `work`.
+    pub fn run<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _entered = Entered::new(Some(self.clone()));
+        work()
+    }
+
+    /// Like [`Account::run`], for each poll of a future. Tasks and threads that it starts are not charged, unless their work is
+    /// [carried](crate::carried).
+    pub fn run_future<F: Future>(&self, mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
+        poll_fn(move |context| self.run(|| future.as_mut().poll(context)))
+    }
+
+    /// Begins to count allocations, from the `bytes` of a request that has arrived. Until then, the transport allocates buffers for
+    /// data that a client may never send, and the request frees those of its connection.
+    pub fn start(&self, bytes: usize) {
+        flush();
+        self.change(|state| (state.is_counting, state.measured) = (true, bytes as u64));
+    }
+
+    /// Ends the counting: the request holds nothing but the `bytes` of its encoded response.
+    pub fn settle(&self, bytes: usize) {
+        flush();
+        self.change(|state| (state.is_counting, state.measured) = (false, bytes as u64));
+    }
+
+    /// Adds to what the request is known to need, whether it has allocated that yet or not. The bytes stay reserved even if this fails.
+    pub fn reserve(&self, bytes: u64) -> Result<(), Refusal> {
+        let mut state = self.0.state.lock();
+        state.reserved = state.reserved.saturating_add(bytes);
+        state.publish(self.budget());
+        let own = state.bytes();
+        state.admit(own, self.budget())
+    }
+
+    /// Takes back a reservation.
+    pub fn release(&self, bytes: u64) {
+        self.change(|state| state.reserved = state.reserved.saturating_sub(bytes));
+    }
+
+    /// Returns whether it holds so little that it is never refused.
+    pub fn is_small(&self) -> bool {
+        self.0.state.lock().bytes() <= SMALL_BYTES
+    }
+
+    /// Returns why a check has failed, if one has. The work that it has stopped may have reported another error.
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.0.state.lock().refusal
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.0.state.lock();
+        change(&mut state);
+        state.publish(self.budget());
+    }
+
+    /// Moves the counts of the calling thread to this account.
+    pub(crate) fn take_counts(&self) {
+        let (allocated, freed) = take_counts();
+        self.change(|state| {
+            if state.is_counting {
+                state.allocated += allocated;
+                // It may have freed what others had allocated, such as the entries that it has evicted from a cache.
+                state.measured = (state.measured + allocated).saturating_sub(freed);
+            }
+        });
+    }
+
+    /// Fails unless it may hold what it has, and what `more` computes from that.
+    pub(crate) fn check(&self, more: impl FnOnce(u64) -> u64) -> Result<(), Refusal> {
+        self.take_counts();
+        let mut state = self.0.state.lock();
+        if state.refusal.is_none() {
+            let own = state.measured.saturating_add(more(state.measured)).max(state.reserved);
+            state.refusal = state.admit(own, self.budget()).err();
+        }
+        state.refusal.map_or(Ok(()), Err)
+    }
+}
+
+impl Drop for Shared {
+    fn drop(&mut self) {
+        let state = self.state.get_mut();
+        (state.measured, state.reserved) = (0, 0);
+        state.publish(&self.budget);
+        if state.has_reserve {
+            self.budget.return_reserve();
+        }
+        self.budget.allocated_bytes.fetch_add(state.allocated, Relaxed);
+    }
+}

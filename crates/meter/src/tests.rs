@@ -1,0 +1,112 @@
+use std::hint::black_box;
+use std::sync::Arc;
+
+use super::*;
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
+
+const MIB: u64 = 1 << 20;
+
+/// Returns a budget of 70 MiB.
+fn budget() -> Arc<Budget> {
+    let budget = Arc::new(Budget::new(100 * MIB));
+    budget.record(20 * MIB);
+    budget
+}
+
+fn started(budget: &Arc<Budget>) -> Account {
+    let account = budget.open();
+    account.start(0);
+    account
+}
+
+fn block(mib: u64) -> Vec<u8> {
+    black_box(Vec::with_capacity((mib * MIB) as usize))
+}
+
+/// Allocates a MiB at a time, and returns what it had when it was refused.
+fn grow(account: &Account) -> (Vec<Vec<u8>>, Refusal) {
+    let mut blocks = Vec::new();
+    while blocks.len() < 1_000 {
+        if let Err(refusal) = account.run(|| (blocks.push(block(1)), poll()).1) {
+            return (blocks, refusal);
+        }
+    }
+    panic!("the request was never refused")
+}
+
+#[test]
+fn a_request_is_charged_for_what_it_holds_on_any_thread() {
+    let budget = budget();
+    let account = budget.open();
+    let _before_the_start = account.run(|| block(8));
+    account.start(0);
+    let work = account.run(|| carried(|| (drop(block(30)), block(3)).1));
+    let kept = std::thread::spawn(work).join().unwrap();
+    let _of_nobody = block(5);
+    assert_eq!(budget.held_bytes(), 3 * MIB);
+    account.run(|| drop(kept));
+    assert_eq!(budget.held_bytes(), 0);
+    account.settle(2 << 20);
+    assert_eq!(budget.held_bytes(), 2 * MIB);
+    drop(account);
+    assert_eq!((budget.held_bytes(), budget.allocated_bytes() / MIB), (0, 33));
+}
+
+#[test]
+fn a_request_that_cannot_fit_is_refused_for_good() {
+    let (budget, too_large) = (budget(), Refusal::TooLarge { bytes_max: 70 * MIB });
+    let account = started(&budget);
+    let (blocks, refusal) = grow(&account);
+    assert_eq!((blocks.len(), refusal), (70, too_large));
+    account.run(|| drop(blocks));
+    assert_eq!(account.run(|| [check(), poll()]), [Err(too_large); 2]);
+    assert_eq!((poll(), check()), (Ok(()), Ok(())), "other work on the thread goes on");
+    assert!(budget.take_may_have_garbage() && !budget.take_may_have_garbage());
+}
+
+#[test]
+fn one_large_request_at_a_time_may_use_the_last_quarter() {
+    let budget = budget();
+    let [waiting, first, second, modest] = [(); 4].map(|()| started(&budget));
+    assert_eq!([waiting.reserve(45 * MIB), first.reserve(10 * MIB)], [Ok(()); 2]);
+    assert_eq!(grow(&second).1, Refusal::Busy);
+    drop(second);
+    assert_eq!([modest.reserve(4 * MIB), first.reserve(10 * MIB)], [Ok(()); 2]);
+    assert_eq!(first.reserve(2 * MIB), Err(Refusal::Busy));
+    assert_eq!(waiting.run(check), Ok(()), "it has not grown");
+    assert_eq!(started(&budget).reserve(200_000), Ok(()), "it is small");
+    drop(first);
+    assert_eq!(started(&budget).reserve(20 * MIB), Ok(()));
+}
+
+#[test]
+fn a_step_that_cannot_poll_is_refused_before_it_begins() {
+    let budget = budget();
+    for (mib, fits) in [(30, true), (40, false)] {
+        let account = started(&budget);
+        let _held = account.run(|| block(mib));
+        assert_eq!(account.run(check_room_for_copy).is_ok(), fits);
+    }
+    assert!(started(&budget).run(|| check_room_for(71 * MIB)).is_err());
+}
+
+#[test]
+fn garbage_of_earlier_requests_causes_no_final_error() {
+    let budget = budget();
+    assert_eq!(started(&budget).reserve(60 * MIB), Ok(()));
+    budget.record(90 * MIB);
+    assert_eq!(started(&budget).reserve(20 * MIB), Err(Refusal::Busy));
+    (0..30).for_each(|_| budget.record(90 * MIB));
+    assert!(matches!(started(&budget).reserve(20 * MIB), Err(Refusal::TooLarge { .. })), "it was no garbage");
+}
+
+#[test]
+fn untouched_pages_do_not_enlarge_the_budget() {
+    let budget = budget();
+    let account = started(&budget);
+    assert_eq!(account.reserve(60 * MIB), Ok(()));
+    budget.record(21 * MIB);
+    assert!(account.reserve(11 * MIB).is_err());
+}
