@@ -483,7 +483,10 @@ fn every_unsafe_has_a_safety_comment() {
             let wanted = if is_declaration { "# Safety" } else { "SAFETY:" };
             // What a trait says of safety holds for its methods, and for those of its implementations.
             let item = text[..=number].iter().rposition(|line| line.starts_with(char::is_alphabetic)).unwrap_or(number);
-            if is_declaration && text[item].starts_with("impl") && has_word(text[item], "for") {
+            if is_declaration
+                && text[item].trim_start_matches("unsafe ").starts_with("impl")
+                && has_word(text[item], "for")
+            {
                 continue;
             }
             let commented = if is_declaration && has_word(text[item], "trait") { item } else { number };

@@ -1,5 +1,6 @@
 """A node repairs the graphs that an earlier release has damaged. tests/compat/make_damaged_graphs.py describes the data."""
 
+import re
 import tarfile
 import time
 
@@ -75,3 +76,15 @@ def test_a_snapshot_on_another_node(site, data, name):
     upload(node, name, (data / f"{name}.snapshot").read_bytes())
     assert_repaired(node, name)
     assert not node.metric(HEALED)
+
+
+def test_a_restart_does_not_forget_new_settings_for_an_index_of_an_earlier_release(site):
+    with zstandard.open(COMPAT / "release-6.tar.zst") as file, tarfile.open(fileobj=file, mode="r|") as tar:
+        tar.extractall((node := site.node({"BACKUPS__PATH": "archive"})).scratch)
+    start(node)
+    c = Collection(node, "graph")
+    c.wait_for_index()
+    c.set_indexing(False)
+    call(node, "PATCH", c.path, {"hnsw_config": {"ef_construct": 77}})
+    node.restart("kill")
+    eventually(lambda: c.set_indexing(True) or re.search('was rebuilt.*"graph"', node.log_path.read_text()))

@@ -147,3 +147,11 @@ def test_the_old_index_serves_until_the_new_one_is_complete(c, change, measure, 
     eventually(lambda: waiting() == 0)
     assert compare(measure(c), old), "nothing waits, but the old index serves"
     c.assert_finds()
+
+
+def test_earlier_versions_of_a_popular_point_do_not_slow_down_its_searches(node):
+    c = Collection(node).create(vectors(30_000, 1))
+    usual = c.plan(hnsw_ef=16)["visited"]
+    # These are too few to start a sweep by their number.
+    c.set_sparse([0], times=400)
+    eventually(lambda: c.search([c.points[0]] * 20, hnsw_ef=16) and c.plan(hnsw_ef=16)["visited"] < 3 * usual)

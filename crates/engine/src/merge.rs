@@ -169,7 +169,7 @@ fn with_places<T>(found: Vec<Vec<T>>) -> impl Iterator<Item = (usize, T)> {
 }
 
 impl ScoreCutoff {
-    fn keeps(self, score: f32) -> bool {
+    pub(crate) fn keeps(self, score: f32) -> bool {
         if self.metric.is_larger_better() { score > self.threshold } else { score < self.threshold }
     }
 }

@@ -12,10 +12,10 @@ use std::sync::Arc;
 
 use quiver_model::collection::StrictModeConfig;
 use quiver_model::filter::{FieldCondition, Match, Predicate, Range};
-use quiver_model::payload::{ResultPayload, parse_keys};
+use quiver_model::payload::ResultPayload;
 use quiver_model::write::UpsertMode;
 use quiver_model::{Condition, Filter, Path, Payload, PayloadSelector, PointOp, Record};
-use quiver_payload::filter::{CompiledFilter, PointView};
+use quiver_payload::filter::CompiledFilter;
 use quiver_storage::{DAMAGED_POINTS_ADVICE, StorageError, count_damage};
 use serde_json::{Map, Value};
 
@@ -46,9 +46,9 @@ pub(crate) fn having(fields: &[(Path, Value)]) -> Option<Filter> {
     Some(Filter { must: fields.iter().map(condition).collect::<Option<_>>()?, ..Filter::default() })
 }
 
-fn corrupted(error: serde_json::Error) -> StorageError {
+fn corrupted() -> StorageError {
     count_damage(1);
-    let what = format!("a payload cannot be parsed: {error}");
+    let what = "a payload cannot be parsed".to_owned();
     StorageError::Damaged { path: "kvdb".into(), what, advice: DAMAGED_POINTS_ADVICE }
 }
 
@@ -94,13 +94,15 @@ impl Tenant {
         let (filter, mut shown) = (CompiledFilter::new(&self.filter), Vec::with_capacity(records.len()));
         for mut record in records {
             let Some(whole) = record.payload.take() else { continue };
+            let part;
             let payload = match &whole {
-                ResultPayload::Parsed(payload) => payload,
+                ResultPayload::Parsed(_) => &whole,
                 ResultPayload::Text(json) => {
-                    &parse_keys(json.as_bytes(), Some(filter.payload_keys())).map_err(corrupted)?
+                    part = ResultPayload::for_keys(json.as_bytes(), filter.payload_keys()).ok_or_else(corrupted)?;
+                    &part
                 }
             };
-            if filter.matches(&PointView { id: &record.id, payload, has_vector: &|_| false }) {
+            if filter.matches_stored(&record.id, payload, &|_| false) {
                 record.payload = match wanted {
                     PayloadSelector::All => Some(whole),
                     part => part.select(whole.into_parsed()).map(ResultPayload::Parsed),

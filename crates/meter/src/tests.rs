@@ -1,3 +1,5 @@
+//! These tests run with the counting allocator, and with budgets whose use of memory is made up.
+
 use std::hint::black_box;
 use std::sync::Arc;
 

@@ -46,10 +46,7 @@ const NODE_MEMBERS: usize = 11;
 impl Record {
     /// About how much memory its payload and vectors take, and the text of its id.
     pub fn memory_bytes(&self) -> usize {
-        let payload = self.payload.as_ref().map_or(0, |payload| match payload {
-            ResultPayload::Parsed(payload) => payload_bytes(payload),
-            ResultPayload::Text(json) => json.as_bytes().len(),
-        });
+        let payload = self.payload.as_ref().map_or(0, ResultPayload::memory_bytes);
         self.id.as_text().map_or(0, str::len) + payload + self.vectors.as_ref().map_or(0, vectors_bytes)
     }
 }

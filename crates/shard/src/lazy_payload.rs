@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use quiver_model::Payload;
-use quiver_model::payload::{PAYLOAD_DEPTH_MAX, parse_keys};
+use quiver_model::payload::{PAYLOAD_DEPTH_MAX, ResultPayload};
 use serde::{Deserialize, Deserializer};
 use serde_json::Number;
 
@@ -16,11 +16,16 @@ use serde_json::Number;
 #[derive(Clone)]
 pub(crate) struct LazyPayload<'a>(pub(crate) Cow<'a, [u8]>);
 
-impl LazyPayload<'_> {
-    /// Parses these top-level keys.
-    pub(crate) fn parse(&self, keys: &BTreeSet<&str>) -> Payload {
+impl<'a> LazyPayload<'a> {
+    /// Prepares it for a filter or an index that looks at these top-level keys.
+    pub(crate) fn for_keys(&self, keys: &BTreeSet<&str>) -> ResultPayload {
         // Valid text always parses.
-        parse_keys(&self.0, Some(keys)).unwrap_or_default()
+        ResultPayload::for_keys(&self.0, keys).unwrap_or_default()
+    }
+
+    /// Checks a text, and makes it canonical if it is not.
+    pub(crate) fn new(json: &'a [u8]) -> serde_json::Result<LazyPayload<'a>> {
+        Ok(if is_canonical(json) { LazyPayload(json.into()) } else { (&Payload::from_json(json)?).into() })
     }
 }
 
@@ -32,16 +37,12 @@ impl From<&Payload> for LazyPayload<'_> {
 
 impl<'de: 'a, 'a> Deserialize<'de> for LazyPayload<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let json = <&[u8]>::deserialize(deserializer)?;
-        match is_canonical(json) {
-            true => Ok(LazyPayload(json.into())),
-            false => Ok((&Payload::from_json(json).map_err(serde::de::Error::custom)?).into()),
-        }
+        LazyPayload::new(<&[u8]>::deserialize(deserializer)?).map_err(serde::de::Error::custom)
     }
 }
 
 /// Returns true only if `json` is a valid payload that [`Payload::to_json`] reproduces exactly. It returns false for a few rare
-/// texts that are canonical, such as those with escapes in keys.
+/// texts that are canonical, such as those that are nested too deeply for the API.
 fn is_canonical(json: &[u8]) -> bool {
     json.starts_with(b"{") && str::from_utf8(json).is_ok() && skip_value(json, 0).is_some_and(<[u8]>::is_empty)
 }
@@ -67,7 +68,10 @@ fn skip_members(mut json: &[u8], depth: usize) -> Option<&[u8]> {
     loop {
         let (key, rest) = split_string(json)?;
         // Escapes change how keys compare.
-        if Some(key) <= previous || key.contains(&b'\\') {
+        let unescaped =
+            || serde_json::from_slice::<String>(&json[..key.len() + 2]).ok().map(|key| key.into_bytes().into());
+        let key: Cow<'_, [u8]> = if key.contains(&b'\\') { unescaped()? } else { key.into() };
+        if Some(&key) <= previous.as_ref() {
             return None;
         }
         previous = Some(key);
@@ -101,6 +105,9 @@ fn split_string(json: &[u8]) -> Option<(&[u8], &[u8])> {
         match rest.get(special..)? {
             [b'"', after @ ..] => return Some((text.get(..text.len() - after.len() - 1)?, after)),
             [b'\\', b'"' | b'\\' | b'b' | b'f' | b'n' | b'r' | b't', after @ ..] => rest = after,
+            // The other control characters have no short escape.
+            [b'\\', b'u', b'0', b'0', b'1', b'0'..=b'9' | b'a'..=b'f', after @ ..]
+            | [b'\\', b'u', b'0', b'0', b'0', b'0'..=b'7' | b'b' | b'e' | b'f', after @ ..] => rest = after,
             _ => return None,
         }
     }
@@ -139,6 +146,16 @@ mod tests {
             assert!(!is_canonical(format!(r#"{{"a":{value}}}"#).as_bytes()), "{value}");
         }
         assert!(!is_canonical(b"[]") && !is_canonical(b"") && !is_canonical(b"{}{}"));
+    }
+
+    #[test]
+    fn every_escape_that_the_serializer_writes_is_canonical() {
+        let members = (0..128_u8).map(char::from).map(|one| (one.to_string(), one.to_string().into()));
+        assert!(is_canonical(&Payload(members.collect()).to_json()));
+        for code in 0..128 {
+            let json = format!(r#"{{"a":"\u{code:04x}"}}"#).into_bytes();
+            assert_eq!(is_canonical(&json), round_trips(&json), "{code}");
+        }
     }
 
     #[test]

@@ -55,8 +55,9 @@ pub use quiver_payload::filter::has_wide_bounds;
 pub use quiver_payload::index::TextStats;
 pub use read::{
     Among, BUCKETS_MAX, ConditionPlan, DecidedBy, Estimate, Estimates, FilterPlan, Found, FoundBy, Hit, Inspected,
-    Interval, Nearest, RandomSample, Rank, ReadCache, ReadPlan, RecallHistory, RecallMinute, Record, Scoring, Searched,
-    ShardSummary, Spellings, TextSearch, ValueStats, VectorCounts, as_float, explained, hit_order, similarity,
+    Interval, Nearest, Needs, RandomSample, Rank, ReadCache, ReadPlan, RecallHistory, RecallMinute, Record, Scoring,
+    Searched, ShardSummary, Spellings, TextSearch, ValueStats, VectorCounts, as_float, explained, hit_order,
+    similarity,
 };
 pub use replica::Replica;
 pub use resharding::{CopyBatch, CopyCommand, Fence, Refused};

@@ -120,7 +120,7 @@ forward! {
     /// The nearest points; none if the shard has no such vector.
     fn search(query: &Nearest<'_>, stop: &Stop) -> Result<Found, ReadError>;
     /// Like [`Shard::search`]. With `may_estimate`, it returns the candidates instead if their vectors would have to come from a disk.
-    fn search_or_estimate(query: &Nearest<'_>, may_estimate: bool, stop: &Stop) -> Result<crate::Searched, ReadError>;
+    fn search_or_estimate(query: &Nearest<'_>, needs: crate::Needs<'_>, stop: &Stop) -> Result<crate::Searched, ReadError>;
     /// Whether [`Shard::search_on_gpu`] may answer so many searches like this one.
     fn is_for_gpu(query: &Nearest<'_>, count: usize) -> bool;
     /// As [`Shard::search`] for each of `queries`, which differ in their vectors only; none for those that a GPU does not

@@ -401,17 +401,13 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn compressed_messages_take_the_memory_that_they_have_decompressed() {
-        // Requests may take a quarter of it.
         let server = TestServer::with_memory(Keys::default(), Memory::new(8 << 20, 90)).await;
         let mut points = PointsClient::new(server.connect().await).send_compressed(CompressionEncoding::Gzip);
         let scroll = |bytes| pb::ScrollPoints { collection_name: "x".repeat(bytes), ..Default::default() };
         for _ in 0..3 {
             assert!(points.scroll(scroll(1 << 20)).await.is_ok());
             let refused = points.scroll(scroll(3 << 20)).await.unwrap_err();
-            assert_eq!(
-                (refused.code(), refused.metadata().get("retry-after").is_some()),
-                (Code::ResourceExhausted, true)
-            );
+            assert!(refused.code() == Code::InvalidArgument && refused.message().contains("7 MiB"), "{refused}");
         }
     }
 }

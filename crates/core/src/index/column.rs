@@ -590,6 +590,16 @@ impl Column {
         }
     }
 
+    /// Returns how many of these cannot be indexed, because they could not be read.
+    pub(super) fn unreadable_len(&self) -> usize {
+        match self {
+            Column::Dense(index) => index.unreadable_len(),
+            Column::Multi(index) => index.unreadable_len(),
+            Column::Sparse(_) => 0,
+            Column::Unscaled(scaled, _) => scaled.unreadable_len(),
+        }
+    }
+
     /// Writes its file of a checkpoint, if it has one ([`VectorSettings::checkpoint_kind`]).
     pub fn write_checkpoint(&self, pin: &Pin<'_>, path: &Path, stamp: u64, name: &str) -> io::Result<()> {
         match self {
@@ -660,6 +670,10 @@ impl RestoringColumn {
         join: Join,
     ) -> Result<(RestoringColumn, Result<bool, CheckpointError>), CheckpointError> {
         let rows_path = beside(path, ROWS_SUFFIX);
+        if let Some(params) = settings.params().filter(|params| params.m > 0 && path.exists()) {
+            // If this fails, the next checkpoint writes the file.
+            let _ = saved_params::write_if_missing(path, params, stamp);
+        }
         if let VectorSettings::Dense(params) = settings {
             let new = |params| DenseIndex::with_source(Arc::clone(slots), params, files, source(&params));
             let index =

@@ -53,7 +53,7 @@ pub use search::{
 pub use sparse::{RestoringSparse, SparseCounts, SparseIndex, SparseParams};
 pub use vectors::{
     DenseQuery, DenseRows, FileKind, IndexMemory, IndexParams, MultiQuery, MultiRows, NotIntact, Originals,
-    QueryBuffer, Rows, UNCODED_DIM_MAX, UNREADABLE, VectorSource, VectorStorage,
+    QueryBuffer, RememberingDistances, Rows, UNCODED_DIM_MAX, UNREADABLE, VectorSource, VectorStorage,
 };
 
 // Callers of the indexes need these types too.

@@ -109,10 +109,16 @@ impl Rebuild {
         self.new.work(scratch, budget.saturating_mul(if self.is_inverted() { LISTED_PER_UNIT } else { 2 }))
     }
 
+    /// Returns how many vectors the new index is still going to add by itself. It cannot read those of points that have been changed since
+    /// they were copied, and only further copying removes them.
+    fn backlog(&self) -> usize {
+        self.new.tail_len().saturating_sub(self.new.unreadable_len())
+    }
+
     /// Returns whether the new index is ready for [`Rebuild::copy_some`].
     pub fn wants_vectors(&self) -> bool {
         let has_deleted = self.new.live_len() > self.step_len + self.old.live_len();
-        self.new.tail_len() <= self.step_len + self.old.tail_len() || has_deleted || !self.waits()
+        self.backlog() <= self.step_len + self.old.tail_len() || has_deleted || !self.waits()
     }
 
     /// Repeats some changes of the old column in the new one. Only the writer of the slots may call this. `tuning` is that of the old
@@ -165,7 +171,7 @@ impl Rebuild {
     fn finish(&self, scratch: &mut Scratch, tuning: Tuning) -> bool {
         let Rebuild { old, new, .. } = self;
         if self.waits() {
-            if new.tail_len() > self.step_len / 8 + old.tail_len() {
+            if self.backlog() > self.step_len / 8 + old.tail_len() {
                 return false;
             }
             while new.tail_len() > old.tail_len() && new.work(scratch, 1) > 0 {}

@@ -2,7 +2,7 @@
 //!
 //! A query without prefetches is run with a growing limit until there are enough groups. If its best hits are of few groups, the
 //! others are found by the same query among points with other values. Groups that lack hits are then filled, by a filter on the
-//! field, too. A query with prefetches is run once, as its candidates are bounded.
+//! field, too. A query with prefetches is repeated with larger limits for these, as long as its groups are not full.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap, HashSet};
@@ -27,8 +27,8 @@ use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
 
-/// Candidates of each prefetch of a grouped query: its own limit would leave most groups empty.
-const PREFETCH_CANDIDATES_MIN: usize = 10_000;
+/// The least limit of each prefetch in each round, because its own limit may leave most groups empty.
+const PREFETCH_LIMITS: [usize; 3] = [100, 1_000, 10_000];
 /// First limit of a query without prefetches.
 const HITS_FIRST: usize = 64;
 /// Factor by which the limit grows.
@@ -93,9 +93,9 @@ impl Engine {
         let route = self.barrier(route, options).await?;
         Box::pin(self.weigh_words(&route, super::words::filtered_texts(&mut request.root), options)).await?;
         let group_count = request.root.limit;
-        request.root.prefetch.iter_mut().for_each(widen);
         let level = self.resolved(&route, request.root, options).await?;
         let grouping = Grouping { path: request.group_by, group_count, group_size: request.group_size };
+        quiver_meter::check_room_for_copy()?;
         let filter = level.passed();
         let groups = self.grouped(&route, level, &grouping, options).await?;
 
@@ -137,8 +137,19 @@ impl Engine {
             } else {
                 usize::MAX
             };
-            let found = self.keyed(route, &level, take, grouping, options).await?;
-            return Ok(grouping.groups(&found.hits));
+            let (mut groups, mut hit_count) = (Vec::new(), 0);
+            for least in PREFETCH_LIMITS {
+                if !widen_prefetches(&mut level, least) && least > PREFETCH_LIMITS[0] {
+                    continue;
+                }
+                let found = self.keyed(route, &level, take, grouping, options).await?;
+                groups = grouping.groups(&found.hits);
+                let is_exhausted = std::mem::replace(&mut hit_count, found.count) == found.count && found.count > 0;
+                if is_exhausted || groups.iter().map(|(_, hits)| hits.len()).sum::<usize>() == wanted {
+                    break;
+                }
+            }
+            return Ok(groups);
         }
         let unfiltered_max = if is_indexed(route, &grouping.path) { 0 } else { HITS_UNFILTERED_MAX };
         let mut take = wanted.max(HITS_FIRST);
@@ -230,11 +241,18 @@ fn has_rerank(level: &QueryLevel) -> bool {
     matches!(level.ranking, Ranking::Rerank(_)) || level.prefetch.iter().any(has_rerank)
 }
 
-/// Raises the limits of a level and its prefetches.
-fn widen(level: &mut QueryLevel) {
-    let least = if matches!(level.ranking, Ranking::Mmr { .. }) { MMR_HITS_MAX } else { PREFETCH_CANDIDATES_MIN };
-    level.limit = level.limit.max(least);
-    level.prefetch.iter_mut().for_each(widen);
+/// Raises the limits of all prefetches below a level to `least`. Returns whether one was lower.
+fn widen_prefetches(level: &mut Level, least: usize) -> bool {
+    let mut is_changed = false;
+    for prefetch in &mut level.prefetches {
+        let is_mmr = matches!(prefetch.core.ranking, Resolved::Mmr { .. });
+        let own = if is_mmr { least.min(MMR_HITS_MAX) } else { least };
+        if prefetch.core.limit < own {
+            (Arc::make_mut(&mut prefetch.core).limit, is_changed) = (own, true);
+        }
+        is_changed |= widen_prefetches(prefetch, least);
+    }
+    is_changed
 }
 
 /// The group's id as a point's id, if it is one.

@@ -4,11 +4,14 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use quiver_control::ReadKind;
+use quiver_core::distance::score_from_distance;
 use quiver_core::index::{QuantizationParams, Stop};
 use quiver_model::payload::PayloadForm;
 use quiver_model::query::{Direction, OrderBy, OrderValue, SearchOptions};
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, Record, ScoredPoint, Vector};
-use quiver_shard::{Among, FoundBy, Hit, Nearest, RandomSample, Rank, ReadError, Scoring, Searched, Shard, TextSearch};
+use quiver_shard::{
+    Among, FoundBy, Hit, Nearest, Needs, RandomSample, Rank, ReadError, Scoring, Searched, Shard, TextSearch,
+};
 use serde::{Deserialize, Serialize};
 
 use super::estimates::{self, Shortlist};
@@ -78,7 +81,14 @@ impl LevelRead {
 
     fn search(&self, shard: &Shard, vector: &Vector, stop: &Stop) -> Result<Part, ReadError> {
         let (query, since) = (self.nearest(vector), shard.moment());
-        let hits = match shard.search_or_estimate(&query, self.may_estimate, stop)? {
+        let is_near =
+            self.early_cutoff().map(|cut| move |distance| cut.keeps(score_from_distance(cut.metric, distance)));
+        let needs = match &is_near {
+            _ if self.may_estimate => Needs::Estimates,
+            Some(is_near) => Needs::Only(is_near),
+            None => Needs::All,
+        };
+        let hits = match shard.search_or_estimate(&query, needs, stop)? {
             Searched::Found(found) => trimmed(found.hits),
             Searched::Estimated(estimates) => return Ok(Part::Estimated(estimates.into())),
         };
@@ -90,6 +100,13 @@ impl LevelRead {
             true
         })?;
         Ok(Part::Fetched(hits, records))
+    }
+
+    /// Returns the score threshold if the limit is so large that the threshold may end the search long before it.
+    fn early_cutoff(&self) -> Option<ScoreCutoff> {
+        const HITS_MIN: usize = 128;
+        let threshold = self.core.score_threshold.filter(|_| self.wanted > HITS_MIN)?;
+        Some(ScoreCutoff { threshold, metric: self.core.metric })
     }
 
     /// A search for a vector, as the shard takes it.
@@ -303,7 +320,8 @@ impl ShardRead for LevelRead {
             self.core.ranking,
             Resolved::Nearest(Vector::Dense(_)) | Resolved::Mmr { query: Vector::Dense(_), .. }
         );
-        (is_dense && self.among.is_none() && self.fields.is_none() && self.wanted <= estimates::HITS_MAX)
+        let is_plain = self.among.is_none() && self.fields.is_none() && self.early_cutoff().is_none();
+        (is_dense && is_plain && self.wanted <= estimates::HITS_MAX)
             .then(|| LevelRead { may_estimate: true, ..LevelRead::new(Arc::clone(&self.core), self.wanted) })
     }
 

@@ -5,8 +5,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::datetime::Timestamp;
+use crate::payload::{Node, ResultPayload};
 use crate::{Path, Payload};
 
 /// The member of a payload that has the time of the point's last write, in seconds since 1970.
@@ -50,18 +52,33 @@ impl Expiry {
 
     /// When a point with this payload expires, if it does.
     pub fn expires_at(&self, payload: &Payload) -> Option<Timestamp> {
+        self.expires_at_in::<&Value>(&payload.0)
+    }
+
+    /// Like [`Expiry::expires_at`], for a payload in either form.
+    pub fn expires_at_in<'a, N: Node<'a>>(&self, payload: N::Object) -> Option<Timestamp> {
         let time = |value: &Value| value.as_str().map_or_else(|| micros(value), |text| Some(Timestamp::parse(text)?.0));
-        if let Some(at) = greatest(self.expires_at_key.as_ref(), payload, time) {
+        if let Some(at) = greatest::<N>(self.expires_at_key.as_ref(), payload, time) {
             return Some(Timestamp(at));
         }
-        let ttl = greatest(self.ttl_key.as_ref(), payload, micros).or_else(|| micros(&self.ttl_seconds?.into()))?;
-        let written_at = payload.0.get(WRITTEN_AT_KEY).and_then(micros).map_or(self.since.0, |at| at.max(self.since.0));
+        let ttl =
+            greatest::<N>(self.ttl_key.as_ref(), payload, micros).or_else(|| micros(&self.ttl_seconds?.into()))?;
+        let written_at = N::member(payload, WRITTEN_AT_KEY).and_then(|at| micros(&at.leaf()));
+        let written_at = written_at.map_or(self.since.0, |at| at.max(self.since.0));
         Some(Timestamp(written_at.saturating_add(ttl)))
     }
 
     /// Whether a point with this payload has expired by `now`.
     pub fn is_expired(&self, payload: &Payload, now: Timestamp) -> bool {
         self.expires_at(payload).is_some_and(|at| at <= now)
+    }
+
+    /// Like [`Expiry::is_expired`], for a payload in either form.
+    pub fn is_stored_expired(&self, payload: &ResultPayload, now: Timestamp) -> bool {
+        match payload {
+            ResultPayload::Parsed(payload) => self.is_expired(payload, now),
+            ResultPayload::Text(json) => self.expires_at_in::<&RawValue>(json.as_object()).is_some_and(|at| at <= now),
+        }
     }
 }
 
@@ -78,12 +95,17 @@ fn micros(seconds: &Value) -> Option<i64> {
 }
 
 /// The greatest of the field's elements that `read` takes.
-fn greatest(key: Option<&Path>, payload: &Payload, read: impl Fn(&Value) -> Option<i64>) -> Option<i64> {
+fn greatest<'a, N: Node<'a>>(
+    key: Option<&Path>,
+    payload: N::Object,
+    read: impl Fn(&Value) -> Option<i64>,
+) -> Option<i64> {
     let mut greatest = None;
-    key?.any(&payload.0, &mut |value| {
-        let elements = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-        greatest = greatest.max(elements.iter().filter_map(&read).max());
-        false
+    key?.any_in(payload, &mut |value: N| {
+        value.any_value(|element| {
+            greatest = greatest.max(read(&element.leaf()));
+            false
+        })
     });
     greatest
 }

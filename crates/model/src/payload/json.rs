@@ -23,6 +23,16 @@ impl PayloadJson {
         as_object(json).is_some()
     }
 
+    /// Returns the object in the form that [`Node`](super::Node) reads.
+    pub fn as_object(&self) -> &RawValue {
+        &self.0
+    }
+
+    /// Calls `visit` with the top-level keys until it returns true.
+    pub fn any_key(&self, mut visit: impl FnMut(&str) -> bool) -> bool {
+        super::node::any_part(&self.0, &mut |key, _| visit(key))
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         self.0.get().as_bytes()
     }

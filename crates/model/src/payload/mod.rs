@@ -2,17 +2,21 @@
 
 mod edit;
 mod json;
+mod node;
 mod partial;
 mod path;
 mod result;
 mod select;
+mod size;
 mod text_edit;
 mod values;
 
 pub use json::PayloadJson;
+pub use node::Node;
 pub use partial::parse_keys;
 pub use path::{Path, PathError, Segment};
 pub use result::{PayloadForm, ResultPayload};
+pub use size::{check_room_to_parse, parsed_bytes};
 pub use text_edit::{EditError, PAYLOAD_BYTES_MAX, TextEdit};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -66,6 +70,7 @@ impl<'de> Deserialize<'de> for Payload {
             return Map::deserialize(deserializer).map(Payload);
         }
         let bytes = <&[u8]>::deserialize(deserializer)?;
+        check_room_to_parse(bytes, None).map_err(serde::de::Error::custom)?;
         Payload::from_json(bytes).map_err(serde::de::Error::custom)
     }
 }

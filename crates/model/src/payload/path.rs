@@ -83,7 +83,7 @@ impl Path {
     /// Selected arrays are passed as they are; `a.b` does not step into an array at `a`.
     #[inline]
     pub fn any<'v>(&self, object: &'v Map<String, Value>, visit: &mut dyn FnMut(&'v Value) -> bool) -> bool {
-        object.get(&self.first).is_some_and(|value| any_below(value, &self.rest, visit))
+        self.any_in(object, visit)
     }
 
     /// The strings at this path, including those in a list.
@@ -95,20 +95,6 @@ impl Path {
             false
         });
         strings
-    }
-}
-
-fn any_below<'v>(value: &'v Value, path: &[Segment], visit: &mut dyn FnMut(&'v Value) -> bool) -> bool {
-    match (path.split_first(), value) {
-        (None, _) => visit(value),
-        (Some((Segment::Key(key), rest)), Value::Object(object)) => {
-            object.get(key).is_some_and(|value| any_below(value, rest, visit))
-        }
-        (Some((Segment::Index(index), rest)), Value::Array(array)) => {
-            element(*index, array.len()).and_then(|at| array.get(at)).is_some_and(|value| any_below(value, rest, visit))
-        }
-        (Some((Segment::Each, rest)), Value::Array(array)) => array.iter().any(|value| any_below(value, rest, visit)),
-        _ => false,
     }
 }
 

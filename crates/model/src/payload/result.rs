@@ -1,10 +1,13 @@
-//! The payload of a point that a read returns.
+//! The payload of a point as it was read, either parsed or as text.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Payload, PayloadJson};
+use super::size::SHORT_BYTES;
+use super::{Payload, PayloadJson, parse_keys, parsed_bytes};
+use crate::point::payload_bytes;
 
 /// The form in which a read wants whole payloads. A part of a payload is always parsed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,6 +27,26 @@ pub enum ResultPayload {
 }
 
 impl ResultPayload {
+    /// Reads a payload for a filter or an index that looks at these top-level keys. They stay text if parsing them would take much
+    /// memory. It returns `None` unless `json` is a JSON object.
+    #[inline]
+    pub fn for_keys(json: &[u8], keys: &BTreeSet<&str>) -> Option<ResultPayload> {
+        const PARSED_BYTES_MAX: usize = 4 << 20;
+        // Texts take no more memory when they are parsed.
+        if json.len() > SHORT_BYTES && parsed_bytes(json, Some(keys)) > PARSED_BYTES_MAX + json.len() {
+            return PayloadJson::new(json).map(ResultPayload::Text);
+        }
+        parse_keys(json, Some(keys)).ok().map(ResultPayload::Parsed)
+    }
+
+    /// Returns about how much memory it takes.
+    pub fn memory_bytes(&self) -> usize {
+        match self {
+            ResultPayload::Parsed(payload) => payload_bytes(payload),
+            ResultPayload::Text(json) => json.as_bytes().len(),
+        }
+    }
+
     /// Returns the values. A read that needs them should not ask for [`PayloadForm::Text`]: this method would parse the text
     /// outside of the memory accounting, and panic on corruption that the shard would have reported.
     pub fn parsed(&self) -> Cow<'_, Payload> {
@@ -39,6 +62,12 @@ impl ResultPayload {
     /// Like [`ResultPayload::parsed`], but takes ownership.
     pub fn into_parsed(self) -> Payload {
         if let ResultPayload::Parsed(payload) = self { payload } else { self.parsed().into_owned() }
+    }
+}
+
+impl Default for ResultPayload {
+    fn default() -> ResultPayload {
+        Payload::default().into()
     }
 }
 

@@ -17,14 +17,15 @@ mod value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
+use serde_json::value::RawValue;
 
 pub use self::logged::for_log;
 pub use self::value::ValueTest;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
 use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, ValuesCount};
-use quiver_model::payload::{Path, Segment};
+use quiver_model::payload::{Node, Path, ResultPayload, Segment};
 use quiver_model::stop::{Stop, Stopped};
 use quiver_model::{Condition, Filter, Payload, PointId};
 use quiver_text::QueryWord;
@@ -40,6 +41,9 @@ pub struct PointView<'a> {
     /// Only called if [`CompiledFilter::needs_vectors`].
     pub has_vector: &'a dyn Fn(&str) -> bool,
 }
+
+/// Tells whether a point has the vector of a name.
+pub type HasVector<'a> = &'a dyn Fn(&str) -> bool;
 
 /// The fields of a shard that have a text index.
 #[derive(Clone, Default)]
@@ -101,14 +105,36 @@ impl<'a> CompiledFilter<'a> {
     /// Whether the point passes.
     #[inline]
     pub fn matches(&self, point: &PointView<'_>) -> bool {
-        self.clauses.hold(&Subject { point: Some(point), object: &point.payload.0, stop: None })
+        let PointView { id, payload, has_vector } = *point;
+        self.clauses.hold(&Subject::<&Value> { point: Some((id, has_vector)), object: &payload.0, stop: None })
     }
 
-    /// Like [`CompiledFilter::matches`], but can be [stopped](CompiledFilter::until).
+    /// Like [`CompiledFilter::matches`], for a payload in either form.
     #[inline]
-    pub fn try_matches(&self, point: &PointView<'_>) -> Result<bool, Stopped> {
-        let holds = self.clauses.hold(&Subject { point: Some(point), object: &point.payload.0, stop: self.stop });
+    pub fn matches_stored(&self, id: &PointId, payload: &ResultPayload, has_vector: HasVector<'_>) -> bool {
+        self.holds((id, has_vector), payload, None)
+    }
+
+    /// Like [`CompiledFilter::matches_stored`], but can be [stopped](CompiledFilter::until).
+    #[inline]
+    pub fn try_matches(
+        &self,
+        id: &PointId,
+        payload: &ResultPayload,
+        has_vector: HasVector<'_>,
+    ) -> Result<bool, Stopped> {
+        let holds = self.holds((id, has_vector), payload, self.stop);
         if self.stop.is_some_and(Stop::is_raised) { Err(Stopped) } else { Ok(holds) }
+    }
+
+    fn holds(&self, point: (&PointId, HasVector<'_>), payload: &ResultPayload, stop: Option<&Stop>) -> bool {
+        let point = Some(point);
+        match payload {
+            ResultPayload::Parsed(payload) => self.clauses.hold(&Subject::<&Value> { point, object: &payload.0, stop }),
+            ResultPayload::Text(json) => {
+                self.clauses.hold(&Subject::<&RawValue> { point, object: json.as_object(), stop })
+            }
+        }
     }
 
     /// Whether some condition reads the payload. If none does, any payload may be passed.
@@ -227,14 +253,14 @@ fn any_leaf(filter: &Filter, is_so: &dyn Fn(&Condition) -> bool) -> bool {
 }
 
 /// What conditions are evaluated on: a point, or an object inside a point's payload.
-struct Subject<'s> {
+struct Subject<'s, N: Node<'s>> {
     /// `None` inside `nested`, where conditions on id and vectors never hold.
-    point: Option<&'s PointView<'s>>,
-    object: &'s Map<String, Value>,
+    point: Option<(&'s PointId, HasVector<'s>)>,
+    object: N::Object,
     stop: Option<&'s Stop>,
 }
 
-impl Subject<'_> {
+impl<'s, N: Node<'s>> Subject<'s, N> {
     /// Once this returns true, the result is discarded, so a loop may return whatever ends it.
     #[inline]
     fn is_stopped(&self) -> bool {
@@ -300,7 +326,7 @@ impl<'a> Clauses<'a> {
         }
     }
 
-    fn hold(&self, subject: &Subject<'_>) -> bool {
+    fn hold<'s, N: Node<'s>>(&self, subject: &Subject<'s, N>) -> bool {
         let holds = |check: &Check<'_>| !subject.is_stopped() && check.holds(subject);
         self.must.iter().all(holds)
             && !self.must_not.iter().any(holds)
@@ -357,22 +383,23 @@ impl<'a> Check<'a> {
         }
     }
 
-    fn holds(&self, subject: &Subject<'_>) -> bool {
-        let of_point = |is_so: &dyn Fn(&PointView<'_>) -> bool| subject.point.is_some_and(is_so);
+    fn holds<'s, N: Node<'s>>(&self, subject: &Subject<'s, N>) -> bool {
+        let Subject { point, object, stop } = *subject;
         match self {
             Check::Field { key, test } => test.holds(key, subject),
-            Check::HasId(ids) => of_point(&|point| ids.contains(point.id)),
-            Check::HasVector(name) => of_point(&|point| (point.has_vector)(name)),
-            Check::Nested { key, clauses } => key.any(subject.object, &mut |value| {
-                let elements = value.as_array().into_iter().flatten().filter_map(Value::as_object);
-                let mut elements = elements.map(|object| Subject { point: None, object, stop: subject.stop });
-                elements.any(|element| clauses.hold(&element) || subject.stop.is_some_and(Stop::is_raised))
+            Check::HasId(ids) => point.is_some_and(|(id, _)| ids.contains(id)),
+            Check::HasVector(name) => point.is_some_and(|(_, has_vector)| has_vector(name)),
+            Check::Nested { key, clauses } => key.any_in(object, &mut |value: N| {
+                let holds = |object| clauses.hold(&Subject::<N> { point: None, object, stop });
+                value.any_element(|element| element.as_object().is_some_and(holds) || stop.is_some_and(Stop::is_raised))
             }),
             Check::Slice { total, index } => {
-                of_point(&|point| point.id.stable_hash().checked_rem(*total) == Some(*index))
+                point.is_some_and(|(id, _)| id.stable_hash().checked_rem(*total) == Some(*index))
             }
             Check::Clauses(clauses) => clauses.hold(subject),
-            Check::Expired(expiry, now) => of_point(&|point| expiry.is_expired(point.payload, *now)),
+            Check::Expired(expiry, now) => {
+                point.is_some() && expiry.expires_at_in::<N>(object).is_some_and(|at| at <= *now)
+            }
         }
     }
 }
@@ -421,55 +448,37 @@ impl<'a> FieldTest<'a> {
         }
     }
 
-    fn holds(&self, key: &Path, subject: &Subject<'_>) -> bool {
-        let object = subject.object;
+    fn holds<'s, N: Node<'s>>(&self, key: &Path, subject: &Subject<'s, N>) -> bool {
+        let any = |visit: &mut dyn FnMut(N) -> bool| key.any_in(subject.object, visit);
         match self {
             FieldTest::Count(bounds) => {
                 let mut nothing_selected = true;
-                let some = key.any(object, &mut |value| {
+                let some = any(&mut |value| {
                     nothing_selected = false;
-                    bounds.contains(count(value))
+                    bounds.contains(value.count())
                 });
                 some || nothing_selected && bounds.contains(0)
             }
-            FieldTest::Empty(want) => key.any(object, &mut |value| !is_empty(value)) != *want,
-            FieldTest::Null(want) => key.any(object, &mut is_null) == *want,
+            FieldTest::Empty(want) => any(&mut |value| value.count() > 0) != *want,
+            FieldTest::Null(want) => any(&mut |value| value.any_value(N::is_null)) == *want,
             FieldTest::Some(tests) => {
                 // Several tests are the alternatives of a clause, of which there may be thousands.
                 let is_stopped = || tests.len() > 1 && subject.is_stopped();
                 let passes = |value: &Value| tests.iter().any(|test| is_stopped() || test.passes(value));
-                key.any(object, &mut |value| match value {
-                    Value::Array(elements) => elements.iter().any(passes),
-                    value => passes(value),
-                })
+                any(&mut |value| value.any_value(|element| passes(&element.leaf())))
             }
             FieldTest::Spread(test, words) => {
-                let terms_in = |text| Some(test.pattern()?.terms_in(text, usize::MAX));
-                let elements: Vec<_> = key.strings(object).into_iter().filter_map(terms_in).collect();
-                let occurs = |word: &QueryWord| {
-                    elements.iter().any(|terms| word.tokens.iter().all(|token| terms.contains(&**token)))
+                let (mut missing, Some(pattern)) = (Vec::from_iter(words), test.pattern()) else { return false };
+                let mut completes = |text: &str| {
+                    let terms = pattern.terms_in(text, usize::MAX);
+                    missing.retain(|word| !word.tokens.iter().all(|token| terms.contains(&**token)));
+                    missing.is_empty()
                 };
-                words.iter().all(occurs)
+                any(&mut |value| value.any_value(|element| element.leaf().as_str().is_some_and(&mut completes)))
             }
             FieldTest::Either(tests) => tests.iter().any(|test| test.holds(key, subject)),
         }
     }
-}
-
-fn count(value: &Value) -> u64 {
-    match value {
-        Value::Null => 0,
-        Value::Array(elements) => elements.len() as u64,
-        _ => 1,
-    }
-}
-
-fn is_empty(value: &Value) -> bool {
-    count(value) == 0
-}
-
-fn is_null(value: &Value) -> bool {
-    value.is_null() || value.as_array().is_some_and(|elements| elements.iter().any(Value::is_null))
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use quiver_model::datetime::Timestamp;
 use quiver_model::filter::{Match, MinShould, Predicate, Range};
 use quiver_model::geo::{GeoBox, GeoPoint, GeoPolygon, GeoRadius};
 use quiver_model::number::Number;
+use quiver_model::payload::PayloadJson;
 use serde_json::{Map, Value, json};
 
 use super::*;
@@ -141,7 +142,16 @@ fn payload(json: &Value) -> Payload {
 /// Whether point 1, with the vectors `""` and `v`, passes.
 fn passes(json: &Value, of: &Value) -> bool {
     let view = PointView { id: &PointId::Num(1), payload: &payload(of), has_vector: &|name| ["", "v"].contains(&name) };
-    matches(&filter(json), &view)
+    let filter = filter(json);
+    matches_in_both_forms(&CompiledFilter::new(&filter), &view)
+}
+
+/// Returns whether a point passes, and asserts that it makes no difference whether its payload is parsed.
+pub(super) fn matches_in_both_forms(filter: &CompiledFilter<'_>, point: &PointView<'_>) -> bool {
+    let text = ResultPayload::Text(PayloadJson::new(&point.payload.to_json()).unwrap());
+    let matches = filter.matches(point);
+    assert_eq!(filter.matches_stored(point.id, &text, point.has_vector), matches, "{text:?}");
+    matches
 }
 
 /// Whether a point passes `{must: condition}`.
@@ -517,7 +527,7 @@ fn golden_filters() {
                 payload: if compiled.needs_payload() { payload } else { &nothing },
                 has_vector: if compiled.needs_vectors() { &has_vector } else { &|_| panic!("asked for vectors") },
             };
-            assert_eq!(compiled.matches(&view), want == b'1', "{} of {point:?}", case[0]);
+            assert_eq!(matches_in_both_forms(&compiled, &view), want == b'1', "{} of {point:?}", case[0]);
         }
     }
 }

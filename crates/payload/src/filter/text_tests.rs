@@ -47,7 +47,7 @@ fn selects(filter: &Filter, index: Option<Arc<FieldSpec>>, texts: &[impl AsRef<s
     let texts: Vec<&str> = texts.iter().map(AsRef::as_ref).collect();
     let payload = Payload(json!({ "t": texts }).as_object().unwrap().clone());
     let point = PointView { id: &PointId::Num(1), payload: &payload, has_vector: &|_| false };
-    CompiledFilter::with_texts(filter, &TextFields::new(index)).matches(&point)
+    super::tests::matches_in_both_forms(&CompiledFilter::with_texts(filter, &TextFields::new(index)), &point)
 }
 
 /// The last elements are like the query, so that many cases are hits.

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use quiver_model::datetime::Timestamp;
 use quiver_model::field_index::{FieldIndexKind, TextParams};
 use quiver_model::geo::GeoPoint;
+use quiver_model::payload::{Node, ResultPayload};
 use quiver_model::{Path, Payload};
 use serde_json::Value;
+use serde_json::value::RawValue;
 use uuid::Uuid;
 
 use super::tokens::Tokens;
@@ -97,27 +99,32 @@ impl FieldSpec {
 
     /// What the path selects in `payload`.
     pub fn select(&self, payload: &Payload) -> FieldValues {
+        self.select_in::<&Value>(&payload.0)
+    }
+
+    /// Like [`FieldSpec::select`], for a payload in either form.
+    pub fn select_stored(&self, payload: &ResultPayload) -> FieldValues {
+        match payload {
+            ResultPayload::Parsed(payload) => self.select(payload),
+            ResultPayload::Text(json) => self.select_in::<&RawValue>(json.as_object()),
+        }
+    }
+
+    fn select_in<'a, N: Node<'a>>(&self, payload: N::Object) -> FieldValues {
         let mut selected = FieldValues::none(&self.kind);
         if let FieldIndexKind::Expiry(expiry) = &self.kind {
-            let Some(at) = expiry.expires_at(payload) else { return selected };
+            let Some(at) = expiry.expires_at_in::<N>(payload) else { return selected };
             return FieldValues { lengths: vec![1], values: Values::Instants(vec![at]), ..selected };
         }
-        self.path.any(&payload.0, &mut |value| {
-            match value {
-                Value::Array(elements) => {
-                    selected.lengths.push(elements.len() as u64);
-                    elements.iter().for_each(|element| selected.take(element, self));
-                }
-                Value::Null => {
-                    selected.lengths.push(0);
-                    selected.has_null = true;
-                }
-                other => {
-                    selected.lengths.push(1);
-                    selected.take(other, self);
-                }
+        self.path.any_in(payload, &mut |value: N| {
+            let length = value.count();
+            if selected.lengths.last() != Some(&length) {
+                selected.lengths.push(length);
             }
-            false
+            value.any_value(|element| {
+                selected.take(&element.leaf(), self);
+                false
+            })
         });
         selected.lengths.sort_unstable();
         selected.lengths.dedup();

@@ -171,6 +171,8 @@ impl Fixture {
             match payload {
                 Some(payload) => {
                     let values = spec.select(payload);
+                    let text = quiver_model::payload::PayloadJson::new(&payload.to_json()).unwrap();
+                    assert_eq!(spec.select_stored(&quiver_model::payload::ResultPayload::Text(text)), values);
                     index.put(Slot(*slot), values);
                 }
                 None => index.remove(Slot(*slot)),

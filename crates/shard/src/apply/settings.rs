@@ -69,7 +69,7 @@ impl Applier {
             if old.is_some_and(|old| old.live_len() > 0) || self.state.metadata.load().without_column.contains(stored) {
                 self.fill(stored, &new)?;
             }
-            let replaced = self.state.columns.write().insert(stored.clone(), new);
+            let replaced = self.state.replace_column(stored, new);
             self.state.metadata.update(|metadata| _ = metadata.without_column.remove(stored));
             // Freed without the lock, as that takes a while.
             drop(replaced);

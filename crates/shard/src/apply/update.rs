@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quiver_model::point::{payload_bytes, vectors_bytes};
-use quiver_model::{NamedVectors, Payload, PointId, PointVersion, Slot, VectorName};
+use quiver_model::payload::ResultPayload;
+use quiver_model::point::vectors_bytes;
+use quiver_model::{NamedVectors, PointId, PointVersion, Slot, VectorName};
 use quiver_paging::slots::{PointLocation, SLOT_COUNT_MAX};
 use quiver_payload::index::{FieldSpec, Signature};
 use quiver_storage::StorageError;
@@ -26,7 +27,7 @@ const MOVED_BYTES_MAX: usize = 8 << 20;
 pub(super) struct NewPayload {
     pub(super) signature: Signature,
     /// It has the keys that the field indexes read, and is `None` if the shard has no such index.
-    pub(super) parsed: Option<Payload>,
+    pub(super) parsed: Option<ResultPayload>,
 }
 
 /// A changed point, after its new vectors, if any, were stored in a slot.
@@ -70,7 +71,7 @@ impl MemoryUpdate {
         if let MemoryUpdate::KeepVectors { payload: Some(new), .. } | MemoryUpdate::Put { payload: Some(new), .. } =
             &mut self
         {
-            new.parsed = text.filter(|_| !keys.is_empty()).map(|text| text.parse(keys));
+            new.parsed = text.filter(|_| !keys.is_empty()).map(|text| text.for_keys(keys));
         }
         self
     }
@@ -78,7 +79,7 @@ impl MemoryUpdate {
     /// Returns the size of the new values that field indexes may read.
     fn indexed_bytes(&self) -> usize {
         let (MemoryUpdate::KeepVectors { payload, .. } | MemoryUpdate::Put { payload, .. }) = self else { return 0 };
-        payload.as_ref().and_then(|payload| payload.parsed.as_ref()).map_or(0, payload_bytes)
+        payload.as_ref().and_then(|payload| payload.parsed.as_ref()).map_or(0, ResultPayload::memory_bytes)
     }
 }
 
@@ -190,10 +191,10 @@ impl Applier {
         specs: &[Arc<FieldSpec>],
         always_selects: bool,
     ) -> Result<FieldChange, StorageError> {
-        let select = |payload: &Payload, slot: Slot, old: Option<Slot>| FieldChange::Put {
+        let select = |payload: &ResultPayload, slot: Slot, old: Option<Slot>| FieldChange::Put {
             slot,
             old: old.filter(|old| *old != slot),
-            values: specs.iter().map(|spec| Some(spec.select(payload))).collect(),
+            values: specs.iter().map(|spec| Some(spec.select_stored(payload))).collect(),
         };
         Ok(match (change.old, change.new, change.payload.as_ref().and_then(|payload| payload.parsed.as_ref())) {
             _ if specs.is_empty() => FieldChange::None,
@@ -201,8 +202,8 @@ impl Applier {
             (None, None, _) => FieldChange::None,
             (old, Some(new), Some(payload)) => select(payload, new.slot, old),
             (old, Some(new), None) if always_selects || old.is_none() => {
-                let stored = self.state.store.payload(&change.id)?.unwrap_or_default();
-                select(&stored, new.slot, old)
+                let keys = specs.iter().flat_map(|spec| spec.payload_keys()).collect();
+                select(&self.state.store.partial_payload(&change.id, &keys)?, new.slot, old)
             }
             (Some(old), Some(new), None) if old != new.slot => FieldChange::Move { from: old, to: new.slot },
             _ => FieldChange::None,

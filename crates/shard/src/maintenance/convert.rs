@@ -195,7 +195,7 @@ impl Maintenance {
         if let Copied::Some(units) = with_scratch(|scratch| rebuild.copy_some((&pin, scratch), tuning, read))? {
             return Ok(units);
         }
-        self.state.columns.write().insert(stored.clone(), rebuild.column().clone());
+        self.state.replace_column(stored, rebuild.column().clone());
         let (mut conversions, count) = (self.conversions.lock(), rebuild.column().live_len());
         conversions.finished.push((split_stored_name(stored).0.to_owned(), *goal));
         // A shard that had no index is no worse off than before, and others need not wait for it.

@@ -368,3 +368,18 @@ fn another_replica_gets_the_lists_and_codes_but_not_the_file_of_vectors_of_an_ea
     assert_eq!(fixture.shard.status().indexed_vector_count, 3_000);
     check(&mut fixture);
 }
+
+#[test]
+fn a_rebuild_does_not_wait_for_vectors_that_were_deleted_after_it_copied_them() {
+    let mut fixture = with_inverted(&["wide"]);
+    fixture.add(0..12_000, |_| {});
+    let Some(VectorSettings::Dense(params)) = fixture.settings.vectors.get_mut("wide") else { panic!() };
+    params.ef_construction += 1;
+    fixture.shard.reconfigure(&fixture.settings.vectors).unwrap();
+    // The new index then has two steps of vectors, and has added few of them to its lists.
+    (0..2).for_each(|_| _ = fixture.shard.index_work(1));
+    fixture.apply(&PointOp::Delete { select: select(0..6_000) });
+    while fixture.shard.index_work(64) > 0 {}
+    assert_eq!(fixture.shard.take_conversions(), [("wide".to_owned(), ConversionGoal::NewSettings)]);
+    check(&mut fixture);
+}

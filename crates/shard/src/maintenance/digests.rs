@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use quiver_model::payload::PayloadJson;
 use quiver_model::{PointId, PointVersion, Slot};
 use quiver_storage::{PointDb, ReadView, StorageError};
 use serde::{Deserialize, Serialize};
 
 use super::Maintenance;
+use crate::lazy_payload::LazyPayload;
 use crate::state::dropped::Dropped;
 
 /// Slots whose vectors in mapped files are compared with their checksums at once.
@@ -33,10 +35,16 @@ fn digest(
     version: PointVersion,
     dropped: &Dropped,
 ) -> Result<PointDigest, StorageError> {
-    let (payload, mut vectors) = view.point(id)?.unwrap_or_default();
+    let (json, mut vectors) =
+        view.point_as_json(id)?.map_or_else(Default::default, |(json, vectors)| (Some(json), vectors));
     vectors.retain(|stored, _| dropped.is_live(stored));
-    // Not as stored: another version may have written the same in another way. Writing to a growing vector cannot fail.
-    let content = postcard::to_stdvec(&(payload, vectors)).unwrap_or_default();
+    // Not as stored: another version may have written the same in another way. The store reports a payload that cannot be parsed.
+    let payload = match LazyPayload::new(json.as_ref().map_or(b"{}", PayloadJson::as_bytes)) {
+        Ok(payload) => payload,
+        Err(_) => (&view.point(id)?.unwrap_or_default().0).into(),
+    };
+    // Writing to a growing vector cannot fail.
+    let content = postcard::to_stdvec(&(&*payload.0, vectors)).unwrap_or_default();
     Ok(PointDigest { version, bytes: content.len() as u64, crc: crc32fast::hash(&content) })
 }
 

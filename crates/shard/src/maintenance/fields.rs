@@ -4,13 +4,11 @@
 //! added in steps, in id order, each from a new view of the store. A step skips points whose version has changed since
 //! they were read, as the index already has their newer payload.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
 use quiver_core::index::Stop;
-use quiver_model::field_index::FieldIndexKind;
-use quiver_model::point::payload_bytes;
-use quiver_model::{Payload, PointId};
+use quiver_model::PointId;
+use quiver_model::payload::ResultPayload;
 use quiver_payload::index::FieldValues;
 use quiver_storage::StorageError;
 
@@ -81,8 +79,7 @@ impl Maintenance {
 
     /// Adds at least one point, or completes the index. Returns the cost.
     fn build_step(&self, step: &BuildStep, stop: &Stop) -> Result<usize, StorageError> {
-        let is_expiry = matches!(step.spec.kind, FieldIndexKind::Expiry(_));
-        let keys = (!is_expiry).then(|| BTreeSet::from([step.spec.path.first.as_str()]));
+        let keys = step.spec.payload_keys();
         let view = self.state.store.view();
         let is_new = |id: &PointId| Some(id) > step.last.as_ref();
         let heads = view.iter_heads(step.last.clone()).filter(|head| !matches!(head, Ok((id, _)) if !is_new(id)));
@@ -92,11 +89,11 @@ impl Maintenance {
             Some(Ok((id, _))) => (Some(id.clone()), stored_payload_bytes(&self.state.store, id)?),
             _ => (step.last.clone(), 0),
         };
-        let mut payloads = view.iter_partial_payloads(first, keys.as_ref()).peekable();
+        let mut payloads = view.iter_partial_payloads(first, &keys).peekable();
         let (mut selected, mut cost) = (Vec::<(PointId, u64, FieldValues)>::new(), 0);
         for head in heads {
             let (id, head) = head?;
-            let mut payload = Payload::default();
+            let mut payload = ResultPayload::default();
             // Both iterators are in id order, and stay in step also where damage has left one without the other.
             while let Some(next) = payloads.next_if(|next| !matches!(next, Ok((of, _)) if *of > id)) {
                 let (of, stored) = next?;
@@ -105,8 +102,8 @@ impl Maintenance {
                     break;
                 }
             }
-            let values = step.spec.select(&payload);
-            cost += POINT_COST + stored_bytes + payload_bytes(&payload) + ENTRY_COST * values.entry_count();
+            let values = step.spec.select_stored(&payload);
+            cost += POINT_COST + stored_bytes + payload.memory_bytes() + ENTRY_COST * values.entry_count();
             selected.push((id, head.version, values));
             if cost >= STEP_COST_MAX || stop.poll().is_err() {
                 break;

@@ -3,10 +3,11 @@
 //! Index threads scan the store for the vectors. Meanwhile an index reads those that a request needs by itself, so results do not depend on
 //! the progress. An index whose cache is evicted loads nothing, unless its checkpoint is of an earlier release and has no checksums.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
-use quiver_core::index::{CodeBuffer, Column};
+use quiver_core::index::{CodeBuffer, Column, DenseIndex};
 use quiver_model::{PointId, Vector, VectorName};
 use quiver_storage::StorageError;
 
@@ -74,9 +75,8 @@ impl Maintenance {
     }
 
     pub(crate) fn follow_memory(&self) -> bool {
-        let unsettled =
-            self.state.all_columns().iter().filter_map(Column::dense).filter(|index| index.settle_cache()).count();
-        unsettled > 0 || self.may_convert()
+        let has_work = |index: &&Arc<DenseIndex>| index.settle_cache() || index.do_searches_need_sweep();
+        self.state.all_columns().iter().filter_map(Column::dense).filter(has_work).count() > 0 || self.may_convert()
     }
 
     /// Fails if a vector cannot be read.

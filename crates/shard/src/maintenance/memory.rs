@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use quiver_core::index::{Column, IndexMemory};
-use quiver_model::point::{payload_bytes, vectors_bytes};
+use quiver_model::payload::parsed_bytes;
+use quiver_model::point::vectors_bytes;
 use quiver_model::{Path, VectorName};
 use quiver_paging::pager::Usage;
 use quiver_storage::StorageError;
@@ -65,8 +66,10 @@ impl Maintenance {
     pub(crate) fn estimated_bytes(&self) -> Result<u64, StorageError> {
         let (view, mut sizes) = (self.state.store.view().uncached(), Vec::new());
         for head in view.iter_heads(None).take(SAMPLED_POINTS) {
-            let point = view.point(&head?.0)?;
-            sizes.extend(point.map(|(payload, vectors)| (payload_bytes(&payload) + vectors_bytes(&vectors)) as u64));
+            let point = view.point_as_json(&head?.0)?;
+            sizes.extend(
+                point.map(|(json, vectors)| (parsed_bytes(json.as_bytes(), None) + vectors_bytes(&vectors)) as u64),
+            );
         }
         Ok(sizes.iter().sum::<u64>() / sizes.len().max(1) as u64 * self.state.point_count())
     }

@@ -42,8 +42,8 @@ use crate::state::{Metadata, Rcu, Settings, State};
 use crate::state_entry::StateEntry;
 use crate::{FieldSettings, Moment, Shard, ShardSettings};
 
-/// Payloads read at once for field indexes that already have most points.
-const PAYLOADS_MAX: usize = 256;
+/// Payloads read at once for field indexes that already have most points. Each may have many megabytes.
+const PAYLOADS_MAX: usize = 8;
 
 /// To seek a point's vectors takes about as long as to pass those of so many points.
 const PASSED_PER_SEEK: usize = 64;
@@ -119,6 +119,7 @@ pub(crate) fn open_lazily(store: ShardStore, settings: ShardSettings, join: Join
         files,
         removal: Stop::new(),
         displaced: Stop::new(),
+        replaced_columns: AtomicU64::new(0),
     });
     let reader = Arc::new(Reader::new(&state));
     let applier = Arc::new(Applier::new(&state, &reader, capacity));
@@ -321,7 +322,9 @@ impl<'a> Opening<'a> {
         // few payloads are needed, and those are looked up.
         let mut stored_vectors = StoredVectors::new(|from| view.iter_vectors(from));
         let reads_all = self.fields.iter().any(|index| !index.is_restored());
-        let mut stored_payloads = reads_all.then(|| view.iter_payloads(None).peekable());
+        let specs = self.specs();
+        let keys = specs.iter().flat_map(|spec| spec.payload_keys()).collect();
+        let mut stored_payloads = reads_all.then(|| view.iter_partial_payloads(None, &keys).peekable());
         let mut stale: Vec<bool> = Vec::new();
         for head in view.iter_heads(None) {
             let (id, PointHead { version, vectors_version }) = head?;
@@ -352,7 +355,7 @@ impl<'a> Opening<'a> {
                 while let Some(next) = stored.next_if(|next| !matches!(next, Ok((of, _)) if *of > id)) {
                     let (of, payload) = next?;
                     let of_point = self.fields.iter_mut().zip(&stale).filter(|(_, is_stale)| of == id && **is_stale);
-                    of_point.for_each(|(index, _)| index.put(slot, index.spec().select(&payload)));
+                    of_point.for_each(|(index, _)| index.put(slot, index.spec().select_stored(&payload)));
                 }
                 self.abandon_exhausted();
             } else if stale.contains(&true) {
@@ -389,14 +392,20 @@ impl<'a> Opening<'a> {
         }
     }
 
+    fn specs(&self) -> Vec<Arc<FieldSpec>> {
+        self.fields.iter().map(|index| Arc::clone(index.spec())).collect()
+    }
+
     /// Gives the field indexes the values of the wanted points.
     fn read_payloads(&mut self) -> Result<(), StorageError> {
         self.payloads_read += self.wanted.len() as u64;
+        let specs = self.specs();
+        let keys = specs.iter().flat_map(|spec| spec.payload_keys()).collect();
         for wanted in std::mem::take(&mut self.wanted).chunks(PAYLOADS_MAX) {
             let ids: Vec<PointId> = wanted.iter().map(|(id, _)| id.clone()).collect();
-            for ((_, slot), payload) in wanted.iter().zip(self.store.payloads(&ids)?) {
+            for ((_, slot), payload) in wanted.iter().zip(self.store.partial_payloads(&ids, &keys)?) {
                 let payload = payload.unwrap_or_default();
-                self.fields.iter_mut().for_each(|index| index.put(*slot, index.spec().select(&payload)));
+                self.fields.iter_mut().for_each(|index| index.put(*slot, index.spec().select_stored(&payload)));
                 self.abandon_exhausted();
             }
         }

@@ -162,10 +162,9 @@ impl Reader {
         read: impl FnOnce(&FieldSet, Option<&RoaringBitmap>) -> Result<T, ReadError>,
     ) -> Result<T, ReadError> {
         let pin = self.state.slots.pin();
-        let columns = self.state.columns.read().clone();
         let mark = self.state.replaced.mark();
         let filter = filter.filter(|filter| !filter.is_empty());
-        let mut fields = self.state.fields.read();
+        let (columns, mut fields) = self.state.columns_and_fields();
         let mut selected = None;
         if let Some(filter) = filter {
             let bounds = self.bounds_in((&fields, fields.present()), &columns, &pin, filter, stop)?;

@@ -63,7 +63,7 @@ pub use recall_history::{RecallHistory, RecallMinute};
 pub use released::Record;
 pub use sample::RandomSample;
 pub use score::{Among, Inspected, Rank, Scoring, similarity};
-pub use search::{Found, Hit, Nearest, hit_order};
+pub use search::{Found, Hit, Nearest, Needs, hit_order};
 pub use spellings::Spellings;
 pub(crate) use statistics::FieldStatus;
 pub use statistics::{ShardSummary, VectorCounts};

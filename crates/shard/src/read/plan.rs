@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quiver_core::index::{Column, Stop, Stopped};
 use quiver_model::filter::{EffectivePredicates, FieldCondition, MinShould, Predicate, Range};
-use quiver_model::payload::Segment;
-use quiver_model::{Condition, Filter, Path, Payload, PointId, Slot, VectorName};
+use quiver_model::payload::{ResultPayload, Segment};
+use quiver_model::{Condition, Filter, Path, PointId, Slot, VectorName};
 use quiver_paging::slots::{Bitmap, Pin};
-use quiver_payload::filter::{CompiledFilter, PointView, ValueTest, without_last_each};
+use quiver_payload::filter::{CompiledFilter, ValueTest, without_last_each};
 use quiver_payload::index::{Answer, FieldIndex, Meter};
 use roaring::RoaringBitmap;
 
@@ -60,8 +60,7 @@ impl Reader {
     /// Evaluates `filter` with the indexes. The pin keeps slots from being reused until the caller has checked the
     /// rest.
     pub(super) fn bounds(&self, pin: &Pin<'_>, filter: &Filter, stop: &Stop) -> Result<Bounds, ReadError> {
-        let columns = self.state.columns.read().clone();
-        let fields = self.state.fields.read();
+        let (columns, fields) = self.state.columns_and_fields();
         self.bounds_in((&fields, fields.present()), &columns, pin, filter, stop)
     }
 
@@ -89,8 +88,7 @@ impl Reader {
 
     /// The number of matching points, if the indexes suffice. The pin is as for [`Reader::bounds`].
     fn count_by_indexes(&self, _pin: &Pin<'_>, filter: &Filter, stop: &Stop) -> Result<Option<u64>, ReadError> {
-        let columns = self.state.columns.read().clone();
-        let fields = self.state.fields.read();
+        let (columns, fields) = self.state.columns_and_fields();
         let count = match count_of_single_condition(&fields, filter) {
             Some(count) => {
                 filter
@@ -167,7 +165,7 @@ impl Reader {
             self.state.store.view()
         };
         let (mut matching, mut moved) = (RoaringBitmap::new(), BTreeSet::new());
-        for stored in view.iter_partial_payloads(None, Some(condition.payload_keys())) {
+        for stored in view.iter_partial_payloads(None, condition.payload_keys()) {
             stop.poll()?;
             let (id, payload) = stored?;
             let Some(Slot(slot)) = self.state.location_of(&id).map(|location| location.slot) else { continue };
@@ -215,9 +213,9 @@ impl Reader {
         let mut payloads = Vec::new().into_iter();
         if condition.needs_payload() {
             let ids: Vec<PointId> = points.iter().map(|(id, _)| id.clone()).collect();
-            payloads = self.state.store.partial_payloads(&ids, Some(condition.payload_keys()))?.into_iter();
+            payloads = self.state.store.partial_payloads(&ids, condition.payload_keys())?.into_iter();
         }
-        let no_payload = Payload::default();
+        let no_payload = ResultPayload::default();
         for (id, slot) in points {
             let stored = payloads.next();
             let payload = match &stored {
@@ -236,15 +234,14 @@ impl Reader {
 
     /// Whether the point, which exists, passes with its stored payload.
     pub(super) fn passes(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, ReadError> {
-        let read = || self.state.store.partial_payloads(std::slice::from_ref(id), Some(condition.payload_keys()));
-        let stored = if condition.needs_payload() { read()?.pop().flatten() } else { None };
-        Ok(self.try_holds_for(condition, id, &stored.unwrap_or_default())?)
+        let stored = condition.needs_payload().then(|| self.state.store.partial_payload(id, condition.payload_keys()));
+        Ok(self.try_holds_for(condition, id, &stored.transpose()?.unwrap_or_default())?)
     }
 
-    pub(super) fn holds_for(&self, condition: &CompiledFilter<'_>, id: &PointId, payload: &Payload) -> bool {
+    pub(super) fn holds_for(&self, condition: &CompiledFilter<'_>, id: &PointId, payload: &ResultPayload) -> bool {
         #[cfg(test)]
         super::cost_tests::count_tested_payload();
-        condition.matches(&PointView { id, payload, has_vector: &|name| self.state.has_vector(id, name) })
+        condition.matches_stored(id, payload, &|name| self.state.has_vector(id, name))
     }
 
     /// Like [`Reader::holds_for`], but polls the stop flag of the condition.
@@ -252,11 +249,11 @@ impl Reader {
         &self,
         condition: &CompiledFilter<'_>,
         id: &PointId,
-        payload: &Payload,
+        payload: &ResultPayload,
     ) -> Result<bool, Stopped> {
         #[cfg(test)]
         super::cost_tests::count_tested_payload();
-        condition.try_matches(&PointView { id, payload, has_vector: &|name| self.state.has_vector(id, name) })
+        condition.try_matches(id, payload, &|name| self.state.has_vector(id, name))
     }
 
     pub(crate) fn count(&self, filter: Option<&Filter>, stop: &Stop) -> Result<u64, ReadError> {

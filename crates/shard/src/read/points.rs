@@ -4,11 +4,12 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 
 use quiver_core::index::{NotIntact, Stop};
-use quiver_model::payload::{PayloadForm, ResultPayload, parse_keys};
+use quiver_model::payload::{PayloadForm, PayloadJson, ResultPayload, check_room_to_parse, parse_keys};
 use quiver_model::point::vectors_bytes;
 use quiver_model::vector::split_stored_name;
 use quiver_model::{
-    Filter, NamedVectors, PayloadSelector, Point, PointId, PointVersion, Record, Slot, VectorName, VectorSelector,
+    Filter, NamedVectors, Payload, PayloadSelector, Point, PointId, PointVersion, Record, Slot, VectorName,
+    VectorSelector,
 };
 use quiver_paging::slots::{Pin, PointLocation};
 use quiver_payload::filter::CompiledFilter;
@@ -78,7 +79,7 @@ impl Reader {
         since: Option<Moment>,
         condition: impl Fn() -> Option<&'a CompiledFilter<'f>>,
         wanted @ (with_payload, _, with_vectors): Wanted<'_>,
-    ) -> Result<Vec<Record>, StorageError> {
+    ) -> Result<Vec<Record>, ReadError> {
         self.state.check_not_lost(ids)?;
         let before = self.state.moment();
         // Then all of them pass, if nothing changes while they are read.
@@ -99,38 +100,22 @@ impl Reader {
     }
 
     /// Reads payloads from the store and vectors from the index: consistent if nothing has changed meanwhile. `None` if
-    /// a faulty device has changed a vector or a payload.
+    /// a faulty device has changed a vector.
     fn get_fast(
         &self,
         ids: &[PointId],
         condition: Option<&CompiledFilter<'_>>,
         (with_payload, form, with_vectors): Wanted<'_>,
-    ) -> Result<Option<Vec<Record>>, StorageError> {
+    ) -> Result<Option<Vec<Record>>, ReadError> {
         let (pin, since) = (self.state.slots.pin(), self.state.moment());
         let points = self.locations_of(ids);
-        let keeps_text = form == PayloadForm::Text && *with_payload == PayloadSelector::All;
         let payloads: Vec<Option<Option<ResultPayload>>> = match (with_payload, condition) {
             (PayloadSelector::None, None) => vec![Some(None); points.len()],
             _ => {
-                let keys = match (with_payload, condition) {
-                    (PayloadSelector::Include(paths), None) => Some(paths.iter().map(|path| &*path.first).collect()),
-                    (_, Some(condition)) if keeps_text => Some(condition.payload_keys().clone()),
-                    _ => None,
-                };
                 let mut payloads = Vec::with_capacity(points.len());
                 for ((id, _), json) in points.iter().zip(self.cached_payloads(&points, since)?) {
-                    payloads.push(match json {
-                        Some(json) if keeps_text && condition.is_none() => Some(Some(ResultPayload::Text(json))),
-                        Some(json) => {
-                            let Ok(parsed) = parse_keys(json.as_bytes(), keys.as_ref()) else { return Ok(None) };
-                            let passes = condition.is_none_or(|condition| self.holds_for(condition, id, &parsed));
-                            passes.then(|| match keeps_text {
-                                true => Some(ResultPayload::Text(json)),
-                                false => with_payload.select(parsed).map(ResultPayload::Parsed),
-                            })
-                        }
-                        None => None,
-                    });
+                    let shown = json.map(|json| self.shown_payload(id, json, condition, (with_payload, form)));
+                    payloads.push(shown.transpose()?.flatten());
                 }
                 payloads
             }
@@ -152,23 +137,63 @@ impl Reader {
         ids: &[PointId],
         condition: Option<&CompiledFilter<'_>>,
         (with_payload, with_vectors): (&PayloadSelector, &VectorSelector),
-    ) -> Result<Vec<Record>, StorageError> {
+    ) -> Result<Vec<Record>, ReadError> {
         let columns: BTreeSet<VectorName> = self.state.columns.read().keys().cloned().collect();
         let mut records = Vec::with_capacity(ids.len());
         for id in ids {
-            let Some((payload, stored)) = view.point(id)? else { continue };
-            if condition.is_some_and(|condition| !self.holds_for(condition, id, &payload)) {
-                continue;
-            }
+            let Some((json, stored)) = view.point_as_json(id)? else { continue };
+            let wanted = (with_payload, PayloadForm::Parsed);
+            let Some(payload) = self.shown_payload(id, json, condition, wanted)? else { continue };
             let shown = stored.into_iter().filter(|(stored, _)| columns.contains(stored));
             let named = shown.map(|(stored, vector)| (split_stored_name(&stored).0.to_owned(), vector));
             let vectors = match with_vectors {
                 VectorSelector::None => None,
                 select => Some(named.filter(|(name, _)| is_chosen(select, name)).collect()),
             };
-            records.push(new_record(id.clone(), with_payload.select(payload).map(ResultPayload::Parsed), vectors));
+            records.push(new_record(id.clone(), payload, vectors));
         }
         Ok(records)
+    }
+
+    /// Returns what is wanted of a payload, or `None` if the point does not pass.
+    fn shown_payload(
+        &self,
+        id: &PointId,
+        json: PayloadJson,
+        condition: Option<&CompiledFilter<'_>>,
+        (with_payload, form): (&PayloadSelector, PayloadForm),
+    ) -> Result<Option<Option<ResultPayload>>, ReadError> {
+        if let Some(condition) = condition {
+            let tested = ResultPayload::for_keys(json.as_bytes(), condition.payload_keys());
+            if !self.holds_for(condition, id, &tested.ok_or_else(|| self.corrupted_payload(id))?) {
+                return Ok(None);
+            }
+        }
+        let keys = match with_payload {
+            PayloadSelector::None => return Ok(Some(None)),
+            PayloadSelector::All if form == PayloadForm::Text => return Ok(Some(Some(ResultPayload::Text(json)))),
+            PayloadSelector::Include(paths) => Some(paths.iter().map(|path| &*path.first).collect()),
+            PayloadSelector::All | PayloadSelector::Exclude(_) => None,
+        };
+        Ok(Some(with_payload.select(self.parse(id, &json, keys.as_ref())?).map(ResultPayload::Parsed)))
+    }
+
+    /// Parses these top-level keys of a stored payload, or all of them, if the request has the memory for that.
+    pub(super) fn parse(
+        &self,
+        id: &PointId,
+        json: &PayloadJson,
+        keys: Option<&BTreeSet<&str>>,
+    ) -> Result<Payload, ReadError> {
+        check_room_to_parse(json.as_bytes(), keys)?;
+        parse_keys(json.as_bytes(), keys).map_err(|_| self.corrupted_payload(id))
+    }
+
+    /// Lets the store find and report that a payload cannot be parsed.
+    #[cold]
+    fn corrupted_payload(&self, id: &PointId) -> ReadError {
+        // If it finds nothing, the point has been overwritten in the meantime.
+        self.state.store.payload(id).map_or_else(ReadError::from, |_| ReadError::Replaced)
     }
 
     /// Adds the selected vectors of each slot to the record at the same position.

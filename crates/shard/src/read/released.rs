@@ -52,7 +52,11 @@ impl Reader {
         with_payload: &PayloadSelector,
         with_vectors: &VectorSelector,
     ) -> Result<Vec<Record>, StorageError> {
-        let records = self.get_some(ids, None, || None, (with_payload, PayloadForm::Parsed, with_vectors))?;
+        let records = self.get_some(ids, None, || None, (with_payload, PayloadForm::Parsed, with_vectors));
+        let records = records.map_err(|error| match error {
+            ReadError::Storage(error) => error,
+            other => StorageError::Failed { path: "kvdb".into(), what: other.to_string() },
+        })?;
         Ok(records.into_iter().map(Record::from).collect())
     }
 

@@ -11,6 +11,7 @@ use std::ptr;
 
 use quiver_core::distance::{Distances, distance, max_sim_distance, max_sim_until, sparse_dot};
 use quiver_core::index::{Column, Cost, Reason, Stop, Strategy};
+use quiver_model::payload::ResultPayload;
 use quiver_model::query::SearchOptions;
 use quiver_model::{Condition, Filter, Metric, Payload, PointId, PointVersion, Slot, Vector};
 use quiver_paging::slots::{Pin, PointLocation};
@@ -151,6 +152,10 @@ impl Scoring {
 
 impl Reader {
     pub(crate) fn rank_with(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
+        self.state.with_steady_columns(|| self.rank_once(rank, options, stop))
+    }
+
+    fn rank_once(&self, rank: &Rank<'_>, options: &SearchOptions, stop: &Stop) -> Result<Found, ReadError> {
         let Some(column) = self.state.column(rank.using) else { return Ok(Found::default()) };
         let pin = self.state.slots.pin();
         let (mut cost, since) = (Cost::default(), self.state.moment());
@@ -379,13 +384,15 @@ impl Reader {
         for id in ids {
             stop.poll()?;
             let Some(PointLocation { version, .. }) = self.state.location_of(id) else { continue };
-            let stored = if needs_payload { self.state.store.payload(id)? } else { None };
-            let payload = stored.unwrap_or_default();
+            let stored =
+                if needs_payload { self.state.store.payloads_as_json(std::slice::from_ref(id))?.pop() } else { None };
+            let parsed = stored.flatten().map(|json| self.parse(id, &json, None)).transpose()?;
+            let payload = ResultPayload::Parsed(parsed.unwrap_or_default());
             let holds = |condition: &Condition| {
                 let condition = prepared.get(&ptr::from_ref(condition));
                 condition.is_some_and(|condition| self.holds_for(condition, id, &payload))
             };
-            if !show(&Inspected { id: id.clone(), version, payload: &payload, holds: &holds }) {
+            if !show(&Inspected { id: id.clone(), version, payload: &payload.parsed(), holds: &holds }) {
                 break;
             }
         }

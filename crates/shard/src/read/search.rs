@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quiver_core::index::{Column, Cost, QuantizationParams, SearchParams, SlotHits, SparseCounts, Stop, UNREADABLE};
+use quiver_core::index::{
+    Column, Cost, QuantizationParams, RememberingDistances, SearchParams, SlotHits, SparseCounts, Stop, UNREADABLE,
+};
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Slot, Vector, VectorSelector};
 use quiver_paging::slots::{Bitmap, Pin, PointLocation};
 use quiver_payload::filter::CompiledFilter;
@@ -78,6 +80,16 @@ impl Nearest<'_> {
     }
 }
 
+/// What the caller of a search needs of its `k` hits.
+#[derive(Clone, Copy)]
+pub enum Needs<'a> {
+    All,
+    /// [`Searched::Estimated`] will do, if that saves reads.
+    Estimates,
+    /// It discards the hits from the first one on whose distance fails this test.
+    Only(&'a dyn Fn(f32) -> bool),
+}
+
 /// One point found.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Hit {
@@ -115,7 +127,7 @@ impl Reader {
         (pin, filter): (&Pin<'_>, Option<&Filter>),
         hit: &mut Hit,
         distance: impl Fn(&Vector) -> Option<f32>,
-    ) -> Result<bool, StorageError> {
+    ) -> Result<bool, ReadError> {
         let is_intact = || self.state.location_of(&hit.id).is_none_or(|location| column.is_intact(pin, location.slot));
         if hit.distance != UNREADABLE && (!column.is_on_disk() || is_intact()) {
             return Ok(true);
@@ -137,7 +149,7 @@ impl Reader {
         filter: Option<&Filter>,
         hit: &mut Hit,
         distance: impl Fn(&Vector) -> Option<f32>,
-    ) -> Result<bool, StorageError> {
+    ) -> Result<bool, ReadError> {
         let (texts, select) = (self.state.text_fields(), VectorSelector::Names(vec![using.to_owned()]));
         let condition = filter.map(|filter| CompiledFilter::with_texts(filter, &texts));
         let (view, ids) = (self.state.store.view(), std::slice::from_ref(&hit.id));
@@ -214,7 +226,7 @@ impl Reader {
     }
 
     pub(crate) fn search(&self, query: &Nearest<'_>, stop: &Stop) -> Result<Found, ReadError> {
-        match self.search_or_estimate(query, false, stop)? {
+        match self.search_or_estimate(query, Needs::All, stop)? {
             Searched::Found(found) => Ok(found),
             Searched::Estimated(_) => unreachable!("estimates were not allowed"),
         }
@@ -223,9 +235,13 @@ impl Reader {
     pub(crate) fn search_or_estimate(
         &self,
         query: &Nearest<'_>,
-        may_estimate: bool,
+        needs: Needs<'_>,
         stop: &Stop,
     ) -> Result<Searched, ReadError> {
+        self.state.with_steady_columns(|| self.search_once(query, needs, stop))
+    }
+
+    fn search_once(&self, query: &Nearest<'_>, needs: Needs<'_>, stop: &Stop) -> Result<Searched, ReadError> {
         let Some(column) = self.state.column(query.using) else { return Ok(Searched::Found(Found::default())) };
         // The flag is read first, so that searches do not contend for its cache line.
         if !self.is_searched.load(Ordering::Relaxed) && !query.exact && !query.indexed_only && column.dense().is_some()
@@ -233,6 +249,7 @@ impl Reader {
             self.is_searched.store(true, Ordering::Relaxed);
         }
         let pin = self.state.slots.pin();
+        let _remembering = column.dense().filter(|index| index.is_evicted()).map(|_| RememberingDistances::begin());
         let mut plan = self.plan_lazily((&column, &pin), query, stop)?;
         let k = query.k.saturating_add(plan.excluded.len());
         let (mut extra_hits, names_ef) = (1, query.ef.is_some());
@@ -248,7 +265,10 @@ impl Reader {
                 _ if can_batch_on_gpu(&column, query.vector, &params) => {
                     Some(self.search_batched(&column, &pin, query.vector, &params, stop)?)
                 }
-                _ if may_estimate && let Some((index, vector)) = column.dense_for(query.vector) => {
+                _ if let (Needs::Only(is_near), Some((index, vector))) = (needs, column.dense_for(query.vector)) => {
+                    Some(with_scratch(|scratch| index.search_while((&pin, scratch), vector, &params, is_near, stop))?)
+                }
+                _ if let (Needs::Estimates, Some((index, vector))) = (needs, column.dense_for(query.vector)) => {
                     let (found, slots) =
                         with_scratch(|scratch| index.search_or_estimate((&pin, scratch), vector, &params, stop))?;
                     if !slots.is_empty() {
@@ -304,6 +324,10 @@ impl Reader {
     }
 
     pub(crate) fn search_on_gpu(&self, queries: &[Nearest<'_>], stop: &Stop) -> Result<Vec<Option<Found>>, ReadError> {
+        self.state.with_steady_columns(|| self.search_on_gpu_once(queries, stop))
+    }
+
+    fn search_on_gpu_once(&self, queries: &[Nearest<'_>], stop: &Stop) -> Result<Vec<Option<Found>>, ReadError> {
         let nothing = || Ok(vec![None; queries.len()]);
         let Some(first) = queries.first() else { return nothing() };
         let Some(column) = self.state.column(first.using) else { return nothing() };
@@ -549,6 +573,7 @@ pub fn hit_order(metric: Metric, a: &Hit, b: &Hit) -> cmp::Ordering {
 mod tests {
     use std::cell::Cell;
 
+    use quiver_core::index::VectorSettings;
     use quiver_model::ids::ShardId;
     use quiver_model::write::UpsertMode;
     use quiver_model::{Payload, Point, PointOp, PointSelector};
@@ -587,6 +612,39 @@ mod tests {
         assert_eq!(distance, Some(36.0));
         assert_eq!(shard.reader.at_location(&PointId::Num(8), |_| Some(())), None);
         assert_eq!(shard.reader.at_location(&PointId::Num(7), |_| None::<()>), None);
+    }
+
+    #[test]
+    fn a_search_is_repeated_if_its_column_is_replaced_meanwhile() {
+        let dir = tempfile::tempdir().unwrap();
+        let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
+        let mut settings = settings(dir.path(), false);
+        let shard = Shard::open(db.shard(ShardId(3)), settings.clone()).unwrap();
+        put(&shard, 1, &Vec::from_iter((0..2_000).map(|id| (id, id as f32))));
+        while shard.index_work(64) > 0 {}
+        let Some(VectorSettings::Dense(params)) = settings.vectors.get_mut("") else { panic!() };
+        params.ef_construction += 1;
+        shard.reconfigure(&settings.vectors).unwrap();
+        let has_changed = Cell::new(false);
+        // The search calls this while it uses the old column.
+        let is_near = |_| {
+            if !has_changed.replace(true) {
+                std::thread::scope(|scope| {
+                    scope.spawn(|| {
+                        while shard.index_work(64) > 0 {}
+                        put(&shard, 2, &[(0, 0.5)]);
+                    });
+                });
+            }
+            true
+        };
+        let (vector, codes) = (&Vector::Dense(vec![0.0; 4]), QuantizationParams::default());
+        let query =
+            Nearest { using: "", vector, filter: None, k: 130, ef: Some(8), exact: false, indexed_only: false, codes };
+        let searched = shard.search_or_estimate(&query, Needs::Only(&is_near), &Stop::new()).unwrap();
+        let Searched::Found(found) = searched else { panic!() };
+        assert!(has_changed.get());
+        assert_eq!(found.hits[0], Hit { id: PointId::Num(0), version: 2, distance: 1.0 });
     }
 
     #[test]

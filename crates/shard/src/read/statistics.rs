@@ -94,10 +94,16 @@ impl Reader {
 
     pub(crate) fn field_names(&self) -> Result<BTreeSet<String>, StorageError> {
         let mut names = BTreeSet::new();
-        for payload in self.state.store.view().iter_payloads(None).take(EXAMPLES_MAX) {
-            names.extend(payload?.1.0.into_iter().map(|(name, _)| name));
+        for payload in self.state.store.view().iter_payloads_as_json().take(EXAMPLES_MAX) {
+            payload?.1.any_key(|name| {
+                names.insert(name.to_owned());
+                if names.len() > EXAMPLES_MAX {
+                    names.pop_last();
+                }
+                false
+            });
         }
-        Ok(names.into_iter().take(EXAMPLES_MAX).collect())
+        Ok(names)
     }
 
     pub(crate) fn has_field_index(&self, path: &Path, kind: &FieldIndexKind) -> bool {

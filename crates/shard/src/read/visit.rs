@@ -136,7 +136,7 @@ impl Visit<'_> {
                 unreachable!("only the other ways of visiting leave such a bound, and no scan follows them")
             }
         };
-        for (seen, stored) in view.iter_partial_payloads(from, Some(self.condition.payload_keys())).enumerate() {
+        for (seen, stored) in view.iter_partial_payloads(from, self.condition.payload_keys()).enumerate() {
             self.stop.poll()?;
             let (id, payload) = stored?;
             if seen as u64 >= count_max {

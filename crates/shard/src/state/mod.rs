@@ -42,11 +42,12 @@ pub(crate) mod vector_source;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{self, AtomicU64, Ordering};
 
 use arc_swap::{ArcSwap, Guard};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use quiver_core::index::{Column, DenseIndex, Scratch, Stop, Tuning, VectorSettings};
 use quiver_core::memory::Memory;
 use quiver_model::collection::Expiry;
@@ -85,6 +86,8 @@ pub(crate) struct State {
     pub(crate) ids: RwLock<Ids>,
     /// By stored name; at most one for each name.
     pub(crate) columns: RwLock<BTreeMap<VectorName, Column>>,
+    /// How often a column has been replaced. The old one gets no later writes, so a read that has used it must be repeated.
+    pub(crate) replaced_columns: AtomicU64,
     /// Read-locked to evaluate the indexed conditions of a filter, write-locked for the changes of some points or a step of
     /// building: for milliseconds at most. One lock for all indexes, so that a filter over several of them is
     /// consistent.
@@ -117,6 +120,34 @@ impl State {
     /// The column with this name, as clients know it.
     pub(crate) fn column(&self, name: &str) -> Option<Column> {
         named(&self.columns.read(), name).cloned()
+    }
+
+    /// Puts a column in the place of another one, and returns that. The caller holds `writer`.
+    pub(crate) fn replace_column(&self, stored: &str, column: Column) -> Option<Column> {
+        let old = self.columns.write().insert(stored.to_owned(), column);
+        self.replaced_columns.fetch_add(1, Ordering::SeqCst);
+        old
+    }
+
+    /// Repeats a read until no column has been replaced during it.
+    #[inline]
+    pub(crate) fn with_steady_columns<T, E>(&self, mut read: impl FnMut() -> Result<T, E>) -> Result<T, E> {
+        loop {
+            let before = self.replaced_columns.load(Ordering::SeqCst);
+            let result = read()?;
+            if self.replaced_columns.load(Ordering::SeqCst) == before {
+                return Ok(result);
+            }
+        }
+    }
+
+    /// Locks the field indexes, and returns them with columns that have the vectors of all their points.
+    pub(crate) fn columns_and_fields(&self) -> (BTreeMap<VectorName, Column>, RwLockReadGuard<'_, FieldSet>) {
+        let Ok(both) = self.with_steady_columns(|| {
+            let columns = self.columns.read().clone();
+            Ok::<_, Infallible>((columns, self.fields.read()))
+        });
+        both
     }
 
     pub(crate) fn all_columns(&self) -> Vec<Column> {

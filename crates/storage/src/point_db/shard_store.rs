@@ -1,10 +1,11 @@
 //! The points of one shard.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use quiver_model::payload::{PayloadJson, parse_keys};
+use quiver_model::payload::{PayloadJson, ResultPayload};
 use quiver_model::{NamedVectors, Payload, PointId, ShardId, Vector};
 use rocksdb::WriteBatch;
 
@@ -157,21 +158,31 @@ impl ShardStore {
         self.many(PAYLOADS, ids, payload_from_stored)
     }
 
-    /// Returns payloads in the order of `ids`, with only these top-level keys. `None` stands for all keys.
+    /// Returns payloads in the order of `ids`, [for a reader of these keys](ResultPayload::for_keys).
     pub fn partial_payloads(
         &self,
         ids: &[PointId],
-        keys: Option<&BTreeSet<&str>>,
-    ) -> Result<Vec<Option<Payload>>, StorageError> {
-        self.many(PAYLOADS, ids, |stored| partial_payload_from_stored(stored, keys))
+        keys: &BTreeSet<&str>,
+    ) -> Result<Vec<Option<ResultPayload>>, StorageError> {
+        /// Callers size their batches for half of this. If payloads are far larger than expected, the rest of them stays text.
+        const PARSED_TEXT_BYTES_MAX: usize = 2 << 20;
+        let bytes = Cell::new(0);
+        self.many(PAYLOADS, ids, |stored| match bytes.replace(bytes.get() + stored.len()) {
+            ..PARSED_TEXT_BYTES_MAX => partial_payload_from_stored(stored, keys),
+            _ => json_from_stored(stored).map(ResultPayload::Text),
+        })
+    }
+
+    /// Like [`ShardStore::partial_payloads`], for one point. The payload of a missing point is empty.
+    pub fn partial_payload(&self, id: &PointId, keys: &BTreeSet<&str>) -> Result<ResultPayload, StorageError> {
+        Ok(self.partial_payloads(std::slice::from_ref(id), keys)?.pop().flatten().unwrap_or_default())
     }
 
     /// Returns payloads in the order of `ids`, without parsing them.
     pub fn payloads_as_json(&self, ids: &[PointId]) -> Result<Vec<Option<PayloadJson>>, StorageError> {
-        let decode = |stored: &[u8]| PayloadJson::new(values::decode_bytes(stored)?).ok_or(NOT_AN_OBJECT);
-        let mut payloads = self.adjacent_payloads(ids, decode)?;
+        let mut payloads = self.adjacent_payloads(ids, json_from_stored)?;
         if let Some(rest @ [_, ..]) = ids.get(payloads.len()..) {
-            payloads.extend(self.many(PAYLOADS, rest, decode)?);
+            payloads.extend(self.many(PAYLOADS, rest, json_from_stored)?);
         }
         Ok(payloads)
     }
@@ -372,12 +383,13 @@ impl ShardStore {
 }
 
 pub(super) fn payload_from_stored(stored: &[u8]) -> Result<Payload, DecodeError> {
-    partial_payload_from_stored(stored, None)
+    Payload::from_json(values::decode_bytes(stored)?).map_err(|_| NOT_AN_OBJECT)
 }
 
-pub(super) fn partial_payload_from_stored(
-    stored: &[u8],
-    keys: Option<&BTreeSet<&str>>,
-) -> Result<Payload, DecodeError> {
-    parse_keys(values::decode_bytes(stored)?, keys).map_err(|_| NOT_AN_OBJECT)
+pub(super) fn json_from_stored(stored: &[u8]) -> Result<PayloadJson, DecodeError> {
+    PayloadJson::new(values::decode_bytes(stored)?).ok_or(NOT_AN_OBJECT)
+}
+
+pub(super) fn partial_payload_from_stored(stored: &[u8], keys: &BTreeSet<&str>) -> Result<ResultPayload, DecodeError> {
+    ResultPayload::for_keys(values::decode_bytes(stored)?, keys).ok_or(NOT_AN_OBJECT)
 }

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use quiver_model::payload::{PayloadJson, ResultPayload};
 use quiver_model::query::Direction;
 use quiver_model::{NamedVectors, Payload, PointId, Vector, VectorName};
 use rocksdb::{ErrorKind, Snapshot};
 
 use super::scan::{Scan, decode_id, decode_vector};
-use super::shard_store::{ShardStore, partial_payload_from_stored, payload_from_stored};
+use super::shard_store::{ShardStore, json_from_stored, partial_payload_from_stored, payload_from_stored};
 use super::{IDS, META, PAYLOADS, VECTORS, bytes_from_stored};
 use crate::rocks::bounds;
 use crate::values::{self, DecodeError, PointHead};
@@ -46,12 +47,17 @@ impl ReadView<'_> {
         self.scan(PAYLOADS, from, |key, stored| Ok((decode_id(key)?, payload_from_stored(stored)?)))
     }
 
-    /// Like [`ReadView::iter_payloads`], but parses only these top-level keys. `None` stands for all keys.
+    /// Like [`ReadView::iter_payloads`], without parsing them.
+    pub fn iter_payloads_as_json(&self) -> impl Iterator<Item = Result<(PointId, PayloadJson), StorageError>> {
+        self.scan(PAYLOADS, None, |key, stored| Ok((decode_id(key)?, json_from_stored(stored)?)))
+    }
+
+    /// Like [`ReadView::iter_payloads`], [for a reader of these keys](ResultPayload::for_keys).
     pub fn iter_partial_payloads(
         &self,
         from: Option<PointId>,
-        keys: Option<&BTreeSet<&str>>,
-    ) -> impl Iterator<Item = Result<(PointId, Payload), StorageError>> {
+        keys: &BTreeSet<&str>,
+    ) -> impl Iterator<Item = Result<(PointId, ResultPayload), StorageError>> {
         self.scan(PAYLOADS, from, move |key, stored| Ok((decode_id(key)?, partial_payload_from_stored(stored, keys)?)))
     }
 
@@ -106,12 +112,25 @@ impl ReadView<'_> {
 
     /// The payload and all vectors of a point; `None` if there is no such point.
     pub fn point(&self, id: &PointId) -> Result<Option<(Payload, NamedVectors)>, StorageError> {
+        self.point_with(id, payload_from_stored)
+    }
+
+    /// Like [`ReadView::point`], without parsing the payload.
+    pub fn point_as_json(&self, id: &PointId) -> Result<Option<(PayloadJson, NamedVectors)>, StorageError> {
+        self.point_with(id, json_from_stored)
+    }
+
+    fn point_with<P>(
+        &self,
+        id: &PointId,
+        decode: fn(&[u8]) -> Result<P, DecodeError>,
+    ) -> Result<Option<(P, NamedVectors)>, StorageError> {
         let rocks = &self.store.store.rocks;
         let key = keys::point(self.store.prefix, id);
         let stored = self.snapshot.get_cf(rocks.family(PAYLOADS), &key).map_err(|error| rocks.error(&error))?;
         // Every point has one.
         let Some(stored) = stored else { return Ok(None) };
-        let payload = self.store.store.decode(PAYLOADS, &key, &stored, payload_from_stored)?;
+        let payload = self.store.store.decode(PAYLOADS, &key, &stored, decode)?;
         let (start, end) = keys::vectors_range(self.store.prefix, id);
         let mut raw = self.snapshot.raw_iterator_cf_opt(rocks.family(VECTORS), bounds(start, end));
         raw.seek_to_first();

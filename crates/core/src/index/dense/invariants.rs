@@ -124,7 +124,8 @@ impl<R: Rows> VectorIndex<R> {
         let unreadable = self.tail.snapshot(work.bound());
         let retried: Vec<Slot> = unreadable.iter().filter(|slot| work.stage(*slot) == Stage::Unreadable).collect();
         for &slot in unlisted.iter().chain(&retried).filter(|slot| self.live.contains(**slot)) {
-            work.state(slot).stage = Stage::Tail;
+            let was_unreadable = std::mem::replace(&mut work.state(slot).stage, Stage::Tail) == Stage::Unreadable;
+            self.unreadable_len.fetch_sub(usize::from(was_unreadable), std::sync::atomic::Ordering::Relaxed);
             self.tail.set(slot);
             self.plan_link(&mut work, slot);
         }

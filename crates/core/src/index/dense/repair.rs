@@ -73,8 +73,23 @@ impl Sweep {
 }
 
 impl<R: Rows> VectorIndex<R> {
+    /// Notes a search that should have visited about `expected` slots. A few removed slots can be costly if they lie together, as the
+    /// earlier versions of a point do that is changed again and again.
+    pub(super) fn note_visits(&self, visited: usize, expected: usize) {
+        let excess = visited.saturating_sub(expected.saturating_mul(2)).min(self.repair_len());
+        if excess > 0 && self.graph().is_some() {
+            self.dead_visits.fetch_add(excess, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns whether searches have lost as much time to removed slots as a sweep takes. That can happen without any write.
+    pub fn do_searches_need_sweep(&self) -> bool {
+        self.repair_len() > 0 && self.dead_visits.load(Ordering::Relaxed) > self.live.count()
+    }
+
     /// Begins a sweep for the slots that wait for repair.
     pub(super) fn start_sweep(&self, work: &mut WorkQueue) -> Sweep {
+        self.dead_visits.store(0, Ordering::Relaxed);
         let slots = work.take_repairs();
         let bound = work.bound();
         let mut is_swept = Bitmap::new(bound);

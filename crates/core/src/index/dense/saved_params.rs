@@ -2,7 +2,7 @@
 //! it can serve until it has been [rebuilt](crate::index::Rebuild).
 //!
 //! The file has the tag [`FileTag::PARAMS`], and one section with `m`, `ef_construction` and the bits of the codes as `u64`. Releases up to
-//! 0.3.0 neither write nor read it. Without it, an index is taken to have been built with the present settings.
+//! 0.3.0 neither write nor read it. An index without it is taken to have been built with the settings of the start that finds it.
 
 use std::io;
 use std::path::Path;
@@ -27,17 +27,25 @@ pub(in crate::index) fn write(path: &Path, params: &IndexParams, stamp: u64) -> 
     out.finish()
 }
 
+/// Writes the file if the index at `path` has none. A later change of the settings would otherwise be forgotten at the next start.
+pub(in crate::index) fn write_if_missing(path: &Path, params: &IndexParams, stamp: u64) -> io::Result<()> {
+    if numbers(path, stamp).is_ok() { Ok(()) } else { write(path, params, stamp) }
+}
+
+fn numbers(path: &Path, stamp: u64) -> Result<[u64; 3], CheckpointError> {
+    let (path, mut bytes) = (beside(path, SUFFIX), [[0; 8]; 3]);
+    let mut input = Input::open(&path)?;
+    input.header(FileTag::PARAMS, [0; 3], stamp)?;
+    input.read(bytes.as_flattened_mut(), "parameters")?;
+    input.end_section("parameters")?;
+    Ok(bytes.map(u64::from_le_bytes))
+}
+
 /// Returns the parameters of the index at `path`. They are the `wanted` ones if they are unknown, or if either has no index.
 pub(in crate::index) fn read(path: &Path, wanted: IndexParams, stamp: u64) -> IndexParams {
-    let read = || -> Result<[u64; 3], CheckpointError> {
-        let (path, mut bytes) = (beside(path, SUFFIX), [[0; 8]; 3]);
-        let mut input = Input::open(&path)?;
-        input.header(FileTag::PARAMS, [0; 3], stamp)?;
-        input.read(bytes.as_flattened_mut(), "parameters")?;
-        input.end_section("parameters")?;
-        Ok(bytes.map(u64::from_le_bytes))
+    let (Ok([m @ 1..=M_MAX, ef_construction @ (1..), bits]), 1..) = (numbers(path, stamp), wanted.m) else {
+        return wanted;
     };
-    let (Ok([m @ 1..=M_MAX, ef_construction @ (1..), bits]), 1..) = (read(), wanted.m) else { return wanted };
     let codes = BITS.iter().find(|(known, _)| *known == bits).map_or(wanted.storage.codes, |(_, codes)| *codes);
     let storage = VectorStorage { codes, ..wanted.storage };
     IndexParams { m: m as usize, ef_construction: ef_construction as usize, storage, ..wanted }

@@ -75,6 +75,10 @@ pub struct VectorIndex<R> {
     pub(super) tail: LiveBits,
     /// Number of dead slots that are linked or being linked, so that walks may still pass through them.
     dead_len: AtomicUsize,
+    /// The number of slots at [`Stage::Unreadable`]. It changes under the lock of the work queue.
+    pub(super) unreadable_len: AtomicUsize,
+    /// About how many removed slots searches have visited since the last sweep began.
+    pub(super) dead_visits: AtomicUsize,
     /// Locked briefly once per put, remove and unit of work, never by a search; by a put also while it makes room in
     /// memory. It also guards all changes of a graph's cycle and entry point. Lock order: this one, then the slot table's, or
     /// those of rows.
@@ -143,6 +147,8 @@ impl<R: Rows> VectorIndex<R> {
             encoded: LiveBits::new(),
             tail: LiveBits::new(),
             dead_len: AtomicUsize::new(0),
+            unreadable_len: AtomicUsize::new(0),
+            dead_visits: AtomicUsize::new(0),
             work: Mutex::new(WorkQueue::default()),
             scan_bytes: AtomicU64::new(Tuning::default().scan_bytes),
             is_linking: AtomicBool::new(Tuning::default().is_linking),
@@ -365,7 +371,8 @@ impl<R: Rows> VectorIndex<R> {
         self.tail.clear(slot);
         match work.state(slot).stage {
             Stage::Absent => {}
-            Stage::Tail | Stage::Unreadable => {
+            stage @ (Stage::Tail | Stage::Unreadable) => {
+                self.unreadable_len.fetch_sub(usize::from(stage == Stage::Unreadable), Ordering::Relaxed);
                 work.state(slot).stage = Stage::Absent;
                 self.slots.release(slot);
             }
@@ -465,7 +472,7 @@ impl<R: Rows> VectorIndex<R> {
         MutexGuard::unlocked(&mut work, || self.rows.read_ahead(&slots));
         for slot in &slots {
             if is_free(&mut work, *slot) && self.write_code(&pin, *slot, &mut work.buffer).is_err() {
-                work.state(*slot).stage = Stage::Unreadable;
+                self.set_unreadable(&mut work, *slot);
             }
         }
         slots.len().div_ceil(SLOTS_PER_UNIT)
@@ -528,7 +535,7 @@ impl<R: Rows> VectorIndex<R> {
     pub(super) fn abandon_link(&self, slot: Slot) {
         let mut work = self.work.lock();
         if self.live.contains(slot) {
-            work.state(slot).stage = Stage::Unreadable;
+            self.set_unreadable(&mut work, slot);
         } else {
             work.state(slot).stage = Stage::Absent;
             self.dead_len.fetch_sub(1, Ordering::SeqCst);
@@ -536,10 +543,20 @@ impl<R: Rows> VectorIndex<R> {
         }
     }
 
+    fn set_unreadable(&self, work: &mut WorkQueue, slot: Slot) {
+        work.state(slot).stage = Stage::Unreadable;
+        self.unreadable_len.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of unindexed vectors that index work cannot add, because they could not be read.
+    pub(in crate::index) fn unreadable_len(&self) -> usize {
+        self.unreadable_len.load(Ordering::Relaxed)
+    }
+
     fn is_repair_due(&self, work: &WorkQueue) -> bool {
         !work.to_repair.is_empty()
             && match work.repairs {
-                Repairs::WhenMany => work.to_repair.len() * 64 >= self.live.count(),
+                Repairs::WhenMany => work.to_repair.len() * 64 >= self.live.count() || self.do_searches_need_sweep(),
                 Repairs::Deferred => false,
                 Repairs::Now => true,
             }

@@ -3,6 +3,7 @@
 //! `params` and `storage` configure a store, and `memory` reports its size. `rows` defines the interface, which `dense_rows` and
 //! `multi_rows` implement. `norms` and `spread` track the lengths of vectors, and `originals` keeps unscaled copies.
 //! `cache` tracks which dense vectors are in memory, and `stored` reads the others from the storage of their shard.
+//! `remembered` keeps a search from doing that twice.
 
 mod cache;
 mod dense_rows;
@@ -11,6 +12,7 @@ mod multi_rows;
 mod norms;
 mod originals;
 mod params;
+mod remembered;
 mod rows;
 mod spread;
 mod storage;
@@ -22,6 +24,7 @@ pub use memory::IndexMemory;
 pub use multi_rows::{MultiQuery, MultiRows};
 pub use originals::Originals;
 pub use params::IndexParams;
+pub use remembered::RememberingDistances;
 pub use rows::{FileKind, NotIntact, QueryBuffer, Rows, UNREADABLE};
 pub use storage::VectorStorage;
 

@@ -13,6 +13,7 @@ use quiver_paging::slots::{Bitmap, Pin};
 
 use super::cache::VectorCache;
 use super::dense_rows::{DenseRows, checksum};
+use super::remembered;
 use super::rows::UNREADABLE;
 use crate::index::quantization::CodeBuffer;
 
@@ -155,8 +156,10 @@ impl DenseRows {
         let Some(cache) = self.cache.as_deref() else { return };
         let distance = |vector: &[f32]| self.kernel.distance(&query[..self.dim], vector);
         if !cache.is_admitted() {
-            out.fill(UNREADABLE);
-            return self.read_each(slots, &mut |nth, vector| out[nth] = distance(vector));
+            return remembered::distances((std::ptr::from_ref(cache).addr(), query), slots, out, |slots, out| {
+                out.fill(UNREADABLE);
+                self.read_each(slots, &mut |nth, vector| out[nth] = distance(vector));
+            });
         }
         let (mut positions, mut stored) = (Vec::new(), Vec::new());
         for (nth, slot) in slots.iter().enumerate() {

@@ -31,7 +31,7 @@ use quiver_model::{
     Filter, NamedVectors, Payload, PointId, PointOp, PointSelector, PointVersion, Slot, Vector, VectorName,
 };
 use quiver_paging::slots::{Pin, PointLocation};
-use quiver_payload::filter::{CompiledFilter, PointView, TextFields, for_log, has_text_conditions, needs_vectors};
+use quiver_payload::filter::{CompiledFilter, TextFields, for_log, has_text_conditions, needs_vectors};
 use quiver_payload::index::{FieldSpec, Signature};
 use quiver_storage::{PointHead, ShardBatch, StorageError};
 
@@ -409,9 +409,9 @@ impl<'a> Edit<'a> {
 
     fn matches(&self, condition: &CompiledFilter<'_>, id: &PointId) -> Result<bool, StorageError> {
         let payload = if condition.needs_payload() {
-            self.payload(id)?.parse(condition.payload_keys())
+            self.payload(id)?.for_keys(condition.payload_keys())
         } else {
-            Payload::default()
+            Default::default()
         };
         let failed = Cell::new(None);
         let has_vector = |name: &str| {
@@ -420,7 +420,7 @@ impl<'a> Edit<'a> {
                 false
             })
         };
-        let matches = condition.matches(&PointView { id, payload: &payload, has_vector: &has_vector });
+        let matches = condition.matches_stored(id, &payload, &has_vector);
         match failed.into_inner() {
             Some(error) => Err(error),
             None => Ok(matches),

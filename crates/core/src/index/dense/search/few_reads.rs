@@ -13,6 +13,9 @@ use crate::index::search::{
     Candidate, Pool, QuantizationParams, Scratch, SearchParams, SlotEstimate, SlotHits, Stop, Stopped,
 };
 
+/// A search ranks at least this many hits, however few of them are near enough.
+const RANKED_MIN: usize = 100;
+
 /// The hits that the caller of a search has a use for.
 #[derive(Clone, Copy)]
 pub struct Wanted<'a> {
@@ -27,6 +30,8 @@ pub struct Wanted<'a> {
 pub(super) enum Rescoring<'a> {
     All,
     Only(Wanted<'a>),
+    /// All of them, until many hits have distances that fail this test.
+    While(&'a dyn Fn(f32) -> bool),
     /// None. They are listed in [`Scratch::deferred`].
     Deferred,
 }
@@ -39,8 +44,16 @@ impl<'a> Rescoring<'a> {
 
     /// Returns whether the caller has no use for hits after these.
     pub(super) fn has_enough(self, ranked: &[Candidate]) -> bool {
-        let Rescoring::Only(Wanted { keep, count }) = self else { return false };
-        ranked.len() >= count && keep(ranked.iter().copied().map(Candidate::slot).collect()).len() >= count
+        match self {
+            Rescoring::Only(Wanted { keep, count }) => {
+                ranked.len() >= count && keep(ranked.iter().copied().map(Candidate::slot).collect()).len() >= count
+            }
+            // A wider search finds hits that were missed, so it goes well beyond the last one that passes.
+            Rescoring::While(is_near) => {
+                ranked.len() >= RANKED_MIN && ranked[ranked.len() / 2..].iter().all(|hit| !is_near(hit.distance()))
+            }
+            Rescoring::All | Rescoring::Deferred => false,
+        }
     }
 }
 
@@ -88,6 +101,19 @@ impl DenseIndex {
     ) -> Result<SlotHits, Stopped> {
         let rescoring = if self.can_skip_reads(params) { Rescoring::Only(wanted) } else { Rescoring::All };
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
+    }
+
+    /// Like [`DenseIndex::search`], but the result may end after the hits whose distances pass `is_near`.
+    pub fn search_while(
+        &self,
+        (pin, scratch): (&Pin<'_>, &mut Scratch),
+        query: &[f32],
+        params: &SearchParams<'_>,
+        is_near: &dyn Fn(f32) -> bool,
+        stop: &Stop,
+    ) -> Result<SlotHits, Stopped> {
+        let request = Request { params, must_scan: false, rescoring: Rescoring::While(is_near) };
+        self.search_or_scan(pin, scratch, query, request, stop)
     }
 
     /// Like [`DenseIndex::search`], for a caller that reads the vectors of all hits anyway. It returns `None` unless that saves reads.

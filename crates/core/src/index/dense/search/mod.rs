@@ -97,6 +97,9 @@ impl<R: Rows> VectorIndex<R> {
         };
         let found = search.run(scratch);
         scratch.query = buffer;
+        if let Some(found) = found.as_ref().ok().filter(|_| self.repair_len() > 0) {
+            self.note_visits(found.cost.visited as usize, params.candidates());
+        }
         found
     }
 

@@ -1,0 +1,115 @@
+"""A node refuses what does not fit into its memory, and stays below its limit meanwhile. The kernel does not enforce the limit here."""
+
+import concurrent.futures
+import contextlib
+import json
+import socket
+import subprocess
+
+import grpc
+import pytest
+from deployment import WAIT_S, eventually, kill, start
+from qdrant_client import grpc as pb
+from rest_calls import Refused, call
+from test_memory_bounds import POINTS, count, status_mib
+
+LIMIT_MIB = 400
+OBJECTS = [{"a": 1}] * 1_000
+TOO_LARGE = "needs more memory than the [0-9]+ MiB"
+
+
+@pytest.fixture
+def node(site):
+    """Yields a node that takes LIMIT_MIB for the memory of its machine."""
+    node, unshare = site.node(), "unshare --map-root-user --mount"
+    if subprocess.run(f"{unshare} true", shell=True).returncode:
+        pytest.skip("mount namespaces cannot be created")
+    (meminfo := node.scratch / "meminfo").write_text(f"MemTotal: {LIMIT_MIB << 10} kB\n")
+    script = f"""#!/bin/sh\nexec {unshare} sh -c 'mount --bind "$0" /proc/meminfo && exec "$@"' {meminfo} {node.binary} "$@"\n"""
+    node.binary = node.scratch / "limited"
+    node.binary.write_text(script)
+    node.binary.chmod(0o755)
+    start(node)
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 2})
+    node.write("c", [0], payload={"tag": 1})
+    yield node
+    assert status_mib(node, "VmHWM") - status_mib(node, "RssFile") < LIMIT_MIB
+    eventually(lambda: node.metric("quiver_request_memory_bytes") == 0)
+    assert eventually(lambda: count(node, {"key": "tag", "match": {"value": 1}})) == 1
+
+
+def upsert(first, point_count):
+    return {"points": [{"id": n, "vector": [n, 0], "payload": {"items": OBJECTS}} for n in range(first, first + point_count)]}
+
+
+BODIES = {
+    "small objects": lambda: ("PUT", "", upsert(1, 1_200)),
+    "conditions": lambda: ("POST", "/count", {"filter": {"must": [{}] * 2_000_000}}),
+    "searches": lambda: ("POST", "/query/batch", {"searches": [{}] * 2_000_000}),
+    "filter above prefetches": lambda: (
+        "POST",
+        "/query",
+        {"filter": {"must": {"has_id": list(range(50_000))}}, "prefetch": [{"filter": {}}] * 1_000, "query": {"fusion": "rrf"}},
+    ),
+}
+
+
+@pytest.mark.parametrize("name", BODIES)
+def test_a_request_that_can_never_fit_gets_a_final_error(node, name):
+    method, path, body = BODIES[name]()
+    with pytest.raises(Refused, match=TOO_LARGE) as refusal:
+        eventually(lambda: call(node, method, POINTS + path, body))
+    assert refusal.value.status == 400
+
+
+@pytest.mark.parametrize(
+    ("part", "times"),
+    [(pb.QueryBatchPoints(query_points=[{}]), 3_000_000), (pb.QueryBatchPoints(collection_name="x" * 1_000_000), 104)],
+    ids=["searches", "bytes"],
+)
+def test_a_grpc_message_that_can_never_fit_gets_a_final_error(node, part, times):
+    with grpc.insecure_channel(f"127.0.0.1:{node.grpc_port}") as channel, pytest.raises(grpc.RpcError, match=TOO_LARGE) as refusal:
+        channel.unary_unary("/qdrant.Points/QueryBatch")(part.SerializeToString() * times, timeout=WAIT_S)
+    assert refusal.value.code() == grpc.StatusCode.INVALID_ARGUMENT
+
+
+def test_loaders_that_do_not_fit_together_all_get_through(node):
+    def load(number):
+        return eventually(lambda: call(node, "PUT", f"{POINTS}?wait=true", upsert(1 + 100 * number, 100)))
+
+    with concurrent.futures.ThreadPoolExecutor(12) as pool:
+        list(pool.map(load, range(12)))
+    assert count(node, {}) == 1_201
+
+
+def test_unread_responses_are_charged_and_leave_room_for_writes(node):
+    for first in range(1, 161, 10):
+        node.write("c", range(first, first + 10), payload={"text": "x" * 100_000})
+    body = json.dumps({"limit": 200})
+    request = f"POST {POINTS}/scroll HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode()
+    with contextlib.ExitStack() as stack:
+        statuses = []
+        for _ in range(30):
+            client = stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port), WAIT_S))
+            client.sendall(request)
+            statuses.append(client.recv(12)[-3:])
+        assert set(statuses) == {b"200", b"429"}
+        assert node.metric("quiver_request_memory_bytes") >= statuses.count(b"200") * 15_000_000
+        call(node, "PUT", POINTS, {"points": [{"id": 500, "vector": [0, 0]}]})
+    assert len(eventually(lambda: call(node, "POST", f"{POINTS}/scroll", {"limit": 200}))["points"]) == 162
+
+
+def test_a_payload_that_is_too_large_to_parse_is_indexed_filtered_and_returned_as_text(node):
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "items[].list[].a", "field_schema": "integer"})
+    node.write("c", [1], payload={"items": [{}] * 1_000, "name": "large"})
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [1], "key": "items[]", "payload": {"list": OBJECTS}})
+    unindexed = {"nested": {"key": "items", "filter": {"must": {"key": "list", "values_count": {"gte": 1_000}}}}}
+    call(node, "POST", f"{POINTS}/payload?wait=true", {"filter": {"must": unindexed}, "payload": {"seen": True}})
+    assert status_mib(node, "VmHWM") - status_mib(node, "RssFile") < LIMIT_MIB
+    kill(node)
+    start(node)
+    assert eventually(lambda: count(node, {"key": "items[].list[].a", "match": {"value": 1}})) == count(node, unindexed) == 1
+    assert call(node, "POST", POINTS, {"ids": [1], "with_payload": ["name", "seen"]})[0]["payload"] == {"name": "large", "seen": True}
+    assert len(call(node, "GET", f"{POINTS}/1")["payload"]["items"]) == 1_000
+    with pytest.raises(Refused, match=TOO_LARGE):
+        call(node, "POST", POINTS, {"ids": [1], "with_payload": ["items"]})

@@ -1,0 +1,66 @@
+"""The number of vectors that a search reads from the disk follows its result."""
+
+import re
+
+import pytest
+from deployment import start
+from graphs import vectors
+from rest_calls import call
+from test_rescoring import fill, search
+
+COUNT = 12_000
+ROWS = vectors(COUNT, 1)
+
+
+def create(site, rows, distance="Euclid"):
+    start(node := site.node())
+    index = {"m": 8, "ef_construct": 32, "full_scan_threshold": 10}
+    call(node, "PUT", "/collections/c", {"vectors": {"size": rows.shape[1], "distance": distance, "on_disk": True}, "hnsw_config": index})
+    fill(node, "c", rows, payload=lambda n: {"group": n % 5})
+    return node
+
+
+def with_reads(node, request):
+    """Returns the result of the request and its reads. A shard may also measure its recall, so the least of three attempts counts."""
+
+    def total():
+        return sum(map(float, re.findall(r"(?m)^quiver_vector_reads_total\S* (.*)$", node.page("/metrics"))))
+
+    counts = []
+    for _ in range(3):
+        before, result = total(), request()
+        counts.append(total() - before)
+    return result, min(counts)
+
+
+@pytest.mark.parametrize("distance", ["Dot", "Euclid"])
+def test_ties_take_at_most_one_pass(site, distance):
+    """Under Dot, all points tie for a query of zeros. Under Euclid, half of them equal it."""
+    rows = ROWS.copy()
+    rows[::2] *= distance == "Dot"
+    node = create(site, rows, distance)
+    hits, reads = with_reads(node, lambda: search(node, "c", 0 * rows[0]))
+    assert [hit["id"] for hit in hits] == list(range(COUNT - 1, COUNT - 11, -1) if distance == "Dot" else range(0, 20, 2))
+    assert 0 < reads <= COUNT + 20
+
+
+def test_a_score_threshold_ends_a_search_with_a_large_limit(site):
+    node, query = create(site, ROWS), vectors(1, 2)[0]
+    best, usual = with_reads(node, lambda: search(node, "c", query, limit=100))
+    threshold = (best[19]["score"] + best[20]["score"]) / 2
+    hits, reads = with_reads(node, lambda: search(node, "c", query, limit=10_000, score_threshold=threshold))
+    assert hits == best[:20] and 0 < reads <= 1.5 * usual
+
+
+def test_prefetches_are_widened_only_for_groups_that_are_not_full(site):
+    node, (first, second) = create(site, ROWS), vectors(2, 2)
+    request = {"prefetch": {"query": first.tolist(), "limit": 100}}
+
+    def sizes(size):
+        body = request | {"query": second.tolist(), "group_by": "group", "limit": 5, "group_size": size}
+        return [len(group["hits"]) for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]]
+
+    usual = with_reads(node, lambda: search(node, "c", second, **request))[1]
+    found, reads = with_reads(node, lambda: sizes(3))
+    assert found == [3] * 5 and 0 < reads <= 2 * usual
+    assert sizes(500) == [500] * 5
