@@ -3,7 +3,8 @@
 use std::fmt;
 
 use serde::de::{
-    Deserialize, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
+    Deserialize, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess,
+    VariantAccess, Visitor,
 };
 
 /// Like [`serde_json::from_slice`]. If the request is refused, the reason is in its account.
@@ -11,6 +12,11 @@ pub(crate) fn from_slice<'de, T: Deserialize<'de>>(json: &'de [u8]) -> serde_jso
     let mut deserializer = serde_json::Deserializer::from_slice(json);
     let value = T::deserialize(Polled(&mut deserializer))?;
     deserializer.end().map(|()| value)
+}
+
+/// Like [`serde_json::from_value`].
+pub(crate) fn from_value<T: DeserializeOwned>(value: serde_json::Value) -> serde_json::Result<T> {
+    T::deserialize(Polled(value))
 }
 
 /// Any part of a deserializer, which wraps all parts that it hands out in turn. Lists and objects poll before each element.
@@ -89,7 +95,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Polled<V> {
 
     visit_scalars! {
         visit_unit() visit_none() visit_bool(value: bool) visit_i64(value: i64) visit_u64(value: u64) visit_f64(value: f64)
-        visit_str(value: &str) visit_borrowed_str(value: &'de str)
+        visit_string(value: String) visit_str(value: &str) visit_borrowed_str(value: &'de str)
     }
 
     visit_parts! {

@@ -98,10 +98,10 @@ impl Memory {
         is_short
     }
 
-    /// Whether requests were large or were refused since the last call, or writes will be refused with so much in use: then what the allocator keeps for later
+    /// Whether something was refused since the last call, or will be with so much in use: then what the allocator keeps for later
     /// should be given back.
     pub fn is_lacking(&self, used_bytes: u64) -> bool {
-        self.budget.take_may_have_garbage() || self.is_short() || used_bytes > self.short_bytes()
+        self.budget.take_has_refused() || self.is_short() || used_bytes > self.short_bytes()
     }
 
     /// Whether there is too little memory for more points.

@@ -25,7 +25,6 @@ pub struct Account(Arc<Shared>);
 #[derive(Debug)]
 struct Shared {
     budget: Arc<Budget>,
-    /// Nothing is allocated while it is locked.
     state: Mutex<State>,
 }
 
@@ -37,6 +36,8 @@ struct State {
     allocated: u64,
     /// What the budget's sum includes.
     published: u64,
+    /// What was measured at that time.
+    published_measured: u64,
     /// What it held at its last successful check.
     admitted: u64,
     has_reserve: bool,
@@ -49,7 +50,10 @@ impl State {
     }
 
     fn publish(&mut self, budget: &Budget) {
-        let bytes = self.bytes() / UNIT_BYTES * UNIT_BYTES;
+        let (bytes, measured) = (self.bytes() / UNIT_BYTES * UNIT_BYTES, self.measured / UNIT_BYTES * UNIT_BYTES);
+        if let freed @ 1.. = std::mem::replace(&mut self.published_measured, measured).saturating_sub(measured) {
+            budget.note_freed(freed);
+        }
         if bytes != self.published {
             budget.change(std::mem::replace(&mut self.published, bytes), bytes);
             self.admitted = self.admitted.min(self.bytes());

@@ -2,15 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+use parking_lot::Mutex;
 
 use crate::Account;
 
 /// Requests have at least this much together, even if no memory is free. A request of up to this size may use all of the budget.
 const BUDGET_BYTES_MIN: u64 = 4 << 20;
-
-/// After large requests, the allocator has this many measurements of time to return their memory to the system.
-const SETTLING_MEASUREMENTS: u32 = 20;
 
 /// Why a request may not grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,21 +23,28 @@ pub enum Refusal {
     Busy,
 }
 
+/// Returns the garbage of the allocator to the system, and then measures the resident memory of the process.
+pub type Collector = fn() -> Option<u64>;
+
 /// The memory for requests and their responses: seven eighths of what everything else leaves free.
 #[derive(Debug, Default)]
 pub struct Budget {
     limit_bytes: AtomicU64,
     /// The sum of all accounts.
     held_bytes: AtomicU64,
-    /// What the process uses for everything else. It includes what the allocator has kept of earlier requests.
+    /// What the process uses for everything else. That includes *garbage*: memory that requests have freed, and that the allocator has
+    /// not returned to the system. Other threads cannot use it, because each has its own arena.
     other_bytes: AtomicU64,
-    /// What the process used for everything else when it last had no large requests.
+    /// The same when there last were neither large requests nor garbage.
     resting_bytes: AtomicU64,
-    /// The number of measurements until the process counts as being at rest again.
-    settling: AtomicU32,
+    /// The least that it has been since the garbage was last returned, and what requests have freed since then.
+    clean_bytes: AtomicU64,
+    freed_bytes: AtomicU64,
+    /// It is locked while it runs, so that all who need its result share one run.
+    collector: Mutex<Option<Collector>>,
     /// Whether a request has the right to use the last quarter.
     is_reserve_taken: AtomicBool,
-    may_have_garbage: AtomicBool,
+    has_refused: AtomicBool,
     refusal_count: AtomicU64,
     pub(crate) allocated_bytes: AtomicU64,
 }
@@ -78,24 +84,48 @@ impl Budget {
         self.refusal_count.load(Relaxed)
     }
 
-    /// Returns whether requests were large or were refused since the last call. The allocator should then return what it has kept.
-    pub fn take_may_have_garbage(&self) -> bool {
-        self.may_have_garbage.swap(false, Relaxed)
+    /// Returns whether a request has been refused since the last call.
+    pub fn take_has_refused(&self) -> bool {
+        self.has_refused.swap(false, Relaxed)
+    }
+
+    pub fn set_collector(&self, collector: Collector) {
+        *self.collector.lock() = Some(collector);
     }
 
     /// Notes the resident memory of the process, which is measured about ten times a second.
     pub fn record(&self, used_bytes: u64) {
-        let other = used_bytes.saturating_sub(self.held_bytes());
-        let is_settling = self.settling.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-        let is_at_rest = !is_settling && !self.is_large(self.held_bytes());
-        let resting = if is_at_rest { other } else { self.resting_bytes.load(Relaxed).min(used_bytes) };
+        let (held, resting) = (self.held_bytes(), self.resting_bytes.load(Relaxed));
+        let other = used_bytes.saturating_sub(held);
+        self.clean_bytes.fetch_min(other, Relaxed);
+        let is_at_rest = held <= self.limit_bytes() / 16 && !self.is_garbage_in(other);
+        let resting = if is_at_rest { other } else { resting.min(used_bytes) };
         self.resting_bytes.store(resting, Relaxed);
         // Requests also hold pages that they have not touched yet, and these make `other` too small.
         self.other_bytes.store(other.max(resting), Relaxed);
     }
 
-    fn is_large(&self, held_bytes: u64) -> bool {
-        held_bytes > self.limit_bytes() / 16
+    /// Returns whether the allocator may keep much memory that requests have freed.
+    pub fn has_garbage(&self) -> bool {
+        self.is_garbage_in(self.other_bytes.load(Relaxed))
+    }
+
+    fn is_garbage_in(&self, other_bytes: u64) -> bool {
+        let grown = other_bytes.saturating_sub(self.clean_bytes.load(Relaxed));
+        grown.min(self.freed_bytes.load(Relaxed)) > self.limit_bytes() / 32
+    }
+
+    /// Returns the garbage to the system if there may be much of it. That takes about as long as freeing it has taken.
+    pub fn collect_garbage(&self) {
+        let collector = self.collector.lock();
+        if !self.has_garbage() {
+            return;
+        }
+        self.freed_bytes.store(0, Relaxed);
+        if let Some(used_bytes) = collector.and_then(|collect| collect()) {
+            self.clean_bytes.store(u64::MAX, Relaxed);
+            self.record(used_bytes);
+        }
     }
 
     /// Returns the budget if everything else takes `other_bytes`.
@@ -105,31 +135,41 @@ impl Budget {
 
     /// Notes that an account has changed its size.
     pub(crate) fn change(&self, from: u64, to: u64) {
-        let before = self.held_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
-        if self.is_large(before.saturating_add(to.saturating_sub(from))) {
-            self.settling.store(SETTLING_MEASUREMENTS, Relaxed);
-            self.may_have_garbage.store(true, Relaxed);
+        self.held_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
+    }
+
+    /// Notes that a request has freed memory. It counts as garbage until the next measurement.
+    pub(crate) fn note_freed(&self, bytes: u64) {
+        if self.collector.try_lock().is_none_or(|collector| collector.is_some()) {
+            self.other_bytes.fetch_add(bytes, Relaxed);
+            self.freed_bytes.fetch_add(bytes, Relaxed);
         }
     }
 
     /// Decides whether a request may hold `own` bytes, of which `extra` are not in the sum yet.
     pub(crate) fn admit(&self, own: u64, extra: u64, has_reserve: &mut bool) -> Result<(), Refusal> {
-        let (all, bytes_max) = (self.held_bytes().saturating_add(extra), self.bytes_beside(&self.other_bytes));
-        if all <= bytes_max / 4 * 3 {
+        if self.fits(own, extra, has_reserve) {
             return Ok(());
         }
-        if all <= bytes_max {
-            let is_modest = own <= BUDGET_BYTES_MIN;
-            *has_reserve = *has_reserve || !is_modest && !self.is_reserve_taken.swap(true, Relaxed);
-            if is_modest || *has_reserve {
-                return Ok(());
-            }
+        self.collect_garbage();
+        if self.fits(own, extra, has_reserve) {
+            return Ok(());
         }
         self.refusal_count.fetch_add(1, Relaxed);
-        self.may_have_garbage.store(true, Relaxed);
-        // A node is rarely without any other request, and its budget may be small only until the allocator returns its garbage.
+        self.has_refused.store(true, Relaxed);
+        // A node is rarely without any other request, and large writes make its budget small for a while.
+        let bytes_max = self.bytes_beside(&self.other_bytes);
         let is_final = own > bytes_max / 8 * 7 && own > self.bytes_beside(&self.resting_bytes) / 2;
         Err(if is_final { Refusal::TooLarge { bytes_max } } else { Refusal::Busy })
+    }
+
+    fn fits(&self, own: u64, extra: u64, has_reserve: &mut bool) -> bool {
+        let (all, bytes_max) = (self.held_bytes().saturating_add(extra), self.bytes_beside(&self.other_bytes));
+        if all <= bytes_max / 4 * 3 || (all <= bytes_max && own <= BUDGET_BYTES_MIN) {
+            return true;
+        }
+        *has_reserve = *has_reserve || (all <= bytes_max && !self.is_reserve_taken.swap(true, Relaxed));
+        *has_reserve && all <= bytes_max
     }
 
     pub(crate) fn return_reserve(&self) {

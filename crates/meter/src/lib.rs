@@ -16,7 +16,7 @@ mod current;
 
 pub use account::Account;
 pub use allocator::{CountingAllocator, is_due};
-pub use budget::{Budget, Refusal};
+pub use budget::{Budget, Collector, Refusal};
 pub use current::{adopt, carried, check, check_room_for, check_room_for_copy, current, disown, poll, uncharged};
 
 #[cfg(test)]

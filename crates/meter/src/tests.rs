@@ -65,7 +65,7 @@ fn a_request_that_cannot_fit_is_refused_for_good() {
     account.run(|| drop(blocks));
     assert_eq!(account.run(|| [check(), poll()]), [Err(too_large); 2]);
     assert_eq!((poll(), check()), (Ok(()), Ok(())), "other work on the thread goes on");
-    assert!(budget.take_may_have_garbage() && !budget.take_may_have_garbage());
+    assert!(budget.take_has_refused() && !budget.take_has_refused());
 }
 
 #[test]
@@ -95,13 +95,20 @@ fn a_step_that_cannot_poll_is_refused_before_it_begins() {
 }
 
 #[test]
-fn garbage_of_earlier_requests_causes_no_final_error() {
-    let budget = budget();
-    assert_eq!(started(&budget).reserve(60 * MIB), Ok(()));
-    budget.record(90 * MIB);
-    assert_eq!(started(&budget).reserve(20 * MIB), Err(Refusal::Busy));
-    (0..30).for_each(|_| budget.record(90 * MIB));
-    assert!(matches!(started(&budget).reserve(20 * MIB), Err(Refusal::TooLarge { .. })), "it was no garbage");
+fn freed_memory_counts_until_it_has_been_returned_to_the_system() {
+    let after_a_large_request = |collector: Collector| {
+        let budget = budget();
+        budget.set_collector(collector);
+        let account = started(&budget);
+        drop((account.run(|| block(60)), account));
+        let first = started(&budget).reserve(30 * MIB);
+        budget.record(80 * MIB);
+        (first, started(&budget).reserve(30 * MIB))
+    };
+    assert_eq!(after_a_large_request(|| Some(20 * MIB)).0, Ok(()));
+    let (unmeasured, measured) = after_a_large_request(|| None);
+    assert_eq!(unmeasured, Err(Refusal::Busy));
+    assert!(matches!(measured, Err(Refusal::TooLarge { .. })), "it was no garbage");
 }
 
 #[test]

@@ -33,6 +33,10 @@ pub(super) fn of_process(storage: &Storage) -> Arc<Memory> {
         );
     }
     let memory = Memory::new(limit, storage.quotas.max_resident_memory_percent);
+    memory.budget().set_collector(|| {
+        memory::trim();
+        used_bytes()
+    });
     if !storage.quotas.spill_to_disk {
         return Arc::new(memory);
     }
@@ -144,7 +148,11 @@ async fn watch_by(memory: &Memory, used: impl Fn() -> Option<u64>) {
         );
     };
     loop {
-        // First, so that no write is refused while there is something to move.
+        if memory.budget().has_garbage() {
+            let budget = Arc::clone(memory.budget());
+            let _ = task::spawn_blocking(move || budget.collect_garbage()).await;
+        }
+        // This precedes the measurement, so that no write is refused while there is something to move.
         if let Some(spill) = memory.spill() {
             make_room(spill, &mut unmoved).await;
         }

@@ -350,7 +350,7 @@ pub(super) fn filter(errors: &mut ValidationErrors, at: At<'_>, body: Option<Fil
 
 /// One condition of a formula.
 pub(super) fn condition(errors: &mut ValidationErrors, at: At<'_>, given: Value) -> Checked<Condition> {
-    match ConditionBody::deserialize(given) {
+    match crate::polled::from_value::<ConditionBody>(given) {
         Ok(body) => body.convert(errors, at, 0),
         Err(error) => errors.malformed(format_args!("{at}: {error}")),
     }

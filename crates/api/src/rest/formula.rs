@@ -129,7 +129,7 @@ fn operation(
     if members.len() > 1 {
         return errors.malformed(format_args!("{at}: an expression must have exactly one operation"));
     }
-    let operand = members.remove(name).unwrap_or_default();
+    let mut operand = members.remove(name).unwrap_or_default();
     let at = at.field(name);
     let one = |errors: &mut ValidationErrors, operand| expression(errors, at, operand, depth).map(Box::new);
     Ok(match name {
@@ -157,7 +157,9 @@ fn operation(
                 right: Value,
                 by_zero_default: Option<f64>,
             }
+            let taken = ["left", "right"].map(|name| take(&mut operand, name));
             let Div { left, right, by_zero_default } = read(errors, at, operand)?;
+            let [left, right] = or_else(taken, [left, right]);
             Expression::Div { left: one(errors, left)?, right: one(errors, right)?, by_zero_default }
         }
         "pow" => {
@@ -166,7 +168,9 @@ fn operation(
                 base: Value,
                 exponent: Value,
             }
+            let taken = ["base", "exponent"].map(|name| take(&mut operand, name));
             let Pow { base, exponent } = read(errors, at, operand)?;
+            let [base, exponent] = or_else(taken, [base, exponent]);
             Expression::Pow { base: one(errors, base)?, exponent: one(errors, exponent)? }
         }
         "geo_distance" => {
@@ -200,7 +204,10 @@ fn operation(
                 scale: Option<f64>,
                 midpoint: Option<f64>,
             }
+            let taken = ["x", "target"].map(|name| take(&mut operand, name));
             let DecayParams { x, target, scale, midpoint } = read(errors, at, operand)?;
+            let [x, target] = or_else(taken, [x, target.unwrap_or_default()]);
+            let target = Some(target).filter(|target| !target.is_null());
             let kind = match kind {
                 "lin_decay" => Decay::Linear,
                 "exp_decay" => Decay::Exponential,
@@ -214,8 +221,18 @@ fn operation(
 }
 
 fn many(errors: &mut ValidationErrors, at: At<'_>, operands: Value, depth: usize) -> Checked<Vec<Expression>> {
-    let operands: Vec<Value> = read(errors, at, operands)?;
+    let operands = if let Value::Array(operands) = operands { operands } else { read(errors, at, operands)? };
     checks::each(operands, |i, operand| expression(errors, at.item(i), operand, depth))
+}
+
+/// Takes an expression out of its operation, because [`read`] would copy it with all that is below it.
+fn take(operation: &mut Value, name: &str) -> Option<Value> {
+    operation.get_mut(name).map(Value::take)
+}
+
+/// Returns the expressions that were taken, or else those that were read: an operation may also list its operands in order.
+fn or_else([first, second]: [Option<Value>; 2], [read_first, read_second]: [Value; 2]) -> [Value; 2] {
+    [first.unwrap_or(read_first), second.unwrap_or(read_second)]
 }
 
 fn read<T: for<'de> Deserialize<'de>>(errors: &mut ValidationErrors, at: At<'_>, value: Value) -> Checked<T> {

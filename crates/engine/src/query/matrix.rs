@@ -16,7 +16,6 @@ use super::resolve::{Core, Resolved};
 use super::result_fields::{ResultFields, ResultFieldsRead};
 use super::run::is_unscaled;
 use crate::error_conversions::from_read;
-use crate::merge::trimmed;
 use crate::retry::Accepts;
 use crate::route::CollectionRoute;
 use crate::{Engine, Error, ReadOptions, Scope};
@@ -133,18 +132,17 @@ fn compared(
     limit: usize,
     stop: &Stop,
 ) -> Result<Matrix, ReadError> {
-    let mut rows = Vec::with_capacity(points.len());
+    let (mut rows, mut cells) = (Vec::with_capacity(points.len()), Vec::new());
     for (row, (_, a)) in points.iter().enumerate() {
-        if stop.is_raised() {
-            return Err(ReadError::Stopped);
-        }
+        stop.poll()?;
         let searched_by = match (a, weights) {
             (Vector::Sparse(sparse), Some(weights)) => &Vector::Sparse(weighted(sparse, weights)),
             _ => a,
         };
-        let nearest = |columns: &mut dyn Iterator<Item = usize>| {
+        let mut nearest = |columns: &mut dyn Iterator<Item = usize>| {
             let cell = |column: usize| Some((column, found_similarity(metric, searched_by, &points.get(column)?.1)?));
-            let mut cells: Vec<(usize, f32)> = columns.filter(|column| *column != row).filter_map(cell).collect();
+            cells.clear();
+            cells.extend(columns.filter(|column| *column != row).filter_map(cell));
             // Ties as in a search: the larger id first where larger scores are better.
             let by_id = |a: usize, b: usize| if metric.is_larger_better() { b.cmp(&a) } else { a.cmp(&b) };
             let best_first = |a: &(usize, f32), b: &(usize, f32)| b.1.total_cmp(&a.1).then(by_id(a.0, b.0));
@@ -153,7 +151,7 @@ fn compared(
                 cells.truncate(limit);
             }
             cells.sort_unstable_by(best_first);
-            trimmed(cells)
+            cells.clone()
         };
         let among_near = near.get(row).and_then(|Near { slots, beyond }| {
             let cells = nearest(&mut slots.iter().map(|slot| slot.index()));

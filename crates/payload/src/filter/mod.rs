@@ -293,7 +293,10 @@ impl<'a> Scope<'a> {
     }
 
     fn text_index(&self, key: &Path) -> Option<&'a FieldSpec> {
-        if self.texts.0.is_empty() { None } else { self.texts.of(&self.whole(key)) }
+        let Some(parent) = &self.parent else { return self.texts.of(key) };
+        let is_below = |path: &Path| path.first == parent.first && path.rest.starts_with(&parent.rest);
+        // The whole path is a copy of the parent's, which may be long.
+        self.texts.0.keys().any(is_below).then(|| self.texts.of(&self.whole(key)))?
     }
 }
 
