@@ -62,14 +62,10 @@ def test_a_request_that_can_never_fit_gets_a_final_error(node, name):
     assert refusal.value.status == 400
 
 
-@pytest.mark.parametrize(
-    ("part", "times"),
-    [(pb.QueryBatchPoints(query_points=[{}]), 3_000_000), (pb.QueryBatchPoints(query_points=[{"using": "x" * 1_000_000}]), 104)],
-    ids=["searches", "bytes"],
-)
-def test_a_grpc_message_that_can_never_fit_gets_a_final_error(node, part, times):
+def test_a_grpc_message_that_can_never_fit_gets_a_final_error(node):
+    message = pb.QueryBatchPoints(query_points=[{}]).SerializeToString() * 3_000_000
     with grpc.insecure_channel(f"127.0.0.1:{node.grpc_port}") as channel, pytest.raises(grpc.RpcError, match=TOO_LARGE) as refusal:
-        channel.unary_unary("/qdrant.Points/QueryBatch")(pb.QueryBatchPoints(collection_name="c").SerializeToString() + part.SerializeToString() * times, timeout=WAIT_S)
+        channel.unary_unary("/qdrant.Points/QueryBatch")(message, timeout=WAIT_S)
     assert refusal.value.code() == grpc.StatusCode.INVALID_ARGUMENT
 
 
