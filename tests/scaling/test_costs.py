@@ -19,8 +19,7 @@ NOISE = {"allocated": 8 << 10, "reads": 20, "peak": 8 << 20}
 SCAN = {"allocated": 256, "reads": 2, "peak": 0}
 #: Costs that are known to grow too fast, by a regular expression for the names of their tests. A test that passes must leave this list.
 FAULTS = {
-    r"query_points\.limit_with_threshold-.*": "A search reads vectors for its whole limit, even if the threshold excludes them.",
-    r"query_points_groups\.prefetch-.*": "Each prefetch of a grouped query reads up to 10,000 vectors.",
+    r"get_points\.ids_and_paths-.*": "Each point allocates memory for all paths of `with_payload`.",
     r"query_points\.prefetches_and_filter-.*": "Each prefetch allocates memory for the whole filter above it.",
     r"query_points\.deep_(sum|mult|max|min|div_\w+|pow_\w+|\w+_decay_\w+)-rest-.*": "Each level of a formula copies those below.",
     r"query_points\.rows-.*": "A multivector query allocates memory for each of its rows and each point.",
