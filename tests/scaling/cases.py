@@ -129,7 +129,9 @@ add_field(UNGROUPED, "offset", int, is_effort=True)
 add_field(GROUPED, "prefetch", nearest, sizes=(1, 3, 30))
 add_field(GROUPED, "limit", int, {"group_by": "group"}, sizes=(3, 30, 300))
 add_field(GROUPED, "offset", int, is_effort=True, **REST_ONLY)
-add_field(GROUPED, "group_size", int, sizes=(3, 30, 300))
+add("query_points_groups search_point_groups", "group_size", lambda n: {"group_size": n}, sizes=(3, 30, 300))
+# The example varies, because a query whose best hits happen to fill all groups needs no second search.
+add("recommend_point_groups", "group_size", lambda n: {"group_size": n, "positive": numbers(1)}, sizes=(3, 30, 300))
 add_field(GROUPED, "group_by", path)
 add_field(GROUPED, "with_lookup", lambda n: {"collection": "wide", "with_payload": words(n), "with_vectors": ["multi"] * n})
 for kind in ("query", "search", "recommend", "discover"):

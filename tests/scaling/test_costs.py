@@ -17,6 +17,8 @@ TOLERANCE = 3
 NOISE = {"allocated": 8 << 10, "reads": 20, "peak": 8 << 20}
 #: A larger request may make the server scan the points after it has tried the index. This is the allowed cost per point.
 SCAN = {"allocated": 256, "reads": 2, "peak": 0}
+#: A scan also allocates this much for each vector that it reads.
+BYTES_PER_READ = 512
 #: Costs that are known to grow too fast, by a regular expression for the names of their tests. A test that passes must leave this list.
 FAULTS = {
     r"get_points\.ids_and_paths-.*": "Each point allocates memory for all paths of `with_payload`.",
@@ -64,7 +66,7 @@ def judge(case, rows):
         for points, costs in zip(data.SIZES, rows, strict=False):
             first, middle, last = (getattr(cost, unit) for cost in costs)
             growth = allowed_growth(case, costs)
-            added, scan = last - first, SCAN[unit] * points
+            added, scan = last - first, SCAN[unit] * points + (unit == "allocated") * BYTES_PER_READ * min(points, costs[-1].reads)
             expected = growth * (max(0, middle - first) + NOISE[unit]) + first
             yield (added - scan * (growth > TOLERANCE)) / expected, f"`{unit}` outgrows the request and the response, with {points} points"
         if len(rows) == 2:
