@@ -23,11 +23,9 @@ BYTES_PER_READ = 512
 FAULTS = {
     r"get_points\.ids_and_paths-.*": "Each point allocates memory for all paths of `with_payload`.",
     r"query_points\.prefetches_and_filter-.*": "Each prefetch allocates memory for the whole filter above it.",
-    r"query_points\.deep_(sum|mult|max|min|div_\w+|pow_\w+|\w+_decay_\w+)-rest-.*": "Each level of a formula copies those below.",
     r"query_points\.rows-.*": "A multivector query allocates memory for each of its rows and each point.",
     r"count_points\.deep_nested-.*": "Each condition inside `nested` copies the whole path above it.",
     r"count_points\.must_not-.*-3": "Each condition of `must_not` allocates a new set of the points of a small shard.",
-    r"search_matrix_(pairs|offsets)\.sample-.*": "Each row of a matrix allocates the scores of the whole sample.",
 }
 
 
