@@ -3,6 +3,7 @@
 import operator
 import time
 
+import numpy as np
 import pytest
 from deployment import eventually, start
 from graphs import COUNT, HEALED, INDEX, Collection, nearest, surroundings, vectors
@@ -155,3 +156,14 @@ def test_earlier_versions_of_a_popular_point_do_not_slow_down_its_searches(node)
     # These are too few to start a sweep by their number.
     c.set_sparse([0], times=400)
     eventually(lambda: c.search([c.points[0]] * 20, hnsw_ef=16) and c.plan(hnsw_ef=16)["visited"] < 3 * usual)
+
+
+@pytest.mark.parametrize("is_ivf", [False, True])
+def test_binary_codes_hide_no_near_duplicates(node, is_ivf):
+    rng = np.random.default_rng(5)
+    noise = rng.standard_normal((2, 3_000, 4)) @ rng.standard_normal((2, 4, 64))
+    rows = np.rint(1_000 * rng.standard_normal((2, 1, 64)) + 800 * noise / np.linalg.norm(noise, axis=2, keepdims=True))
+    c = Collection(node).create(rows.reshape(-1, 64).astype(int), on_disk=is_ivf, is_ivf=is_ivf)
+    call(node, "PATCH", c.path, {"quantization_config": {"binary": {}}})
+    c.wait_for_index()
+    assert len(c.missing(range(0, 6_000, 10), hnsw_ef=400)) == 0

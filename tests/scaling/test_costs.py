@@ -21,7 +21,6 @@ SCAN = {"allocated": 256, "reads": 2, "peak": 0}
 BYTES_PER_READ = 512
 #: Costs that are known to grow too fast, by a regular expression for the names of their tests. A test that passes must leave this list.
 FAULTS = {
-    r"get_points\.ids_and_paths-.*": "Each point allocates memory for all paths of `with_payload`.",
     r"query_points\.prefetches_and_filter-.*": "Each prefetch allocates memory for the whole filter above it.",
     r"query_points\.rows-.*": "A multivector query allocates memory for each of its rows and each point.",
     r"count_points\.deep_nested-.*": "Each condition inside `nested` copies the whole path above it.",

@@ -112,9 +112,10 @@ impl Reader {
         let payloads: Vec<Option<Option<ResultPayload>>> = match (with_payload, condition) {
             (PayloadSelector::None, None) => vec![Some(None); points.len()],
             _ => {
-                let mut payloads = Vec::with_capacity(points.len());
+                let (mut payloads, keys) = (Vec::with_capacity(points.len()), selected_keys(with_payload));
                 for ((id, _), json) in points.iter().zip(self.cached_payloads(&points, since)?) {
-                    let shown = json.map(|json| self.shown_payload(id, json, condition, (with_payload, form)));
+                    let shown =
+                        json.map(|json| self.shown_payload(id, json, condition, (with_payload, keys.as_ref(), form)));
                     payloads.push(shown.transpose()?.flatten());
                 }
                 payloads
@@ -139,10 +140,10 @@ impl Reader {
         (with_payload, with_vectors): (&PayloadSelector, &VectorSelector),
     ) -> Result<Vec<Record>, ReadError> {
         let columns: BTreeSet<VectorName> = self.state.columns.read().keys().cloned().collect();
-        let mut records = Vec::with_capacity(ids.len());
+        let (mut records, keys) = (Vec::with_capacity(ids.len()), selected_keys(with_payload));
         for id in ids {
             let Some((json, stored)) = view.point_as_json(id)? else { continue };
-            let wanted = (with_payload, PayloadForm::Parsed);
+            let wanted = (with_payload, keys.as_ref(), PayloadForm::Parsed);
             let Some(payload) = self.shown_payload(id, json, condition, wanted)? else { continue };
             let shown = stored.into_iter().filter(|(stored, _)| columns.contains(stored));
             let named = shown.map(|(stored, vector)| (split_stored_name(&stored).0.to_owned(), vector));
@@ -161,7 +162,7 @@ impl Reader {
         id: &PointId,
         json: PayloadJson,
         condition: Option<&CompiledFilter<'_>>,
-        (with_payload, form): (&PayloadSelector, PayloadForm),
+        (with_payload, keys, form): (&PayloadSelector, Option<&BTreeSet<&str>>, PayloadForm),
     ) -> Result<Option<Option<ResultPayload>>, ReadError> {
         if let Some(condition) = condition {
             let tested = ResultPayload::for_keys(json.as_bytes(), condition.payload_keys());
@@ -169,13 +170,11 @@ impl Reader {
                 return Ok(None);
             }
         }
-        let keys = match with_payload {
-            PayloadSelector::None => return Ok(Some(None)),
-            PayloadSelector::All if form == PayloadForm::Text => return Ok(Some(Some(ResultPayload::Text(json)))),
-            PayloadSelector::Include(paths) => Some(paths.iter().map(|path| &*path.first).collect()),
-            PayloadSelector::All | PayloadSelector::Exclude(_) => None,
-        };
-        Ok(Some(with_payload.select(self.parse(id, &json, keys.as_ref())?).map(ResultPayload::Parsed)))
+        Ok(Some(match with_payload {
+            PayloadSelector::None => None,
+            PayloadSelector::All if form == PayloadForm::Text => Some(ResultPayload::Text(json)),
+            _ => with_payload.select(self.parse(id, &json, keys)?).map(ResultPayload::Parsed),
+        }))
     }
 
     /// Parses these top-level keys of a stored payload, or all of them, if the request has the memory for that.
@@ -252,6 +251,12 @@ impl Reader {
         }
         Ok((points, missing))
     }
+}
+
+/// Returns the top-level keys that a selector needs. `None` stands for all of them.
+fn selected_keys(with_payload: &PayloadSelector) -> Option<BTreeSet<&str>> {
+    let PayloadSelector::Include(paths) = with_payload else { return None };
+    Some(paths.iter().map(|path| &*path.first).collect())
 }
 
 fn new_record(id: PointId, payload: Option<ResultPayload>, vectors: Option<NamedVectors>) -> Record {

@@ -283,6 +283,7 @@ impl Reader {
                 plan = self.plan(&pin, query.filter, stop)?;
                 continue;
             };
+            let seen_ties = column.dense().map_or(0, |_| with_scratch(|scratch| scratch.tied_after(params.k)));
             let ends_in_long_tie = found.hits.len() >= LONG_TIE_MIN && {
                 let unevaluated = plan.rest.as_ref().filter(|_| plan.lazy.is_some());
                 let ties = TieSearch {
@@ -301,7 +302,7 @@ impl Reader {
             if is_complete || (ends_in_long_tie && found.hits.len() == query.k) || extra_hits >= EXTRA_HITS_MAX {
                 break (found.cost, Searched::Found(found));
             }
-            extra_hits = (extra_hits * 8).min(EXTRA_HITS_MAX);
+            extra_hits = (extra_hits * 8).max(extra_hits + seen_ties + 1).min(EXTRA_HITS_MAX);
         };
         // A scan has no recall to measure, and distances of codes cannot be compared with exact ones.
         let is_comparable = cost.visited > 0 && query.codes.rescores;

@@ -33,6 +33,11 @@ impl Ring {
         Ring(self.0 + 1)
     }
 
+    /// Returns the ring that ends at ten times as many hits.
+    pub(in crate::index) fn tenfold(self) -> Ring {
+        Ring(self.0 + RINGS_PER_DECADE)
+    }
+
     /// How many hits there are up to its end.
     #[inline]
     pub(in crate::index) fn end(self) -> usize {

@@ -46,6 +46,12 @@ impl Scratch {
         Scratch::default()
     }
 
+    /// Returns how many hits beyond the first `k` the last search of dense vectors has seen to be as near as the last of those.
+    pub fn tied_after(&self, k: usize) -> usize {
+        let Some([last, rest @ ..]) = self.ranking.ranked().get(k.saturating_sub(1)..) else { return 0 };
+        rest.iter().take_while(|hit| hit.distance() == last.distance()).count()
+    }
+
     /// For a search that runs while this is in use: among the centroids of an inverted file, or for the leaders of crowds.
     pub(in crate::index) fn nested(&mut self) -> &mut Scratch {
         self.nested.get_or_insert_default()

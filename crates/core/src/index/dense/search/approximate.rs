@@ -2,6 +2,7 @@
 
 use quiver_model::{Metric, Slot};
 
+use super::few_reads::distance_from;
 use super::{Outcome, Rescoring, Search};
 use crate::distance::CodeBits;
 use crate::index::dense::hnsw::{Ended, Members, Walk};
@@ -65,6 +66,13 @@ impl<R: Rows> Search<'_, R> {
         vector.is_ok_and(|vector| length(R::numbers(&vector)) > norms.shortest() * SHORTER_BY)
     }
 
+    /// Returns the standard deviation of the error of a slot's estimated distance, over all directions of the query.
+    fn expected_error(&self, slot: Slot) -> f32 {
+        let codes = self.index.rows.dense().and_then(|rows| rows.codes()).filter(|_| self.index.encoded.contains(slot));
+        let Some((codes, center)) = codes.and_then(|codes| Some((codes, codes.center()?))) else { return 0.0 };
+        codes.kernel().walk_error(codes.first_part(self.pin, slot), distance_from(center, self.numbers))
+    }
+
     #[inline]
     fn is_eligible(&self, slot: Slot) -> bool {
         // The filter first: it is smaller, and excludes more slots.
@@ -108,6 +116,8 @@ enum Source<'a, R: Rows> {
 struct Rescored {
     count: usize,
     errors: Errors,
+    /// The errors of near-duplicates are alike, and may all be small by chance. So the margin is at least what any code leads one to expect.
+    margin_min: Option<f32>,
 }
 
 impl<R: Rows> RingSearch<'_, '_, R> {
@@ -317,7 +327,11 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         while let Some(next) = pool.first() {
             // Candidates that the caller does not want are not compared, so they show nothing about the errors.
             let may_end = rescored.count >= count_min && (unwanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
-            let (margin, worst) = (rescored.errors.margin(), nearest.worst().filter(|_| may_end));
+            if may_end && by_vectors {
+                rescored.margin_min.get_or_insert_with(|| search.expected_error(next.slot()));
+            }
+            let margin = rescored.errors.margin().max(rescored.margin_min.unwrap_or(0.0));
+            let worst = nearest.worst().filter(|_| may_end);
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
             if is_beyond(next) {
                 return Ok(());

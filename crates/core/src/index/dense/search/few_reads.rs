@@ -187,6 +187,6 @@ impl DenseIndex {
     }
 }
 
-fn distance_from(center: &[f32], query: &[f32]) -> f32 {
+pub(super) fn distance_from(center: &[f32], query: &[f32]) -> f32 {
     length(&query.iter().zip(center).map(|(x, center)| x - center).collect::<Vec<_>>())
 }
