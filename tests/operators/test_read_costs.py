@@ -64,3 +64,14 @@ def test_prefetches_are_widened_only_for_groups_that_are_not_full(site):
     found, reads = with_reads(node, lambda: sizes(3))
     assert found == [3] * 5 and 0 < reads <= 2 * usual
     assert sizes(500) == [500] * 5
+
+
+def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
+    """The first prefetch already has 1,000 hits, and they include those of the second. They are all of one group."""
+    start(node := site.node())
+    call(node, "PUT", "/collections/c", {"vectors": {"size": 2, "distance": "Euclid"}})
+    points = [{"id": n, "vector": [n, 0], "payload": {"group": n // 1500}} for n in range(7500)]
+    call(node, "PUT", "/collections/c/points?wait=true", {"points": points})
+    prefetch = [{"query": [0, 0], "limit": 1000}, {"query": [1, 0], "limit": 20}]
+    body = {"prefetch": prefetch, "query": {"fusion": "rrf"}, "group_by": "group", "limit": 5, "group_size": 2}
+    assert [group["id"] for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [0, 1, 2, 3, 4]

@@ -137,15 +137,14 @@ impl Engine {
             } else {
                 usize::MAX
             };
-            let (mut groups, mut hit_count) = (Vec::new(), 0);
+            let mut groups = Vec::new();
             for least in PREFETCH_LIMITS {
                 if !widen_prefetches(&mut level, least) && least > PREFETCH_LIMITS[0] {
                     continue;
                 }
                 let found = self.keyed(route, &level, take, grouping, options).await?;
                 groups = grouping.groups(&found.hits);
-                let is_exhausted = std::mem::replace(&mut hit_count, found.count) == found.count && found.count > 0;
-                if is_exhausted || groups.iter().map(|(_, hits)| hits.len()).sum::<usize>() == wanted {
+                if groups.iter().map(|(_, hits)| hits.len()).sum::<usize>() == wanted {
                     break;
                 }
             }
