@@ -16,7 +16,7 @@ import socket
 import time
 from collections.abc import Callable
 
-import grpc
+import grpc  # type: ignore[import-untyped]
 from harness import cli, usage
 from harness.limits import limited
 from harness.report import show
@@ -97,7 +97,7 @@ def unread_scroll(node: Node, limit: int) -> int:
 
 
 CONDITION = '{"key":"round","match":{"value":0}}'
-ONE_SEARCH = pb.QueryBatchPoints(collection_name="c", query_points=[{"limit": 1}]).SerializeToString()
+ONE_SEARCH = pb.QueryBatchPoints(collection_name="c", query_points=[pb.QueryPoints(limit=1)]).SerializeToString()
 KINDS: dict[str, Callable[[Client, Node, int], int]] = {
     "REST upsert of small objects": lambda client, node, size: client.rest_upsert(node, 20 * size, OBJECTS),
     "REST upsert of texts": lambda client, node, size: client.rest_upsert(node, 10 * size, TEXT),
@@ -105,7 +105,9 @@ KINDS: dict[str, Callable[[Client, Node, int], int]] = {
     "REST count": lambda _, node, size: rest(node, "POST", "/count", f'{{"filter":{{"must":{repeated(CONDITION, 10_000 * size)}}}}}'),
     "REST scroll": lambda _, node, size: rest(node, "POST", "/scroll", json.dumps({"limit": 20 * size})),
     "REST scroll that is not read": lambda _, node, size: unread_scroll(node, 20 * size),
-    "gRPC scroll": lambda _, node, size: over_grpc(node, "Scroll", pb.ScrollPoints(collection_name="c", limit=20 * size).SerializeToString()),
+    "gRPC scroll": lambda _, node, size: over_grpc(
+        node, "Scroll", pb.ScrollPoints(collection_name="c", limit=20 * size).SerializeToString()
+    ),
     "gRPC batch of searches": lambda _, node, size: over_grpc(node, "QueryBatch", ONE_SEARCH * 2_000 * size),
 }
 
@@ -131,7 +133,8 @@ class Load:
 
 
 def lost_count(node: Node, client: Client) -> int:
-    ids, rounds = list(client.acknowledged), {}
+    ids = list(client.acknowledged)
+    rounds: dict[int, int] = {}
     for first in range(0, len(ids), 100):
         points = node.call("POST", POINTS, {"ids": ids[first : first + 100], "with_payload": ["round"]})
         rounds |= {point["id"]: point["payload"]["round"] for point in points}
@@ -161,11 +164,13 @@ def main() -> None:
         with concurrent.futures.ThreadPoolExecutor(len(clients)) as pool:
             list(pool.map(load.run, clients))
         for kind, statuses in load.statuses.items():
-            show({f"{kind}: largest size": load.largest[kind]} | {f"  status {status}": count for status, count in sorted(statuses.items())})
+            counts = {f"  status {status}": count for status, count in sorted(statuses.items())}
+            show({f"{kind}: largest size": load.largest[kind], **counts})
         for when in ("under load", "at its restart"):
             if ended := [node for node in nodes if not node.is_alive()]:
                 raise SystemExit(f"a node has ended {when}:\n{ended[0].log_tail()}")
-            show(*({f"peak resident MiB {when}": usage.memory_bytes(node.pid, "VmHWM") >> 20} for node in nodes))
+            for node in nodes:
+                show({f"peak resident MiB {when}": usage.memory_bytes(node.pid, "VmHWM") >> 20})
             if when == "under load":
                 restart(nodes)
         if lost := sum(lost_count(nodes[0], client) for client in clients):
