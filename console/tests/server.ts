@@ -3,7 +3,7 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdirSync, mkdtempSync, rmSync } from "node:fs";
-import { type AddressInfo, createServer } from "node:net";
+import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { expect } from "@playwright/test";
@@ -12,11 +12,24 @@ export const BINARY = process.env.QUIVER_BINARY ?? "quiver";
 export const KEY = "a-long-key-that-may-do-everything";
 export const READ_KEY = "a-key-that-reads";
 
+const taken = new Set<number>();
+
+/** The kernel gives no other socket a port of this range, and the other worker and suites have ranges of their own. */
 export async function freePorts(count: number): Promise<number[]> {
-  const listeners = Array.from({ length: count }, () => createServer().listen(0, "127.0.0.1"));
-  await Promise.all(listeners.map((listener) => once(listener, "listening")));
-  const ports = listeners.map((listener) => (listener.address() as AddressInfo).port);
-  await Promise.all(listeners.map((listener) => once(listener.close(), "close")));
+  const ports: number[] = [];
+  while (ports.length < count) {
+    const port = 7_000 + 1_000 * Number(process.env.TEST_PARALLEL_INDEX ?? 0) + Math.floor(Math.random() * 1_000);
+    if (taken.has(port)) continue;
+    taken.add(port);
+    const listener = createServer().listen(port, "127.0.0.1");
+    try {
+      await once(listener, "listening");
+    } catch {
+      continue;
+    }
+    await once(listener.close(), "close");
+    ports.push(port);
+  }
   return ports;
 }
 

@@ -18,14 +18,16 @@ export function findBinary() {
   return builds.sort((a, b) => statSync(b).mtimeMs - statSync(a).mtimeMs)[0];
 }
 
+/** The kernel gives no other socket a port of this range, and the other suites have ranges of their own. */
 async function freePorts(count) {
-  const servers = await Promise.all(
-    Array.from({ length: count }, () => new Promise((done, fail) => {
-      const one = createServer().on("error", fail).listen(0, "127.0.0.1", () => done(one));
-    })),
-  );
-  const ports = servers.map((one) => one.address().port);
-  await Promise.all(servers.map((one) => new Promise((done) => one.close(done))));
+  const ports = [];
+  while (ports.length < count) {
+    const port = 9_200 + Math.floor(Math.random() * 800);
+    const isFree = await new Promise((done) => {
+      const probe = createServer().on("error", () => done(false)).listen(port, "127.0.0.1", () => probe.close(() => done(true)));
+    });
+    if (isFree && !ports.includes(port)) ports.push(port);
+  }
   return ports;
 }
 
