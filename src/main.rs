@@ -22,7 +22,7 @@ const COMMIT: Option<&str> = option_env!("QUIVER_COMMIT");
 const CONSOLE: &[u8] = include_bytes!(env!("QUIVER_CONSOLE"));
 
 #[global_allocator]
-static ALLOCATOR: quiver_meter::CountingAllocator = quiver_meter::CountingAllocator;
+static ALLOCATOR: quiver_meter::CountingAllocator = quiver_meter::CountingAllocator::new();
 
 fn main() {
     match Cli::parse().command {

@@ -25,7 +25,14 @@ thread_local! {
 ///
 /// Without it as the program's `#[global_allocator]`, requests are charged only for the size of their bodies and of the points that they read.
 #[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
 pub struct CountingAllocator;
+
+impl CountingAllocator {
+    pub const fn new() -> CountingAllocator {
+        CountingAllocator
+    }
+}
 
 #[inline(always)]
 pub(crate) fn note_allocated(bytes: usize) {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use prost::bytes::Buf;
 use prost::{DecodeError, Message};
-use quiver_meter::Refusal;
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tonic::Status;
 use tonic::codec::{BufferSettings, DecodeBuf, Decoder};
@@ -16,12 +15,11 @@ use tonic_prost::ProstEncoder;
 pub trait Inspect: Send + Sync {
     /// Is called with the decompressed size of a message, before it is decoded.
     fn admit(&self, bytes: usize) -> Result<(), Status>;
-    /// Is called with a message that was decoded without an error.
+    /// Is called with a message that was decoded without an error. Decoding ends early if the request takes too much memory, so this and
+    /// [`Inspect::malformed`] have to look at its account.
     fn check(&self, message: &[u8]) -> Result<(), Status>;
     /// Returns the status for a message that cannot be decoded.
     fn malformed(&self, error: &DecodeError) -> Status;
-    /// Returns the status for a message that takes too much memory.
-    fn refused(&self, refusal: Refusal) -> Status;
 }
 
 tokio::task_local! {
@@ -94,7 +92,6 @@ impl<U: Message + Default> Decoder for StrictDecoder<U> {
         inspector.admit(message.len())?;
         let decode = || {
             let decoded = U::decode(Polled { rest: &message, is_of_request: true });
-            quiver_meter::check().map_err(|refusal| inspector.refused(refusal))?;
             let decoded = decoded.map_err(|error| inspector.malformed(&error))?;
             inspector.check(&message)?;
             Ok(Some(decoded))

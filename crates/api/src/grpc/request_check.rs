@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use prost::DecodeError;
 use quiver_core::memory::RequestMemory;
-use quiver_meter::Refusal;
 use quiver_proto::codec::Inspect;
 use tonic::Status;
 
@@ -25,20 +24,21 @@ impl Inspect for RequestCheck {
     fn admit(&self, bytes: usize) -> Result<(), Status> {
         let added = bytes.saturating_sub(self.memory.bytes());
         self.memory.account().start(bytes);
-        self.memory.add_body(added).map_err(|refusal| self.refused(refusal))
+        self.memory.add_body(added).map_err(|refusal| grpc_status(refusal.into()))
     }
 
     fn check(&self, message: &[u8]) -> Result<(), Status> {
+        check_memory()?;
         self.unknown_fields.check(message).map_err(format_error)
     }
 
     fn malformed(&self, error: &DecodeError) -> Status {
-        format_error(error)
+        check_memory().err().unwrap_or_else(|| format_error(error))
     }
+}
 
-    fn refused(&self, refusal: Refusal) -> Status {
-        grpc_status(refusal.into())
-    }
+fn check_memory() -> Result<(), Status> {
+    quiver_meter::check().map_err(|refusal| grpc_status(refusal.into()))
 }
 
 fn format_error(cause: impl Display) -> Status {
@@ -71,10 +71,6 @@ mod tests {
 
         fn malformed(&self, error: &DecodeError) -> Status {
             format_error(error)
-        }
-
-        fn refused(&self, refusal: Refusal) -> Status {
-            grpc_status(refusal.into())
         }
     }
 
