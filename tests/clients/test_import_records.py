@@ -82,3 +82,12 @@ def test_versions_keep_their_spelling(importer):
 def test_trailing_zeros_count_only_where_they_tell_values_apart(importer, file, content, flags, values):
     importer.run(importer.write(file, content), *flags)
     assert [next(filter(None, others)) for _, *others in importer.values("text", "v", "price", "version")] == values
+
+
+@pytest.mark.parametrize("file", ["a.json", "a.jsonl"])
+def test_the_key_that_the_json_library_reserves_neither_changes_a_value_nor_ends_the_file(importer, file):
+    key = "$serde_json::private::RawValue"
+    rows = [{"text": f"row {n}", "more": more} for n, more in enumerate([1, {key: "[1]"}, {key: "no JSON"}, 4])]
+    output = importer.run(importer.write(file, json.dumps(rows) if file == "a.json" else "\n".join(map(json.dumps, rows))), code=2)
+    assert importer.values("more") == [(1,), (4,)]
+    assert f"the key `{key}` is reserved" in output

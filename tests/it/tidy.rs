@@ -9,7 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates in `crates/`. A crate may depend only on those before it.
-const CRATES: [&str; 25] = [
+const CRATES: [&str; 26] = [
+    "json",
     "meter",
     "model",
     "text",

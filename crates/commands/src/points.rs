@@ -96,14 +96,10 @@ pub(crate) struct Identified {
 #[derive(Deserialize)]
 pub(crate) struct Record {
     pub(crate) id: PointId,
-    #[serde(default, deserialize_with = "null_as_empty")]
+    #[serde(default, deserialize_with = "quiver_json::object")]
     pub(crate) payload: Map<String, Value>,
     #[serde(default)]
     pub(crate) vector: Value,
-}
-
-fn null_as_empty<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Map<String, Value>, D::Error> {
-    Option::deserialize(input).map(Option::unwrap_or_default)
 }
 
 /// One answer of a scroll.

@@ -115,7 +115,7 @@ pub(crate) fn as_point(mut row: Map<String, Value>) -> Map<String, Value> {
     });
     let payload = match row.remove(PAYLOAD).unwrap_or_default() {
         // A program that rewrote the file may have dropped the mark that this is JSON.
-        Value::String(text) => serde_json::from_str(&text).unwrap_or(Value::String(text)),
+        Value::String(text) => quiver_json::from_str(&text).unwrap_or(Value::String(text)),
         payload => payload,
     };
     let vectors = row.into_iter().filter_map(|(column, vector)| Some((vector_name(&column)?, vector))).collect();

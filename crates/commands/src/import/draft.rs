@@ -311,7 +311,7 @@ fn vectors(value: Value) -> Result<Map<String, Value>, Rejection> {
                 text.split(|c: char| c.is_whitespace() || "[]{},".contains(c)).filter(|part| !part.is_empty());
             let numbers = || numbers.map(|number| Value::from(number.parse::<f64>().ok())).collect();
             vectors(
-                serde_json::from_str(&text)
+                quiver_json::from_str(&text)
                     .ok()
                     .filter(|json: &Value| json.is_array() || json.is_object())
                     .unwrap_or_else(numbers),

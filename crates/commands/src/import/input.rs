@@ -83,9 +83,9 @@ impl fmt::Display for Place {
 pub(super) enum Item {
     Block(Block),
     /// Begins a new document, whose passages all get these payload fields.
-    Fields(Map<String, Value>),
+    Fields(#[serde(deserialize_with = "quiver_json::object")] Map<String, Value>),
     /// The values of a table's row by their columns.
-    Row(Map<String, Value>),
+    Row(#[serde(deserialize_with = "quiver_json::object")] Map<String, Value>),
     /// Why a row or a page cannot be read.
     Unreadable(String),
     /// What is left out here, although the file is intact.

@@ -56,7 +56,7 @@ impl Comparison {
     }
 
     fn payload(&self, point: &Point) -> serde_json::Result<Value> {
-        let mut payload: Value = serde_json::from_str(point.payload.get())?;
+        let mut payload = quiver_json::from_str(point.payload.get())?;
         if let Some(fields) = payload.as_object_mut().filter(|_| self.ignores_ages) {
             fields.remove("_written_at");
         }

@@ -3,16 +3,17 @@
 mod edit;
 mod json;
 mod node;
+mod outline;
 mod partial;
 mod path;
 mod result;
 mod select;
 mod size;
 mod text_edit;
-mod values;
 
 pub use json::PayloadJson;
 pub use node::Node;
+pub use outline::{Outline, Outlined};
 pub use partial::parse_keys;
 pub use path::{Path, PathError, Segment};
 pub use result::{PayloadForm, ResultPayload};

@@ -145,15 +145,20 @@ impl<'a> Node<'a> for &'a RawValue {
     }
 
     fn leaf(self) -> Cow<'a, Value> {
-        let is_scalar = |value: &Self| !value.is_array() && value.as_object().is_none();
-        let scalar = |value: Self| serde_json::from_str::<Value>(value.get()).unwrap_or_default();
-        let coordinate = |key: &str| Some((key.to_owned(), Self::member(self, key).filter(is_scalar).map(scalar)?));
-        Cow::Owned(match self.as_object() {
-            Some(_) => Value::Object(["lon", "lat"].into_iter().map_while(coordinate).collect()),
-            None if self.is_array() => Value::Array(Vec::new()),
-            None => scalar(self),
-        })
+        leaf_of(self, |text| text)
     }
+}
+
+/// Implements [`Node::leaf`] for a node whose text `text_of` returns.
+pub(super) fn leaf_of<'a, N: Node<'a>>(node: N, text_of: impl Fn(N) -> &'a RawValue) -> Cow<'a, Value> {
+    let is_scalar = |value: &N| !value.is_array() && value.as_object().is_none();
+    let scalar = |value: N| serde_json::from_str::<Value>(text_of(value).get()).unwrap_or_default();
+    let coordinate = |object, key: &str| Some((key.to_owned(), N::member(object, key).filter(is_scalar).map(scalar)?));
+    Cow::Owned(match node.as_object() {
+        Some(object) => Value::Object(["lon", "lat"].into_iter().map_while(|key| coordinate(object, key)).collect()),
+        None if node.is_array() => Value::Array(Vec::new()),
+        None => scalar(node),
+    })
 }
 
 /// Calls `visit` with the members of an object or the elements of an array, whose keys are empty, until it returns true.

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use quiver_json::Plain;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 
 use super::Payload;
-use super::values::Plain;
 
 /// Parses a JSON object, and keeps only these of its top-level keys. `None` keeps all of them.
 pub fn parse_keys(json: &[u8], keys: Option<&BTreeSet<&str>>) -> Result<Payload, serde_json::Error> {

@@ -18,14 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 pub use self::logged::for_log;
 pub use self::value::ValueTest;
 use quiver_model::collection::Expiry;
 use quiver_model::datetime::Timestamp;
 use quiver_model::filter::{EffectivePredicates, FieldCondition, Match, Predicate, ValuesCount};
-use quiver_model::payload::{Node, Path, ResultPayload, Segment};
+use quiver_model::payload::{Node, Outline, Outlined, Path, ResultPayload, Segment};
 use quiver_model::stop::{Stop, Stopped};
 use quiver_model::{Condition, Filter, Payload, PointId};
 use quiver_text::QueryWord;
@@ -132,7 +131,8 @@ impl<'a> CompiledFilter<'a> {
         match payload {
             ResultPayload::Parsed(payload) => self.clauses.hold(&Subject::<&Value> { point, object: &payload.0, stop }),
             ResultPayload::Text(json) => {
-                self.clauses.hold(&Subject::<&RawValue> { point, object: json.as_object(), stop })
+                let outline = Outline::default();
+                self.clauses.hold(&Subject::<Outlined> { point, object: outline.node(json.as_object()), stop })
             }
         }
     }

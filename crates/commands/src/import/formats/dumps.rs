@@ -93,7 +93,7 @@ fn pinecone(mut record: Map<String, Value>, flags: &Flags) -> Map<String, Value>
     for wrapper in ["blob", "metadata"] {
         // Parquet files have these as JSON texts.
         let value = record.remove(wrapper).unwrap_or_default();
-        match value.as_str().and_then(|text| serde_json::from_str(text).ok()).unwrap_or(value) {
+        match value.as_str().and_then(|text| quiver_json::from_str(text).ok()).unwrap_or(value) {
             Value::Object(fields) => row.extend(fields),
             other => row.extend((!other.is_null()).then(|| (wrapper.to_owned(), other))),
         }

@@ -56,7 +56,7 @@ pub(super) fn read(input: &Input, sink: Sink) -> Result<(), Stop> {
             sink(Place::Line(line), Item::Note(format!("the field `{key}` outside the records is left out")))?;
         } else {
             let mut texts = Vec::new();
-            flatten(key, &serde_json::from_str(value).map_err(Stop::file)?, &mut texts);
+            flatten(key, &quiver_json::from_str(value).map_err(Stop::file)?, &mut texts);
             texts.into_iter().try_for_each(|text| sink(Place::Line(line), Item::paragraph(text)))?;
         }
     }
@@ -85,7 +85,7 @@ fn has_record_per_line(input: &Input) -> Result<bool, Stop> {
 /// Whether the text begins with an object that has a text or a vector.
 fn is_record(input: &Input, text: &str) -> bool {
     let first = serde_json::Deserializer::from_str(text).into_iter().next();
-    let Some(Ok(Value::Object(row))) = first else { return false };
+    let Some(Ok(quiver_json::Plain(Value::Object(row)))) = first else { return false };
     let row = Dump::default().row(row, input.flags);
     is_whole_point(&row) || input.flags.finds_content(row.keys().map(String::as_str))
 }

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io::BufRead;
 
+use quiver_json::Plain;
 use serde_json::value::RawValue;
 use serde_json::{Deserializer, Map, Value};
 
@@ -59,7 +60,7 @@ pub(super) fn read_values(input: &Input, text: &str, first: u64, sink: Sink) -> 
     }
 }
 
-fn row(value: Value, source: &str, rows: &mut Rows) -> Item {
+fn row(Plain(value): Plain, source: &str, rows: &mut Rows) -> Item {
     match value {
         Value::Object(mut fields) => {
             keep_spelling(&mut fields, source);

@@ -9,7 +9,7 @@ use crate::import::input::{Input, Item, Place, Sink, Stop};
 const IMAGES: &str = "images and widgets in the output of cells";
 
 pub(super) fn read_jupyter(input: &Input, sink: Sink) -> Result<(), Stop> {
-    let notebook: Value = serde_json::from_str(&decode::text(input)?)
+    let notebook = quiver_json::from_str(&decode::text(input)?)
         .map_err(|error| Stop::File(format!("it is not a notebook, because it is not JSON: {error}")))?;
     // Version 3 of the format has its cells in a worksheet.
     let cells = notebook["cells"].as_array().or(notebook["worksheets"][0]["cells"].as_array());

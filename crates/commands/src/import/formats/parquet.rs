@@ -40,7 +40,7 @@ fn of_column(field: &Field, column: &Type, note: &dyn Fn(&str)) -> Value {
     let about = column.get_basic_info();
     match (field, about.logical_type_ref()) {
         (Field::Str(text), _) if about.converted_type() == ConvertedType::JSON => {
-            serde_json::from_str(text).unwrap_or_else(|_| value(field, note))
+            quiver_json::from_str(text).unwrap_or_else(|_| value(field, note))
         }
         (Field::Long(nanos), Some(LogicalType::Timestamp(kind))) if kind.unit == TimeUnit::NANOS => {
             instant(Timestamp::from_nanosecond(i128::from(*nanos)))

@@ -1,20 +1,34 @@
 //! Parses JSON values without the special meaning that serde_json gives to one key.
 //!
 //! Its own parser replaces an object that begins with `$serde_json::private::RawValue` by the JSON in that member's string, or fails if
-//! there is none. Earlier releases have stored payloads with that key.
+//! there is none. Imported files can have that key, and earlier releases have stored payloads with it.
 
 use std::fmt;
 
-use serde::de::{MapAccess, SeqAccess, Visitor};
+use serde::de::{Error as _, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value};
 
 /// A value in which every key is an ordinary key.
-pub(super) struct Plain(pub(super) Value);
+pub struct Plain(pub Value);
 
 impl<'de> Deserialize<'de> for Plain {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Plain, D::Error> {
         deserializer.deserialize_any(Values).map(Plain)
+    }
+}
+
+/// Like [`serde_json::from_str`].
+pub fn from_str(text: &str) -> serde_json::Result<Value> {
+    serde_json::from_str(text).map(|Plain(value)| value)
+}
+
+/// Deserializes an object, and takes null for an empty one. It is meant for `#[serde(deserialize_with)]`.
+pub fn object<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Map<String, Value>, D::Error> {
+    match Plain::deserialize(deserializer)?.0 {
+        Value::Object(object) => Ok(object),
+        Value::Null => Ok(Map::new()),
+        _ => Err(D::Error::custom("expected an object")),
     }
 }
 
