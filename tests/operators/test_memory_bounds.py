@@ -8,7 +8,7 @@ import re
 import string
 
 import pytest
-from deployment import eventually, kill, start
+from deployment import eventually, kill, start, stop
 from rest_calls import Refused, call
 
 POINTS = "/collections/c/points"
@@ -132,3 +132,22 @@ def test_retrieving_from_many_shard_keys(site):
     call(node, "PUT", POINTS, {"points": [{"id": 7, "vector": [1, 0]}], "shard_key": 59})
     with takes_at_most(node, 40):
         assert [point["id"] for point in call(node, "POST", POINTS, {"ids": list(range(30_000))})] == [7]
+
+
+def test_an_update_of_a_small_vector_does_not_write_the_large_one_again(site):
+    page = {"size": 128, "distance": "Dot", "multivector_config": {"comparator": "max_sim"}}
+    node, rng = create(site, 0, vectors={"small": {"size": 2, "distance": "Dot"}, "page": page}), random.Random(0)
+    points = [{"id": n, "vector": {"small": [n, 0], "page": [rng.choices(range(999), k=128) for _ in range(250)]}} for n in range(40)]
+    call(node, "PUT", f"{POINTS}?wait=true", {"points": points})
+
+    def stored_bytes():
+        """A shutdown writes everything to the files of the database."""
+        stop(node)
+        size = sum(file.stat().st_size for file in pathlib.Path(node.storage, "kvdb").rglob("*") if file.suffix in (".sst", ".blob"))
+        start(node)
+        return size
+
+    before = stored_bytes()
+    eventually(lambda: call(node, "PUT", f"{POINTS}/vectors?wait=true", {"points": [{"id": n, "vector": {"small": [n, 1]}} for n in range(40)]}))
+    assert before > 2_000_000 and stored_bytes() < 1.1 * before
+    assert eventually(lambda: call(node, "GET", f"{POINTS}/39"))["vector"] == points[39]["vector"] | {"small": [39, 1]}

@@ -2,8 +2,9 @@
 
 import re
 
+import numpy as np
 import pytest
-from deployment import start
+from deployment import eventually, start
 from graphs import vectors
 from rest_calls import call
 from test_rescoring import fill, search
@@ -12,24 +13,25 @@ COUNT = 12_000
 ROWS = vectors(COUNT, 1)
 
 
-def create(site, rows, distance="Euclid"):
+def create(site, rows, distance="Euclid", **more):
     start(node := site.node())
     index = {"m": 8, "ef_construct": 32, "full_scan_threshold": 10}
-    call(node, "PUT", "/collections/c", {"vectors": {"size": rows.shape[1], "distance": distance, "on_disk": True}, "hnsw_config": index})
+    config = {"size": rows.shape[1], "distance": distance, "on_disk": True} | more
+    call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": index})
     fill(node, "c", rows, payload=lambda n: {"group": n % 5})
     return node
 
 
+def all_reads(node):
+    return sum(map(float, re.findall(r"(?m)^quiver_vector_reads_total\S* (.*)$", node.page("/metrics"))))
+
+
 def with_reads(node, request):
     """Returns the result of the request and its reads. A shard may also measure its recall, so the least of three attempts counts."""
-
-    def total():
-        return sum(map(float, re.findall(r"(?m)^quiver_vector_reads_total\S* (.*)$", node.page("/metrics"))))
-
     counts = []
     for _ in range(3):
-        before, result = total(), request()
-        counts.append(total() - before)
+        before, result = all_reads(node), request()
+        counts.append(all_reads(node) - before)
     return result, min(counts)
 
 
@@ -75,3 +77,23 @@ def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
     prefetch = [{"query": [0, 0], "limit": 1000}, {"query": [1, 0], "limit": 20}]
     body = {"prefetch": prefetch, "query": {"fusion": "rrf"}, "group_by": "group", "limit": 5, "group_size": 2}
     assert [group["id"] for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [0, 1, 2, 3, 4]
+
+
+def test_a_graph_of_binary_codes_is_built_without_reading_the_neighbors(site):
+    rng = np.random.default_rng(3)
+    rows = np.rint(rng.standard_normal((3_000, 32)) @ rng.standard_normal((32, 384)) * 10).astype(int)
+    node = create(site, rows, quantization_config={"binary": {}})
+    assert all_reads(node) <= 3 * len(rows)
+    assert [search(node, "c", rows[n], limit=1)[0]["id"] for n in range(0, 3_000, 30)] == list(range(0, 3_000, 30))
+
+
+def test_bytes_under_cosine_are_not_held_in_memory(site):
+    rows = np.clip(vectors(3_000, 3, dim=256) // 3 + 128, 0, 255)
+    node = create(site, rows, "Cosine", datatype="uint8")
+    assert eventually(lambda: node.metric('quiver_memory_bytes{part="vectors"}') < rows.size / 4)
+    # Twice a vector has the same direction, but must be returned as it is.
+    rows[7] //= 2
+    for factor in (1, 2):
+        call(node, "PUT", "/collections/c/points?wait=true", {"points": [{"id": 7, "vector": (factor * rows[7]).tolist()}]})
+        (hit,) = search(node, "c", rows[7], limit=1, with_vector=True)
+        assert (hit["id"], hit["score"], hit["vector"]) == (7, pytest.approx(1), (factor * rows[7]).tolist())

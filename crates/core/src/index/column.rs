@@ -105,7 +105,12 @@ impl Column {
                     is_unscaled,
                 )))
             }
-            VectorSettings::Sparse | VectorSettings::UnscaledDense(_) => Column::new(slots, settings, files),
+            VectorSettings::UnscaledDense(params) => {
+                let (originals, normalized) = Originals::with_source(Arc::clone(slots), source(params), params.dim);
+                let index = DenseIndex::with_source(Arc::clone(slots), *params, files, normalized);
+                Column::Unscaled(Box::new(Column::Dense(Arc::new(index))), Arc::new(originals))
+            }
+            VectorSettings::Sparse => Column::new(slots, settings, files),
         }
     }
 
@@ -263,17 +268,6 @@ impl Column {
         }
     }
 
-    /// Like [`Column::put`], for the vector that `other` has in this slot.
-    pub(super) fn put_from(&self, other: &Column, pin: &Pin<'_>, slot: Slot, vector: &Vector) {
-        match (self, other) {
-            (Column::Unscaled(scaled, originals), Column::Unscaled(_, shared)) => {
-                originals.share(shared, pin, slot);
-                scaled.put(slot, &self.scaled(vector));
-            }
-            _ => self.put(slot, vector),
-        }
-    }
-
     /// Like [`Column::put`], for a vector that the column also has in the slot `from`, which is removed next. If that is indexed, the new slot is
     /// too, unless it is a sparse vector.
     pub fn put_moved(&self, scratch: &mut Scratch, (from, to): (Slot, Slot), vector: &Vector) {
@@ -328,7 +322,7 @@ impl Column {
             Column::Dense(index) => index.vector(pin, slot).map(|values| Vector::Dense(values.into_owned())),
             Column::Sparse(index) => index.to_vector(pin, slot).map(Vector::Sparse),
             Column::Multi(index) => index.vector(pin, slot).map(|vector| Vector::Multi(vector.into_owned())),
-            Column::Unscaled(_, originals) => originals.vector(pin, slot).cloned(),
+            Column::Unscaled(scaled, originals) => scaled.has(slot).then(|| originals.read(pin, slot))?,
         }
     }
 
@@ -341,7 +335,8 @@ impl Column {
             Column::Multi(index) => {
                 index.has(slot).then(|| Some(Vector::Multi(index.rows().intact_vector(pin, slot)?.into_owned())))
             }
-            Column::Sparse(_) | Column::Unscaled(..) => self.vector(pin, slot).map(Some),
+            Column::Unscaled(scaled, originals) => scaled.has(slot).then(|| originals.read(pin, slot)),
+            Column::Sparse(_) => self.vector(pin, slot).map(Some),
         };
         vector.map(|vector| vector.ok_or(NotIntact)).transpose()
     }
@@ -382,9 +377,7 @@ impl Column {
             (Column::Multi(index), Vector::Multi(vector)) => {
                 index.has(slot) && index.rows().fits(vector) && index.rows().holds(pin, slot, vector)
             }
-            (Column::Unscaled(_, originals), vector) => {
-                originals.vector(pin, slot).is_some_and(|held| held.is_same(vector))
-            }
+            (Column::Unscaled(scaled, originals), vector) => scaled.has(slot) && originals.holds(pin, slot, vector),
             _ => self.vector(pin, slot).is_some_and(|held| held.is_same(vector)),
         }
     }

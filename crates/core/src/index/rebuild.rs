@@ -148,7 +148,7 @@ impl Rebuild {
                 } else {
                     vector.as_dense().unwrap_or_default()
                 });
-                new.put_from(old, pin, slot, &vector);
+                new.put(slot, &vector);
                 self.copied_count.fetch_add(1, Ordering::Relaxed);
             } else {
                 new.remove(slot);
