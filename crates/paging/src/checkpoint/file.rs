@@ -44,6 +44,7 @@ impl FileTag {
     pub const TOKEN_LISTS: FileTag = FileTag(9);
     pub const TOKEN_CODES: FileTag = FileTag(10);
     pub const PARAMS: FileTag = FileTag(11);
+    pub const RELINKS: FileTag = FileTag(12);
     // These share their numbers with kinds above, because older versions write and expect them. The file names tell them apart.
     pub const SIGNATURES: FileTag = FileTag(3);
     pub const SPARSE_ROWS: FileTag = FileTag(4);

@@ -198,10 +198,10 @@ impl State {
     }
 
     pub(crate) fn has_vector(&self, id: &PointId, name: &str) -> bool {
-        match (self.location_of(id), self.column(name)) {
-            (Some(location), Some(column)) => column.has(location.slot),
-            _ => false,
-        }
+        let Some(column) = self.column(name) else { return false };
+        // The lock keeps the point from moving to another slot meanwhile.
+        let ids = self.ids.read();
+        ids.get(id).is_some_and(|location| column.has(location.slot))
     }
 
     /// The text indexes that full-text conditions use now.

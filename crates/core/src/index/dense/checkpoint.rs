@@ -25,6 +25,7 @@ use quiver_paging::slots::{Bitmap, Pin, Slots};
 
 use super::hnsw::Trace;
 use super::ivf::is_inverted_file;
+use super::saved_relinks;
 use super::vector_index::{DenseIndex, VectorIndex};
 use super::work::let_others_act;
 use crate::index::graph::{Entry, Graph};
@@ -47,7 +48,9 @@ impl<R: Rows> VectorIndex<R> {
         // Before the rows are read: slots that are linked now have complete rows then.
         let trace = self.trace_cycle(graph, pin);
         let Trace { entry, linked, .. } = &trace;
-        let more = encode_entry(*entry) | if self.work.lock().to_relink.is_empty() { IS_SOUND } else { 0 };
+        let mut waiting = Bitmap::new(linked.bound());
+        self.note_relinks(linked, &mut waiting);
+        let more = encode_entry(*entry) | if waiting.count() == 0 { IS_SOUND } else { 0 };
         let mut out = Output::create(path, &Header { bound: linked.bound(), more, ..header })?;
         out.bitmap(linked)?;
         let mut cells = Vec::new();
@@ -67,7 +70,20 @@ impl<R: Rows> VectorIndex<R> {
             (1..=graph.level(slot)).try_for_each(|level| write_row(&mut out, slot, level))?;
         }
         out.end_section()?;
-        out.finish()
+        out.finish()?;
+        // A sweep may have repaired more rows before they were written.
+        self.note_relinks(linked, &mut waiting);
+        saved_relinks::write(path, &waiting, stamp)
+    }
+
+    /// Adds those of `linked` to `waiting` that are to be linked once more.
+    fn note_relinks(&self, linked: &Bitmap, waiting: &mut Bitmap) {
+        self.work
+            .lock()
+            .to_relink
+            .iter()
+            .filter(|slot| linked.contains(**slot))
+            .for_each(|slot| _ = waiting.set(*slot));
     }
 
     /// Reads a graph into an empty index for the slots of the same checkpoint.
@@ -79,10 +95,11 @@ impl<R: Rows> VectorIndex<R> {
     pub(super) fn read_links(&self, path: &Path, stamp: u64) -> Result<(), CheckpointError> {
         let mut input = Input::open(path)?;
         let header = input.header(FileTag(R::FILE as u8), encode_params(&self.params), stamp)?;
-        match self.graph() {
-            Some(graph) => read_levels(&mut input, graph, &header, self),
-            None => input.check_len(HEADER_BYTES + CRC_BYTES),
-        }
+        let Some(graph) = self.graph() else { return input.check_len(HEADER_BYTES + CRC_BYTES) };
+        read_levels(&mut input, graph, &header, self)?;
+        let waiting = saved_relinks::read(path, stamp);
+        self.work.lock().to_relink.extend(waiting.iter());
+        Ok(())
     }
 }
 
@@ -279,6 +296,7 @@ fn drop_invalid(cells: &mut [u32], own: Slot, linked: &Bitmap, gapless: u32) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::fs;
     use std::path::PathBuf;
 
@@ -287,6 +305,7 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
+    use crate::index::dense::SavedLinks;
     use crate::index::dense::tests::{Fixture, METRICS, approximate};
     use crate::index::search::SearchParams;
 
@@ -297,7 +316,8 @@ mod tests {
         let pin = fixture.slots.pin();
         fixture.slots.write_checkpoint(&pin, &slots, stamp).unwrap();
         fixture.index.write_checkpoint(&pin, &graph, stamp).unwrap();
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2, "nothing unfinished is left");
+        let count = 2 + usize::from(!fixture.index.work.lock().to_relink.is_empty());
+        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), count, "nothing unfinished is left");
         (folder, slots, graph)
     }
 
@@ -347,6 +367,22 @@ mod tests {
             loaded.settle();
             assert!(loaded.slots.bound() <= 3_060, "slots that were dead are used again");
         }
+    }
+
+    #[test]
+    fn slots_that_have_lost_many_links_are_linked_once_more_after_a_load() {
+        let mut fixture = Fixture::new(Metric::Euclid, 12, 8);
+        let slots = fixture.put_many(3_000);
+        fixture.settle();
+        slots.iter().filter(|slot| slot.0 % 4 > 0).for_each(|slot| fixture.remove(*slot));
+        while fixture.index.repair_len() > 0 {
+            fixture.index.work(&mut fixture.scratch, 1);
+        }
+        let waiting = |of: &Fixture| BTreeSet::from_iter(of.index.work.lock().to_relink.iter().copied());
+        assert!(waiting(&fixture).len() > 500 && fixture.index.adoptable_degree().is_none());
+        let files = write(&fixture, 5);
+        assert!(waiting(&load(&fixture, &files, |_| true)).is_superset(&waiting(&fixture)));
+        assert!(SavedLinks::read(&files.2, fixture.index.params(), 5).is_err());
     }
 
     /// A shard widens its rows of links at two million slots.

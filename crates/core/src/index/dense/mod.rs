@@ -5,7 +5,7 @@
 //! - `hnsw` and `ivf` implement the structures of dense vectors, and `tokens` that of multivectors.
 //!   `convert` and `drift` tell when an index should be replaced.
 //! - `plan` chooses the strategy of a query, `search` runs it, and `recall` measures the quality of the results.
-//! - `repair` cleans up after removals, `checkpoint`, `saved_params` and `saved_rows` save and load the index, and `invariants` states, checks and restores
+//! - `repair` cleans up after removals, `checkpoint` and the `saved_` modules save and load the index, and `invariants` states, checks and restores
 //!   what makes every vector findable.
 //! - `offload` hands work to a GPU.
 //!
@@ -25,6 +25,7 @@ mod recall;
 mod repair;
 mod saved_links;
 pub(super) mod saved_params;
+mod saved_relinks;
 mod saved_rows;
 mod search;
 mod tokens;

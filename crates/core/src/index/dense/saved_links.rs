@@ -7,7 +7,8 @@ use quiver_paging::checkpoint::{CheckpointError, FileTag, Input};
 use quiver_paging::slots::Bitmap;
 
 use super::checkpoint::encode_params;
-use super::saved_params;
+use super::hnsw::is_adoptable;
+use super::{saved_params, saved_relinks};
 use crate::index::vectors::IndexParams;
 
 /// Level 0 of a saved graph.
@@ -19,7 +20,7 @@ pub struct SavedLinks {
 }
 
 impl SavedLinks {
-    /// Fails if the file is corrupted, or if it is not that of a graph with these parameters.
+    /// Fails if the file is corrupted, if it is not that of a graph with these parameters, or if that graph was in the middle of a large repair.
     pub fn read(path: &Path, params: &IndexParams, stamp: u64) -> Result<SavedLinks, CheckpointError> {
         let mut input = Input::open(path)?;
         if saved_params::read(path, *params, stamp).ef_construction != params.ef_construction {
@@ -27,6 +28,9 @@ impl SavedLinks {
         }
         let header = input.header(FileTag::GRAPH, encode_params(params), stamp)?;
         let (linked, degree) = (input.bitmap(header.bound, "linked")?, 2 * params.m);
+        if !is_adoptable(saved_relinks::read(path, stamp).count(), linked.count()) {
+            return Err(input.foreign("index"));
+        }
         let mut cells = vec![0; header.bound * degree];
         input.read(bytemuck::cast_slice_mut(&mut cells), "level 0")?;
         input.end_section("level 0")?;

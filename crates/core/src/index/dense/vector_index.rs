@@ -358,6 +358,9 @@ impl<R: Rows> VectorIndex<R> {
     /// whether it was live.
     pub fn remove(&self, slot: Slot) -> bool {
         let mut work = self.work.lock();
+        if let Some((graph, to)) = self.graph().zip(work.moves.remove(&slot)) {
+            MutexGuard::unlocked(&mut work, || self.redirect_links(graph, (slot, to)));
+        }
         if !self.live.clear(slot) {
             return false;
         }

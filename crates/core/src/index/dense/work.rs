@@ -1,6 +1,6 @@
 //! What the writer and the index threads of a vector index keep of its slots: the stage of each, and what is to be done with them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use quiver_model::Slot;
@@ -30,6 +30,8 @@ pub(super) struct WorkQueue {
     pub(super) to_link: VecDeque<Slot>,
     /// Slots that were taken from `to_link` to be linked in bulk.
     pub(super) batch: Option<Arc<Batch>>,
+    /// The new slots of vectors that are moving in a graph, by their old slots, which the writer removes next.
+    pub(super) moves: BTreeMap<Slot, Slot>,
     /// Dead linked slots that are in no sweep yet.
     pub(super) to_repair: Vec<Slot>,
     pub(super) repairs: Repairs,

@@ -12,13 +12,17 @@ use crate::index::dense::work::Stage;
 use crate::index::search::Scratch;
 use crate::index::vectors::IndexParams;
 
-/// If more than one vector in this many is removed and not repaired yet, too many paths lead through such vectors.
-const REMOVED_ONE_IN: usize = 32;
+/// Returns whether a graph is worth taking over, although so many of its vectors wait for a repair. Too many paths would otherwise lead through
+/// removed vectors, or be missing.
+pub(in crate::index::dense) fn is_adoptable(unrepaired_count: usize, linked_count: usize) -> bool {
+    const UNREPAIRED_ONE_IN: usize = 32;
+    unrepaired_count * UNREPAIRED_ONE_IN <= linked_count
+}
 
 impl DenseIndex {
     /// Returns the most neighbors that a vector has on level 0, if there is a graph that another index could take over.
     pub fn adoptable_degree(&self) -> Option<usize> {
-        let is_sound = self.repair_len() * REMOVED_ONE_IN <= self.indexed_len();
+        let is_sound = is_adoptable(self.repair_len() + self.work.lock().to_relink.len(), self.indexed_len());
         Some(self.graph().filter(|_| is_sound)?.degree_max(0))
     }
 

@@ -17,6 +17,7 @@ mod partitions;
 mod relative;
 mod walk;
 
+pub(super) use adopt::is_adoptable;
 pub(super) use bulk::{Batch, Progress};
 pub(super) use cycle::Trace;
 pub(super) use filtered_walk::{Ended, Members, RARE};

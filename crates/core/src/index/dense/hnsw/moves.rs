@@ -1,7 +1,7 @@
 //! Keeps a vector in the graph when its point gets another slot, as it does whenever any of its other vectors changes.
 //!
-//! The new slot gets the neighbors of the old one, those link to it instead, and it follows the old one in the [cycle](super::cycle). The old
-//! slot is then removed like any other, so nothing else has to know that the vector has moved.
+//! The new slot gets the neighbors of the old one, and follows it in the [cycle](super::cycle). Those neighbors link to it instead only when
+//! the old slot is removed, because filters know the point by that slot until then. Nothing else has to know that the vector has moved.
 
 use quiver_model::Slot;
 use quiver_paging::slots::Pin;
@@ -41,14 +41,26 @@ impl<R: Rows> VectorIndex<R> {
         let row = graph.edit(to, 0, &self.live);
         neighbors.iter().filter(|slot| ![from, to].contains(slot)).for_each(|slot| _ = row.push(*slot));
         drop(row);
-        for neighbor in neighbors.iter().chain([&next]).filter(|slot| **slot != to) {
-            graph.edit(*neighbor, 0, &self.live).redirect(from, to);
-        }
         if graph.level(to) > 0 {
             self.write_links(graph, pin, scratch, (to, 1), Some(&[]));
         }
         let_others_act();
         self.finish_link_after(to, &[from]);
+        self.work.lock().moves.insert(from, to);
+    }
+
+    /// Makes the neighbors of `from`, which is being removed, link to the slot to which its vector has moved.
+    pub(in crate::index::dense) fn redirect_links(&self, graph: &Graph, (from, to): (Slot, Slot)) {
+        let _pin = self.slots.pin();
+        let mut owners: Vec<Slot> = graph.neighbors(from, 0).chain([graph.next(to)]).collect();
+        let work = self.work.lock();
+        // A neighbor that is moving too has passed the link on to its new slot.
+        owners.extend(owners.iter().filter_map(|owner| work.moves.get(owner).copied()).collect::<Vec<_>>());
+        drop(work);
+        let_others_act();
+        for owner in owners.into_iter().filter(|owner| *owner != to && self.live.contains(*owner)) {
+            graph.edit(owner, 0, &self.live).redirect(from, to);
+        }
     }
 
     /// Returns the live slot to which the vector of a removed one has moved, or another one with the same vector. It is merely a good

@@ -460,6 +460,28 @@ fn removals_take_effect_immediately_and_the_graph_stays_connected() {
     assert!(recall >= 0.97, "refilled: {recall}");
 }
 
+/// A shard moves up to a thousand points before its filters learn of their new slots, and removes the old ones after that.
+#[test]
+fn a_filter_finds_a_moving_vector_by_either_of_its_slots() {
+    let mut fixture = Fixture::new(Metric::Euclid, 32, 8);
+    let slots = fixture.put_many(6_000);
+    fixture.settle();
+    let (mut moves, before) = (Vec::new(), fixture.slots.live());
+    for from in slots.into_iter().step_by(20) {
+        let vector = fixture.index.vector(&fixture.slots.pin(), from).unwrap().to_vec();
+        let to = fixture.slots.allocate(PointId::Num(u64::from(from.0)), 2).unwrap();
+        fixture.index.put_moved(&mut fixture.scratch, (from, to), &vector);
+        moves.push((vector, [from, to]));
+    }
+    let mut after = fixture.slots.live();
+    moves.iter().for_each(|(_, [from, _])| after.clear(*from));
+    for (side, filter) in [before, after].iter().enumerate() {
+        let params = SearchParams { filter: Some(filter), ..approximate(1, 64) };
+        let missed = moves.iter().filter(|(vector, slots)| fixture.search(vector, &params).hits[0].0 != slots[side]);
+        assert_eq!(missed.count(), 0, "side {side}");
+    }
+}
+
 #[test]
 fn churn_keeps_recall_and_memory() {
     let mut fixture = Fixture::new(Metric::Cosine, 24, 8);

@@ -1,0 +1,34 @@
+//! Saves which slots of a graph are waiting to be linked once more, because their rows do not show it.
+//!
+//! The file has the tag [`FileTag::RELINKS`], and one section with a bit for each slot. It is written only if some slots are waiting. Releases up
+//! to 0.3.0 neither write nor read it.
+
+use std::io;
+use std::path::Path;
+
+use quiver_paging::checkpoint::{CheckpointError, FileTag, Header, Input, Output, beside};
+use quiver_paging::slots::Bitmap;
+
+const SUFFIX: &str = "-relinks";
+
+/// Writes the file beside the graph at `path`.
+pub(super) fn write(path: &Path, slots: &Bitmap, stamp: u64) -> io::Result<()> {
+    if slots.count() == 0 {
+        return Ok(());
+    }
+    let header = Header { tag: FileTag::RELINKS, identity: [0; 3], bound: slots.bound(), stamp, more: 0 };
+    let mut out = Output::create(&beside(path, SUFFIX), &header)?;
+    out.bitmap(slots)?;
+    out.finish()
+}
+
+/// Returns no slots if the file is missing or corrupted.
+pub(super) fn read(path: &Path, stamp: u64) -> Bitmap {
+    let path = beside(path, SUFFIX);
+    let read = || -> Result<Bitmap, CheckpointError> {
+        let mut input = Input::open(&path)?;
+        let bound = input.header(FileTag::RELINKS, [0; 3], stamp)?.bound;
+        input.bitmap(bound, "slots")
+    };
+    read().unwrap_or_default()
+}
