@@ -148,6 +148,7 @@ def test_an_update_of_a_small_vector_does_not_write_the_large_one_again(site):
         return size
 
     before = stored_bytes()
-    eventually(lambda: call(node, "PUT", f"{POINTS}/vectors?wait=true", {"points": [{"id": n, "vector": {"small": [n, 1]}} for n in range(40)]}))
+    update = {"points": [{"id": n, "vector": {"small": [n, 1]}} for n in range(40)]}
+    eventually(lambda: call(node, "PUT", f"{POINTS}/vectors?wait=true", update))
     assert before > 2_000_000 and stored_bytes() < 1.1 * before
     assert eventually(lambda: call(node, "GET", f"{POINTS}/39"))["vector"] == points[39]["vector"] | {"small": [39, 1]}
