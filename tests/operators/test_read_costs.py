@@ -79,14 +79,6 @@ def test_prefetches_are_widened_although_a_round_adds_no_hits(site):
     assert [group["id"] for group in call(node, "POST", "/collections/c/points/query/groups", body)["groups"]] == [0, 1, 2, 3, 4]
 
 
-def test_a_graph_of_binary_codes_is_built_without_reading_the_neighbors(site):
-    rng = np.random.default_rng(3)
-    rows = np.rint(rng.standard_normal((3_000, 32)) @ rng.standard_normal((32, 384)) * 10).astype(int)
-    node = create(site, rows, quantization_config={"binary": {}})
-    assert all_reads(node) <= 3 * len(rows)
-    assert [search(node, "c", rows[n], limit=1)[0]["id"] for n in range(0, 3_000, 30)] == list(range(0, 3_000, 30))
-
-
 def test_bytes_under_cosine_are_not_held_in_memory(site):
     rows = np.clip(vectors(3_000, 3, dim=256) // 3 + 128, 0, 255)
     node = create(site, rows, "Cosine", datatype="uint8")

@@ -39,7 +39,6 @@ mod wide;
 #[cfg(target_arch = "x86_64")]
 mod x86;
 
-use std::f32::consts::{FRAC_2_PI, PI};
 use std::slice::from_raw_parts;
 
 use quiver_model::Slot;
@@ -469,33 +468,13 @@ impl CodeDistances {
         self.factor.abs() * step * variance.sqrt() * query_length + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
     }
 
-    /// Estimates the standard deviation of the errors of distances among rows with this row's step. It is `None` if they have 8 bits.
-    pub(crate) fn coarse_row_error(&self, row: Code<'_>) -> Option<f32> {
+    /// Estimates the standard deviation of the errors of distances among rows with this row's step, if both have 4 bits.
+    pub(crate) fn four_bit_error(&self, row: Code<'_>) -> f32 {
         let CodeTerms { step, bias, .. } = CodeTerms::read(row.first);
-        let (step, variance) = match self.layout {
-            // One of the two is compared with 8 bits. The variance is 0.23 at a right angle, and less than half of that for neighbors.
-            // Errors shrink with more dimensions, but so do the differences among near-duplicates, so they count as 3 % of a product at least.
-            Layout::One => (step, f32::max(0.1, (0.03 * FRAC_2_PI).powi(2) * self.shape.dim as f32)),
-            // With 4 bits, each of two rows has a variance of 1/12 per dimension, which is multiplied by about 3 steps of the other.
-            Layout::Four => (step, 1.5),
-            Layout::Split if row.second.is_empty() => (16.0 * step, 1.5),
-            Layout::Split | Layout::Eight | Layout::Bytes => return None,
-        };
-        let rounding = self.factor.abs() * step * step * (variance * self.shape.dim as f32).sqrt();
-        Some(rounding + 16.0 * f32::EPSILON * f32::from_bits(bias).abs())
-    }
-
-    /// Estimates the distance between two rows of 1 bit. The share of their bits that differ is the angle between the vectors over pi,
-    /// and a vector's length is its step times `sqrt(2 dim / pi)`.
-    #[inline(always)]
-    pub(crate) fn one_bit_distance(&self, row: &[u8], other: &[u8]) -> f32 {
-        let (dim, terms, other_terms) = (self.shape.dim, CodeTerms::read(row), CodeTerms::read(other));
-        let words = row.as_chunks().0.iter().zip(other.as_chunks().0).take(dim.div_ceil(64));
-        let differing: u32 = words.map(|(a, b)| (u64::from_le_bytes(*a) ^ u64::from_le_bytes(*b)).count_ones()).sum();
-        let lengths = terms.step * other_terms.step * (FRAC_2_PI * dim as f32);
-        let product = lengths * (PI * differing as f32 / dim as f32).cos();
-        let distance = (f32::from_bits(terms.bias) + f32::from_bits(other_terms.bias)) + self.factor * product;
-        if distance.is_nan() { f32::INFINITY } else { distance }
+        let step = if self.is_split() { 16.0 * step } else { step };
+        // Each of two rows has a variance of 1/12 per dimension, which is multiplied by about 3 steps of the other.
+        let rounding = self.factor.abs() * step * step * 3.0 * (self.shape.dim as f32 / 6.0).sqrt();
+        rounding + 16.0 * f32::EPSILON * f32::from_bits(bias).abs()
     }
 
     /// Distances from a query code to `rows`; of split rows only the first part is used. NaN becomes infinity.

@@ -73,7 +73,7 @@ pub enum CodeQuery<'a> {
     Coarse(&'a [u8]),
     /// The same, compared with whole codes.
     Fine(&'a [u8]),
-    /// The code of a stored vector.
+    /// The code of a stored vector, of 8 or 4 bits.
     Row(Code<'a>),
 }
 
@@ -302,10 +302,10 @@ impl Codes {
         (self.kernel.takes_rows() && !self.is_too_coarse(slot)).then(|| self.stored(pin, slot))
     }
 
-    /// As [`Codes::row`], but without the second part. Rows of 4 bits or 1 are good enough here, because the alternative is to read vectors.
+    /// As [`Codes::row`], but without the second part. Rows of 4 bits are good enough here, because the alternative is to read vectors.
     #[inline]
     pub(in crate::index) fn coarse_row<'a>(&'a self, pin: &'a Pin<'_>, slot: Slot) -> Option<Code<'a>> {
-        (!self.is_too_coarse(slot)).then(|| Code::whole(self.first_part(pin, slot)))
+        (self.bits() != CodeBits::One && !self.is_too_coarse(slot)).then(|| Code::whole(self.first_part(pin, slot)))
     }
 
     /// The code of a slot that is encoded.
@@ -337,9 +337,6 @@ impl Codes {
             (CodeQuery::Row(row), _) if self.kernel.has_four_bits(row) => {
                 return self.estimate_from_four_bits(pin, row, slots, out);
             }
-            (CodeQuery::Row(row), _) if self.bits() == CodeBits::One => {
-                return self.estimate_from_one_bit(pin, row.first, slots, out);
-            }
             (CodeQuery::Fine(query), Some(second)) => {
                 return self.estimate_whole(second, Code::whole(query), slots, out);
             }
@@ -354,17 +351,6 @@ impl Codes {
     #[inline(never)]
     fn estimate_from_four_bits(&self, pin: &Pin<'_>, row: Code<'_>, slots: &[Slot], out: &mut [f32]) {
         ROW_QUERY.with_borrow_mut(|buffer| self.estimate(pin, self.row_as_query(row, buffer), slots, out));
-    }
-
-    #[inline(never)]
-    fn estimate_from_one_bit(&self, _pin: &Pin<'_>, row: &[u8], slots: &[Slot], out: &mut [f32]) {
-        self.rows.score_rows(slots, self.rows.width(), out, |others, out| {
-            for (other, out) in others.iter().zip(out) {
-                // SAFETY: the rows are as in `stored`.
-                let other = unsafe { std::slice::from_raw_parts(*other, self.rows.width()) };
-                *out = self.kernel.one_bit_distance(row, other);
-            }
-        });
     }
 
     /// Compares both parts of split codes. The caller holds a pin.

@@ -539,9 +539,7 @@ impl Rows for DenseRows {
     ) -> Option<DenseQuery<'a>> {
         let codes = self.codes.as_ref().filter(|codes| codes.is_coarse() && !codes.is_too_coarse(slot))?;
         Some(DenseQuery::Code(match self.slot_query(pin, slot) {
-            DenseQuery::Code(CodeQuery::Row(row)) if row.stands_for.is_none() && codes.bits() != CodeBits::One => {
-                codes.row_as_query(row, buffer)
-            }
+            DenseQuery::Code(CodeQuery::Row(row)) if row.stands_for.is_none() => codes.row_as_query(row, buffer),
             _ => codes.code_query(&self.read(pin, slot).ok()?, buffer),
         }))
     }

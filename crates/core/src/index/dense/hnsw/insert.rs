@@ -183,7 +183,7 @@ impl<R: Rows> VectorIndex<R> {
             }
             let mut chosen = std::mem::take(&mut scratch.chosen[level]);
             chosen.clear();
-            if let Some(error) = self.coarse_error(walk.pin, slot) {
+            if let Some(error) = self.four_bit_error(walk.pin, slot) {
                 self.check_separation(walk.pin, slot, scratch.pool.sorted(), error)?;
             } else {
                 self.check_and_refine(walk, scratch, slot, fine)?;
@@ -219,10 +219,11 @@ impl<R: Rows> VectorIndex<R> {
         self.check_estimates(walk.pin, scratch, slot, 1)
     }
 
-    /// Returns the typical error of the slot's distances if its links are chosen by 4 bits or 1, because nothing more precise is in memory.
-    fn coarse_error(&self, pin: &Pin<'_>, slot: Slot) -> Option<f32> {
+    /// Returns the typical error of the slot's distances if its links are chosen by 4 bits, because nothing more precise is in memory.
+    fn four_bit_error(&self, pin: &Pin<'_>, slot: Slot) -> Option<f32> {
         let codes = self.rows.dense().filter(|rows| rows.is_evicted())?.codes()?;
-        codes.kernel().coarse_row_error(codes.coarse_row(pin, slot)?)
+        let row = codes.coarse_row(pin, slot).filter(|row| codes.kernel().has_four_bits(*row))?;
+        Some(codes.kernel().four_bit_error(row))
     }
 
     /// Fails if even the farthest candidate is only a few errors away from the slot. This reads no vector. Errors that merely reorder
