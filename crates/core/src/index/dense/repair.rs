@@ -19,7 +19,7 @@ use quiver_paging::slots::{Bitmap, Pin};
 use super::vector_index::VectorIndex;
 use super::work::{Stage, WorkQueue, let_others_act};
 use crate::index::graph::Graph;
-use crate::index::search::{Candidate, Scratch, Stop};
+use crate::index::search::{Scratch, Stop};
 use crate::index::vectors::Rows;
 
 /// Rows of one piece of a sweep.
@@ -227,10 +227,7 @@ impl<R: Rows> VectorIndex<R> {
             }
             step += 1;
         }
-        self.link_distances(pin, owner, &scratch.fresh, &mut scratch.distances);
-        let scored = scratch.fresh.iter().zip(&scratch.distances);
-        let mut candidates: Vec<Candidate> = scored.map(|(slot, d)| Candidate::new(*d, *slot, true)).collect();
-        candidates.sort_unstable();
+        let candidates = self.sorted_candidates(pin, scratch, owner);
         let kept_count = kept.len();
         let count = graph.degree_max(level).min(kept_count + lost_count.max(self.params.m.saturating_sub(kept_count)));
         let mut chosen = kept.clone();

@@ -245,6 +245,37 @@ impl<R: Rows> VectorIndex<R> {
         if self.separation(distance[0] - ERRORS_MIN * error, scales) > 0.0 { Ok(()) } else { Err(CodesMislead) }
     }
 
+    /// Sorts `scratch.fresh` by their distances from `owner`, whose row is chosen again. Its codes may have become too coarse since it was
+    /// linked, because near-duplicates have arrived or the vectors were evicted. A restart also forgets that they were.
+    pub(in crate::index::dense) fn sorted_candidates(
+        &self,
+        pin: &Pin<'_>,
+        scratch: &mut Scratch,
+        owner: Slot,
+    ) -> Vec<Candidate> {
+        let mut sorted = || {
+            self.link_distances(pin, owner, &scratch.fresh, &mut scratch.distances);
+            let scored = scratch.fresh.iter().zip(&scratch.distances);
+            let mut candidates: Vec<Candidate> = scored.map(|(slot, d)| Candidate::new(*d, *slot, true)).collect();
+            candidates.sort_unstable();
+            candidates
+        };
+        let candidates = sorted();
+        let error = self.four_bit_error(pin, owner).or_else(|| self.eight_bit_error(pin, owner));
+        let nearest = &candidates[..candidates.len().min(CHECKED)];
+        if error.is_none_or(|error| self.check_separation(pin, owner, nearest, error).is_ok()) {
+            return candidates;
+        }
+        self.rows.mark_too_coarse(owner);
+        sorted()
+    }
+
+    /// Returns a bound for the typical error of the slot's distances if its links are chosen by 8 bits.
+    fn eight_bit_error(&self, pin: &Pin<'_>, slot: Slot) -> Option<f32> {
+        let codes = self.rows.dense().filter(|rows| rows.has_whole_codes())?.codes()?;
+        Some(codes.kernel().row_error(codes.row(pin, slot)?))
+    }
+
     /// If the best candidates on level 0 are a [crowd](super::crowds), continues the walk from the leaders of other crowds. These become
     /// candidates too, however far they are, so that the crowds are linked to each other.
     fn look_beyond_crowd(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot) {
@@ -418,11 +449,15 @@ impl<R: Rows> VectorIndex<R> {
             equal.rotate_left(slot.index() % equal.len());
         }
         let (mut slots, mut distances) = (Vec::with_capacity(rest.len()), Vec::with_capacity(rest.len()));
+        let is_too_coarse =
+            self.rows.dense().and_then(|rows| rows.codes()).is_some_and(|codes| codes.is_too_coarse(slot));
         // Each neighbor is compared with all candidates that are left: few large batches, and no branch on a distance.
         let mut drop_nearer_to = |neighbor: Slot, rest: &mut Vec<Candidate>| {
             slots.clear();
             slots.extend(rest.iter().map(|candidate| candidate.slot()));
-            self.link_distances(pin, neighbor, &slots, &mut distances);
+            let exact = is_too_coarse.then(|| self.rows.exact_slot_query(pin, neighbor)).flatten();
+            self.score(pin, exact.unwrap_or_else(|| self.rows.slot_query(pin, neighbor)), &slots, &mut distances);
+            self.make_relative(neighbor, &slots, &mut distances);
             let (of_neighbor, all, mut kept) = (self.rows.scale(pin, neighbor), rest.as_mut_slice(), 0);
             for (at, distance) in distances.iter().enumerate() {
                 let candidate = all[at];
@@ -474,10 +509,7 @@ impl<R: Rows> VectorIndex<R> {
         scratch.fresh.push(target);
         let next = (level == 0).then(|| graph.next(owner));
         scratch.fresh.extend(row.neighbors().filter(|neighbor| Some(*neighbor) != next));
-        self.link_distances(pin, owner, &scratch.fresh, &mut scratch.distances);
-        let mut candidates: Vec<Candidate> =
-            scratch.fresh.iter().zip(&scratch.distances).map(|(slot, d)| Candidate::new(*d, *slot, true)).collect();
-        candidates.sort_unstable();
+        let candidates = self.sorted_candidates(pin, scratch, owner);
         let mut kept = Vec::with_capacity(graph.degree_max(level));
         self.select(pin, owner, &candidates, graph.chosen_max(level), &mut kept);
         if !stop.is_raised() {
