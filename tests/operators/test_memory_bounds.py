@@ -152,3 +152,11 @@ def test_an_update_of_a_small_vector_does_not_write_the_large_one_again(site):
     eventually(lambda: call(node, "PUT", f"{POINTS}/vectors?wait=true", update))
     assert before > 2_000_000 and stored_bytes() < 1.1 * before
     assert eventually(lambda: call(node, "GET", f"{POINTS}/39"))["vector"] == points[39]["vector"] | {"small": [39, 1]}
+
+
+def test_an_index_of_a_payload_that_repeats_a_few_keywords(site):
+    node = create(site, 1, {"items": [{}] * 300})
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "items[].tags", "field_schema": "keyword"})
+    with takes_at_most(node, 100):
+        call(node, "POST", f"{POINTS}/payload?wait=true", {"points": [0], "key": "items[]", "payload": {"tags": ["a", "b"] * 5_000}})
+    assert count(node, {"key": "items[].tags", "match": {"value": "b"}}) == 1

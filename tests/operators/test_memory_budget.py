@@ -109,3 +109,10 @@ def test_a_payload_that_is_too_large_to_parse_is_indexed_filtered_and_returned_a
     assert len(call(node, "GET", f"{POINTS}/1")["payload"]["items"]) == 1_000
     with pytest.raises(Refused, match=TOO_LARGE):
         call(node, "POST", POINTS, {"ids": [1], "with_payload": ["items"]})
+
+
+@pytest.mark.parametrize("form", ["pairs", "offsets"])
+def test_a_matrix_whose_response_can_never_fit_gets_a_final_error(node, form):
+    node.write("c", range(1, 2_200))
+    with pytest.raises(Refused, match=TOO_LARGE):
+        call(node, "POST", f"{POINTS}/search/matrix/{form}", {"sample": 2_200, "limit": 2_200})

@@ -2,10 +2,10 @@
 
 use quiver_model::formula::{Decay, Expression, Variable};
 use quiver_model::query::{
-    Direction, Fusion, LookupFrom, Mmr, OrderBy, QueryLevel, Ranking, RecommendStrategy, RelevanceFeedback,
+    Direction, Fusion, LookupFrom, Matrix, Mmr, OrderBy, QueryLevel, Ranking, RecommendStrategy, RelevanceFeedback,
     SearchOptions, StartFrom, Target,
 };
-use quiver_model::{Filter, VectorName};
+use quiver_model::{Filter, PointId, VectorName};
 
 use crate::checks::{self, At, Checked, ValidationErrors};
 use crate::status::ApiError;
@@ -251,6 +251,14 @@ pub fn max_sparse_dims(
         Some(_) if exact == Some(true) => errors.invalid(at, "cannot be used together with `exact`"),
         Some(count) => checks::limit(errors, at, count).map(Some),
     }
+}
+
+/// Fails unless the request has the memory to convert and encode a matrix. A list of pairs repeats two IDs in each cell.
+pub(crate) fn check_room_for_matrix(matrix: &Matrix, is_list_of_pairs: bool) -> Result<(), ApiError> {
+    const CELL_BYTES: usize = 80;
+    let id_bytes = |id: &PointId| if is_list_of_pairs { 2 * id.to_string().len() } else { 0 };
+    let rows = matrix.ids.iter().zip(&matrix.rows).map(|(id, row)| row.len() * (CELL_BYTES + id_bytes(id)));
+    Ok(quiver_meter::check_room_for(rows.sum::<usize>() as u64)?)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use super::status::{checked, converted, failed, grpc_status, usage};
 use super::write::{self, Write, wire_from_ack, write_options};
 use crate::batches::{QueryError, QueryErrorCode};
 use crate::checks::{At, Checked, ValidationErrors};
+use crate::levels::check_room_for_matrix;
 use crate::{counts, headers, preconditions};
 
 /// The `Points` service.
@@ -304,6 +305,7 @@ impl Points for PointsRpc {
     ) -> Answer<pb::SearchMatrixPairsResponse> {
         let (call, service, read) = self.begin(request, |wire| &wire.collection_name, query::matrix).await?;
         let matrix = service.matrix(read.scope, read.request, read.options).await.map_err(failed)?;
+        check_room_for_matrix(&matrix, true).map_err(grpc_status)?;
         let result = Some(wire_from_matrix_pairs(&matrix));
         Ok(Response::new(pb::SearchMatrixPairsResponse { result, time: call.elapsed_s(), usage: usage() }))
     }
@@ -314,6 +316,7 @@ impl Points for PointsRpc {
     ) -> Answer<pb::SearchMatrixOffsetsResponse> {
         let (call, service, read) = self.begin(request, |wire| &wire.collection_name, query::matrix).await?;
         let matrix = service.matrix(read.scope, read.request, read.options).await.map_err(failed)?;
+        check_room_for_matrix(&matrix, false).map_err(grpc_status)?;
         let result = Some(wire_from_matrix_offsets(&matrix));
         Ok(Response::new(pb::SearchMatrixOffsetsResponse { result, time: call.elapsed_s(), usage: usage() }))
     }

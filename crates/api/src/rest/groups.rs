@@ -19,7 +19,9 @@ use super::selectors::{self, SearchParams, WithPayload, WithVector};
 use super::shapes::{Keys, OneOrMany, shard_keys};
 use super::vectors::VectorOrId;
 use crate::checks::{self, At, Checked, ValidationErrors};
-use crate::levels::{GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, MATRIX_LIMIT_DEFAULT, MATRIX_SAMPLE_DEFAULT};
+use crate::levels::{
+    GROUP_SIZE_DEFAULT, LIMIT_DEFAULT, MATRIX_LIMIT_DEFAULT, MATRIX_SAMPLE_DEFAULT, check_room_for_matrix,
+};
 
 /// A vector's name, or an object that contains it.
 #[derive(Debug, Deserialize, JsonSchema)]
@@ -367,7 +369,9 @@ pub(super) async fn matrix_pairs(BodyCall { call, mut body }: BodyCall<String, M
     let options = call.read_options()?;
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
     let request = call.converted(|errors| body.convert(errors)).await?;
-    let Matrix { ids, rows } = call.service.matrix(scope, request, options).await?;
+    let matrix = call.service.matrix(scope, request, options).await?;
+    check_room_for_matrix(&matrix, true)?;
+    let Matrix { ids, rows } = matrix;
     let pairs = ids.iter().zip(&rows).flat_map(|(a, row)| {
         let of_row = row.iter().filter_map(|(b, score)| Some((ids.get(*b)?, *score)));
         of_row.map(|(b, score)| Pair { a: IdOut(a.clone()), b: IdOut(b.clone()), score: finite(score) })
@@ -389,7 +393,9 @@ pub(super) async fn matrix_offsets(BodyCall { call, mut body }: BodyCall<String,
     let options = call.read_options()?;
     let scope = Scope::keyed(&call.path, shard_keys(body.shard_key.take()));
     let request = call.converted(|errors| body.convert(errors)).await?;
-    let Matrix { ids, rows } = call.service.matrix(scope, request, options).await?;
+    let matrix = call.service.matrix(scope, request, options).await?;
+    check_room_for_matrix(&matrix, false)?;
+    let Matrix { ids, rows } = matrix;
     let cells: Vec<(usize, usize, f32)> = rows
         .iter()
         .enumerate()

@@ -116,6 +116,9 @@ impl FieldSpec {
             let Some(at) = expiry.expires_at_in::<N>(payload) else { return selected };
             return FieldValues { lengths: vec![1], values: Values::Instants(vec![at]), ..selected };
         }
+        // A payload may repeat a few values millions of times.
+        const CLEANED_MIN: usize = 1 << 14;
+        let (mut count, mut next_cleanup) = (0, CLEANED_MIN);
         self.path.any_in(payload, &mut |value: N| {
             let length = value.count();
             if selected.lengths.last() != Some(&length) {
@@ -123,6 +126,11 @@ impl FieldSpec {
             }
             value.any_value(|element| {
                 selected.take(&element.leaf(), self);
+                count += 1;
+                if count == next_cleanup {
+                    selected = std::mem::replace(&mut selected, FieldValues::none(&self.kind)).normal(true);
+                    next_cleanup += selected.entry_count().max(CLEANED_MIN);
+                }
                 false
             })
         });
