@@ -5,7 +5,7 @@ import time
 
 import numpy as np
 import pytest
-from deployment import eventually, start
+from deployment import eventually, start, stop
 from graphs import COUNT, HEALED, INDEX, Collection, nearest, surroundings, vectors
 from rest_calls import call
 from test_restores import snapshot, upload
@@ -167,3 +167,15 @@ def test_binary_codes_hide_no_near_duplicates(node, is_ivf):
     call(node, "PATCH", c.path, {"quantization_config": {"binary": {}}})
     c.wait_for_index()
     assert len(c.missing(range(0, 6_000, 10), hnsw_ef=400)) == 0
+
+
+def test_near_duplicates_on_disk_are_found_after_a_restart_and_further_writes(node):
+    rng = np.random.default_rng(3)
+    rows = np.rint(300 * rng.standard_normal((5, 128))[rng.integers(5, size=6_000)] + 5 * rng.standard_normal((6_000, 128))).astype(int)
+    c = Collection(node).create(rows[:4_000], on_disk=True)
+    stop(node)
+    start(node)
+    c.delete(range(0, 4_000, 2))
+    c.upsert(range(4_000, 6_000), rows[4_000:])
+    c.wait_for_index()
+    assert len(c.missing(list(c.points)[::8], hnsw_ef=128)) <= 20

@@ -46,12 +46,21 @@ def test_ties_take_at_most_one_pass(site, distance):
     assert 0 < reads <= COUNT + 20
 
 
-def test_a_score_threshold_ends_a_search_with_a_large_limit(site):
+def test_a_search_with_a_large_limit_reads_only_what_may_pass_its_score_threshold(site):
     node, query = create(site, ROWS), vectors(1, 2)[0]
     best, usual = with_reads(node, lambda: search(node, "c", query, limit=100))
     threshold = (best[19]["score"] + best[20]["score"]) / 2
     hits, reads = with_reads(node, lambda: search(node, "c", query, limit=10_000, score_threshold=threshold))
     assert hits == best[:20] and 0 < reads <= 1.5 * usual
+
+
+def test_a_score_threshold_loses_no_hit_of_the_same_search_without_it(site):
+    """Random vectors are hard to search, so many of the best hits are found late."""
+    *rows, query = np.rint(np.random.default_rng(0).standard_normal((COUNT + 1, 128)) * 50).astype(int)
+    node = create(site, np.array(rows))
+    best = sorted(search(node, "c", query, limit=2_000), key=lambda hit: hit["score"])
+    hits = search(node, "c", query, limit=2_000, score_threshold=(best[29]["score"] + best[30]["score"]) / 2)
+    assert hits == best[:30]
 
 
 def test_prefetches_are_widened_only_for_groups_that_are_not_full(site):

@@ -205,7 +205,7 @@ query("text_query_fuzzy", lambda n: {"query": {"text": {"query": text(n).replace
 query("highlight_and_limit", lambda n: {"highlight": {"text": text(n), "max_chars": n}, "limit": n})
 query("highlight_path", lambda n: {"highlight": {"text": text(1), "field": path(n)}})
 query("filter_and_limit", lambda n: {"filter": {"should": tags(n)}, "limit": n})
-query("limit_with_threshold", lambda n: {"limit": n, "score_threshold": 0.99})
+query("limit_with_threshold", lambda n: {"limit": n, "score_threshold": 0.99}, is_effort=True)
 query("sample", lambda n: {"query": {"sample": "random"}, "limit": n})
 query("mmr", lambda n: {"query": {"nearest": vector(), "mmr": {"candidates_limit": n}}, "limit": n // 2})
 query("radius", lambda n: {"filter": {"must": [{"key": "at", "geo_radius": {"center": place(), "radius": 1_000 * n}}]}}, is_effort=True)

@@ -105,8 +105,10 @@ pub(crate) fn ranked(
 ) -> Vec<ScoredHit> {
     let score = |hit: &Hit| score_from_distance(metric, hit.distance);
     let order = |a: &Hit, b: &Hit| hit_order(metric, a, b);
-    let kept = merged(metric, &found, origins).take_while(|(_, hit)| cut.is_none_or(|cut| cut.keeps(score(hit))));
-    let mut shown: Vec<(usize, &Hit)> = kept.skip(page.offset).take(page.limit).collect();
+    let of_page = merged(metric, &found, origins).skip(page.offset).take(page.limit);
+    // A hit that an approximate search has found late may pass, although earlier ones have not.
+    let mut shown: Vec<(usize, &Hit)> =
+        of_page.filter(|(_, hit)| cut.is_none_or(|cut| cut.keeps(score(hit)))).collect();
     shown.sort_by(|(_, a), (_, b)| order(a, b));
     let scored = |(place, hit): (usize, &Hit)| ScoredHit {
         version: hit.version,

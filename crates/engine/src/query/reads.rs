@@ -82,7 +82,7 @@ impl LevelRead {
     fn search(&self, shard: &Shard, vector: &Vector, stop: &Stop) -> Result<Part, ReadError> {
         let (query, since) = (self.nearest(vector), shard.moment());
         let is_near =
-            self.early_cutoff().map(|cut| move |distance| cut.keeps(score_from_distance(cut.metric, distance)));
+            self.cutoff_for_reads().map(|cut| move |distance| cut.keeps(score_from_distance(cut.metric, distance)));
         let needs = match &is_near {
             _ if self.may_estimate => Needs::Estimates,
             Some(is_near) => Needs::Only(is_near),
@@ -102,8 +102,8 @@ impl LevelRead {
         Ok(Part::Fetched(hits, records))
     }
 
-    /// Returns the score threshold if the limit is so large that the threshold may end the search long before it.
-    fn early_cutoff(&self) -> Option<ScoreCutoff> {
+    /// Returns the score threshold if the limit is so large that most candidates may fail it.
+    fn cutoff_for_reads(&self) -> Option<ScoreCutoff> {
         const HITS_MIN: usize = 128;
         let threshold = self.core.score_threshold.filter(|_| self.wanted > HITS_MIN)?;
         Some(ScoreCutoff { threshold, metric: self.core.metric })
@@ -320,7 +320,7 @@ impl ShardRead for LevelRead {
             self.core.ranking,
             Resolved::Nearest(Vector::Dense(_)) | Resolved::Mmr { query: Vector::Dense(_), .. }
         );
-        let is_plain = self.among.is_none() && self.fields.is_none() && self.early_cutoff().is_none();
+        let is_plain = self.among.is_none() && self.fields.is_none() && self.cutoff_for_reads().is_none();
         (is_dense && is_plain && self.wanted <= estimates::HITS_MAX)
             .then(|| LevelRead { may_estimate: true, ..LevelRead::new(Arc::clone(&self.core), self.wanted) })
     }

@@ -86,7 +86,7 @@ pub enum Needs<'a> {
     All,
     /// [`Searched::Estimated`] will do, if that saves reads.
     Estimates,
-    /// It discards the hits from the first one on whose distance fails this test.
+    /// It discards the hits whose distances fail this test.
     Only(&'a dyn Fn(f32) -> bool),
 }
 
@@ -586,8 +586,9 @@ mod tests {
 
     /// Puts points with equal numbers in their vectors.
     fn put(shard: &Shard, index: u64, points: &[(u64, f32)]) {
+        let dim = shard.reader.state.column("").unwrap().dense().unwrap().params().dim;
         let point = |(id, x): &(u64, f32)| {
-            let vectors = [(String::new(), Vector::Dense(vec![*x; 4]))].into();
+            let vectors = [(String::new(), Vector::Dense(vec![*x; dim]))].into();
             Point { id: PointId::Num(*id), vectors, payload: Payload::default() }
         };
         let points = points.iter().map(point).collect();
@@ -620,6 +621,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let db = PointDb::open(&dir.path().join("kvdb"), &DB).unwrap();
         let mut settings = settings(dir.path(), false);
+        let Some(VectorSettings::Dense(params)) = settings.vectors.get_mut("") else { panic!() };
+        (params.dim, params.storage.vectors_on_disk) = (32, true);
         let shard = Shard::open(db.shard(ShardId(3)), settings.clone()).unwrap();
         put(&shard, 1, &Vec::from_iter((0..2_000).map(|id| (id, id as f32))));
         while shard.index_work(64) > 0 {}
@@ -639,13 +642,13 @@ mod tests {
             }
             true
         };
-        let (vector, codes) = (&Vector::Dense(vec![0.0; 4]), QuantizationParams::default());
+        let (vector, codes) = (&Vector::Dense(vec![0.0; 32]), QuantizationParams::default());
         let query =
             Nearest { using: "", vector, filter: None, k: 130, ef: Some(8), exact: false, indexed_only: false, codes };
         let searched = shard.search_or_estimate(&query, Needs::Only(&is_near), &Stop::new()).unwrap();
         let Searched::Found(found) = searched else { panic!() };
         assert!(has_changed.get());
-        assert_eq!(found.hits[0], Hit { id: PointId::Num(0), version: 2, distance: 1.0 });
+        assert_eq!(found.hits[0], Hit { id: PointId::Num(0), version: 2, distance: 8.0 });
     }
 
     #[test]

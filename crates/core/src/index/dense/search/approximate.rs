@@ -306,6 +306,8 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         const BATCH: usize = 16;
         /// A search for ten hits has seen this many errors before it relies on them.
         const ERRORS_MIN: usize = 11;
+        /// A candidate is ruled out by a threshold if its estimate is this many standard deviations beyond it.
+        const DEVIATIONS: f32 = 3.5;
         let Scratch { pool, nearest, fresh, distances, ranking, deferred, .. } = scratch;
         let RingSearch { search, ref planner, ring, ref mut rescored, .. } = *self;
         let by_codes = planner.has_codes() && !search.params.codes.rescores;
@@ -327,10 +329,14 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         while let Some(next) = pool.first() {
             // Candidates that the caller does not want are not compared, so they show nothing about the errors.
             let may_end = rescored.count >= count_min && (unwanted.is_none() || rescored.errors.count() >= ERRORS_MIN);
-            if may_end && by_vectors {
+            if (may_end || unwanted.is_some()) && by_vectors {
                 rescored.margin_min.get_or_insert_with(|| search.expected_error(next.slot()));
             }
             let margin = rescored.errors.margin().max(rescored.margin_min.unwrap_or(0.0));
+            let error_max = match rescored.margin_min.filter(|_| rescored.errors.count() >= ERRORS_MIN) {
+                Some(deviation) => margin.max(DEVIATIONS * deviation),
+                None => f32::INFINITY,
+            };
             let worst = nearest.worst().filter(|_| may_end);
             let is_beyond = |candidate: Candidate| worst.is_some_and(|worst| candidate.distance() - margin > worst);
             if is_beyond(next) {
@@ -346,7 +352,7 @@ impl<R: Rows> RingSearch<'_, '_, R> {
                 if ranking.has(candidate.slot()) {
                     continue;
                 }
-                if unwanted.as_mut().is_none_or(|unwanted| !unwanted.contains(candidate, pool)) {
+                if unwanted.as_mut().is_none_or(|unwanted| !unwanted.contains(candidate, error_max, pool)) {
                     estimates[fresh.len()] = candidate.distance();
                     fresh.push(candidate.slot());
                     // The caller looks up the IDs of the hits next.

@@ -13,9 +13,6 @@ use crate::index::search::{
     Candidate, Pool, QuantizationParams, Scratch, SearchParams, SlotEstimate, SlotHits, Stop, Stopped,
 };
 
-/// A search ranks at least this many hits, however few of them are near enough.
-const RANKED_MIN: usize = 100;
-
 /// The hits that the caller of a search has a use for.
 #[derive(Clone, Copy)]
 pub struct Wanted<'a> {
@@ -30,7 +27,7 @@ pub struct Wanted<'a> {
 pub(super) enum Rescoring<'a> {
     All,
     Only(Wanted<'a>),
-    /// All of them, until many hits have distances that fail this test.
+    /// Those whose distances may pass this test.
     While(&'a dyn Fn(f32) -> bool),
     /// None. They are listed in [`Scratch::deferred`].
     Deferred,
@@ -38,28 +35,21 @@ pub(super) enum Rescoring<'a> {
 
 impl<'a> Rescoring<'a> {
     pub(super) fn unwanted(self) -> Option<Unwanted<'a>> {
-        let Rescoring::Only(wanted) = self else { return None };
-        Some(Unwanted { wanted, last_tested: None, slots: Vec::new(), skipped: Vec::new() })
+        let has_unwanted = matches!(self, Rescoring::Only(_) | Rescoring::While(_));
+        has_unwanted.then(|| Unwanted { rescoring: self, last_tested: None, slots: Vec::new(), skipped: Vec::new() })
     }
 
-    /// Returns whether the caller has no use for hits after these.
+    /// Returns whether the caller has no use for hits after these. That never follows from a test of distances, because a wider search finds
+    /// nearer hits that were missed.
     pub(super) fn has_enough(self, ranked: &[Candidate]) -> bool {
-        match self {
-            Rescoring::Only(Wanted { keep, count }) => {
-                ranked.len() >= count && keep(ranked.iter().copied().map(Candidate::slot).collect()).len() >= count
-            }
-            // A wider search finds hits that were missed, so it goes well beyond the last one that passes.
-            Rescoring::While(is_near) => {
-                ranked.len() >= RANKED_MIN && ranked[ranked.len() / 2..].iter().all(|hit| !is_near(hit.distance()))
-            }
-            Rescoring::All | Rescoring::Deferred => false,
-        }
+        let Rescoring::Only(Wanted { keep, count }) = self else { return false };
+        ranked.len() >= count && keep(ranked.iter().copied().map(Candidate::slot).collect()).len() >= count
     }
 }
 
 /// Tells which candidates the caller has no use for. It tests them in batches as they leave the pool, because many never do.
 pub(super) struct Unwanted<'a> {
-    wanted: Wanted<'a>,
+    rescoring: Rescoring<'a>,
     last_tested: Option<Candidate>,
     /// The unwanted slots of the last batch, in ascending order.
     slots: Vec<Slot>,
@@ -67,19 +57,27 @@ pub(super) struct Unwanted<'a> {
 }
 
 impl Unwanted<'_> {
-    /// The candidate must be the one that was last taken from the pool.
-    pub(super) fn contains(&mut self, candidate: Candidate, pool: &Pool) -> bool {
+    /// The candidate must be the one that was last taken from the pool. Its estimated distance may be too large by `error_max`.
+    pub(super) fn contains(&mut self, candidate: Candidate, error_max: f32, pool: &Pool) -> bool {
+        let is_unwanted = match self.rescoring {
+            Rescoring::Only(wanted) => self.is_left_out(wanted, candidate, pool),
+            Rescoring::While(is_near) => error_max.is_finite() && !is_near(candidate.distance() - error_max),
+            Rescoring::All | Rescoring::Deferred => false,
+        };
+        self.skipped.extend(is_unwanted.then_some(candidate));
+        is_unwanted
+    }
+
+    fn is_left_out(&mut self, wanted: Wanted<'_>, candidate: Candidate, pool: &Pool) -> bool {
         const BATCH: usize = 48;
         if self.last_tested < Some(candidate) {
             let batch = std::iter::once(candidate).chain(pool.within_reach()).take(BATCH);
             self.slots = batch.inspect(|tested| self.last_tested = Some(*tested)).map(Candidate::slot).collect();
             self.slots.sort_unstable();
-            let wanted = (self.wanted.keep)(self.slots.clone());
-            self.slots.retain(|slot| wanted.binary_search(slot).is_err());
+            let kept = (wanted.keep)(self.slots.clone());
+            self.slots.retain(|slot| kept.binary_search(slot).is_err());
         }
-        let is_unwanted = self.slots.binary_search(&candidate.slot()).is_ok();
-        self.skipped.extend(is_unwanted.then_some(candidate));
-        is_unwanted
+        self.slots.binary_search(&candidate.slot()).is_ok()
     }
 
     /// Returns up to `count` of the unwanted candidates, evenly spread.
@@ -103,7 +101,7 @@ impl DenseIndex {
         self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
     }
 
-    /// Like [`DenseIndex::search`], but the result may end after the hits whose distances pass `is_near`.
+    /// Like [`DenseIndex::search`], but only the hits whose distances pass `is_near` are sure to have exact ones.
     pub fn search_while(
         &self,
         (pin, scratch): (&Pin<'_>, &mut Scratch),
@@ -112,8 +110,8 @@ impl DenseIndex {
         is_near: &dyn Fn(f32) -> bool,
         stop: &Stop,
     ) -> Result<SlotHits, Stopped> {
-        let request = Request { params, must_scan: false, rescoring: Rescoring::While(is_near) };
-        self.search_or_scan(pin, scratch, query, request, stop)
+        let rescoring = if self.can_skip_reads(params) { Rescoring::While(is_near) } else { Rescoring::All };
+        self.search_or_scan(pin, scratch, query, Request { params, must_scan: false, rescoring }, stop)
     }
 
     /// Like [`DenseIndex::search`], for a caller that reads the vectors of all hits anyway. It returns `None` unless that saves reads.
