@@ -179,3 +179,15 @@ def test_near_duplicates_on_disk_are_found_after_a_restart_and_further_writes(no
     c.upsert(range(4_000, 6_000), rows[4_000:])
     c.wait_for_index()
     assert len(c.missing(list(c.points)[::8], hnsw_ef=128)) <= 20
+
+
+@pytest.mark.parametrize(("one_in", "scale"), [(1_000, 0), (30, 0.3), (10, 0.3)])
+def test_short_vectors_hide_no_others(node, one_in, scale):
+    """The short vectors are nearer to each ordinary one than almost all others are."""
+    rng = np.random.default_rng(4)
+    rows = rng.standard_normal((COUNT, 256))
+    rows *= 1_000 / np.linalg.norm(rows, axis=1, keepdims=True)
+    rows[::one_in] *= scale
+    c = Collection(node).create(np.rint(rows).astype(int))
+    c.assert_uses_index()
+    assert len(c.missing([n for n in range(0, COUNT, 7) if n % one_in])) <= 20

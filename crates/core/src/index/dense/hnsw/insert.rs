@@ -180,6 +180,10 @@ impl<R: Rows> VectorIndex<R> {
             }
             if level == 0 {
                 self.look_beyond_crowd(walk, scratch, slot);
+                let past_hubs = self.candidates_past_hubs(walk, scratch, slot);
+                if !past_hubs.is_empty() {
+                    self.add_candidates(walk, scratch, slot, &past_hubs);
+                }
             }
             let mut chosen = std::mem::take(&mut scratch.chosen[level]);
             chosen.clear();
@@ -289,7 +293,12 @@ impl<R: Rows> VectorIndex<R> {
         if walk.walk_level(scratch, 0, is_candidate, &mut cost).is_err() {
             return;
         }
-        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(&leaders).map(|of| of.slot()).collect();
+        self.add_candidates(walk, scratch, slot, &leaders);
+    }
+
+    /// Adds to the pool, however far the new candidates are.
+    fn add_candidates(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot, more: &[Candidate]) {
+        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(more).map(|of| of.slot()).collect();
         scratch.visited.clear();
         scratch.visited.insert(slot);
         self.gather(walk, scratch, &found);
@@ -390,11 +399,23 @@ impl<R: Rows> VectorIndex<R> {
     }
 
     /// Adds some of the sorted candidates to the neighbors of `slot` in `chosen`, until there are `count`.
-    ///
+    pub(in crate::index::dense) fn select(
+        &self,
+        pin: &Pin<'_>,
+        slot: Slot,
+        candidates: &[Candidate],
+        count: usize,
+        chosen: &mut Vec<Slot>,
+    ) {
+        if !self.select_beside_hubs(pin, (slot, candidates), count, chosen) {
+            self.select_beside_crowd(pin, slot, candidates, count, chosen);
+        }
+    }
+
     /// Candidates in the slot's own [crowd](super::crowds) and those outside it are chosen separately, and the latter get up to half of
     /// the places. Otherwise the crowd would fill the row, or one of its many vectors would be slightly nearer to each outside candidate
     /// and rule that out.
-    pub(in crate::index::dense) fn select(
+    pub(super) fn select_beside_crowd(
         &self,
         pin: &Pin<'_>,
         slot: Slot,
@@ -422,7 +443,7 @@ impl<R: Rows> VectorIndex<R> {
         chosen.retain(|other| !far.contains(other));
         let far_count = count.saturating_sub(chosen.len()).min(count - inside.len().min(count / 2));
         self.select_diverse(pin, (slot, scale), outside, far_count, &mut far);
-        self.select(pin, slot, inside, count.saturating_sub(far.len()), chosen);
+        self.select_beside_crowd(pin, slot, inside, count.saturating_sub(far.len()), chosen);
         chosen.extend(far);
     }
 
@@ -435,7 +456,7 @@ impl<R: Rows> VectorIndex<R> {
     ///
     /// By dot product, any candidate is nearer to a long neighbor than to a short slot. So products are compared as if
     /// these two had the same length ([`Rows::scale`]), or few links would lead to short vectors.
-    fn select_diverse(
+    pub(super) fn select_diverse(
         &self,
         pin: &Pin<'_>,
         (slot, scale): (Slot, f32),

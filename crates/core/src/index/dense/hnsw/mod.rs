@@ -10,6 +10,7 @@ mod bulk;
 mod crowds;
 mod cycle;
 mod filtered_walk;
+mod hubs;
 mod insert;
 mod moves;
 mod outposts;
