@@ -105,10 +105,12 @@ pub(crate) fn ranked(
 ) -> Vec<ScoredHit> {
     let score = |hit: &Hit| score_from_distance(metric, hit.distance);
     let order = |a: &Hit, b: &Hit| hit_order(metric, a, b);
-    let of_page = merged(metric, &found, origins).skip(page.offset).take(page.limit);
-    // A hit that an approximate search has found late may pass, although earlier ones have not.
-    let mut shown: Vec<(usize, &Hit)> =
-        of_page.filter(|(_, hit)| cut.is_none_or(|cut| cut.keeps(score(hit)))).collect();
+    let passes = |(_, hit): &(usize, &Hit)| cut.is_none_or(|cut| cut.keeps(score(hit)));
+    // As in Qdrant, a threshold that runs against the order of the scores ends the list at the first hit that fails. Otherwise a hit that an
+    // approximate search has found late may pass, although earlier ones have not.
+    let is_reversed = cut.is_some_and(|cut| cut.metric.is_larger_better() != metric.is_larger_better());
+    let all = merged(metric, &found, origins).take_while(|hit| !is_reversed || passes(hit));
+    let mut shown: Vec<(usize, &Hit)> = all.skip(page.offset).take(page.limit).filter(passes).collect();
     shown.sort_by(|(_, a), (_, b)| order(a, b));
     let scored = |(place, hit): (usize, &Hit)| ScoredHit {
         version: hit.version,
