@@ -18,6 +18,8 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tower::ServiceExt;
 
+use crate::snapshots::wait_until;
+
 /// The REST API with its own storage folder, called without a socket.
 pub(crate) struct Api {
     router: Router,
@@ -198,13 +200,20 @@ async fn answers_for_which_there_is_no_memory_are_refused() {
         ("points/query", json!({"prefetch": vec![&bare; 1_000], "query": {"fusion": "rrf"}})),
     ];
     let facet = json!({"key": "m", "limit": 1});
-    let read = async |path: &str, body: &Value| api.post(&format!("/collections/c/{path}"), body.clone()).await;
+    let read = async |path: &str, body: &Value| {
+        // One shard may still be reading for a request that the other has refused.
+        wait_until(async || api.memory.budget().held_bytes() == 0).await;
+        api.post(&format!("/collections/c/{path}"), body.clone()).await
+    };
     // With nothing free an answer may still have 1 MiB.
     api.memory.record(1 << 30);
     let refused = "Bad request: not enough memory for more than 1 MiB of points in one response: read fewer points \
                    (`limit`), or less of each (`with_payload`, `with_vectors`)";
+    // The searches of a batch run at the same time, so they may exhaust the budget before their hits do.
+    let too_large = "Bad request: the request needs more memory than the 4 MiB";
     for (path, body) in &reads {
-        assert_eq!(read(path, body).await.failure(), (400, refused.to_owned()), "{path}: {body}");
+        let (status, text) = read(path, body).await.failure();
+        assert!(status == 400 && (text == refused || text.starts_with(too_large)), "{path}: {status} {text}");
     }
     let refused = "Bad request: not enough memory for more than 1 MiB of a field's values: count the values of fewer points \
                    (`filter`)";

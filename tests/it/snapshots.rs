@@ -115,7 +115,7 @@ async fn snapshots_are_created_listed_downloaded_recovered_and_deleted() {
     assert_eq!(count(&api).await, 40);
 }
 
-async fn wait_until(condition: impl AsyncFn() -> bool) {
+pub(crate) async fn wait_until(condition: impl AsyncFn() -> bool) {
     for _ in 0..1_000 {
         if condition().await {
             return;
