@@ -181,13 +181,19 @@ def test_near_duplicates_on_disk_are_found_after_a_restart_and_further_writes(no
     assert len(c.missing(list(c.points)[::8], hnsw_ef=128)) <= 20
 
 
-@pytest.mark.parametrize(("one_in", "scale"), [(1_000, 0), (30, 0.3), (10, 0.3)])
-def test_short_vectors_hide_no_others(node, one_in, scale):
-    """The short vectors are nearer to each ordinary one than almost all others are."""
+@pytest.mark.parametrize("center_count", [0, 1, 3])
+@pytest.mark.parametrize(("one_in", "scale", "missing_max"), [(1_000, 0, 20), (30, 0.3, 20), (10, 0.3, 20), (3, 0.75, 70)])
+def test_hubs_hide_no_other_points(node, one_in, scale, missing_max, center_count):
+    """The hubs lie around the origin or other centers, and are nearer to each ordinary vector than almost all others are.
+
+    Random directions and a small `m` make this as hard as it can be. Without the rules for hubs, at least 130 points are missing.
+    """
     rng = np.random.default_rng(4)
     rows = rng.standard_normal((COUNT, 256))
     rows *= 1_000 / np.linalg.norm(rows, axis=1, keepdims=True)
     rows[::one_in] *= scale
+    if center_count:
+        rows += rng.choice(200 * rng.standard_normal((center_count, 256)), COUNT)
     c = Collection(node).create(np.rint(rows).astype(int))
     c.assert_uses_index()
-    assert len(c.missing([n for n in range(0, COUNT, 7) if n % one_in])) <= 20
+    assert len(c.missing([n for n in range(0, COUNT, 7) if n % one_in])) <= missing_max

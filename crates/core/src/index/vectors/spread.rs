@@ -9,8 +9,6 @@ use quiver_paging::slots::Unused;
 /// Distances are relative if the median length is this many times that of the shortest twentieth of the vectors.
 /// Fashion-MNIST has a ratio of 2.0 and no hubs, and relative distances would only slow down its build.
 const SPREAD_MIN: f32 = 2.4;
-/// A hub is this many times shorter than both the median vector and the one that it is compared with.
-const HUB_RATIO: f32 = 1.5;
 
 /// The lengths are sampled again after this many writes, and more often while there were fewer.
 const WRITES_PER_SAMPLE: usize = 1_024;
@@ -24,7 +22,6 @@ pub(in crate::index) struct Spread {
     /// One more than the last slot that has a length.
     end: AtomicU32,
     write_count: AtomicUsize,
-    median: AtomicU32,
     /// This is added to each length, so that a vector of zeros is not infinitely far from all others. It is 0 while distances are plain.
     pub(in crate::index) offset: AtomicU32,
 }
@@ -35,7 +32,6 @@ impl Spread {
             lengths: Arena::new(1),
             end: AtomicU32::new(0),
             write_count: AtomicUsize::new(0),
-            median: AtomicU32::new(0),
             offset: AtomicU32::new(0),
         }
     }
@@ -48,27 +44,21 @@ impl Spread {
         let end = self.end.fetch_max(slot.0 + 1, Ordering::Relaxed).max(slot.0 + 1);
         let count = self.write_count.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() || count.is_multiple_of(WRITES_PER_SAMPLE) {
-            self.sample(end);
+            self.offset.store(self.sampled_offset(end).to_bits(), Ordering::Relaxed);
         }
     }
 
-    /// Returns whether the vector of a slot is a hub for one of this length.
-    #[inline]
-    pub(in crate::index) fn is_hub(&self, slot: Slot, length: f32) -> bool {
-        self.length(slot) * HUB_RATIO < length.min(f32::from_bits(self.median.load(Ordering::Relaxed)))
-    }
-
-    /// Sets the median and the offset that suit the slots below `end`.
-    fn sample(&self, end: u32) {
+    /// The offset that suits the slots below `end`.
+    fn sampled_offset(&self, end: u32) -> f32 {
         // At random, because lengths may follow a pattern in the order of the slots.
         let mut random = fastrand::Rng::with_seed(0);
         let sampled = (0..SAMPLE_SIZE).map(|_| self.length(Slot(random.u32(..end))));
         let mut lengths: Vec<f32> = sampled.filter(|length| *length > 0.0).collect();
         lengths.sort_unstable_by(f32::total_cmp);
-        let [short, median] = [20, 2].map(|one_in| lengths.get(lengths.len() / one_in).copied().unwrap_or(0.0));
-        let offset = if median > short * SPREAD_MIN { short / 4.0 } else { 0.0 };
-        self.median.store(median.to_bits(), Ordering::Relaxed);
-        self.offset.store(offset.to_bits(), Ordering::Relaxed);
+        match (lengths.get(lengths.len() / 20), lengths.get(lengths.len() / 2)) {
+            (Some(short), Some(median)) if *median > short * SPREAD_MIN => short / 4.0,
+            _ => 0.0,
+        }
     }
 
     #[inline]

@@ -1,8 +1,8 @@
 //! Keeps a large cluster of near-duplicates from hiding the rest of a graph.
 //!
 //! A walk finds its way because it keeps many different candidates. A *crowd* is a group of vectors that are much closer to each
-//! other than to the query, such as the chunks of one long document. If a crowd fills the pool, the walk has in effect one candidate,
-//! and all links of that candidate lead back into the crowd. Three things prevent this:
+//! other than to the query, such as the chunks of one long document, or [hubs](super::select) at the center of the data. If a crowd fills
+//! the pool, the walk has in effect one candidate, and all links of that candidate lead back into the crowd. Three things prevent this:
 //!
 //! - After a walk, a few distances show whether its best candidates are a crowd ([`Walk::is_crowded`]).
 //! - If they are, a second walk keeps one candidate per crowd, its *leader* ([`Walk::leaders`]). That walk also starts from the
@@ -30,11 +30,15 @@ const CLEAR_RATIO: f32 = 5.0;
 /// Candidates are about equally far if their number grows with this power of the distance (the local intrinsic dimension). For 99 % of
 /// the queries on GloVe and fashion-mnist it is below 45.
 const FLAT_DIMENSION: f32 = 50.0;
+/// The higher the ratio, the lower that power may be: it is enough if its product with the logarithm of the ratio reaches this. On
+/// fashion-mnist it does for less than 1 % of the queries.
+const FLAT_PRODUCT: f32 = 28.0;
 /// Candidates that are compared to find a crowd. Two of them have to be in it.
 const PROBE_COUNT: usize = 3;
-/// The walk for leaders keeps one for this many candidates of the first walk, and at least [`LEADERS_MIN`].
-const CANDIDATES_PER_LEADER: usize = 4;
+/// The walk for leaders keeps one for this many candidates of the first walk, within these bounds. It compares all pairs of them.
+const CANDIDATES_PER_LEADER: usize = 2;
 const LEADERS_MIN: usize = 8;
+const LEADERS_MAX: usize = 128;
 
 impl<R: Rows> VectorIndex<R> {
     /// How far apart two vectors are, in a form that can be compared by ratios under every metric: it is 0 for equal vectors, and it
@@ -130,7 +134,8 @@ impl<R: Rows> Walk<'_, R> {
         cost.distances += PROBE_COUNT as u64;
         let is_flat = || {
             let [near, far] = [hits, kept].map(|of| index.separation_of(self.pin, of[of.len() - 1], scale));
-            (far / near).powf(FLAT_DIMENSION / 2.0) < kept.len() as f32 / hit_count as f32
+            let dimension = FLAT_DIMENSION.min(FLAT_PRODUCT / ratio.ln());
+            (far / near).powf(dimension / 2.0) < kept.len() as f32 / hit_count as f32
         };
         // Few candidates are often about equally far by chance.
         ratio > CLEAR_RATIO || (ratio > RATIO && kept.len() >= 3 * hit_count && is_flat())
@@ -147,14 +152,16 @@ impl<R: Rows> Walk<'_, R> {
     ) -> Result<Vec<Candidate>, Stopped> {
         /// Leaders that a candidate is compared with at once.
         const AT_ONCE: usize = 4;
-        let (index, count_max) = (self.index, (ef / CANDIDATES_PER_LEADER).max(LEADERS_MIN));
+        let (index, count_max) = (self.index, (ef / CANDIDATES_PER_LEADER).clamp(LEADERS_MIN, LEADERS_MAX));
         let mut starts: Vec<Slot> = scratch.pool.sorted().iter().take(ef).map(|of| of.slot()).collect();
         starts.extend(self.graph.outposts.usable(index).filter(|slot| !index.tail.contains(*slot)));
         let Scratch { visited, fresh, distances, .. } = scratch.nested();
         visited.clear();
         fresh.clear();
         fresh.extend(starts.into_iter().filter(|slot| visited.insert(*slot)));
-        let (mut open, mut leaders, mut slots) = (BinaryHeap::new(), Vec::<Candidate>::new(), Vec::new());
+        let (mut open, mut leaders) = (BinaryHeap::new(), Vec::<Candidate>::new());
+        // The slot of each leader, and the separation at which its crowd ends.
+        let (mut slots, mut radii) = (Vec::new(), Vec::<f32>::new());
         loop {
             self.stop.poll()?;
             self.distances(fresh, distances);
@@ -171,18 +178,23 @@ impl<R: Rows> Walk<'_, R> {
                 self.separations(next.slot(), others, separations);
                 cost.distances += others.len() as u64;
             };
-            // If it has a leader, that is probably about as far from the query.
-            let has_leader = slots[..rank].rchunks(AT_ONCE).chain(slots[rank..].chunks(AT_ONCE)).any(|leaders| {
+            // If it has a leader, that is probably about as far from the query. A hub is much nearer to the query than the candidate
+            // is, so only the smaller radius tells whether they are in one crowd.
+            let nearer = slots[..rank].rchunks(AT_ONCE).zip(radii[..rank].rchunks(AT_ONCE));
+            let farther = slots[rank..].chunks(AT_ONCE).zip(radii[rank..].chunks(AT_ONCE));
+            let has_leader = nearer.chain(farther).any(|(leaders, radii)| {
                 separate(leaders, distances);
-                distances.iter().any(|separation| *separation < crowd_max)
+                distances.iter().zip(radii).any(|(separation, radius)| *separation < crowd_max.min(*radius))
             });
             if has_leader {
                 continue;
             }
             leaders.insert(rank, next);
             slots.insert(rank, next.slot());
+            radii.insert(rank, crowd_max);
             leaders.truncate(count_max);
             slots.truncate(count_max);
+            radii.truncate(count_max);
             fresh.extend(self.graph.neighbors(next.slot(), 0).filter(|slot| visited.insert(*slot)));
             separate(fresh, distances);
             let mut separations = distances.iter();

@@ -1,4 +1,4 @@
-//! Linking slots into the graph (algorithms 1 and 4 of arXiv 1603.09320), by any number of threads at once.
+//! Linking slots into the graph (algorithm 1 of arXiv 1603.09320), by any number of threads at once.
 //!
 //! The neighbors of all levels are chosen first, then the rows are written from level 0 upwards. So a search that
 //! reaches the slot on some level finds complete rows below.
@@ -16,8 +16,6 @@ use crate::index::vectors::Rows;
 
 /// Candidates that are compared exactly to check the estimated distances of all.
 const CHECKED: usize = 8;
-/// A selection that may compute more distances than this polls the stop flag of its thread.
-const UNCHECKED_DISTANCES_MAX: usize = 8_192;
 
 impl<R: Rows> VectorIndex<R> {
     /// Encodes and links `slot`, which was never linked in this generation.
@@ -180,10 +178,6 @@ impl<R: Rows> VectorIndex<R> {
             }
             if level == 0 {
                 self.look_beyond_crowd(walk, scratch, slot);
-                let past_hubs = self.candidates_past_hubs(walk, scratch, slot);
-                if !past_hubs.is_empty() {
-                    self.add_candidates(walk, scratch, slot, &past_hubs);
-                }
             }
             let mut chosen = std::mem::take(&mut scratch.chosen[level]);
             chosen.clear();
@@ -293,12 +287,7 @@ impl<R: Rows> VectorIndex<R> {
         if walk.walk_level(scratch, 0, is_candidate, &mut cost).is_err() {
             return;
         }
-        self.add_candidates(walk, scratch, slot, &leaders);
-    }
-
-    /// Adds to the pool, however far the new candidates are.
-    fn add_candidates(&self, walk: &Walk<'_, R>, scratch: &mut Scratch, slot: Slot, more: &[Candidate]) {
-        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(more).map(|of| of.slot()).collect();
+        let found: Vec<Slot> = scratch.pool.sorted().iter().chain(&leaders).map(|of| of.slot()).collect();
         scratch.visited.clear();
         scratch.visited.insert(slot);
         self.gather(walk, scratch, &found);
@@ -396,145 +385,5 @@ impl<R: Rows> VectorIndex<R> {
         fresh.extend(pool.sorted().iter().filter(|candidate| candidate.is_eligible()).map(|of| of.slot()));
         fine.distances(fresh, distances);
         pool.replace(fresh, distances);
-    }
-
-    /// Adds some of the sorted candidates to the neighbors of `slot` in `chosen`, until there are `count`.
-    pub(in crate::index::dense) fn select(
-        &self,
-        pin: &Pin<'_>,
-        slot: Slot,
-        candidates: &[Candidate],
-        count: usize,
-        chosen: &mut Vec<Slot>,
-    ) {
-        if !self.select_beside_hubs(pin, (slot, candidates), count, chosen) {
-            self.select_beside_crowd(pin, slot, candidates, count, chosen);
-        }
-    }
-
-    /// Candidates in the slot's own [crowd](super::crowds) and those outside it are chosen separately, and the latter get up to half of
-    /// the places. Otherwise the crowd would fill the row, or one of its many vectors would be slightly nearer to each outside candidate
-    /// and rule that out.
-    pub(super) fn select_beside_crowd(
-        &self,
-        pin: &Pin<'_>,
-        slot: Slot,
-        candidates: &[Candidate],
-        count: usize,
-        chosen: &mut Vec<Slot>,
-    ) {
-        let scale = self.rows.scale(pin, slot);
-        let mut earlier = Vec::new();
-        let edge = if chosen.is_empty() {
-            self.crowd_edge(pin, candidates, scale)
-        } else {
-            let mut distances = Vec::new();
-            self.link_distances(pin, slot, chosen, &mut distances);
-            earlier.extend(chosen.iter().zip(distances).map(|(other, d)| Candidate::new(d, *other, true)));
-            let mut all = [&earlier, candidates].concat();
-            all.sort_unstable();
-            self.crowd_edge(pin, &all, scale)
-        };
-        if edge == f32::INFINITY {
-            return self.select_diverse(pin, (slot, scale), candidates, count, chosen);
-        }
-        let (inside, outside) = candidates.split_at(candidates.partition_point(|of| of.distance() <= edge));
-        let mut far: Vec<Slot> = earlier.iter().filter(|of| of.distance() > edge).map(|of| of.slot()).collect();
-        chosen.retain(|other| !far.contains(other));
-        let far_count = count.saturating_sub(chosen.len()).min(count - inside.len().min(count / 2));
-        self.select_diverse(pin, (slot, scale), outside, far_count, &mut far);
-        self.select_beside_crowd(pin, slot, inside, count.saturating_sub(far.len()), chosen);
-        chosen.extend(far);
-    }
-
-    /// The paper's heuristic: chooses candidates, nearest first, that are nearer to `slot` than to every neighbor in
-    /// `chosen`, until there are `count`.
-    ///
-    /// Copies of a vector are nearer to each other than to anything else. If they took all places, no link would lead
-    /// away from them. So candidates of one distance take up to a quarter of the free places; which ones depends on the
-    /// slot, or links would lead to few of them.
-    ///
-    /// By dot product, any candidate is nearer to a long neighbor than to a short slot. So products are compared as if
-    /// these two had the same length ([`Rows::scale`]), or few links would lead to short vectors.
-    pub(super) fn select_diverse(
-        &self,
-        pin: &Pin<'_>,
-        (slot, scale): (Slot, f32),
-        candidates: &[Candidate],
-        count: usize,
-        chosen: &mut Vec<Slot>,
-    ) {
-        let equal_max = count.saturating_sub(chosen.len()).div_ceil(4);
-        let mut rest = candidates.to_vec();
-        for equal in rest.chunk_by_mut(|a, b| a.distance() == b.distance()).filter(|equal| equal.len() > equal_max) {
-            equal.rotate_left(slot.index() % equal.len());
-        }
-        let (mut slots, mut distances) = (Vec::with_capacity(rest.len()), Vec::with_capacity(rest.len()));
-        let is_too_coarse =
-            self.rows.dense().and_then(|rows| rows.codes()).is_some_and(|codes| codes.is_too_coarse(slot));
-        // Each neighbor is compared with all candidates that are left: few large batches, and no branch on a distance.
-        let mut drop_nearer_to = |neighbor: Slot, rest: &mut Vec<Candidate>| {
-            slots.clear();
-            slots.extend(rest.iter().map(|candidate| candidate.slot()));
-            let exact = is_too_coarse.then(|| self.rows.exact_slot_query(pin, neighbor)).flatten();
-            self.score(pin, exact.unwrap_or_else(|| self.rows.slot_query(pin, neighbor)), &slots, &mut distances);
-            self.make_relative(neighbor, &slots, &mut distances);
-            let (of_neighbor, all, mut kept) = (self.rows.scale(pin, neighbor), rest.as_mut_slice(), 0);
-            for (at, distance) in distances.iter().enumerate() {
-                let candidate = all[at];
-                all[kept] = candidate;
-                // Multiplied, not divided, as a length may be 0.
-                kept += usize::from(distance * scale >= candidate.distance() * of_neighbor);
-            }
-            rest.truncate(kept);
-        };
-        chosen.iter().for_each(|neighbor| drop_nearer_to(*neighbor, &mut rest));
-        let (mut last, mut equal_count) = (f32::NAN, 0);
-        // With a large `m` and `ef_construct`, this can take seconds. Callers discard the result once the thread is stopped.
-        let stop = (count * rest.len() > UNCHECKED_DISTANCES_MAX).then(Stop::of_thread);
-        while chosen.len() < count
-            && stop.as_ref().is_none_or(|stop| stop.poll().is_ok())
-            && let Some(&next) = rest.first()
-        {
-            chosen.push(next.slot());
-            equal_count = if next.distance() == last { equal_count + 1 } else { 1 };
-            last = next.distance();
-            let done = if equal_count < equal_max { 1 } else { rest.partition_point(|of| of.distance() <= last) };
-            rest.drain(..done);
-            if chosen.len() < count && !rest.is_empty() {
-                drop_nearer_to(next.slot(), &mut rest);
-            }
-        }
-    }
-
-    /// Adds `target` to the neighbors of `owner` on `level`, unless one of them is dead. If the row is full, the heuristic
-    /// chooses among all of them.
-    pub(in crate::index::dense) fn link_back(
-        &self,
-        graph: &Graph,
-        pin: &Pin<'_>,
-        scratch: &mut Scratch,
-        (owner, level): (Slot, usize),
-        target: Slot,
-    ) {
-        let row = graph.edit(owner, level, &self.live);
-        // The owner may have been removed and swept since it was chosen: its next vector would begin with this link.
-        if !self.live.contains(owner) || row.push(target) {
-            return;
-        }
-        let stop = Stop::of_thread();
-        if stop.is_raised() {
-            return;
-        }
-        scratch.fresh.clear();
-        scratch.fresh.push(target);
-        let next = (level == 0).then(|| graph.next(owner));
-        scratch.fresh.extend(row.neighbors().filter(|neighbor| Some(*neighbor) != next));
-        let candidates = self.sorted_candidates(pin, scratch, owner);
-        let mut kept = Vec::with_capacity(graph.degree_max(level));
-        self.select(pin, owner, &candidates, graph.chosen_max(level), &mut kept);
-        if !stop.is_raised() {
-            row.replace(&kept);
-        }
     }
 }

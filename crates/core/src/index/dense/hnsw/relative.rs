@@ -3,7 +3,7 @@
 //! Short vectors are hubs: they are near to all others. With plain distances, every vector would link only to a few shorter ones, whose
 //! rows have no room for the links back. A relative distance is the distance divided by the geometric mean of the two lengths. It depends
 //! only on the angle and on the ratio of the lengths, so a vector is linked to others of about its own length and direction, and there
-//! are no hubs. Searches compare plain distances, but may [walk past the hubs](super::hubs) by relative ones.
+//! are no hubs. Searches compare plain distances in every case.
 
 use std::sync::atomic::Ordering;
 
@@ -38,21 +38,15 @@ impl<R: Rows> VectorIndex<R> {
         let Some(spread) = self.rows.dense().and_then(|rows| rows.spread.as_ref()) else { return };
         let offset = f32::from_bits(spread.offset.load(Ordering::Relaxed));
         if offset != 0.0 {
-            self.divide_by_lengths((spread, offset), spread.length(slot), others, distances);
+            self.divide_by_lengths((spread, offset), slot, others, distances);
         }
     }
 
     /// This is not inlined, because most data never needs it and it would enlarge the inner loop of every search.
     #[cold]
     #[inline(never)]
-    pub(super) fn divide_by_lengths(
-        &self,
-        (spread, offset): (&Spread, f32),
-        length: f32,
-        others: &[Slot],
-        distances: &mut [f32],
-    ) {
-        let own = length + offset;
+    fn divide_by_lengths(&self, (spread, offset): (&Spread, f32), slot: Slot, others: &[Slot], distances: &mut [f32]) {
+        let own = spread.length(slot) + offset;
         for (other, distance) in others.iter().zip(distances) {
             let product = (own * (spread.length(*other) + offset)).clamp(f32::MIN_POSITIVE, f32::MAX);
             // Euclidean distances are squared.

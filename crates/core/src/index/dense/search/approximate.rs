@@ -169,9 +169,6 @@ impl<R: Rows> RingSearch<'_, '_, R> {
         if ended == Ended::Nearest && self.look_beyond_crowd(scratch, cost)? {
             ended = self.traverse(scratch, cost)?;
         }
-        if ended == Ended::Nearest && self.look_past_hubs(scratch, cost)? {
-            ended = self.traverse(scratch, cost)?;
-        }
         match ended {
             Ended::Nearest if self.is_stuck(scratch, cost) => return Ok(Next::QuantizedScan(Reason::ShortWalk)),
             Ended::Nearest => scratch.ranking.start_ring(self.ring, &mut scratch.nearest),
@@ -301,20 +298,6 @@ impl<R: Rows> RingSearch<'_, '_, R> {
             self.has_left_crowd = true;
         }
         Ok(self.has_left_crowd)
-    }
-
-    /// If the traversal has ended among short vectors (see `hnsw::hubs`), offers the nearest ones of the query's length to the pool, and returns
-    /// true. A graph search does this only for its first ring.
-    fn look_past_hubs(&self, scratch: &mut Scratch, cost: &mut Cost) -> Result<bool, Stopped> {
-        let (search, is_due) = (self.search, self.strategy != Strategy::Scan && scratch.ranking.ranked().is_empty());
-        let (Source::Graph(walk), true) = (&self.source, is_due) else { return Ok(false) };
-        let ef = self.planner.ef(self.ring);
-        if !walk.is_among_hubs(scratch, ef, || length(search.numbers)) {
-            return Ok(false);
-        }
-        let found = walk.walk_past_hubs(scratch, (ef, length(search.numbers)), cost)?;
-        scratch.offer_leaders(&found, |slot| search.is_eligible(slot));
-        Ok(true)
     }
 
     /// Compares the candidates of a ring by their vectors, nearest first, until the remaining ones could be among its hits only

@@ -254,6 +254,21 @@ fn a_search_that_may_end_in_a_scan_is_not_quick() {
     assert_eq!([Cosine, Euclid, Dot].map(is_quick), [true, true, false]);
 }
 
+/// Every other vector links to a placeholder, so the rows of the placeholders are always full.
+#[test]
+fn all_copies_of_a_placeholder_are_found() {
+    for count in [7, 12, 14, 20] {
+        let mut numbers = Numbers(count as u64);
+        let mut vectors: Vectors = (0..2_000).map(|_| numbers.direction(128)).collect();
+        vectors[..count].fill(vec![0.0; 128]);
+        numbers.shuffle(&mut vectors);
+        let mut fixture = indexed(Euclid, KINDS[0], EF / 2, &vectors);
+        let found = fixture.search(&[0.0; 128], &approximate(count, EF / 2));
+        assert_ne!(found.cost.steps.iter().next().unwrap().0, Strategy::Scan);
+        assert_eq!(found.hits.iter().filter(|hit| hit.1 == 0.0).count(), count);
+    }
+}
+
 #[test]
 fn a_vector_of_zeros_is_found_among_vectors_of_all_lengths() {
     let (mut vectors, _) = log_normal_lengths(&mut Numbers(9), 8_000);

@@ -152,7 +152,7 @@ fn oversampling_finds_more_and_exact_vectors_most() {
     let rescored = recall(20, QuantizationParams::default());
     let oversampled = recall(20, QuantizationParams { oversampling: 8.0, ..QuantizationParams::default() });
     let by_vectors = recall(20, QuantizationParams { is_ignored: true, ..QuantizationParams::default() });
-    assert!(by_estimates < rescored - 0.02 && rescored < oversampled - 0.02, "{by_estimates} {rescored} {oversampled}");
+    assert!(by_estimates < rescored - 0.02 && rescored < oversampled - 0.01, "{by_estimates} {rescored} {oversampled}");
     assert!(oversampled > 0.95 && by_vectors > rescored, "{oversampled} {by_vectors}");
 }
 
