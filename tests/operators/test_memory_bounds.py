@@ -77,7 +77,7 @@ def test_a_change_that_would_make_a_payload_too_large(site, method):
     """See docs/protocol.md, "Size of a payload"."""
     node, value = create(site, 2, {"words": [0] * 30_000}), "x" * 20_000
     call(node, "PUT", f"{POINTS}/payload", {"points": [1], "payload": {"words": [0]}})
-    with takes_at_most(node, 200), pytest.raises(Refused, match="point 0 was not changed.*128 MiB") as refusal:
+    with takes_at_most(node, 200), pytest.raises(Refused, match="point 0 was not changed.*32 MiB") as refusal:
         call(node, method, f"{POINTS}/payload", {"filter": {}, "key": "words[]", "payload": {"a": value}})
     assert refusal.value.status == 400
     assert "its payload would become too large" in node.log_path.read_text()

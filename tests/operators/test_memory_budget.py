@@ -42,10 +42,17 @@ def upsert(first, point_count):
     return {"points": [{"id": n, "vector": [n, 0], "payload": {"items": OBJECTS}} for n in range(first, first + point_count)]}
 
 
+def text_filter(word_count):
+    return {"must": {"key": "text", "match": {"text": " ".join(f"w{n}" for n in range(word_count))}}}
+
+
 BODIES = {
     "small objects": lambda: ("PUT", "", upsert(1, 1_200)),
     "conditions": lambda: ("POST", "/count", {"filter": {"must": [{}] * 2_000_000}}),
     "searches": lambda: ("POST", "/query/batch", {"searches": [{}] * 2_000_000}),
+    "words": lambda: ("POST", "/count", {"filter": text_filter(1_500_000)}),
+    "words in a search": lambda: ("POST", "/query", {"prefetch": {"filter": text_filter(1_500_000)}, "query": [0, 0]}),
+    "words in a write": lambda: ("POST", "/delete", {"filter": text_filter(500_000)}),
     "filter above prefetches": lambda: (
         "POST",
         "/query",
@@ -56,6 +63,7 @@ BODIES = {
 
 @pytest.mark.parametrize("name", BODIES)
 def test_a_request_that_can_never_fit_gets_a_final_error(node, name):
+    call(node, "PUT", "/collections/c/index?wait=true", {"field_name": "text", "field_schema": "text"})
     method, path, body = BODIES[name]()
     with pytest.raises(Refused, match=TOO_LARGE) as refusal:
         eventually(lambda: call(node, method, POINTS + path, body))
@@ -116,3 +124,34 @@ def test_a_matrix_whose_response_can_never_fit_gets_a_final_error(node, form):
     node.write("c", range(1, 2_200))
     with pytest.raises(Refused, match=TOO_LARGE):
         call(node, "POST", f"{POINTS}/search/matrix/{form}", {"sample": 2_200, "limit": 2_200})
+
+
+@pytest.mark.parametrize(
+    ("path", "change"),
+    [("/payload", {"payload": {"items": OBJECTS * 60}}), ("/payload/delete", {"keys": [f"key{n}.a.b.c" for n in range(60_000)]})],
+    ids=["objects", "keys"],
+)
+def test_shards_decode_a_large_change_in_turn(node, path, change):
+    call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 24})
+    node.write("many", range(100))
+    call(node, "POST", f"/collections/many/points{path}?wait=true", change | {"filter": {}})
+
+
+def test_shards_multiply_payloads_in_turn(node):
+    call(node, "PUT", "/collections/many", {"vectors": {"size": 2, "distance": "Euclid"}, "shard_number": 8})
+    node.write("many", range(24), payload={"words": [{}] * 200})
+    change = {"filter": {}, "key": "words[]", "payload": {"text": "x" * 100_000}}
+    call(node, "POST", "/collections/many/points/payload?wait=true", change)
+    words = call(node, "GET", "/collections/many/points/23")["payload"]["words"]
+    assert words == [change["payload"]] * 200
+
+
+def test_the_metadata_of_all_collections_is_limited(node):
+    metadata = {"items": OBJECTS * 20}
+    call(node, "PATCH", "/collections/c", {"metadata": metadata})
+    config = {"vectors": {"size": 2, "distance": "Euclid"}, "metadata": metadata}
+    for method, name, body in [("PUT", "other", config), ("PATCH", "c", {"metadata": {"more": metadata}})]:
+        with pytest.raises(Refused, match="`metadata` of all collections would take more than 25 MiB"):
+            call(node, method, f"/collections/{name}", body)
+    call(node, "PATCH", "/collections/c", {"metadata": {"items": None}})
+    call(node, "PUT", "/collections/other", config)

@@ -6,11 +6,15 @@ use quiver_cluster::{MetaChange, MetaCommand};
 use quiver_control::{NotRunning, own_time};
 use quiver_engine::checks::SHARDS_PER_COLLECTION_MAX;
 use quiver_engine::{seen, with_deadline};
-use quiver_model::CollectionConfig;
 use quiver_model::collection::{AliasAction, CollectionConfigDiff, CollectionName, NAME_SEPARATOR};
 use quiver_model::datetime::Timestamp;
+use quiver_model::payload::parsed_bytes;
+use quiver_model::{CollectionConfig, Payload};
 
 use crate::{Admin, EngineError, Error};
+
+/// The `metadata` of all collections may take one part in this many of a node's memory.
+const METADATA_ONE_IN: u64 = 16;
 
 /// An alias and its target.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +40,7 @@ impl Admin {
             let what = format!("shard_number above {SHARDS_PER_COLLECTION_MAX}");
             return Err(EngineError::Unimplemented { what }.into());
         }
+        self.check_metadata(name.as_str(), config.metadata.as_ref())?;
         self.engine.choose_prefixes(&mut config);
         with_deadline(deadline, "creating a collection", async {
             self.begin_expiry(&mut config.expiry).await?;
@@ -74,6 +79,7 @@ impl Admin {
             if self.control.state().names_several(name) {
                 return Err(EngineError::SeveralCollections { name: name.to_owned() }.into());
             }
+            self.check_metadata(name, diff.metadata.as_ref())?;
             self.begin_expiry(&mut diff.expiry).await?;
             if let (Some(expiry), Some(since)) = (&mut diff.expiry, ttl_since) {
                 expiry.since = expiry.since.min(since);
@@ -88,6 +94,24 @@ impl Admin {
             Ok(self.control.reconcile_all_nodes().await?)
         })
         .await
+    }
+
+    /// Fails if the `metadata` of all collections would become too large, once these changes are made to that of a new or an existing one.
+    /// Every node keeps it parsed, and has several copies of it during a change.
+    pub(crate) fn check_metadata(&self, name: &str, changes: Option<&Payload>) -> Result<(), Error> {
+        let Some(changes) = changes else { return Ok(()) };
+        let state = self.control.state();
+        let old = state.collection(name).and_then(|collection| collection.config.metadata.as_ref());
+        let mut new = old.cloned().unwrap_or_default();
+        new.merge(changes);
+        let bytes_of = |metadata: &Payload| parsed_bytes(&metadata.to_json(), None);
+        let added = bytes_of(&new).saturating_sub(old.map_or(0, bytes_of));
+        let all = state.collections().filter_map(|collection| collection.config.metadata.as_ref());
+        let bytes_max = self.engine.memory().part(METADATA_ONE_IN, usize::MAX);
+        if added > 0 && added + all.map(bytes_of).sum::<usize>() > bytes_max {
+            return Err(EngineError::MetadataTooLarge { bytes_max }.into());
+        }
+        Ok(())
     }
 
     /// False when there was none. Drops its aliases. Its data is gone when this returns.

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
-use parking_lot::Mutex;
+use parking_lot::{Condvar, Mutex};
 use quiver_meter::{Account, Budget, Refusal};
 use quiver_paging::pager::Spill;
 
@@ -38,6 +38,8 @@ pub struct Memory {
     spill: Option<Arc<Spill>>,
     /// It is locked briefly.
     turns: Mutex<Vec<Turn>>,
+    /// There is one for each [`MemoryUse`].
+    queues: [Arc<Queue>; 2],
 }
 
 impl Memory {
@@ -50,6 +52,7 @@ impl Memory {
             is_short: AtomicBool::new(false),
             spill: None,
             turns: Mutex::default(),
+            queues: Default::default(),
         }
     }
 
@@ -162,6 +165,17 @@ impl Memory {
         })
     }
 
+    /// Waits until a shard may apply a change that can take hundreds of megabytes. One shard at a time may do so for each gibibyte of the
+    /// limit, in the order in which they have asked.
+    pub fn wait_for_turn(&self, usage: MemoryUse) -> ApplyTurn {
+        let (queue, turn_count) = (&self.queues[usage as usize], (self.limit_bytes() >> 30).max(1));
+        let mut counts = queue.counts.lock();
+        let earlier = counts.begun;
+        counts.begun += 1;
+        queue.has_ended.wait_while(&mut counts, |counts| earlier >= counts.ended + turn_count);
+        ApplyTurn(Arc::clone(queue))
+    }
+
     /// One part in `parts` of the limit, but at most `bytes_max`.
     pub fn part(&self, parts: u64, bytes_max: usize) -> usize {
         usize::try_from(self.limit_bytes() / parts).unwrap_or(usize::MAX).min(bytes_max)
@@ -198,6 +212,39 @@ struct Turn {
 impl Turn {
     fn is_held(&self) -> bool {
         self.holder.strong_count() > 0
+    }
+}
+
+/// What a shard needs memory for while it applies a log entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryUse {
+    /// It decodes large commands.
+    Commands,
+    /// It changes stored payloads.
+    Payloads,
+}
+
+/// The right to apply a large change, until this is dropped.
+#[derive(Debug)]
+pub struct ApplyTurn(Arc<Queue>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    counts: Mutex<TurnCounts>,
+    has_ended: Condvar,
+}
+
+#[derive(Debug, Default)]
+struct TurnCounts {
+    /// This includes those that wait.
+    begun: u64,
+    ended: u64,
+}
+
+impl Drop for ApplyTurn {
+    fn drop(&mut self) {
+        self.0.counts.lock().ended += 1;
+        self.0.has_ended.notify_all();
     }
 }
 

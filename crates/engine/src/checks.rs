@@ -14,6 +14,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use bytes::Bytes;
 use quiver_cluster::shard_of;
 use quiver_control::COMMAND_BYTES_MAX;
+use quiver_meter::Refusal;
 use quiver_model::collection::Datatype;
 use quiver_model::vector::normalize;
 use quiver_model::write::{PointVectors, UpsertMode};
@@ -21,7 +22,7 @@ use quiver_model::{
     CollectionConfig, Condition, Filter, Metric, MultiVector, NamedVectors, Point, PointId, PointOp, PointSelector,
     Vector, VectorParams,
 };
-use quiver_payload::filter::needs_vectors;
+use quiver_payload::filter::{needs_vectors, word_count};
 use quiver_shard::{ENTRY_POINTS_MAX, TextIndexes, encode_command, encode_command_with_texts};
 
 use crate::Error;
@@ -39,6 +40,24 @@ pub const SHARD_KEYS_MAX: usize = 100_000;
 const ENTRY_BYTES_MAX: usize = 16 << 20;
 /// Ids per entry of an operation by ids: at 17 bytes each about half of [`ENTRY_BYTES_MAX`].
 const ENTRY_IDS_MAX: usize = 524_288;
+
+/// The memory for one word of a full-text condition, in a shard that evaluates it.
+const WORD_BYTES: usize = 320;
+/// A write to a collection with text indexes needs this many times as much, because its log entry has a condition for each word.
+const LOGGED_WORD_COPIES: usize = 6;
+
+/// Fails if the request has no memory for the words of a filter, in so many shards at once. Splitting a text cannot be interrupted.
+pub(crate) fn check_room_for_words(filter: Option<&Filter>, shard_count: usize) -> Result<(), Refusal> {
+    match filter.map_or(0, word_count) {
+        0 => Ok(()),
+        count => quiver_meter::check_room_for((count * WORD_BYTES * shard_count) as u64),
+    }
+}
+
+/// Like [`check_room_for_words`], for a write. Shards take turns at applying large ones.
+pub(crate) fn check_room_for_logged_words(filter: Option<&Filter>, texts: &TextIndexes) -> Result<(), Error> {
+    check_room_for_words(filter, if texts.is_empty() { 1 } else { LOGGED_WORD_COPIES }).map_err(from_write)
+}
 
 /// Checks the vectors of all points, and names them for the log.
 fn check_each<'a>(
@@ -71,6 +90,7 @@ impl WritePlan {
     /// Checks `op` against the collection's vectors and splits it over `shard_count` shards.
     pub fn new(config: &CollectionConfig, shard_count: usize, op: PointOp) -> Result<WritePlan, Error> {
         let texts = config.text_indexes();
+        check_room_for_logged_words(op.filter(), &texts)?;
         let mut plan = WritePlan { tests_vectors: op.filter().is_some_and(needs_vectors), ..WritePlan::default() };
         match op {
             PointOp::Upsert { mut points, mode, update_filter } => {

@@ -8,7 +8,7 @@ use quiver_model::{CollectionConfig, Condition, Filter, Point, PointOp};
 use quiver_payload::filter::needs_vectors;
 use quiver_shard::{Guard, NO_VERSION, OnlyIf, WriteTime, guarded};
 
-use crate::checks::WritePlan;
+use crate::checks::{WritePlan, check_room_for_logged_words};
 use crate::route::CollectionRoute;
 use crate::{Engine, Error};
 
@@ -52,6 +52,7 @@ fn only_if(targets: &[CollectionRoute], op: &PointOp, precondition: &Preconditio
     }
     let texts = route.collection.config.text_indexes();
     if let Precondition::Present { filter: Some(filter), .. } = &mut precondition {
+        check_room_for_logged_words(Some(filter), &texts)?;
         quiver_shard::translate_for_log(filter, &texts);
     }
     let within = route.tenant.as_ref().map(|tenant| tenant.filter().clone());

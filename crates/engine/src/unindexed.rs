@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use quiver_control::own_time;
 use quiver_model::datetime::Timestamp;
-use quiver_model::query::QueryLevel;
 use quiver_model::{Filter, Path};
 
 use crate::route::CollectionRoute;
@@ -64,12 +63,6 @@ impl Engine {
                 notes.entry(place).or_insert_with(|| Note { kinds, noted_at: own_time() });
             }
         }
-    }
-
-    /// As [`Engine::note_filter`], for every level of a query.
-    pub(crate) fn note_level(&self, route: &CollectionRoute, level: &QueryLevel) {
-        self.note_filter(route, level.filter.as_ref());
-        level.prefetch.iter().for_each(|source| self.note_level(route, source));
     }
 
     /// The recorded fields that still lack an index, by collection and field.

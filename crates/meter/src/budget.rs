@@ -138,8 +138,8 @@ impl Budget {
         self.held_bytes.fetch_add(to.wrapping_sub(from), Relaxed);
     }
 
-    /// Notes that a request has freed memory. It counts as garbage until the next measurement.
-    pub(crate) fn note_freed(&self, bytes: u64) {
+    /// Notes that memory was freed. It counts as garbage until the next measurement.
+    pub fn note_freed(&self, bytes: u64) {
         if self.collector.try_lock().is_none_or(|collector| collector.is_some()) {
             self.other_bytes.fetch_add(bytes, Relaxed);
             self.freed_bytes.fetch_add(bytes, Relaxed);

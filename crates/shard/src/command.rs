@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::guard::Guard;
 use crate::lazy_payload::LazyPayload;
-use crate::point_decoding::{take, take_points};
+use crate::point_decoding::{skip_points, take, take_points};
 use crate::resharding::{CopyBatch, CopyCommand, Refused};
 
 /// A change of points, in the newest format.
@@ -188,6 +188,15 @@ pub fn upserted_points(command: &[u8]) -> Option<usize> {
     // Not decoded, as it may be large: it is the first variant of [`PointOp`], and begins with its points.
     let points = unguarded(command).strip_prefix(UPSERT_PREFIX)?;
     postcard::take_from_bytes(points).ok().map(|(count, _)| count)
+}
+
+/// Returns how many bytes of a command are decoded into values that take far more memory. The points of an upsert are not among them,
+/// because their payloads stay text.
+pub(crate) fn expanding_bytes(command: &[u8]) -> usize {
+    let inner = unguarded(command);
+    let mut rest = inner.strip_prefix(UPSERT_PREFIX);
+    let rest = rest.as_mut().and_then(|rest| skip_points(rest).ok().map(|()| *rest)).unwrap_or(inner);
+    command.len() - inner.len() + rest.len()
 }
 
 /// How many stored points a command changes at most: until that is written, their payloads or vectors are in memory. Upserts (0)

@@ -22,6 +22,21 @@ pub(crate) fn take_points<'a, P: Deserialize<'a>, T>(
     (0..take::<usize>(bytes)?).map(|_| Ok(point(take(bytes)?, take_vectors(bytes)?, take(bytes)?))).collect()
 }
 
+/// Advances `bytes` past a list of [`quiver_model::Point`], without copying dense vectors or payloads.
+pub(crate) fn skip_points(bytes: &mut &[u8]) -> Result<(), Error> {
+    for _ in 0..take::<usize>(bytes)? {
+        take::<PointId>(bytes)?;
+        for _ in 0..take::<usize>(bytes)? {
+            take::<&str>(bytes)?;
+            if take_dense(bytes)?.is_none() {
+                take::<Vector>(bytes)?;
+            }
+        }
+        take::<&[u8]>(bytes)?;
+    }
+    Ok(())
+}
+
 fn take_vectors(bytes: &mut &[u8]) -> Result<NamedVectors, Error> {
     let mut vectors = NamedVectors::new();
     for _ in 0..take::<usize>(bytes)? {
@@ -31,11 +46,17 @@ fn take_vectors(bytes: &mut &[u8]) -> Result<NamedVectors, Error> {
 }
 
 fn take_vector(bytes: &mut &[u8]) -> Result<Vector, Error> {
-    let Some(mut rest) = bytes.strip_prefix(&[DENSE]) else { return take(bytes) };
+    let Some(numbers) = take_dense(bytes)? else { return take(bytes) };
+    Ok(Vector::Dense(numbers.as_chunks().0.iter().map(|number| f32::from_le_bytes(*number)).collect()))
+}
+
+/// Takes the numbers of a vector, if it is a dense one.
+fn take_dense<'a>(bytes: &mut &'a [u8]) -> Result<Option<&'a [u8]>, Error> {
+    let Some(mut rest) = bytes.strip_prefix(&[DENSE]) else { return Ok(None) };
     let len = take::<usize>(&mut rest)?.saturating_mul(size_of::<f32>());
     let (numbers, rest) = rest.split_at_checked(len).ok_or(Error::DeserializeUnexpectedEnd)?;
     *bytes = rest;
-    Ok(Vector::Dense(numbers.as_chunks().0.iter().map(|number| f32::from_le_bytes(*number)).collect()))
+    Ok(Some(numbers))
 }
 
 #[cfg(test)]
@@ -54,6 +75,8 @@ mod tests {
         let vectors: NamedVectors = vectors.into_iter().map(|(name, vector)| (name.to_owned(), vector)).collect();
         let point = |id| Point { id: PointId::Num(id), vectors: vectors.clone(), payload: Payload::default() };
         let valid = postcard::to_stdvec(&vec![point(1), point(500)]).unwrap();
+        let mut rest = valid.as_slice();
+        assert_eq!((skip_points(&mut rest), rest.len()), (Ok(()), 0));
         let check = |bytes: &[u8]| {
             let mut rest = bytes;
             let own = take_points(&mut rest, |id, vectors, payload| Point { id, vectors, payload });

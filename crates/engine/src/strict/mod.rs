@@ -37,6 +37,7 @@ use quiver_model::{
 use quiver_shard::{ReadError, Shard};
 use serde::{Deserialize, Serialize};
 
+use crate::checks::check_room_for_words;
 use crate::fan_out::ShardRead;
 use crate::read::{ANY_REPLICA, Count};
 use crate::route::CollectionRoute;
@@ -107,7 +108,7 @@ impl Engine {
         requests: &[QueryRequest],
         options: ReadOptions,
     ) -> Result<(), Error> {
-        requests.iter().for_each(|request| self.note_level(route, &request.root));
+        requests.iter().try_for_each(|request| self.admit_level(route, &request.root))?;
         let check = |strict: Strict<'_>| {
             if requests.len() > 1 {
                 strict.at_most("search batch size", requests.len() as u64, strict.limits.search_max_batchsize)?;
@@ -124,7 +125,7 @@ impl Engine {
         request: &GroupsRequest,
         options: ReadOptions,
     ) -> Result<(), Error> {
-        self.note_level(route, &request.root);
+        self.admit_level(route, &request.root)?;
         let check = |strict: Strict<'_>| {
             strict.query(&request.root, request.root.limit.saturating_mul(request.group_size))?;
             strict.group_by(&request.group_by)
@@ -151,7 +152,7 @@ impl Engine {
         options: ReadOptions,
         cost: u64,
     ) -> Result<(), Error> {
-        self.note_filter(route, filter);
+        self.admit_filter(route, filter)?;
         let check = |strict: Strict<'_>| {
             if !route.context.covers_all_tenants {
                 strict.tenant_filter(filter)?;
@@ -163,6 +164,16 @@ impl Engine {
         };
         check_read(route, options, check)?;
         self.take_for_read(route, || cost.saturating_add(condition_count(filter)))
+    }
+
+    fn admit_level(&self, route: &CollectionRoute, level: &QueryLevel) -> Result<(), Error> {
+        self.admit_filter(route, level.filter.as_ref())?;
+        level.prefetch.iter().try_for_each(|source| self.admit_level(route, source))
+    }
+
+    fn admit_filter(&self, route: &CollectionRoute, filter: Option<&Filter>) -> Result<(), Error> {
+        self.note_filter(route, filter);
+        Ok(check_room_for_words(filter, route.shards.len().min(self.search_thread_count()))?)
     }
 
     /// Takes what a read costs from the rate limits.

@@ -10,9 +10,10 @@ use serde_json::value::RawValue;
 
 use super::{Path, Payload, Segment};
 
-/// A change may not multiply its values until the text of a payload is longer than this. All replicas must decide alike, so it is not a
-/// setting. It also applies to the log entries of releases that had no limit, so it is generous.
-pub const PAYLOAD_BYTES_MAX: usize = 128 << 20;
+/// A change may not multiply its values until the text of a payload is longer than this, which is the default limit of a request. All
+/// replicas must decide alike, so it is not a setting, and it also applies to the log entries of releases that had no limit. A compaction
+/// of the store holds about eight payloads at once.
+pub const PAYLOAD_BYTES_MAX: usize = 32 << 20;
 
 /// Why a payload was not changed.
 #[derive(Debug, thiserror::Error)]
@@ -265,7 +266,7 @@ mod tests {
             changed => !changed.unwrap().is_empty(),
         };
         let in_each = TextEdit::merge(Some(&"list[]".parse().unwrap()), &payload(json!({"a": "x".repeat(1 << 20)})));
-        assert_eq!([127, 128].map(|len| fits(&in_each, json!({"list": vec![0; len]}))), [true, false]);
+        assert_eq!([31, 32].map(|len| fits(&in_each, json!({"list": vec![0; len]}))), [true, false]);
 
         let set = |path: &str| TextEdit::merge(Some(&path.parse().unwrap()), &payload(json!({"a": 1})));
         let large = || json!({"list": vec![0; 100], "text": "x".repeat(PAYLOAD_BYTES_MAX)});

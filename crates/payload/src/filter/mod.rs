@@ -14,6 +14,7 @@
 mod logged;
 mod value;
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -216,6 +217,27 @@ pub fn has_text_conditions(filter: &Filter) -> bool {
     any_predicate(filter, &|predicate| {
         matches!(predicate, Predicate::Match(Match::Text(_) | Match::TextAny(_) | Match::Phrase(_)))
     }) || has_fuzzy_conditions(filter)
+}
+
+/// Returns an upper bound for the number of words in the full-text conditions, at any depth.
+pub fn word_count(filter: &Filter) -> usize {
+    let count = Cell::new(0);
+    any_predicate(filter, &|predicate| {
+        if let Predicate::Match(
+            Match::Text(text)
+            | Match::TextAny(text)
+            | Match::Phrase(text)
+            | Match::FuzzyText(text)
+            | Match::FuzzyTextAny(text),
+        ) = predicate
+        {
+            // In some scripts, each letter is a word.
+            let is_end = |letter: char| !letter.is_ascii_alphanumeric() && !('\u{80}'..'\u{E00}').contains(&letter);
+            count.update(|count| count + text.split(is_end).count());
+        }
+        false
+    });
+    count.get()
 }
 
 /// Whether some condition, at any depth, tolerates typos.

@@ -1,9 +1,11 @@
 //! Applying: everything that changes a shard's points, their slots or its settings.
 //!
-//! `edit` turns log entries into a batch for the store, `update` then changes the memory, and `settings` applies new settings.
+//! `edit` turns log entries into a batch for the store, `update` then changes the memory, and `settings` applies new settings. `turns` limits
+//! how many shards apply large changes at once.
 
 mod edit;
 mod settings;
+mod turns;
 mod update;
 
 use std::collections::BTreeSet;

@@ -23,6 +23,7 @@ use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 use quiver_core::index::Column;
+use quiver_core::memory::ApplyTurn;
 use quiver_model::ids::SlotRange;
 use quiver_model::payload::TextEdit;
 use quiver_model::point::vectors_bytes;
@@ -75,6 +76,15 @@ impl Applier {
         (position, if_large): (&[u8], IfLarge),
         before_filter: &dyn Fn(),
     ) -> Result<Option<Vec<Outcome>>, StorageError> {
+        self.in_turn(entries, || self.apply_now(entries, (position, if_large), before_filter))
+    }
+
+    fn apply_now(
+        &self,
+        entries: &[Entry<'_>],
+        (position, if_large): (&[u8], IfLarge),
+        before_filter: &dyn Fn(),
+    ) -> Result<Option<Vec<Outcome>>, StorageError> {
         let _applying = self.applying.lock();
         let writer = self.writer.lock();
         let mut edit = Edit {
@@ -85,6 +95,7 @@ impl Applier {
             texts: TextFields::default(),
             pending: BTreeMap::new(),
             changed_bytes: 0,
+            turn: None,
             dropped: self.state.metadata.load().dropped.clone(),
             has_drops: false,
             resharding: self.state.metadata.load().resharding.clone(),
@@ -141,6 +152,8 @@ struct Edit<'a> {
     pending: BTreeMap<PointId, Pending<'a>>,
     /// About how much memory the payloads and vectors of changed points take there. Those that an upsert brings are not counted.
     changed_bytes: usize,
+    /// It is held while payloads are changed, and until they are written if they are large.
+    turn: Option<ApplyTurn>,
     /// As of the entries applied so far.
     dropped: Dropped,
     /// Whether these entries have changed `dropped`.
@@ -566,8 +579,9 @@ impl<'a> Edit<'a> {
 
     /// Writes the changes so far in one batch, then updates the memory. `None`: the command is not complete.
     fn write(&mut self, position: Option<&[u8]>) -> Result<(), StorageError> {
+        self.end_turn_if_small();
         let (applier, state, pending) = (self.applier, self.state, std::mem::take(&mut self.pending));
-        self.changed_bytes = 0;
+        let (changed_bytes, turn) = (std::mem::take(&mut self.changed_bytes), self.turn.take());
         applier.check_slots(pending.values().filter(|point| matches!(point, Pending::Live(_))).count())?;
         let pin = state.slots.pin();
         let changed =
@@ -626,6 +640,10 @@ impl<'a> Edit<'a> {
         }
         if let Some(lost) = lost {
             state.metadata.update(|metadata| metadata.lost.clone_from(&lost));
+        }
+        // A memtable takes a whole batch however large it is, and the store may have three of them.
+        if turn.is_some() && changed_bytes > PART_BYTES_MAX + PART_BYTES_MAX / 2 {
+            state.store.flush()?;
         }
         Ok(())
     }

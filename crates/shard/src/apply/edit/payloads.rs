@@ -70,6 +70,7 @@ impl<'a> Edit<'a> {
             if !self.make_room()? {
                 break;
             }
+            self.turn = self.turn.take().or_else(|| self.applier.turn_for_payloads());
             let Some(payload) = new(self, &id)? else {
                 if too_large.is_none() {
                     // Nobody waits for the outcome of an entry that is replayed or restored.
@@ -84,9 +85,16 @@ impl<'a> Edit<'a> {
             self.change(id, version).payload = Some(payload);
             changed += 1;
         }
+        self.end_turn_if_small();
         Ok(match too_large {
             Some(id) => Outcome::too_large(id, changed),
             None => Outcome { missing: selected.missing, changed, refused: None },
         })
+    }
+
+    /// Lets other shards change payloads, unless the pending changes take much memory.
+    pub(super) fn end_turn_if_small(&mut self) {
+        const SMALL_BYTES_MAX: usize = 1 << 20;
+        self.turn.take_if(|_| self.changed_bytes <= SMALL_BYTES_MAX);
     }
 }
