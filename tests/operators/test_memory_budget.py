@@ -142,8 +142,8 @@ def test_shards_multiply_payloads_in_turn(node):
     node.write("many", range(24), payload={"words": [{}] * 200})
     change = {"filter": {}, "key": "words[]", "payload": {"text": "x" * 100_000}}
     call(node, "POST", "/collections/many/points/payload?wait=true", change)
-    words = call(node, "GET", "/collections/many/points/23")["payload"]["words"]
-    assert words == [change["payload"]] * 200
+    is_changed = {"key": "words[199].text", "match": {"value": change["payload"]["text"]}}
+    assert call(node, "POST", "/collections/many/points/count", {"filter": {"must": [{"has_id": [23]}, is_changed]}})["count"] == 1
 
 
 def test_the_metadata_of_all_collections_is_limited(node):

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 
 use quiver_core::memory::{ApplyTurn, Memory, MemoryUse};
+use quiver_storage::StorageError;
 
 use super::{Applier, Entry};
-use crate::command::expanding_bytes;
+use crate::command::{PART_BYTES_MAX, expanding_bytes};
 
 /// Decoding takes up to about this many times the size of a command.
 const DECODED_PER_ENCODED: usize = 64;
@@ -24,9 +25,7 @@ impl Applier {
         let Some(memory) = (bytes > LARGE_COMMAND_BYTES).then(|| self.memory()).flatten() else { return apply() };
         let _turn = memory.wait_for_turn(MemoryUse::Commands);
         let applied = apply();
-        // The next shard has another thread, which cannot use what this one has freed.
-        memory.budget().note_freed((bytes * DECODED_PER_ENCODED) as u64);
-        memory.budget().collect_garbage();
+        release(&memory, bytes * DECODED_PER_ENCODED);
         applied
     }
 
@@ -35,7 +34,25 @@ impl Applier {
         Some(self.memory()?.wait_for_turn(MemoryUse::Payloads))
     }
 
+    /// Ends a turn after changed payloads of this size have been written.
+    pub(super) fn end_turn(&self, _turn: ApplyTurn, bytes: usize) -> Result<(), StorageError> {
+        /// There are the old and the new text, a record and a batch.
+        const COPIES: usize = 4;
+        // A memtable takes a whole batch however large it is, and the store may have three of them.
+        if bytes > PART_BYTES_MAX + PART_BYTES_MAX / 8 {
+            self.state.store.flush()?;
+        }
+        self.memory().iter().for_each(|memory| release(memory, bytes * COPIES));
+        Ok(())
+    }
+
     fn memory(&self) -> Option<Arc<Memory>> {
         self.state.settings.load().memory.clone()
     }
+}
+
+/// Returns freed memory to the system if it is much. The next shard has another thread, which could not use it.
+fn release(memory: &Memory, bytes: usize) {
+    memory.budget().note_freed(bytes as u64);
+    memory.budget().collect_garbage();
 }

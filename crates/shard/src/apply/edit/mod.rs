@@ -641,11 +641,7 @@ impl<'a> Edit<'a> {
         if let Some(lost) = lost {
             state.metadata.update(|metadata| metadata.lost.clone_from(&lost));
         }
-        // A memtable takes a whole batch however large it is, and the store may have three of them.
-        if turn.is_some() && changed_bytes > PART_BYTES_MAX + PART_BYTES_MAX / 2 {
-            state.store.flush()?;
-        }
-        Ok(())
+        turn.map_or(Ok(()), |turn| applier.end_turn(turn, changed_bytes))
     }
 
     /// Returns the names and sizes of a slot's vectors, unless the store may have others for its point. It reads none from the disk.
