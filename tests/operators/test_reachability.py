@@ -197,3 +197,28 @@ def test_hubs_hide_no_other_points(node, one_in, scale, missing_max, center_coun
     c = Collection(node).create(np.rint(rows).astype(int))
     c.assert_uses_index()
     assert len(c.missing([n for n in range(0, COUNT, 7) if n % one_in])) <= missing_max
+
+
+def embeddings(count, seed):
+    """Returns vectors of one length whose nearest neighbors have a cosine of about 0.45, like those of sentences."""
+    rows = np.random.default_rng(seed).standard_normal((count, 56)) @ np.random.default_rng(0).standard_normal((56, 256))
+    return np.rint(1_000 * rows / np.linalg.norm(rows, axis=1, keepdims=True)).astype(int)
+
+
+def test_hubs_that_come_later_hide_no_older_points(node):
+    """They hide 300 of these 429 points until the audit. With so small an `m`, their rows have no room for the last 60."""
+    c = Collection(node).create(embeddings(COUNT, 1))
+    c.upsert(range(COUNT, COUNT + 600), embeddings(600, 2) * 2 // 3)
+    c.wait_for_index()
+    c.assert_uses_index()
+    eventually(lambda: len(c.missing(range(0, COUNT, 7))) <= 120)
+
+
+def test_a_hub_that_comes_later_is_found_by_all_queries(node):
+    c = Collection(node).create(embeddings(COUNT, 1))
+    c.upsert([COUNT], np.zeros((1, 256), int))
+    c.wait_for_index()
+    c.assert_uses_index()
+    queries = embeddings(200, 3).tolist()
+    wanted, found = (sum(COUNT in hits for hits in c.search(queries, limit=10, exact=exact)) for exact in (True, False))
+    assert wanted > 150 and found >= 0.95 * wanted

@@ -24,6 +24,7 @@
 
 mod address;
 mod archive_tokens;
+mod audits;
 mod background;
 mod clock;
 mod closed_shards;

@@ -41,7 +41,7 @@ mod rebuild;
 
 pub use column::{Column, RestoringColumn, VectorSettings};
 pub use dense::{
-    BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
+    Audited, BrokenIndex, DenseIndex, MultiIndex, RecallStats, Repairs, Restoring, SavedLinks, Tuning, VECTORS_SUFFIX,
     VectorIndex, Wanted,
 };
 pub use quantization::{CodeBuffer, CodeQuery};

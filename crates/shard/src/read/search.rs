@@ -9,7 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quiver_core::index::{
-    Column, Cost, QuantizationParams, RememberingDistances, SearchParams, SlotHits, SparseCounts, Stop, UNREADABLE,
+    Column, Cost, QuantizationParams, RememberingDistances, SearchParams, SlotHits, SparseCounts, Stop, Stopped,
+    UNREADABLE,
 };
 use quiver_model::{Condition, Filter, Metric, PayloadSelector, PointId, PointVersion, Slot, Vector, VectorSelector};
 use quiver_paging::slots::{Bitmap, Pin, PointLocation};
@@ -277,7 +278,13 @@ impl Reader {
                     }
                     Some(found)
                 }
-                _ => Some(with_scratch(|scratch| column.search(&pin, scratch, query.vector, &params, stop))?),
+                _ => Some(with_scratch(|scratch| {
+                    let mut found = column.search(&pin, scratch, query.vector, &params, stop)?;
+                    if column.dense().is_some() && found.hits.len() == params.k {
+                        scratch.complete_tie(&mut found.hits);
+                    }
+                    Ok::<_, Stopped>(found)
+                })?),
             };
             let Some(mut found) = found else {
                 plan = self.plan(&pin, query.filter, stop)?;

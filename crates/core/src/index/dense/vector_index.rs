@@ -327,7 +327,7 @@ impl<R: Rows> VectorIndex<R> {
         // A live slot that is not in the tail counts as linked, so this comes last.
         self.live.set(slot);
         *work.state(slot) = SlotState { stage, generation };
-        work.changes += 1;
+        work.note_changes(1);
     }
 
     /// Makes those of `slots` live whose rows and links were loaded, and returns the others.
@@ -344,7 +344,7 @@ impl<R: Rows> VectorIndex<R> {
         #[cfg(feature = "gpu")]
         self.gpu.note_loaded(&revived);
         self.live.add_all(&revived);
-        work.changes += revived.count();
+        work.note_changes(revived.count());
         others
     }
 
@@ -365,7 +365,7 @@ impl<R: Rows> VectorIndex<R> {
             return false;
         }
         self.rows.multi().iter().for_each(|rows| rows.remove(slot));
-        work.changes += 1;
+        work.note_changes(1);
         if self.is_flat() {
             work.state(slot).stage = Stage::Absent;
             self.slots.release(slot);
@@ -433,6 +433,9 @@ impl<R: Rows> VectorIndex<R> {
                 _ => break,
             }
             done += 1;
+        }
+        if done == 0 && self.graph().is_some() {
+            done = std::mem::take(&mut self.work.lock().audit.missed_count);
         }
         // The writer has encoded these rows. They count, so that a checkpoint becomes due that spares a start this work.
         done + self.rows.multi().map_or(0, |rows| rows.take_encoded_rows() / (16 * ROWS_PER_UNIT))

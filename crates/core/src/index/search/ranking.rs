@@ -15,6 +15,9 @@ const RINGS_PER_DECADE: i32 = 8;
 /// Hits of the innermost ring: the usual limit, and one more that shows whether others are as near as the last.
 const FIRST_END: usize = 11;
 
+/// The hits of a longer tie are told apart by their slots.
+const TIES_MAX: usize = 1_024;
+
 /// A ring, by its number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::index) struct Ring(i32);
@@ -33,9 +36,9 @@ impl Ring {
         Ring(self.0 + 1)
     }
 
-    /// Returns the ring that ends at ten times as many hits.
-    pub(in crate::index) fn tenfold(self) -> Ring {
-        Ring(self.0 + RINGS_PER_DECADE)
+    /// Returns a ring that leaves room for a tie that begins in this one: it ends at ten times as many hits, or after the longest tie.
+    pub(in crate::index) fn beyond_tie(self) -> Ring {
+        Ring(self.0 + RINGS_PER_DECADE).max(Ring::of(self.end() + TIES_MAX).next())
     }
 
     /// How many hits there are up to its end.
@@ -119,8 +122,6 @@ impl Ranking {
     /// Ranks a ring: the `nearest` of those that waited. The last one is left to the next ring, and so is what is as near: ties
     /// belong into one ring.
     pub(in crate::index) fn add_ring(&mut self, nearest: &[Candidate]) {
-        /// So many are told apart by their slots.
-        const TIES_MAX: usize = 1_024;
         let Some((last, others)) = nearest.split_last() else { return };
         let nearer = others.partition_point(|candidate| candidate.distance() < last.distance());
         let ranked = if others.len() - nearer < TIES_MAX { &others[..nearer] } else { others };

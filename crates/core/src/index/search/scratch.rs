@@ -52,6 +52,17 @@ impl Scratch {
         rest.iter().take_while(|hit| hit.distance() == last.distance()).count()
     }
 
+    /// If the hits of the last search of dense vectors end in a tie, adds the rest of it and the next hit, as far as that search has ranked
+    /// them. A search for so many hits would return the same.
+    pub fn complete_tie(&self, hits: &mut Vec<(Slot, f32)>) {
+        let (ranked, tied) = (self.ranking.ranked(), self.tied_after(hits.len()));
+        let is_tie = tied > 0 || matches!(hits[..], [.., a, b] if a.1 == b.1);
+        let as_hit = |candidate: &Candidate| (candidate.slot(), candidate.distance());
+        if is_tie && hits.last().copied() == hits.len().checked_sub(1).and_then(|last| ranked.get(last)).map(as_hit) {
+            hits.extend(ranked[hits.len()..].iter().take(tied + 1).map(as_hit));
+        }
+    }
+
     /// For a search that runs while this is in use: among the centroids of an inverted file, or for the leaders of crowds.
     pub(in crate::index) fn nested(&mut self) -> &mut Scratch {
         self.nested.get_or_insert_default()

@@ -30,8 +30,8 @@ const CLEAR_RATIO: f32 = 5.0;
 /// Candidates are about equally far if their number grows with this power of the distance (the local intrinsic dimension). For 99 % of
 /// the queries on GloVe and fashion-mnist it is below 45.
 const FLAT_DIMENSION: f32 = 50.0;
-/// The higher the ratio, the lower that power may be: it is enough if its product with the logarithm of the ratio reaches this. On
-/// fashion-mnist it does for less than 1 % of the queries.
+/// The higher the ratio, the lower that power may be: it is enough if its product with the logarithm of the ratio reaches this. Hubs
+/// of half the usual length need that, and 1 % of the queries on fashion-mnist reach it.
 const FLAT_PRODUCT: f32 = 28.0;
 /// Candidates that are compared to find a crowd. Two of them have to be in it.
 const PROBE_COUNT: usize = 3;
@@ -134,7 +134,8 @@ impl<R: Rows> Walk<'_, R> {
         cost.distances += PROBE_COUNT as u64;
         let is_flat = || {
             let [near, far] = [hits, kept].map(|of| index.separation_of(self.pin, of[of.len() - 1], scale));
-            let dimension = FLAT_DIMENSION.min(FLAT_PRODUCT / ratio.ln());
+            let dimension =
+                if index.has_long_vectors() { FLAT_DIMENSION } else { FLAT_DIMENSION.min(FLAT_PRODUCT / ratio.ln()) };
             (far / near).powf(dimension / 2.0) < kept.len() as f32 / hit_count as f32
         };
         // Few candidates are often about equally far by chance.
@@ -152,7 +153,10 @@ impl<R: Rows> Walk<'_, R> {
     ) -> Result<Vec<Candidate>, Stopped> {
         /// Leaders that a candidate is compared with at once.
         const AT_ONCE: usize = 4;
-        let (index, count_max) = (self.index, (ef / CANDIDATES_PER_LEADER).clamp(LEADERS_MIN, LEADERS_MAX));
+        let index = self.index;
+        // Among long vectors, many searches come here, and none has to get past hubs.
+        let per_leader = CANDIDATES_PER_LEADER << usize::from(index.has_long_vectors());
+        let count_max = (ef / per_leader).clamp(LEADERS_MIN, LEADERS_MAX);
         let mut starts: Vec<Slot> = scratch.pool.sorted().iter().take(ef).map(|of| of.slot()).collect();
         starts.extend(self.graph.outposts.usable(index).filter(|slot| !index.tail.contains(*slot)));
         let Scratch { visited, fresh, distances, .. } = scratch.nested();

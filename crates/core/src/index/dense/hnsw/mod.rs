@@ -1,11 +1,13 @@
 //! Searches and builds the HNSW [graph](crate::index::graph) of an index.
 //!
 //! `walk` is the beam search, and `filtered_walk` restricts it to a filter. `insert` links new vectors, and `select` chooses among their
-//! candidates. `cycle` keeps all of them reachable. `bulk` and `partitions` find the candidates for many insertions at once. `moves` gives a
+//! candidates. `cycle` keeps all of them reachable, and `audit` tests that searches find them.
+//! `bulk` and `partitions` find the candidates for many insertions at once. `moves` gives a
 //! vector another slot, and `adopt` takes the links of another graph. The other modules preserve recall on hard data: `relative` handles
 //! widely differing lengths, and `crowds` and `outposts` handle near-duplicates and groups of hubs.
 
 mod adopt;
+mod audit;
 mod bulk;
 mod crowds;
 mod cycle;
@@ -19,6 +21,8 @@ mod select;
 mod walk;
 
 pub(super) use adopt::is_adoptable;
+pub(super) use audit::Audit;
+pub use audit::Audited;
 pub(super) use bulk::{Batch, Progress};
 pub(super) use cycle::Trace;
 pub(super) use filtered_walk::{Ended, Members, RARE};

@@ -99,6 +99,7 @@ impl<R: Rows> VectorIndex<R> {
         let (mut slots, mut distances) = (Vec::with_capacity(rest.len()), Vec::with_capacity(rest.len()));
         let is_too_coarse =
             self.rows.dense().and_then(|rows| rows.codes()).is_some_and(|codes| codes.is_too_coarse(slot));
+        let hub_min = if self.has_long_vectors() { usize::MAX } else { self.params.m.min(HUB_ONE_IN) };
         // Each neighbor is compared with all candidates that are left: the batches are few and large.
         let mut drop_nearer_to = |neighbor: Slot, rest: &mut Vec<Candidate>| {
             slots.clear();
@@ -110,13 +111,12 @@ impl<R: Rows> VectorIndex<R> {
             // Multiplied, not divided, as a length may be 0.
             let is_diverse = |distance: f32, of: Candidate| distance * scale >= of.distance() * of_neighbor;
             let mut diverse = distances.iter().zip(&*rest).filter(|(distance, of)| is_diverse(**distance, **of));
-            if rest.len() < self.params.m.min(HUB_ONE_IN) || diverse.nth(rest.len() / HUB_ONE_IN).is_some() {
+            if rest.len() < hub_min || diverse.nth(rest.len() / HUB_ONE_IN).is_some() {
                 return retain(rest, &distances, is_diverse);
             }
             let mut to_hub = Vec::new();
             self.link_distances(pin, slot, &[neighbor], &mut to_hub);
             let radius = self.separation(to_hub[0], scale * of_neighbor) / HUB_RATIO;
-            // Under Dot this takes a candidate to be as long as the hub, which saves computing its length.
             let is_apart = |distance: f32| self.separation(distance, of_neighbor * of_neighbor) > radius;
             retain(rest, &distances, |distance, of| is_diverse(distance, of) || is_apart(distance));
         };
@@ -137,6 +137,12 @@ impl<R: Rows> VectorIndex<R> {
                 drop_nearer_to(next.slot(), &mut rest);
             }
         }
+    }
+
+    /// Returns whether the metric is Dot and the lengths differ. Long vectors are then near to all others, but they are also the best hits,
+    /// so the rules for hubs do not apply.
+    pub(super) fn has_long_vectors(&self) -> bool {
+        self.norms().is_some_and(|norms| norms.differ())
     }
 
     /// Adds `target` to the neighbors of `owner` on `level`, unless one of them is dead. If the row is full, the heuristic
@@ -163,7 +169,11 @@ impl<R: Rows> VectorIndex<R> {
         let next = (level == 0).then(|| graph.next(owner));
         scratch.fresh.extend(row.neighbors().filter(|neighbor| Some(*neighbor) != next));
         let mut candidates = self.sorted_candidates(pin, scratch, owner);
-        let dependents = if level == 0 { take_dependents(graph, owner, &mut candidates) } else { Vec::new() };
+        let dependents = if level == 0 && !self.has_long_vectors() {
+            take_dependents(graph, owner, &mut candidates)
+        } else {
+            Vec::new()
+        };
         let mut kept = Vec::with_capacity(graph.degree_max(level));
         self.select(pin, owner, &candidates, graph.chosen_max(level).saturating_sub(dependents.len()), &mut kept);
         kept.extend(dependents);

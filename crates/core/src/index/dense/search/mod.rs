@@ -172,7 +172,7 @@ impl<R: Rows> Search<'_, R> {
             if outcome == Outcome::Found {
                 break;
             }
-            self.last_ring = self.last_ring.tenfold();
+            self.last_ring = self.last_ring.beyond_tie();
         }
         let hits = scratch.ranking.ranked().iter().take(self.params.k);
         let hits = hits.map(|hit| (hit.slot(), hit.distance())).collect();
