@@ -18,7 +18,7 @@ def create(site, rows, distance="Euclid", **more):
     index = {"m": 8, "ef_construct": 32, "full_scan_threshold": 10}
     config = {"size": rows.shape[1], "distance": distance, "on_disk": True} | more
     call(node, "PUT", "/collections/c", {"vectors": config, "hnsw_config": index})
-    fill(node, "c", rows, payload=lambda n: {"group": n % 5})
+    fill(node, "c", rows, payload=lambda n: {"group": n % 5, "pair": n // 2})
     return node
 
 
@@ -75,6 +75,15 @@ def test_prefetches_are_widened_only_for_groups_that_are_not_full(site):
     found, reads = with_reads(node, lambda: sizes(3))
     assert found == [3] * 5 and 0 < reads <= 2 * usual
     assert sizes(500) == [500] * 5
+
+
+def test_groups_that_cannot_be_filled_cost_few_reads(site):
+    node, (first, second) = create(site, ROWS), vectors(2, 2)
+    request = {"prefetch": {"query": first.tolist(), "limit": 100}}
+    body = request | {"query": second.tolist(), "group_by": "pair", "limit": 5, "group_size": 3}
+    usual = with_reads(node, lambda: search(node, "c", second, **request))[1]
+    found, reads = with_reads(node, lambda: call(node, "POST", "/collections/c/points/query/groups", body)["groups"])
+    assert [len(group["hits"]) for group in found] == [2] * 5 and 0 < reads <= 2 * usual
 
 
 def test_prefetches_are_widened_although_a_round_adds_no_hits(site):

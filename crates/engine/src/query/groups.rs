@@ -137,8 +137,17 @@ impl Engine {
             } else {
                 usize::MAX
             };
-            let mut groups = Vec::new();
+            let mut groups: Vec<HitsOfGroup> = Vec::new();
             for least in PREFETCH_LIMITS {
+                // Otherwise one group that has few points would make it rescore all that the widest prefetches find.
+                if groups.len() == grouping.group_count && matches!(level.core.ranking, Resolved::Nearest(_)) {
+                    let inside = in_groups(&grouping.path, &Vec::from_iter(groups.iter().map(|(id, _)| id.clone())));
+                    for core in level.cores() {
+                        let own = core.filter.as_deref().cloned().unwrap_or_default();
+                        core.filter = Some(Arc::new(own.merged(inside.clone())));
+                        quiver_meter::poll()?;
+                    }
+                }
                 if !widen_prefetches(&mut level, least) && least > PREFETCH_LIMITS[0] {
                     continue;
                 }

@@ -39,7 +39,7 @@ pub struct Level {
 
 impl Level {
     /// The cores of this level and of all under it.
-    fn cores(&mut self) -> Vec<&mut Core> {
+    pub(super) fn cores(&mut self) -> Vec<&mut Core> {
         let below = self.prefetches.iter_mut().flat_map(Level::cores);
         std::iter::once(Arc::make_mut(&mut self.core)).chain(below).collect()
     }
