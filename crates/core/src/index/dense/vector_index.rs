@@ -490,6 +490,9 @@ impl<R: Rows> VectorIndex<R> {
             work.repairs = Repairs::WhenMany;
             work.sweep = Some(Arc::new(self.start_sweep(&mut work)));
         }
+        if work.sweep.is_some() || work.batch.is_some() || !work.to_link.is_empty() {
+            work.audit.passed = 0;
+        }
         let sweep = work.sweep.as_ref().filter(|sweep| sweep.has_more()).cloned();
         if let Some(sweep) = sweep.filter(|_| !prefers_link) {
             return Some(Task::Sweep(sweep));

@@ -14,6 +14,7 @@ use super::walk::Walk;
 use crate::distance::CodeBits;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::Graph;
+use crate::index::quantization::Codes;
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
 use crate::index::vectors::Rows;
 
@@ -31,8 +32,8 @@ const LINKING_ONE_IN: usize = 6;
 /// How far the audit of a graph has come.
 #[derive(Debug, Default)]
 pub(in crate::index::dense) struct Audit {
-    /// The slot that is next. It starts again at 0 after the last one.
-    next: usize,
+    /// The number of slots that it has passed. The next one has these bits in reverse order, so any part of an audit is an even sample.
+    count: u32,
     /// The number of slots that it has passed since the graph last changed.
     pub(in crate::index::dense) passed: usize,
     /// The number of points that have got links. They count as work, so that a checkpoint becomes due.
@@ -54,20 +55,22 @@ impl<R: Rows> VectorIndex<R> {
     /// Searches for the next few points of a graph.
     pub fn audit(&self, scratch: &mut Scratch) -> Audited {
         let (pin, mut work) = (self.slots.pin(), self.work.lock());
-        let bound = work.bound();
-        let Some(graph) = self.graph().filter(|_| work.audit.passed < bound) else { return Audited::All };
-        let first = if work.audit.next < bound { work.audit.next } else { 0 };
-        let end = bound.min(first + STEP_LEN);
-        work.audit.next = end;
-        work.audit.passed += end - first;
+        let (bound, end) = (work.bound(), work.bound().next_power_of_two().max(STEP_LEN));
+        let Some(graph) = self.graph().filter(|_| work.audit.passed < end) else { return Audited::All };
+        let first = work.audit.count;
+        work.audit.count = first.wrapping_add(STEP_LEN as u32);
+        work.audit.passed += STEP_LEN;
         drop(work);
+        let slots = (0..STEP_LEN as u32).map(|nth| Slot((first + nth).reverse_bits() >> (u32::BITS - end.ilog2())));
+        // Without rows of at least four bits, the test for hubs would read hundreds of vectors for each point.
+        let has_rows = self.evicted_codes().is_none_or(|codes| codes.bits() != CodeBits::One);
         let mut missed_count = 0;
-        for slot in (first..end).map(|slot| Slot(slot as u32)).filter(|slot| self.is_searchable(*slot)) {
+        for slot in slots.filter(|slot| slot.index() < bound && self.is_searchable(*slot)) {
             if self.is_missed(graph, &pin, scratch, (slot, slot), 1) {
                 self.link_from_pool(graph, scratch, slot);
                 missed_count += 1;
             }
-            missed_count += usize::from(self.link_to_hub(graph, &pin, scratch, slot));
+            missed_count += usize::from(has_rows && self.link_to_hub(graph, &pin, scratch, slot));
         }
         self.work.lock().audit.missed_count += missed_count;
         if missed_count > 0 { Audited::Missed } else { Audited::Some }
@@ -85,13 +88,17 @@ impl<R: Rows> VectorIndex<R> {
         }
     }
 
-    /// Returns whether a slot is linked, and can be a query without reading vectors from the disk.
+    /// Returns whether a slot is linked, and a walk for it need not read every vector that it visits from the disk.
     fn is_searchable(&self, slot: Slot) -> bool {
-        let evicted = self.rows.dense().filter(|rows| rows.is_evicted()).and_then(|rows| rows.codes());
         self.live.contains(slot)
             && self.encoded.contains(slot)
             && !self.tail.contains(slot)
-            && evicted.is_none_or(|codes| codes.bits() != CodeBits::One && !codes.is_too_coarse(slot))
+            && self.evicted_codes().is_none_or(|codes| !codes.is_too_coarse(slot))
+    }
+
+    /// Returns the codes if their vectors are on disk.
+    fn evicted_codes(&self) -> Option<&Codes> {
+        self.rows.dense().filter(|rows| rows.is_evicted())?.codes()
     }
 
     /// Returns whether a search for the vector of `query` misses `target`, although that is among the best `limit` hits.
