@@ -11,12 +11,10 @@ use quiver_model::Slot;
 use quiver_paging::slots::Pin;
 
 use super::walk::Walk;
-use crate::distance::CodeBits;
 use crate::index::dense::vector_index::VectorIndex;
 use crate::index::graph::Graph;
-use crate::index::quantization::Codes;
 use crate::index::search::{Candidate, Cost, Ring, Scratch, Stop};
-use crate::index::vectors::Rows;
+use crate::index::vectors::{QueryBuffer, Rows};
 
 /// One step of an audit looks at so many slots.
 const STEP_LEN: usize = 32;
@@ -62,23 +60,28 @@ impl<R: Rows> VectorIndex<R> {
         work.audit.passed += STEP_LEN;
         drop(work);
         let slots = (0..STEP_LEN as u32).map(|nth| Slot((first + nth).reverse_bits() >> (u32::BITS - end.ilog2())));
-        // Without rows of at least four bits, the test for hubs would read hundreds of vectors for each point.
-        let has_rows = self.evicted_codes().is_none_or(|codes| codes.bits() != CodeBits::One);
         let mut missed_count = 0;
         for slot in slots.filter(|slot| slot.index() < bound && self.is_searchable(*slot)) {
             if self.is_missed(graph, &pin, scratch, (slot, slot), 1) {
-                self.link_from_pool(graph, scratch, slot);
+                self.link_from_pool(graph, &pin, scratch, slot);
                 missed_count += 1;
             }
-            missed_count += usize::from(has_rows && self.link_to_hub(graph, &pin, scratch, slot));
+            // Otherwise the test for hubs would read hundreds of vectors for each point.
+            missed_count += usize::from(!self.needs_reads(&pin, slot) && self.link_to_hub(graph, &pin, scratch, slot));
         }
         self.work.lock().audit.missed_count += missed_count;
         if missed_count > 0 { Audited::Missed } else { Audited::Some }
     }
 
     /// Adds a link to `slot` to the row of the nearest candidate that has room. Pruning a row could hide another point.
-    fn link_from_pool(&self, graph: &Graph, scratch: &Scratch, slot: Slot) {
-        let mut owners = scratch.pool.sorted().iter().map(|of| of.slot());
+    fn link_from_pool(&self, graph: &Graph, pin: &Pin<'_>, scratch: &mut Scratch, slot: Slot) {
+        // The distances of the walk may be too coarse to tell which candidates other searches would find too.
+        let Scratch { pool, fresh, distances, .. } = scratch;
+        fresh.clear();
+        fresh.extend(pool.sorted().iter().map(|of| of.slot()));
+        self.score(pin, self.rows.slot_query(pin, slot), fresh, distances);
+        pool.replace(fresh, distances);
+        let mut owners = pool.sorted().iter().map(|of| of.slot());
         let is_linked = owners.any(|owner| {
             let row = graph.edit(owner, 0, &self.live);
             owner != slot && self.live.contains(owner) && row.push(slot)
@@ -88,17 +91,14 @@ impl<R: Rows> VectorIndex<R> {
         }
     }
 
-    /// Returns whether a slot is linked, and a walk for it need not read every vector that it visits from the disk.
     fn is_searchable(&self, slot: Slot) -> bool {
-        self.live.contains(slot)
-            && self.encoded.contains(slot)
-            && !self.tail.contains(slot)
-            && self.evicted_codes().is_none_or(|codes| !codes.is_too_coarse(slot))
+        self.live.contains(slot) && self.encoded.contains(slot) && !self.tail.contains(slot)
     }
 
-    /// Returns the codes if their vectors are on disk.
-    fn evicted_codes(&self) -> Option<&Codes> {
-        self.rows.dense().filter(|rows| rows.is_evicted())?.codes()
+    /// Returns whether comparing other slots with this one reads their vectors from the disk.
+    fn needs_reads(&self, pin: &Pin<'_>, slot: Slot) -> bool {
+        let codes = self.rows.dense().filter(|rows| rows.is_evicted()).and_then(|rows| rows.codes());
+        codes.is_some_and(|codes| codes.coarse_row(pin, slot).is_none())
     }
 
     /// Returns whether a search for the vector of `query` misses `target`, although that is among the best `limit` hits.
@@ -110,9 +110,18 @@ impl<R: Rows> VectorIndex<R> {
         (query, target): (Slot, Slot),
         limit: usize,
     ) -> bool {
-        let (stop, mut buffer) = (Stop::of_thread(), std::mem::take(&mut scratch.code));
-        let code =
-            self.rows.coarse_slot_query(pin, query, &mut buffer).unwrap_or_else(|| self.rows.slot_query(pin, query));
+        let is_too_coarse =
+            self.rows.dense().and_then(|rows| rows.codes()).is_some_and(|codes| codes.is_too_coarse(query));
+        // Such a slot is compared by its vector when it is linked, but a search begins with the codes all the same.
+        let Ok(vector) = is_too_coarse.then(|| self.rows.read(pin, query)).transpose() else { return false };
+        let (stop, mut numbers, mut buffer) =
+            (Stop::of_thread(), QueryBuffer::default(), std::mem::take(&mut scratch.code));
+        let code = match &vector {
+            Some(vector) => self.rows.code_query(self.rows.query(vector, &mut numbers), true, &mut buffer),
+            None => {
+                self.rows.coarse_slot_query(pin, query, &mut buffer).unwrap_or_else(|| self.rows.slot_query(pin, query))
+            }
+        };
         let walk = Walk { index: self, graph, pin, query: code, linked: None, stop: &stop };
         let is_missed = self.walk_misses(&walk, scratch, (query, target), limit);
         scratch.code = buffer;
